@@ -128,6 +128,7 @@ impl Block {
         bytes: &'a [u8],
         mut visit: impl FnMut(Index, EntryKind, &'a [u8]),
     ) -> Result<(), Malformed> {
+        // The other methods rely on these limits, and would panic without them.
         if count == 0 {
             return Err(Malformed::Empty);
         }
@@ -140,24 +141,19 @@ impl Block {
 
         let mut left = bytes;
         for entry in 0..count {
-            if left.len() < FRAME_BYTES {
-                return Err(Malformed::Framing { entry });
-            }
-            let length = u64::from(u32_at(left, 0));
-            if length < wide(FIXED_BYTES) || length > wide(left.len() - LENGTH_BYTES) {
-                return Err(Malformed::Framing { entry });
-            }
+            let length = entry_bytes(left).ok_or(Malformed::Framing { entry })?;
+            let (encoded, rest) = left.split_at(length);
 
-            let code = left[LENGTH_BYTES];
+            let code = encoded[LENGTH_BYTES];
             let Some(kind) = EntryKind::from_code(code) else {
                 return Err(Malformed::UnknownKind { entry, kind: code });
             };
 
-            let (this, rest) = left.split_at(LENGTH_BYTES + narrow(length));
-            visit(first.plus(u64::from(entry)), kind, &this[FRAME_BYTES..]);
+            visit(first.plus(u64::from(entry)), kind, &encoded[FRAME_BYTES..]);
             left = rest;
         }
 
+        // Surplus bytes mean that the count or a length is wrong.
         if left.is_empty() { Ok(()) } else { Err(Malformed::Framing { entry: count - 1 }) }
     }
 
@@ -296,6 +292,20 @@ impl Block {
         }
         offset
     }
+}
+
+/// Returns the size of the first entry in `bytes`, or `None` if its length field is impossible.
+#[inline]
+fn entry_bytes(bytes: &[u8]) -> Option<usize> {
+    if bytes.len() < FRAME_BYTES {
+        return None;
+    }
+
+    let length = u64::from(u32_at(bytes, 0));
+    if length < wide(FIXED_BYTES) || length > wide(bytes.len() - LENGTH_BYTES) {
+        return None;
+    }
+    Some(LENGTH_BYTES + narrow(length))
 }
 
 /// An encoder for the entries of a block.

@@ -173,10 +173,13 @@ impl RecordHeader {
         if u32_at(bytes, 4) != crc32c::crc32c(&bytes[8..]) {
             return Err(FormatError::Checksum);
         }
+
+        // A misdirected write, or a header inside a stored value, has a valid checksum too.
         if Position(u64_at(bytes, 16)) != position {
             return Err(FormatError::Misplaced);
         }
 
+        // The header is intact, so an unknown kind comes from a later version and not from damage.
         let kind = match bytes[8] {
             1 => RecordKind::Opened,
             2 => RecordKind::HardState,
@@ -275,10 +278,13 @@ impl SegmentHeader {
             return Err(blank_or_bad(bytes));
         }
         check_file_header(bytes, SEGMENT_MAGIC, VERSION)?;
+
+        // A copied or renamed segment has a valid checksum too.
         if u32_at(bytes, 32) != number {
             return Err(FormatError::Misplaced);
         }
 
+        // `docs/internals/log-format.md` has the table of these offsets.
         let vote = NodeId::new(u64_at(bytes, 80)).in_directory(u64_at(bytes, 96));
         let identity = Identity {
             cluster: u64_at(bytes, 16),

@@ -104,6 +104,7 @@ impl<D: Disk> Log<D> {
         initial: InitialState,
         mut writer: Writer<D>,
     ) -> Self {
+        // A recovered log may be compacted, so removals must not begin at segment 1.
         let oldest = initial.records.first_segment();
         writer.removal = Removal::new(oldest);
 
@@ -302,6 +303,8 @@ impl<D: Disk> Log<D> {
     fn append_block(&mut self, block: Block) {
         assert!(self.records.accepts(block.first(), block.term()), "a block leaves a gap");
 
+        // This may start a segment, whose header names the last entry before the block. The block
+        // must therefore enter the index only afterwards.
         let body_bytes = field(block.bytes().len());
         let position = self.next_position(record_bytes(u64::from(body_bytes)));
         let header = RecordHeader {
@@ -322,6 +325,7 @@ impl<D: Disk> Log<D> {
             position,
         });
 
+        // Until the block is durable, reads can find it only in the cache.
         self.cache.push(self.appended, block);
         self.cache.shrink(self.durable);
     }
@@ -349,6 +353,8 @@ impl<D: Disk> Log<D> {
     /// not fit.
     fn next_position(&mut self, bytes: u64) -> Position {
         let used = self.tail.offset();
+
+        // An empty segment accepts any record. Otherwise an oversized one would fit nowhere.
         let begun = used > wide(SEGMENT_HEADER_BYTES);
         if used == 0 || (begun && used + bytes > self.options.segment_bytes) {
             self.begin_segment();

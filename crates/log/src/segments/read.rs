@@ -26,6 +26,14 @@ pub struct ReadJob<D: Disk> {
     bytes_max: u64,
 }
 
+/// The entries that [`Log::fit`] has selected, and their limits.
+struct Selection {
+    count: u64,
+    bytes: u64,
+    count_max: u64,
+    bytes_max: u64,
+}
+
 impl<D: Disk> Log<D> {
     /// Returns the entries in `from..to` as blocks. The result is limited to `bytes_max`, but holds
     /// at least one entry unless the range is empty.
@@ -48,6 +56,38 @@ impl<D: Disk> Log<D> {
         to: Index,
         bytes_max: u64,
     ) -> Result<ReadJob<D>, ReadError> {
+        self.check_readable(from, to)?;
+
+        let mut stored = Vec::new();
+        let mut cached = Vec::new();
+        let mut next = from;
+
+        // The job applies the exact limit. Only whole blocks are counted here, because an
+        // overestimate would leave out entries that fit.
+        let mut bytes = 0;
+        while next < to && bytes <= bytes_max {
+            // The cache comes first, because its newest entries may not be on the disk yet.
+            if let Some(block) = self.cache.from(next).next() {
+                if block.first() == next {
+                    bytes += block.bytes_len();
+                }
+                next = block.next();
+                cached.push(block.clone());
+            } else {
+                let record = self.records.from(next)[0];
+                if record.first == next && record.count == record.count_stored {
+                    bytes += u64::from(record.body_bytes);
+                }
+                next = record.next();
+                stored.push(record);
+            }
+        }
+
+        Ok(ReadJob { disk: self.disk.clone(), stored, cached, from, to, bytes_max })
+    }
+
+    /// Checks that the log is running, and has all entries in `from..to`.
+    fn check_readable(&self, from: Index, to: Index) -> Result<(), ReadError> {
         if self.is_stopped() {
             return Err(ReadError::Stopped);
         }
@@ -56,31 +96,12 @@ impl<D: Disk> Log<D> {
         if from == Index::ZERO || from > to || to > last.next() {
             return Err(ReadError::OutOfRange { from, to, last });
         }
+
         let base = self.base().index;
         if from <= base {
             return Err(ReadError::Compacted { from, base });
         }
-
-        let mut stored = Vec::new();
-        let mut cached = Vec::new();
-        let mut next = from;
-        // `bytes` is a lower bound, because it omits the blocks that are read only in part.
-        let mut bytes = 0;
-        while next < to && bytes <= bytes_max {
-            if let Some(block) = self.cache.from(next).next() {
-                bytes += if block.first() == next { block.bytes_len() } else { 0 };
-                next = block.next();
-                cached.push(block.clone());
-            } else {
-                let record = self.records.from(next)[0];
-                let is_whole = record.first == next && record.count == record.count_stored;
-                bytes += if is_whole { u64::from(record.body_bytes) } else { 0 };
-                next = record.next();
-                stored.push(record);
-            }
-        }
-
-        Ok(ReadJob { disk: self.disk.clone(), stored, cached, from, to, bytes_max })
+        Ok(())
     }
 
     /// Returns the number and total size of the entries, starting at `first`, that fit both limits.
@@ -94,45 +115,77 @@ impl<D: Disk> Log<D> {
             return (0, 0);
         }
 
-        let mut count = 0;
-        let mut bytes = 0;
-        let cached = self.cache.first();
+        // The cache holds the end of the log, so the entries that are only on disk come first.
+        let mut selection = Selection { count: 0, bytes: 0, count_max, bytes_max };
+        let first_cached = self.cache.first();
         for record in self.records.from(first) {
-            let next = first.plus(count);
-            if cached.is_some_and(|cached| cached <= next) {
+            let next = first.plus(selection.count);
+            if first_cached.is_some_and(|cached| cached <= next) {
                 break;
             }
 
-            let there = record.next().since(next);
-            let each = u64::from(record.body_bytes).div_ceil(u64::from(record.count_stored)).max(1);
-            let mut fitting = there.min(count_max - count).min((bytes_max - bytes) / each);
-            if count == 0 {
-                fitting = fitting.max(1);
-            }
-
-            count += fitting;
-            bytes += fitting * each;
-            if fitting < there || count >= count_max || bytes >= bytes_max {
-                return (count, bytes);
+            let wants_more = selection.add_stored(record, next);
+            if !wants_more {
+                return (selection.count, selection.bytes);
             }
         }
 
-        for block in self.cache.from(first.plus(count)) {
-            let next = first.plus(count);
-            let part = if block.first() < next { &block.slice(next, block.next()) } else { block };
-            let (more, length) = part.prefix_within(count_max - count, bytes_max - bytes);
-            if count > 0 && (bytes + length > bytes_max || count + u64::from(more) > count_max) {
-                break;
-            }
-
-            count += u64::from(more);
-            bytes += length;
-            if more < part.count() || count >= count_max || bytes >= bytes_max {
+        for block in self.cache.from(first.plus(selection.count)) {
+            let wants_more = selection.add_cached(block, first.plus(selection.count));
+            if !wants_more {
                 break;
             }
         }
 
-        (count, bytes)
+        (selection.count, selection.bytes)
+    }
+}
+
+impl Selection {
+    /// Adds the entries of a record that fit, starting at `from`. Returns whether more may fit.
+    fn add_stored(&mut self, record: &Record, from: Index) -> bool {
+        // The exact sizes would need a read from the disk, so the record's average is used.
+        let entry_bytes =
+            u64::from(record.body_bytes).div_ceil(u64::from(record.count_stored)).max(1);
+        let available = record.next().since(from);
+        let mut count = available.min(self.count_left()).min(self.bytes_left() / entry_bytes);
+
+        // An entry above the limit could otherwise never be sent.
+        if self.count == 0 {
+            count = count.max(1);
+        }
+
+        self.count += count;
+        self.bytes += count * entry_bytes;
+        count >= available && !self.is_full()
+    }
+
+    /// Works like [`Self::add_stored`], for a block in the cache.
+    fn add_cached(&mut self, block: &Block, from: Index) -> bool {
+        let part = if block.first() < from { &block.slice(from, block.next()) } else { block };
+        let (count, bytes) = part.prefix_within(self.count_left(), self.bytes_left());
+
+        // A prefix is never empty, but only the very first entry may exceed the limits.
+        let is_too_large = bytes > self.bytes_left() || u64::from(count) > self.count_left();
+        if is_too_large && self.count > 0 {
+            return false;
+        }
+
+        self.count += u64::from(count);
+        self.bytes += bytes;
+        count == part.count() && !self.is_full()
+    }
+
+    const fn count_left(&self) -> u64 {
+        self.count_max - self.count
+    }
+
+    const fn bytes_left(&self) -> u64 {
+        self.bytes_max - self.bytes
+    }
+
+    const fn is_full(&self) -> bool {
+        self.count >= self.count_max || self.bytes >= self.bytes_max
     }
 }
 
@@ -160,26 +213,30 @@ impl<D: Disk> ReadJob<D> {
 
         let mut blocks: Vec<Block> = Vec::new();
         let mut next = self.from;
-        let mut left = self.bytes_max;
+        let mut bytes_left = self.bytes_max;
         for block in stored.chain(self.cached.into_iter().map(Ok)) {
+            // The first and the last block may extend beyond the range.
             let mut block = block?;
             if block.first() < next || self.to < block.next() {
                 block = block.slice(next, block.next().min(self.to));
             }
 
-            let (count, bytes) = block.prefix(left);
-            if bytes > left && !blocks.is_empty() {
+            // Only the first entry may exceed the limit. A large entry could otherwise never be
+            // read.
+            let (count, bytes) = block.prefix(bytes_left);
+            if bytes > bytes_left && !blocks.is_empty() {
                 break;
             }
 
+            // After a part of a block, even a block that fits would leave a gap.
             let end = next.plus(u64::from(count));
-            let is_cut = end < block.next();
-            blocks.push(if is_cut { block.slice(next, end) } else { block });
-            if is_cut {
+            if end < block.next() {
+                blocks.push(block.slice(next, end));
                 break;
             }
 
-            left = left.saturating_sub(bytes);
+            blocks.push(block);
+            bytes_left = bytes_left.saturating_sub(bytes);
             next = end;
         }
 

@@ -132,6 +132,17 @@ impl Chunk {
     fn end(&self) -> u64 {
         self.start + wide(self.bytes.len())
     }
+
+    /// Appends a record with its checksum and its alignment.
+    fn push_record(&mut self, header: RecordHeader, body: &[u8]) {
+        assert_eq!(self.end(), header.position.offset(), "records follow one another");
+        let aligned_length = self.bytes.len() + narrow(header.bytes());
+
+        let header = RecordHeader { body_crc: crc32c::crc32c(body), ..header };
+        self.bytes.extend_from_slice(&header.encode());
+        self.bytes.extend_from_slice(body);
+        self.bytes.resize(aligned_length, 0);
+    }
 }
 
 impl<D: Disk> Writer<D> {
@@ -199,28 +210,35 @@ impl<D: Disk> Writer<D> {
         result.map_err(|WriteError { file, error, is_fatal: _ }| CloseError::Io { file, error })
     }
 
+    /// Writes and syncs the chunks, and then writes the markers that prove it.
     fn try_write(&mut self, chunks: &[Chunk], marker: RecordHeader) -> Result<(), WriteError> {
-        let mut left = Vec::new();
-        for chunk in chunks {
-            left.extend(self.switch_to(chunk.number)?);
-            self.reserve(chunk.end())?;
-            self.put(chunk)?;
-        }
-
+        // A job without records only retries the preallocation, and has nothing to sync.
         if chunks.is_empty() {
             return self.reserve(marker.position.offset());
         }
 
-        for segment in left {
+        let mut finished = Vec::new();
+        for chunk in chunks {
+            let previous = self.switch_to(chunk.number)?;
+            finished.extend(previous);
+            self.reserve(chunk.end())?;
+            self.put(chunk)?;
+        }
+
+        for segment in finished {
             let name = segment_name(segment.number);
             segment.file.sync_data().map_err(|error| self.fatal_error(&name, error))?;
         }
         self.sync_current()?;
+
+        // Until the directory is synced, a crash may lose a new segment with all its records.
         if self.has_new_names {
             self.disk.sync_dir().map_err(|error| self.fatal_error("", error))?;
             self.has_new_names = false;
         }
 
+        // A marker that reached the disk before the records would make a torn write look like
+        // damage. The markers therefore follow all syncs.
         self.mark_finished_segments(chunks, marker)?;
         match self.mark(marker) {
             // A full disk may prevent the marker. That is harmless, because the next job's records
@@ -245,12 +263,17 @@ impl<D: Disk> Writer<D> {
         }
 
         let removed = self.removal.run(&self.disk, first);
-        match removed.map_err(|error| self.fatal_error("", error))? {
-            true if result.is_err() => self.try_write(chunks, marker),
-            true if self.shared.is_full(self.consumed + self.options.reserve_bytes) => {
-                self.reserve(marker.position.offset())
-            }
-            true | false => result,
+        let has_freed_space = removed.map_err(|error| self.fatal_error("", error))?;
+        if !has_freed_space {
+            return result;
+        }
+
+        if result.is_err() {
+            self.try_write(chunks, marker)
+        } else if self.shared.is_full(self.consumed + self.options.reserve_bytes) {
+            self.reserve(marker.position.offset())
+        } else {
+            Ok(())
         }
     }
 
@@ -299,32 +322,48 @@ impl<D: Disk> Writer<D> {
 
     /// Preallocates the current segment up to `end`, and further ahead if possible.
     fn reserve(&mut self, end: u64) -> Result<(), WriteError> {
-        let ahead = self.options.ahead_bytes;
+        // An oversized record extends its segment.
         let capacity = self.options.segment_bytes.max(end);
-        // The last record is always followed by a marker.
-        let marker = wide(RECORD_HEADER_BYTES);
-        let needed = end + marker;
 
+        // The segment is put back even after an error, because the job may be retried.
         let mut current = self.current.take().expect("a segment is open");
-        let threshold = needed.max((capacity + marker).min(end + ahead / 2));
-        let wanted = needed.max((capacity + marker).min(end + ahead));
-        let grown = if current.allocated < threshold {
-            self.grow(&mut current, needed, wanted)
-        } else {
-            Ok(true)
-        };
-        let left = current.allocated.saturating_sub(marker).min(capacity).saturating_sub(end);
+        let grown = self.grow_ahead(&mut current, end, capacity);
+        let usable_end = current.allocated.saturating_sub(MARKER_BYTES).min(capacity);
         let number = current.number;
         self.current = Some(current);
 
-        let is_last = capacity - end < ahead / 2;
-        let has_spare = if is_last { self.prepare_spare(number)? } else { true };
-        let spare = self.spare.as_ref().map_or(0, |spare| spare.allocated);
+        // Near the end of a segment, the reserve for a full disk must lie in the next one.
+        let is_near_end = capacity - end < self.options.ahead_bytes / 2;
+        let is_spare_ready = if is_near_end { self.prepare_spare(number)? } else { true };
+        let is_current_ready = grown?;
 
-        let consumed_max =
-            if grown? && has_spare { u64::MAX } else { self.consumed + left + spare };
+        // Once the disk is full, the log can rely only on the space that it already owns.
+        let consumed_max = if is_current_ready && is_spare_ready {
+            u64::MAX
+        } else {
+            let spare_bytes = self.spare.as_ref().map_or(0, |spare| spare.allocated);
+            self.consumed + usable_end.saturating_sub(end) + spare_bytes
+        };
         self.shared.set_consumed_max(consumed_max);
         Ok(())
+    }
+
+    /// Keeps space allocated after `end`, for records up to `capacity`. Returns false if the disk
+    /// is too full for that.
+    fn grow_ahead(
+        &self,
+        segment: &mut Segment<D::File>,
+        end: u64,
+        capacity: u64,
+    ) -> Result<bool, WriteError> {
+        let needed = end + MARKER_BYTES;
+        let length_with = |ahead: u64| (end + ahead).clamp(needed, capacity + MARKER_BYTES);
+
+        // Without this slack, every job would need an allocation.
+        if segment.allocated >= length_with(self.options.ahead_bytes / 2) {
+            return Ok(true);
+        }
+        self.grow(segment, needed, length_with(self.options.ahead_bytes))
     }
 
     /// Extends a segment to `wanted`, or at least to `needed`. Returns true if it reached `wanted`.
@@ -363,7 +402,7 @@ impl<D: Disk> Writer<D> {
         }
 
         let mut spare = self.spare.take().expect("the spare was just created");
-        let whole = self.options.segment_bytes + wide(RECORD_HEADER_BYTES);
+        let whole = self.options.segment_bytes + MARKER_BYTES;
         let wanted = self.options.ahead_bytes.min(whole);
         let grown =
             if spare.allocated < wanted { self.grow(&mut spare, 0, wanted) } else { Ok(true) };
@@ -381,7 +420,7 @@ impl<D: Disk> Writer<D> {
         let segment = self.current.as_mut().expect("a segment is open");
         let mut result = segment.file.write_at(&chunk.bytes, chunk.start);
 
-        let end = chunk.end() + wide(RECORD_HEADER_BYTES);
+        let end = chunk.end() + MARKER_BYTES;
         self.chunk_bytes = (self.chunk_bytes * 15 + wide(chunk.bytes.len())) / 16;
         if segment.zeroed < end && self.chunk_bytes <= ZEROED_CHUNK_BYTES_MAX {
             let mut at = chunk.end();
@@ -423,7 +462,7 @@ impl<D: Disk> Writer<D> {
 /// Encodes the pending items into one chunk per segment.
 fn encode(pending: &[Pending], synced: Position) -> Vec<Chunk> {
     let mut chunks: Vec<Chunk> = Vec::new();
-    let mut left = narrow(pending.iter().map(Pending::bytes).sum());
+    let mut bytes_left = narrow(pending.iter().map(Pending::bytes).sum());
     for item in pending {
         match item {
             Pending::Segment(header) => {
@@ -432,30 +471,27 @@ fn encode(pending: &[Pending], synced: Position) -> Vec<Chunk> {
                 chunks.push(Chunk { number: header.number, start: 0, bytes, previous_end });
             }
             Pending::Record { header, body } => {
-                let position = header.position;
-                if chunks.last().is_none_or(|chunk| chunk.number != position.segment()) {
-                    let number = position.segment();
-                    let start = position.offset();
+                // A job usually continues a segment, so no segment header has begun its chunk.
+                let number = header.position.segment();
+                if chunks.last().is_none_or(|chunk| chunk.number != number) {
+                    let start = header.position.offset();
                     chunks.push(Chunk { number, start, bytes: Vec::new(), previous_end: None });
                 }
 
-                let chunk = chunks.last_mut().expect("just pushed");
-                assert_eq!(chunk.end(), position.offset(), "records follow one another");
-
-                let body_crc = crc32c::crc32c(body);
-                let header = RecordHeader { synced, body_crc, ..*header };
-                chunk.bytes.reserve_exact(left);
-                left -= narrow(header.bytes());
-                chunk.bytes.extend_from_slice(&header.encode());
-                chunk.bytes.extend_from_slice(body);
-                let end = position.offset() + header.bytes();
-                chunk.bytes.resize(narrow(end - chunk.start), 0);
+                // One allocation serves all remaining records. A growing buffer would copy them.
+                let chunk = chunks.last_mut().expect("the segment has a chunk");
+                chunk.bytes.reserve_exact(bytes_left);
+                chunk.push_record(RecordHeader { synced, ..*header }, body);
+                bytes_left -= narrow(header.bytes());
             }
         }
     }
 
     chunks
 }
+
+/// The size of the marker that always follows the last record of a segment.
+const MARKER_BYTES: u64 = wide(RECORD_HEADER_BYTES);
 
 /// The number of zeros written after a small chunk. Later chunks overwrite these zeros, so their
 /// sync need not update the file's extent metadata and is cheaper.

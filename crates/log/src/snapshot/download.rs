@@ -44,6 +44,26 @@ pub enum Received {
     },
 }
 
+/// The state in which an earlier download has left the partial file.
+enum Leftover {
+    /// The bytes before this offset are valid. The download overwrites the rest.
+    ValidUpTo(u64),
+    /// The file is unreadable or too long, or it belongs to another snapshot.
+    Unusable,
+}
+
+impl Leftover {
+    /// Returns the state of a file whose verification has failed at `offset`.
+    const fn after_error(error: &SnapshotError, offset: u64) -> Self {
+        // Overwriting repairs invalid or missing data, but perhaps not an unreadable sector.
+        if matches!(error, SnapshotError::Io { .. }) {
+            Self::Unusable
+        } else {
+            Self::ValidUpTo(offset)
+        }
+    }
+}
+
 impl<D: Disk> SnapshotDownload<D> {
     /// Starts or resumes the download of a snapshot or delta, whose size is `file_bytes`.
     /// Removes other partial downloads of the same kind.
@@ -65,6 +85,7 @@ impl<D: Disk> SnapshotDownload<D> {
         let name = file_name(NameKind::Part, id);
         let path = disk.path_of(&name);
 
+        // The size comes from a peer. An impossible one must not cost the downloads removed below.
         if file_bytes > file_bytes_max {
             let bytes_max = file_bytes_max;
             return Err(SnapshotError::TooLarge { file: path, bytes: file_bytes, bytes_max });
@@ -74,6 +95,8 @@ impl<D: Disk> SnapshotDownload<D> {
             return Err(error.removed());
         }
 
+        // Abandoned downloads would fill the disk. A snapshot file stays partial while its deltas
+        // arrive, so the two kinds must not remove each other.
         let is_other = |kind, other: FileId| {
             kind == NameKind::Part && other != id && other.after.is_some() == id.after.is_some()
         };
@@ -83,11 +106,9 @@ impl<D: Disk> SnapshotDownload<D> {
         let disk = disk.clone();
         let mut part = Self { disk, file, id, name, path, file_bytes, received: 0 };
 
-        if !part.resume()? {
-            // Overwriting cannot repair a file that is unreadable or too long.
-            part.disk.remove(&part.name).map_err(in_file(&part.path, 0))?;
-            part.file = part.disk.create(&part.name).map_err(in_file(&part.path, 0))?;
-            part.received = 0;
+        match part.resume()? {
+            Leftover::ValidUpTo(offset) => part.received = offset,
+            Leftover::Unusable => part.recreate()?,
         }
 
         Ok(part)
@@ -221,49 +242,65 @@ impl<D: Disk> SnapshotDownload<D> {
         Ok(file)
     }
 
-    /// Finds and rewrites the valid prefix of the file. Returns false if the file must be
-    /// recreated.
-    fn resume(&mut self) -> Result<bool, SnapshotError> {
+    /// Finds and rewrites the valid prefix of the file.
+    fn resume(&self) -> Result<Leftover, SnapshotError> {
+        // Files are never truncated, so the surplus bytes would remain after the footer.
         let length = self.file.length().map_err(in_file(&self.path, 0))?;
         if length > self.file_bytes {
-            return Ok(false);
+            return Ok(Leftover::Unusable);
         }
 
         let head = match Head::read(&self.file, &self.path) {
-            Ok(head) if head.header.last_included == self.id.last_included => head,
-            Ok(_) => return Ok(false),
-            Err(error) => return Ok(is_data_error(&error)),
+            Ok(head) => head,
+            Err(error) => return Ok(Leftover::after_error(&error, 0)),
         };
-        let Ok(layout) = head.layout(&self.path, self.file_bytes) else { return Ok(false) };
 
-        let write = |bytes: &[u8], offset| {
-            self.file.write_at(bytes, offset).map_err(in_file(&self.path, offset))
+        // The beginning of another snapshot would fail the verification after the whole download.
+        if head.header.last_included != self.id.last_included {
+            return Ok(Leftover::Unusable);
+        }
+        let Ok(layout) = head.layout(&self.path, self.file_bytes) else {
+            return Ok(Leftover::Unusable);
         };
-        write(&head.to_bytes(), 0)?;
 
+        self.rewrite(&head.to_bytes(), 0)?;
+        self.resume_body(&head, layout)
+    }
+
+    /// Verifies and rewrites the chunks and the footer, up to the first invalid one.
+    fn resume_body(&self, head: &Head, layout: Layout) -> Result<Leftover, SnapshotError> {
         let mut chunks = Chunks::new(&self.path, layout, head.crc);
         loop {
             let start = chunks.next_start();
             match chunks.advance(&self.file) {
-                Ok(true) => write(chunks.chunk(), start)?,
+                Ok(true) => self.rewrite(chunks.chunk(), start)?,
                 Ok(false) => break,
-                Err(error) => {
-                    self.received = start;
-                    return Ok(is_data_error(&error));
-                }
+                Err(error) => return Ok(Leftover::after_error(&error, start)),
             }
         }
 
-        self.received = layout.footer_start;
-        let footer = head.footer(&self.file, &self.path, &layout);
-        match footer.and_then(|footer| chunks.check_end(&footer).map(|()| footer)) {
-            Ok(footer) => {
-                write(&footer.encode(head.crc), layout.footer_start)?;
-                self.received = self.file_bytes;
-                Ok(true)
-            }
-            Err(error) => Ok(is_data_error(&error)),
+        let footer = match head.footer(&self.file, &self.path, &layout) {
+            Ok(footer) => footer,
+            Err(error) => return Ok(Leftover::after_error(&error, layout.footer_start)),
+        };
+        if let Err(error) = chunks.check_end(&footer) {
+            return Ok(Leftover::after_error(&error, layout.footer_start));
         }
+
+        self.rewrite(&footer.encode(head.crc), layout.footer_start)?;
+        Ok(Leftover::ValidUpTo(self.file_bytes))
+    }
+
+    /// Writes verified bytes again. After a failed sync, the next one would otherwise skip them.
+    fn rewrite(&self, bytes: &[u8], offset: u64) -> Result<(), SnapshotError> {
+        self.file.write_at(bytes, offset).map_err(in_file(&self.path, offset))
+    }
+
+    /// Replaces the partial file with an empty one.
+    fn recreate(&mut self) -> Result<(), SnapshotError> {
+        self.disk.remove(&self.name).map_err(in_file(&self.path, 0))?;
+        self.file = self.disk.create(&self.name).map_err(in_file(&self.path, 0))?;
+        Ok(())
     }
 }
 
@@ -275,11 +312,6 @@ impl<D: Disk> fmt::Debug for SnapshotDownload<D> {
             .field("received", &self.received)
             .finish_non_exhaustive()
     }
-}
-
-/// Returns true if the error is about invalid or missing data rather than a failing disk.
-const fn is_data_error(error: &SnapshotError) -> bool {
-    !matches!(error, SnapshotError::Io { .. })
 }
 
 fn in_file(path: &str, offset: u64) -> impl FnOnce(io::Error) -> SnapshotError + '_ {

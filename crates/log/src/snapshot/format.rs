@@ -3,10 +3,12 @@
 //! This module does no I/O and checks only the format. The caller must check that the header names
 //! the expected cluster and last entry.
 
+use std::io;
+
 use quorate_raft::{EntryId, Index, Term};
 
 use crate::format::{field, put_u32, put_u64, u32_at, u64_at, wide};
-use crate::snapshot::error::SnapshotDamage;
+use crate::snapshot::error::{SnapshotDamage, SnapshotError};
 
 /// The current format version.
 const VERSION: u32 = 1;
@@ -130,6 +132,23 @@ pub(crate) struct Header {
 }
 
 impl Header {
+    /// Returns the header of a file with the metadata `meta`. Fails if no reader would accept it.
+    pub(crate) fn new(cluster: u64, last_included: EntryId, meta: &[u8]) -> io::Result<Self> {
+        let bytes = meta.len();
+        if bytes > SNAPSHOT_META_BYTES_MAX {
+            let what =
+                format!("the metadata has {bytes} bytes, more than {SNAPSHOT_META_BYTES_MAX}");
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, what));
+        }
+
+        Ok(Self {
+            cluster,
+            last_included,
+            meta_bytes: field(bytes),
+            meta_crc: crc32c::crc32c(meta),
+        })
+    }
+
     pub(crate) fn encode(&self) -> [u8; HEADER_BYTES] {
         let mut bytes = [0; HEADER_BYTES];
         bytes[0..8].copy_from_slice(&HEADER_MAGIC);
@@ -179,6 +198,16 @@ pub(crate) enum HeaderError {
     Damaged(SnapshotDamage),
     /// The header is valid, but its version is not supported.
     Version(u32),
+}
+
+impl HeaderError {
+    /// Returns the error for the file at `path`.
+    pub(crate) fn in_file(self, path: &str) -> SnapshotError {
+        match self {
+            Self::Damaged(what) => SnapshotError::damaged(path, 0, what),
+            Self::Version(version) => SnapshotError::Newer { file: path.to_owned(), version },
+        }
+    }
 }
 
 /// Fills in the header at the start of `chunk`. Returns the chunk's checksum, which seeds the

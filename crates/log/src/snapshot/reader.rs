@@ -15,9 +15,8 @@ use crate::format::{narrow, wide};
 use crate::options::Identity;
 use crate::snapshot::error::{SnapshotDamage, SnapshotError};
 use crate::snapshot::format::{
-    CHUNK_HEADER_BYTES, FOOTER_BYTES, FileId, Footer, HEADER_BYTES, Header, HeaderError, Layout,
-    NameKind, PAYLOAD_BYTES, SNAPSHOT_META_BYTES_MAX, check_chunk, file_name, parse_name,
-    stored_checksum,
+    CHUNK_HEADER_BYTES, FOOTER_BYTES, FileId, Footer, HEADER_BYTES, Header, Layout, NameKind,
+    PAYLOAD_BYTES, SNAPSHOT_META_BYTES_MAX, check_chunk, file_name, parse_name, stored_checksum,
 };
 
 /// A complete snapshot. It stays readable after its file is removed from the directory.
@@ -306,13 +305,9 @@ impl Head {
     pub(crate) fn read<F: DiskFile>(file: &F, path: &str) -> Result<Self, SnapshotError> {
         let mut bytes = [0; HEADER_BYTES];
         read_all(file, path, &mut bytes, 0)?;
-        let header = Header::decode(&bytes).map_err(|error| match error {
-            HeaderError::Damaged(what) => SnapshotError::damaged(path, 0, what),
-            HeaderError::Version(version) => {
-                SnapshotError::Newer { file: path.to_owned(), version }
-            }
-        })?;
+        let header = Header::decode(&bytes).map_err(|error| error.in_file(path))?;
 
+        // Without this limit, a forged header could cause an allocation of 4 GiB.
         let start = wide(HEADER_BYTES);
         if u64::from(header.meta_bytes) > wide(SNAPSHOT_META_BYTES_MAX) {
             return Err(SnapshotError::damaged(path, start, SnapshotDamage::Meta));

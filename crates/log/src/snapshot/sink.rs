@@ -8,10 +8,9 @@ use std::io::{self, Write};
 
 use quorate_raft::EntryId;
 
-use crate::format::{field, wide};
+use crate::format::wide;
 use crate::snapshot::format::{
-    CHUNK_HEADER_BYTES, FOOTER_BYTES, Footer, Header, Layout, PAYLOAD_BYTES,
-    SNAPSHOT_META_BYTES_MAX, seal_chunk,
+    CHUNK_HEADER_BYTES, FOOTER_BYTES, Footer, Header, Layout, PAYLOAD_BYTES, seal_chunk,
 };
 
 /// A streaming snapshot encoder. Write the body through [`Write`], then call [`Self::finish`]. The
@@ -33,28 +32,24 @@ pub struct SnapshotSink<W> {
 
 impl<W: Write> SnapshotSink<W> {
     /// Starts a snapshot that covers the entries up to `last_included`. `meta` is opaque metadata
-    /// of at most [`SNAPSHOT_META_BYTES_MAX`] bytes.
+    /// of at most [`crate::SNAPSHOT_META_BYTES_MAX`] bytes.
     ///
     /// # Errors
     /// Any error of `out`, or [`io::ErrorKind::InvalidInput`] if `meta` is too long.
     pub fn create(out: W, cluster: u64, last_included: EntryId, meta: &[u8]) -> io::Result<Self> {
-        if meta.len() > SNAPSHOT_META_BYTES_MAX {
-            let bytes = meta.len();
-            let bytes_max = SNAPSHOT_META_BYTES_MAX;
-            let what = format!("the metadata has {bytes} bytes, more than {bytes_max}");
-            return Err(io::Error::new(io::ErrorKind::InvalidInput, what));
-        }
-
-        let meta_bytes = field(meta.len());
-        let header = Header { cluster, last_included, meta_bytes, meta_crc: crc32c::crc32c(meta) };
+        let header = Header::new(cluster, last_included, meta)?;
         let bytes = header.encode();
         let header_crc = Header::checksum_of(&bytes);
 
-        let chunk = vec![0; CHUNK_HEADER_BYTES];
-        let chunks = 0;
-        let crc = header_crc;
-        let end = 0;
-        let mut sink = Self { out, header_crc, meta_bytes, chunk, chunks, crc, end };
+        let mut sink = Self {
+            out,
+            header_crc,
+            meta_bytes: header.meta_bytes,
+            chunk: vec![0; CHUNK_HEADER_BYTES],
+            chunks: 0,
+            crc: header_crc,
+            end: 0,
+        };
 
         sink.put(&bytes)?;
         sink.put(meta)?;

@@ -11,7 +11,7 @@ use quorate_raft::EntryId;
 use crate::format::{narrow, wide};
 use crate::snapshot::error::{SnapshotDamage, SnapshotError};
 use crate::snapshot::format::{
-    CHUNK_HEADER_BYTES, FOOTER_BYTES, Footer, HEADER_BYTES, Header, HeaderError, Layout,
+    CHUNK_HEADER_BYTES, FOOTER_BYTES, Footer, HEADER_BYTES, Header, Layout,
     SNAPSHOT_META_BYTES_MAX, check_chunk,
 };
 
@@ -48,21 +48,19 @@ impl<R: Read> SnapshotSource<R> {
     pub fn open(mut from: R, path: &str, file_bytes: u64) -> Result<Self, SnapshotError> {
         let mut bytes = [0; HEADER_BYTES];
         fill(&mut from, path, 0, &mut bytes)?;
-        let header = Header::decode(&bytes).map_err(|error| match error {
-            HeaderError::Damaged(what) => SnapshotError::damaged(path, 0, what),
-            HeaderError::Version(version) => {
-                SnapshotError::Newer { file: path.to_owned(), version }
-            }
-        })?;
+        let header = Header::decode(&bytes).map_err(|error| error.in_file(path))?;
 
+        // Without this limit, a forged header could cause an allocation of 4 GiB.
         let start = wide(HEADER_BYTES);
         let damaged = || SnapshotError::damaged(path, start, SnapshotDamage::Meta);
         if u64::from(header.meta_bytes) > wide(SNAPSHOT_META_BYTES_MAX) {
             return Err(damaged());
         }
-        let layout = Layout::of(header.meta_bytes, file_bytes);
-        let layout = layout
-            .ok_or_else(|| SnapshotError::damaged(path, file_bytes, SnapshotDamage::Length))?;
+
+        // A stream cannot seek to its footer, so the size must determine where the chunks end.
+        let Some(layout) = Layout::of(header.meta_bytes, file_bytes) else {
+            return Err(SnapshotError::damaged(path, file_bytes, SnapshotDamage::Length));
+        };
 
         let mut meta = vec![0; narrow(u64::from(header.meta_bytes))];
         fill(&mut from, path, start, &mut meta)?;
@@ -71,24 +69,18 @@ impl<R: Read> SnapshotSource<R> {
         }
 
         let header_crc = Header::checksum_of(&bytes);
-        let verified = 0;
-        let crc = header_crc;
-        let chunk = Vec::new();
-        let at = 0;
-        let path = path.to_owned();
-        let is_ended = false;
         Ok(Self {
             from,
-            path,
+            path: path.to_owned(),
             header,
             header_crc,
             meta,
             layout,
-            verified,
-            crc,
-            chunk,
-            at,
-            is_ended,
+            verified: 0,
+            crc: header_crc,
+            chunk: Vec::new(),
+            at: 0,
+            is_ended: false,
         })
     }
 

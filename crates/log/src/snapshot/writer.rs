@@ -7,13 +7,13 @@ use std::fmt;
 use std::io::{self, Write};
 
 use crate::disk::{Disk, DiskFile};
-use crate::format::{field, wide};
+use crate::format::wide;
 use crate::options::Identity;
 use crate::snapshot::directory::remove_where;
 use crate::snapshot::error::SnapshotError;
 use crate::snapshot::format::{
     CHUNK_HEADER_BYTES, FOOTER_BYTES, FileId, Footer, Header, Layout, NameKind, PAYLOAD_BYTES,
-    SNAPSHOT_META_BYTES_MAX, file_name, seal_chunk,
+    file_name, seal_chunk,
 };
 use crate::snapshot::reader::SnapshotFile;
 
@@ -51,7 +51,7 @@ pub struct SnapshotWriter<D: Disk> {
 
 impl<D: Disk> SnapshotWriter<D> {
     /// Starts a snapshot or a delta of a checkpoint. `meta` is opaque metadata of at
-    /// most [`SNAPSHOT_META_BYTES_MAX`] bytes.
+    /// most [`crate::SNAPSHOT_META_BYTES_MAX`] bytes.
     ///
     /// No other writer may be active for the same `id`.
     ///
@@ -64,26 +64,15 @@ impl<D: Disk> SnapshotWriter<D> {
         meta: &[u8],
     ) -> io::Result<Self> {
         let id = id.into();
-        if meta.len() > SNAPSHOT_META_BYTES_MAX {
-            let bytes = meta.len();
-            let bytes_max = SNAPSHOT_META_BYTES_MAX;
-            let what = format!("the metadata has {bytes} bytes, more than {bytes_max}");
-            return Err(io::Error::new(io::ErrorKind::InvalidInput, what));
-        }
+        let header = Header::new(identity.cluster, id.last_included, meta)?;
+        let bytes = header.encode();
+        let header_crc = Header::checksum_of(&bytes);
 
+        // Creating a file never truncates it, so a longer leftover would extend past the footer.
         remove_where(disk, |kind, other| kind == NameKind::Temporary && other == id)?;
         let name = file_name(NameKind::Temporary, id);
         let path = disk.path_of(&name);
         let file = disk.create(&name).map_err(|error| SnapshotError::io(&path, 0, error))?;
-
-        let header = Header {
-            cluster: identity.cluster,
-            last_included: id.last_included,
-            meta_bytes: field(meta.len()),
-            meta_crc: crc32c::crc32c(meta),
-        };
-        let bytes = header.encode();
-        let header_crc = Header::checksum_of(&bytes);
 
         let mut writer = Self {
             disk: disk.clone(),
@@ -102,6 +91,7 @@ impl<D: Disk> SnapshotWriter<D> {
             is_renamed: false,
         };
 
+        // If this write fails, dropping the writer removes the file.
         writer.put(&[&bytes[..], meta].concat())?;
         Ok(writer)
     }

@@ -75,7 +75,7 @@ fn a_log_opens_after_its_snapshot_with_all_later_entries_or_not_at_all() {
 fn a_salvage_changes_nothing_and_reports_every_loss() {
     let (disk, held) = closed_log();
     let files =
-        |disk: &MemDisk| Vec::from_iter(disk.list().unwrap().iter().map(|it| disk.content(it)));
+        |disk: &MemDisk| Vec::from_iter(disk.list().unwrap().iter().map(|name| disk.content(name)));
 
     for (damaged, position) in damaged_copies(&disk) {
         let before = files(&damaged);

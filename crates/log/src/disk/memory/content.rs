@@ -140,9 +140,11 @@ impl Content {
             return false;
         }
 
+        // The byte may be one of the trailing zeros, which are not stored.
         self.held.resize(self.held.len().max(offset + 1), 0);
         self.held[offset] ^= mask;
 
+        // A crash may restore any other version of the sector, and that must not undo the damage.
         let sector = offset / SECTOR_BYTES;
         if let Some(last) = self.stale.get_mut(&sector) {
             last[offset % SECTOR_BYTES] ^= mask;

@@ -180,16 +180,10 @@ impl Faults {
         bytes: usize,
         length: usize,
     ) -> Option<usize> {
-        let mut due = None;
-        for (at, (skip, _)) in self.silent.iter_mut().enumerate() {
-            match skip.checked_sub(1) {
-                Some(left) => *skip = left,
-                None => due = due.or(Some(at)),
-            }
-        }
-        let Some(at) = due else { return Some(offset) };
+        let Some(at) = self.count_down_silent() else { return Some(offset) };
 
-        let target = match self.silent[at].1 {
+        let (_, fault) = self.silent[at];
+        let target = match fault {
             SilentFault::Lost => None,
             SilentFault::Misdirected { by } => match misdirect(by, offset, bytes, length) {
                 Some(target) => Some(target),
@@ -200,6 +194,15 @@ impl Faults {
 
         self.silent.remove(at);
         target
+    }
+
+    /// Advances the silent faults by one write. Returns the position of the oldest one that is due.
+    fn count_down_silent(&mut self) -> Option<usize> {
+        let due = self.silent.iter().position(|&(skip, _)| skip == 0);
+        for (skip, _) in &mut self.silent {
+            *skip = skip.saturating_sub(1);
+        }
+        due
     }
 
     /// Returns the length, at most `length`, to which a file of `held` bytes may grow.

@@ -447,7 +447,8 @@ impl State {
         self.faults.as_mut().map_or(Ok(()), |faults| faults.on_operation(kind))
     }
 
-    /// Writes to a file, applying the injected faults.
+    /// Writes to a file, applying the injected faults. `begun` has the fault of this operation, if
+    /// one is due.
     fn write(
         &mut self,
         file: usize,
@@ -458,11 +459,14 @@ impl State {
         let content = Arc::make_mut(&mut self.files[file]);
         let faults = self.faults.get_or_insert_default();
 
+        // A real write can fail halfway, so callers must cope with a partial one.
         let wanted = match begun {
             Ok(()) => bytes.len(),
             Err(_) if faults.has_no_power() => 0,
             Err(_) => bytes.len() / 2,
         };
+
+        // A full disk still accepts the bytes that fit.
         let held = content.length();
         let granted = faults.grant(held, offset + wanted).saturating_sub(offset);
         let bytes = &bytes[..granted];
@@ -471,6 +475,7 @@ impl State {
             return result;
         }
 
+        // A silent fault waits for a write that reports success, or it would not be silent.
         let target = match result {
             Ok(()) => faults.write_offset(offset, granted, held),
             Err(_) => Some(offset),
