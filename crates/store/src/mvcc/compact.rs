@@ -10,6 +10,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use crate::mvcc::history::{Position, Update};
 use crate::mvcc::leaf::Removed;
+use crate::mvcc::tree::Tree;
 use crate::mvcc::version::Version;
 use crate::mvcc::{Shared, Versions};
 use crate::values::ValueSize;
@@ -33,6 +34,11 @@ impl Floor {
     pub(crate) fn new(revision: i64, stored: i64) -> Self {
         let tombstones_after = if stored == 0 { revision } else { stored.min(revision) };
         Self { revision, tombstones_after }
+    }
+
+    /// Returns whether the next delta needs this tombstone, even if it is compacted.
+    fn retains_tombstone(self, tombstone: &Version) -> bool {
+        self.tombstones_after < tombstone.revision()
     }
 }
 
@@ -86,12 +92,19 @@ pub(crate) struct Compactor {
     target: Floor,
     /// The floor up to which compaction is complete.
     done: Floor,
-    /// The floor of the current pass, and the number of its next change.
-    pass: Option<(Floor, u64)>,
+    pass: Option<Pass>,
     /// The compacted tombstones that the next delta needs, oldest first.
     tombstones: VecDeque<Version>,
     /// False while the history keeps compacted changes for watchers.
     is_trimmed: bool,
+}
+
+/// One pass over the changes up to a floor.
+#[derive(Clone, Copy, Debug)]
+struct Pass {
+    floor: Floor,
+    /// The number of the next change.
+    number: u64,
 }
 
 impl Compactor {
@@ -116,14 +129,9 @@ impl Compactor {
     /// Frees a bounded number of versions that no view can read. Returns whether more work may
     /// remain.
     pub(crate) fn step(&mut self, shared: &Shared) -> bool {
-        if self.pass.is_none() && self.done < self.target {
-            let floor = shared.floor(self.target);
-            if self.done < floor {
-                self.pass = Some((floor, self.first_number(shared, floor)));
-                shared.retained.sweep();
-            }
-        }
+        self.maybe_begin_pass(shared);
 
+        // Most calls have no work, and must not block the readers with the lock.
         let has_pass = self.pass.is_some();
         if !has_pass && self.is_trimmed {
             return false;
@@ -131,25 +139,33 @@ impl Compactor {
 
         let mut versions = shared.write();
         let mut removed = Removed::default();
-        let steps =
-            (0..STEP_UPDATES).take_while(|_| self.free(&mut versions, &mut removed)).count();
-        versions.status.remove(&removed);
-        for version in &removed.list {
-            versions.status.large -= ValueSize::of(version, shared.inline_bytes_max);
-            if version.is_stub() {
-                versions.files.remove_stub(version);
-            }
-        }
+        let steps = self.free_some(&mut versions, &mut removed);
+        subtract(&mut versions, &removed, shared.inline_bytes_max);
 
-        // The history can be behind the tree, so it must be faster.
+        // Watchers can hold the history back. At the pace of the tree, it would never catch up.
         let trimmed = versions.history.trim(2 * STEP_UPDATES);
         self.is_trimmed = versions.history.is_trimmed();
         drop(versions);
 
+        // This frees the memory of the versions, which is too slow to do under the lock.
         shared.retained.keep_shared(removed.list);
         shared.activity.freed.add(removed.versions.unsigned_abs());
         shared.activity.read_steps.add((steps + trimmed) as u64);
         has_pass || 0 < trimmed
+    }
+
+    /// Begins a pass, unless one is running or no further version can be freed.
+    fn maybe_begin_pass(&mut self, shared: &Shared) {
+        if self.pass.is_some() || self.target <= self.done {
+            return;
+        }
+
+        // An open view may still read versions below the target.
+        let floor = shared.floor(self.target);
+        if self.done < floor {
+            self.pass = Some(Pass { floor, number: self.first_number(shared, floor) });
+            shared.retained.sweep();
+        }
     }
 
     /// Returns the number of the first change that a pass must visit. A compaction keeps the
@@ -159,50 +175,78 @@ impl Compactor {
         shared.read().history.find(Position::start_of(revision))
     }
 
+    /// Frees the garbage of up to [`STEP_UPDATES`] changes, and returns their number.
+    fn free_some(&mut self, versions: &mut Versions, removed: &mut Removed) -> usize {
+        for count in 0..STEP_UPDATES {
+            let has_freed = self.free(versions, removed);
+            if !has_freed {
+                return count;
+            }
+        }
+        STEP_UPDATES
+    }
+
     /// Frees the garbage of one change. Returns false if the pass has ended.
     fn free(&mut self, versions: &mut Versions, removed: &mut Removed) -> bool {
         let Versions { tree, history, .. } = versions;
-        let Some((floor, number)) = &mut self.pass else { return false };
+        let Some(Pass { floor, number }) = self.pass else { return false };
 
-        // A floor just after the change limits the work, even for a key with many versions.
-        let mut compact = |version: &Version| {
-            let revision = floor.revision.min(version.revision() + 1);
-            let key = version.key_bytes();
-            let floor = Floor { revision, ..*floor };
-            tree.edit(key, |leaf| leaf.compact(key, floor, removed));
-        };
-
-        let is_needed = |tombstone: &Version| floor.tombstones_after < tombstone.revision();
-        if let Some(tombstone) = self.tombstones.pop_front_if(|oldest| !is_needed(oldest)) {
-            compact(&tombstone);
+        // No pass revisits the change of a retained tombstone, so only this queue can free it.
+        let expired = self.tombstones.pop_front_if(|oldest| !floor.retains_tombstone(oldest));
+        if let Some(tombstone) = expired {
+            compact_key(tree, &tombstone, floor, removed);
             return true;
         }
 
-        let update = history.get(*number);
-        let Some(Update { version, previous }) =
-            update.filter(|update| update.version.revision() <= floor.revision)
-        else {
-            self.tombstones.shrink_to(2 * self.tombstones.len());
-            self.done = *floor;
-            self.pass = None;
+        let update = history.get(number).filter(|next| next.version.revision() <= floor.revision);
+        let Some(Update { version, previous }) = update else {
+            self.finish_pass(floor);
             return false;
         };
 
-        // Only the creation of a key leaves no garbage.
-        if previous.is_some() || version.is_tombstone() || version.revision() == self.done.revision
-        {
-            compact(version);
+        // Only the creation of a key leaves no garbage. A change at the last floor may merely look
+        // like one, because the history drops its previous version.
+        let is_at_last_floor = version.revision() == self.done.revision;
+        if previous.is_some() || version.is_tombstone() || is_at_last_floor {
+            compact_key(tree, version, floor, removed);
         }
 
+        // A change at the floor stays in the history, because a watcher may start there.
         if version.revision() < floor.revision {
             removed.usage.add_update(version);
-            if version.is_tombstone() && is_needed(version) {
+            if version.is_tombstone() && floor.retains_tombstone(version) {
                 self.tombstones.push_back(version.clone());
             }
         }
 
-        *number += 1;
-        history.release(*number, floor.revision);
+        self.pass = Some(Pass { floor, number: number + 1 });
+        history.release(number + 1, floor.revision);
         true
+    }
+
+    fn finish_pass(&mut self, floor: Floor) {
+        // A large delete must not leave its capacity behind.
+        self.tombstones.shrink_to(2 * self.tombstones.len());
+        self.done = floor;
+        self.pass = None;
+    }
+}
+
+/// Removes the versions of a key that its change `version` has made unreadable at `floor`.
+fn compact_key(tree: &mut Tree, version: &Version, floor: Floor, removed: &mut Removed) {
+    // A floor just after the change limits the work, even for a key with many versions.
+    let floor = Floor { revision: floor.revision.min(version.revision() + 1), ..floor };
+    let key = version.key_bytes();
+    tree.edit(key, |leaf| leaf.compact(key, floor, removed));
+}
+
+/// Subtracts the removed versions from the sizes of the store and of its value files.
+fn subtract(versions: &mut Versions, removed: &Removed, inline_bytes_max: usize) {
+    versions.status.remove(removed);
+    for version in &removed.list {
+        versions.status.large -= ValueSize::of(version, inline_bytes_max);
+        if version.is_stub() {
+            versions.files.remove_stub(version);
+        }
     }
 }

@@ -203,9 +203,10 @@ impl History {
         let mut high = self.end;
         while low < high {
             let middle = low.midpoint(high);
-            match self.get(middle).expect("the change exists").is_before(position) {
-                true => low = middle + 1,
-                false => high = middle,
+            if self.get(middle).expect("the change exists").is_before(position) {
+                low = middle + 1;
+            } else {
+                high = middle;
             }
         }
         low
@@ -236,18 +237,18 @@ impl History {
             let update = self.get(number).expect("the change exists");
             let version = replacement(&update.version);
             let previous = update.previous.as_ref().and_then(&replacement);
+
+            // Changing a chunk copies it if a reader shares it, so unaffected changes are skipped.
             if version.is_none() && previous.is_none() {
                 continue;
             }
 
-            let chunk = self.chunk_of(number);
-            let slot = &mut Arc::make_mut(&mut self.chunks[chunk]).0[slot_of(number)];
-            let update = slot.get_mut().expect("the change exists");
+            let update = self.slot_mut(number).get_mut().expect("the change exists");
             if let Some(version) = version {
                 update.version = version;
             }
-            if previous.is_some() {
-                update.previous = previous;
+            if let Some(previous) = previous {
+                update.previous = Some(previous);
             }
         }
     }
@@ -274,24 +275,33 @@ impl History {
     fn trim_one(&mut self) -> Option<()> {
         let number = self.trimmed;
         let revision = self.get(number).filter(|_| !self.is_trimmed())?.version.revision();
-        if self.recent.is_some_and(|it| it.first <= number || it.dispatched < revision) {
+        if self.is_kept_for_watchers(number, revision) {
             return None;
         }
 
-        let chunk = self.chunk_of(number);
-        let slot = &mut Arc::make_mut(&mut self.chunks[chunk]).0[slot_of(number)];
         self.trimmed += 1;
         if revision < self.floor {
-            slot.take();
+            self.slot_mut(number).take();
             self.first = number + 1;
             self.oldest = self.oldest.max(revision + 1);
             self.chunks.pop_front_if(|_| slot_of(number + 1) == 0);
         } else {
             // A watcher may start at the compacted revision.
-            slot.get_mut()?.previous = None;
+            self.slot_mut(number).get_mut()?.previous = None;
         }
 
         Some(())
+    }
+
+    /// Returns whether a change is recent or undispatched while a stream is open.
+    fn is_kept_for_watchers(&self, number: u64, revision: i64) -> bool {
+        self.recent.is_some_and(|recent| recent.first <= number || recent.dispatched < revision)
+    }
+
+    /// Returns the slot of a change. Copies its chunk first if a reader shares it.
+    fn slot_mut(&mut self, number: u64) -> &mut OnceLock<Update> {
+        let chunk = self.chunk_of(number);
+        &mut Arc::make_mut(&mut self.chunks[chunk]).0[slot_of(number)]
     }
 
     fn push(&mut self, update: Update) {

@@ -210,6 +210,7 @@ impl Leaf {
         steps: &mut usize,
         visitor: &mut impl Visitor,
     ) -> ControlFlow<()> {
+        // The summary counts all keys in their newest state, so it is wrong for any other scan.
         if self.summary.newest <= revision && span.is_all() && visitor.counts_only() {
             visitor.count(self.summary.live);
             return ControlFlow::Continue(());
@@ -217,10 +218,7 @@ impl Leaf {
 
         let slots = self.slots_at(span, revision);
         if !visitor.counts_only() {
-            // This loop lets the cache misses of the records overlap. The visits cannot do that.
-            let live = slots.intersection(self.live).iter(direction);
-            let records = live.map(|at| self.entries[at].newest.checksum());
-            std::hint::black_box(records.fold(0, u32::wrapping_add));
+            self.prefetch(slots, direction);
         }
 
         for at in slots.iter(direction) {
@@ -230,6 +228,7 @@ impl Leaf {
                 visitor.on_changed(self.key(at))?;
             }
 
+            // The visitor may reach its limit within this leaf, so it is asked for each key.
             let Some(version) = entry.at(revision) else { continue };
             if visitor.counts_only() {
                 visitor.count(1);
@@ -239,6 +238,15 @@ impl Leaf {
         }
 
         ControlFlow::Continue(())
+    }
+
+    /// Loads the live records among `slots` into the processor's cache. The misses of this short
+    /// loop overlap, whereas the visits would wait for each one in turn.
+    #[inline]
+    fn prefetch(&self, slots: SlotSet, direction: Direction) {
+        let live = slots.intersection(self.live).iter(direction);
+        let records = live.map(|at| self.entries[at].newest.checksum());
+        std::hint::black_box(records.fold(0, u32::wrapping_add));
     }
 
     /// Returns a copy with only the versions that a scan visits.
@@ -311,12 +319,13 @@ impl Leaf {
         budget: &mut usize,
         visitor: &mut impl HistoryVisitor,
     ) -> Option<WalkCursor> {
+        // A skipped leaf costs a unit too. One step could otherwise cross the whole tree.
         if self.summary.newest <= revisions.after {
             *budget -= 1;
             return None;
         }
 
-        let start = self.find(&from.key).unwrap_or_else(|slot| slot);
+        let start = self.lower_bound(&from.key);
         for at in start..self.entries.len() {
             let key = self.key(at);
             let entry = &self.entries[at];
@@ -337,12 +346,15 @@ impl Leaf {
                 visitor.key(key, needed.len());
             }
 
-            for at in needed.start + visited..needed.end {
+            // One key may have any number of versions, so the walk can also pause between them.
+            for offset in visited..needed.len() {
                 if *budget == 0 {
-                    return Some(WalkCursor { key: key.into(), visited: at - needed.start });
+                    return Some(WalkCursor { key: key.into(), visited: offset });
                 }
-                let flow = visitor.version(entry.version(at));
-                *budget = if flow.is_break() { 0 } else { *budget - 1 };
+                match visitor.version(entry.version(needed.start + offset)) {
+                    ControlFlow::Continue(()) => *budget -= 1,
+                    ControlFlow::Break(()) => *budget = 0,
+                }
             }
         }
 
@@ -358,20 +370,23 @@ impl Leaf {
         budget: &mut usize,
         earliest: &mut EarliestChanges,
     ) -> Searched {
-        let start = self.find(&from.key).unwrap_or_else(|slot| slot);
+        let start = self.lower_bound(&from.key);
         for at in start..self.entries.len() {
             let key = self.key(at);
             if !span.reaches(key) {
                 return Searched::Ended;
             }
 
+            // The cursor's position applies only to its own key. For any other key, it would skip
+            // the earlier changes.
             let position = if key == &*from.key { from.position } else { earliest.from() };
             if *budget == 0 {
                 return Searched::Paused(SearchCursor { key: key.into(), position });
             }
 
             *budget -= 1;
-            if let Some(position) = self.entries[at].changes(position, budget, earliest) {
+            let paused_at = self.entries[at].changes(position, budget, earliest);
+            if let Some(position) = paused_at {
                 return Searched::Paused(SearchCursor { key: key.into(), position });
             }
         }
@@ -409,7 +424,7 @@ impl Leaf {
     /// Relocates the oldest version of each key, starting at `from`. Only that version can have
     /// survived a compaction. If the `budget` of bytes runs out, returns the key to resume at.
     pub(crate) fn defragment(&mut self, from: &[u8], budget: &mut usize) -> Option<Box<[u8]>> {
-        for at in self.find(from).unwrap_or_else(|slot| slot)..self.entries.len() {
+        for at in self.lower_bound(from)..self.entries.len() {
             if *budget == 0 {
                 return Some(self.key(at).into());
             }
@@ -442,6 +457,11 @@ impl Leaf {
         Err(low)
     }
 
+    /// Returns the first slot whose key is not below `key`.
+    fn lower_bound(&self, key: &[u8]) -> usize {
+        self.find(key).unwrap_or_else(|slot| slot)
+    }
+
     /// Returns the key in slot `at`.
     pub(crate) fn key(&self, at: usize) -> &[u8] {
         &self.keys[self.key_start(at)..self.key_end(at)]
@@ -468,7 +488,7 @@ impl Leaf {
         let start = first.unwrap_or_else(|slot| slot);
         let end = match span.end {
             End::One => start + usize::from(first.is_ok()),
-            End::Before(end) => self.find(end).unwrap_or_else(|slot| slot),
+            End::Before(end) => self.lower_bound(end),
             End::Open => self.entries.len(),
         };
         start..end
@@ -616,14 +636,11 @@ impl Entry {
         budget: &mut usize,
         earliest: &mut EarliestChanges,
     ) -> Option<Position> {
-        let older = self.older.as_ref();
-        let count = older.map_or(0, |older| older.len()) + 1;
-        let is_before = |version: &Version| version.position() < from;
-        let first = older.map_or(0, |older| older.partition_point(is_before));
-
-        for at in (first..count).skip_while(|at| is_before(self.version(*at))) {
+        for at in self.offsets_from(from) {
             let version = self.version(at);
             let position = version.position();
+
+            // The end moves closer as the collector fills, so it cannot be computed in advance.
             if earliest.end() <= position {
                 return None;
             }
@@ -636,6 +653,19 @@ impl Entry {
         }
 
         None
+    }
+
+    /// Returns the offsets of the versions at or after `from`.
+    fn offsets_from(&self, from: Position) -> Range<usize> {
+        let is_before = |version: &Version| version.position() < from;
+        if is_before(&self.newest) {
+            return 0..0;
+        }
+
+        match &self.older {
+            Some(older) => older.partition_point(is_before)..older.len() + 1,
+            None => 0..1,
+        }
     }
 
     /// Returns the number of versions that a compaction might remove.

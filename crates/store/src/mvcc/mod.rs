@@ -155,6 +155,7 @@ impl Shared {
     pub(crate) fn new(value_limits: ValueLimits) -> Self {
         let versions = Versions {
             tree: Tree::new(),
+            // As in etcd, a new store is at revision 1, and -1 means that it was never compacted.
             status: Status::empty(1, -1),
             hash: StateHash::new(),
             stored: 0,
@@ -241,30 +242,42 @@ impl Shared {
     pub(crate) fn replace(&self, keys: Keys, leases: Option<LeaseTable>) {
         let Keys { tree, history, files, status, hash } = keys;
         let mut versions = self.write();
-        let leases = leases.map(|leases| versions.leases.replace(leases));
+        let old_leases = leases.map(|leases| versions.leases.replace(leases));
 
         // Older deltas may have brought whole versions, although the files have their values too.
         versions.evicted = if status.large.memory == 0 { files.through() } else { 0 };
-        let mut old = Some(Replaced {
+
+        let old = Replaced {
             tree: std::mem::replace(&mut versions.tree, tree),
             files: std::mem::replace(&mut versions.files, Arc::new(files)),
-        });
+        };
+        let old_history = versions.history.replace(history);
         versions.status = status;
         versions.hash = hash;
-        versions.stored = 0;
-        let history = versions.history.replace(history);
 
+        // The deltas of the old state are no basis for the next one.
+        versions.stored = 0;
+
+        let unused_tree = self.end_epoch(&mut versions, old);
+        drop(versions);
+
+        // Freeing a large state is slow, so do it outside the lock.
+        drop(unused_tree);
+        drop(old_history);
+        drop(old_leases);
+    }
+
+    /// Starts the next epoch. Keeps the `old` tree if views still read it, or else returns it.
+    fn end_epoch(&self, versions: &mut Versions, old: Replaced) -> Option<Replaced> {
         let mut pins = self.pins();
         let epoch = pins.epoch;
-        if let Some(old) = old.take_if(|_| pins.lowest(epoch).is_some()) {
-            versions.replaced.insert(epoch, old);
-        }
         pins.epoch += 1;
 
-        drop(pins);
-        drop(versions);
-        // Freeing a large tree is slow, so do it outside the lock.
-        drop((old, history, leases));
+        if pins.lowest(epoch).is_none() {
+            return Some(old);
+        }
+        versions.replaced.insert(epoch, old);
+        None
     }
 
     pub(crate) fn open_views(&self) -> usize {

@@ -98,6 +98,15 @@ impl Default for Body {
 }
 
 impl Node {
+    /// Creates the node of a leaf, which must not be empty.
+    fn leaf(leaf: Leaf) -> Self {
+        Self {
+            fence: leaf.key(0).into(),
+            summary: leaf.summary(),
+            body: Body::Leaf(Arc::new(leaf)),
+        }
+    }
+
     /// Creates a branch. `children` must not be empty.
     pub(super) fn branch(children: Vec<Self>) -> Self {
         let summary = children.iter().map(|child| child.summary).collect();
@@ -134,17 +143,15 @@ impl Node {
     ) -> Option<Self> {
         let children = match &mut self.body {
             Body::Leaf(leaf) => {
+                // A reader may be scanning this leaf without the lock, and then keeps the old copy.
                 let upper = change(Arc::make_mut(leaf));
                 self.summary = leaf.summary();
-                return upper.map(|upper| Self {
-                    fence: upper.key(0).into(),
-                    summary: upper.summary(),
-                    body: Body::Leaf(Arc::new(upper)),
-                });
+                return upper.map(Self::leaf);
             }
             Body::Branch(children) => children,
         };
 
+        // Only the difference is applied, because summing all children would slow each write.
         let at = key.map_or(children.len() - 1, |key| slot(children, key));
         let before = children[at].summary;
         let upper = children[at].edit(key, change);
@@ -154,6 +161,7 @@ impl Node {
             self.summary.add(upper.summary);
             children.insert(at + 1, upper);
         } else if children[at].summary.keys == 0 {
+            // Sparse nodes are never merged, so empty ones would otherwise accumulate.
             children.remove(at);
         }
 
@@ -161,6 +169,7 @@ impl Node {
             return None;
         }
 
+        // With ascending keys, the lower half never grows again and would waste its capacity.
         let upper = Self::branch(children.split_off(children.len() / 2));
         children.shrink_to_fit();
         self.summary = children.iter().map(|child| child.summary).collect();

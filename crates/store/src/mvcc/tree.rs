@@ -119,56 +119,15 @@ impl Tree {
     /// visits them without the lock.
     pub(crate) fn scan<'s>(
         &self,
-        Scan { span, direction, revision }: Scan<'s>,
+        scan: Scan<'s>,
         shares: bool,
         visitor: &mut impl Visitor,
     ) -> Scanned<'s> {
-        let mut scanned = Scanned::default();
-        let mut visited = 0;
-        let Scanned { shared, rest, steps } = &mut scanned;
-
-        self.root.traverse(span, direction, &mut |node, span| {
-            *steps += 1;
-            let Summary { live, newest, .. } = node.summary;
-            if newest <= revision && live == 0 {
-                return Next::Skip;
-            }
-            if newest <= revision && span.is_all() && visitor.counts_only() {
-                visitor.count(live);
-                return Next::Skip;
-            }
-
-            let Body::Leaf(leaf) = &node.body else { return Next::Enter };
-            let scan = Scan { span, direction, revision };
-            let is_slow = visitor.is_slow();
-            let is_shared = (shares || is_slow) && leaf.is_cheap_to_copy();
-            // A visit under the lock must not overtake the shared leaves.
-            let is_next = is_slow || shared.is_empty();
-            if shared.len() == EXCERPT_LEAVES || !(is_shared || is_next && visited < SCAN_LEAVES) {
-                let Some(edge) = leaf.edge(scan) else { return Next::Skip };
-                *steps += edge.len() / STEP_BYTES;
-                *rest = Some(edge);
-                return Next::Stop;
-            }
-
-            if is_shared {
-                shared.push((Arc::clone(leaf), span));
-                return Next::Skip;
-            }
-
-            visited += 1;
-            if is_slow {
-                let copy = leaf.copy_for(scan);
-                *steps += copy.summary().key_bytes / STEP_BYTES;
-                shared.push((Arc::new(copy), span));
-                return Next::Skip;
-            }
-
-            let flow = leaf.scan(scan, steps, visitor);
-            if flow.is_break() { Next::Stop } else { Next::Skip }
+        let mut scanner = Scanner { shares, locked_leaves: 0, scanned: Scanned::default() };
+        self.root.traverse(scan.span, scan.direction, &mut |node, span| {
+            scanner.on_node(node, Scan { span, ..scan }, visitor)
         });
-
-        scanned
+        scanner.scanned
     }
 
     /// Returns the summary of `span`, from its beginning in `direction` up to `live_max` live keys.
@@ -229,29 +188,35 @@ impl Tree {
         steps: &mut usize,
     ) -> Option<SearchCursor> {
         let mut budget = SCAN_STEP;
-        let mut next = None;
-        let mut is_ended = false;
+        let mut searched = Searched::EndOfLeaf;
         let rest = span.rest(Direction::Ascending, &from.key);
 
         self.root.traverse(rest, Direction::Ascending, &mut |node, _| {
             *steps += 1;
+
+            // Without this shortcut, a few changes in a wide range would cost a visit of each key.
             if node.summary.newest < earliest.from().revision {
                 return Next::Skip;
             }
-            let Body::Leaf(leaf) = &node.body else { return Next::Enter };
-            match leaf.changes(from, span, &mut budget, earliest) {
-                Searched::Ended => is_ended = true,
-                Searched::Paused(cursor) => next = Some(cursor),
-                Searched::EndOfLeaf => return Next::Skip,
-            }
-            Next::Stop
-        });
 
+            let Body::Leaf(leaf) = &node.body else { return Next::Enter };
+            searched = leaf.changes(from, span, &mut budget, earliest);
+            match searched {
+                Searched::EndOfLeaf => Next::Skip,
+                Searched::Ended | Searched::Paused(_) => Next::Stop,
+            }
+        });
         *steps += SCAN_STEP - budget;
-        next.or_else(|| {
-            let end = self.end.as_deref().filter(|end| !is_ended && span.reaches(end))?;
-            Some(SearchCursor { key: end.into(), position: earliest.from() })
-        })
+
+        match searched {
+            Searched::Ended => None,
+            Searched::Paused(cursor) => Some(cursor),
+            // If this tree is an excerpt, the span may continue after its last leaf.
+            Searched::EndOfLeaf => {
+                let end = self.end.as_deref().filter(|end| span.reaches(end))?;
+                Some(SearchCursor { key: end.into(), position: earliest.from() })
+            }
+        }
     }
 
     /// Relocates a bounded number of versions, starting at `from`. Returns the key to resume at.
@@ -288,6 +253,101 @@ impl Tree {
         {
             self.root = children.remove(0);
         }
+    }
+}
+
+/// One bounded part of a scan, which runs under the lock.
+struct Scanner<'s> {
+    /// True if leaves are left to the caller wherever possible.
+    shares: bool,
+    /// The number of leaves that were visited or copied under the lock.
+    locked_leaves: usize,
+    scanned: Scanned<'s>,
+}
+
+/// The way in which a scan reads a leaf.
+enum Access {
+    /// The caller visits the leaf itself, after it has released the lock.
+    Share,
+    /// The caller visits a copy of the needed versions, after it has released the lock.
+    Copy,
+    /// The keys are visited under the lock.
+    Visit,
+    /// The leaf is left to the next part of the scan.
+    Postpone,
+}
+
+impl<'s> Scanner<'s> {
+    fn on_node(&mut self, node: &Node, scan: Scan<'s>, visitor: &mut impl Visitor) -> Next {
+        self.scanned.steps += 1;
+
+        // A summary describes the newest state, so it is wrong for a scan before its last change.
+        let Summary { live, newest, .. } = node.summary;
+        if newest <= scan.revision {
+            if live == 0 {
+                return Next::Skip;
+            }
+            if scan.span.is_all() && visitor.counts_only() {
+                visitor.count(live);
+                return Next::Skip;
+            }
+        }
+
+        match &node.body {
+            Body::Branch(_) => Next::Enter,
+            Body::Leaf(leaf) => self.on_leaf(leaf, scan, visitor),
+        }
+    }
+
+    /// Reads a leaf, or ends this part before it. Copied keys count as steps, as they may be long.
+    fn on_leaf(&mut self, leaf: &Arc<Leaf>, scan: Scan<'s>, visitor: &mut impl Visitor) -> Next {
+        match self.choose_access(leaf, visitor.is_slow()) {
+            Access::Share => {
+                self.scanned.shared.push((Arc::clone(leaf), scan.span));
+                Next::Skip
+            }
+            Access::Copy => {
+                self.locked_leaves += 1;
+                let copy = leaf.copy_for(scan);
+                self.scanned.steps += copy.summary().key_bytes / STEP_BYTES;
+                self.scanned.shared.push((Arc::new(copy), scan.span));
+                Next::Skip
+            }
+            Access::Visit => {
+                self.locked_leaves += 1;
+                let flow = leaf.scan(scan, &mut self.scanned.steps, visitor);
+                if flow.is_break() { Next::Stop } else { Next::Skip }
+            }
+            Access::Postpone => {
+                // The tree may change before the next part, so that part resumes at a key.
+                let Some(edge) = leaf.edge(scan) else { return Next::Skip };
+                self.scanned.steps += edge.len() / STEP_BYTES;
+                self.scanned.rest = Some(edge);
+                Next::Stop
+            }
+        }
+    }
+
+    fn choose_access(&self, leaf: &Leaf, is_visitor_slow: bool) -> Access {
+        if self.scanned.shared.len() == EXCERPT_LEAVES {
+            return Access::Postpone;
+        }
+
+        // The writer copies a shared leaf before a change, so a long history would delay it.
+        if (self.shares || is_visitor_slow) && leaf.is_cheap_to_copy() {
+            return Access::Share;
+        }
+
+        // The writer waits for all other kinds of access, so they must be few and quick.
+        if SCAN_LEAVES <= self.locked_leaves {
+            return Access::Postpone;
+        }
+        if is_visitor_slow {
+            return Access::Copy;
+        }
+
+        // A visit under the lock would overtake the shared leaves, and break the order of the keys.
+        if self.scanned.shared.is_empty() { Access::Visit } else { Access::Postpone }
     }
 }
 
