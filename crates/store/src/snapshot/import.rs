@@ -6,7 +6,7 @@
 //! The records have the order of value files, so the large values stream into a spool.
 
 use std::collections::BTreeMap;
-use std::io;
+use std::io::{self, Read};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -17,6 +17,7 @@ use super::write::{Page, Pages};
 use super::{NUMBER_MAX, Preamble, RestoreError};
 use crate::hash::StateHash;
 use crate::lease::Lease;
+use crate::mvcc::history::Position;
 use crate::mvcc::leaf::Revisions;
 use crate::mvcc::version::{Fields, Version};
 use crate::values::write::new_file;
@@ -26,8 +27,8 @@ use crate::{MemorySpool, Record, Spool, Store, ValueFiles, ValueLimits};
 #[derive(Debug)]
 pub struct Import {
     compacted: i64,
-    /// The revision and sub-revision of the last record.
-    last: (i64, i64),
+    /// The position of the last record.
+    last: Position,
     hash: StateHash,
     versions: Vec<Version>,
     leases: BTreeMap<i64, Lease>,
@@ -69,7 +70,8 @@ impl Import {
 
         Self {
             compacted,
-            last: (1, i64::MAX),
+            // The empty store has revision 1, so every record must follow that revision.
+            last: Position { revision: 1, sub: i64::MAX },
             hash,
             versions: Vec::new(),
             leases: BTreeMap::new(),
@@ -120,41 +122,31 @@ impl Import {
     /// Fails if the record is invalid or does not follow the previous one.
     pub fn add(&mut self, record: &Record) -> Result<(), ImportError> {
         let Record { revision, sub, is_tombstone, ref pair } = *record;
-        let position = (revision, sub);
+        self.check_record(record)?;
 
-        let is_valid_put = pair.mod_revision == revision
-            && (1..=NUMBER_MAX).contains(&pair.version)
-            && (1..=revision).contains(&pair.create_revision)
-            && (pair.version != 1 || pair.create_revision == revision);
-        let is_in_range = self.last < position && revision <= NUMBER_MAX && 0 <= sub;
-        if !is_in_range || pair.key.is_empty() || !(is_tombstone || is_valid_put) {
-            return Err(ImportError::Invalid(revision));
-        }
-
-        let is_next =
-            (revision, sub - 1) == self.last || (revision - 1, sub) == (self.revision(), 0);
-        if self.compacted < revision && !is_next {
-            return Err(ImportError::Missing(revision));
-        }
-
-        // A file ends only between two revisions.
-        if self.limits.unflushed_bytes_max <= self.unflushed_bytes && self.last.0 < revision {
+        // A read finds its file by the revision, so a file ends only between two revisions.
+        if self.limits.unflushed_bytes_max <= self.unflushed_bytes && self.last.revision < revision
+        {
             self.flush()?;
         }
 
-        self.last = position;
+        self.last = Position { revision, sub };
         let version = if is_tombstone {
-            self.hash.remove(position, &pair.key);
+            self.hash.remove((revision, sub), &pair.key);
             Version::tombstone(revision, sub, &pair.key)
         } else {
-            self.hash.set(position, &pair.key, &pair.value, pair.lease);
-            let create_revision = pair.create_revision;
-            let version = pair.version;
-            let lease = pair.lease;
-            let fields = Fields { create_revision, version, lease, value: &pair.value };
+            self.hash.set((revision, sub), &pair.key, &pair.value, pair.lease);
+            let fields = Fields {
+                create_revision: pair.create_revision,
+                version: pair.version,
+                lease: pair.lease,
+                value: &pair.value,
+            };
             Version::set(revision, sub, &pair.key, fields)
         };
 
+        // A large value stays only until the next flush, or the database would have to fit into the
+        // memory.
         let is_large = version.is_large(self.limits.inline_bytes_max);
         let stored = if is_large { version.to_stub() } else { version.clone() };
         if let Some(estimator) = &mut self.estimator {
@@ -166,6 +158,24 @@ impl Import {
         if is_large {
             self.unflushed_bytes += pair.value.len() as u64;
             self.unflushed.push(version);
+        }
+        Ok(())
+    }
+
+    /// Checks that a record is valid, and can follow the last one.
+    fn check_record(&self, record: &Record) -> Result<(), ImportError> {
+        let Record { revision, sub, .. } = *record;
+        let is_ascending = self.last < Position { revision, sub };
+        if !is_ascending || !is_valid(record) {
+            return Err(ImportError::Invalid(revision));
+        }
+
+        // Only a compaction leaves gaps. After any other gap, watchers would silently miss events.
+        let continues_revision = revision == self.last.revision && sub - 1 == self.last.sub;
+        let begins_revision = revision - 1 == self.revision() && sub == 0;
+        let is_next = continues_revision || begins_revision;
+        if self.compacted < revision && !is_next {
+            return Err(ImportError::Missing(revision));
         }
         Ok(())
     }
@@ -199,10 +209,13 @@ impl Import {
         let mut counts = Vec::new();
         let mut detached = Vec::new();
         for history in versions.chunk_by_mut(|one, other| one.key_bytes() == other.key_bytes()) {
+            // etcd compacts in the background, so its database may still have compacted versions. A
+            // snapshot with those would be rejected.
             let obsolete = count_obsolete(history, compacted);
             check_history(&history[obsolete..], compacted)?;
-            counts.push((history.len(), obsolete));
+            counts.push(VersionCounts { total: history.len(), obsolete });
 
+            // A live key must not refer to a lease that the store lacks.
             let newest = history.last_mut().expect("a key has a version");
             let lease = newest.metadata().lease;
             if lease != 0 && !leases.contains_key(&lease) {
@@ -211,20 +224,12 @@ impl Import {
             }
         }
 
+        // Loading the state from a snapshot proves that a member can load it from a checkpoint too.
         let revisions = Revisions { after: 0, through, compacted };
-        let mut counts = counts.into_iter();
-        let mut versions = versions.into_iter();
         let preamble = Preamble { revisions, hash, checksum: None };
         let leases: Vec<_> = leases.into_iter().collect();
         let first_page = Page::new(&preamble, &leases, limits.inline_bytes_max);
-        let mut pages = Pages::boxed(first_page, move |page: &mut Page| {
-            let Some((count, obsolete)) = counts.next() else { return Ok(false) };
-            let history: Vec<_> = versions.by_ref().take(count).collect();
-            if obsolete < count {
-                page.history(history[0].key_bytes(), &history[obsolete..]);
-            }
-            Ok(true)
-        });
+        let mut pages = encode(first_page, versions, counts);
 
         let mut store = Store::with_value_limits(limits).with_spool(spool);
         store.restore_spooled(files, &mut pages)?;
@@ -233,8 +238,51 @@ impl Import {
 
     /// Returns the current revision, whose changes a compaction may have removed.
     fn revision(&self) -> i64 {
-        self.last.0.max(self.compacted)
+        self.last.revision.max(self.compacted)
     }
+}
+
+/// The numbers of versions of one key.
+struct VersionCounts {
+    total: usize,
+    /// The number of oldest versions that the snapshot omits.
+    obsolete: usize,
+}
+
+/// Returns a snapshot of `versions`, which are sorted by key. `counts` has one item for each key.
+fn encode(
+    first_page: Page,
+    versions: Vec<Version>,
+    counts: Vec<VersionCounts>,
+) -> Box<dyn Read + Send> {
+    // Each key is freed once it is encoded. Otherwise the memory would hold the state twice.
+    let mut counts = counts.into_iter();
+    let mut versions = versions.into_iter();
+
+    Pages::boxed(first_page, move |page: &mut Page| {
+        let Some(VersionCounts { total, obsolete }) = counts.next() else { return Ok(false) };
+        let history: Vec<_> = versions.by_ref().take(total).collect();
+        if obsolete < total {
+            page.history(history[0].key_bytes(), &history[obsolete..]);
+        }
+        Ok(true)
+    })
+}
+
+/// Returns whether a record has a key, and numbers that are in range and agree with each other.
+fn is_valid(record: &Record) -> bool {
+    let Record { revision, sub, is_tombstone, ref pair } = *record;
+    if NUMBER_MAX < revision || sub < 0 || pair.key.is_empty() {
+        return false;
+    }
+    if is_tombstone {
+        return true;
+    }
+
+    pair.mod_revision == revision
+        && (1..=NUMBER_MAX).contains(&pair.version)
+        && (1..=revision).contains(&pair.create_revision)
+        && (pair.version != 1 || pair.create_revision == revision)
 }
 
 /// Returns the number of a key's oldest versions that a complete compaction removes.

@@ -64,28 +64,56 @@ impl Default for Values {
 pub fn load<I>(
     deltas: Vec<Delta<I>>,
     last: &mut dyn Read,
-    Values { files, is_durable, inline_bytes_max }: Values,
+    values: Values,
 ) -> Result<Loaded, RestoreError>
 where
     I: Iterator<Item = Result<Batch, RestoreError>>,
 {
-    type Batches<'a> = Box<dyn Iterator<Item = Result<Batch, RestoreError>> + 'a>;
-    let mut last = Delta::open(last)?.map(|batches| -> Batches<'_> { Box::new(batches) });
+    let Values { files, is_durable, inline_bytes_max } = values;
+    let mut last = Delta::open(last)?;
     let mut leases = LeaseTable::new(std::mem::take(&mut last.leases));
-    let is_head = last.preamble.revisions.after == last.preamble.revisions.through;
 
-    let deltas = deltas.into_iter();
-    let deltas = deltas.map(|one| one.map(|batches| -> Batches<'_> { Box::new(batches) }));
-    let mut merge = Merge::new(deltas.collect(), last)?;
+    // If the last delta has changes, no stored delta has them. The next checkpoint then cannot
+    // continue the stored ones.
+    let Revisions { after, through, .. } = last.preamble.revisions;
+    let stored = if after == through { through } else { 0 };
 
-    let Preamble { revisions, hash, checksum, .. } = merge.preamble;
-    let Revisions { after, through: revision, compacted } = revisions;
-    if after != 0 {
+    let deltas = deltas.into_iter().map(boxed).collect();
+    let merge = Merge::new(deltas, boxed(last))?;
+
+    // The merge accepts any consecutive deltas, but a state needs the history from its start.
+    if merge.preamble.revisions.after != 0 {
         return Err(RestoreError::Mismatch("the first delta is missing"));
     }
-    if revision < files.through() {
+
+    // A flush begins after the last file, so it would skip the values of the next revisions.
+    if through < files.through() {
         return Err(RestoreError::Mismatch("a value file is newer than the keys"));
     }
+
+    let keys = build_keys(merge, files, &mut leases, inline_bytes_max)?;
+    Ok(Loaded { keys, has_durable_files: is_durable, inline_bytes_max, stored, leases })
+}
+
+/// The batches of a delta from any source.
+type Batches<'a> = Box<dyn Iterator<Item = Result<Batch, RestoreError>> + 'a>;
+
+/// Erases the type of a delta's source, so that one merge can read from different ones.
+fn boxed<'a>(
+    delta: Delta<impl Iterator<Item = Result<Batch, RestoreError>> + 'a>,
+) -> Delta<Batches<'a>> {
+    delta.map(|batches| -> Batches<'a> { Box::new(batches) })
+}
+
+/// Builds the tree and the history from all keys of `merge`, and attaches them to their leases.
+fn build_keys(
+    mut merge: Merge<Batches<'_>>,
+    files: ValueFiles,
+    leases: &mut LeaseTable,
+    inline_bytes_max: usize,
+) -> Result<Keys, RestoreError> {
+    let Preamble { revisions, hash, checksum } = merge.preamble;
+    let Revisions { through: revision, compacted, .. } = revisions;
 
     // Sizes are recomputed, because the memory layout is not part of the format.
     let mut status = Status::empty(revision, compacted);
@@ -95,11 +123,10 @@ where
     while merge.advance(|version| version)? {
         let mut previous = None::<&Version>;
         for version in &merge.history {
-            status.versions += 1;
-            status.bytes += version.bytes();
-            status.usage.add(&merge.key, version);
-            status.large += ValueSize::of(version, inline_bytes_max);
+            count_version(&mut status, &merge.key, version, inline_bytes_max);
             count_stub(&files, version)?;
+
+            // An older version is still readable, but no watcher can receive it as an event.
             if compacted <= version.revision() {
                 status.usage.add_update(version);
                 updates.push(Update { version: version.clone(), previous: previous.cloned() });
@@ -108,29 +135,37 @@ where
         }
 
         if let Some(live) = merge.history.last().filter(|newest| !newest.is_tombstone()) {
-            status.keys += 1;
+            count_live(&mut status, &merge.key, live, inline_bytes_max);
             status.checksum ^= merge.checksum;
-            status.bytes_live += live.bytes();
-            status.usage_live += Usage::of(&merge.key, live);
-            status.large_live += ValueSize::of(live, inline_bytes_max);
-            attach(&mut leases, live)?;
+            attach(leases, live)?;
         }
 
         tree.append(&merge.key, &mut merge.history);
     }
 
+    // The state hash is only copied, so it cannot reveal a delta from a member that had diverged.
     if checksum.is_some_and(|checksum| checksum != status.checksum) {
         return Err(RestoreError::Mismatch("the checksum of the live keys is wrong"));
     }
 
     let history = History::new(compacted, updates);
-    Ok(Loaded {
-        keys: Keys { tree, history, files, status, hash },
-        has_durable_files: is_durable,
-        inline_bytes_max,
-        stored: if is_head { revision } else { 0 },
-        leases,
-    })
+    Ok(Keys { tree, history, files, status, hash })
+}
+
+/// Adds a version to the totals of all versions.
+fn count_version(status: &mut Status, key: &[u8], version: &Version, inline_bytes_max: usize) {
+    status.versions += 1;
+    status.bytes += version.bytes();
+    status.usage.add(key, version);
+    status.large += ValueSize::of(version, inline_bytes_max);
+}
+
+/// Adds a key's newest version to the totals of the live keys.
+fn count_live(status: &mut Status, key: &[u8], live: &Version, inline_bytes_max: usize) {
+    status.keys += 1;
+    status.bytes_live += live.bytes();
+    status.usage_live += Usage::of(key, live);
+    status.large_live += ValueSize::of(live, inline_bytes_max);
 }
 
 /// Adds a version to the live bytes of its file, if it is a stub.

@@ -116,7 +116,7 @@ impl<R: Read> Iterator for Decoder<R> {
         let mut batch = Batch::default();
         let end = self.input.consumed() + BATCH_BYTES;
         while !self.is_ended && self.input.consumed() < end {
-            if let Err(error) = self.key(&mut batch, end) {
+            if let Err(error) = self.read_key(&mut batch, end) {
                 self.is_ended = true;
                 return Some(Err(error));
             }
@@ -146,6 +146,13 @@ impl Header {
     }
 }
 
+/// The first field of an encoded version.
+struct Stamp {
+    /// The number of revisions since the key's previous version, or since 0. It is never negative.
+    since: i64,
+    is_tombstone: bool,
+}
+
 /// The creation revision of a key, and the number of puts since then.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Generation {
@@ -155,29 +162,42 @@ struct Generation {
 
 impl<R: Read> Decoder<R> {
     /// Reads the versions of a key until the offset `end`, or reads the end marker.
-    fn key(&mut self, batch: &mut Batch, end: u64) -> Result<(), RestoreError> {
-        let key = match self.key.take_if(|_| 0 < self.unread) {
-            Some(key) => key,
-            None => {
-                self.unread = self.input.number()?;
-                self.last = None;
-                if self.unread == 0 {
-                    return self.end();
-                }
-                self.keys += 1;
-                self.next_key()?
-            }
-        };
+    fn read_key(&mut self, batch: &mut Batch, end: u64) -> Result<(), RestoreError> {
+        // If versions are unread, the last batch has ended within the history of the current key.
+        if self.unread == 0 {
+            self.unread = self.input.number()?;
 
+            // Every key has a version, so a count of 0 begins the end marker.
+            if self.unread == 0 {
+                return self.end();
+            }
+            self.key = Some(self.next_key()?);
+            self.last = None;
+            self.keys += 1;
+        }
+
+        let key = self.key.take().expect("unread versions have a key");
+        self.read_versions(&key, batch, end)?;
+        self.key = Some(key);
+        Ok(())
+    }
+
+    /// Adds the unread versions of `key` to the batch, until the offset `end`.
+    fn read_versions(
+        &mut self,
+        key: &[u8],
+        batch: &mut Batch,
+        end: u64,
+    ) -> Result<(), RestoreError> {
         let start = batch.keys.len();
-        batch.keys.extend_from_slice(&key);
+        batch.keys.extend_from_slice(key);
 
         while 0 < self.unread && self.input.consumed() < end {
             let header = match self.last {
-                None => self.first()?,
-                Some(last) => self.later(last)?,
+                None => self.read_first_header()?,
+                Some(last) => self.read_later_header(last)?,
             };
-            let version = self.version(&key, header)?;
+            let version = self.read_version(key, header)?;
             batch.versions.push(Decoded {
                 key: start..batch.keys.len(),
                 header,
@@ -188,10 +208,13 @@ impl<R: Read> Decoder<R> {
             self.last = Some(header);
             self.unread -= 1;
             self.versions += 1;
-            self.live += u64::from(self.unread == 0 && header.generation.is_some());
+
+            // A key is live if its newest version is a put.
+            if self.unread == 0 && header.generation.is_some() {
+                self.live += 1;
+            }
         }
 
-        self.key = Some(key);
         Ok(())
     }
 
@@ -213,53 +236,61 @@ impl<R: Read> Decoder<R> {
 
     /// Reads the header of a key's oldest version. Only this version stores the key's creation
     /// revision and number of puts; later versions derive them.
-    fn first(&mut self) -> Result<Header, RestoreError> {
-        let Revisions { after, through: current, compacted } = self.revisions;
-        let (since, is_tombstone) = self.stamp()?;
+    fn read_first_header(&mut self) -> Result<Header, RestoreError> {
+        let Stamp { since, is_tombstone } = self.stamp()?;
         let header = self.position(0, since)?;
-
-        if is_tombstone {
-            if after == 0 && header.revision != compacted {
-                return Err(self.input.damaged("a key begins with a tombstone"));
-            }
-            return Ok(header);
+        if !is_tombstone {
+            let generation = self.read_generation(header.revision)?;
+            return Ok(Header { generation: Some(generation), ..header });
         }
 
-        let again = self.number(0..=NUMBER_MAX - 1, "a key was set too often")?;
-        let age = if again == 0 {
-            0
-        } else if after == 0 && compacted < header.revision {
-            return Err(self.input.damaged("a key begins in the middle of its history"));
-        } else {
-            self.number(0..=current, "a key was created too early")?
-        };
+        // In a whole snapshot, a tombstone outlives its put only at the compacted revision. In a
+        // later delta, the put may be in an earlier one.
+        let Revisions { after, compacted, .. } = self.revisions;
+        if after == 0 && header.revision != compacted {
+            return Err(self.input.damaged("a key begins with a tombstone"));
+        }
+        Ok(header)
+    }
 
-        let create_revision = header.revision - age;
+    /// Reads the generation of a key whose oldest version is a put at `revision`.
+    fn read_generation(&mut self, revision: i64) -> Result<Generation, RestoreError> {
+        let earlier_puts = self.number(0..=NUMBER_MAX - 1, "a key was set too often")?;
+        if earlier_puts == 0 {
+            return Ok(Generation { create_revision: revision, version: 1 });
+        }
+
+        // The previous put would still be readable, so a whole snapshot must not lack it.
+        let Revisions { after, through, compacted } = self.revisions;
+        if after == 0 && compacted < revision {
+            return Err(self.input.damaged("a key begins in the middle of its history"));
+        }
+
+        let age = self.number(0..=through, "a key was created too early")?;
+        let create_revision = revision - age;
         if create_revision < FIRST_REVISION {
             return Err(self.input.damaged("a key was created too early"));
         }
-
-        Ok(Header {
-            generation: Some(Generation { create_revision, version: again + 1 }),
-            ..header
-        })
+        Ok(Generation { create_revision, version: earlier_puts + 1 })
     }
 
     /// Reads the header of the version after `last`.
-    fn later(&mut self, last: Header) -> Result<Header, RestoreError> {
-        let (since, is_tombstone) = self.stamp()?;
+    fn read_later_header(&mut self, last: Header) -> Result<Header, RestoreError> {
+        let Stamp { since, is_tombstone } = self.stamp()?;
         let header = self.position(last.revision, since)?;
+
+        // One transaction may change a key twice. Searches in its history rely on the order.
         if header.revision == last.revision && header.sub <= last.sub {
             return Err(self.input.damaged("versions are out of order"));
         }
 
+        // A compaction would have removed `last`. If it were loaded, it might never be freed.
         let compacted = self.revisions.compacted;
-        if header.revision < compacted
-            || (header.revision == compacted && last.revision < compacted)
-        {
+        if last.revision < compacted && header.revision <= compacted {
             return Err(self.input.damaged("a version cannot be read at any revision"));
         }
 
+        // The generation is not stored: a tombstone ends it, and a put begins or continues it.
         let generation = match (last.generation, is_tombstone) {
             (Some(_), true) => None,
             (None, true) => return Err(self.input.damaged("a key is removed twice")),
@@ -275,9 +306,9 @@ impl<R: Read> Decoder<R> {
     }
 
     /// Reads the revision delta and the tombstone flag.
-    fn stamp(&mut self) -> Result<(i64, bool), RestoreError> {
+    fn stamp(&mut self) -> Result<Stamp, RestoreError> {
         let stamp = self.input.number()?;
-        Ok(((stamp >> 1).cast_signed(), stamp & 1 == 1))
+        Ok(Stamp { since: (stamp >> 1).cast_signed(), is_tombstone: stamp & 1 == 1 })
     }
 
     /// Reads the sub-revision. Returns a header at revision `last + since`, still without a
@@ -293,7 +324,7 @@ impl<R: Read> Decoder<R> {
     }
 
     /// Reads the rest of a version.
-    fn version(&mut self, key: &[u8], header: Header) -> Result<Version, RestoreError> {
+    fn read_version(&mut self, key: &[u8], header: Header) -> Result<Version, RestoreError> {
         let Header { revision, sub, generation } = header;
         let Some(Generation { create_revision, version }) = generation else {
             return Ok(Version::tombstone(revision, sub, key));
@@ -308,6 +339,7 @@ impl<R: Read> Decoder<R> {
         let length = marked_length >> 1;
 
         if is_omitted {
+            // The end of the input does not limit this length, and a stub has only 32 bits for it.
             if VALUE_BYTES_MAX < length {
                 return Err(self.input.damaged("a value is longer than any request"));
             }

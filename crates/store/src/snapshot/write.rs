@@ -8,7 +8,7 @@ use quorate_codec::NewValueFile;
 use quorate_codec::NewValueFiles;
 
 use super::merge::Merge;
-use super::{Delta, MAGIC, Preamble, VERSION};
+use super::{Decoder, Delta, HAS_CHECKPOINT, MAGIC, Preamble, VERSION};
 use crate::hash::StateHash;
 use crate::lease::Lease;
 use crate::mvcc::Walk;
@@ -149,29 +149,8 @@ impl Snapshot {
         }
 
         let earlier = earlier.into_iter().map(Delta::open).collect::<Result<_, _>>()?;
-        let mut merge = Merge::new(earlier, Delta::open(changes)?)?;
-        let page = self.first_page(&merge.preamble, &[]);
-        let view = self.view;
-        let mut written = 0;
-
-        Ok(Pages::boxed(page, move |page: &mut Page| {
-            if written == merge.history.len() {
-                if !merge.advance(|version| view.context().share(version))? {
-                    return Ok(false);
-                }
-                written = 0;
-                page.key(&merge.key, merge.history.len());
-            }
-
-            for version in &merge.history[written..] {
-                written += 1;
-                if page.version(version).is_break() {
-                    break;
-                }
-            }
-
-            Ok(true)
-        }))
+        let merge = Merge::new(earlier, Delta::open(changes)?)?;
+        Ok(self.encode_merged(merge))
     }
 
     /// Returns the delta from revision 0 to the compacted revision. Together with the deltas that
@@ -189,6 +168,39 @@ impl Snapshot {
         let view = Arc::clone(&self.view);
         Pages::boxed(self.first_page(preamble, &[]), move |page: &mut Page| {
             Ok(view.context().walk(&mut walk, page))
+        })
+    }
+
+    /// Returns a reader that encodes the keys of `merge` as one delta.
+    fn encode_merged(
+        self,
+        mut merge: Merge<Decoder<Box<dyn Read + Send>>>,
+    ) -> Box<dyn Read + Send> {
+        let page = self.first_page(&merge.preamble, &[]);
+        let view = self.view;
+
+        // A long history spans several pages, so the position in it must outlive each call.
+        let mut written = 0;
+        Pages::boxed(page, move |page: &mut Page| {
+            if written == merge.history.len() {
+                // Without sharing, a long history would be in memory twice.
+                let has_key = merge.advance(|version| view.context().share(version))?;
+                if !has_key {
+                    return Ok(false);
+                }
+                written = 0;
+                page.key(&merge.key, merge.history.len());
+            }
+
+            for version in &merge.history[written..] {
+                written += 1;
+                let flow = page.version(version);
+                if flow.is_break() {
+                    break;
+                }
+            }
+
+            Ok(true)
         })
     }
 
@@ -261,6 +273,7 @@ struct Last {
 }
 
 impl Page {
+    /// Returns the first page of a delta, which has its preamble and the leases.
     pub(super) fn new(
         preamble: &Preamble,
         leases: &[(i64, Lease)],
@@ -274,22 +287,15 @@ impl Page {
         bytes.extend(compacted.to_le_bytes());
         bytes.extend(preamble.hash.value().to_le_bytes());
         bytes.extend(after.to_le_bytes());
+
+        // The checksum reveals mismatched deltas. A whole snapshot continues no other delta.
         if after != 0 {
             bytes.extend(preamble.checksum.expect("a later delta has a checksum").to_le_bytes());
         }
 
         put_number(&mut bytes, count(leases.len()));
         for (id, lease) in leases {
-            bytes.extend(id.to_le_bytes());
-            bytes.extend(lease.ttl.to_le_bytes());
-            bytes.extend(lease.generation.to_le_bytes());
-
-            let user = lease.user.map_or(0, |user| u64::from(user.get()));
-            let checkpoint = if lease.remaining < lease.ttl { super::HAS_CHECKPOINT } else { 0 };
-            put_number(&mut bytes, checkpoint | user << 1 | u64::from(lease.needs_keys));
-            if checkpoint != 0 {
-                bytes.extend(lease.remaining.to_le_bytes());
-            }
+            put_lease(&mut bytes, *id, lease);
         }
 
         Self { bytes, inline_bytes_max, ..Self::default() }
@@ -396,6 +402,22 @@ impl HistoryVisitor for Page {
         } else {
             ControlFlow::Break(())
         }
+    }
+}
+
+fn put_lease(bytes: &mut Vec<u8>, id: i64, lease: &Lease) {
+    bytes.extend(id.to_le_bytes());
+    bytes.extend(lease.ttl.to_le_bytes());
+    bytes.extend(lease.generation.to_le_bytes());
+
+    // The user and both flags share one varint, which is a single byte for most leases.
+    let user = lease.user.map_or(0, |user| u64::from(user.get()));
+    let kind = user << 1 | u64::from(lease.needs_keys);
+    if lease.remaining < lease.ttl {
+        put_number(bytes, kind | HAS_CHECKPOINT);
+        bytes.extend(lease.remaining.to_le_bytes());
+    } else {
+        put_number(bytes, kind);
     }
 }
 
