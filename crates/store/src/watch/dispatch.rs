@@ -5,10 +5,11 @@
 
 use std::task::Waker;
 
-use super::index::Entry;
-use super::{Dispatched, Watches};
+use super::Watches;
+use super::index::{Entry, WatcherId};
 use crate::mvcc::Shared;
 use crate::mvcc::history::{Cursor, Missing, Position};
+use crate::mvcc::version::Version;
 
 /// The work of a step, as a multiple of a watcher's turn.
 const TURNS_PER_STEP: usize = 4;
@@ -28,27 +29,58 @@ pub(super) struct Round {
     wakers: Vec<Waker>,
 }
 
+/// The result of one step of the dispatch.
+#[derive(Default)]
+pub(super) struct Step {
+    /// The streams that the caller must wake, after it has released the lock.
+    pub(super) wakers: Vec<Waker>,
+    /// True if another step is needed.
+    pub(super) has_more: bool,
+}
+
 impl Watches {
-    /// Runs one step. The caller must wake the returned wakers.
-    pub(super) fn dispatch(&mut self, shared: &Shared) -> (Dispatched, Vec<Waker>) {
+    /// Runs one step.
+    pub(super) fn dispatch(&mut self, shared: &Shared) -> Step {
         if self.streams.is_empty() {
-            return Default::default();
+            return Step::default();
         }
 
         let versions = shared.read();
         let published = versions.status.revision;
         let is_discarded = versions.history.is_discarded();
         drop(versions);
+        self.set_paused(is_discarded);
 
-        if std::mem::replace(&mut self.hub.is_paused, is_discarded) && !is_discarded {
-            let streams = self.streams.values_mut();
-            self.hub.round.wakers.extend(streams.filter_map(|stream| stream.waker.take()));
-        }
-
+        // A running round keeps its end. Under steady writes, it might otherwise never wake anyone.
         if !self.hub.is_dispatching() {
             self.hub.round.through = published;
         }
+        self.continue_round(shared);
 
+        // The compactor has left the undispatched changes, and may not run again soon.
+        let hub = &mut self.hub;
+        let history = &mut shared.write().history;
+        hub.recent_after = history.on_dispatched(hub.head);
+        let trimmed = history.trim(TRIMMED_MAX);
+
+        let has_more = trimmed == TRIMMED_MAX || (hub.head < published && !hub.is_paused);
+        if hub.is_dispatching() {
+            return Step { wakers: Vec::new(), has_more };
+        }
+        Step { wakers: std::mem::take(&mut hub.round.wakers), has_more }
+    }
+
+    fn set_paused(&mut self, is_paused: bool) {
+        // During a pause, streams sleep despite their queued turns, and might otherwise never wake.
+        if self.hub.is_paused && !is_paused {
+            let wakers = self.streams.values_mut().filter_map(|stream| stream.waker.take());
+            self.hub.round.wakers.extend(wakers);
+        }
+        self.hub.is_paused = is_paused;
+    }
+
+    /// Advances the round by a bounded amount of work, because all streams wait for the lock.
+    fn continue_round(&mut self, shared: &Shared) {
         let budget_max = TURNS_PER_STEP * self.hub.limits.turn_events_max;
         let mut cursor = Cursor::default();
         let mut budget = budget_max;
@@ -56,78 +88,87 @@ impl Watches {
             budget -= 1;
             self.advance(shared, &mut cursor, &mut budget);
         }
+
         shared.activity.read_steps.add((budget_max - budget) as u64);
-        drop(cursor);
-
-        let hub = &mut self.hub;
-        let history = &mut shared.write().history;
-        hub.recent_after = history.on_dispatched(hub.head);
-        let is_trimming = history.trim(TRIMMED_MAX) == TRIMMED_MAX;
-
-        let has_more = is_trimming || (hub.head < published && !hub.is_paused);
-        let wakers =
-            if hub.is_dispatching() { Vec::new() } else { std::mem::take(&mut hub.round.wakers) };
-        (Dispatched { woken: wakers.len(), has_more }, wakers)
     }
 
     /// Passes one change to its watchers, or completes a revision.
     fn advance(&mut self, shared: &Shared, cursor: &mut Cursor, budget: &mut usize) {
-        let Self { hub, streams, .. } = self;
-        let revision = hub.head + 1;
-        let Round { through, sub, after, wakers } = &mut hub.round;
-        let mut on_change = |(number, id), revision, hit| {
-            let stream = streams.get_mut(&number).expect("a waiting watcher has a stream");
-            stream.on_change(id, revision, hit, wakers)
-        };
+        let revision = self.hub.head + 1;
+        let Round { through, sub, .. } = self.hub.round;
 
-        let head = match cursor.seek(shared, Position { revision, sub: *sub }) {
+        match cursor.seek(shared, Position { revision, sub }) {
             Ok(Some(found)) if found.update.version.revision() == revision => {
-                let version = &found.update.version;
-                let mut leaving = Vec::new();
-                let hit = version.position();
-                let mut visit = |entry: &Entry| {
-                    leaving.extend(
-                        on_change(entry.watcher, revision, Some(hit)).then(|| entry.clone()),
-                    );
-                };
-                let flow =
-                    hub.index.visit((version.key_bytes(), after.as_ref()), budget, &mut visit);
-
-                *after = flow.break_value().cloned();
-                leaving.iter().for_each(|entry| hub.index.remove(entry));
-                if after.is_none() {
-                    *sub = hit.successor().sub;
+                let is_complete = self.dispatch_change(&found.update.version, budget);
+                if is_complete {
                     cursor.advance();
                 }
-                return;
             }
-            Ok(found) => {
-                found.map_or(*through, |it| (it.update.version.revision() - 1).min(*through))
-            }
-            // A snapshot has replaced the store, so any key may have changed.
-            Err(Missing::Compacted(oldest)) => match hub.index.pop_first() {
-                Some(entry) => {
-                    on_change(entry.watcher, revision, None);
-                    return;
-                }
-                None => oldest - 1,
+            // The next change belongs to a later revision, which may lie beyond this round.
+            Ok(Some(found)) => self.advance_head(through.min(found.update.version.revision() - 1)),
+            Ok(None) => self.advance_head(through),
+            // A snapshot has replaced the store, so any key may have changed. Each watcher must
+            // learn that before the head skips the missing revisions.
+            Err(Missing::Compacted(oldest)) => match self.hub.index.pop_first() {
+                Some(entry) => self.request_scan(entry.watcher, revision),
+                None => self.advance_head(oldest - 1),
             },
-            Err(Missing::Discarded) => {
-                hub.is_paused = true;
-                return;
-            }
-        };
-
-        match hub.waiting.first().copied().filter(|(next, _)| *next <= head) {
-            Some((next, watcher)) => {
-                hub.waiting.pop_first();
-                on_change(watcher, next, None);
-            }
-            None => {
-                hub.head = head;
-                *sub = 0;
-                *after = None;
-            }
+            Err(Missing::Discarded) => self.hub.is_paused = true,
         }
     }
+
+    /// Passes a change to the watchers of its key. Returns false if the budget ran out first.
+    fn dispatch_change(&mut self, version: &Version, budget: &mut usize) -> bool {
+        let Self { hub, streams, .. } = self;
+        let Round { sub, after, wakers, .. } = &mut hub.round;
+        let hit = version.position();
+
+        // The index cannot change during the visit, so watchers leave it afterwards.
+        let mut leaving = Vec::new();
+        let flow = hub.index.visit(version.key_bytes(), after.as_ref(), budget, &mut |entry| {
+            let (number, id) = entry.watcher;
+            let stream = streams.get_mut(&number).expect(HAS_STREAM);
+            let is_leaving = stream.on_change(id, hit.revision, Some(hit), wakers);
+            if is_leaving {
+                leaving.push(entry.clone());
+            }
+        });
+
+        // An interrupted visit resumes after its last watcher, so that none gets the change twice.
+        *after = flow.break_value().cloned();
+        for entry in &leaving {
+            hub.index.remove(entry);
+        }
+        if after.is_some() {
+            return false;
+        }
+
+        *sub = hit.successor().sub;
+        true
+    }
+
+    /// Completes the revisions through `head`, or first notifies one watcher that waits for them.
+    fn advance_head(&mut self, head: i64) {
+        // A waiting watcher is not in the index, so it would otherwise miss these revisions.
+        if let Some(&(next, watcher)) = self.hub.waiting.first()
+            && next <= head
+        {
+            self.hub.waiting.pop_first();
+            self.request_scan(watcher, next);
+            return;
+        }
+
+        self.hub.head = head;
+        self.hub.round.sub = 0;
+        self.hub.round.after = None;
+    }
+
+    /// Notifies a watcher that any key may have changed at `revision` or later.
+    fn request_scan(&mut self, watcher: WatcherId, revision: i64) {
+        let (number, id) = watcher;
+        let stream = self.streams.get_mut(&number).expect(HAS_STREAM);
+        stream.on_change(id, revision, None, &mut self.hub.round.wakers);
+    }
 }
+
+const HAS_STREAM: &str = "a waiting watcher has a stream";

@@ -226,7 +226,8 @@ impl Events {
     pub(super) fn push(
         &mut self,
         filter: &Arc<Filter>,
-        (found, position): (Found<'_>, Position),
+        found: Found<'_>,
+        position: Position,
         cache: Option<&mut Cache>,
     ) {
         let mut event = Event::new(found.update, filter);

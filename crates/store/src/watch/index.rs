@@ -74,32 +74,42 @@ impl Index {
     /// the budget runs out, breaks with the last visited watcher.
     pub(super) fn visit<'a>(
         &'a self,
-        (key, after): (&[u8], Option<&Entry>),
+        key: &[u8],
+        after: Option<&Entry>,
         budget: &mut usize,
         visit: &mut impl FnMut(&Entry),
     ) -> ControlFlow<&'a Entry> {
-        let ends_after = |filter| (false, key, false) < end(filter);
-        let Some(node) = self.0.as_ref().filter(|node| ends_after(&node.farthest)) else {
-            return ControlFlow::Continue(());
-        };
+        let Some(node) = &self.0 else { return ControlFlow::Continue(()) };
+        let [lower, upper] = &node.children;
 
+        // If even the farthest range ends before the key, no range in this subtree contains it.
+        if !reaches(&node.farthest, key) {
+            return ControlFlow::Continue(());
+        }
         *budget = budget.saturating_sub(1);
-        let is_due = after.is_none_or(|after| after.order() < node.entry.order());
-        if is_due {
-            node.children[0].visit((key, after), budget, visit)?;
+
+        // An earlier call has visited the watchers up to `after`, which must not be repeated.
+        let is_unvisited = after.is_none_or(|after| after.order() < node.entry.order());
+        if is_unvisited {
+            lower.visit(key, after, budget, visit)?;
         }
 
-        if key < node.entry.order().0 {
+        // If this range begins after the key, so do all in the upper subtree.
+        if key < node.entry.filter.span().start {
             return ControlFlow::Continue(());
         }
-        if is_due && ends_after(&node.entry.filter) {
+
+        // The lookup pauses only after a visit. The next call might otherwise make no progress.
+        if is_unvisited && reaches(&node.entry.filter, key) {
             visit(&node.entry);
             if *budget == 0 {
                 return ControlFlow::Break(&node.entry);
             }
         }
 
-        node.children[1].visit((key, after.filter(|_| !is_due)), budget, visit)
+        // All watchers after an unvisited one are unvisited too, and need no comparison.
+        let after = if is_unvisited { None } else { after };
+        upper.visit(key, after, budget, visit)
     }
 
     fn height(&self) -> u8 {
@@ -150,15 +160,26 @@ impl Entry {
     }
 }
 
-/// Returns the end of a range for comparisons: whether it is open, its key, and whether the range
-/// includes that key.
-fn end(filter: &Filter) -> (bool, &[u8], bool) {
+/// The end of a range. The order of the fields makes a later end compare as greater.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct RangeEnd<'a> {
+    is_open: bool,
+    key: &'a [u8],
+    includes_key: bool,
+}
+
+fn end(filter: &Filter) -> RangeEnd<'_> {
     let span = filter.span();
     match span.end {
-        End::One => (false, span.start, true),
-        End::Before(end) => (false, end, false),
-        End::Open => (true, &[], false),
+        End::One => RangeEnd { is_open: false, key: span.start, includes_key: true },
+        End::Before(key) => RangeEnd { is_open: false, key, includes_key: false },
+        End::Open => RangeEnd { is_open: true, key: &[], includes_key: false },
     }
+}
+
+/// Returns whether `key` lies before the end of a range.
+fn reaches(filter: &Filter, key: &[u8]) -> bool {
+    end(filter) > RangeEnd { is_open: false, key, includes_key: false }
 }
 
 #[cfg(test)]
@@ -206,7 +227,7 @@ mod tests {
             let mut after = None;
             let mut visit = |entry: &Entry| visited.push(entry.watcher);
             while let Some(last) =
-                index.visit((&key, after), &mut { budget }, &mut visit).break_value()
+                index.visit(&key, after, &mut { budget }, &mut visit).break_value()
             {
                 after = Some(last);
             }

@@ -35,7 +35,7 @@ use std::task::Waker;
 use quorate_proto::ErrorKind;
 use quorate_proto::etcdserverpb::WatchCreateRequest;
 
-use self::dispatch::Round;
+use self::dispatch::{Round, Step};
 use self::event::Cache;
 pub use self::event::{Event, Events};
 use self::index::{Index, WatcherId};
@@ -252,7 +252,7 @@ impl WatchStream {
         // An awake stream helps with the dispatch, so it never has to wait for it.
         let helps = watches.hub.is_dispatching()
             || watches.streams[&self.number].awaits_dispatch(&watches.hub);
-        let wakers = if helps { watches.dispatch(&self.shared).1 } else { Vec::new() };
+        let wakers = if helps { watches.dispatch(&self.shared).wakers } else { Vec::new() };
 
         let Watches { hub, streams, .. } = &mut *watches;
         let step = streams.get_mut(&self.number).expect(IS_OPEN).step(hub, &self.shared, waker);
@@ -335,7 +335,8 @@ impl Watches {
 
 /// Runs one step of the dispatch.
 pub(crate) fn dispatch(shared: &Shared) -> Dispatched {
-    let (dispatched, wakers) = shared.watches().dispatch(shared);
+    let Step { wakers, has_more } = shared.watches().dispatch(shared);
+    let dispatched = Dispatched { woken: wakers.len(), has_more };
     wakers.into_iter().for_each(Waker::wake);
     dispatched
 }

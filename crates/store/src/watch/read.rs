@@ -11,7 +11,7 @@ use super::search::Search;
 use super::stream::Filter;
 use super::{Events, Hub};
 use crate::mvcc::Shared;
-use crate::mvcc::history::{Cursor, Missing, Position};
+use crate::mvcc::history::{Cursor, Found, Missing, Position};
 
 /// The number of searches that a member keeps between turns. Each needs up to 32 KiB.
 const SEARCHES_MAX: usize = 256;
@@ -51,19 +51,26 @@ impl Read {
     ) -> Result<(), Missing> {
         let search = if hits.is_some() { None } else { self.search(hub, shared, scope) };
         let result = match &search {
+            // The search knows no positions after its end, so a longer scan would skip changes.
             Some(Search::Finished(found, end)) => {
                 self.scan(hub, shared, Scope { end: scope.end.min(*end), ..scope }, Some(found))
             }
             Some(Search::Running(..)) | None => self.scan(hub, shared, scope, hits),
         };
 
+        // A notification must not end within a revision. If it has a complete one, it is sent now,
+        // and the next turn reads the incomplete one again.
         if self.events.has_before(self.position.revision) {
             self.events.truncate(self.position.revision);
             self.position.sub = 0;
         }
 
-        let is_kept = !self.is_dense && hub.searches.len() < SEARCHES_MAX;
-        if let Some(search) = search.filter(|search| is_kept && search.is_useful(self.position)) {
+        // A search pays off only while the scan finds little, and each one occupies memory.
+        if let Some(search) = search
+            && !self.is_dense
+            && hub.searches.len() < SEARCHES_MAX
+            && search.is_useful(self.position)
+        {
             hub.searches.insert(scope.watcher, search);
         }
         result
@@ -84,53 +91,92 @@ impl Read {
         })?;
 
         let steps = limit.div_ceil(EVENTS_PER_SEARCH_STEP);
-        search.run(shared, (&span, self.position.revision), steps)
+        search.run(shared, &span, self.position.revision, steps)
     }
 
+    /// Collects events until the turn ends. If `hits` are given, reads only those positions.
     fn scan(
         &mut self,
         hub: &mut Hub,
         shared: &Shared,
-        Scope { filter, end, .. }: Scope<'_>,
+        scope: Scope<'_>,
         hits: Option<&[Position]>,
     ) -> Result<(), Missing> {
-        let start = self.position;
-        let mut hits = hits.map(|hits| hits[hits.partition_point(|hit| *hit < start)..].iter());
+        let mut hits = hits.map(|hits| self.unread(hits).iter());
         let mut cursor = Cursor::default();
         let mut scanned = 0;
         let mut matches = 0;
 
         loop {
-            let wanted = hits.as_mut().map_or(self.position, |hits| *hits.next().unwrap_or(&end));
-            let found = if wanted < end { cursor.seek(shared, wanted)? } else { None };
-            let position = found.map_or(end, |found| found.update.version.position().min(end));
-            self.position = position;
+            let wanted = match &mut hits {
+                Some(hits) => hits.next().copied().unwrap_or(scope.end),
+                None => self.position,
+            };
+            let Some(found) = self.seek(&mut cursor, shared, wanted, scope.end)? else { break };
 
-            let has_earlier = self.events.has_before(position.revision);
-            let is_over = position == end
-                || scanned == hub.limits.turn_events_max
-                || (has_earlier && self.events.is_shared());
-            let Some(found) = found.filter(|_| !is_over) else { break };
+            // Only a huge revision shares chunks of the history, and it is sent on its own.
+            let has_whole_revision = self.events.has_before(self.position.revision);
+            let has_huge_revision = has_whole_revision && self.events.is_shared();
+            if has_huge_revision || scanned == hub.limits.turn_events_max {
+                break;
+            }
 
             scanned += 1;
-            if filter.selects(found.update) {
-                if filter.lacks_previous(found.update) {
-                    return Err(Missing::Compacted(position.revision));
-                }
-                let cache = (hub.recent_after < position.revision).then_some(&mut hub.cache);
-                self.events.push(filter, (found, position), cache);
+            if scope.filter.selects(found.update) {
+                self.push_event(hub, scope.filter, found)?;
                 matches += 1;
-                if has_earlier && hub.limits.batch_bytes_max < self.events.retained_bytes() {
+
+                // The first revision may exceed the limit, or it could never be sent.
+                if has_whole_revision && hub.limits.batch_bytes_max < self.events.retained_bytes() {
                     break;
                 }
             }
 
-            self.position = position.successor();
+            self.position = self.position.successor();
             cursor.advance();
         }
 
         shared.activity.read_steps.add(scanned as u64);
+
+        // Known positions lie in the range anyway, so they reveal nothing about a full scan.
         self.is_dense = hits.is_none() && scanned <= SCANNED_PER_MATCH_MAX * matches;
+        Ok(())
+    }
+
+    /// Returns the `hits` that no earlier turn has read.
+    fn unread<'h>(&self, hits: &'h [Position]) -> &'h [Position] {
+        &hits[hits.partition_point(|hit| *hit < self.position)..]
+    }
+
+    /// Moves to the first change in `wanted..end` and returns it. Without one, moves to `end`.
+    fn seek<'c>(
+        &mut self,
+        cursor: &'c mut Cursor,
+        shared: &Shared,
+        wanted: Position,
+        end: Position,
+    ) -> Result<Option<Found<'c>>, Missing> {
+        let found = if wanted < end { cursor.seek(shared, wanted)? } else { None };
+        self.position = found.map_or(end, |found| found.update.version.position().min(end));
+        Ok(if self.position < end { found } else { None })
+    }
+
+    /// Adds the event for the change at the current position.
+    fn push_event(
+        &mut self,
+        hub: &mut Hub,
+        filter: &Arc<Filter>,
+        found: Found<'_>,
+    ) -> Result<(), Missing> {
+        // Without its previous pair, the event would wrongly suggest that the key was absent.
+        if filter.lacks_previous(found.update) {
+            return Err(Missing::Compacted(self.position.revision));
+        }
+
+        // Only a recent change is likely to be sent to other watchers too.
+        let is_recent = hub.recent_after < self.position.revision;
+        let cache = is_recent.then_some(&mut hub.cache);
+        self.events.push(filter, found, self.position, cache);
         Ok(())
     }
 }

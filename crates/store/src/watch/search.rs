@@ -28,11 +28,15 @@ impl Search {
     pub(super) fn run(
         mut self,
         shared: &Shared,
-        (span, revision): (&Span<'_>, i64),
+        span: &Span<'_>,
+        revision: i64,
         steps: usize,
     ) -> Option<Self> {
         for _ in 0..steps {
             let Self::Running(cursor, mut earliest) = self else { break };
+
+            // Each step takes the lock again, so that the writer never waits long. A compaction may
+            // remove versions in between, and the search would silently miss their changes.
             let versions = shared.read();
             if revision < versions.status.compacted || versions.history.is_discarded() {
                 return None;
@@ -43,6 +47,7 @@ impl Search {
             drop(versions);
             shared.activity.read_steps.add(visited as u64);
 
+            // A full collector has dropped the later changes, so its result ends early.
             let end = earliest.covered();
             self = match next {
                 Some(next) => Self::Running(next, earliest),

@@ -70,6 +70,22 @@ impl Watcher {
     fn is_synced(&self) -> bool {
         self.hits.as_ref().is_some_and(Vec::is_empty)
     }
+
+    /// Starts the watcher's next notification.
+    fn begin_read(&self) -> Read {
+        let position = Position::start_of(self.next);
+        Read { events: Events::default(), position, is_dense: self.is_dense }
+    }
+
+    /// Moves past the changes of a complete read.
+    fn finish_read(&mut self, read: &Read) {
+        self.next = read.position.revision;
+        self.is_dense = read.is_dense;
+        self.has_sent |= 0 < read.events.len();
+        if let Some(hits) = &mut self.hits {
+            hits.retain(|hit| read.position <= *hit);
+        }
+    }
 }
 
 /// The immutable settings of a watcher.
@@ -139,6 +155,7 @@ impl Stream {
         Self { number, ..Self::default() }
     }
 
+    /// Adds a watcher, and returns its id.
     pub(super) fn create(
         &mut self,
         hub: &mut Hub,
@@ -155,13 +172,18 @@ impl Stream {
 
         let id = self.choose_id(request.watch_id)?;
         self.bytes += watcher_bytes(&filter.key, &filter.range_end);
+
+        // A client resumes all its watchers after the stream's last progress. Progress below these
+        // revisions would then bring events from before this watcher's start.
         self.start_max = self.start_max.max(filter.start);
         self.progress_min = status.revision;
 
+        // As in etcd, a watcher without a start revision receives only future changes.
         let next = if filter.start == 0 { status.revision + 1 } else { filter.start };
         let watcher = Watcher { filter, next, hits: None, is_dense: false, has_sent: false };
         self.watchers.insert(id, watcher);
 
+        // A queued progress notification was chosen without this watcher, and may be too low now.
         self.postpone_progress();
         self.schedule(hub, id);
         Ok(id)
@@ -203,7 +225,9 @@ impl Stream {
     }
 
     pub(super) fn ranges(&self) -> impl Iterator<Item = (i64, &[u8], &[u8])> {
-        self.watchers.iter().map(|(id, it)| (*id, &*it.filter.key, &*it.filter.range_end))
+        self.watchers
+            .iter()
+            .map(|(id, Watcher { filter, .. })| (*id, &*filter.key, &*filter.range_end))
     }
 
     /// Removes up to `count` watchers. Returns whether any remain.
@@ -305,54 +329,65 @@ impl Stream {
 
     /// Runs one turn of a watcher.
     fn serve(&mut self, hub: &mut Hub, shared: &Shared, id: i64) -> Option<Notification> {
-        let Watcher { filter, next, hits, is_dense, has_sent } =
-            self.watchers.get_mut(&id).expect(EXISTS);
-        let events = Events::default();
-        let position = Position::start_of(*next);
-        let mut read =
-            self.read.take().map_or(Read { events, position, is_dense: *is_dense }, |read| *read);
-        let end = Position::start_of(self.barrier.unwrap_or(hub.head) + 1).max(position);
-        let scope = Scope { watcher: (self.number, id), filter, end };
-
-        let result = match *next < filter.compacted {
-            true => Err(Missing::Compacted(filter.compacted)),
-            false => read.run(hub, shared, scope, hits.as_deref()),
+        let watcher = self.watchers.get_mut(&id).expect(EXISTS);
+        let mut read = match self.read.take() {
+            Some(incomplete) => *incomplete,
+            None => watcher.begin_read(),
         };
-        match result {
-            Ok(()) => {}
-            Err(Missing::Discarded) => hub.is_paused = true,
-            Err(Missing::Compacted(_)) => {
-                self.remove(hub, id);
-                let compacted = shared.read().status.compacted;
-                return Some(Notification::Compacted { id, compacted });
-            }
+
+        // The history may still have the changes, but that differs between members. A start before
+        // the compacted revision must fail on all of them.
+        if watcher.next < watcher.filter.compacted {
+            return Some(self.end_compacted(hub, shared, id));
         }
 
+        // No event may overtake a queued progress notification, and no watcher may move back.
+        let last_revision = self.barrier.unwrap_or(hub.head);
+        let end = Position::start_of(watcher.next.max(last_revision + 1));
+        let scope = Scope { watcher: (self.number, id), filter: &watcher.filter, end };
+        match read.run(hub, shared, scope, watcher.hits.as_deref()) {
+            Ok(()) => {}
+            Err(Missing::Discarded) => hub.is_paused = true,
+            Err(Missing::Compacted(_)) => return Some(self.end_compacted(hub, shared, id)),
+        }
+
+        // The stream keeps only one incomplete notification, so the same watcher must continue.
         if !read.is_complete() {
             self.read = Some(Box::new(read));
             self.turns.push_front(Turn::Watcher(id));
             return None;
         }
 
-        let Read { events, position, .. } = read;
-        *next = position.revision;
-        *is_dense = read.is_dense;
-        hits.iter_mut().for_each(|hits| hits.retain(|hit| position <= *hit));
-
-        let has_events = 0 < events.len();
-        *has_sent |= has_events;
-        hub.events_sent += events.len() as u64;
-        let revision = *next - 1;
-        let allows_fragments = filter.fragment;
-
-        if position == end || hub.recent_after <= revision {
-            self.replaying.remove(&id);
-        } else if self.replaying.insert(id) {
-            self.postpone_progress();
-        }
+        watcher.finish_read(&read);
+        let revision = watcher.next - 1;
+        let allows_fragments = watcher.filter.fragment;
+        let is_replaying = read.position != end && revision < hub.recent_after;
+        self.set_replaying(id, is_replaying);
         self.schedule(hub, id);
 
+        let events = read.events;
+        hub.events_sent += events.len() as u64;
+        let has_events = 0 < events.len();
         has_events.then_some(Notification::Events { id, revision, events, allows_fragments })
+    }
+
+    /// Removes a watcher whose next changes are compacted, and returns its last notification.
+    fn end_compacted(&mut self, hub: &mut Hub, shared: &Shared, id: i64) -> Notification {
+        self.remove(hub, id);
+        Notification::Compacted { id, compacted: shared.read().status.compacted }
+    }
+
+    fn set_replaying(&mut self, id: i64, is_replaying: bool) {
+        if !is_replaying {
+            self.replaying.remove(&id);
+            return;
+        }
+
+        // A queued progress notification would make all other watchers wait for the replay.
+        let is_new = self.replaying.insert(id);
+        if is_new {
+            self.postpone_progress();
+        }
     }
 
     /// Queues the next turn of a watcher, or marks it as synced.
@@ -385,7 +420,7 @@ impl Stream {
     pub(super) fn lag(&self, hub: &Hub) -> Option<Lag> {
         let unsynced = self.watchers.values().filter(|watcher| !watcher.is_synced());
         let slowest = unsynced.min_by_key(|watcher| watcher.next)?;
-        let revisions = u64::try_from(hub.head + 1 - slowest.next).ok().filter(|it| 0 < *it)?;
+        let revisions = u64::try_from(hub.head + 1 - slowest.next).ok().filter(|lag| 0 < *lag)?;
         let key = slowest.filter.key.iter().take(Lag::KEY_BYTES_MAX).copied().collect();
         Some(Lag { client: self.client.clone(), key, revisions })
     }
@@ -416,7 +451,7 @@ mod tests {
         let status = Status { revision: 12, compacted: 10, ..store.status() };
         let request =
             WatchCreateRequest { key: "a".into(), start_revision: 5, ..Default::default() };
-        stream.with(|it, hub| it.create(hub, &request, &status)).unwrap();
+        stream.with(|state, hub| state.create(hub, &request, &status)).unwrap();
 
         let step = stream.step(Waker::noop());
         assert!(matches!(step, WatchStep::Send(Notification::Compacted { .. })));
@@ -430,7 +465,8 @@ mod tests {
 
         for (number, revision) in (0..=HITS_MAX).zip(2..) {
             let hit = Some(Position::start_of(revision));
-            let leaves = stream.with(|it, _| it.on_change(id, revision, hit, &mut Vec::new()));
+            let leaves =
+                stream.with(|state, _| state.on_change(id, revision, hit, &mut Vec::new()));
             assert_eq!(leaves, number == HITS_MAX);
         }
     }
