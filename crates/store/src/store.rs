@@ -94,6 +94,8 @@ impl Store {
             versions = self.shared.write();
         }
 
+        // The reply may need a value from a file too. Releasing the lock for it is safe, because
+        // readers ignore the change until it is published.
         let previous = put(&mut versions, &mut change, request, reply_mode);
         let response = if previous.as_ref().is_some_and(Version::is_stub) {
             drop(versions);
@@ -245,7 +247,8 @@ impl Store {
         let checkpoints = expiry.checkpoints.iter().filter(|_| expiry.term == term);
         for &LeaseCheckpoint { id, generation, remaining } in checkpoints {
             let mut versions = self.shared.write();
-            let lease = versions.leases.table.get(id).filter(|it| it.generation == generation);
+            let lease =
+                versions.leases.table.get(id).filter(|lease| lease.generation == generation);
             if lease.is_some_and(|lease| (1..=lease.ttl).contains(&remaining)) {
                 self.hash.checkpoint(id, remaining);
                 versions.hash = self.hash;
@@ -474,6 +477,7 @@ impl Store {
     }
 
     fn grant(&mut self, id: i64, ttl: i64, needs_keys: bool) -> Result<LeaseGrantResponse, Error> {
+        // A snapshot with such a lease could not be loaded. The id 0 means that a key has no lease.
         if id == 0 || ttl < 1 {
             return Err(Error::Malformed);
         }
@@ -491,10 +495,11 @@ impl Store {
             self.hash.needs_keys(id);
         }
         versions.hash = self.hash;
-        versions.leases.grant(
-            id,
-            Lease { ttl, remaining: ttl, generation: self.hash.value(), needs_keys, user: None },
-        );
+
+        // Without a generation, a late expiry could end a new lease that reuses the id.
+        let generation = self.hash.value();
+        let lease = Lease { ttl, remaining: ttl, generation, needs_keys, user: None };
+        versions.leases.grant(id, lease);
 
         let header = header(versions.status.revision);
         Ok(LeaseGrantResponse { header, id, ttl, error: String::new() })

@@ -207,6 +207,7 @@ impl Timers {
         }
     }
 
+    /// Returns the state of a lease's timer, after renewing it if the query requests that.
     fn answer(&mut self, table: &LeaseTable, now: Duration, query: TimerQuery) -> TimerState {
         let TimerQuery { id, renews } = query;
         let Some(lease) = table.get(id) else {
@@ -214,22 +215,31 @@ impl Timers {
         };
 
         let full = TimerState { granted_ttl: lease.ttl, ttl: lease.ttl, is_expiring: false };
+        let refused = TimerState { ttl: 0, is_expiring: true, ..full };
+
+        // An expiry may already be in the log, and would end the lease despite a renewal.
         if self.expiring.contains(&id) {
-            return TimerState { ttl: 0, is_expiring: true, ..full };
+            return refused;
         }
+
+        // The timer of a new lease starts only at the next tick, so its whole time remains.
         if self.granted.contains(&id) {
             return full;
         }
 
         if renews {
             self.extend(id, now + seconds(lease.ttl));
+
+            // The next leader would start from the checkpoint, and end the lease too early. The
+            // renewal therefore succeeds only after the log has reset that checkpoint.
             if lease.remaining < lease.ttl || self.checkpoints.contains_key(&id) {
                 self.checkpoints.insert(id, lease.ttl);
-                return TimerState { ttl: 0, is_expiring: true, ..full };
+                return refused;
             }
             return full;
         }
 
+        // The grace after an election can put the deadline beyond the granted time.
         let remaining = self.deadline(id, lease).saturating_sub(now).as_secs().cast_signed();
         TimerState { ttl: remaining.min(lease.ttl), ..full }
     }

@@ -166,7 +166,7 @@ impl LeaseTable {
     /// does not exist.
     pub(crate) fn keys(&self, id: i64, from: &[u8], count: usize) -> Option<Vec<Bytes>> {
         let range = (Bound::Included(from), Bound::Unbounded);
-        let keys = self.keys.get(&id).into_iter().flat_map(|it| it.range::<[u8], _>(range));
+        let keys = self.keys.get(&id).into_iter().flat_map(|keys| keys.range::<[u8], _>(range));
         self.get(id).map(|_| keys.take(count).cloned().map(Bytes::from_owner).collect())
     }
 

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use super::ValueSize;
 use crate::mvcc::history::Position;
 use crate::mvcc::leaf::{HistoryVisitor, Revisions, WalkCursor};
+use crate::mvcc::tree::Tree;
 use crate::mvcc::usage::Usage;
 use crate::mvcc::version::Version;
 use crate::mvcc::{Shared, Versions};
@@ -95,6 +96,7 @@ impl Evictor {
 
         match &mut pass.phase {
             Phase::Tree { cursor, .. } => {
+                // The walk borrows the tree, so the versions are replaced after it.
                 let mut flushed = Flushed { shared, versions: Vec::new() };
                 let next = versions.tree.walk(cursor, &pass.revisions, &mut flushed);
                 for version in flushed.versions {
@@ -105,7 +107,7 @@ impl Evictor {
                 let first = Position::start_of(pass.revisions.after + 1);
                 let numbers = versions.history.numbers_from(first);
 
-                // Dropping the view may need the lock.
+                // The end of this phase drops its view, which may take the lock and would deadlock.
                 drop(versions);
                 match next {
                     Some(next) => *cursor = next,
@@ -113,12 +115,9 @@ impl Evictor {
                 }
             }
             Phase::History(numbers) => {
+                // A value stays in memory until the history has released it too.
                 let Versions { tree, history, .. } = &mut *versions;
-                let stub_of = |version: &Version| {
-                    let is_evictable = is_evictable(version, shared.inline_bytes_max);
-                    let own = is_evictable.then(|| tree.find(version)).flatten();
-                    own.filter(|own| own.is_stub()).cloned()
-                };
+                let stub_of = |version: &Version| find_stub(tree, version, shared.inline_bytes_max);
                 history.replace_versions(numbers, STEP_VERSIONS, stub_of);
 
                 if numbers.is_empty() {
@@ -171,6 +170,14 @@ impl Evictor {
 
 fn is_evictable(version: &Version, inline_bytes_max: usize) -> bool {
     !version.is_stub() && version.is_large(inline_bytes_max)
+}
+
+/// Returns the stub that has replaced a whole version in the tree, if any.
+fn find_stub(tree: &Tree, version: &Version, inline_bytes_max: usize) -> Option<Version> {
+    if !is_evictable(version, inline_bytes_max) {
+        return None;
+    }
+    tree.find(version).filter(|own| own.is_stub()).cloned()
 }
 
 /// A visitor that collects the versions whose large values are still in memory.

@@ -149,13 +149,18 @@ impl Store {
         self.flushes.last_flush_bytes = self.shared.unflushed_bytes.swap(0, Ordering::Relaxed);
     }
 
+    /// Replaces the store's value files, and schedules the eviction of their values.
     fn switch_to(&mut self, files: Vec<ValueFile>) -> Result<(), RestoreError> {
         let old = Arc::clone(&self.shared.read().files);
         let new = old.reopen(files)?;
-        if !new.inherit_live_bytes(&old) {
+
+        // A file without live bytes is replaced by an empty one, so a low count could lose values.
+        let has_inherited = new.inherit_live_bytes(&old);
+        if !has_inherited {
             count_stubs(&self.reader().view(), &new);
         }
 
+        // If the new files end earlier, the revisions after them need another eviction later.
         let mut versions = self.shared.write();
         versions.evicted = versions.evicted.min(new.through());
         let is_shorter = new.through() < old.through();
@@ -171,6 +176,8 @@ impl Store {
         versions.files = Arc::new(new);
         drop(versions);
 
+        // A running pass would end by marking those revisions as evicted. It owns a view, so it
+        // must be dropped outside the lock.
         if is_shorter || repaired.is_some() {
             self.flushes.evictor.restart();
         }

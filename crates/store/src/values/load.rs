@@ -138,12 +138,15 @@ impl Loader {
         }
 
         shared.activity.file_reads.add(1);
-        let file = files.find(version.revision());
-        let loaded = match file.map_or(Ok(None), |file| self.read(file, version)) {
+        let Some(file) = files.find(version.revision()) else {
+            return Err(on_absent(shared, None, version));
+        };
+        let loaded = match self.read(file, version) {
             Ok(Some(loaded)) => loaded,
-            Ok(None) => return Err(on_absent(shared, file, version)),
+            Ok(None) => return Err(on_absent(shared, Some(file), version)),
             Err(error) => {
-                file.inspect(|file| file.body.mark_damaged(&error.to_string()));
+                // A checkpoint repairs only the files that are marked.
+                file.body.mark_damaged(&error.to_string());
                 return Err(Error::Unreadable);
             }
         };

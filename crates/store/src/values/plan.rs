@@ -79,19 +79,10 @@ pub(super) fn rewrites(files: &[FileUsage], limits: &ValueLimits) -> Vec<Range<u
 
 /// Chooses the files without live values, and then the emptiest ones while too much is dead.
 fn choose_emptiest(files: &[FileUsage], limits: &ValueLimits, is_chosen: &mut [bool]) {
-    let has_garbage = |number: &usize| {
-        let file = files[*number];
-        file.is_usable() && 0 < file.dead_bytes()
-    };
-    let mut candidates: Vec<_> = (0..files.len()).filter(has_garbage).collect();
+    let candidates = emptiest_first(files);
 
-    // This compares the live shares of two files without a division.
-    let scaled_share = |one: usize, other: usize| {
-        u128::from(files[one].live_bytes) * u128::from(files[other].value_bytes)
-    };
-    candidates.sort_by(|&one, &other| scaled_share(one, other).cmp(&scaled_share(other, one)));
-
-    let sum = |total: u64, bytes: u64| total.saturating_add(bytes);
+    // The sizes come from the tables of the files, so a plain sum could overflow.
+    let sum = u64::saturating_add;
     let mut total_bytes = files.iter().map(|file| file.value_bytes).fold(0, sum);
     let mut dead_bytes = candidates.iter().map(|number| files[*number].dead_bytes()).fold(0, sum);
     let mut copied_bytes = 0;
@@ -101,8 +92,12 @@ fn choose_emptiest(files: &[FileUsage], limits: &ValueLimits, is_chosen: &mut [b
 
         // A little garbage is not worth the checkpoints that an idle member would take for it.
         let dead_bytes_max = (total_bytes / DEAD_DIVISOR).max(limits.file_bytes / SMALL_DIVISOR);
+        let is_worthwhile = dead_bytes_max < dead_bytes;
+
+        // Unlimited copying would delay the next flush. A file without live values needs no copy.
         let has_time = copied_bytes < COPY_FACTOR * limits.unflushed_bytes_max;
-        if 0 < file.live_bytes && (dead_bytes <= dead_bytes_max || !has_time) {
+        let is_due = file.live_bytes == 0 || (is_worthwhile && has_time);
+        if !is_due {
             return;
         }
 
@@ -111,6 +106,22 @@ fn choose_emptiest(files: &[FileUsage], limits: &ValueLimits, is_chosen: &mut [b
         dead_bytes = dead_bytes.saturating_sub(file.dead_bytes());
         copied_bytes += file.live_bytes;
     }
+}
+
+/// Returns the numbers of the usable files with garbage, by ascending share of live bytes.
+fn emptiest_first(files: &[FileUsage]) -> Vec<usize> {
+    let has_garbage = |number: &usize| {
+        let file = files[*number];
+        file.is_usable() && 0 < file.dead_bytes()
+    };
+    let mut numbers: Vec<_> = (0..files.len()).filter(has_garbage).collect();
+
+    // This compares the live shares of two files without a division.
+    let scaled_share = |one: usize, other: usize| {
+        u128::from(files[one].live_bytes) * u128::from(files[other].value_bytes)
+    };
+    numbers.sort_by(|&one, &other| scaled_share(one, other).cmp(&scaled_share(other, one)));
+    numbers
 }
 
 /// Chooses small files from each long series of them.

@@ -3,7 +3,7 @@
 //! All of this runs beside the commands, on the view of a checkpoint or a backup.
 
 use std::io;
-use std::iter::{from_fn, once_with};
+use std::iter::{Peekable, from_fn, once, once_with};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -39,13 +39,18 @@ pub(crate) fn for_checkpoint(view: &Arc<View>, spares: Vec<ValueFile>) -> NewVal
             live_bytes: usage.live_bytes,
             block_bytes: limits.block_bytes,
         };
+
+        // A repair reads files, which would stall the commands here. It runs only once the
+        // checkpoint's writer asks for its result.
         let spares = spares.clone();
-        work.push(Box::new(once_with(move || repair.run(spares)).flatten()));
+        let replacement = once_with(move || repair.run(spares)).flatten();
+        work.push(Box::new(replacement));
     }
 
     for run in plan::rewrites(&usages, &limits) {
         let live = run.clone().filter(|number| 0 < usages[*number].live_bytes).collect();
-        work.push(Box::new([rewrite(view, &files, run, live, limits.block_bytes)].into_iter()));
+        let file = rewrite(view, &files, run, live, limits.block_bytes);
+        work.push(Box::new(once(file)));
     }
 
     Box::new(work.into_iter().flatten())
@@ -64,19 +69,10 @@ pub(crate) fn flush(
     let mut versions = large_versions(&view, after, last).peekable();
 
     Box::new(from_fn(move || {
-        let mut batch = vec![versions.next()?];
-        let mut bytes = batch[0].value_len() as u64;
-        let mut through = batch[0].revision();
+        let batch = next_batch(&mut versions, limits.file_bytes)?;
+        let through = batch.last()?.revision();
 
-        // A file ends only between two revisions.
-        while let Some(version) =
-            versions.next_if(|next| bytes < limits.file_bytes || next.revision() == through)
-        {
-            bytes += version.value_len() as u64;
-            through = version.revision();
-            batch.push(version);
-        }
-
+        // Each value is loaded only when it is encoded, so a file need not fit into the memory.
         let view = Arc::clone(&view);
         let mut loader = Loader::for_scan();
         let load = move |version: Version| Ok(loader.load_in(&view.context(), &version)?);
@@ -85,6 +81,28 @@ pub(crate) fn flush(
         after = through;
         Some(file)
     }))
+}
+
+/// Removes the versions for one file of about `file_bytes`. Returns `None` if none remain.
+fn next_batch(
+    versions: &mut Peekable<impl Iterator<Item = Version>>,
+    file_bytes: u64,
+) -> Option<Vec<Version>> {
+    let first = versions.next()?;
+    let mut bytes = first.value_len() as u64;
+    let mut through = first.revision();
+    let mut batch = vec![first];
+
+    // A read finds its file by the revision, so a file ends only between two revisions.
+    while let Some(version) =
+        versions.next_if(|next| bytes < file_bytes || next.revision() == through)
+    {
+        bytes += version.value_len() as u64;
+        through = version.revision();
+        batch.push(version);
+    }
+
+    Some(batch)
 }
 
 /// Returns a file with these versions, which must ascend and have their values.
@@ -112,6 +130,14 @@ fn large_versions(
     from_fn(move || versions.next(&view.context()))
 }
 
+/// A block that a rewrite reads.
+struct SourceBlock {
+    file: Arc<File>,
+    /// The last revision that earlier files serve.
+    after: i64,
+    number: usize,
+}
+
 /// Returns one file with the live values of a `run` of neighbours. It reads only those in `live`.
 ///
 /// It scans these files and not the tree, so its cost does not grow with the store.
@@ -123,17 +149,22 @@ fn rewrite(
     block_bytes: usize,
 ) -> NewValueFile {
     let mut blocks = Vec::new();
-    for number in live {
-        let file = files.get(number);
-        let after = files.start_of(number);
-        blocks.extend((0..file.table.len()).map(|block| (Arc::clone(file), after, block)));
+    for file_number in live {
+        let file = files.get(file_number);
+        let after = files.start_of(file_number);
+        for number in 0..file.table.len() {
+            blocks.push(SourceBlock { file: Arc::clone(file), after, number });
+        }
     }
 
+    // The blocks are read as the new file is written, so only one is in memory at a time.
     let view = Arc::clone(view);
-    let versions = blocks.into_iter().flat_map(move |(file, after, block)| {
-        match live_in_block(&view, &file, after, block) {
+    let versions = blocks.into_iter().flat_map(move |SourceBlock { file, after, number }| {
+        match live_in_block(&view, &file, after, number) {
             Ok(versions) => versions.into_iter().map(Ok).collect(),
             Err(error) => {
+                // Without the mark, each checkpoint would fail at this rewrite instead of repairing
+                // the file.
                 file.body.mark_damaged(&error.to_string());
                 vec![Err(error)]
             }
@@ -180,18 +211,16 @@ impl Repair {
     fn run(self, spares: Vec<ValueFile>) -> Option<NewValueFile> {
         let Self { view, after, file, live_bytes, block_bytes } = self;
         let through = file.through;
+        let mut sources = Sources::new(&file, after, spares);
 
-        let overlaps = |spare: &ValueFile| {
-            spare.after < through.cast_unsigned() && after.cast_unsigned() < spare.through
-        };
-        let spares = spares.into_iter().filter(overlaps).map(File::open).map(Arc::new);
-        let mut sources = Sources::new([Arc::clone(&file)].into_iter().chain(spares));
-
+        // Unless a spare has arrived or values were compacted, another attempt would read the whole
+        // file only to fail again.
         let has_failed = file.loss().as_ref().is_some_and(|loss| loss.live_bytes == live_bytes);
-        if has_failed && sources.files.len() == 1 {
+        if has_failed && !sources.has_spares() {
             return None;
         }
 
+        // All values are checked first, so that no file is begun that cannot be completed.
         let versions: Vec<_> = large_versions(&view, after, through).collect();
         let lost = versions.iter().filter(|version| sources.load(version).is_none());
         let values: Vec<_> = lost.map(LostValue::of).collect();
@@ -220,8 +249,19 @@ struct Sources {
 }
 
 impl Sources {
-    fn new(files: impl Iterator<Item = Arc<File>>) -> Self {
+    /// Combines a damaged file with the spares that overlap its revisions after `after`.
+    fn new(damaged: &Arc<File>, after: i64, spares: Vec<ValueFile>) -> Self {
+        let overlaps = |spare: &ValueFile| {
+            spare.after < damaged.through.cast_unsigned() && after.cast_unsigned() < spare.through
+        };
+        let spares = spares.into_iter().filter(overlaps).map(File::open).map(Arc::new);
+
+        let files = once(Arc::clone(damaged)).chain(spares);
         Self { files: files.map(|file| (file, Loader::for_scan())).collect() }
+    }
+
+    fn has_spares(&self) -> bool {
+        1 < self.files.len()
     }
 
     /// Returns the version with its value, if the memory or any file has it.

@@ -120,7 +120,9 @@ fn each_step_of_a_large_dispatch_is_bounded() {
     fixture.delete("k", "l");
     let mut has_more = true;
     while has_more {
-        assert!(cost(&mut fixture, |it| has_more = it.reader.dispatch().has_more) <= 4_096);
+        assert!(
+            cost(&mut fixture, |fixture| has_more = fixture.reader.dispatch().has_more) <= 4_096
+        );
     }
     let mut step = WatchStep::Again;
     while matches!(step, WatchStep::Again) {

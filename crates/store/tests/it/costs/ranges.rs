@@ -68,29 +68,33 @@ fn mutex(fixture: &mut Fixture, at: &str) {
 }
 
 const CALLS: [(&str, Call); 11] = [
-    ("count", |it, at| drop(it.range(RangeRequest { count_only: true, ..wide(at, 0) }))),
-    ("first", |it, at| assert!(it.range(wide(at, 1)).more)),
-    ("page", |it, at| assert_eq!(it.range(wide(at, 500)).kvs.len(), 500)),
-    ("last", |it, at| {
-        assert!(it.range(sorted(SortTarget::Key, SortOrder::Descend, wide(at, 10))).more);
+    ("count", |fixture, at| drop(fixture.range(RangeRequest { count_only: true, ..wide(at, 0) }))),
+    ("first", |fixture, at| assert!(fixture.range(wide(at, 1)).more)),
+    ("page", |fixture, at| assert_eq!(fixture.range(wide(at, 500)).kvs.len(), 500)),
+    ("last", |fixture, at| {
+        assert!(fixture.range(sorted(SortTarget::Key, SortOrder::Descend, wide(at, 10))).more);
     }),
-    ("deleted keys", |it, at| assert_eq!(it.range(range(&format!("j/{at}"), "j0")).count, 0)),
-    ("stream", |it, at| drop(RangeCursor::new(&it.reader, wide(at, 5)).read(&it.reader, 1 << 20))),
-    ("view during writes", |it, at| {
-        let view = it.reader.view();
-        it.put(&format!("k/{at}"), "later");
+    ("deleted keys", |fixture, at| {
+        assert_eq!(fixture.range(range(&format!("j/{at}"), "j0")).count, 0)
+    }),
+    ("stream", |fixture, at| {
+        drop(RangeCursor::new(&fixture.reader, wide(at, 5)).read(&fixture.reader, 1 << 20))
+    }),
+    ("view during writes", |fixture, at| {
+        let view = fixture.reader.view();
+        fixture.put(&format!("k/{at}"), "later");
         assert!(view.range(&wide(at, 1)).unwrap().more);
     }),
-    ("read after a write", |it, at| {
-        it.txn(txn(vec![op(put(&format!("k/{at}"), "")), op(wide(at, 1))])).unwrap();
+    ("read after a write", |fixture, at| {
+        fixture.txn(txn(vec![op(put(&format!("k/{at}"), "")), op(wide(at, 1))])).unwrap();
     }),
-    ("deletion", |it, at| {
-        it.put(&format!("j/{at}"), "");
-        assert_eq!(it.delete("j/", "j0").deleted, 1);
+    ("deletion", |fixture, at| {
+        fixture.put(&format!("j/{at}"), "");
+        assert_eq!(fixture.delete("j/", "j0").deleted, 1);
     }),
-    ("comparison", |it, _| {
+    ("comparison", |fixture, _| {
         let all = Compare { range_end: "l0".into(), ..created("l/", CompareResult::Greater) };
-        assert!(it.txn(TxnRequest { compare: vec![all], ..txn(vec![]) }).unwrap().succeeded);
+        assert!(fixture.txn(TxnRequest { compare: vec![all], ..txn(vec![]) }).unwrap().succeeded);
     }),
     ("mutex", mutex),
 ];
