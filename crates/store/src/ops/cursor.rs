@@ -50,6 +50,7 @@ impl RangeCursor {
         let request = &self.request;
         let revision = view.status().revision_to_read(request.revision)?;
 
+        // A chunk has room for at least one pair, or the cursor would never advance.
         let mut chunk = Chunk {
             keys_only: request.keys_only,
             pairs_max: if request.count_only { 0 } else { limit(request) - self.returned },
@@ -65,6 +66,7 @@ impl RangeCursor {
             return Ok((view.unloaded(response, chunk.stubs), Some(self)));
         }
 
+        // Clients merge the chunks, so the totals describe the whole range.
         let last = RangeResponse {
             header: header(self.header_revision),
             kvs: chunk.pairs,

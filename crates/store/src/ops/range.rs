@@ -81,7 +81,8 @@ pub(crate) fn range(
     let span = Span::new(&request.key, &request.range_end);
     context.run(Scan { span, direction: direction(request), revision }, &mut collector);
 
-    if collector.has_stubs && sorts_values(request) {
+    // A scan may hold the lock, so it has given up at the first value that its sort must load.
+    if collector.needs_files() {
         collector = Collector::new(request, sorting, size_limit);
         collector.sort_stored_values(context, span, revision)?;
     }
@@ -118,10 +119,9 @@ pub(crate) fn get<'v>(
     request: &RangeRequest,
     stubs: &mut Stubs,
 ) -> Result<RangeResponse, Error> {
-    // One pair needs no sort, which might otherwise read its value.
-    sorting(request)?;
-    let sorting = (SortOrder::None, SortTarget::Key);
+    let sorting = sorting(request)?;
     let revision = status.revision_to_read(request.revision)?;
+
     // No size limit is needed, because a single pair is no larger than the put that stored it.
     let mut collector = Collector::new(request, sorting, None);
 
@@ -130,6 +130,7 @@ pub(crate) fn get<'v>(
         if collector.counts_only() {
             collector.count(1);
         } else {
+            // A plain push would allocate four pairs, which the response would shrink again.
             collector.pairs.reserve_exact(1);
             collector.add(version);
         }
@@ -145,14 +146,26 @@ pub(crate) fn is_get(request: &RangeRequest) -> bool {
 
 /// Returns whether a request sorts by value, which is slow for large values.
 pub(crate) fn sorts_values(request: &RangeRequest) -> bool {
-    request.sort_target == i32::from(SortTarget::Value)
+    request.sort_target == i32::from(SortTarget::Value) && !is_get(request)
+}
+
+/// The order of the pairs in a response.
+#[derive(Clone, Copy)]
+pub(crate) struct Sorting {
+    order: SortOrder,
+    target: SortTarget,
 }
 
 /// Parses the sort order and sort target of a request.
-pub(crate) fn sorting(request: &RangeRequest) -> Result<(SortOrder, SortTarget), Error> {
+pub(crate) fn sorting(request: &RangeRequest) -> Result<Sorting, Error> {
     let order = SortOrder::try_from(request.sort_order).map_err(|_| Error::InvalidSortOption)?;
     let target = SortTarget::try_from(request.sort_target).map_err(|_| Error::InvalidSortOption)?;
-    Ok((order, target))
+
+    // One pair needs no sort, which might otherwise read its value.
+    if is_get(request) {
+        return Ok(Sorting { order: SortOrder::None, target: SortTarget::Key });
+    }
+    Ok(Sorting { order, target })
 }
 
 /// A visitor that builds a range response.
@@ -172,53 +185,61 @@ struct Collector<'r> {
     size_limit: Option<&'r mut SizeLimit>,
     /// True if every collected pair, up to the limit, will be in the response.
     is_final: bool,
-    /// True once `pairs` begins with the `usable` best pairs of an intermediate sort.
-    is_truncated: bool,
-    /// True if `pairs` has the order of the response.
-    is_sorted: bool,
+    sorted: Sorted,
     /// True if the scan has found a stub whose value the request needs.
     has_stubs: bool,
     /// The error that stopped the scan.
     error: Option<Error>,
 }
 
+/// The part of a collector's pairs that has the order of the response.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Sorted {
+    Nothing,
+    /// The first [`Collector::usable`] pairs, which an intermediate sort has kept.
+    Kept,
+    All,
+}
+
 impl<'r> Collector<'r> {
     fn new(
         request: &'r RangeRequest,
-        (order, target): (SortOrder, SortTarget),
+        Sorting { order, target }: Sorting,
         size_limit: Option<&'r mut SizeLimit>,
     ) -> Self {
+        // One pair after the limit reveals that more exist.
         let limit = limit(request);
-        let wanted = match (request.count_only, ends_at_limit(request)) {
-            (true, _) => 0,
-            (false, true) => limit.saturating_add(1),
-            (false, false) => usize::MAX,
+        let wanted = if request.count_only {
+            0
+        } else if ends_at_limit(request) {
+            limit.saturating_add(1)
+        } else {
+            usize::MAX
         };
 
-        let pairs_left = size_limit.as_deref().map_or(usize::MAX / 2, SizeLimit::pairs_left);
-        let usable = limit.min(pairs_left + 1) + 1;
-        // With `keys_only`, a sort by value collects values that the response omits.
-        let is_final =
-            target == SortTarget::Key || (limit == usize::MAX && target != SortTarget::Value);
+        // A sort keeps one pair more than the size allows. Otherwise a response that is too large
+        // would be cut short instead of failing.
+        let pairs_left = size_limit.as_deref().map_or(usize::MAX, SizeLimit::pairs_left);
+        let returned_max = limit.min(pairs_left.saturating_add(1));
 
-        let pairs = Vec::new();
-        let count = 0;
-        let error = None;
+        // With `keys_only`, a sort by value collects values that the response omits.
+        let is_in_scan_order = target == SortTarget::Key;
+        let returns_all = limit == usize::MAX && target != SortTarget::Value;
+
         Self {
             request,
             order,
             target,
             wanted,
-            usable,
-            pairs,
-            count,
+            usable: returned_max.saturating_add(1),
+            pairs: Vec::new(),
+            count: 0,
             compared_bytes: Cell::new(0),
             size_limit,
-            is_final,
-            is_truncated: false,
-            is_sorted: target == SortTarget::Key,
+            is_final: is_in_scan_order || returns_all,
+            sorted: if is_in_scan_order { Sorted::All } else { Sorted::Nothing },
             has_stubs: false,
-            error,
+            error: None,
         }
     }
 
@@ -234,43 +255,65 @@ impl<'r> Collector<'r> {
         }
 
         self.sort();
-        let Self { request, target, count, is_final, .. } = *self;
         let mut pairs = std::mem::take(&mut self.pairs);
-        let more = limit(request) < pairs.len();
-        pairs.truncate(limit(request));
-        // A response is charged only for its pairs.
+        let more = limit(self.request) < pairs.len();
+        pairs.truncate(limit(self.request));
+
+        // A response is charged only for its pairs, so it must not keep spare capacity.
         pairs.shrink_to_fit();
 
-        if request.keys_only && target == SortTarget::Value {
+        // These values were collected only for the sort.
+        if self.request.keys_only && self.target == SortTarget::Value {
             for pair in &mut pairs {
                 pair.value.clear();
             }
         }
 
-        // The stubs are found again only now, because a sort has moved and dropped pairs.
-        let lacks_values = self.has_stubs && !request.keys_only;
-        let mut uncharged = self.size_limit.as_mut().filter(|_| !is_final);
-        let needs_visit = lacks_values || uncharged.is_some();
-
-        for (number, pair) in pairs.iter().enumerate().take_while(|_| needs_visit) {
-            let may_be_stub = lacks_values && pair.value.is_empty();
-            let stub =
-                may_be_stub.then(|| version_of(&pair.key)).flatten().filter(Version::is_stub);
-
-            if let Some(size_limit) = &mut uncharged {
-                let value_len = stub.as_ref().map_or(pair.value.len(), Version::value_len);
-                size_limit.charge(pair.key.len() + value_len)?;
-            }
-            if let Some(stub) = stub {
-                stubs.push(number, stub);
-            }
+        // Most responses have all their values, and were charged during the scan.
+        if self.has_stubs || !self.is_final {
+            self.account_for(&pairs, version_of, stubs)?;
         }
         stubs.end_range(pairs.len());
 
-        let count = i64::try_from(count).expect("the number of keys fits");
+        let count = i64::try_from(self.count).expect("the number of keys fits");
         Ok(RangeResponse { header: header(revision), kvs: pairs, more, count })
     }
 
+    /// Lists the stubs of the returned `pairs`, and charges those pairs unless the scan has done
+    /// so. Both must wait for the sort, which moves and drops pairs.
+    fn account_for(
+        &mut self,
+        pairs: &[KeyValue],
+        version_of: impl Fn(&[u8]) -> Option<Version>,
+        stubs: &mut Stubs,
+    ) -> Result<(), Error> {
+        let lacks_values = self.has_stubs && !self.request.keys_only;
+
+        for (number, pair) in pairs.iter().enumerate() {
+            let mut value_len = pair.value.len();
+            if lacks_values
+                && pair.value.is_empty()
+                && let Some(stub) = version_of(&pair.key).filter(Version::is_stub)
+            {
+                value_len = stub.value_len();
+                stubs.push(number, stub);
+            }
+
+            if !self.is_final {
+                self.charge(pair.key.len() + value_len)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn charge(&mut self, bytes: usize) -> Result<(), Error> {
+        match &mut self.size_limit {
+            Some(size_limit) => size_limit.charge(bytes),
+            None => Ok(()),
+        }
+    }
+
+    /// Counts a key, and collects its pair if the response may need it.
     fn add(&mut self, version: &Version) {
         self.count += 1;
         let metadata = version.metadata();
@@ -278,7 +321,7 @@ impl<'r> Collector<'r> {
             return;
         }
 
-        // Values that are needed only for sorting are cleared afterwards.
+        // A sort by value cannot rank a stub, so that case must be excluded first.
         let needs_value = !self.request.keys_only || self.target == SortTarget::Value;
         self.has_stubs |= needs_value && version.is_stub();
         if self.needs_files() || self.is_outranked(version, &metadata) {
@@ -291,19 +334,27 @@ impl<'r> Collector<'r> {
             version.key_only(&metadata)
         };
 
+        // An early charge ends the scan before an oversized response has used the memory.
         let is_returned = self.is_final && self.pairs.len() < limit(self.request);
-        if let Some(size_limit) = self.size_limit.as_mut().filter(|_| is_returned) {
-            let is_omitted = needs_value && version.is_stub();
-            let value_len = if is_omitted { version.value_len() } else { pair.value.len() };
-            self.error = size_limit.charge(pair.key.len() + value_len).err();
+        if is_returned {
+            let value_len = if needs_value { version.value_len_in(&metadata) } else { 0 };
+            self.error = self.charge(pair.key.len() + value_len).err();
         }
-        self.pairs.push(pair);
 
-        if !self.is_final && self.pairs.len() >= self.usable.saturating_mul(2).max(SORT_PAIRS_MIN) {
-            self.sort();
-            self.pairs.truncate(self.usable);
-            self.is_truncated = true;
+        self.pairs.push(pair);
+        self.maybe_drop_outranked();
+    }
+
+    /// Keeps only the best pairs, so that a sort with a limit does not hold its whole range.
+    fn maybe_drop_outranked(&mut self) {
+        let pairs_max = self.usable.saturating_mul(2).max(SORT_PAIRS_MIN);
+        if self.is_final || self.pairs.len() < pairs_max {
+            return;
         }
+
+        self.sort();
+        self.pairs.truncate(self.usable);
+        self.sorted = Sorted::Kept;
     }
 
     /// Returns whether the scan must be repeated by [`Self::sort_stored_values`].
@@ -323,7 +374,10 @@ impl<'r> Collector<'r> {
         context.scan(&span, revision, &mut candidates);
 
         let is_descending = self.order == SortOrder::Descend;
-        for version in sort_by_value(context, &candidates.versions, is_descending, self.usable)? {
+        let best = sort_by_value(context, &candidates.versions, is_descending, self.usable)?;
+
+        // The sort has dropped the loaded values, because their memory is not reserved yet.
+        for version in best {
             let metadata = version.metadata();
             self.pairs.push(if version.is_stub() {
                 version.key_only(&metadata)
@@ -333,14 +387,14 @@ impl<'r> Collector<'r> {
         }
 
         self.count = candidates.count;
-        self.is_sorted = true;
+        self.sorted = Sorted::All;
         self.has_stubs = true;
         Ok(())
     }
 
     /// Returns whether enough collected pairs sort before this version, which then needs no pair.
     fn is_outranked(&self, version: &Version, metadata: &Metadata) -> bool {
-        if !self.is_truncated {
+        if self.sorted != Sorted::Kept {
             return false;
         }
 
@@ -357,15 +411,15 @@ impl<'r> Collector<'r> {
 
     /// Sorts the pairs. The sort is stable, so ties stay in key order.
     fn sort(&mut self) {
-        // For a sort by key, the scan has the direction of the order.
-        if self.is_sorted {
-            return;
-        }
+        let kept = match self.sorted {
+            Sorted::Nothing => 0,
+            Sorted::Kept => self.usable,
+            Sorted::All => return,
+        };
 
         let mut pairs = std::mem::take(&mut self.pairs);
-        let sorted = if self.is_truncated { self.usable } else { 0 };
-        pairs[sorted..].sort_by(|left, right| self.compare(left, right));
-        self.pairs = if self.is_truncated { self.merge(pairs, sorted) } else { pairs };
+        pairs[kept..].sort_by(|left, right| self.compare(left, right));
+        self.pairs = if kept == 0 { pairs } else { self.merge(pairs, kept) };
     }
 
     /// Merges the sorted pairs that an earlier sort has kept with those from `middle` on.
@@ -507,7 +561,8 @@ mod tests {
     fn sorted(target: SortTarget, order: SortOrder, limit: i64) -> RangeRequest {
         let sort_target = target.into();
         let sort_order = order.into();
-        RangeRequest { sort_target, sort_order, limit, ..RangeRequest::default() }
+        let range_end = "\0".into();
+        RangeRequest { range_end, sort_target, sort_order, limit, ..RangeRequest::default() }
     }
 
     #[test]

@@ -24,19 +24,22 @@ pub(super) fn sort_by_value<'v>(
     let mut source = Source { context, versions, is_descending, loader: Loader::for_scan() };
     let mut runs = source.sort_runs()?;
 
-    // The heap has the next value of each run.
+    // The heap has only the next value of each run, which bounds the memory.
     let mut heads = BinaryHeap::new();
     for (run, numbers) in runs.iter_mut().enumerate() {
-        heads.extend(numbers.next().map(|number| source.head(run, number)).transpose()?);
+        if let Some(first) = numbers.next() {
+            heads.push(source.head(run, first)?);
+        }
     }
 
     let mut sorted = Vec::new();
-    while sorted.len() < count
-        && !context.is_interrupted()
-        && let Some(Head { run, number, .. }) = heads.pop()
-    {
+    while sorted.len() < count && !context.is_interrupted() {
+        let Some(Head { run, number, .. }) = heads.pop() else { break };
         sorted.push(&versions[number]);
-        heads.extend(runs[run].next().map(|number| source.head(run, number)).transpose()?);
+
+        if let Some(next) = runs[run].next() {
+            heads.push(source.head(run, next)?);
+        }
     }
     Ok(sorted)
 }
@@ -63,7 +66,8 @@ impl Source<'_> {
 
             if run_bytes_max <= run_bytes || number + 1 == self.versions.len() {
                 heads.sort_unstable_by(|one, other| other.cmp(one));
-                runs.push(Vec::from_iter(heads.drain(..).map(|head| head.number)).into_iter());
+                let numbers: Vec<_> = heads.drain(..).map(|head| head.number).collect();
+                runs.push(numbers.into_iter());
                 run_bytes = 0;
             }
         }

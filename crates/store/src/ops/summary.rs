@@ -55,7 +55,12 @@ impl View {
         let span = Span::new(key, range_end);
         let mut visitor = Summarizer { span, visit, is_done: false, left: 0, history_bytes: 0 };
         let mut walk = Walk::new(all).starting_at(key);
-        while !visitor.is_done && context.walk(&mut walk, &mut visitor) {}
+
+        // A walk has no upper bound, so the visitor must detect the end of the range.
+        let mut has_more = true;
+        while has_more && !visitor.is_done {
+            has_more = context.walk(&mut walk, &mut visitor);
+        }
     }
 }
 
@@ -93,9 +98,13 @@ impl<F: FnMut(KeySummary<'_>)> HistoryVisitor for Summarizer<'_, F> {
         let metadata = version.metadata();
         let key = version.key_in(&metadata);
         let value_bytes = version.value_len_in(&metadata);
+
+        // The versions of a key ascend, so only the last one can be current.
         self.left -= 1;
         let is_current = self.left == 0 && !version.is_tombstone();
-        self.history_bytes += if is_current { 0 } else { key.len() + value_bytes };
+        if !is_current {
+            self.history_bytes += key.len() + value_bytes;
+        }
 
         if self.left == 0 {
             (self.visit)(KeySummary {

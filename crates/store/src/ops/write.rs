@@ -4,6 +4,7 @@
 //! command itself sees them until [`Change::publish`] publishes them atomically. A long command can
 //! therefore release the lock between steps.
 
+use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::sync::atomic::Ordering;
 
@@ -14,6 +15,7 @@ use quorate_proto::mvccpb::KeyValue;
 
 use crate::hash::StateHash;
 use crate::lease::{Attachment, LeaseTable};
+use crate::mvcc::history::Position;
 use crate::mvcc::leaf::Visitor;
 use crate::mvcc::span::Span;
 use crate::mvcc::usage::Usage;
@@ -43,7 +45,7 @@ pub(crate) struct Change<'c> {
     /// The steps of the changes.
     steps: usize,
     /// The versions whose values `ignore_value` copies, if they were in files.
-    kept: Vec<Version>,
+    kept: BTreeMap<Position, Version>,
     loader: Loader,
     shared: &'c Shared,
 }
@@ -58,7 +60,7 @@ impl<'c> Change<'c> {
             pairs_left: 0,
             unused: Vec::new(),
             steps: 0,
-            kept: Vec::new(),
+            kept: BTreeMap::new(),
             loader: Loader::for_request(),
             shared,
         }
@@ -73,7 +75,8 @@ impl<'c> Change<'c> {
         let context = self.context(self.shared);
         let old = context.at(&request.key, context.status.revision);
         if let Some(stub) = old.filter(Version::is_stub) {
-            self.kept.push(self.loader.load_in(&context, &stub)?);
+            let loaded = self.loader.load_in(&context, &stub)?;
+            self.kept.insert(stub.position(), loaded);
         }
         Ok(())
     }
@@ -129,15 +132,17 @@ impl<'c> Change<'c> {
         versions.hash = *self.hash;
     }
 
-    /// Returns the revision and sub-revision of the next change.
-    fn position(&self) -> (i64, i64) {
-        (self.status.revision + 1, self.made)
+    /// Returns the position of the next change.
+    fn position(&self) -> Position {
+        Position { revision: self.status.revision + 1, sub: self.made }
     }
 
-    /// Returns the version that [`Self::load_kept`] has loaded for a stub.
-    fn kept_for(&self, stub: &Version) -> Version {
-        let kept = self.kept.iter().find(|kept| kept.position() == stub.position());
-        kept.expect("the value was loaded before the first change").clone()
+    /// Returns a version with its value. For a stub, [`Self::load_kept`] has loaded that.
+    fn take_kept(&mut self, old: &Version) -> Version {
+        if !old.is_stub() {
+            return old.clone();
+        }
+        self.kept.remove(&old.position()).expect("the value was loaded before the first change")
     }
 
     fn attach(&mut self, leases: &mut LeaseTable, key: &[u8], from: i64, to: i64) {
@@ -147,16 +152,19 @@ impl<'c> Change<'c> {
         }
     }
 
+    /// Updates the totals for a `new` version, which follows `old`.
     fn count(&mut self, old: Option<&Version>, new: &Version) {
-        let live = |version: &&Version| !version.is_tombstone();
         self.made += 1;
         self.steps += WRITE_STEPS + new.record_bytes() / STEP_BYTES;
         self.status.checksum ^= old.map_or(0, Version::checksum) ^ new.checksum();
+
+        // The old version stays until its compaction, so the history only grows.
         self.status.versions += 1;
         self.status.bytes += new.bytes();
         self.status.usage.add(new.key_bytes(), new);
         self.status.usage.add_update(new);
 
+        // Only a checkpoint frees the memory of large values, so they must make one urgent.
         let inline_bytes_max = self.shared.inline_bytes_max;
         let large = ValueSize::of(new, inline_bytes_max);
         self.status.large += large;
@@ -165,13 +173,14 @@ impl<'c> Change<'c> {
             self.shared.unflushed_bytes.fetch_add(large.memory, Ordering::Relaxed);
         }
 
-        if let Some(old) = old.filter(live) {
+        // A tombstone has no part in the totals of the live keys.
+        if let Some(old) = old.filter(|old| !old.is_tombstone()) {
             self.status.keys -= 1;
             self.status.bytes_live -= old.bytes();
             self.status.usage_live -= Usage::of(old.key_bytes(), old);
             self.status.large_live -= ValueSize::of(old, inline_bytes_max);
         }
-        if let Some(new) = Some(new).filter(live) {
+        if !new.is_tombstone() {
             self.status.keys += 1;
             self.status.bytes_live += new.bytes();
             self.status.usage_live += Usage::of(new.key_bytes(), new);
@@ -220,7 +229,6 @@ pub(crate) fn put(
     request: &PutRequest,
     reply_mode: ReplyMode,
 ) -> Option<Version> {
-    let (revision, sub) = change.position();
     let mut previous = None;
     versions.tree.push(&request.key, |newest| {
         let old = newest.filter(|version| !version.is_tombstone());
@@ -228,35 +236,53 @@ pub(crate) fn put(
             previous = old.cloned();
         }
 
-        let stub = old.filter(|old| request.ignore_value && old.is_stub());
-        let loaded = stub.map(|stub| change.kept_for(stub));
-        let old = loaded.as_ref().or(old);
-        let metadata = old.map(Version::metadata);
-        let old = old.zip(metadata.as_ref());
-
-        let kept = |ignore: bool| old.filter(|_| ignore);
-        let value = kept(request.ignore_value)
-            .map_or(&request.value[..], |(old, metadata)| old.value(metadata));
-        let lease =
-            kept(request.ignore_lease).map_or(request.lease, |(_, metadata)| metadata.lease);
-        let old_lease = old.map_or(0, |(_, metadata)| metadata.lease);
-        change.attach(&mut versions.leases.table, &request.key, old_lease, lease);
-
-        let fields = Fields {
-            create_revision: old.map_or(revision, |(_, metadata)| metadata.create_revision),
-            version: old.map_or(1, |(_, metadata)| metadata.version + 1),
-            lease,
-            value,
-        };
-        let new = Version::set(revision, sub, &request.key, fields);
-
-        change.hash.set((revision, sub), &request.key, value, lease);
+        let new = next_version(change, &mut versions.leases.table, request, old);
         change.count(newest, &new);
         versions.history.record(&new, newest);
         new
     });
 
     previous
+}
+
+/// Creates the version that a put adds after the live version `old`. Records it in the hash, and
+/// moves the key to its new lease.
+fn next_version(
+    change: &mut Change<'_>,
+    leases: &mut LeaseTable,
+    request: &PutRequest,
+    old: Option<&Version>,
+) -> Version {
+    let Position { revision, sub } = change.position();
+    let mut fields = Fields {
+        create_revision: revision,
+        version: 1,
+        lease: request.lease,
+        value: &request.value,
+    };
+
+    let mut old_lease = 0;
+    if let Some(metadata) = old.map(Version::metadata) {
+        old_lease = metadata.lease;
+        fields.create_revision = metadata.create_revision;
+        fields.version = metadata.version + 1;
+        if request.ignore_lease {
+            fields.lease = old_lease;
+        }
+    }
+
+    // The caller holds the lock, so a kept value must not be read from its file here.
+    let kept = match old {
+        Some(old) if request.ignore_value => Some(change.take_kept(old)),
+        Some(_) | None => None,
+    };
+    if let Some(kept) = &kept {
+        fields.value = kept.value(&kept.metadata());
+    }
+
+    change.attach(leases, &request.key, old_lease, fields.lease);
+    change.hash.set((revision, sub), &request.key, fields.value, fields.lease);
+    Version::set(revision, sub, &request.key, fields)
 }
 
 /// Returns the response to a put that has been made. If `previous` is a stub, the caller must not
@@ -276,27 +302,33 @@ pub(crate) fn delete_range(
     let span = Span::new(&request.key, &request.range_end);
     let before = change.made;
     let mut prev_kvs = Vec::new();
-    let mut batch = DeleteBatch(Vec::new());
+    let mut batch = DeleteBatch { versions: Vec::new() };
 
     loop {
         // Each scan skips the keys that the earlier ones have deleted.
         let context = change.context(shared);
         context.scan(&span, context.status.revision, &mut batch);
 
-        let pairs = if request.prev_kv { change.pairs_left.min(batch.0.len()) } else { 0 };
-        prev_kvs.extend(batch.0[..pairs].iter().map(|old| change.reply_pair(old)));
-        change.pairs_left = change.pairs_left.saturating_sub(pairs);
-
-        for step in batch.0.chunks(DELETE_STEP) {
-            let mut versions = shared.write();
-            step.iter().for_each(|old| delete(&mut versions, change, old.key_bytes()));
+        // The reply may read files, so it is built before the lock is taken.
+        if request.prev_kv {
+            let pairs = change.pairs_left.min(batch.versions.len());
+            prev_kvs.extend(batch.versions[..pairs].iter().map(|old| change.reply_pair(old)));
+            change.pairs_left = change.pairs_left.saturating_sub(pairs);
         }
 
-        if batch.0.len() < DELETE_BATCH {
+        // Each step releases the lock, or readers would wait for the whole deletion.
+        for step in batch.versions.chunks(DELETE_STEP) {
+            let mut versions = shared.write();
+            for old in step {
+                delete(&mut versions, change, old.key_bytes());
+            }
+        }
+
+        if batch.versions.len() < DELETE_BATCH {
             let header = header(change.visible_status().revision);
             return DeleteRangeResponse { header, deleted: change.made - before, prev_kvs };
         }
-        batch.0.clear();
+        batch.versions.clear();
     }
 }
 
@@ -305,7 +337,11 @@ pub(crate) fn revoke(shared: &Shared, mut change: Change<'_>, id: i64) -> Result
     loop {
         let mut versions = shared.write();
         let keys = versions.leases.table.keys(id, b"", DELETE_STEP).ok_or(Error::LeaseNotFound)?;
-        keys.iter().for_each(|key| delete(&mut versions, &mut change, key));
+        for key in &keys {
+            delete(&mut versions, &mut change, key);
+        }
+
+        // One lock covers both, so that no snapshot has keys whose lease has ended.
         if keys.len() < DELETE_STEP {
             change.hash.revoke(id);
             versions.leases.revoke(id);
@@ -316,7 +352,7 @@ pub(crate) fn revoke(shared: &Shared, mut change: Change<'_>, id: i64) -> Result
 }
 
 fn delete(versions: &mut Versions, change: &mut Change<'_>, key: &[u8]) {
-    let (revision, sub) = change.position();
+    let Position { revision, sub } = change.position();
     versions.tree.push(key, |newest| {
         let lease = newest.map_or(0, |old| old.metadata().lease);
         change.attach(&mut versions.leases.table, key, lease, 0);
@@ -330,12 +366,18 @@ fn delete(versions: &mut Versions, change: &mut Change<'_>, key: &[u8]) {
 }
 
 /// A visitor that collects the next versions to delete.
-struct DeleteBatch(Vec<Version>);
+struct DeleteBatch {
+    versions: Vec<Version>,
+}
 
 impl Visitor for DeleteBatch {
     fn visit(&mut self, version: &Version) -> ControlFlow<()> {
-        self.0.push(version.clone());
-        if self.0.len() < DELETE_BATCH { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        self.versions.push(version.clone());
+        if self.versions.len() < DELETE_BATCH {
+            ControlFlow::Continue(())
+        } else {
+            ControlFlow::Break(())
+        }
     }
 }
 
