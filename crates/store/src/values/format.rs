@@ -6,6 +6,7 @@
 //! **Invariant.** No input causes a panic, or an allocation that is unrelated to its own size.
 
 use std::io::{self, Read};
+use std::iter::Peekable;
 use std::ops::Range;
 
 use bytes::Buf;
@@ -206,9 +207,9 @@ impl Block {
 }
 
 /// A reader that encodes the body of a file. Its versions must ascend, and have their values.
-pub(super) struct Encoder<I> {
+pub(super) struct Encoder<I: Iterator> {
     /// The remaining versions, or `None` once the trailer is encoded.
-    versions: Option<I>,
+    versions: Option<Peekable<I>>,
     block_bytes: usize,
     table: Table,
     /// The current block before its compression.
@@ -220,7 +221,7 @@ pub(super) struct Encoder<I> {
 impl<I: Iterator<Item = io::Result<Version>>> Encoder<I> {
     pub(super) fn new(versions: I, block_bytes: usize) -> Self {
         Self {
-            versions: Some(versions),
+            versions: Some(versions.peekable()),
             block_bytes,
             table: Table::default(),
             plain: Vec::new(),
@@ -229,7 +230,7 @@ impl<I: Iterator<Item = io::Result<Version>>> Encoder<I> {
     }
 
     /// Returns the next block. The last one is followed by the table and the trailer.
-    fn encode_next(&mut self, mut versions: I) -> io::Result<Vec<u8>> {
+    fn encode_next(&mut self, mut versions: Peekable<I>) -> io::Result<Vec<u8>> {
         let mut first = None;
         let mut has_ended = false;
         self.plain.clear();
@@ -241,6 +242,13 @@ impl<I: Iterator<Item = io::Result<Version>>> Encoder<I> {
             };
             first.get_or_insert(version.position());
             self.add_record(&version);
+
+            // A huge value gets its own block, or each read of a neighbour would decompress it.
+            if let Some(Ok(next)) = versions.peek()
+                && self.block_bytes < next.key_bytes().len() + next.value_len()
+            {
+                break;
+            }
         }
 
         let mut out = first.map(|first| self.finish_block(first)).unwrap_or_default();
