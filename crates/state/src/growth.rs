@@ -104,7 +104,18 @@ impl Entry {
                 let steps = EXTENSION_STEPS * extend.deliveries.len() as u64;
                 Cost { steps, ..Cost::default() }
             }
-            _ => Cost::default(),
+            _ => self.cost_of_single_key(store),
+        }
+    }
+
+    /// Returns the cost of a short write, which matters only if it needs a value from a file. Its
+    /// reply then holds a copy, and thousands of such writes may be pending.
+    fn cost_of_single_key(&self, store: &Reader) -> Cost {
+        match self.write().filter(|write| store.may_read_files(*write)) {
+            Some(Write::Put(put)) => store.cost_of_put(put),
+            Some(Write::DeleteRange(deletion)) => store.cost_of_delete_range(deletion),
+            Some(Write::Txn(txn)) => cost_of_txn(txn, store),
+            None => Cost::default(),
         }
     }
 

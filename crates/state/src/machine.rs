@@ -664,7 +664,8 @@ impl RawStateMachine for ServerState {
         // Only a session makes the reply a part of the state.
         let reply_mode =
             if entry.session.is_some() { ReplyMode::Reply } else { ReplyMode::NoReply };
-        reader.prefetch(write, reply_mode).map_err(|_| io::Error::other(NEEDS_LOST_VALUE))
+        let loaded = reader.prefetch(write, reply_mode, entry.work_limit());
+        loaded.map_err(|_| io::Error::other(NEEDS_LOST_VALUE))
     }
 
     fn failure(&self) -> Option<Failure> {

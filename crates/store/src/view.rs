@@ -122,7 +122,7 @@ impl Reader {
     pub fn is_short_txn(&self, request: &TxnRequest) -> bool {
         !self.orders_stored_values(request)
             && !has_sort_of_old_values(request)
-            && self.cost_of_txn(request).steps <= SHORT_STEPS_MAX
+            && self.cost_of_read_txn(request).steps <= SHORT_STEPS_MAX
     }
 
     /// Pins the current revision, in constant time.

@@ -17,7 +17,7 @@ use quorate_http::delivery::{FLIGHT_BYTES, PREPAID_BYTES};
 use quorate_proto::entry::NewLease;
 use quorate_proto::etcdserverpb::TxnRequest;
 use quorate_state::{Entry, Operation, Reply, Response, can_copy, can_grant, cost_of_txn};
-use quorate_store::{Cost, Grantee, ReplyMode, TXN_STEPS_MAX};
+use quorate_store::{Cost, Grantee, Interrupt, Reader, ReplyMode, TXN_STEPS_MAX, WorkLimit};
 use tokio::sync::Notify;
 use tokio::task::spawn_blocking;
 
@@ -40,6 +40,9 @@ const STEPS_MAX: u64 = 1 << 18;
 /// The largest reservation of counted steps. The capacity stands for [`TXN_STEPS_MAX`] of them, and
 /// an owner holds at most half of it.
 const STEPS_RESERVED_MAX: u64 = TXN_STEPS_MAX / 2;
+
+/// The steps after which a prefetch becomes a long read. They load 16 MiB.
+const SHORT_PREFETCH_STEPS_MAX: u64 = 1 << 16;
 
 /// The factor by which a reservation grows after it was too small.
 const RESERVATION_GROWTH: u64 = 4;
@@ -317,12 +320,22 @@ pub(super) async fn admit(call: &Call, entry: &mut Entry) -> Result<Charges, Err
 /// Loads the values that an entry needs into the cache. Fails if one is lost, because this member
 /// could not apply the entry.
 async fn prefetch(call: &Call, entry: &Entry) -> Result<(), Error> {
-    let reader = call.member.data.reader.clone();
     let entry = Entry::from(entry.operation.clone());
-    let load =
-        move || entry.write().map_or(Ok(()), |write| reader.prefetch(write, ReplyMode::Reply));
+    let load = move |reader: &Reader| match entry.write() {
+        Some(write) => reader.prefetch(write, ReplyMode::Reply, WorkLimit::Bounded),
+        None => Ok(()),
+    };
 
-    Ok(call.member.resources.loaders.run(call.owner(), load).await??)
+    // Most writes need a few values, and must not wait behind the long reads.
+    let reader = call.member.data.reader.clone();
+    let attempt = move || (reader.until(&Interrupt::after(SHORT_PREFETCH_STEPS_MAX), &load), load);
+    let (finished, load) = call.member.resources.loaders.run(call.owner(), attempt).await?;
+    if let Some(loaded) = finished {
+        return Ok(loaded?);
+    }
+
+    // Unlike a loader, a long read ends if its caller leaves, or if it retains too much history.
+    Ok(call.read_long(&call.member.data.reader, load).await??)
 }
 
 /// Waits for the charges. If the store has outgrown the estimate meanwhile, waits again.

@@ -228,7 +228,7 @@ impl Call {
     /// Finds the pairs of a read-only transaction, and charges their lists.
     async fn find_txn(&self, request: &Arc<TxnRequest>) -> Result<Found<TxnResponse>, Error> {
         let reader = &self.member.data.reader;
-        let estimate = || reader.cost_of_txn(request);
+        let estimate = || reader.cost_of_read_txn(request);
         let delivery = self.reserve_pairs(estimate).await?;
         let list_bytes = delivery.map_or(0, |_| self.member.bytes_of_estimate(estimate()));
 

@@ -1,16 +1,21 @@
 //! Tests of the bound on an entry's work: its sessions and its access check.
 
 use std::cell::Cell;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_auth::{Access, Auth, Command as Users, Identity};
 use quorate_proto::authpb::Permission;
 use quorate_proto::etcdserverpb::request_op::Request;
-use quorate_proto::etcdserverpb::{DeleteRangeRequest, RequestOp, TxnRequest};
+use quorate_proto::etcdserverpb::{
+    DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
+};
+use quorate_queue::Topics;
 use quorate_replica::sessions::{ClientId, RequestHeader};
 use quorate_replica::{RawStateMachine, ReplyMode};
-use quorate_state::{Entry, Error, ServerState};
+use quorate_state::{Attributes, Entry, Error, ServerState};
 use quorate_store::Error::{TooCostly, Underestimated};
+use quorate_store::{MemorySpool, Store, ValueLimits};
 
 use crate::fixture::{apply, commands, keyed, plain, put, restored};
 
@@ -69,6 +74,46 @@ fn an_underestimated_request_is_applied_once_with_a_larger_reservation() {
         let mut follower = ServerState::default();
         follower.apply(&commands(&attempts, ReplyMode::NoReply), &mut Vec::new());
         assert_eq!(follower.digest(), state.digest());
+    }
+}
+
+/// Returns a state whose key `k` has 10,000 bytes in a file.
+fn with_stored_value() -> ServerState {
+    let limits = ValueLimits { unflushed_bytes_max: 1, cache_bytes: 0, ..ValueLimits::STANDARD };
+    let store = Store::with_value_limits(limits).with_spool(Arc::new(MemorySpool));
+    let mut state = ServerState::new(store, Topics::new(), Auth::new(), Attributes::default());
+
+    apply(&mut state, &[plain(PutRequest { value: vec![0; 10_000].into(), ..put("k", 0) })]);
+    state.spill().unwrap();
+    state
+}
+
+fn get() -> Request {
+    Request::RequestRange(RangeRequest { key: "k".into(), ..RangeRequest::default() })
+}
+
+#[test]
+fn the_cost_of_each_entry_includes_the_stored_values_of_its_reply() {
+    let state = with_stored_value();
+    for entry in [
+        Entry::new(PutRequest { prev_kv: true, ..put("k", 0) }),
+        Entry::new(DeleteRangeRequest { key: "k".into(), range_end: "".into(), prev_kv: true }),
+        Entry::new(txn([get()])),
+        Entry::new(txn([get(), get()])),
+    ] {
+        assert!(10_000 <= entry.cost(&state.store().reader()).loaded_bytes, "{entry:?}");
+    }
+}
+
+#[test]
+fn the_reservation_of_an_entry_also_limits_the_loading_of_its_values() {
+    let state = with_stored_value();
+    let entry = Entry::decode(&keyed(1, txn([get()]))).unwrap();
+
+    for (steps, file_reads) in [(1, 0), (1_000, 1)] {
+        let reserved = Entry { steps_reserved: Some(steps), ..entry.clone() };
+        state.load_values(&reserved.encode()).unwrap();
+        assert_eq!(state.store().reader().activity().file_reads.value(), file_reads);
     }
 }
 

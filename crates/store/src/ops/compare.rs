@@ -18,11 +18,16 @@ use crate::mvcc::leaf::Visitor;
 use crate::mvcc::span::Span;
 use crate::mvcc::version::Version;
 use crate::ops::cost::STEP_BYTES;
+use crate::ops::loads;
 use crate::ops::work::Work;
 use crate::values::load::Loader;
 
-/// Returns whether all comparisons hold at the current revision. Fails before a comparison that
-/// would exceed the limit of `work`, or if a compared value is unreadable.
+/// The number of large values that one scan collects.
+const LARGE_BATCH: usize = 1024;
+
+/// Returns whether all comparisons hold at the current revision. This may block on the disk.
+///
+/// Fails before it would exceed the limit of `work`, or if a compared value is unreadable.
 pub(super) fn all_hold(
     context: &ReadContext<'_>,
     compares: &[Compare],
@@ -32,31 +37,54 @@ pub(super) fn all_hold(
         if let Some(work) = work {
             work.add_comparison(context, compare)?;
         }
-        if !holds(context, compare)? {
+        if !holds(context, compare, work)? {
             return Ok(false);
         }
     }
     Ok(true)
 }
 
-/// Evaluates one comparison. A compared value that is in a file blocks on the disk.
-pub(super) fn holds(context: &ReadContext<'_>, compare: &Compare) -> Result<bool, Error> {
-    let mut comparer = Comparer { compare, holds: true, found: false, bytes: 0, stub: None };
-    let revision = context.status.revision;
-    context.scan(&Span::new(&compare.key, &compare.range_end), revision, &mut comparer);
-
-    // A scan may hold the lock, so it stops at each stub, and resumes once that is compared.
-    let mut loader = Loader::for_request();
-    while let Some(stub) = comparer.stub.take() {
-        comparer.holds = holds_for(compare, &loader.load_in(context, &stub)?);
-        if comparer.holds && !compare.range_end.is_empty() {
-            let next_key = [stub.key_bytes(), &[0]].concat();
-            context.scan(&Span::new(&next_key, &compare.range_end), revision, &mut comparer);
-        }
+fn holds(
+    context: &ReadContext<'_>,
+    compare: &Compare,
+    work: &mut Option<Work>,
+) -> Result<bool, Error> {
+    let mut batch = Comparer::scan(context, compare, &compare.key);
+    if !batch.has_keys {
+        return Ok(holds_for_none(compare));
     }
 
-    context.on_steps(comparer.bytes / STEP_BYTES);
-    Ok(if comparer.found { comparer.holds } else { holds_for_none(compare) })
+    loop {
+        if !batch.holds || !holds_for_large(context, compare, &batch.large, work)? {
+            return Ok(false);
+        }
+
+        // Only a full batch has ended its scan before the end of the range.
+        let Some(last) = batch.large.get(LARGE_BATCH - 1) else { return Ok(true) };
+        let next_key = [last.key_bytes(), &[0]].concat();
+        batch = Comparer::scan(context, compare, &next_key);
+    }
+}
+
+/// Compares large values one at a time, and counts each one before it is loaded.
+fn holds_for_large(
+    context: &ReadContext<'_>,
+    compare: &Compare,
+    versions: &[Version],
+    work: &mut Option<Work>,
+) -> Result<bool, Error> {
+    let mut loader = Loader::for_request();
+    for version in versions.iter().take_while(|_| !context.is_interrupted()) {
+        if let Some(work) = work {
+            work.add_load(context, version)?;
+        }
+
+        let loaded = loads::load(context, &mut loader, version)?;
+        if !holds_for(compare, &loaded) {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }
 
 /// Returns whether a comparison needs the values of its keys.
@@ -67,21 +95,45 @@ pub(super) fn compares_values(compare: &Compare) -> bool {
 /// A visitor that stops at the first key that fails the comparison.
 struct Comparer<'r> {
     compare: &'r Compare,
-    found: bool,
+    inline_bytes_max: usize,
+    has_keys: bool,
+    /// True if the comparison holds for the visited keys that are not in `large`.
     holds: bool,
     /// An upper bound on the compared bytes of values.
     bytes: usize,
-    /// The version at which the scan has stopped, because its value is in a file.
-    stub: Option<Version>,
+    /// The versions whose values are not compared yet.
+    large: Vec<Version>,
+}
+
+impl<'r> Comparer<'r> {
+    /// Visits the compared keys from `start` on, up to a full batch of large values.
+    fn scan(context: &ReadContext<'_>, compare: &'r Compare, start: &[u8]) -> Self {
+        let mut comparer = Self {
+            compare,
+            inline_bytes_max: context.shared.inline_bytes_max,
+            has_keys: false,
+            holds: true,
+            bytes: 0,
+            large: Vec::new(),
+        };
+
+        context.scan(&Span::new(start, &compare.range_end), context.status.revision, &mut comparer);
+        context.on_steps(comparer.bytes / STEP_BYTES);
+        comparer
+    }
 }
 
 impl Visitor for Comparer<'_> {
     fn visit(&mut self, version: &Version) -> ControlFlow<()> {
-        self.found = true;
+        self.has_keys = true;
         self.bytes += value(self.compare).len().min(version.record_bytes());
-        if version.is_stub() && compares_values(self.compare) {
-            self.stub = Some(version.clone());
-            return ControlFlow::Break(());
+
+        // A scan may hold the lock, so it reads no file. A large value in memory waits too, or the
+        // count would depend on this member's checkpoints.
+        if compares_values(self.compare) && version.is_large(self.inline_bytes_max) {
+            self.large.push(version.clone());
+            let is_full = self.large.len() == LARGE_BATCH;
+            return if is_full { ControlFlow::Break(()) } else { ControlFlow::Continue(()) };
         }
 
         self.holds = holds_for(self.compare, version);
@@ -93,7 +145,8 @@ impl Visitor for Comparer<'_> {
     }
 }
 
-fn holds_for(compare: &Compare, version: &Version) -> bool {
+/// Evaluates a comparison for one key. If it compares values, `version` must not be a stub.
+pub(super) fn holds_for(compare: &Compare, version: &Version) -> bool {
     let metadata = version.metadata();
     let ordering = match CompareTarget::try_from(compare.target) {
         Ok(CompareTarget::Value) => version.value(&metadata).cmp(value(compare)),

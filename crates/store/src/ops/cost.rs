@@ -13,10 +13,12 @@ use quorate_proto::etcdserverpb::{
 use crate::Reader;
 use crate::mvcc::node::Summary;
 use crate::mvcc::span::{Direction, End, Span};
-use crate::ops::compare;
-use crate::ops::range::{direction, ends_at_limit, has_filter, is_get, limit, sorts_values};
-use crate::ops::txn::is_read_only;
-use crate::ops::work::{self, Extent};
+use crate::ops::compare::{self, compares_values};
+use crate::ops::loads;
+use crate::ops::range::{
+    direction, ends_at_limit, has_filter, is_get, limit, returns_values, sorts_values, uses_values,
+};
+use crate::ops::work::{self, Extent, SORT_LOADS};
 
 /// The bytes of values that are one step if they are compared, sorted or copied.
 pub(crate) const STEP_BYTES: usize = 256;
@@ -88,59 +90,122 @@ impl Add for Cost {
     }
 }
 
+/// The way in which a request runs. The caller knows it, because a transaction without changes to
+/// keys may still be a part of a write.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Path {
+    /// A read of one member's view.
+    Read,
+    /// A log entry.
+    Write,
+}
+
 impl Reader {
     /// Estimates the cost of a range request.
     pub fn cost_of_range(&self, request: &RangeRequest) -> Cost {
-        self.cost_of_read(request, false)
+        self.cost_of_read(request, Path::Read)
     }
 
-    /// If a read is `in_write`, its keys may change first. Any explicit revision may then be old.
-    fn cost_of_read(&self, request: &RangeRequest, in_write: bool) -> Cost {
+    fn cost_of_read(&self, request: &RangeRequest, path: Path) -> Cost {
+        let all = self.summary(Span::new(&request.key, &request.range_end));
+
+        // In a write, the keys may change first. Any explicit revision may then be old.
+        let may_be_old = is_old(request, all) || (path == Path::Write && 0 < request.revision);
+        let scan = if may_be_old {
+            self.cost_of_old_scan(request, all, path)
+        } else {
+            self.cost_of_current_scan(request, all)
+        };
+
+        match path {
+            Path::Read => scan,
+            Path::Write => {
+                scan + self.counted_for_read(request, all) + self.loaded_for_read(request, all)
+            }
+        }
+    }
+
+    /// Estimates a read at the current revision, if `all` summarizes its keys.
+    fn cost_of_current_scan(&self, request: &RangeRequest, all: Summary) -> Cost {
         let span = Span::new(&request.key, &request.range_end);
-        let limit = if request.count_only { 0 } else { limit(request) };
+        let pairs_max = pairs_max(request);
+
+        // The tree's totals count the keys after the limit, unless a sort or a filter needs them.
         let is_prefix = request.count_only || (ends_at_limit(request) && !has_filter(request));
-        let all = self.summary(span);
-        let size = |part: Summary| if request.keys_only { part.key_bytes } else { part.bytes };
-        let sorted = |bytes| if sorts_values(request) { bytes / STEP_BYTES } else { 0 };
-        let counted = counted_for_read(request, all) + self.loaded_for_read(request, all, in_write);
+        let examined = if is_prefix && pairs_max < all.live {
+            self.shared.read().tree.summary(span, direction(request), pairs_max)
+        } else {
+            all
+        };
 
-        if 0 < request.revision && (in_write || request.revision < all.newest) {
-            // Any key may have been live at that revision. Even a count examines changed keys.
-            let status = self.status();
-            let usual = usize::try_from(status.bytes / status.versions.max(1)).unwrap_or(0);
-            let each = size(all).checked_div(all.live).unwrap_or(usual);
-            let pairs = limit.min(all.keys);
+        let pairs = pairs_max.min(examined.live);
+        let pair_bytes = returned_bytes(request, examined).div_ceil(examined.live.max(1));
+        let steps = scan_steps(span, examined) + sort_steps(request, examined.bytes);
+        Cost::of_steps(steps) + Cost::of_pairs(pairs, pair_bytes * pairs)
+    }
 
-            // A client controls the average size. Only apply can correct an estimate that uses it.
-            let stored = usize::try_from(status.bytes).unwrap_or(usize::MAX);
-            let old_bytes = if in_write { usual.saturating_mul(all.keys) } else { stored };
-            let steps =
-                seek_steps(span) + all.keys + all.long_key_bytes / STEP_BYTES + sorted(old_bytes);
-            let of_pairs = Cost::of_pairs(pairs, each.saturating_mul(pairs));
-            return Cost::of_steps(steps) + of_pairs + counted;
+    /// Estimates a read at an earlier revision, if `all` summarizes its current keys.
+    fn cost_of_old_scan(&self, request: &RangeRequest, all: Summary, path: Path) -> Cost {
+        let status = self.status();
+        let average_bytes = usize::try_from(status.bytes / status.versions.max(1)).unwrap_or(0);
+
+        // A client controls the average size. Only apply can correct an estimate that uses it.
+        let sorted_bytes = match path {
+            Path::Read => usize::try_from(status.bytes).unwrap_or(usize::MAX),
+            Path::Write => average_bytes.saturating_mul(all.keys),
+        };
+
+        // Any key may have been live at that revision. Even a count examines changed keys.
+        let span = Span::new(&request.key, &request.range_end);
+        let scan_steps = seek_steps(span) + all.keys + all.long_key_bytes / STEP_BYTES;
+        let steps = scan_steps + sort_steps(request, sorted_bytes);
+
+        let pairs = pairs_max(request).min(all.keys);
+        let pair_bytes =
+            returned_bytes(request, all).checked_div(all.live).unwrap_or(average_bytes);
+        Cost::of_steps(steps) + Cost::of_pairs(pairs, pair_bytes.saturating_mul(pairs))
+    }
+
+    /// Estimates the steps that apply counts for a read, if `all` summarizes its keys.
+    fn counted_for_read(&self, request: &RangeRequest, all: Summary) -> Cost {
+        if is_get(request) {
+            return if uses_values(request) { counted_for_value(all) } else { Cost::default() };
         }
 
-        let examined = match is_prefix && limit < all.live {
-            true => self.shared.read().tree.summary(span, direction(request), limit),
-            false => all,
-        };
-        let pairs = limit.min(examined.live);
-        let bytes = size(examined).div_ceil(examined.live.max(1)) * pairs;
-        Cost::of_steps(scan_steps(span, examined) + sorted(examined.bytes))
-            + Cost::of_pairs(pairs, bytes)
-            + counted
+        // Only a scan could find the changed keys and their old values.
+        let changed = if is_old(request, all) { all.keys as u64 } else { 0 };
+        let extent = Extent { changed, value_bytes: all.bytes as u64, ..Extent::of(all) };
+        let mut steps = extent.read_steps(request);
+
+        let load_steps = self.load_steps_max(all);
+        if returns_values(request) {
+            let average_steps = load_steps.div_ceil(all.live.max(1) as u64);
+            steps += average_steps * limit(request).min(all.live) as u64;
+        }
+        if sorts_values(request) {
+            steps += SORT_LOADS * load_steps;
+        }
+        Cost::of_counted_steps(steps)
     }
 
-    /// Bounds the values that a read `in_write` loads, if `all` summarizes its keys. The write may
+    /// Bounds the steps for loading all large values among `keys`. The tree has no totals for them.
+    fn load_steps_max(&self, keys: Summary) -> u64 {
+        let value_bytes = self.status().large.bytes.min((keys.bytes - keys.key_bytes) as u64);
+        let large_bytes_min = (self.shared.inline_bytes_max as u64).saturating_add(1);
+
+        let values = (value_bytes / large_bytes_min).min(keys.live as u64);
+        if values == 0 { 0 } else { loads::steps(values, keys.bytes as u64) }
+    }
+
+    /// Bounds the values that a read in a write loads, if `all` summarizes its keys. The write may
     /// first delete the keys before them, so the limit may select the largest values.
-    fn loaded_for_read(&self, request: &RangeRequest, all: Summary, in_write: bool) -> Cost {
-        if !in_write || request.keys_only || request.count_only {
+    fn loaded_for_read(&self, request: &RangeRequest, all: Summary) -> Cost {
+        if !returns_values(request) {
             return Cost::default();
         }
 
-        let is_old = 0 < request.revision && request.revision < all.newest;
         let stored = usize::try_from(self.status().bytes).unwrap_or(usize::MAX);
-        let bytes = if is_old { stored } else { all.bytes };
+        let bytes = if is_old(request, all) { stored } else { all.bytes };
         self.loaded(limit(request).min(all.keys), bytes)
     }
 
@@ -168,7 +233,11 @@ impl Reader {
         let steps = WRITE_STEPS + (request.key.len() + request.value.len() + growth) / STEP_BYTES;
 
         let growth = growth as u64;
-        let counted_steps = if request.ignore_value { work::copy_steps(growth) } else { 0 };
+        let counted_steps = if request.ignore_value {
+            work::copy_steps(growth, self.load_steps_max(old))
+        } else {
+            0
+        };
         Cost { growth, counted_steps, ..Cost::of_steps(steps) }
             + self.previous(request.prev_kv, old)
     }
@@ -187,26 +256,31 @@ impl Reader {
         Cost::of_steps((1 + self.shared.read().leases.table.key_count(id)) * WRITE_STEPS)
     }
 
-    /// Estimates the cost of a transaction's comparisons and of its more expensive branch.
+    /// Estimates the cost of applying a transaction: its comparisons and its more expensive branch.
     pub fn cost_of_txn(&self, request: &TxnRequest) -> Cost {
         // Each range may also visit the keys that the transaction adds.
-        let (puts, ranges) = count_ops(request);
-        let visits = puts.saturating_mul(ranges);
+        let mut counts = OperationCounts::default();
+        counts.add_txn(request);
+        let visits = counts.puts.saturating_mul(counts.ranges);
         let counted = Cost::of_counted_steps(COUNTED_PUT_STEPS.saturating_mul(visits as u64));
 
-        let writes = !is_read_only(request);
-        self.cost_of_level(request, writes) + Cost::of_steps(visits) + counted
+        self.cost_of_level(request, Path::Write) + Cost::of_steps(visits) + counted
     }
 
-    fn cost_of_level(&self, request: &TxnRequest, writes: bool) -> Cost {
+    /// Estimates the cost of [`Self::txn_unloaded`].
+    pub fn cost_of_read_txn(&self, request: &TxnRequest) -> Cost {
+        self.cost_of_level(request, Path::Read)
+    }
+
+    fn cost_of_level(&self, request: &TxnRequest, path: Path) -> Cost {
         let of_op = |op: &RequestOp| match &op.request {
-            Some(Request::RequestRange(request)) => self.cost_of_read(request, writes),
+            Some(Request::RequestRange(request)) => self.cost_of_read(request, path),
             Some(Request::RequestPut(request)) => self.cost_of_put(request),
             Some(Request::RequestDeleteRange(request)) => self.cost_of_delete_range(request),
             Some(Request::RequestTxn(request)) => {
                 // Nesting allows thousands of responses, and each needs the memory of a pair.
                 let responses = 1 + request.success.len().max(request.failure.len());
-                self.cost_of_level(request, writes) + Cost::of_pairs(responses, 0)
+                self.cost_of_level(request, path) + Cost::of_pairs(responses, 0)
             }
             None => Cost::default(),
         };
@@ -220,12 +294,18 @@ impl Reader {
         let span = Span::new(&compare.key, &compare.range_end);
         let operand = compare::value(compare).len();
         if matches!(span.end, End::One) {
-            return Cost::of_steps(KEY_STEPS + operand / STEP_BYTES);
+            let lookup = Cost::of_steps(KEY_STEPS + operand / STEP_BYTES);
+            if !compares_values(compare) {
+                return lookup;
+            }
+            return lookup + counted_for_value(self.summary(span));
         }
 
         let all = self.summary(span);
         let bytes = all.bytes.min(operand.saturating_mul(all.live));
-        let counted = Cost::of_counted_steps(Extent::of(all).comparison_steps(compare));
+        let load_steps = if compares_values(compare) { self.load_steps_max(all) } else { 0 };
+        let counted =
+            Cost::of_counted_steps(Extent::of(all).comparison_steps(compare) + load_steps);
         Cost::of_steps(scan_steps(span, all) + bytes / STEP_BYTES) + counted
     }
 
@@ -234,28 +314,48 @@ impl Reader {
     }
 }
 
-/// Estimates the steps that apply counts for a read, if `all` summarizes its keys.
-fn counted_for_read(request: &RangeRequest, all: Summary) -> Cost {
-    if is_get(request) {
-        return Cost::default();
-    }
-
-    // Only a scan could find the changed keys and their old values.
-    let is_old = 0 < request.revision && request.revision < all.newest;
-    let changed = if is_old { all.keys as u64 } else { 0 };
-    let extent = Extent { changed, value_bytes: all.bytes as u64, ..Extent::of(all) };
-    Cost::of_counted_steps(extent.read_steps(request))
+/// Estimates the steps that apply counts for the value of a single `key`.
+///
+/// A small value may grow before then. Without any steps, its entry would have no reservation.
+fn counted_for_value(key: Summary) -> Cost {
+    Cost::of_counted_steps(loads::steps(1, key.bytes as u64))
 }
 
-/// Counts the puts and the reads of ranges in all branches.
-fn count_ops(request: &TxnRequest) -> (usize, usize) {
-    let counts = request.success.iter().chain(&request.failure).map(|op| match &op.request {
-        Some(Request::RequestPut(_)) => (1, 0),
-        Some(Request::RequestRange(request)) => (0, usize::from(!is_get(request))),
-        Some(Request::RequestTxn(request)) => count_ops(request),
-        Some(Request::RequestDeleteRange(_)) | None => (0, 0),
-    });
-    counts.fold((0, 0), |total, count| (total.0 + count.0, total.1 + count.1))
+/// The numbers of the puts, and of the reads of ranges, in all branches of a transaction.
+#[derive(Default)]
+struct OperationCounts {
+    puts: usize,
+    ranges: usize,
+}
+
+impl OperationCounts {
+    fn add_txn(&mut self, txn: &TxnRequest) {
+        for operation in txn.success.iter().chain(&txn.failure) {
+            match &operation.request {
+                Some(Request::RequestPut(_)) => self.puts += 1,
+                Some(Request::RequestRange(range)) => self.ranges += usize::from(!is_get(range)),
+                Some(Request::RequestTxn(nested)) => self.add_txn(nested),
+                Some(Request::RequestDeleteRange(_)) | None => {}
+            }
+        }
+    }
+}
+
+/// Returns whether any of the `keys` may have changed after the revision of a read.
+fn is_old(request: &RangeRequest, keys: Summary) -> bool {
+    0 < request.revision && request.revision < keys.newest
+}
+
+fn pairs_max(request: &RangeRequest) -> usize {
+    if request.count_only { 0 } else { limit(request) }
+}
+
+fn returned_bytes(request: &RangeRequest, keys: Summary) -> usize {
+    if request.keys_only { keys.key_bytes } else { keys.bytes }
+}
+
+fn sort_steps(request: &RangeRequest, value_bytes: usize) -> usize {
+    if sorts_values(request) { value_bytes / STEP_BYTES } else { 0 }
 }
 
 fn seek_steps(span: Span<'_>) -> usize {

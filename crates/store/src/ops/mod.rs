@@ -3,6 +3,8 @@
 mod compare;
 pub(crate) mod cost;
 pub(crate) mod cursor;
+mod loads;
+mod plan;
 pub(crate) mod prefetch;
 pub(crate) mod range;
 mod sort;

@@ -3,9 +3,12 @@
 //! A member loads them before it proposes the write. It can then refuse a write whose value is
 //! lost, and its own apply finds the others in the cache. It also keeps such a write off any thread
 //! that must not block.
+//!
+//! **Invariant:** a prefetch follows the transaction's [`Plan`], and visits only the keys that the
+//! plan has counted or deletes. It therefore has the bound of apply.
 
+use std::collections::BTreeSet;
 use std::ops::ControlFlow;
-use std::slice;
 
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::{
@@ -13,16 +16,20 @@ use quorate_proto::etcdserverpb::{
 };
 
 use crate::mvcc::ReadContext;
+use crate::mvcc::history::Position;
 use crate::mvcc::leaf::Visitor;
-use crate::mvcc::span::{Direction, Span};
+use crate::mvcc::span::Span;
 use crate::mvcc::tree::Scan;
 use crate::mvcc::version::Version;
-use crate::ops::compare::{self, compares_values};
-use crate::ops::range::{direction, limit, sorts_values};
+use crate::ops::compare::{compares_values, holds_for};
+use crate::ops::loads;
+use crate::ops::plan::{Plan, Step};
+use crate::ops::range::{direction, limit, passes_filters, sorts_values, uses_values};
 use crate::ops::txn::is_short_txn;
+use crate::ops::work::deleted_keys_max;
 use crate::values::files::ValueFiles;
 use crate::values::load::Loader;
-use crate::{Error, Reader, ReplyMode};
+use crate::{Error, Reader, ReplyMode, WorkLimit};
 
 /// The bytes of a reply's values that are loaded in advance. A session saves no larger reply.
 const REPLY_BYTES_MAX: usize = 2 << 20;
@@ -45,22 +52,15 @@ struct Use<'r> {
     range_end: &'r [u8],
     /// The revision that is read, or 0 for the current one.
     revision: i64,
-    direction: Direction,
-    /// The number of keys whose values are used.
-    keys_max: usize,
-    /// True if only the reply has the values, so that they cannot influence the keys.
-    is_for_reply: bool,
 }
 
 impl<'r> Use<'r> {
     fn new(key: &'r [u8], range_end: &'r [u8]) -> Self {
-        let direction = Direction::Ascending;
-        Self { key, range_end, revision: 0, direction, keys_max: usize::MAX, is_for_reply: true }
+        Self { key, range_end, revision: 0 }
     }
 
     fn of_put(put: &'r PutRequest) -> Option<Self> {
-        let old = Self { is_for_reply: !put.ignore_value, ..Self::new(&put.key, b"") };
-        (put.prev_kv || put.ignore_value).then_some(old)
+        (put.prev_kv || put.ignore_value).then(|| Self::new(&put.key, b""))
     }
 
     fn of_deletion(deletion: &'r DeleteRangeRequest) -> Option<Self> {
@@ -68,18 +68,12 @@ impl<'r> Use<'r> {
     }
 
     fn of_range(range: &'r RangeRequest) -> Option<Self> {
-        let has_values = !range.count_only && (!range.keys_only || sorts_values(range));
-        has_values.then(|| Self {
-            revision: range.revision.max(0),
-            direction: direction(range),
-            keys_max: limit(range),
-            ..Self::new(&range.key, &range.range_end)
-        })
+        let revision = range.revision.max(0);
+        uses_values(range).then(|| Self { revision, ..Self::new(&range.key, &range.range_end) })
     }
 
     fn of_comparison(compare: &'r Compare) -> Option<Self> {
-        let keys = Self { is_for_reply: false, ..Self::new(&compare.key, &compare.range_end) };
-        compares_values(compare).then_some(keys)
+        compares_values(compare).then(|| Self::new(&compare.key, &compare.range_end))
     }
 
     /// Returns the use of an operation, unless that is a nested transaction.
@@ -114,17 +108,24 @@ impl Reader {
     ///
     /// # Errors
     /// Fails with [`Error::Unreadable`] if one of them is lost. Other errors are left to the write.
-    pub fn prefetch(&self, write: Write<'_>, reply_mode: ReplyMode) -> Result<(), Error> {
+    pub fn prefetch(
+        &self,
+        write: Write<'_>,
+        reply_mode: ReplyMode,
+        work_limit: WorkLimit,
+    ) -> Result<(), Error> {
         let view = self.view();
-        let context = view.context();
-        let loader = Loader::for_request();
-        let mut prefetch = Prefetch { context, loader, reply_mode, reply_bytes: 0 };
-
-        let result = match write {
-            Write::Put(put) => prefetch.load(Use::of_put(put)),
-            Write::DeleteRange(deletion) => prefetch.load(Use::of_deletion(deletion)),
-            Write::Txn(txn) => prefetch.load_txn(txn),
+        let prefetch = Prefetch {
+            context: view.context(),
+            loader: Loader::for_request(),
+            loaded: BTreeSet::new(),
+            reply_mode,
+            reply_bytes_left: REPLY_BYTES_MAX,
+            deleted_keys: 0,
+            deleted_ranges: Vec::new(),
         };
+
+        let result = prefetch.run(write, work_limit);
         if result == Err(Error::Unreadable) { result } else { Ok(()) }
     }
 
@@ -150,7 +151,9 @@ impl Reader {
 
         let reads = |operation: &RequestOp| match &operation.request {
             Some(Request::RequestTxn(nested)) => self.txn_may_read_files(nested),
-            Some(_) | None => Use::of_operation(operation).is_some_and(|it| self.may_be_stored(it)),
+            Some(_) | None => {
+                Use::of_operation(operation).is_some_and(|used| self.may_be_stored(used))
+            }
         };
         let success_reads = txn.success.iter().any(reads);
         let failure_reads = txn.failure.iter().any(reads);
@@ -167,11 +170,13 @@ impl Reader {
         let uses_compared_key = Use::of_operation(failure)
             .is_some_and(|used| used.key == compare.key && used.revision == 0);
 
-        is_short_txn(txn)
-            && uses_compared_key
-            && !compares_values(compare)
-            && compare::all_hold(&self.view().context(), slice::from_ref(compare), &mut None)
-                == Ok(true)
+        if !is_short_txn(txn) || !uses_compared_key || compares_values(compare) {
+            return false;
+        }
+
+        let versions = self.shared.read();
+        let current = versions.tree.at(&compare.key, versions.status.revision);
+        current.is_some_and(|version| holds_for(compare, version))
     }
 
     /// Returns whether any of the used values may be in a file.
@@ -197,88 +202,183 @@ impl Reader {
 struct Prefetch<'a> {
     context: ReadContext<'a>,
     loader: Loader,
+    /// The values that have proved to be readable.
+    loaded: BTreeSet<Position>,
     reply_mode: ReplyMode,
-    /// The size of the values that the reply already has.
-    reply_bytes: usize,
+    /// The rest of [`REPLY_BYTES_MAX`].
+    reply_bytes_left: usize,
+    /// An upper bound on the keys that the visited operations delete.
+    deleted_keys: usize,
+    /// The visited deletions of ranges whose pairs are in the reply.
+    deleted_ranges: Vec<Span<'a>>,
 }
 
-impl Prefetch<'_> {
-    /// Evaluates the comparisons, which loads their values, and then visits the selected branch.
-    fn load_txn(&mut self, txn: &TxnRequest) -> Result<(), Error> {
-        let has_succeeded = compare::all_hold(&self.context, &txn.compare, &mut None)?;
-        let branch = if has_succeeded { &txn.success } else { &txn.failure };
-
-        for operation in branch {
-            if let Some(Request::RequestTxn(nested)) = &operation.request {
-                self.load_txn(nested)?;
+impl<'a> Prefetch<'a> {
+    fn run(mut self, write: Write<'a>, work_limit: WorkLimit) -> Result<(), Error> {
+        match write {
+            Write::Put(put) => self.on_put(put)?,
+            Write::DeleteRange(deletion) => self.on_deletion(deletion)?,
+            Write::Txn(txn) => {
+                // The plan itself loads the compared values.
+                let plan = Plan::checked(&self.context, txn, work_limit)?;
+                plan.for_each(&mut |step| match step {
+                    Step::Put(put) => self.on_put(put),
+                    Step::DeleteRange(deletion) => self.on_deletion(deletion),
+                    Step::Range(range) => self.on_range(range),
+                    Step::Txn(_) | Step::Nothing => Ok(()),
+                })?;
             }
-            self.load(Use::of_operation(operation))?;
+        }
+        self.load_deleted_suspects()
+    }
+
+    fn on_put(&mut self, put: &PutRequest) -> Result<(), Error> {
+        if put.ignore_value
+            && let Some(kept) = self.context.at(&put.key, self.context.status.revision)
+        {
+            self.load(&[kept])?;
+        }
+
+        if put.prev_kv {
+            self.on_range(&RangeRequest { key: put.key.clone(), ..RangeRequest::default() })?;
         }
         Ok(())
     }
 
-    fn load(&mut self, used: Option<Use<'_>>) -> Result<(), Error> {
-        let is_needed = |used: &Use<'_>| !used.is_for_reply || self.reply_mode == ReplyMode::Reply;
-        let Some(used) = used.filter(is_needed) else { return Ok(()) };
-        let revision = self.context.status.revision_to_read(used.revision)?;
+    fn on_deletion(&mut self, deletion: &'a DeleteRangeRequest) -> Result<(), Error> {
+        self.deleted_keys += deleted_keys_max(&self.context, deletion);
+        if !deletion.prev_kv || self.reply_mode == ReplyMode::NoReply {
+            return Ok(());
+        }
 
-        let bytes_left = REPLY_BYTES_MAX.saturating_sub(self.reply_bytes);
-        let bytes_max = if used.is_for_reply { bytes_left } else { usize::MAX };
-        let mut first =
-            FirstValues { keys_left: used.keys_max, bytes_max, bytes: 0, stubs: Vec::new() };
-        let span = Span::new(used.key, used.range_end);
-        self.context.run(Scan { span, direction: used.direction, revision }, &mut first);
-        self.reply_bytes += if used.is_for_reply { first.bytes } else { 0 };
+        let DeleteRangeRequest { key, range_end, .. } = deletion.clone();
+        let previous = RangeRequest { key, range_end, ..RangeRequest::default() };
+        if deletion.range_end.is_empty() {
+            return self.on_range(&previous);
+        }
 
-        // A sort, a filter or an earlier deletion may select any other keys of the range.
+        self.deleted_ranges.push(Span::new(&deletion.key, &deletion.range_end));
+        self.load_first_values(&previous)
+    }
+
+    fn on_range(&mut self, request: &RangeRequest) -> Result<(), Error> {
+        if !uses_values(request) || self.reply_mode == ReplyMode::NoReply {
+            return Ok(());
+        }
+        self.load_first_values(request)?;
+
+        // A sort or an earlier deletion may select any other candidate. A sort by value reads all
+        // of them. Otherwise only those in files with known damage are worth a read.
         let files = self.context.files();
-        let mut suspects = Suspects { files: &files, stubs: first.stubs };
-        if files.has_damage() {
-            self.context.scan(&span, revision, &mut suspects);
+        let is_sorted = sorts_values(request);
+        if !is_sorted && !files.has_damage() {
+            return Ok(());
         }
 
-        for stub in suspects.stubs {
-            self.loader.load_in(&self.context, &stub)?;
+        let mut candidates_left = loads::candidates_max(request, self.deleted_keys);
+        let mut stubs = Vec::new();
+        scan_matches(&self.context, request, |version| {
+            if (is_sorted && version.is_stub()) || is_suspect(&files, version) {
+                stubs.push(version.clone());
+            }
+
+            candidates_left -= 1;
+            if candidates_left == 0 { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        })?;
+        self.load(&stubs)
+    }
+
+    /// Loads the values of the first keys of a read, up to its limit and the size of the reply.
+    fn load_first_values(&mut self, request: &RangeRequest) -> Result<(), Error> {
+        let mut keys_left = limit(request);
+        let mut stubs = Vec::new();
+
+        scan_matches(&self.context, request, |version| {
+            if keys_left == 0 || self.reply_bytes_left == 0 {
+                return ControlFlow::Break(());
+            }
+
+            keys_left -= 1;
+            self.reply_bytes_left = self.reply_bytes_left.saturating_sub(version.record_bytes());
+            if version.is_stub() {
+                stubs.push(version.clone());
+            }
+            ControlFlow::Continue(())
+        })?;
+        self.load(&stubs)
+    }
+
+    /// Loads those values of the deleted ranges whose files are known to be damaged.
+    fn load_deleted_suspects(&mut self) -> Result<(), Error> {
+        let files = self.context.files();
+        if !files.has_damage() {
+            return Ok(());
+        }
+
+        // The count omits deleted keys, because apply visits each one once. Each scan must thus
+        // begin after the earlier ones, or overlapping deletions would multiply the work.
+        self.deleted_ranges.sort_unstable_by_key(|span| span.start);
+        let mut next_key = Vec::new();
+        let mut stubs = Vec::new();
+
+        for span in &self.deleted_ranges {
+            let mut last = None;
+            let mut visitor = EachVersion(|version: &Version| {
+                if is_suspect(&files, version) {
+                    stubs.push(version.clone());
+                }
+                last = Some(version.clone());
+                ControlFlow::Continue(())
+            });
+
+            let rest = Span { start: span.start.max(&next_key), ..*span };
+            self.context.scan(&rest, self.context.status.revision, &mut visitor);
+            if let Some(last) = last {
+                next_key = [last.key_bytes(), &[0]].concat();
+            }
+        }
+        self.load(&stubs)
+    }
+
+    /// Loads values into the cache. It keeps none, because no memory is reserved for them.
+    fn load(&mut self, versions: &[Version]) -> Result<(), Error> {
+        for version in versions.iter().take_while(|_| !self.context.is_interrupted()) {
+            let is_new = self.loaded.insert(version.position());
+            if is_new {
+                loads::load(&self.context, &mut self.loader, version)?;
+            }
         }
         Ok(())
     }
 }
 
-/// A visitor that collects the stubs whose files are known to be damaged.
-struct Suspects<'a> {
-    files: &'a ValueFiles,
-    stubs: Vec<Version>,
+/// Returns whether a value is in a file that is known to be damaged.
+fn is_suspect(files: &ValueFiles, version: &Version) -> bool {
+    version.is_stub() && !files.is_intact_at(version.revision())
 }
 
-impl Visitor for Suspects<'_> {
+/// Visits the keys that pass the filters of a read, in the order of its scan.
+fn scan_matches(
+    context: &ReadContext<'_>,
+    request: &RangeRequest,
+    mut visit: impl FnMut(&Version) -> ControlFlow<()>,
+) -> Result<(), Error> {
+    let mut visitor = EachVersion(|version: &Version| {
+        let is_match = passes_filters(request, version, &version.metadata());
+        if is_match { visit(version) } else { ControlFlow::Continue(()) }
+    });
+
+    let span = Span::new(&request.key, &request.range_end);
+    let revision = context.status.revision_to_read(request.revision)?;
+    context.run(Scan { span, direction: direction(request), revision }, &mut visitor);
+    Ok(())
+}
+
+/// A visitor that calls a function.
+struct EachVersion<F>(F);
+
+impl<F: FnMut(&Version) -> ControlFlow<()>> Visitor for EachVersion<F> {
     fn visit(&mut self, version: &Version) -> ControlFlow<()> {
-        if version.is_stub() && !self.files.is_intact_at(version.revision()) {
-            self.stubs.push(version.clone());
-        }
-        ControlFlow::Continue(())
-    }
-}
-
-/// A visitor that collects the stubs among the first keys of a range.
-struct FirstValues {
-    keys_left: usize,
-    bytes_max: usize,
-    /// The size of the visited versions.
-    bytes: usize,
-    stubs: Vec<Version>,
-}
-
-impl Visitor for FirstValues {
-    fn visit(&mut self, version: &Version) -> ControlFlow<()> {
-        if self.keys_left == 0 || self.bytes_max <= self.bytes {
-            return ControlFlow::Break(());
-        }
-
-        self.keys_left -= 1;
-        self.bytes += version.record_bytes();
-        if version.is_stub() {
-            self.stubs.push(version.clone());
-        }
-        ControlFlow::Continue(())
+        (self.0)(version)
     }
 }

@@ -149,6 +149,16 @@ pub(crate) fn sorts_values(request: &RangeRequest) -> bool {
     request.sort_target == i32::from(SortTarget::Value) && !is_get(request)
 }
 
+/// Returns whether the response to a request has values.
+pub(super) fn returns_values(request: &RangeRequest) -> bool {
+    !request.count_only && !request.keys_only
+}
+
+/// Returns whether a request returns or sorts values.
+pub(super) fn uses_values(request: &RangeRequest) -> bool {
+    returns_values(request) || (sorts_values(request) && !request.count_only)
+}
+
 /// The order of the pairs in a response.
 #[derive(Clone, Copy)]
 pub(crate) struct Sorting {
@@ -459,7 +469,11 @@ impl<'r> Collector<'r> {
     }
 }
 
-fn passes_filters(request: &RangeRequest, version: &Version, metadata: &Metadata) -> bool {
+pub(super) fn passes_filters(
+    request: &RangeRequest,
+    version: &Version,
+    metadata: &Metadata,
+) -> bool {
     let within =
         |value: i64, min: i64, max: i64| (min == 0 || min <= value) && (max == 0 || value <= max);
     let created = metadata.create_revision;

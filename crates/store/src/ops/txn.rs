@@ -1,33 +1,30 @@
-//! Transactions.
+//! The execution of transactions.
 //!
 //! A transaction runs in three steps:
 //!
-//! 1. Evaluate the comparisons, including nested ones, to select the branches.
-//! 2. Validate the selected operations against the state, and [count](super::work) their steps.
-//!    Load the values that `ignore_value` copies.
+//! 1. Make a [`Plan`], which selects, validates and counts the operations.
+//! 2. Load the values that `ignore_value` copies.
 //! 3. Execute the operations.
 //!
 //! Only the last step changes the store, and it cannot fail. Transactions are therefore atomic,
 //! with the same result on every member.
 
-use std::ops::ControlFlow;
+use std::borrow::Cow;
 use std::sync::RwLockWriteGuard;
 
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::response_op::Response;
 use quorate_proto::etcdserverpb::{
-    DeleteRangeRequest, PutRequest, PutResponse, RangeRequest, RangeResponse, RequestOp,
-    ResponseHeader, ResponseOp, TxnRequest, TxnResponse,
+    PutRequest, PutResponse, RangeRequest, RangeResponse, RequestOp, ResponseHeader, ResponseOp,
+    TxnRequest, TxnResponse,
 };
 
-use crate::mvcc::leaf::Visitor;
-use crate::mvcc::span::Span;
 use crate::mvcc::version::Version;
 use crate::mvcc::{ReadContext, Shared, Versions};
-use crate::ops::compare;
-use crate::ops::range::{SizeLimit, header, is_get, limit, range, sorting};
-use crate::ops::work::{Puts, Work, WorkLimit};
-use crate::ops::write::{Change, check_ignore_flags, check_lease, delete_range, put, put_response};
+use crate::ops::plan::{Plan, Step};
+use crate::ops::range::{SizeLimit, header, limit, range};
+use crate::ops::work::WorkLimit;
+use crate::ops::write::{Change, delete_range, put, put_response};
 use crate::values::unloaded::Stubs;
 use crate::{Error, ReplyMode};
 
@@ -94,6 +91,8 @@ pub(crate) fn apply(
 ) -> Result<TxnResponse, Error> {
     shared.activity.txns.add(1);
     let plan = Plan::checked(&change.context(shared), request, work_limit)?;
+
+    // A lost value must be found before the first change, which cannot be undone.
     plan.for_each(&mut |step| match step {
         Step::Put(request) => change.load_kept(request),
         Step::Range(_) | Step::DeleteRange(_) | Step::Txn(_) | Step::Nothing => Ok(()),
@@ -103,148 +102,7 @@ pub(crate) fn apply(
     Ok(TxnResponse { header: header(change.visible_status().revision), ..response })
 }
 
-/// The branch that the comparisons of a transaction selected.
-struct Plan<'r> {
-    succeeded: bool,
-    steps: Vec<Step<'r>>,
-}
-
-/// One operation of a [`Plan`].
-enum Step<'r> {
-    Range(&'r RangeRequest),
-    Put(&'r PutRequest),
-    DeleteRange(&'r DeleteRangeRequest),
-    Txn(Plan<'r>),
-    /// An empty operation, which has an empty response.
-    Nothing,
-}
-
 impl<'r> Plan<'r> {
-    /// Returns a plan whose execution cannot fail.
-    fn checked(
-        context: &ReadContext<'_>,
-        request: &'r TxnRequest,
-        work_limit: WorkLimit,
-    ) -> Result<Self, Error> {
-        let mut work = Work::new(work_limit);
-        let plan = Self::new(context, request, &mut work)?;
-        plan.check(context)?;
-
-        // A bound on the steps also bounds the pairs.
-        match &mut work {
-            Some(work) => plan.count(context, work)?,
-            None => plan.check_pairs(context)?,
-        }
-        Ok(plan)
-    }
-
-    fn new(
-        context: &ReadContext<'_>,
-        request: &'r TxnRequest,
-        work: &mut Option<Work>,
-    ) -> Result<Self, Error> {
-        let succeeded = compare::all_hold(context, &request.compare, work)?;
-        let ops = if succeeded { &request.success } else { &request.failure };
-
-        let mut steps = Vec::with_capacity(ops.len());
-        for op in ops {
-            steps.push(match &op.request {
-                Some(Request::RequestRange(request)) => Step::Range(request),
-                Some(Request::RequestPut(request)) => Step::Put(request),
-                Some(Request::RequestDeleteRange(request)) => Step::DeleteRange(request),
-                Some(Request::RequestTxn(request)) => Step::Txn(Self::new(context, request, work)?),
-                None => Step::Nothing,
-            });
-        }
-        Ok(Self { succeeded, steps })
-    }
-
-    /// Returns the first error in the plan. As in etcd, all puts, including nested ones, are
-    /// checked before the reads.
-    fn check(&self, context: &ReadContext<'_>) -> Result<(), Error> {
-        self.for_each(&mut |step| {
-            let Step::Put(request) = step else { return Ok(()) };
-            check_ignore_flags(&context.shared.read(), context.status.revision, request)?;
-            check_lease(&context.shared.read(), request)
-        })?;
-
-        self.for_each(&mut |step| {
-            let Step::Range(request) = step else { return Ok(()) };
-            check_range(context, request)
-        })
-    }
-
-    /// Adds the steps of the operations to `work`, until they exceed its limit.
-    fn count(&self, context: &ReadContext<'_>, work: &mut Work) -> Result<(), Error> {
-        // Most transactions read no range, and need no list of their puts.
-        let mut puts = None;
-        self.for_each(&mut |step| match step {
-            Step::Range(request) if !is_get(request) => {
-                work.add_range(context, request, puts.get_or_insert_with(|| self.puts()))
-            }
-            Step::Put(request) => work.add_put(context, request),
-            Step::DeleteRange(request) => work.add_deletion(request),
-            Step::Range(_) | Step::Txn(_) | Step::Nothing => Ok(()),
-        })
-    }
-
-    /// Rejects reads that exceed [`REPEATED_PAIRS_MAX`]. A read is charged for all keys that it
-    /// would return without filters, including those of the transaction's puts.
-    fn check_pairs(&self, context: &ReadContext<'_>) -> Result<(), Error> {
-        let mut ranges = Vec::new();
-        self.for_each(&mut |step| {
-            let Step::Range(request) = step else { return Ok(()) };
-            ranges.extend((!is_get(request) && !request.count_only).then_some(*request));
-            Ok(())
-        })?;
-
-        let limits = ranges.iter().map(|request| limit(request)).fold(0, usize::saturating_add);
-        if ranges.len() < 2 || limits <= REPEATED_PAIRS_MAX {
-            return Ok(());
-        }
-
-        // An earlier revision may have more keys than the current one.
-        let mut keys = usize::try_from(context.status.keys).expect("the keys are in memory");
-        let mut pairs = 0_usize;
-        let puts = self.puts();
-
-        for request in ranges {
-            let span = Span::new(&request.key, &request.range_end);
-            let mut count = Count(0);
-            context.scan(&span, context.status.revision_to_read(request.revision)?, &mut count);
-
-            let added = usize::try_from(puts.within(span).live).expect("the puts are in memory");
-            keys = keys.max(count.0);
-            pairs = pairs.saturating_add(limit(request).min(count.0 + added));
-        }
-
-        if keys + REPEATED_PAIRS_MAX < pairs { Err(Error::ReplyTooLarge) } else { Ok(()) }
-    }
-
-    /// Returns the puts, including nested ones.
-    fn puts(&self) -> Puts<'r> {
-        let mut requests = Vec::new();
-        let listed = self.for_each(&mut |step| {
-            if let Step::Put(request) = step {
-                requests.push(*request);
-            }
-            Ok(())
-        });
-
-        listed.expect("no visit has failed");
-        Puts::new(requests)
-    }
-
-    /// Calls `visit` for each operation, including nested ones, until it fails.
-    fn for_each(
-        &self,
-        visit: &mut impl FnMut(&Step<'r>) -> Result<(), Error>,
-    ) -> Result<(), Error> {
-        self.steps.iter().try_for_each(|step| {
-            if let Step::Txn(plan) = step { plan.for_each(visit) } else { visit(step) }
-        })
-    }
-
     /// Executes a read-only plan.
     fn read(
         &self,
@@ -337,61 +195,39 @@ impl<'s> Writer<'s> {
     }
 }
 
-/// Validates a read inside a transaction. A plain read treats every negative revision as the
-/// current one. Here, a negative revision fails if it is below the compacted revision.
-fn check_range(context: &ReadContext<'_>, request: &RangeRequest) -> Result<(), Error> {
-    sorting(request)?;
-    if request.revision != 0 && request.revision < context.status.compacted {
-        return Err(Error::Compacted);
-    }
-    context.status.revision_to_read(request.revision).map(|_| ())
-}
-
 /// Executes a read of a command, but collects only the pairs that the command's reply needs.
 fn range_in_change(
     shared: &Shared,
     change: &mut Change<'_>,
     request: &RangeRequest,
 ) -> Result<RangeResponse, Error> {
-    let context = change.context(shared);
-    let mut stubs = Stubs::default();
-    let found = match i64::try_from(change.pairs_left) {
-        Ok(0) => Ok(RangeResponse::default()),
-        Ok(left) if change.pairs_left < limit(request) => {
-            range(&context, &RangeRequest { limit: left, ..request.clone() }, None, &mut stubs)
-        }
-        Ok(_) | Err(_) => range(&context, request, None, &mut stubs),
-    };
-
-    // A sort by value has read a damaged file. That affects only the reply.
-    if matches!(found, Err(Error::Unreadable)) {
-        change.on_unreadable_reply();
+    if change.pairs_left == 0 {
         return Ok(RangeResponse::default());
     }
 
-    let mut response = found?;
+    // A reply with further pairs is too large to be saved, so nobody would receive them.
+    let mut request = Cow::Borrowed(request);
+    if change.pairs_left < limit(&request)
+        && let Ok(pairs_left) = i64::try_from(change.pairs_left)
+    {
+        request.to_mut().limit = pairs_left;
+    }
+
+    let mut stubs = Stubs::default();
+    let mut response = match range(&change.context(shared), &request, None, &mut stubs) {
+        // A sort by value has read a damaged file. The changes must still be made, as on all other
+        // members.
+        Err(Error::Unreadable) => {
+            change.on_unreadable_reply();
+            return Ok(RangeResponse::default());
+        }
+        found => found?,
+    };
+
     for (number, stub) in stubs.iter() {
         response.kvs[number] = change.reply_pair(stub);
     }
 
     change.pairs_left = change.pairs_left.saturating_sub(response.kvs.len());
     Ok(response)
-}
-
-/// A visitor that finds the number of keys.
-struct Count(usize);
-
-impl Visitor for Count {
-    fn visit(&mut self, _version: &Version) -> ControlFlow<()> {
-        self.count(1);
-        ControlFlow::Continue(())
-    }
-
-    fn counts_only(&self) -> bool {
-        true
-    }
-
-    fn count(&mut self, keys: usize) {
-        self.0 += keys;
-    }
 }

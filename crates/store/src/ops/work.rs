@@ -6,11 +6,13 @@
 //!
 //! The count omits the work that has another bound:
 //!
-//! - The size of the entry bounds the accesses to single keys.
-//! - A key is deleted only once, so its put bounds the work of its deletion.
+//! - The size of the entry bounds the accesses to single keys, apart from their large values.
+//! - A version is replaced or deleted only once, so its put bounds that work, even with `prev_kv`.
 //!
 //! The costliest comparison and the costliest read are exempt from [`TXN_STEPS_MAX`], because a
-//! transaction may use a range of any size.
+//! transaction may use a range of any size. The memory bounds their keys, and the values of a
+//! reply. It does not bound the [large values](super::loads) that are compared or sorted, so those
+//! are never exempt.
 //!
 //! # Invariants
 //!
@@ -31,12 +33,15 @@ use crate::mvcc::ReadContext;
 use crate::mvcc::leaf::Visitor;
 use crate::mvcc::node::{Summary, long_key_bytes};
 use crate::mvcc::span::{Direction, Span};
+use crate::mvcc::tree::Scan;
 use crate::mvcc::version::Version;
-use crate::ops::compare;
-use crate::ops::range::{has_filter, sorts_values};
+use crate::ops::range::{
+    direction, has_filter, limit, passes_filters, returns_values, sorts_values,
+};
+use crate::ops::{compare, loads};
 
 /// The steps that a transaction may need, apart from its costliest comparison and its costliest
-/// read. They take about 50 to 100 ms, or 300 ms if nearly all keys of the ranges are deleted.
+/// read. They take about 50 to 100 ms, or 300 ms for deleted keys or for values in files.
 pub const TXN_STEPS_MAX: u64 = 1 << 20;
 
 /// The steps for finding both ends of a range.
@@ -58,8 +63,11 @@ const STEP_COMPARISONS: u64 = 4;
 /// The number of pairs that a sort handles at once, in addition to twice its limit.
 const SORT_PAIRS_EXTRA: u64 = 32;
 
-/// The bytes of values that are one step if they are compared or copied.
-const STEP_VALUE_BYTES: u64 = 256;
+/// The number of times that a [sort by value](super::sort) loads each value.
+pub(super) const SORT_LOADS: u64 = 2;
+
+/// The bytes of values that are one step if they are compared, copied or loaded.
+pub(super) const STEP_VALUE_BYTES: u64 = 256;
 
 /// The bytes of long keys that are one step. A scan may copy such a key, and then search for it.
 const STEP_KEY_BYTES: u64 = 64;
@@ -96,7 +104,7 @@ impl Work {
         Some(Self { reserved, total: 0, costliest_comparison: 0, costliest_read: 0 })
     }
 
-    /// Counts a comparison.
+    /// Counts a comparison, apart from the values that it loads.
     pub(super) fn add_comparison(
         &mut self,
         context: &ReadContext<'_>,
@@ -112,28 +120,51 @@ impl Work {
         self.add(steps)
     }
 
-    /// Counts a valid read of a range, which may also see the transaction's own `puts`.
+    /// Counts the loading of one value.
+    pub(super) fn add_load(
+        &mut self,
+        context: &ReadContext<'_>,
+        version: &Version,
+    ) -> Result<(), Error> {
+        self.add(loads::steps_of(context, version))
+    }
+
+    /// Counts a valid read of a single key.
+    pub(super) fn add_get(
+        &mut self,
+        context: &ReadContext<'_>,
+        request: &RangeRequest,
+    ) -> Result<(), Error> {
+        if !returns_values(request) {
+            return Ok(());
+        }
+
+        let revision = context.status.revision_to_read(request.revision)?;
+        let Some(version) = context.at(&request.key, revision) else { return Ok(()) };
+        self.add_load(context, &version)
+    }
+
+    /// Counts a valid read of a range. It may also see the transaction's own `puts`, and follows
+    /// the deletion of at most `deleted_keys`.
     pub(super) fn add_range(
         &mut self,
         context: &ReadContext<'_>,
         request: &RangeRequest,
         puts: &Puts<'_>,
+        deleted_keys: usize,
     ) -> Result<(), Error> {
         let span = Span::new(&request.key, &request.range_end);
+        let candidates = loads::candidates_max(request, deleted_keys);
         let mut extent = Extent::of_span(context, span).plus(puts.within(span));
+        extent.candidates = candidates as u64;
 
-        // The tree has no totals for these reads. The scan that finds them is work too.
-        if 0 < request.revision || sorts_values(request) {
-            let steps_left = self.steps_left_after(extent.read_steps(request))?;
-            let revision = context.status.revision_to_read(request.revision)?;
-            let mut census = Census { request, extent, changed_steps: 0, steps_left };
-            context.scan(&span, revision, &mut census);
-            extent = census.extent;
-        }
+        // The census is work too, so it must not begin if the reservation is already exceeded.
+        let steps_left = self.steps_left_after(extent.read_steps(request))?;
+        let census = Census::take(context, request, extent, steps_left)?;
 
-        let steps = extent.read_steps(request);
+        let steps = census.extent.read_steps(request) + census.reply_load_steps();
         self.costliest_read = self.costliest_read.max(steps);
-        self.add(steps)
+        self.add(steps + census.sort_load_steps())
     }
 
     /// Counts a put.
@@ -146,9 +177,8 @@ impl Work {
             return Ok(());
         }
 
-        let versions = context.shared.read();
-        let kept = versions.tree.at(&request.key, context.status.revision);
-        self.add(copy_steps(kept.map_or(0, value_bytes)))
+        let Some(kept) = context.at(&request.key, context.status.revision) else { return Ok(()) };
+        self.add(copy_steps(value_bytes(&kept), loads::steps_of(context, &kept)))
     }
 
     /// Counts a deletion.
@@ -170,14 +200,24 @@ impl Work {
     }
 }
 
-/// Returns the steps for copying a stored value of `bytes`.
-pub(super) fn copy_steps(bytes: u64) -> u64 {
-    KEY_STEPS + bytes / STEP_VALUE_BYTES
+/// Returns the steps for copying a stored value of `bytes`. Any `load_steps` include those bytes.
+pub(super) fn copy_steps(bytes: u64, load_steps: u64) -> u64 {
+    KEY_STEPS + load_steps.max(bytes / STEP_VALUE_BYTES)
 }
 
 /// Returns the steps of a deletion, apart from those for the keys that it deletes.
 pub(super) fn deletion_steps(request: &DeleteRangeRequest) -> u64 {
     if request.range_end.is_empty() { 0 } else { RANGE_STEPS }
+}
+
+/// Returns an upper bound on the stored keys that a deletion removes.
+pub(super) fn deleted_keys_max(context: &ReadContext<'_>, request: &DeleteRangeRequest) -> usize {
+    if request.range_end.is_empty() {
+        return 1;
+    }
+
+    let span = Span::new(&request.key, &request.range_end);
+    context.shared.read().tree.summary(span, Direction::Ascending, usize::MAX).live
 }
 
 /// The properties of a range that determine the work on it.
@@ -191,6 +231,8 @@ pub(super) struct Extent {
     pub(super) long_key_bytes: u64,
     /// The total length of the values. Only a sort by value needs it.
     pub(super) value_bytes: u64,
+    /// The [maximum number](loads::candidates_max) of keys whose values a read may use.
+    pub(super) candidates: u64,
 }
 
 impl Extent {
@@ -225,7 +267,7 @@ impl Extent {
 
         // At an earlier revision, the tree's totals cannot replace the visits, even for a count.
         let visits_all = 0 < request.revision || (has_filter(request) && !request.count_only);
-        let visits = if visits_all { keys } else { pairs };
+        let visits = if visits_all { keys } else { self.candidates.clamp(pairs, keys) };
         let scan_steps = visits * KEY_STEPS + self.changed * CHANGED_KEY_STEPS + pairs * PAIR_STEPS;
 
         // Each round of a sort compares every pair once.
@@ -257,6 +299,7 @@ impl Extent {
             changed: combine(self.changed, other.changed),
             long_key_bytes: combine(self.long_key_bytes, other.long_key_bytes),
             value_bytes: combine(self.value_bytes, other.value_bytes),
+            candidates: combine(self.candidates, other.candidates),
         }
     }
 }
@@ -295,20 +338,82 @@ impl<'r> Puts<'r> {
     }
 }
 
-/// A visitor that adds the changed keys and the size of the values to an extent.
+/// A visitor that finds the facts for which the tree has no totals: the changed keys of a read, and
+/// the sizes of its values.
 struct Census<'r> {
+    context: &'r ReadContext<'r>,
     request: &'r RangeRequest,
     extent: Extent,
+    /// The number of further keys whose values the read may use.
+    candidates_left: u64,
+    /// The steps for loading all candidates.
+    load_steps: u64,
+    /// The steps for loading the largest one.
+    load_steps_max: u64,
     /// A lower bound on the steps that the changed keys add to the read.
     changed_steps: u64,
     /// The steps after which the scan ends, because the read exceeds its reservation anyway.
     steps_left: u64,
 }
 
+impl<'r> Census<'r> {
+    /// Completes the `extent` of a read.
+    fn take(
+        context: &'r ReadContext<'r>,
+        request: &'r RangeRequest,
+        extent: Extent,
+        steps_left: u64,
+    ) -> Result<Self, Error> {
+        // Without large values, a visit would find nothing to load. Omitting it does not change the
+        // count, so it is harmless that this total includes unfreed versions.
+        let needs_sizes = sorts_values(request) || 0 < context.status.large.bytes;
+        let mut census = Self {
+            context,
+            request,
+            extent,
+            candidates_left: if needs_sizes { extent.candidates } else { 0 },
+            load_steps: 0,
+            load_steps_max: 0,
+            changed_steps: 0,
+            steps_left,
+        };
+
+        if 0 < request.revision || 0 < census.candidates_left {
+            let span = Span::new(&request.key, &request.range_end);
+            let revision = context.status.revision_to_read(request.revision)?;
+            context.run(Scan { span, direction: direction(request), revision }, &mut census);
+        }
+        Ok(census)
+    }
+
+    /// Returns the steps for loading the reply, if its limit selects the largest values.
+    fn reply_load_steps(&self) -> u64 {
+        if !returns_values(self.request) {
+            return 0;
+        }
+        self.load_steps.min(self.load_steps_max.saturating_mul(limit(self.request) as u64))
+    }
+
+    fn sort_load_steps(&self) -> u64 {
+        if sorts_values(self.request) { SORT_LOADS * self.load_steps } else { 0 }
+    }
+}
+
 impl Visitor for Census<'_> {
     fn visit(&mut self, version: &Version) -> ControlFlow<()> {
-        self.extent.value_bytes += value_bytes(version);
-        ControlFlow::Continue(())
+        let metadata = version.metadata();
+        self.candidates_left -= 1;
+        self.extent.value_bytes += version.value_len_in(&metadata) as u64;
+
+        if passes_filters(self.request, version, &metadata) {
+            let steps = loads::steps_of(self.context, version);
+            self.load_steps += steps;
+            self.load_steps_max = self.load_steps_max.max(steps);
+        }
+
+        // Only a read of an earlier revision has changed keys, which may follow the candidates.
+        let is_done = self.candidates_left == 0 && self.request.revision <= 0;
+        if is_done { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     }
 
     fn on_changed(&mut self, key: &[u8]) -> ControlFlow<()> {
@@ -324,7 +429,7 @@ impl Visitor for Census<'_> {
     }
 
     fn counts_only(&self) -> bool {
-        self.request.count_only || !sorts_values(self.request)
+        self.candidates_left == 0
     }
 }
 

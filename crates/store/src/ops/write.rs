@@ -22,6 +22,7 @@ use crate::mvcc::usage::Usage;
 use crate::mvcc::version::{Fields, Version};
 use crate::mvcc::{ReadContext, Shared, Status, Versions};
 use crate::ops::cost::{STEP_BYTES, WRITE_STEPS};
+use crate::ops::loads;
 use crate::ops::range::header;
 use crate::values::ValueSize;
 use crate::values::load::Loader;
@@ -75,7 +76,7 @@ impl<'c> Change<'c> {
         let context = self.context(self.shared);
         let old = context.at(&request.key, context.status.revision);
         if let Some(stub) = old.filter(Version::is_stub) {
-            let loaded = self.loader.load_in(&context, &stub)?;
+            let loaded = loads::load(&context, &mut self.loader, &stub)?;
             self.kept.insert(stub.position(), loaded);
         }
         Ok(())
@@ -95,7 +96,7 @@ impl<'c> Change<'c> {
         }
 
         let context = self.context(self.shared);
-        let Ok(loaded) = self.loader.load_in(&context, version) else {
+        let Ok(loaded) = loads::load(&context, &mut self.loader, version) else {
             self.on_unreadable_reply();
             return version.key_only(&metadata);
         };

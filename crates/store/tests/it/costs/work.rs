@@ -171,9 +171,12 @@ fn the_count_is_frozen() {
     let value = TargetUnion::Value(vec![0; 512].into());
     let differs = compare("k", CompareTarget::Value, CompareResult::NotEqual, value);
     for (request, expected) in [
-        (txn(vec![op(put("a", "v")), op(range("large", "")), op(delete("b", ""))]), 0),
+        (txn(vec![op(put("a", "v")), op(range("k000001", "")), op(delete("b", ""))]), 0),
+        (read(range("large", "")), 164),
+        (read(prefix("l")), 232),
+        (comparing(Compare { key: "large".into(), ..differs.clone() }, 1), 164),
         (txn(vec![op(delete("k", "l"))]), 64),
-        (txn(vec![op(PutRequest { ignore_value: true, ..put("large", "") })]), 102),
+        (txn(vec![op(PutRequest { ignore_value: true, ..put("large", "") })]), 166),
         (comparing(all_exist("k"), 1), 1_864),
         (comparing(Compare { range_end: "l".into(), ..differs }, 1), 3_664),
         (read(keys()), 3_664),
@@ -184,7 +187,7 @@ fn the_count_is_frozen() {
         (read(RangeRequest { count_only: true, revision: 2, ..keys() }), 5_264),
         (read(sorted(SortTarget::Mod, 1, keys())), 5_014),
         (read(sorted(SortTarget::Mod, 0, keys())), 5_914),
-        (read(sorted(SortTarget::Value, 0, range("k", "m"))), 7_130),
+        (read(sorted(SortTarget::Value, 0, range("k", "m"))), 7_622),
         (read(prefix("m")), 68),
         (read(prefix("n")), 84),
     ] {

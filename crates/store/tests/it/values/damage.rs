@@ -3,14 +3,14 @@
 use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use quorate_proto::etcdserverpb::range_request::SortOrder;
 use quorate_proto::etcdserverpb::{PutRequest, RangeRequest, TxnRequest};
-use quorate_store::{Error, LostValue, ReplyMode, Write};
+use quorate_store::{Error, LostValue, ReplyMode, WorkLimit, Write};
 
 use super::{LIMITS, Member, VALUE_BYTES, key, value};
 use crate::fixture::{compare, op, put, range, txn};
 
 impl Member {
     /// Damages the first block of a file, which has its first two values.
-    fn damage(&self, file: usize) {
+    pub(super) fn damage(&self, file: usize) {
         self.checkpoints.files[file].body.bytes.lock().unwrap()[5] ^= 1;
     }
 
@@ -176,7 +176,7 @@ fn a_write_whose_result_needs_a_lost_value_changes_nothing() {
 
     for write in [Write::Put(&keeps), Write::Txn(&compares), Write::Txn(&keeps_later)] {
         assert_eq!(
-            member.fixture.reader.prefetch(write, ReplyMode::NoReply),
+            member.fixture.reader.prefetch(write, ReplyMode::NoReply, WorkLimit::Bounded),
             Err(Error::Unreadable)
         );
     }
@@ -196,10 +196,17 @@ fn a_write_whose_reply_needs_a_lost_value_is_applied_like_on_other_members() {
 
     let request = txn(vec![op(put("other", "")), op(range("k", "l")), op(put("last", ""))]);
     assert_eq!(
-        member.fixture.reader.prefetch(Write::Txn(&request), ReplyMode::Reply),
+        member.fixture.reader.prefetch(Write::Txn(&request), ReplyMode::Reply, WorkLimit::Bounded),
         Err(Error::Unreadable)
     );
-    assert_eq!(member.fixture.reader.prefetch(Write::Txn(&request), ReplyMode::NoReply), Ok(()));
+    assert_eq!(
+        member.fixture.reader.prefetch(
+            Write::Txn(&request),
+            ReplyMode::NoReply,
+            WorkLimit::Bounded
+        ),
+        Ok(())
+    );
 
     for store in [&mut peer.fixture.store, &mut member.fixture.store] {
         store.txn(&request).unwrap();
@@ -218,7 +225,7 @@ fn a_limited_range_in_a_write_is_refused_if_it_may_select_a_lost_value() {
     member.damage(1);
     let prefetch = |read: RangeRequest| {
         let request = txn(vec![op(put("other", "")), op(RangeRequest { limit: 1, ..read })]);
-        member.fixture.reader.prefetch(Write::Txn(&request), ReplyMode::Reply)
+        member.fixture.reader.prefetch(Write::Txn(&request), ReplyMode::Reply, WorkLimit::Bounded)
     };
 
     // The first key is intact, and nobody knows of the damage yet.

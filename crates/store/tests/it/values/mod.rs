@@ -4,6 +4,7 @@ pub(crate) mod checkpoints;
 mod damage;
 mod reads;
 mod space;
+mod work;
 
 use quorate_store::{Store, ValueLimits};
 
