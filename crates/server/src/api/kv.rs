@@ -53,11 +53,36 @@ pub(crate) async fn delete_range(
     Ok(response)
 }
 
-/// Executes a transaction. If it only reads, it needs no log entry.
+/// Executes a transaction of etcd's API.
 pub(crate) async fn txn(
     call: &Call,
     session: Option<RequestHeader>,
     staleness: Option<Duration>,
+    request: TxnRequest,
+) -> Result<TxnResponse, Error> {
+    let consistency = Consistency { staleness, is_serializable: is_serializable(&request) };
+    read_or_write(call, session, consistency, request).await
+}
+
+/// The age of the state that a transaction accepts if it only reads.
+#[derive(Clone, Copy)]
+pub(super) struct Consistency {
+    staleness: Option<Duration>,
+    is_serializable: bool,
+}
+
+impl Consistency {
+    pub(super) const LINEARIZABLE: Self = Self { staleness: None, is_serializable: false };
+}
+
+/// Executes a transaction on keys. For all interfaces, this function decides whether it is a read.
+///
+/// A read must not reach the log. Otherwise a user who may only read could occupy apply, and fill
+/// the sessions and the backup.
+pub(super) async fn read_or_write(
+    call: &Call,
+    session: Option<RequestHeader>,
+    consistency: Consistency,
     request: TxnRequest,
 ) -> Result<TxnResponse, Error> {
     if !quorate_store::is_read_only(&request) {
@@ -67,7 +92,7 @@ pub(crate) async fn txn(
     check::txn(&request, call.member.settings.limits)?;
     call.measurements.record_txn(&request);
 
-    call.await_read(staleness, is_serializable(&request)).await?;
+    call.await_read(consistency.staleness, consistency.is_serializable).await?;
     let read = call.read_txn(request).await?;
     let mut response = read.map_err(|error| Error::Store(error).saved_in(session))?;
 

@@ -39,6 +39,7 @@ use quorate_store::Reader;
 use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, sleep, timeout_at};
 
+use super::kv::{self, Consistency};
 use crate::common::Error;
 use crate::limits::responses::bytes_of_copies;
 use crate::member::Call;
@@ -306,13 +307,19 @@ pub(crate) async fn redrive(
     call.propose(session, request).await
 }
 
-/// Changes keys, acknowledges deliveries and appends messages atomically. It always needs a log
-/// entry, even if it only reads.
+/// Changes keys, acknowledges deliveries and appends messages atomically.
 pub(crate) async fn transact(
     call: &Call,
     session: Option<RequestHeader>,
     request: TransactRequest,
 ) -> Result<TransactResponse, Error> {
+    // Without operations on topics, this is an ordinary transaction, which may be a read.
+    if request.acks.is_empty() && request.appends.is_empty() {
+        let txn = request.txn.unwrap_or_default();
+        let response = kv::read_or_write(call, session, Consistency::LINEARIZABLE, txn).await?;
+        return Ok(TransactResponse { txn: Some(response), appends: Vec::new() });
+    }
+
     check::transact(&request)?;
     if let Some(txn) = &request.txn {
         quorate_store::check::txn(txn, call.member.settings.limits)?;

@@ -1,7 +1,4 @@
 //! `POST /txn`: comparisons, operations on keys, acknowledgements and sends, all or nothing.
-//!
-//! Without acknowledgements and sends, the request is a transaction of etcd. It then needs no new
-//! cluster version, and no log entry if it only reads.
 
 mod body;
 
@@ -17,7 +14,7 @@ use quorate_replica::sessions::RequestHeader;
 
 use super::fence::FencingToken;
 use super::listing::write_listed_pair;
-use crate::api::{kv, queue};
+use crate::api::queue;
 use crate::common::Error;
 use crate::member::Call;
 use crate::rest::json::Json;
@@ -74,11 +71,6 @@ async fn execute(
     session: Option<RequestHeader>,
     request: TransactRequest,
 ) -> Result<Executed, Error> {
-    if request.acks.is_empty() && request.appends.is_empty() {
-        let txn = kv::txn(call, session, None, request.txn.unwrap_or_default()).await?;
-        return Ok(Executed { txn, ids: Vec::new() });
-    }
-
     let counts: Vec<_> = request.appends.iter().map(|append| append.messages.len()).collect();
     let TransactResponse { txn, appends } = queue::transact(call, session, request).await?;
 
