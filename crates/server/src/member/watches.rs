@@ -366,12 +366,16 @@ impl Watch {
 }
 
 /// Charges the values of some events, and reads them in the turn of the stream's owner. Returns
-/// `None` if a value is lost, and no other member could send it.
+/// `None` if they do not fit into the memory, or if one is lost and the member has no peer.
 async fn load(call: Call, delivery: Delivery, events: Events) -> Result<Option<Events>, Error> {
     let member = &call.member;
     let bytes = with_flight(events.bytes() + events.unloaded_bytes());
     if !delivery.try_reserve(bytes) {
-        member.while_it_may_fit(bytes, delivery.reserve(bytes)).await?;
+        // A revision is never split, so a retry of the watcher would need the same memory.
+        let reserved = member.while_it_may_fit(bytes, delivery.reserve(bytes)).await;
+        if reserved.is_err() {
+            return Ok(None);
+        }
     }
 
     let reader = member.data.reader.clone();

@@ -38,6 +38,9 @@ pub(crate) async fn run(member: Arc<LocalMember>, resident_bytes: impl Fn() -> O
     let mut is_running = false;
 
     loop {
+        // Even without a sample, no response may exceed the memory limit.
+        limit_responses(&member, &check);
+
         tokio::select! {
             () = sleep(SAMPLE_INTERVAL), if !is_idle => {}
             () = member.lease_timers.until_idle_check(), if is_idle => {}
@@ -47,12 +50,13 @@ pub(crate) async fn run(member: Arc<LocalMember>, resident_bytes: impl Fn() -> O
             }
         }
 
+        let memory = member.data.quota.capacity().memory;
+        check.set_limit(memory.limit());
+
         // The check skips a round in which the memory or the size of the state is unknown.
         let Some(resident) = resident_bytes() else { continue };
         let Some(sample) = take_sample(&member, resident) else { continue };
 
-        let memory = member.data.quota.capacity().memory;
-        check.set_limit(memory.limit());
         check.on_sample(start.elapsed(), sample);
         is_idle = pace.is_idle(&check, sample);
 
@@ -61,7 +65,7 @@ pub(crate) async fn run(member: Arc<LocalMember>, resident_bytes: impl Fn() -> O
             defragmentation.set(defragment(&member).fuse());
         }
 
-        apply_limits(&member, &check);
+        limit_quota(&member, &check);
         if warn_at <= Instant::now() && warn_if_short(&member, memory, sample) {
             warn_at = Instant::now() + WARNING_INTERVAL;
         }
@@ -139,10 +143,13 @@ async fn defragment(member: &LocalMember) {
     sleep(MemoryCheck::PURGE_TIME).await;
 }
 
-/// Limits large responses and the quota as `check` demands.
-fn apply_limits(member: &LocalMember, check: &MemoryCheck) {
+/// Limits large responses as `check` demands.
+fn limit_responses(member: &LocalMember, check: &MemoryCheck) {
     let response_max = usize::try_from(check.response_max()).unwrap_or(usize::MAX);
     member.resources.budgets.responses.limit_exemption(response_max);
+}
 
+/// Limits the quota as `check` demands.
+fn limit_quota(member: &LocalMember, check: &MemoryCheck) {
     member.data.quota.meter(Resource::Memory).ceiling.store(check.ceiling(), Ordering::Relaxed);
 }

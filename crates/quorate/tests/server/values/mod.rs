@@ -2,6 +2,7 @@
 
 mod catch_up;
 mod damage;
+mod limits;
 mod reads;
 
 use bytes::Bytes;
