@@ -24,6 +24,8 @@ pub const BYSTANDER: &str = "bystander";
 pub(super) const TENANT: &str = "app/";
 /// The prefix of the large values, which differ only in their last bytes.
 pub(super) const LARGE_VALUES: &str = "app/big/";
+/// The prefix of further large values. No request rewrites them, so they stay in value files.
+pub(super) const STORED_VALUES: &str = "app/stored/";
 /// The prefix of the keys that were deleted after [`DataSet::old_revision`].
 pub(super) const TOMBSTONES: &str = "app/gone/";
 /// The key whose first version is at [`DataSet::old_revision`], and which has many later ones.
@@ -100,6 +102,8 @@ pub struct Scale {
     pub keys: usize,
     /// The number of large values.
     pub large_values: u8,
+    /// The number of further large values, which a checkpoint should move into files.
+    pub stored_values: u8,
     /// The size of each large value.
     pub large_value_bytes: usize,
     /// The number of long keys.
@@ -115,10 +119,11 @@ pub struct Scale {
 }
 
 impl Scale {
-    /// The scale for a test in a debug build.
+    /// The scale for a test in a debug build. Its value files need a low `--snapshot-log-bytes`.
     pub const SMALL: Self = Self {
         keys: 2000,
         large_values: 4,
+        stored_values: 3,
         large_value_bytes: 100_000,
         long_keys: 20,
         versions: 100,
@@ -127,10 +132,11 @@ impl Scale {
         messages: 1000,
     };
 
-    /// The scale for a benchmark.
+    /// The scale for a benchmark. Its large values cause a checkpoint with the default settings.
     pub const FULL: Self = Self {
         keys: 100_000,
         large_values: 30,
+        stored_values: 50,
         large_value_bytes: 1_000_000,
         long_keys: 1000,
         versions: 5000,
@@ -170,9 +176,11 @@ impl DataSet {
         rng.shuffle(&mut puts);
         let mut txns: Vec<_> = puts.chunks(BATCH_PUTS).map(txn_of).collect();
 
-        for number in 0..scale.large_values {
+        // The stored values come first, so that the others cause their checkpoint.
+        let stored_keys = (0..scale.stored_values).map(stored_key);
+        for key in stored_keys.chain((0..scale.large_values).map(large_key)) {
             let value = format!("{}{}]", large_value_start(scale.large_value_bytes), rng.u8(..));
-            txns.push(txn_of(&[PutRequest { value: value.into(), ..put(large_key(number), 0) }]));
+            txns.push(txn_of(&[PutRequest { value: value.into(), ..put(key, 0) }]));
         }
 
         Self { scale, seed, txns }
@@ -294,6 +302,10 @@ pub(super) fn small_key(number: usize) -> String {
 
 pub(super) fn large_key(number: u8) -> String {
     format!("{LARGE_VALUES}{number:03}")
+}
+
+pub(super) fn stored_key(number: u8) -> String {
+    format!("{STORED_VALUES}{number:03}")
 }
 
 /// Returns the first `bytes` of each large value. It is a JSON array, which REST must parse.

@@ -520,13 +520,9 @@ fn transact(generator: Generator<'_>) -> Vec<Shape> {
     let append = AppendRequest { topic: TOPIC.into(), messages, delay_ms: 0 };
     let full = TransactRequest { appends: vec![append; TOPIC_OPS_MAX], ..Default::default() };
 
-    let txn = Some(txns::many_comparisons(generator));
-    let comparing = TransactRequest { txn, ..TransactRequest::default() };
-    vec![
-        Shape::new("empty appends", &empty),
-        Shape::new("many appends", &full),
-        Shape::new("many comparisons", &comparing),
-    ]
+    let mut shapes = vec![Shape::new("empty appends", &empty), Shape::new("many appends", &full)];
+    shapes.extend(txns::transact_shapes(generator));
+    shapes
 }
 
 fn peek(_: Generator<'_>) -> Vec<Shape> {

@@ -13,11 +13,12 @@ use quorate_proto::etcdserverpb::request_op::Request::{
 use quorate_proto::etcdserverpb::{
     Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
+use quorate_proto::v1::{AppendRequest, TransactRequest};
 
 use super::Generator;
 use super::data::{
-    LARGE_VALUES, LONG_KEYS, SCATTERED_LEASE, SMALL_KEYS, TENANT, TOMBSTONES, VERSIONED_KEY,
-    large_key, large_value_start, long_key, prefix_end, put, small_key,
+    LARGE_VALUES, LONG_KEYS, SCATTERED_LEASE, SMALL_KEYS, STORED_VALUES, TENANT, TOMBSTONES, TOPIC,
+    VERSIONED_KEY, large_key, large_value_start, long_key, prefix_end, put, small_key, stored_key,
 };
 use super::methods::Shape;
 
@@ -103,14 +104,32 @@ pub(super) fn shapes(generator: Generator<'_>) -> Vec<Shape> {
     shapes
 }
 
-/// Returns one transaction whose comparisons fill the request.
-pub(super) fn many_comparisons(generator: Generator<'_>) -> TxnRequest {
-    let [(_, comparison), ..] = comparisons();
-    compare_often(generator, comparison)
+/// Returns the requests for `Transact` whose cost is in their operations on keys.
+pub(super) fn transact_shapes(generator: Generator<'_>) -> Vec<Shape> {
+    // A send makes all members apply a transaction, although it changes no key.
+    let with_send = |name: &str, txn| {
+        let send = AppendRequest { topic: TOPIC.into(), messages: vec!["1".into()], delay_ms: 0 };
+        let request = TransactRequest { txn: Some(txn), acks: Vec::new(), appends: vec![send] };
+        Shape::new(&format!("{name}, and a send"), &request)
+    };
+
+    let mut shapes = Vec::new();
+    for (name, comparison) in comparisons() {
+        let txn = compare_often(generator, comparison);
+        let read = TransactRequest { txn: Some(txn.clone()), ..TransactRequest::default() };
+        shapes.push(Shape::new(name, &read));
+        shapes.push(with_send(name, txn));
+    }
+
+    let get = RangeRequest { key: stored_key(0).into(), ..RangeRequest::default() };
+    for (name, read) in [("stored values", range(STORED_VALUES)), ("stored value", get)] {
+        shapes.push(with_send(name, wide(repeat(generator, RequestRange(read)))));
+    }
+    shapes
 }
 
 /// Returns conditions that hold for every key, so that none of them ends the evaluation early.
-fn comparisons() -> [(&'static str, Compare); 3] {
+fn comparisons() -> [(&'static str, Compare); 5] {
     let differs = |prefix: &'static str, target: CompareTarget, operand| Compare {
         result: CompareResult::NotEqual.into(),
         target: target.into(),
@@ -123,10 +142,16 @@ fn comparisons() -> [(&'static str, Compare); 3] {
 
     // A comparison ends at the first byte that differs.
     let operand = TargetUnion::Value(large_value_start(OPERAND_BYTES).into());
+
+    // Even an empty operand needs the whole value from its file.
+    let stored = differs(STORED_VALUES, CompareTarget::Value, TargetUnion::Value("".into()));
+    let one_stored = Compare { key: stored_key(0).into(), range_end: "".into(), ..stored.clone() };
     [
         ("compared keys", version(SMALL_KEYS)),
         ("compared tombstones", version(TOMBSTONES)),
         ("compared values", differs(LARGE_VALUES, CompareTarget::Value, operand)),
+        ("compared stored values", stored),
+        ("compared stored value", one_stored),
     ]
 }
 

@@ -27,8 +27,13 @@ const IDLE_MAX: Duration = Duration::from_millis(50);
 
 /// A large transaction that is within all limits.
 const VALID: &str = "gRPC Txn: deep puts";
-/// A large transaction that only the limit of apply rejects.
-const TOO_COSTLY: &str = "gRPC Txn: compared keys, and a put";
+/// Large transactions that only the limit of apply rejects.
+const TOO_COSTLY: [&str; 4] = [
+    "gRPC Txn: compared keys, and a put",
+    "gRPC Txn: compared stored values, and a put",
+    "gRPC Transact: compared keys, and a send",
+    "gRPC Transact: compared stored values, and a send",
+];
 
 #[tokio::test(start_paused = true)]
 async fn a_caller_without_a_login_takes_no_long_turn() {
@@ -52,10 +57,9 @@ async fn a_user_with_many_ranges_takes_no_long_turn() {
 
 /// Sends all costly requests, and checks the counters after each one.
 async fn attack(attacker: Attacker) -> Calls {
-    let cluster = Cluster::start(1).await;
-    let member = &cluster.members[0];
     let data = DataSet::new(Scale::SMALL, SEED);
-    data.load(member.channel()).await;
+    let cluster = start_with_value_files(&data).await;
+    let member = &cluster.members[0];
 
     let caller = attacker.login(&Caller::new(member.channel())).await;
     let sender = Sender::new("http://localhost", member.connector(), &caller, IDLE_MAX);
@@ -69,7 +73,7 @@ async fn attack(attacker: Attacker) -> Calls {
         assert!(is_short, "{request} has blocked the client thread with {inline:?}");
 
         // A scrape is slow, and the gauge keeps its maximum. The last check covers the rest.
-        if request.name.ends_with("and a put") && outcome == Outcome::Served {
+        if request.name.contains(", and a ") && outcome == Outcome::Served {
             assert_entries_bounded(member, &request.to_string()).await;
         }
 
@@ -78,6 +82,19 @@ async fn attack(attacker: Attacker) -> Calls {
 
     assert_entries_bounded(member, "the last request").await;
     Calls(calls)
+}
+
+/// Starts a member that has the data, with its first large values in a file.
+async fn start_with_value_files(data: &DataSet) -> Cluster {
+    let cluster = Cluster::start_with(1, &["--snapshot-log-bytes=500000"]).await;
+    let member = &cluster.members[0];
+    data.load(member.channel()).await;
+    member.metrics_where("a value file", |page| 0.0 < page.value("quorate_value_files")).await;
+
+    // Further checkpoints would only slow the test.
+    let mut cluster = cluster.with_flags(&["--snapshot-log-bytes=64MiB"]);
+    cluster.restart_all().await;
+    cluster
 }
 
 async fn assert_entries_bounded(member: &Member, request: &str) {
@@ -99,7 +116,9 @@ struct Calls(Vec<Call>);
 impl Calls {
     fn assert_limited_only_by_work(&self) {
         assert_eq!(*self.outcome_of_large(VALID), Outcome::Served);
-        self.assert_rejected(TOO_COSTLY, "the transaction needs more than");
+        for name in TOO_COSTLY {
+            self.assert_rejected(name, "the transaction needs more than");
+        }
 
         // A counter that never changes would be below every bound.
         assert!(self.0.iter().any(|call| call.inline.bytes > 0));
