@@ -238,5 +238,5 @@ async fn query(call: &Call, ids: &[i64], renews: bool) -> Result<Vec<TimerState>
     let queries = ids.iter().map(|&id| TimerQuery { id, renews }).collect();
 
     let _span = call.measurements.span(Part::Leader);
-    call.member.in_time(call.member.lease_timers.query(queries)).await?
+    call.member.in_time(call.member.lease_timers.query(call.owner(), queries)).await?
 }

@@ -2,17 +2,23 @@
 //!
 //! A member collects its clients' queries into batches. A follower sends each batch to the leader,
 //! which confirms its leadership once per batch. No renewal writes to the log.
+//!
+//! The clients take turns in filling a batch. In the order of arrival, a renewal could wait behind
+//! thousands of another client's streams, and its lease would expire.
 
-use std::sync::Arc;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use prost::Message;
+use quorate_http::budget::Owner;
 use quorate_node::{Leadership, RawNode};
 use quorate_proto::lessor::{TimerQueries, TimerQuery, TimerState, TimerStates};
 use quorate_state::tasks::{TimerRound, next_idle_check};
 use quorate_store::Lessor;
-use tokio::sync::{Notify, mpsc, oneshot};
+use tokio::sync::{Notify, oneshot};
 use tokio::task::{JoinSet, yield_now};
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -25,7 +31,7 @@ pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(20);
 /// The number of queries at which a batch is full.
 pub(crate) const BATCH_QUERIES: usize = 1024;
 
-/// The queries of one client, and the channel for their results.
+/// The queries of one call, and the channel for their results.
 #[derive(Debug)]
 struct Waiting {
     queries: Vec<TimerQuery>,
@@ -35,7 +41,10 @@ struct Waiting {
 /// The access to the leader's lease timers, on any member.
 #[derive(Clone, Debug)]
 pub(crate) struct LeaseTimers {
-    queue: mpsc::Sender<Waiting>,
+    /// The serving task owns the queue, so that all waiting calls fail once that task ends.
+    queue: Weak<Mutex<Queue>>,
+    /// The signal that a call has entered the queue.
+    queued: Arc<Notify>,
     node: RawNode<MeasuredState>,
     pub(crate) lessor: Lessor,
     /// The signal that the timers may have new work.
@@ -51,9 +60,16 @@ impl LeaseTimers {
         changed: Arc<Notify>,
         tasks: &mut JoinSet<()>,
     ) -> Self {
-        let (queue, queued) = mpsc::channel(BATCH_QUERIES);
-        let timers = Self { queue, node, lessor, changed, epoch: Instant::now() };
-        tasks.spawn(timers.clone().serve_clients(queued));
+        let queue = Arc::default();
+        let timers = Self {
+            queue: Arc::downgrade(&queue),
+            queued: Arc::default(),
+            node,
+            lessor,
+            changed,
+            epoch: Instant::now(),
+        };
+        tasks.spawn(timers.clone().serve_clients(queue));
         timers
     }
 
@@ -75,27 +91,54 @@ impl LeaseTimers {
     }
 
     /// Returns the leader's reply to each query. The call waits while there is no leader.
-    pub(crate) async fn query(&self, queries: Vec<TimerQuery>) -> Result<Vec<TimerState>, Error> {
+    pub(crate) async fn query(
+        &self,
+        owner: Owner,
+        queries: Vec<TimerQuery>,
+    ) -> Result<Vec<TimerState>, Error> {
         let (reply, replied) = oneshot::channel();
-        self.queue.send(Waiting { queries, reply }).await.map_err(|_| Error::Stopped)?;
+        let _place = Place::take(&self.queue, owner, Waiting { queries, reply })?;
+        self.queued.notify_one();
+
         replied.await.map_err(|_| Error::Stopped)
     }
 
+    /// Waits until the queries that have already arrived are answered.
+    pub(crate) async fn until_answered(&self) -> Result<(), Error> {
+        let queue = || self.queue.upgrade().ok_or(Error::Stopped);
+        let last_number = queue()?.lock().counter;
+
+        // The batches are answered in order, so an empty query follows all calls that have left the
+        // queue. It may overtake the others, whose leases would then expire despite their renewals.
+        loop {
+            let may_overtake = queue()?.lock().has_calls_through(last_number);
+            self.query(Owner::Member, Vec::new()).await?;
+            if !may_overtake {
+                return Ok(());
+            }
+        }
+    }
+
     /// Sends the clients' queries to the leader, one batch at a time, until the node stops.
-    async fn serve_clients(self, mut queued: mpsc::Receiver<Waiting>) {
+    async fn serve_clients(self, queue: Arc<Mutex<Queue>>) {
         let mut leadership = self.node.leadership();
         let mut batch: Vec<Waiting> = Vec::new();
         loop {
             // After a failed attempt, the batch is sent again without the clients that have left.
             batch.retain(|waiting| !waiting.reply.is_closed());
             if batch.is_empty() {
-                let Some(first) = queued.recv().await else { return };
-                batch.push(first);
+                while queue.lock().calls.is_empty() {
+                    self.queued.notified().await;
+                }
 
                 // Other clients' requests may have arrived together with this one.
                 yield_now().await;
             }
-            let queries = fill_batch(&mut batch, &mut queued);
+
+            let queries = queue.lock().fill(&mut batch);
+            if batch.is_empty() {
+                continue;
+            }
 
             // A former leader may never answer, so a change of the leadership restarts the attempt.
             let current = *leadership.borrow_and_update();
@@ -155,15 +198,80 @@ impl LeaseTimers {
     }
 }
 
-/// Adds queued clients to `batch` until it is full. Returns the queries of all its clients.
-fn fill_batch(batch: &mut Vec<Waiting>, queued: &mut mpsc::Receiver<Waiting>) -> Vec<TimerQuery> {
-    let mut queries: Vec<_> = batch.iter().flat_map(|waiting| &waiting.queries).copied().collect();
-    while queries.len() < BATCH_QUERIES {
-        let Ok(waiting) = queued.try_recv() else { break };
-        queries.extend(&waiting.queries);
-        batch.push(waiting);
+/// The calls that wait for a batch. Each one is charged to its client, which bounds their number.
+#[derive(Debug, Default)]
+struct Queue {
+    calls: BTreeMap<Ticket, Waiting>,
+    /// The number of the last ticket.
+    counter: u64,
+    /// The owner that had the last turn.
+    last_owner: Owner,
+}
+
+/// The position of a call in the queue. The order of the fields is the sort order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Ticket {
+    owner: Owner,
+    number: u64,
+}
+
+impl Queue {
+    fn push(&mut self, owner: Owner, waiting: Waiting) -> Ticket {
+        self.counter += 1;
+        let ticket = Ticket { owner, number: self.counter };
+        self.calls.insert(ticket, waiting);
+        ticket
     }
-    queries
+
+    /// Returns whether a ticket with this number or a lower one still waits.
+    fn has_calls_through(&self, number: u64) -> bool {
+        self.calls.keys().any(|ticket| ticket.number <= number)
+    }
+
+    /// Moves calls to `batch` until it is full. Returns the queries of all its calls.
+    fn fill(&mut self, batch: &mut Vec<Waiting>) -> Vec<TimerQuery> {
+        let mut queries: Vec<_> = batch.iter().flat_map(|call| &call.queries).copied().collect();
+        while queries.len() < BATCH_QUERIES {
+            let Some(waiting) = self.pop() else { break };
+            queries.extend(&waiting.queries);
+            batch.push(waiting);
+        }
+        queries
+    }
+
+    /// Removes the oldest call of the next owner. The first owner follows the last one.
+    fn pop(&mut self) -> Option<Waiting> {
+        let end_of_turn = Ticket { owner: self.last_owner, number: u64::MAX };
+        let of_later_owner = self.calls.range(end_of_turn..).next();
+        let (&ticket, _) = of_later_owner.or_else(|| self.calls.first_key_value())?;
+
+        self.last_owner = ticket.owner;
+        self.calls.remove(&ticket)
+    }
+}
+
+/// A guard that removes its call from the queue. Without it, abandoned calls would pile up while no
+/// leader answers.
+struct Place<'a> {
+    queue: &'a Weak<Mutex<Queue>>,
+    ticket: Ticket,
+}
+
+impl<'a> Place<'a> {
+    /// Adds a call to the queue. Fails if the member has stopped.
+    fn take(queue: &'a Weak<Mutex<Queue>>, owner: Owner, waiting: Waiting) -> Result<Self, Error> {
+        let running = queue.upgrade().ok_or(Error::Stopped)?;
+        let ticket = running.lock().push(owner, waiting);
+        Ok(Self { queue, ticket })
+    }
+}
+
+impl Drop for Place<'_> {
+    fn drop(&mut self) {
+        if let Some(queue) = self.queue.upgrade() {
+            queue.lock().calls.remove(&self.ticket);
+        }
+    }
 }
 
 /// Empties `batch`, and sends each client its part of `states`, which has the order of the queries.
@@ -172,5 +280,74 @@ fn send_replies(batch: &mut Vec<Waiting>, states: Vec<TimerState>) {
     for Waiting { queries, reply } in batch.drain(..) {
         let own_states = states.by_ref().take(queries.len()).collect();
         reply.send(own_states).ok();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const GREEDY: Owner = Owner::User(5);
+
+    /// Returns a call that renews the lease `id` this many times.
+    fn renewals(id: i64, count: usize) -> Waiting {
+        let (reply, _) = oneshot::channel();
+        Waiting { queries: vec![TimerQuery { id, renews: true }; count], reply }
+    }
+
+    fn next_batch(queue: &mut Queue) -> Vec<i64> {
+        queue.fill(&mut Vec::new()).iter().map(|query| query.id).collect()
+    }
+
+    #[test]
+    fn a_renewal_is_in_the_next_batch_despite_the_backlog_of_another_client() {
+        for count in [1, 100, BATCH_QUERIES] {
+            for other in [Owner::User(1), Owner::User(9)] {
+                let mut queue = Queue::default();
+                for _ in 0..5 * BATCH_QUERIES / count {
+                    queue.push(GREEDY, renewals(1, count));
+                }
+                next_batch(&mut queue);
+
+                queue.push(other, renewals(2, 1));
+                assert!(next_batch(&mut queue).contains(&2), "{other:?} behind calls of {count}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_sole_client_fills_whole_batches_in_order() {
+        let ids: Vec<i64> = (0..).take(BATCH_QUERIES + 1).collect();
+        let mut queue = Queue::default();
+        for &id in &ids {
+            queue.push(GREEDY, renewals(id, 1));
+        }
+
+        assert_eq!(next_batch(&mut queue), ids[..BATCH_QUERIES]);
+        assert_eq!(next_batch(&mut queue), ids[BATCH_QUERIES..]);
+    }
+
+    #[test]
+    fn an_expiry_waits_for_the_earlier_calls_but_not_for_later_ones() {
+        let mut queue = Queue::default();
+        queue.push(GREEDY, renewals(1, BATCH_QUERIES));
+        let last = queue.push(GREEDY, renewals(2, BATCH_QUERIES));
+        queue.push(GREEDY, renewals(3, BATCH_QUERIES));
+
+        next_batch(&mut queue);
+        assert!(queue.has_calls_through(last.number));
+        next_batch(&mut queue);
+        assert!(!queue.has_calls_through(last.number));
+    }
+
+    #[test]
+    fn an_abandoned_call_leaves_the_queue() {
+        let queue = Arc::default();
+        let handle = Arc::downgrade(&queue);
+        let abandoned = Place::take(&handle, GREEDY, renewals(1, 1)).unwrap();
+        let _waiting = Place::take(&handle, GREEDY, renewals(2, 1)).unwrap();
+
+        drop(abandoned);
+        assert_eq!(next_batch(&mut queue.lock()), [2]);
     }
 }

@@ -141,8 +141,7 @@ async fn execute(member: &LocalMember, step: Step, wake: &Notify) -> Result<Even
             Ok(Event::Applied)
         }
         Step::AnswerRenewals => {
-            // The batches are answered in order, so this query follows the earlier ones.
-            timers.query(Vec::new()).await?;
+            timers.until_answered().await?;
             Ok(Event::RenewalsAnswered)
         }
         Step::FreeTimers(term) => {
