@@ -87,9 +87,8 @@ pub mod entry {
         DeactivateAlarm(super::DeactivateAlarm),
         #[prost(message, tag = "45")]
         TrimSessions(super::TrimSessions),
-        /// Asks all members to delay new data for a moment, because the proposer is freeing memory.
         #[prost(message, tag = "46")]
-        PauseWrites(super::Empty),
+        PauseWrites(super::PauseWrites),
         #[prost(message, tag = "48")]
         BackupSettings(super::BackupSettings),
         #[prost(message, tag = "49")]
@@ -385,6 +384,14 @@ pub struct ActivateAlarm {
 pub struct DeactivateAlarm {
     #[prost(uint64, required, tag = "1")]
     pub member: u64,
+}
+/// Asks all members to delay large writes for a moment, because a reader at the proposer retains
+/// more history than its quota allows.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PauseWrites {
+    /// The largest growth of a write that need not wait, in bytes.
+    #[prost(uint64, required, tag = "1")]
+    pub growth_max: u64,
 }
 /// Evicts the oldest sessions and idempotency keys.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

@@ -104,8 +104,11 @@ pub trait RawStateMachine {
         false
     }
 
-    /// Returns whether a checkpoint in progress may retain too much memory. No further commands
-    /// are then applied until it is written. This bounds the memory of a member with a backlog.
+    /// Returns whether the memory that a checkpoint or [deferred work](Self::maintain) will free has
+    /// reached its limit. While such work runs, the member then applies nothing, and falls behind.
+    ///
+    /// This also delays its reads, so it is the last resort. Delay the proposals that cause the
+    /// backlog well before that.
     fn retains_too_much(&self) -> bool {
         false
     }

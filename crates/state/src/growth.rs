@@ -10,6 +10,7 @@ use quorate_proto::v1::AppendRequest;
 use quorate_store::{Cost, Reader, WorkLimit, Write, is_short_txn};
 
 use crate::tasks::Usage;
+use crate::throttle::WriteSize;
 use crate::{Entry, Operation};
 
 /// The default limit on the size of a request, as in etcd.
@@ -82,6 +83,23 @@ impl Entry {
             | Operation::PauseWrites(_)
             | Operation::TrimSessions(_) => 0,
         }
+    }
+
+    /// Returns the bytes that the entry adds to a store whose values above `inline_bytes_max` are
+    /// large.
+    #[must_use]
+    pub fn write_size(&self, inline_bytes_max: usize) -> WriteSize {
+        let large_bytes = |put: &PutRequest| {
+            let bytes = value_bytes(put);
+            if inline_bytes_max < bytes { bytes } else { 0 }
+        };
+
+        let large_values = if let Operation::Put(put) = &self.operation {
+            large_bytes(put)
+        } else {
+            self.txn().map_or(0, |txn| sum_of_puts(txn, &large_bytes))
+        };
+        WriteSize { growth: self.growth() as u64, large_values: large_values as u64 }
     }
 
     /// Returns the estimated cost of the entry. It is small if the entry accesses only a few keys.
@@ -203,30 +221,36 @@ fn append_growth(append: &AppendRequest) -> usize {
     append.messages.iter().map(|body| ITEM_BYTES + body.len()).sum()
 }
 
-fn put_growth(put: &PutRequest) -> usize {
+fn value_bytes(put: &PutRequest) -> usize {
     // With `ignore_value`, a small request copies a value of unknown size.
-    let value_bytes = if put.ignore_value { REQUEST_BYTES_MAX } else { put.value.len() };
+    if put.ignore_value { REQUEST_BYTES_MAX } else { put.value.len() }
+}
 
+fn put_growth(put: &PutRequest) -> usize {
     // The version, the leaf, a fence and a lease can each hold the key.
     let key_bytes = 4 * put.key.len();
 
-    ITEM_BYTES + key_bytes + value_bytes
+    ITEM_BYTES + key_bytes + value_bytes(put)
 }
 
-/// Returns the growth of the larger branch. As in etcd, the comparisons do not matter.
 fn txn_growth(txn: &TxnRequest) -> usize {
-    branch_growth(&txn.success).max(branch_growth(&txn.failure))
+    sum_of_puts(txn, &put_growth)
 }
 
-fn branch_growth(branch: &[RequestOp]) -> usize {
+/// Sums a size over the puts of the larger branch. As in etcd, the comparisons do not matter.
+fn sum_of_puts(txn: &TxnRequest, size: &impl Fn(&PutRequest) -> usize) -> usize {
+    sum_of_branch(&txn.success, size).max(sum_of_branch(&txn.failure, size))
+}
+
+fn sum_of_branch(branch: &[RequestOp], size: &impl Fn(&PutRequest) -> usize) -> usize {
     let mut total: usize = 0;
     for operation in branch {
-        let growth = match &operation.request {
-            Some(Request::RequestPut(put)) => put_growth(put),
-            Some(Request::RequestTxn(nested)) => txn_growth(nested),
+        let bytes = match &operation.request {
+            Some(Request::RequestPut(put)) => size(put),
+            Some(Request::RequestTxn(nested)) => sum_of_puts(nested, size),
             Some(Request::RequestRange(_) | Request::RequestDeleteRange(_)) | None => 0,
         };
-        total = total.saturating_add(growth);
+        total = total.saturating_add(bytes);
     }
     total
 }

@@ -32,6 +32,7 @@ pub mod next_release;
 mod recovery;
 pub mod snapshot;
 pub mod tasks;
+pub mod throttle;
 pub mod time;
 
 pub use alarms::{ALARMS_MAX, Alarms, Cause};

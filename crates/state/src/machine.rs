@@ -23,6 +23,7 @@ use crate::entry::reply::Saved;
 use crate::next_release::Proposers;
 use crate::recovery::apply_bump;
 use crate::snapshot::{self, Contents, Files, Head, Keys, LoadStore};
+use crate::throttle::is_backlog_full;
 use crate::{
     Alarms, Backups, Cause, Entry, Error, Lineage, Operation, Reply, Response, Times, entry,
 };
@@ -68,8 +69,8 @@ pub struct Changes {
     pub auth: bool,
     /// True if the alarms may have changed.
     pub alarms: bool,
-    /// True if a member has asked to delay new data. Only admission reacts, and apply never does.
-    pub pause: bool,
+    /// The growth above which a member has asked to delay writes. Only admission reacts to it.
+    pub pause: Option<u64>,
     /// True if the knowledge of the continuous backup may have changed.
     pub backups: bool,
     /// True if a lease may have been granted, whose timer must start.
@@ -364,7 +365,7 @@ impl ServerState {
 
         // Any part may have changed. A pause is not a part of the state, so none is reported.
         data.changes =
-            Changes { auth: true, alarms: true, pause: false, backups: true, grant: true };
+            Changes { auth: true, alarms: true, pause: None, backups: true, grant: true };
 
         self.sessions = sessions;
         self.times = loaded.times;
@@ -507,7 +508,7 @@ impl Data {
             Operation::DeactivateAlarm(alarm) => {
                 self.change_alarms(|alarms| alarms.deactivate(alarm.member))
             }
-            Operation::PauseWrites(_) => self.pause_writes(),
+            Operation::PauseWrites(pause) => self.pause_writes(pause.growth_max),
 
             Operation::BackupSettings(settings) => {
                 self.change_backups(|backups| backups.set_settings(settings))
@@ -552,8 +553,9 @@ impl Data {
     }
 
     /// Reports the request for a pause. The replicated state does not change.
-    fn pause_writes(&mut self) -> Response {
-        self.changes.pause = true;
+    fn pause_writes(&mut self, growth_max: u64) -> Response {
+        let earlier = self.changes.pause.unwrap_or(u64::MAX);
+        self.changes.pause = Some(earlier.min(growth_max));
         DONE
     }
 
@@ -641,7 +643,7 @@ impl RawStateMachine for ServerState {
     }
 
     fn retains_too_much(&self) -> bool {
-        self.store().has_flush_backlog()
+        is_backlog_full(self.store().flush_backlog())
     }
 
     fn wants_checkpoint(&self) -> bool {

@@ -71,6 +71,7 @@ pub use snapshot::{
 };
 pub use store::{AdvanceError, Store};
 pub use values::files::{FilesStatus, LostValue, ValueFiles};
+pub use values::flush::FlushBacklog;
 pub use values::spool::{MemorySpool, Spool};
 pub use values::unloaded::{HasPairs, Unloaded};
 pub use values::{ValueLimits, ValueSize};

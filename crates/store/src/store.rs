@@ -20,7 +20,7 @@ use crate::mvcc::compact::Compactor;
 use crate::mvcc::history::History;
 use crate::mvcc::tree::Tree;
 use crate::mvcc::version::Version;
-use crate::mvcc::{Keys, Shared, Status};
+use crate::mvcc::{Holder, Keys, Shared, Status};
 use crate::ops::range::header;
 use crate::ops::txn;
 use crate::ops::write::{
@@ -409,7 +409,7 @@ impl Store {
     /// is 0 without deltas. From now on, the store retains the tombstones that later deltas
     /// need.
     pub fn checkpoint(&mut self, stored: i64) -> Snapshot {
-        let snapshot = self.snapshot();
+        let snapshot = self.reader().snapshot_for(Holder::Store);
         // If this checkpoint fails, the next one continues from `stored` again.
         let revision = snapshot.view().revision();
         self.retain_tombstones(if snapshot.can_continue(stored) { stored } else { revision });

@@ -9,7 +9,7 @@ use quorate_proto::etcdserverpb::{RangeRequest, RangeResponse, TxnRequest, TxnRe
 
 use crate::hash::content_hash;
 use crate::mvcc::records::{self, Record};
-use crate::mvcc::{Pin, ReadContext, Shared, Status, Versions};
+use crate::mvcc::{Holder, Pin, ReadContext, Shared, Status, Versions};
 use crate::ops::range::{SizeLimit, get, is_get, range, sorts_values};
 use crate::ops::txn;
 use crate::values::unloaded::Stubs;
@@ -127,7 +127,12 @@ impl Reader {
 
     /// Pins the current revision, in constant time.
     pub fn view(&self) -> View {
-        let mut view = View::new(Arc::clone(&self.shared), &self.shared.read(), self.size_limit);
+        self.view_for(Holder::Reader)
+    }
+
+    pub(crate) fn view_for(&self, holder: Holder) -> View {
+        let mut view =
+            View::new(Arc::clone(&self.shared), &self.shared.read(), self.size_limit, holder);
         view.interrupt.clone_from(&self.interrupt);
         view
     }
@@ -137,9 +142,19 @@ impl Reader {
     /// # Panics
     /// Panics if the store is [discarded](crate::Store::discard).
     pub fn snapshot(&self) -> Snapshot {
+        self.snapshot_for(Holder::Reader)
+    }
+
+    /// Returns whether a backup, a long read or another reader keeps compacted versions from being
+    /// freed. The store's own checkpoints and evictions do not count.
+    pub fn is_retained_by_reader(&self) -> bool {
+        self.shared.has_reader_before(self.compacted())
+    }
+
+    pub(crate) fn snapshot_for(&self, holder: Holder) -> Snapshot {
         let versions = self.shared.read();
         assert!(!versions.status.is_discarded, "a discarded store is never captured");
-        let view = View::new(Arc::clone(&self.shared), &versions, self.size_limit);
+        let view = View::new(Arc::clone(&self.shared), &versions, self.size_limit, holder);
         Snapshot::new(view, versions.hash, versions.leases.table.iter().collect())
     }
 
@@ -317,10 +332,15 @@ pub struct View {
 
 impl View {
     /// Pins the current revision of `versions`, which belong to `shared`.
-    pub(crate) fn new(shared: Arc<Shared>, versions: &Versions, size_limit: SizeLimit) -> Self {
+    pub(crate) fn new(
+        shared: Arc<Shared>,
+        versions: &Versions,
+        size_limit: SizeLimit,
+        holder: Holder,
+    ) -> Self {
         Self {
             status: versions.status,
-            pin: shared.pin(versions),
+            pin: shared.pin(versions, holder),
             shared,
             size_limit,
             interrupt: None,

@@ -73,6 +73,21 @@ impl<M: Machine> Workers<M> {
         })
     }
 
+    /// Passes each checkpoint through the `control` of a test.
+    #[cfg(feature = "testing")]
+    pub(crate) fn control_checkpoints(
+        &mut self,
+        control: crate::testing::Checkpoints,
+        inbox: Arc<Inbox<M>>,
+    ) {
+        let run = mem::replace(&mut self.checkpoints, Box::new(drop));
+        self.checkpoints = Box::new(move |job| {
+            if let Some(job) = control.intercept(job, inbox.clone()) {
+                run(job);
+            }
+        });
+    }
+
     /// Submits a log write, even after [`Self::end`].
     pub(crate) fn sync(&self, job: SyncJob<Storage>) {
         (self.log_writes)(job);

@@ -97,9 +97,13 @@ pub(crate) fn start_in_memory<M: Machine>(
     halt: watch::Sender<Option<Halted>>,
 ) -> Result<LocalIdentity, StartError> {
     let disk = network.disk(config.member);
-    let driver = Driver::open(config, machine, shared, disk, |local, _, shared| {
+    let checkpoints = network.checkpoints_of(config.member.value());
+    let inbox = shared.inbox.clone();
+
+    let mut driver = Driver::open(config, machine, shared, disk, |local, _, shared| {
         Ok(Transport::in_memory(local, network, shared.peers.clone(), &shared.inbox))
     })?;
+    driver.workers.control_checkpoints(checkpoints, inbox);
     let local = driver.transport.local().clone();
 
     tokio::spawn(async move {

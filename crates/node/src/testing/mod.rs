@@ -6,6 +6,7 @@
 //! With `#[tokio::test(start_paused = true)]`, elections take no real time.
 
 mod failover;
+mod hang;
 mod ledger;
 mod network;
 mod storage;
@@ -17,6 +18,8 @@ use quorate_replica::typed::{StateMachine, Typed};
 use tokio::time::{Instant, sleep, timeout};
 
 pub(crate) use self::failover::Failover;
+#[doc(hidden)]
+pub use self::hang::Checkpoints;
 use self::ledger::Ledger;
 pub use self::network::Network;
 pub(crate) use self::network::Port;

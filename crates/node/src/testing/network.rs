@@ -9,7 +9,7 @@ use quorate_log::MemDisk;
 use quorate_raft::NodeId;
 use quorate_replica::{Greeting, PeerMessage};
 
-use super::{Storage, TIMING};
+use super::{Checkpoints, Storage, TIMING};
 use crate::driver::inbox::{Event, Inbox};
 use crate::driver::{Machine, start_in_memory};
 use crate::membership::change::{Change, ChangeReply, ChangeWaiter};
@@ -33,6 +33,8 @@ struct State {
     members: BTreeMap<u64, Member>,
     /// The versions of the members that have run, by number.
     greetings: BTreeMap<u64, Arc<Mutex<Greeting>>>,
+    /// The controls of the checkpoints, by member number.
+    checkpoints: BTreeMap<u64, Checkpoints>,
     /// One side of the partition.
     group: BTreeSet<u64>,
 }
@@ -113,6 +115,13 @@ impl Network {
     #[must_use]
     pub fn disk_of(&self, id: u64) -> MemDisk {
         self.disks.get(&id).unwrap_or_else(|| self.unknown(id)).clone()
+    }
+
+    /// Returns the control with which a test lets the checkpoints of a member hang.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn checkpoints_of(&self, id: u64) -> Checkpoints {
+        self.state.lock().checkpoints.entry(id).or_default().clone()
     }
 
     pub(super) fn ids(&self) -> impl Iterator<Item = u64> {

@@ -161,7 +161,10 @@ impl<M: RawStateMachine> Machine<M> {
     /// Returns whether the next entry must wait, although the member has a state.
     pub(crate) fn must_wait(&self, is_writing_checkpoint: bool) -> bool {
         let awaits_values = matches!(self.state, State::Idle(_, Condition::AwaitingValues));
-        awaits_values || (is_writing_checkpoint && self.report.retains_too_much)
+
+        // Without such work, waiting would free nothing, and so would never end.
+        let frees_memory = is_writing_checkpoint || self.report.needs_maintenance;
+        awaits_values || (frees_memory && self.report.retains_too_much)
     }
 
     pub(crate) fn needs_maintenance(&self) -> bool {

@@ -21,7 +21,7 @@ use quorate_store::{Cost, Grantee, Interrupt, Reader, ReplyMode, TXN_STEPS_MAX, 
 use tokio::sync::Notify;
 use tokio::task::spawn_blocking;
 
-use super::quota::RESOURCES;
+use super::quota::{RESOURCES, Space};
 use super::{Call, LocalMember, quota};
 use crate::common::Error;
 use crate::limits::memory::Memory;
@@ -260,9 +260,12 @@ fn share(amount: u64, whole: u64) -> usize {
 /// Waits until the caller may propose an entry, and checks the quota. Records the verdict and the
 /// reserved steps in the entry. After an error or a cancellation, the entry must not be proposed.
 ///
+/// Returns `None` if the entry must first wait for space. It holds no charge meanwhile, because the
+/// small writes need the same budget.
+///
 /// A request in a session may be a retry of an applied write, which only apply can detect. Such a
 /// request is therefore admitted without room in the quota, and apply rejects it if it is new.
-pub(super) async fn admit(call: &Call, entry: &mut Entry) -> Result<Charges, Error> {
+pub(super) async fn admit(call: &Call, entry: &mut Entry) -> Result<Option<Charges>, Error> {
     let member = &call.member;
     let owner = call.owner();
     let mut demand = Demand::of(call, entry, Stage::Waiting).await?;
@@ -293,7 +296,11 @@ pub(super) async fn admit(call: &Call, entry: &mut Entry) -> Result<Charges, Err
         None => Box::pin(wait(call, entry, owner, demand)).await?,
     };
 
-    let is_full = quota::is_full(call, entry).await?;
+    let is_full = match quota::space_for(call, entry).await? {
+        Space::Enough => false,
+        Space::Full => true,
+        Space::Delayed => return Ok(None),
+    };
     let is_over_quota = if entry.copies_values() {
         Box::pin(copies_too_much(call, entry)).await?
     } else {
@@ -314,7 +321,7 @@ pub(super) async fn admit(call: &Call, entry: &mut Entry) -> Result<Charges, Err
     entry.is_over_quota = is_over_quota;
     entry.topics_usage_max = entry.has_appends().then(|| member.topics_usage_max());
     entry.steps_reserved = charges.steps_reserved;
-    Ok(charges)
+    Ok(Some(charges))
 }
 
 /// Loads the values that an entry needs into the cache. Fails if one is lost, because this member

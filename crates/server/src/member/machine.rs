@@ -11,7 +11,6 @@ use bytes::Bytes;
 use quorate_replica::{
     Checkpoint, Command, DeltaReader, Failure, RawStateMachine, ValueFile, Version, WriteSnapshot,
 };
-use quorate_state::tasks::{Resource, Usage};
 use quorate_state::{Backups, Changes, Reply, ServerState};
 use tokio::sync::{Notify, watch};
 
@@ -66,8 +65,8 @@ impl MeasuredState {
         if grant {
             self.timers_changed.notify_one();
         }
-        if pause {
-            self.quota.pause();
+        if let Some(growth_max) = pause {
+            self.quota.pause(growth_max);
         }
         if alarms {
             self.quota.alarms.send_replace(self.state.alarms().clone());
@@ -115,10 +114,7 @@ impl RawStateMachine for MeasuredState {
     }
 
     fn retains_too_much(&self) -> bool {
-        let memory = self.quota.usage_of(Resource::Memory);
-        let usage = Usage { limit: self.quota.limit_of(Resource::Memory), ..memory };
-        let is_compacted = || usage.freed < self.state.store().status().compacted;
-        self.state.retains_too_much() || (usage.is_far_exceeded() && is_compacted())
+        self.state.retains_too_much() || self.quota.is_memory_full()
     }
 
     fn wants_checkpoint(&self) -> bool {

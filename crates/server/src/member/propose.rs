@@ -3,8 +3,10 @@
 use bytes::Bytes;
 use quorate_proto::entry::LeasedTxn;
 use quorate_replica::sessions::RequestHeader;
+use quorate_state::tasks::WAIT_MAX;
 use quorate_state::{Entry, Error as Rejection, Operation, Principal, Reply, Request};
 use tokio::sync::SetOnce;
+use tokio::time::{Instant, timeout_at};
 
 use super::measurements::Measurements;
 use super::{Call, LocalMember, admission, quota};
@@ -78,32 +80,53 @@ impl Call {
         }
     }
 
-    /// Waits for the entry's admission and then for its reply, within the timeout of a write.
+    /// Proposes an entry once it has space, and waits for its reply.
     async fn propose_entry(
         &self,
         entry: &mut Entry,
         cancellation: Option<&Cancellation>,
     ) -> Result<Reply, Error> {
-        let proposed = async {
-            // A starting member first compares the clocks, and raises a restored revision.
-            if !self.member.lifecycle.has_time_and_revision.initialized() {
-                // The box keeps the future of every other write small.
-                Box::pin(self.member.lifecycle.has_time_and_revision.wait()).await;
+        let mut delayed_since = None;
+        loop {
+            if let Some(reply) =
+                self.member.in_time(self.try_propose(entry, cancellation)).await??
+            {
+                return Ok(reply);
             }
 
-            // If the caller leaves, the proposal continues, so the guard keeps its charges.
-            let charges = admission::admit(self, entry).await?;
-            let pending = self.member.resources.admission.guard(charges);
-            let reply = self.member.submit(entry, cancellation, &self.measurements).await;
+            // A backup may need longer than the timeout of a write, and must not make it fail.
+            let since = *delayed_since.get_or_insert_with(Instant::now);
+            let deadline = since + WAIT_MAX + self.member.settings.request_timeout;
 
-            // The reply stays in memory until the response is written, so its charge must too.
-            if let Some(charge) = pending.finish(reply.as_ref().ok()) {
-                self.delivery().hold(charge);
-            }
-            reply
-        };
+            // The box keeps the future of every other write small.
+            let space = timeout_at(deadline, Box::pin(quota::until_space(&self.member, entry)));
+            space.await.map_err(|_| Error::TimedOut)?;
+        }
+    }
 
-        quota::in_time(&self.member, proposed).await?
+    /// Waits for the entry's admission and then for its reply. Returns `None` if the entry was not
+    /// proposed, because it must wait for space.
+    async fn try_propose(
+        &self,
+        entry: &mut Entry,
+        cancellation: Option<&Cancellation>,
+    ) -> Result<Option<Reply>, Error> {
+        // A starting member first compares the clocks, and raises a restored revision.
+        if !self.member.lifecycle.has_time_and_revision.initialized() {
+            // The box keeps the future of every other write small.
+            Box::pin(self.member.lifecycle.has_time_and_revision.wait()).await;
+        }
+
+        // If the caller leaves, the proposal continues, so the guard keeps its charges.
+        let Some(charges) = admission::admit(self, entry).await? else { return Ok(None) };
+        let pending = self.member.resources.admission.guard(charges);
+        let reply = self.member.submit(entry, cancellation, &self.measurements).await;
+
+        // The reply stays in memory until the response is written, so its charge must too.
+        if let Some(charge) = pending.finish(reply.as_ref().ok()) {
+            self.delivery().hold(charge);
+        }
+        reply.map(Some)
     }
 }
 

@@ -1,14 +1,15 @@
 //! A member's quotas, and the admission of writes under them (`docs/reference/quota.md`).
 
-use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
 use quorate_state::tasks::{PAUSE, Resource, Usage};
+use quorate_state::throttle::{self, WriteSize};
 use quorate_state::{Alarms, Entry, ServerState};
+use quorate_store::{FlushBacklog, ValueLimits};
 use tokio::sync::{Mutex, Notify, watch};
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep};
 
 use super::{Call, LocalMember};
 use crate::common::Error;
@@ -42,14 +43,39 @@ pub(crate) struct Quota {
     topics_bytes: AtomicU64,
     /// [`Usage::freed`]. It is written last and read first, so the sizes are never older.
     freed: AtomicI64,
-    /// The end of the last pause of the writes, in milliseconds since `started`.
-    paused_until: AtomicU64,
-    started: Instant,
-    /// The queue of the writes that wait for memory.
-    waiting: Mutex<()>,
+    delays: parking_lot::Mutex<Delays>,
+    /// The turn to poll for all writes that wait.
+    polling: Mutex<()>,
+    /// The result of the last poll. A change wakes the other writes.
+    polled_size_max: watch::Sender<WriteSize>,
     /// [`Usage::write_waits`].
     write_waits: AtomicU64,
     pub(crate) alarms: watch::Sender<Alarms>,
+}
+
+/// The facts, beside the usage, that decide which writes wait.
+#[derive(Debug, Default)]
+struct Delays {
+    backlog: FlushBacklog,
+    /// The compacted revision.
+    compacted: i64,
+    /// The recent pauses. Several members may ask for one at the same time.
+    pauses: Vec<Pause>,
+}
+
+/// A member's request to delay the writes that add more than `growth_max` bytes.
+#[derive(Debug)]
+struct Pause {
+    growth_max: u64,
+    until: Instant,
+}
+
+impl Delays {
+    /// Forgets the pauses that have ended, and returns the limit of the strictest other one.
+    fn growth_max(&mut self) -> u64 {
+        self.pauses.retain(|pause| Instant::now() < pause.until);
+        self.pauses.iter().map(|pause| pause.growth_max).min().unwrap_or(u64::MAX)
+    }
 }
 
 /// The resources of a member's host.
@@ -105,9 +131,9 @@ impl Quota {
             is_excess_harmless: AtomicBool::new(false),
             topics_bytes: AtomicU64::new(0),
             freed: AtomicI64::new(-1),
-            paused_until: AtomicU64::new(0),
-            started: Instant::now(),
-            waiting: Mutex::default(),
+            delays: parking_lot::Mutex::default(),
+            polling: Mutex::default(),
+            polled_size_max: watch::Sender::default(),
             write_waits: AtomicU64::new(0),
             alarms: watch::Sender::default(),
         };
@@ -194,6 +220,8 @@ impl Quota {
 
     /// Records the size of the state, and signals [`Meter::exceeded`] if a check is due.
     pub(super) fn record(&self, state: &ServerState) {
+        let before = self.usages();
+
         // Only the sizes are recorded, so the limits do not matter.
         let memory = Usage::of(state, u64::MAX);
         self.memory.record(memory);
@@ -201,28 +229,54 @@ impl Quota {
         self.topics_bytes.store(state.topics().usage(), Ordering::Release);
         self.freed.store(memory.freed, Ordering::Release);
 
-        for usage in self.usages() {
-            // Each check during a pause applies an entry, which must not start the next check.
-            let is_alarm_due = usage.is_exceeded() && !self.has_alarm() && !self.is_paused();
+        let backlog = state.store().flush_backlog();
+        let compacted = state.store().status().compacted;
+        let mut delays = self.delays.lock();
+        delays.backlog = backlog;
+        delays.compacted = compacted;
+        drop(delays);
+
+        for (before, usage) in before.into_iter().zip(self.usages()) {
+            // Each check that awaits a compaction applies an entry, which must not start the next.
+            let is_awaited = before.is_exceeded() && usage.freed < compacted;
+            let is_alarm_due = usage.is_exceeded() && !is_awaited && !self.has_alarm();
             if is_alarm_due || usage.trim().is_some() {
                 self.meter(usage.resource).exceeded.notify_one();
             }
         }
     }
 
-    /// Delays new data for a moment, because some member is freeing memory.
-    pub(super) fn pause(&self) {
-        let until = self.started.elapsed() + PAUSE;
-        let until_ms = u64::try_from(until.as_millis()).unwrap_or(u64::MAX);
-        self.paused_until.store(until_ms, Ordering::Relaxed);
+    /// Delays the writes that add more than `growth_max` bytes for a moment.
+    pub(super) fn pause(&self, growth_max: u64) {
+        // The new pause outlasts the earlier ones, so only stricter ones still matter.
+        let pauses = &mut self.delays.lock().pauses;
+        pauses.retain(|pause| pause.growth_max < growth_max);
+        pauses.push(Pause { growth_max, until: Instant::now() + PAUSE });
     }
 
-    fn paused_until(&self) -> Instant {
-        self.started + Duration::from_millis(self.paused_until.load(Ordering::Relaxed))
+    /// Returns whether this member must stop applying until its background work has freed memory.
+    pub(super) fn is_memory_full(&self) -> bool {
+        let Delays { backlog, compacted, .. } = *self.delays.lock();
+
+        // The ceiling is left out, because it also falls for memory that no wait would free.
+        let limit = self.limit_of(Resource::Memory);
+        let memory = Usage { limit, ..self.usage_of(Resource::Memory) };
+
+        // During an alarm, no entry adds data, so the reads would wait for nothing.
+        throttle::is_memory_full(backlog, memory, compacted) && !self.has_alarm()
     }
 
-    fn is_paused(&self) -> bool {
-        Instant::now() < self.paused_until()
+    /// Returns the size of the largest write that the quotas and the checkpoints allow now.
+    fn write_size_max(&self) -> WriteSize {
+        let [memory, disk] = self.usages();
+        let mut delays = self.delays.lock();
+
+        let of_memory = throttle::growth_max(memory, delays.compacted);
+        let of_disk = throttle::growth_max(disk, delays.compacted);
+        WriteSize {
+            growth: delays.growth_max().min(of_memory).min(of_disk),
+            large_values: throttle::large_values_max(delays.backlog, memory),
+        }
     }
 }
 
@@ -240,70 +294,96 @@ impl LocalMember {
     }
 }
 
-/// Returns whether new data must wait until memory is freed.
-///
-/// A compaction frees no value that a response holds. If the writes continued until such responses
-/// are ended, they could fill the quota several times.
-fn must_wait(member: &LocalMember) -> bool {
-    let responses_hold_too_much =
-        member.retained().is_exceeded() && !member.resources.deliveries.is_idle();
-    responses_hold_too_much || member.data.quota.is_exceeded() || member.data.quota.is_paused()
+/// The verdict of the quota on one write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Space {
+    Enough,
+    /// The write must wait [`until_space`] is freed.
+    Delayed,
+    /// An alarm or a full disk rejects the write.
+    Full,
 }
 
-/// Returns whether an alarm would reject an entry.
-pub(super) async fn is_full(call: &Call, entry: &Entry) -> Result<bool, Error> {
-    if entry.growth() == 0 {
-        return Ok(false);
-    }
-    if !call.member.data.quota.has_alarm() && !must_wait(&call.member) {
-        return Ok(false);
+/// Returns whether an entry has space now.
+pub(super) async fn space_for(call: &Call, entry: &Entry) -> Result<Space, Error> {
+    let size = size_of_write(entry);
+    if size.growth == 0 || local_space(&call.member, size) == Space::Enough {
+        return Ok(Space::Enough);
     }
 
-    // The box keeps the future of every other write small.
-    Box::pin(confirm_full(call)).await
+    // A member that lags would act on an old usage or an old alarm. The box keeps the future of
+    // every other write small.
+    Box::pin(call.linearize()).await?;
+    Ok(local_space(&call.member, size))
 }
 
-/// Waits until new data fits, or until an alarm rejects it. Returns whether an alarm is active.
-/// The task `QuotaCheck` either frees memory or raises the alarm.
-async fn confirm_full(call: &Call) -> Result<bool, Error> {
-    // A member that lags would act on an old usage or an old alarm.
-    call.linearize().await?;
+/// Waits until a delayed entry fits, or until an alarm rejects it. The task `QuotaCheck` and the
+/// checkpoints bring about one of the two.
+pub(super) async fn until_space(member: &LocalMember, entry: &Entry) {
+    let quota = &member.data.quota;
+    let size = size_of_write(entry);
+    let mut polled = quota.polled_size_max.subscribe();
+    let is_delayed = || local_space(member, size) == Space::Delayed;
 
-    // Only the first of the waiting writes polls. The others queue for this lock.
-    let quota = &call.member.data.quota;
-    let _first = quota.waiting.lock().await;
-
-    // The alarm is read once for each decision, because it may be disarmed at any moment.
-    while !quota.has_alarm() {
-        if !must_wait(&call.member) {
-            return Ok(false);
+    // Thousands of writes may wait, so only the first one polls.
+    let poll = async {
+        let _turn = quota.polling.lock().await;
+        while is_delayed() {
+            quota.write_waits.fetch_add(1, Ordering::Relaxed);
+            publish_size_max(member);
+            sleep(WAIT_STEP).await;
         }
+    };
 
+    // A small write must not queue behind a large one, which may wait much longer. It publishes the
+    // limit that has stopped it, so that the next poll is certain to report a higher one.
+    let listen = async {
+        while !size.fits(publish_size_max(member)) {
+            polled.changed().await.expect("the quota has the sender");
+        }
+    };
+
+    tokio::select! {
+        () = poll => {}
+        () = listen => {}
+    }
+}
+
+fn size_of_write(entry: &Entry) -> WriteSize {
+    entry.write_size(ValueLimits::STANDARD.inline_bytes_max)
+}
+
+/// Returns the verdict of the local state on a write that adds data.
+fn local_space(member: &LocalMember, size: WriteSize) -> Space {
+    if member.data.quota.has_alarm() {
+        Space::Full
+    } else if size.fits(write_size_max(member)) {
+        Space::Enough
+    } else if member.node.status().rejects_writes {
         // With a full disk, the log takes neither a compaction nor the alarm.
-        if call.member.node.status().rejects_writes {
-            return Ok(true);
-        }
-        quota.write_waits.fetch_add(1, Ordering::Relaxed);
-        sleep(WAIT_STEP).await;
+        Space::Full
+    } else {
+        Space::Delayed
     }
-    Ok(true)
 }
 
-/// Waits for a write like [`LocalMember::in_time`], but a pause of the writes restarts the timeout.
-pub(super) async fn in_time<F: Future>(member: &LocalMember, write: F) -> Result<F::Output, Error> {
-    let mut write = pin!(write);
-    let mut since = Instant::now();
-    loop {
-        if let Ok(output) = timeout_at(since + member.settings.request_timeout, &mut write).await {
-            return Ok(output);
-        }
-
-        let paused_until = member.data.quota.paused_until();
-        if paused_until <= since {
-            return Err(Error::TimedOut);
-        }
-        since = paused_until;
+/// Returns the size of the largest write that need not wait.
+fn write_size_max(member: &LocalMember) -> WriteSize {
+    // A compaction frees no value that a response holds. If the writes continued until such
+    // responses are ended, they could fill the quota several times.
+    if member.retained().is_exceeded() && !member.resources.deliveries.is_idle() {
+        return WriteSize::default();
     }
+
+    member.data.quota.write_size_max()
+}
+
+/// Works like [`write_size_max`], and wakes the waiting writes if the result has changed.
+fn publish_size_max(member: &LocalMember) -> WriteSize {
+    let size_max = write_size_max(member);
+    let replace = |published: &mut WriteSize| std::mem::replace(published, size_max) != size_max;
+    member.data.quota.polled_size_max.send_if_modified(replace);
+    size_max
 }
 
 /// Completes once a reader must drop its view, because the writes of the cluster wait for it and

@@ -84,7 +84,7 @@ fn describe_command(body: &Bytes) -> Option<String> {
             "clear the alarm NOSPACE".into()
         }
         Operation::TrimSessions(_) => "evict old sessions".into(),
-        Operation::PauseWrites(_) => "delay new data while a member frees memory".into(),
+        Operation::PauseWrites(_) => "delay large writes while a member frees memory".into(),
         Operation::BackupSettings(_) => "record a member's backup settings".into(),
         Operation::BackupProgress(_) => "record the progress of the backup".into(),
         Operation::BumpRevision(_) => "raise the revision after a restore".into(),

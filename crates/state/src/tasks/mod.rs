@@ -20,7 +20,7 @@ use quorate_store::Lessor;
 pub use self::compaction::{AutoCompaction, Compaction};
 pub use self::expiry::{LeaseExpiry, TimerRound};
 pub use self::memory::{MemoryCheck, MemorySample};
-pub use self::quota::{MemberHealth, PAUSE, QuotaCheck, Resource, Usage};
+pub use self::quota::{MemberHealth, PAUSE, QuotaCheck, Resource, Usage, WAIT_MAX};
 pub use self::redelivery::Redelivery;
 pub use self::ticker::Ticker;
 use crate::{Alarms, Operation};

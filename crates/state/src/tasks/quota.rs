@@ -4,7 +4,8 @@
 //! It has at most one alarm, which only the task that raised it clears.
 //!
 //! A member that exceeds its quota raises the alarm only if it can free nothing. Until then, it
-//! compacts the history if the retention allows that, and asks all members to delay new data.
+//! compacts the history if the retention allows that, and delays its large writes (`throttle.rs`).
+//! If a reader retains that history, it asks all members to delay theirs.
 //!
 //! A learner proposes nothing, so adding one is harmless. If it cannot hold the data, it stops.
 //!
@@ -18,23 +19,24 @@
 
 use std::time::Duration;
 
-use quorate_proto::entry::{ClearAlarm, Empty, RaiseAlarm, TrimSessions};
+use quorate_proto::entry::{ClearAlarm, PauseWrites, RaiseAlarm, TrimSessions};
 use quorate_store::Status;
 
 use super::compaction::early_target;
-use super::reclaim::Reclaim;
+use super::reclaim::{NO_CHANGE, Reclaim};
 use super::{AutoCompaction, Context, Event, Step, Task, next_idle_check};
+use crate::throttle::growth_max;
 use crate::{Operation, ServerState};
 
 /// The time between two checks of the usage.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The time for which a member delays new data after it has applied [`Operation::PauseWrites`].
+/// The time for which a member delays writes after it has applied [`Operation::PauseWrites`].
 /// Each check repeats that operation, so a pause ends by itself if its proposer fails.
 pub const PAUSE: Duration = Duration::from_millis(500);
 
-/// The longest time for which writes wait while nothing is freed. The alarm then rejects them.
-const WAIT_MAX: Duration = Duration::from_secs(60);
+/// The longest time for which writes wait while nothing is freed.
+pub const WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// The time between two entries of a full member. Only an applied entry resumes a compaction that a
 /// reader has delayed, and a full cluster may have no other entries.
@@ -158,12 +160,22 @@ impl Usage {
         self.limit < self.used()
     }
 
-    /// Returns whether the state exceeds the quota by more than the writes in progress explain.
-    /// The member then applies a backlog, which no pause of the writes can delay.
+    /// Returns whether the state exceeds the quota by more than the admitted writes explain.
     #[must_use]
     pub fn is_far_exceeded(self) -> bool {
+        self.margin() == 0
+    }
+
+    /// Returns the bytes that the state may still grow by. That includes an overshoot above the
+    /// quota, for small writes and for those in progress.
+    pub(crate) fn margin(self) -> u64 {
         let overshoot_max = OVERSHOOT_BYTES_MIN.max(self.limit / OVERSHOOT_DIVISOR);
-        self.limit.saturating_add(overshoot_max) < self.used()
+        self.limit.saturating_add(overshoot_max).saturating_sub(self.used())
+    }
+
+    /// Returns whether the live data fits, and versions up to `compacted` have yet to be freed.
+    pub(crate) fn may_fit_once_freed(self, compacted: i64) -> bool {
+        self.freed < compacted && self.live() <= self.limit
     }
 
     /// Returns whether a learner with this usage would harm the cluster as a voter. `voter_quotas`
@@ -343,25 +355,15 @@ impl QuotaCheck {
 
     /// Returns the next step that frees memory, or else the next one that manages an alarm.
     fn check_usage(&mut self, context: &Context<'_>) -> Option<Step> {
-        let Context { usage, alarms, store, .. } = *context;
-
         if let Some(revision) = self.early_target(context) {
             self.is_freeing = true;
-            self.live_peak = usage.live();
+            self.live_peak = context.usage.live();
             return Some(Step::CompactEarly(revision));
         }
 
-        // A compaction that has not freed its versions yet may make the alarm unnecessary.
-        let awaits_freeing = usage.is_exceeded() && usage.freed < store.compacted();
-        if awaits_freeing && alarms.of(self.member).is_none() {
-            let now = (context.clock)();
-            let wait = self.waiting.get_or_insert(Wait { freed: usage.freed, since: now });
-            if now < wait.since + WAIT_MAX {
-                // This entry also resumes a compaction that a reader has delayed.
-                return Some(pause_writes());
-            }
+        if let Some(step) = self.await_freeing(context) {
+            return Some(step);
         }
-
         if let Some(step) = self.check_own_alarm(context) {
             return Some(step);
         }
@@ -370,6 +372,32 @@ impl QuotaCheck {
         let has_other_alarms = self.alarms_of_others(context).next().is_some();
         let is_leader = context.leader_term.is_some();
         (has_other_alarms && is_leader).then_some(Step::ListMembers)
+    }
+
+    /// Returns the next step of the wait for a compaction, which may make the alarm unnecessary.
+    /// Each is an entry, because only that resumes a compaction which a view has delayed.
+    fn await_freeing(&mut self, context: &Context<'_>) -> Option<Step> {
+        let Context { usage, alarms, store, .. } = *context;
+        let compacted = store.compacted();
+        let awaits_freeing = usage.is_exceeded() && usage.freed < compacted;
+        if !awaits_freeing || alarms.of(self.member).is_some() {
+            return None;
+        }
+
+        // With a pause or an alarm, this member's slow checkpoint would limit the whole cluster.
+        if usage.may_fit_once_freed(compacted) && !store.is_retained_by_reader() {
+            self.waiting = None;
+            return Some(Step::Propose(NO_CHANGE));
+        }
+
+        let now = (context.clock)();
+        let wait = self.waiting.get_or_insert(Wait { freed: usage.freed, since: now });
+        if wait.since + WAIT_MAX <= now {
+            return None;
+        }
+
+        let pause = PauseWrites { growth_max: growth_max(usage, compacted) };
+        Some(Step::Propose(Operation::PauseWrites(pause)))
     }
 
     /// Returns the revision to compact at, if the history crowds any quota or sustains an alarm.
@@ -411,9 +439,9 @@ impl QuotaCheck {
         self.repeat_at = now + REPEAT_INTERVAL;
 
         // A repeated alarm could overtake `alarm disarm` and undo it, so only a new quota is worth
-        // that risk. Otherwise a pause serves as the entry that resumes a compaction.
+        // that risk. Any other entry also resumes a compaction.
         if alarm_quota == usage.limit {
-            Some(pause_writes())
+            Some(Step::Propose(NO_CHANGE))
         } else {
             Some(raise_alarm(self.member, usage))
         }
@@ -515,10 +543,6 @@ fn raise_alarm(member: u64, usage: Usage) -> Step {
 
 fn clear_alarm(member: u64) -> Step {
     Step::Propose(Operation::ClearAlarm(ClearAlarm { member }))
-}
-
-fn pause_writes() -> Step {
-    Step::Propose(Operation::PauseWrites(Empty {}))
 }
 
 #[cfg(test)]
@@ -753,7 +777,7 @@ mod tests {
 
     #[test]
     fn writes_wait_for_a_view_for_a_limited_time() {
-        let pause = || Operation::PauseWrites(Empty {});
+        let pause = || Operation::PauseWrites(PauseWrites { growth_max: 2048 });
         for is_released in [true, false] {
             let mut follower = Follower::new(AutoCompaction::default());
             follower.fill(|_| 0);
@@ -767,13 +791,28 @@ mod tests {
             assert_eq!(follower.check(), [pause()], "no more history is lost meanwhile");
             if is_released {
                 drop(view);
-                assert_eq!(follower.check(), [pause()]);
+                assert_eq!(follower.check(), [NO_CHANGE]);
             }
 
             follower.member.now = WAIT_MAX;
             let expected = if is_released { Vec::new() } else { vec![raise(1)] };
             assert_eq!(follower.check(), expected);
         }
+    }
+
+    #[test]
+    fn a_checkpoint_causes_neither_a_pause_nor_an_alarm() {
+        let mut follower = Follower::new(AutoCompaction::default());
+        follower.fill(|_| 0);
+        let checkpoint = follower.member.state.checkpoint(&[]);
+        assert_eq!(follower.check()[1..], [NO_CHANGE], "after the compaction");
+
+        follower.member.now = 2 * WAIT_MAX;
+        assert_eq!(follower.check(), [NO_CHANGE]);
+
+        drop(checkpoint);
+        follower.check();
+        assert!(!follower.member.usage.is_exceeded());
     }
 
     #[test]
@@ -800,7 +839,6 @@ mod tests {
 
     #[test]
     fn a_full_member_proposes_entries_until_a_tenth_is_free() {
-        let pause = Step::Propose(Operation::PauseWrites(Empty {}));
         let (mut member, mut task) = member_using(90_001);
         member.apply(Operation::RaiseAlarm(RaiseAlarm {
             member: 1,
@@ -814,7 +852,7 @@ mod tests {
         assert_eq!(check(&member, &mut task), sleep_until(1100));
 
         member.now = REPEAT_INTERVAL;
-        assert_eq!(check(&member, &mut task), pause);
+        assert_eq!(check(&member, &mut task), Step::Propose(NO_CHANGE));
 
         member.usage.data -= 1;
         assert_eq!(check(&member, &mut task), clear_alarm(1));

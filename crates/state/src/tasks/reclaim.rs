@@ -10,6 +10,10 @@ use quorate_proto::entry::TrimSessions;
 use super::{Context, Step};
 use crate::Operation;
 
+/// An operation without an effect, for work that only a new entry starts or resumes.
+pub(super) const NO_CHANGE: Operation =
+    Operation::TrimSessions(TrimSessions { bytes_max: u64::MAX });
+
 /// The time between two checkpoints while each one frees space.
 const INTERVAL_MIN: Duration = Duration::from_secs(1);
 
@@ -48,8 +52,7 @@ impl Reclaim {
         }
 
         self.has_proposed = true;
-        let changes_nothing = TrimSessions { bytes_max: u64::MAX };
-        Some(Step::Propose(Operation::TrimSessions(changes_nothing)))
+        Some(Step::Propose(NO_CHANGE))
     }
 
     /// Looks at the files, and schedules the next look.

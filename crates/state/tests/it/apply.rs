@@ -3,7 +3,9 @@
 use bytes::Bytes;
 use proptest::prelude::*;
 use quorate_auth::{Command as Users, PasswordHash};
-use quorate_proto::entry::{ClearAlarm, Empty, LeasedTxn, NewLease, RaiseAlarm, TrimSessions};
+use quorate_proto::entry::{
+    ClearAlarm, LeasedTxn, NewLease, PauseWrites, RaiseAlarm, TrimSessions,
+};
 use quorate_proto::etcdserverpb::request_op::Request::{RequestPut, RequestRange, RequestTxn};
 use quorate_proto::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest,
@@ -236,7 +238,10 @@ fn changes_are_reported_once_and_a_login_is_no_change() {
         Users::Authenticate { user: "root".into(), revision: 9, token_hash: [0; 32], issued_ms: 0 };
     for (body, expected) in [
         (plain(put("k", 0)), none),
-        (plain(Operation::PauseWrites(Empty {})), Changes { pause: true, ..none }),
+        (
+            plain(Operation::PauseWrites(PauseWrites { growth_max: 7 })),
+            Changes { pause: Some(7), ..none },
+        ),
         (plain(RAISE), Changes { alarms: true, ..none }),
         (plain(Users::Bootstrap { password_hash }), Changes { auth: true, ..none }),
         (plain(login), none),

@@ -9,7 +9,7 @@ use quorate_auth::{Command as Users, PasswordHash};
 use quorate_proto::authpb::Permission;
 use quorate_proto::entry::{
     ActivateAlarm, BackupProgress, BackupSettings, BumpRevision, ClearAlarm, DeactivateAlarm,
-    Empty, LeasedTxn, LeasedTxnResponse, NewLease, Publish, RaiseAlarm, TrimSessions,
+    Empty, LeasedTxn, LeasedTxnResponse, NewLease, PauseWrites, Publish, RaiseAlarm, TrimSessions,
 };
 use quorate_proto::etcdserverpb::{self as etcd, ResponseHeader};
 use quorate_proto::lessor::Expiry;
@@ -95,7 +95,7 @@ fn basic_entries() -> Vec<(Entry, &'static str)> {
         (Entry::new(ActivateAlarm { member: 7 }), "da0202 0807"),
         (Entry::new(DeactivateAlarm { member: 7 }), "e20202 0807"),
         (Entry::new(TrimSessions { bytes_max: 9 }), "ea0202 0809"),
-        (quorate_state::Operation::PauseWrites(Empty {}).into(), "f20200"),
+        (quorate_state::Operation::PauseWrites(PauseWrites { growth_max: 7 }).into(), "f202020807"),
         (Entry::new(BackupSettings { member: 7, ..Default::default() }), "820302 0807"),
         (
             Entry::new(BackupProgress { term: 7, ..Default::default() }),

@@ -119,6 +119,16 @@ struct Pins {
 pub(crate) struct Pin {
     epoch: u64,
     pub(crate) floor: Floor,
+    holder: Holder,
+}
+
+/// The work for which a view exists.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Holder {
+    /// A checkpoint or an eviction. If it is too slow, its member stops applying entries.
+    Store,
+    /// Any other work, such as a backup or a long read.
+    Reader,
 }
 
 /// The revisions and size of a store at one point in time.
@@ -203,9 +213,9 @@ impl Shared {
     }
 
     /// Retains all currently readable versions until [`unpin`](Self::unpin) is called.
-    pub(crate) fn pin(&self, versions: &Versions) -> Pin {
+    pub(crate) fn pin(&self, versions: &Versions, holder: Holder) -> Pin {
         let mut pins = self.pins();
-        let pin = Pin { epoch: pins.epoch, floor: versions.floor() };
+        let pin = Pin { epoch: pins.epoch, floor: versions.floor(), holder };
         *pins.views.entry(pin).or_default() += 1;
         pin
     }
@@ -231,6 +241,13 @@ impl Shared {
     pub(crate) fn floor(&self, floor: Floor) -> Floor {
         let pins = self.pins();
         pins.lowest(pins.epoch).map_or(floor, |lowest| lowest.min(floor))
+    }
+
+    /// Returns whether the view of a reader retains versions from before the revision `compacted`.
+    pub(crate) fn has_reader_before(&self, compacted: i64) -> bool {
+        let pins = self.pins();
+        let mut current = pins.views.keys().filter(|pin| pin.epoch == pins.epoch);
+        current.any(|pin| pin.holder == Holder::Reader && pin.floor.revision < compacted)
     }
 
     /// Returns whether a view retains a tree that was replaced.
@@ -505,11 +522,11 @@ mod tests {
     fn a_replaced_tree_is_freed_with_its_last_view() {
         let shared = Shared::new(ValueLimits::STANDARD);
         let status = shared.read().status;
-        let first = shared.pin(&shared.read());
-        let second = shared.pin(&shared.read());
+        let first = shared.pin(&shared.read(), Holder::Reader);
+        let second = shared.pin(&shared.read(), Holder::Reader);
 
         shared.replace(empty(Status { compacted: 5, ..status }), None);
-        let later = shared.pin(&shared.read());
+        let later = shared.pin(&shared.read(), Holder::Reader);
         assert_eq!(shared.floor(Floor::new(7, 0)).revision, 5, "old views do not pin the new tree");
         let replaced = || shared.read().replaced.keys().copied().collect::<Vec<_>>();
         assert_eq!(replaced(), [0]);
@@ -531,7 +548,7 @@ mod tests {
     #[test]
     fn a_pin_of_the_current_tree_is_released_without_the_lock() {
         let shared = Shared::new(ValueLimits::STANDARD);
-        let pin = shared.pin(&shared.read());
+        let pin = shared.pin(&shared.read(), Holder::Reader);
         let poison = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
             let _versions = shared.write();
             std::panic::resume_unwind(Box::new(()))

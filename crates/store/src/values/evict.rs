@@ -12,7 +12,7 @@ use crate::mvcc::leaf::{HistoryVisitor, Revisions, WalkCursor};
 use crate::mvcc::tree::Tree;
 use crate::mvcc::usage::Usage;
 use crate::mvcc::version::Version;
-use crate::mvcc::{Shared, Versions};
+use crate::mvcc::{Holder, Shared, Versions};
 use crate::{Reader, View};
 
 /// The number of changes that one step visits, and of versions that it frees.
@@ -52,6 +52,11 @@ impl Evictor {
         self.is_busy = true;
     }
 
+    /// Returns whether flushed values may still be in memory.
+    pub(crate) fn is_busy(&self) -> bool {
+        self.is_busy
+    }
+
     /// Abandons the current pass. The next one begins at [`Versions::evicted`] again.
     pub(crate) fn restart(&mut self) {
         self.pass = None;
@@ -84,7 +89,7 @@ impl Evictor {
         }
 
         // The flush has omitted the versions that were compacted then, so they stay in memory.
-        let view = Reader::new(Arc::clone(shared)).view();
+        let view = Reader::new(Arc::clone(shared)).view_for(Holder::Store);
         let revisions =
             Revisions { after, through: self.target, compacted: view.status().compacted };
         Some(Pass { revisions, phase: Phase::Tree { cursor: WalkCursor::default(), _view: view } })

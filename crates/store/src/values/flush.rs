@@ -18,8 +18,14 @@ use crate::mvcc::records::LargeVersions;
 use crate::mvcc::version::Version;
 use crate::{RestoreError, Snapshot, Store, View};
 
-/// The divisor of a flush's size that yields the new values which may arrive while it is written.
-const BACKLOG_DIVISOR: u64 = 4;
+/// The large values that are in memory because checkpoints or evictions have not kept up.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct FlushBacklog {
+    /// Their size in bytes, without the one flush that may always be in progress.
+    pub bytes: u64,
+    /// The size of an ordinary flush: [`crate::ValueLimits::unflushed_bytes_max`].
+    pub flush_bytes: u64,
+}
 
 /// The progress of a store's large values from the memory into files.
 #[derive(Debug, Default)]
@@ -29,8 +35,6 @@ pub(crate) struct Flushes {
     has_files: bool,
     /// True if the store's files are those of the member's newest checkpoint.
     has_durable_files: bool,
-    /// The size of the last flush.
-    last_flush_bytes: u64,
     /// The copies from peers, which the next checkpoint may use for a repair.
     spares: Vec<ValueFile>,
     /// The spool, unless the store belongs to a member or must fit into the memory.
@@ -74,23 +78,23 @@ impl Store {
         self.shared.value_limits().unflushed_bytes_max <= self.unflushed_bytes()
     }
 
-    /// Returns whether new large values arrive faster than the running checkpoint writes them.
-    pub fn has_flush_backlog(&self) -> bool {
-        // A huge flush takes long, and would stop the writes for most of that time.
-        self.wants_flush()
-            && self.flushes.last_flush_bytes / BACKLOG_DIVISOR <= self.unflushed_bytes()
+    /// Returns the backlog of large values. It needs no further command to shrink: the start of the
+    /// next checkpoint and the end of the eviction remove it.
+    pub fn flush_backlog(&self) -> FlushBacklog {
+        let flush_bytes = self.shared.value_limits().unflushed_bytes_max;
+        let mut bytes = self.unflushed_bytes();
+
+        // An eviction visits all changes, so it falls behind after a huge delete, for example.
+        // The values of any number of flushes could then pile up in memory.
+        if self.flushes.evictor.is_busy() {
+            bytes = bytes.max(self.status().large.memory.saturating_sub(flush_bytes));
+        }
+
+        FlushBacklog { bytes, flush_bytes }
     }
 
     /// Returns the files that a checkpoint must write, for the result of [`Self::checkpoint`].
-    ///
-    /// If new large values have reached their limit, this first evicts those of earlier flushes.
     pub fn flush(&mut self, snapshot: &Snapshot) -> NewValueFiles {
-        // An eviction visits all changes, so it falls behind after a huge delete, for example.
-        // The values of any number of flushes could then pile up in memory.
-        if self.has_flush_backlog() {
-            while self.flushes.evictor.step(&self.shared) {}
-        }
-
         self.on_flush();
 
         if self.flushes.has_durable_files {
@@ -146,7 +150,7 @@ impl Store {
     }
 
     fn on_flush(&mut self) {
-        self.flushes.last_flush_bytes = self.shared.unflushed_bytes.swap(0, Ordering::Relaxed);
+        self.shared.unflushed_bytes.store(0, Ordering::Relaxed);
     }
 
     /// Replaces the store's value files, and schedules the eviction of their values.

@@ -49,7 +49,7 @@ pub struct ValueLimits {
     /// The size of the values at which a file ends.
     pub file_bytes: u64,
     /// The size of the new large values that makes a checkpoint urgent. While that checkpoint is
-    /// written, as much may be added again.
+    /// written, about as much may be added again.
     pub unflushed_bytes_max: u64,
     /// The capacity of the cache.
     pub cache_bytes: u64,

@@ -20,7 +20,7 @@ use std::time::Duration;
 use quorate_client::{Client, Options};
 use quorate_cluster::process::WAIT_MAX;
 use quorate_cluster::wait_for;
-use quorate_node::testing::Network;
+use quorate_node::testing::{Checkpoints, Network};
 use tempfile::TempDir;
 use tokio::sync::{Mutex, MutexGuard};
 use tokio::task::JoinSet;
@@ -166,6 +166,11 @@ impl Cluster {
     /// Separates the members at these indexes from the others. Clients still reach all members.
     pub(crate) fn partition(&self, group: &[usize]) {
         self.network.partition(group.iter().map(|&index| self.members[index].id));
+    }
+
+    /// Returns the control of each member's checkpoints.
+    pub(crate) fn checkpoints(&self) -> Vec<Checkpoints> {
+        self.members.iter().map(|member| self.network.checkpoints_of(member.id)).collect()
     }
 
     /// Ends the partition.

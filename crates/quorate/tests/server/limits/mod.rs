@@ -2,6 +2,7 @@
 
 mod admission;
 mod alarms;
+mod background;
 mod capacity;
 mod responses;
 mod streams;

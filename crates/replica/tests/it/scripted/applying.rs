@@ -78,6 +78,21 @@ fn deferred_work_runs_in_jobs_until_none_remains() {
 }
 
 #[test]
+fn commands_wait_for_deferred_work_only_if_the_state_retains_too_much() {
+    for (command, expected) in [("a", [3, 3, 3]), ("retain", [2, 2, 3])] {
+        let mut member = Member::follower(three());
+        assert!(member.job_for(&of_peer(&[command, "defer"])).is_none());
+        member.deliver(2, Term::new(1), Body::Append(member.append_of(&of_peer(&["b"]))));
+
+        let revisions = [(); 3].map(|()| {
+            member.replica.poll_blocking(member.now).unwrap();
+            member.journal().revision
+        });
+        assert_eq!(revisions, expected, "{command}");
+    }
+}
+
+#[test]
 fn a_backlog_is_applied_in_bounded_steps() {
     let small = Limits { apply_bytes_max: 1, ..Limits::default() };
     for (limits, expected) in [(small, (1, true)), (Limits::default(), (3, false))] {

@@ -125,45 +125,31 @@ fn a_flush_is_wanted_once_for_each_full_batch() {
 }
 
 #[test]
-fn flushed_values_do_not_pile_up_while_the_eviction_visits_a_huge_delete() {
+fn the_backlog_has_the_flushed_values_while_the_eviction_visits_a_huge_delete() {
     let Member { mut fixture, mut checkpoints } = Member::with_keys(0);
     for number in 0..10_000 {
         fixture.put(&format!("small{number}"), "");
     }
     fixture.delete("small", "t");
 
-    // One flush may await its eviction while the values of the next one arrive.
-    let memory_max = 2 * (LIMITS.unflushed_bytes_max + VALUE_BYTES as u64);
     for number in 0..100 {
         fixture.put(&key(number), &value(number));
         fixture.store.free_step();
 
         let memory = fixture.store.status().large.memory;
-        assert!(memory <= memory_max, "{memory} bytes after {number} values");
+        let backlog = fixture.store.flush_backlog();
+        assert!(memory <= backlog.bytes + backlog.flush_bytes, "{memory} bytes, but {backlog:?}");
         if fixture.store.wants_flush() {
             checkpoints.take(&mut fixture.store);
         }
     }
 
+    // No checkpoint has stopped the commands in order to finish the eviction.
+    assert!(4 * LIMITS.unflushed_bytes_max < fixture.store.flush_backlog().bytes);
+    while fixture.store.free_step() {}
+    assert!(fixture.store.flush_backlog().bytes < LIMITS.unflushed_bytes_max);
+
     Member { fixture, checkpoints }.check(0..100);
-}
-
-#[test]
-fn the_first_flush_of_a_large_store_allows_a_larger_backlog() {
-    let mut fixture = Fixture::of(Store::with_value_limits(LIMITS));
-    let put = |fixture: &mut Fixture, count| {
-        for number in 0..count {
-            fixture.put(&key(number), &value(number));
-        }
-    };
-
-    put(&mut fixture, 400);
-    let _running = Checkpoints::default().capture(&mut fixture.store);
-
-    put(&mut fixture, 90);
-    assert!(fixture.store.wants_flush() && !fixture.store.has_flush_backlog());
-    put(&mut fixture, 20);
-    assert!(fixture.store.has_flush_backlog());
 }
 
 #[test]
