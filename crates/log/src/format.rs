@@ -246,28 +246,45 @@ pub(crate) struct SegmentHeader {
 }
 
 impl SegmentHeader {
+    // The offsets of the fields, as in `docs/internals/log-format.md`.
+    const CHECKSUM_AT: usize = 8;
+    const VERSION_AT: usize = 12;
+    const CLUSTER_AT: usize = 16;
+    const MEMBER_AT: usize = 24;
+    const NUMBER_AT: usize = 32;
+    const INCARNATION_AT: usize = 36;
+    const PREVIOUS_END_AT: usize = 40;
+    const SYNCED_AT: usize = 48;
+    const LAST_INDEX_AT: usize = 56;
+    const LAST_TERM_AT: usize = 64;
+    const TERM_AT: usize = 72;
+    const VOTE_AT: usize = 80;
+    const FLAGS_AT: usize = 88;
+    const VOTE_DIRECTORY_AT: usize = 96;
+    const DIRECTORY_AT: usize = 104;
+
     pub(crate) fn encode(&self) -> [u8; SEGMENT_HEADER_BYTES] {
         let mut bytes = [0; SEGMENT_HEADER_BYTES];
         bytes[0..8].copy_from_slice(&SEGMENT_MAGIC);
-        put_u32(&mut bytes, 12, VERSION);
-        put_u64(&mut bytes, 16, self.identity.cluster);
-        put_u64(&mut bytes, 24, self.identity.member);
-        put_u32(&mut bytes, 32, self.number);
-        put_u32(&mut bytes, 36, self.incarnation);
-        put_u64(&mut bytes, 40, self.previous_end.0);
-        put_u64(&mut bytes, 48, self.synced.0);
-        put_u64(&mut bytes, 56, self.last.index.value());
-        put_u64(&mut bytes, 64, self.last.term.value());
-        put_u64(&mut bytes, 72, self.hard_state.term.value());
+        put_u32(&mut bytes, Self::VERSION_AT, VERSION);
+        put_u64(&mut bytes, Self::CLUSTER_AT, self.identity.cluster);
+        put_u64(&mut bytes, Self::MEMBER_AT, self.identity.member);
+        put_u32(&mut bytes, Self::NUMBER_AT, self.number);
+        put_u32(&mut bytes, Self::INCARNATION_AT, self.incarnation);
+        put_u64(&mut bytes, Self::PREVIOUS_END_AT, self.previous_end.0);
+        put_u64(&mut bytes, Self::SYNCED_AT, self.synced.0);
+        put_u64(&mut bytes, Self::LAST_INDEX_AT, self.last.index.value());
+        put_u64(&mut bytes, Self::LAST_TERM_AT, self.last.term.value());
+        put_u64(&mut bytes, Self::TERM_AT, self.hard_state.term.value());
 
         let vote = self.hard_state.voted_for.unwrap_or_default();
-        put_u64(&mut bytes, 80, vote.value());
-        put_u32(&mut bytes, 88, hard_state_flags(self.hard_state));
-        put_u64(&mut bytes, 96, vote.directory());
-        put_u64(&mut bytes, 104, self.identity.directory);
+        put_u64(&mut bytes, Self::VOTE_AT, vote.value());
+        put_u32(&mut bytes, Self::FLAGS_AT, hard_state_flags(self.hard_state));
+        put_u64(&mut bytes, Self::VOTE_DIRECTORY_AT, vote.directory());
+        put_u64(&mut bytes, Self::DIRECTORY_AT, self.identity.directory);
 
-        let crc = crc32c::crc32c(&bytes[12..]);
-        put_u32(&mut bytes, 8, crc);
+        let crc = crc32c::crc32c(&bytes[Self::VERSION_AT..]);
+        put_u32(&mut bytes, Self::CHECKSUM_AT, crc);
         bytes
     }
 
@@ -280,25 +297,31 @@ impl SegmentHeader {
         check_file_header(bytes, SEGMENT_MAGIC, VERSION)?;
 
         // A copied or renamed segment has a valid checksum too.
-        if u32_at(bytes, 32) != number {
+        if u32_at(bytes, Self::NUMBER_AT) != number {
             return Err(FormatError::Misplaced);
         }
 
-        // `docs/internals/log-format.md` has the table of these offsets.
-        let vote = NodeId::new(u64_at(bytes, 80)).in_directory(u64_at(bytes, 96));
+        let last_term = Term::new(u64_at(bytes, Self::LAST_TERM_AT));
+        let last_index = Index::new(u64_at(bytes, Self::LAST_INDEX_AT));
+
+        let term = u64_at(bytes, Self::TERM_AT);
+        let flags = u32_at(bytes, Self::FLAGS_AT);
+        let vote = NodeId::new(u64_at(bytes, Self::VOTE_AT))
+            .in_directory(u64_at(bytes, Self::VOTE_DIRECTORY_AT));
+
         let identity = Identity {
-            cluster: u64_at(bytes, 16),
-            member: u64_at(bytes, 24),
-            directory: u64_at(bytes, 104),
+            cluster: u64_at(bytes, Self::CLUSTER_AT),
+            member: u64_at(bytes, Self::MEMBER_AT),
+            directory: u64_at(bytes, Self::DIRECTORY_AT),
         };
         Ok(Self {
             identity,
             number,
-            incarnation: u32_at(bytes, 36),
-            previous_end: Position(u64_at(bytes, 40)),
-            synced: Position(u64_at(bytes, 48)),
-            last: EntryId::new(Term::new(u64_at(bytes, 64)), Index::new(u64_at(bytes, 56))),
-            hard_state: hard_state(u64_at(bytes, 72), u32_at(bytes, 88), vote),
+            incarnation: u32_at(bytes, Self::INCARNATION_AT),
+            previous_end: Position(u64_at(bytes, Self::PREVIOUS_END_AT)),
+            synced: Position(u64_at(bytes, Self::SYNCED_AT)),
+            last: EntryId::new(last_term, last_index),
+            hard_state: hard_state(term, flags, vote),
         })
     }
 }

@@ -43,7 +43,8 @@ struct Anchor {
 }
 
 impl Survey {
-    /// Searches the segments for the anchor of a snapshot that ends at `covered`.
+    /// Reads all valid headers, even those after damage. Finds the last index, and the anchor for a
+    /// snapshot that ends at `covered`. Fails on an I/O error, or if a segment has another owner.
     pub(super) fn run<D: Disk>(
         disk: &D,
         identity: Identity,
@@ -102,17 +103,26 @@ impl Survey {
     }
 }
 
+/// The result of [`Recovery::read_from_anchor`].
+#[derive(Clone, Copy, Debug)]
+pub(super) enum AnchorRead {
+    /// The log was read from the anchor to its end.
+    Complete,
+    /// The survey found no anchor, so nothing has changed.
+    NoAnchor,
+}
+
 impl Recovery {
-    /// Continues at the anchor, and reads the rest of the log. Returns false, without a change, if
-    /// there is no anchor. After an error, the state describes the log up to the damage.
+    /// Continues at the anchor, and reads the rest of the log. After an error, the state
+    /// describes the log up to the damage.
     pub(super) fn read_from_anchor<D: Disk>(
         &mut self,
         disk: &D,
         identity: Identity,
         segments: &[u32],
         survey: &Survey,
-    ) -> Result<bool, OpenError> {
-        let Some(anchor) = survey.anchor else { return Ok(false) };
+    ) -> Result<AnchorRead, OpenError> {
+        let Some(anchor) = survey.anchor else { return Ok(AnchorRead::NoAnchor) };
         self.skip_to(anchor, survey.covered);
 
         // The header of the anchor's segment may be damaged, so only its records are read.
@@ -121,7 +131,7 @@ impl Recovery {
         self.ends.push(self.tail.offset());
 
         self.read_segments(disk, identity, segments, reason)?;
-        Ok(true)
+        Ok(AnchorRead::Complete)
     }
 
     /// Moves the tail to the anchor, without reading the records before it.

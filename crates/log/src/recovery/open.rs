@@ -18,7 +18,7 @@ use crate::format::{
 };
 use crate::log::{InitialState, Log};
 use crate::options::{Identity, Options};
-use crate::recovery::anchor::Survey;
+use crate::recovery::anchor::{AnchorRead, Survey};
 use crate::recovery::{Recovery, has_been_used};
 use crate::segments::index::Records;
 use crate::segments::writer::Writer;
@@ -134,9 +134,9 @@ impl<D: Disk> Log<D> {
         let survey = Survey::run(&disk, identity, &segments, covered)?;
         let mut recovery = Recovery::begin(&disk, &segments)?;
         match recovery.read_from_anchor(&disk, identity, &segments, &survey) {
-            Ok(true) => {}
+            Ok(AnchorRead::Complete) => {}
             // Without an anchor, or with damage after it, entries beyond the snapshot may be lost.
-            Ok(false) | Err(OpenError::Damaged { .. }) => return Ok(None),
+            Ok(AnchorRead::NoAnchor) | Err(OpenError::Damaged { .. }) => return Ok(None),
             Err(error) => return Err(error),
         }
 

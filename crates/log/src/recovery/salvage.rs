@@ -2,7 +2,7 @@
 
 use quorate_raft::{EntryId, Index};
 
-use super::anchor::Survey;
+use super::anchor::{AnchorRead, Survey};
 use super::open::{identity, io_error, lock};
 use super::{Recovery, open_segment};
 use crate::block::Block;
@@ -76,7 +76,7 @@ impl<D: Disk> Salvage<D> {
 
             let mut anchored = Recovery::begin(&disk, &segments)?;
             match anchored.read_from_anchor(&disk, identity, &segments, &survey) {
-                Ok(false) => {}
+                Ok(AnchorRead::NoAnchor) => {}
                 read => {
                     damage = only_damage(read.map(drop))?;
                     recovery = anchored;
