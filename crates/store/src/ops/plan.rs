@@ -142,6 +142,7 @@ impl<'r> Plan<'r> {
             pairs = pairs.saturating_add(limit(request).min(count.keys + added));
         }
 
+        // A single read may return every key, so only the pairs beyond that are limited.
         if keys + REPEATED_PAIRS_MAX < pairs { Err(Error::ReplyTooLarge) } else { Ok(()) }
     }
 

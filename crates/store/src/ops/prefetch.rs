@@ -334,6 +334,7 @@ impl<'a> Prefetch<'a> {
             let rest = Span { start: span.start.max(&next_key), ..*span };
             self.context.scan(&rest, self.context.status.revision, &mut visitor);
             if let Some(last) = last {
+                // Appending a zero byte yields the smallest later key.
                 next_key = [last.key_bytes(), &[0]].concat();
             }
         }

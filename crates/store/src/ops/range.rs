@@ -184,9 +184,9 @@ struct Collector<'r> {
     order: SortOrder,
     target: SortTarget,
     /// The number of pairs to collect. Further keys are only counted.
-    wanted: usize,
-    /// The maximum number of pairs in the response, plus one to detect that more exist.
-    usable: usize,
+    collected_max: usize,
+    /// The number of pairs that a sort keeps.
+    kept_max: usize,
     pairs: Vec<KeyValue>,
     /// The number of keys visited.
     count: usize,
@@ -206,9 +206,31 @@ struct Collector<'r> {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Sorted {
     Nothing,
-    /// The first [`Collector::usable`] pairs, which an intermediate sort has kept.
+    /// The first [`Collector::kept_max`] pairs, which an intermediate sort has kept.
     Kept,
     All,
+}
+
+/// Returns the number of pairs after which a scan stops collecting.
+fn pairs_to_collect(request: &RangeRequest) -> usize {
+    if request.count_only {
+        0
+    } else if ends_at_limit(request) {
+        // One pair after the limit reveals that more exist.
+        limit(request).saturating_add(1)
+    } else {
+        usize::MAX
+    }
+}
+
+/// Returns the number of pairs that a sort keeps, if at most `pairs_left` fit into the response.
+fn pairs_to_keep(request: &RangeRequest, pairs_left: usize) -> usize {
+    // An oversized response must still exceed the size limit, or it would be silently cut short.
+    let oversized = pairs_left.saturating_add(1);
+    let returned_max = limit(request).min(oversized);
+
+    // One further pair reveals that more exist.
+    returned_max.saturating_add(1)
 }
 
 impl<'r> Collector<'r> {
@@ -217,31 +239,19 @@ impl<'r> Collector<'r> {
         Sorting { order, target }: Sorting,
         size_limit: Option<&'r mut SizeLimit>,
     ) -> Self {
-        // One pair after the limit reveals that more exist.
-        let limit = limit(request);
-        let wanted = if request.count_only {
-            0
-        } else if ends_at_limit(request) {
-            limit.saturating_add(1)
-        } else {
-            usize::MAX
-        };
-
-        // A sort keeps one pair more than the size allows. Otherwise a response that is too large
-        // would be cut short instead of failing.
         let pairs_left = size_limit.as_deref().map_or(usize::MAX, SizeLimit::pairs_left);
-        let returned_max = limit.min(pairs_left.saturating_add(1));
-
-        // With `keys_only`, a sort by value collects values that the response omits.
         let is_in_scan_order = target == SortTarget::Key;
-        let returns_all = limit == usize::MAX && target != SortTarget::Value;
+
+        // Without a limit, a sort drops no pair. A sort by value may still collect values that the
+        // response omits, so its pairs cannot be charged during the scan.
+        let returns_all = limit(request) == usize::MAX && target != SortTarget::Value;
 
         Self {
             request,
             order,
             target,
-            wanted,
-            usable: returned_max.saturating_add(1),
+            collected_max: pairs_to_collect(request),
+            kept_max: pairs_to_keep(request, pairs_left),
             pairs: Vec::new(),
             count: 0,
             compared_bytes: Cell::new(0),
@@ -357,13 +367,13 @@ impl<'r> Collector<'r> {
 
     /// Keeps only the best pairs, so that a sort with a limit does not hold its whole range.
     fn maybe_drop_outranked(&mut self) {
-        let pairs_max = self.usable.saturating_mul(2).max(SORT_PAIRS_MIN);
+        let pairs_max = self.kept_max.saturating_mul(2).max(SORT_PAIRS_MIN);
         if self.is_final || self.pairs.len() < pairs_max {
             return;
         }
 
         self.sort();
-        self.pairs.truncate(self.usable);
+        self.pairs.truncate(self.kept_max);
         self.sorted = Sorted::Kept;
     }
 
@@ -379,12 +389,12 @@ impl<'r> Collector<'r> {
         span: Span<'_>,
         revision: i64,
     ) -> Result<(), Error> {
-        let Self { request, wanted, .. } = *self;
-        let mut candidates = Candidates { request, wanted, versions: Vec::new(), count: 0 };
+        let Self { request, collected_max, .. } = *self;
+        let mut candidates = Candidates { request, collected_max, versions: Vec::new(), count: 0 };
         context.scan(&span, revision, &mut candidates);
 
         let is_descending = self.order == SortOrder::Descend;
-        let best = sort_by_value(context, &candidates.versions, is_descending, self.usable)?;
+        let best = sort_by_value(context, &candidates.versions, is_descending, self.kept_max)?;
 
         // The sort has dropped the loaded values, because their memory is not reserved yet.
         for version in best {
@@ -408,7 +418,7 @@ impl<'r> Collector<'r> {
             return false;
         }
 
-        let last = &self.pairs[self.usable - 1];
+        let last = &self.pairs[self.kept_max - 1];
         let order = match self.target {
             SortTarget::Version => metadata.version.cmp(&last.version),
             SortTarget::Create => metadata.create_revision.cmp(&last.create_revision),
@@ -423,7 +433,7 @@ impl<'r> Collector<'r> {
     fn sort(&mut self) {
         let kept = match self.sorted {
             Sorted::Nothing => 0,
-            Sorted::Kept => self.usable,
+            Sorted::Kept => self.kept_max,
             Sorted::All => return,
         };
 
@@ -485,8 +495,8 @@ pub(super) fn passes_filters(
 /// A visitor that collects the versions which a sort must compare.
 struct Candidates<'r> {
     request: &'r RangeRequest,
-    /// [`Collector::wanted`].
-    wanted: usize,
+    /// [`Collector::collected_max`].
+    collected_max: usize,
     versions: Vec<Version>,
     /// The number of keys visited.
     count: usize,
@@ -502,7 +512,7 @@ impl Visitor for Candidates<'_> {
     }
 
     fn counts_only(&self) -> bool {
-        self.versions.len() >= self.wanted
+        self.versions.len() >= self.collected_max
     }
 
     fn count(&mut self, keys: usize) {
@@ -518,7 +528,7 @@ impl Visitor for Collector<'_> {
     }
 
     fn counts_only(&self) -> bool {
-        self.pairs.len() >= self.wanted
+        self.pairs.len() >= self.collected_max
     }
 
     fn count(&mut self, keys: usize) {
@@ -526,7 +536,7 @@ impl Visitor for Collector<'_> {
     }
 
     fn is_slow(&self) -> bool {
-        self.target == SortTarget::Value || (!self.is_final && SLOW_SORT_PAIRS < self.usable)
+        self.target == SortTarget::Value || (!self.is_final && SLOW_SORT_PAIRS < self.kept_max)
     }
 }
 

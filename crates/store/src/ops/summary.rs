@@ -101,12 +101,13 @@ impl<F: FnMut(KeySummary<'_>)> HistoryVisitor for Summarizer<'_, F> {
 
         // The versions of a key ascend, so only the last one can be current.
         self.left -= 1;
-        let is_current = self.left == 0 && !version.is_tombstone();
+        let is_last = self.left == 0;
+        let is_current = is_last && !version.is_tombstone();
         if !is_current {
             self.history_bytes += key.len() + value_bytes;
         }
 
-        if self.left == 0 {
+        if is_last {
             (self.visit)(KeySummary {
                 key,
                 value_bytes: is_current.then_some(value_bytes),

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use quorate_codec::ValueFile;
 
 use super::estimate::{Estimate, Estimator};
-use super::write::{Page, Pages};
+use super::write::{Filled, Page, Pages};
 use super::{NUMBER_MAX, Preamble, RestoreError};
 use crate::hash::StateHash;
 use crate::lease::Lease;
@@ -119,14 +119,15 @@ impl Import {
     /// Adds the next record in revision order. It may be one that the compaction makes obsolete.
     ///
     /// # Errors
-    /// Fails if the record is invalid or does not follow the previous one.
+    /// Fails if the record is invalid or does not follow the previous one, or if the spool fails.
     pub fn add(&mut self, record: &Record) -> Result<(), ImportError> {
         let Record { revision, sub, is_tombstone, ref pair } = *record;
         self.check_record(record)?;
 
         // A read finds its file by the revision, so a file ends only between two revisions.
-        if self.limits.unflushed_bytes_max <= self.unflushed_bytes && self.last.revision < revision
-        {
+        let is_file_full = self.limits.unflushed_bytes_max <= self.unflushed_bytes;
+        let begins_revision = self.last.revision < revision;
+        if is_file_full && begins_revision {
             self.flush()?;
         }
 
@@ -145,13 +146,18 @@ impl Import {
             Version::set(revision, sub, &pair.key, fields)
         };
 
-        // A large value stays only until the next flush, or the database would have to fit into the
-        // memory.
+        self.keep(version, record);
+        Ok(())
+    }
+
+    /// Keeps the `version` of a `record` for the new store. A dry run only measures it.
+    fn keep(&mut self, version: Version, Record { pair, .. }: &Record) {
+        // A large value goes to the spool, so that the database need not fit into the memory.
         let is_large = version.is_large(self.limits.inline_bytes_max);
         let stored = if is_large { version.to_stub() } else { version.clone() };
         if let Some(estimator) = &mut self.estimator {
             estimator.add(&stored, pair, self.compacted);
-            return Ok(());
+            return;
         }
 
         self.versions.push(stored);
@@ -159,7 +165,6 @@ impl Import {
             self.unflushed_bytes += pair.value.len() as u64;
             self.unflushed.push(version);
         }
-        Ok(())
     }
 
     /// Checks that a record is valid, and can follow the last one.
@@ -260,12 +265,12 @@ fn encode(
     let mut versions = versions.into_iter();
 
     Pages::boxed(first_page, move |page: &mut Page| {
-        let Some(VersionCounts { total, obsolete }) = counts.next() else { return Ok(false) };
+        let Some(VersionCounts { total, obsolete }) = counts.next() else { return Ok(Filled::End) };
         let history: Vec<_> = versions.by_ref().take(total).collect();
         if obsolete < total {
             page.history(history[0].key_bytes(), &history[obsolete..]);
         }
-        Ok(true)
+        Ok(Filled::More)
     })
 }
 

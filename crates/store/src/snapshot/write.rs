@@ -167,7 +167,8 @@ impl Snapshot {
         let mut walk = Walk::new(preamble.revisions);
         let view = Arc::clone(&self.view);
         Pages::boxed(self.first_page(preamble, &[]), move |page: &mut Page| {
-            Ok(view.context().walk(&mut walk, page))
+            let has_more = view.context().walk(&mut walk, page);
+            Ok(if has_more { Filled::More } else { Filled::End })
         })
     }
 
@@ -186,7 +187,7 @@ impl Snapshot {
                 // Without sharing, a long history would be in memory twice.
                 let has_key = merge.advance(|version| view.context().share(version))?;
                 if !has_key {
-                    return Ok(false);
+                    return Ok(Filled::End);
                 }
                 written = 0;
                 page.key(&merge.key, merge.history.len());
@@ -200,7 +201,7 @@ impl Snapshot {
                 }
             }
 
-            Ok(true)
+            Ok(Filled::More)
         })
     }
 
@@ -216,6 +217,15 @@ impl Snapshot {
     }
 }
 
+/// The result of filling a page.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Filled {
+    /// Another page may follow.
+    More,
+    /// Only the end marker follows.
+    End,
+}
+
 /// A reader that encodes a delta page by page.
 pub(super) struct Pages<F> {
     page: Page,
@@ -225,20 +235,21 @@ pub(super) struct Pages<F> {
     fill: Option<F>,
 }
 
-impl<F: FnMut(&mut Page) -> io::Result<bool> + Send + 'static> Pages<F> {
+impl<F: FnMut(&mut Page) -> io::Result<Filled> + Send + 'static> Pages<F> {
     pub(super) fn boxed(page: Page, fill: F) -> Box<dyn Read + Send> {
         Box::new(Self { page, read: 0, fill: Some(fill) })
     }
 }
 
-impl<F: FnMut(&mut Page) -> io::Result<bool>> Read for Pages<F> {
+impl<F: FnMut(&mut Page) -> io::Result<Filled>> Read for Pages<F> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         while self.read == self.page.bytes.len()
             && let Some(fill) = &mut self.fill
         {
             self.page.bytes.clear();
             self.read = 0;
-            if !fill(&mut self.page)? {
+            let filled = fill(&mut self.page)?;
+            if filled == Filled::End {
                 self.page.end();
                 self.fill = None;
             }

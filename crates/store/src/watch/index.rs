@@ -70,14 +70,14 @@ impl Index {
         Some(entry)
     }
 
-    /// Visits the watchers of `key` that follow `after`. Each node costs one unit of `budget`. If
-    /// the budget runs out, breaks with the last visited watcher.
+    /// Visits the watchers of `key` that follow `after`. Each node whose subtree reaches the key
+    /// costs one unit of `budget`. Breaks with the first watcher that is visited with none left.
     pub(super) fn visit<'a>(
         &'a self,
         key: &[u8],
         after: Option<&Entry>,
         budget: &mut usize,
-        visit: &mut impl FnMut(&Entry),
+        on_watcher: &mut impl FnMut(&Entry),
     ) -> ControlFlow<&'a Entry> {
         let Some(node) = &self.0 else { return ControlFlow::Continue(()) };
         let [lower, upper] = &node.children;
@@ -91,7 +91,7 @@ impl Index {
         // An earlier call has visited the watchers up to `after`, which must not be repeated.
         let is_unvisited = after.is_none_or(|after| after.order() < node.entry.order());
         if is_unvisited {
-            lower.visit(key, after, budget, visit)?;
+            lower.visit(key, after, budget, on_watcher)?;
         }
 
         // If this range begins after the key, so do all in the upper subtree.
@@ -101,7 +101,7 @@ impl Index {
 
         // The lookup pauses only after a visit. The next call might otherwise make no progress.
         if is_unvisited && reaches(&node.entry.filter, key) {
-            visit(&node.entry);
+            on_watcher(&node.entry);
             if *budget == 0 {
                 return ControlFlow::Break(&node.entry);
             }
@@ -109,7 +109,7 @@ impl Index {
 
         // All watchers after an unvisited one are unvisited too, and need no comparison.
         let after = if is_unvisited { None } else { after };
-        upper.visit(key, after, budget, visit)
+        upper.visit(key, after, budget, on_watcher)
     }
 
     fn height(&self) -> u8 {
