@@ -179,7 +179,8 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
             None => self.archive_names()?,
         };
 
-        // An unusable archive yields a note. An error would hide the other archives from the user.
+        // An archive that is empty, has another key or is too old yields only a note, so that the
+        // user can still restore one of the others.
         let mut branches = Vec::new();
         let mut notes = Vec::new();
         for name in names {

@@ -35,7 +35,7 @@ const FOLDERS_PER_INTERVAL: usize = 1000;
 
 #[derive(Debug, Default)]
 pub(super) struct Audit {
-    listing: Option<ListingPass>,
+    listing_pass: Option<ListingPass>,
     reading: ReadingPass,
     previous: Seen,
 }
@@ -138,7 +138,7 @@ impl ReadingPass {
 impl Audit {
     /// Forgets the listings, because the promise or even the archive may be another one now.
     pub(super) fn on_interrupt(&mut self) {
-        self.listing = None;
+        self.listing_pass = None;
         self.previous = Seen::default();
         self.reading.logs.clear();
         self.reading.parts = None;
@@ -167,7 +167,7 @@ impl<M: Member, T: Target> Uploader<'_, M, T> {
         interval.max(UPLOAD_INTERVAL) * factor
     }
 
-    /// Performs one check. `period` is the promise from before the listing.
+    /// Performs one check. `period` is the restorable period from before the listing.
     pub(super) async fn check(
         &self,
         audit: &mut Audit,
@@ -176,6 +176,8 @@ impl<M: Member, T: Target> Uploader<'_, M, T> {
     ) -> Result<(), Interrupt> {
         self.check_first_checkpoint(listing)?;
         self.check_open_segment().await?;
+
+        // Until a period is reported as restorable, no other object is required to exist.
         let Some(period) = period else { return Ok(()) };
 
         // A missing checkpoint must not remain the newest one, or nothing would replace it.
@@ -192,21 +194,22 @@ impl<M: Member, T: Target> Uploader<'_, M, T> {
 
         // The current pass may have listed the lost object already, and would miss the hole.
         if suspects_loss {
-            audit.listing = None;
+            audit.listing_pass = None;
         }
 
         // One folder for each check keeps the requests few. After a loss, the whole pass runs now,
         // because the repair needs entries that the member's log may soon drop.
-        let pass = audit.listing.get_or_insert_with(|| ListingPass::new(listing, &period));
+        let pass = audit.listing_pass.get_or_insert_with(|| ListingPass::new(listing, &period));
         self.list_next_folder(pass).await?;
         while suspects_loss && !pass.is_finished() {
             self.list_next_folder(pass).await?;
         }
 
         // Any segment may have a given entry, so only a finished pass can prove a hole.
-        let finished = audit.listing.take_if(|pass| pass.is_finished());
+        let finished = audit.listing_pass.take_if(|pass| pass.is_finished());
         let Some(pass) = finished else { return Ok(()) };
-        self.check_coverage(&pass.coverage, 0, pass.promised)
+        let log_start = 0;
+        self.check_coverage(&pass.coverage, log_start, pass.promised)
     }
 
     fn newest_folder(&self) -> Option<Folder> {

@@ -209,17 +209,19 @@ impl<'a, M: Member, T: Target> Uploader<'a, M, T> {
         self.settle(Task::Checkpoint, added)
     }
 
-    /// Performs one check, and schedules the next one. See [`Self::expire`] for `expired_before`.
+    /// Checks the archive, deletes its expired objects, and schedules the next check.
+    /// See [`Self::expire`] for `expired_before`.
     async fn check_and_expire(
         &self,
         audit: &mut Audit,
         schedule: &mut Schedule,
         expired_before: &mut Option<Folder>,
     ) -> Result<(), Interrupt> {
-        // The log grows during the listing, so a later promise could name objects that it lacks.
+        // The log grows during the listing, so a later period could need unlisted objects.
         let period = self.period();
 
-        // A stuck share returns no error, and an idle cluster has no upload that could be late.
+        // A hung network mount returns no error, and an idle cluster has no upload that could be
+        // late. The age of this listing then reveals the fault.
         self.set_listing_since(Some(self.member.now()));
         let listed = self.list().await;
         self.set_listing_since(None);
@@ -233,7 +235,7 @@ impl<'a, M: Member, T: Target> Uploader<'a, M, T> {
         };
 
         let checked = self.check(audit, &listing, period).await;
-        let is_checked = checked.is_ok();
+        let has_passed = checked.is_ok();
         self.settle(Task::Check, checked)?;
 
         // An object that cannot be checked must not stop the deletions, or the target would fill.
@@ -241,7 +243,7 @@ impl<'a, M: Member, T: Target> Uploader<'a, M, T> {
         self.settle(Task::Retention, expired)?;
 
         let interval = self.check_interval(Some(&listing));
-        if is_checked {
+        if has_passed {
             schedule.on_success(self.member.now() + interval);
         } else {
             schedule.on_failure(self.member.now(), interval);
