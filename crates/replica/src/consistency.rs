@@ -311,21 +311,23 @@ impl Checks {
         membership: &Membership,
     ) -> Result<Option<Notice>, Fatal> {
         match CheckEntry::decode(body) {
+            // A check entry changes no state, so one in an unknown format is safe to skip.
             None => Ok(None),
             Some(CheckEntry::Request) => {
-                self.on_request(index, digests.next().expect("the job recorded a digest"));
+                let own = digests.next().expect("the job recorded a digest");
+                self.on_request(index, own);
                 Ok(None)
             }
-            Some(CheckEntry::Report { member, index, digest }) => {
-                let is_enforced = self.is_enforced(index);
-                let Some(check) = self.on_report(member, index, digest, membership) else {
-                    return Ok(None);
-                };
+            Some(CheckEntry::Report { member, index: request, digest }) => {
+                let is_enforced = self.is_enforced(request);
+                let check = self.on_report(member, request, digest, membership);
+                let Some(check) = check else { return Ok(None) };
 
+                // Only a majority shows which state is wrong. Other differences yield a notice.
                 if is_enforced && let Some(majority) = check.contradicting_majority() {
-                    return Err(Fatal::Diverged { index, own: check.own, majority });
+                    return Err(Fatal::Diverged { index: request, own: check.own, majority });
                 }
-                Ok(check.difference(index))
+                Ok(check.difference(request))
             }
         }
     }
@@ -403,7 +405,7 @@ impl Checks {
             return self.on_digest(context, admission, Digest { member: own, index, digest });
         }
 
-        // A new leader lacks the report, so a new term needs no wait for the timer.
+        // A new leader may lack the report, so a new term needs no wait for the timer.
         let attempt = (index, context.raft.term());
         if self.report_retry.is_due_for(&attempt, context.now) {
             self.report_retry.start_for(attempt, context.now);

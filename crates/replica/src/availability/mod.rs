@@ -444,6 +444,7 @@ impl Monitor {
             return self.imposed;
         }
 
+        // Sending clients away helps only if other members can serve them.
         let is_delayed = timeout <= diagnosis.delay;
         let can_move = if self.current.is_draining() {
             // Clients must not return during an election among the others.
@@ -458,7 +459,8 @@ impl Monitor {
         if is_delayed && let Some(reason) = diagnosis.cause.or(lingering) {
             // A start is no fault that could recur, so the member then serves without a delay.
             if self.has_caught_up && reason != Impairment::AwaitingVote {
-                self.linger(now, reason, lingering.is_none(), timeout);
+                let is_new_fault = lingering.is_none();
+                self.linger(now, reason, is_new_fault, timeout);
             }
             return Some(reason);
         }

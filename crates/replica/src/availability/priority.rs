@@ -256,7 +256,7 @@ impl Priorities {
             return None;
         }
 
-        // A member that keeps restarting is never forgiven, although it no longer gets to lead.
+        // The setbacks of a member that keeps restarting must not expire while it is a follower.
         if let Some(setbacks) = self.setbacks.get_mut(&from.value())
             && setbacks.is_recent(now, election_timeout)
             && report.healthy_for < setbacks.stable_time(election_timeout)

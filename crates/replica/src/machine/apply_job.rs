@@ -168,7 +168,7 @@ impl<M: RawStateMachine> Worker<M> {
             Task::Capture(stored) => Outcome::Captured(self.machine.checkpoint(&stored)),
             Task::Adopt(Adoption { files, spares }) => {
                 self.machine.adopt(files, spares);
-                self.apply(Vec::new())
+                self.apply_no_entries()
             }
             Task::Discard => {
                 if !self.is_discarded {
@@ -178,12 +178,18 @@ impl<M: RawStateMachine> Worker<M> {
             }
             Task::Backup(applied, version, BackupRequest(receive)) => {
                 receive(applied, version, self.machine.snapshot());
-                self.apply(Vec::new())
+                self.apply_no_entries()
             }
             Task::Restore(checkpoint, version) => {
-                Outcome::Restored(self.restore(&checkpoint, version))
+                let restored = self.restore(&checkpoint, version);
+                Outcome::Restored(restored)
             }
         }
+    }
+
+    /// Returns the outcome of a task that has nothing to report, which is that of an empty apply.
+    fn apply_no_entries(&mut self) -> Outcome<M::Reply> {
+        self.apply(Vec::new())
     }
 
     fn apply(&mut self, blocks: Vec<Block>) -> Outcome<M::Reply> {

@@ -177,7 +177,8 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
 
         let context = context(now, &self.consensus, &self.machine);
         match body {
-            // The leader repeats this message until its transfer times out.
+            // An unhealthy member must not replace a leader that works. It may still recover in
+            // time, because the leader repeats this message until its transfer times out.
             Body::Raft(Message::TimeoutNow) if !self.monitor.can_take_over(&context, from) => {}
             Body::Raft(message) => {
                 self.step(now, Input::Receive(Envelope { from, to, term, message }))
@@ -192,12 +193,14 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
             }
             Body::ProposalsRejected { reason } => self.on_rejected(now, header, reason),
             Body::Lag { lag, wants_reply } => {
-                if let Some(reply) = self.monitor.on_lag(&context, from, lag, wants_reply) {
+                let reply = self.monitor.on_lag(&context, from, lag, wants_reply);
+                if let Some(reply) = reply {
                     self.outbox.send(&context, from, reply);
                 }
             }
             Body::Priority(report) => {
-                if let Some(reply) = self.priorities.on_report(&context, from, term, report) {
+                let reply = self.priorities.on_report(&context, from, term, report);
+                if let Some(reply) = reply {
                     self.outbox.send(&context, from, reply);
                 }
             }
@@ -210,9 +213,8 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
             }
             Body::Digest { index, digest } => {
                 let digest = Digest { member: from, index, digest };
-                if let Some(report) =
-                    self.checks.on_digest(&context, &self.proposer.admission, digest)
-                {
+                let report = self.checks.on_digest(&context, &self.proposer.admission, digest);
+                if let Some(report) = report {
                     self.append_as_leader(now, report.to_block());
                 }
             }

@@ -59,7 +59,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
             self.poll_machine(now, is_blocking)?;
         }
 
-        // The availability depends on the work that still waits, so it follows all other steps.
+        // The availability depends on the work that still waits, so it follows the steps above.
         self.effects.reads = self.reads.release(self.machine.applied().index);
         self.poll_availability(now);
         self.poll_priorities(now);

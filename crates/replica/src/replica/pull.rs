@@ -81,7 +81,10 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         let read = self.log().begin_read(previous.index.next(), append.last().next(), u64::MAX)?;
         let job = AppendJob { header: AppendHeader { to, term, previous, commit_index }, read };
         if job.read.is_cached() {
-            return Ok(self.append_read(job.run())?.map(Pulled::Message));
+            // This read needs no disk, so it cannot block the caller.
+            let done = job.run();
+            let message = self.append_read(done)?;
+            return Ok(message.map(Pulled::Message));
         }
 
         self.reading_for.insert(peer);

@@ -123,16 +123,16 @@ impl<M: RawStateMachine<Reply: SavedReply>> RawStateMachine for Sessions<M> {
     type Reply = Result<M::Reply, SessionError>;
 
     fn apply(&mut self, commands: &[Command], replies: &mut Vec<Self::Reply>) {
-        // Pass consecutive commands without a session to the state machine as one batch.
-        let mut run = 0;
+        // Pass consecutive commands without an envelope to the state machine as one batch.
+        let mut batch_start = 0;
         for (position, command) in commands.iter().enumerate() {
             let opened = envelope::open(&command.body);
             if opened == Envelope::Unwrapped {
                 continue;
             }
 
-            self.apply_plain(&commands[run..position], replies);
-            run = position + 1;
+            self.apply_plain(&commands[batch_start..position], replies);
+            batch_start = position + 1;
 
             // A saved reply would take the position of one that the failed command lacks.
             if self.machine.failure().is_some() {
@@ -146,7 +146,8 @@ impl<M: RawStateMachine<Reply: SavedReply>> RawStateMachine for Sessions<M> {
                     self.apply_plain(std::slice::from_ref(&inner), replies);
                 }
                 Envelope::Session { header, begin } => {
-                    replies.extend(self.apply_once(command, &header, begin));
+                    let reply = self.apply_once(command, &header, begin);
+                    replies.extend(reply);
                 }
                 Envelope::Malformed => {
                     let is_wanted = command.reply_mode == ReplyMode::Reply;
@@ -155,7 +156,7 @@ impl<M: RawStateMachine<Reply: SavedReply>> RawStateMachine for Sessions<M> {
             }
         }
 
-        self.apply_plain(&commands[run..], replies);
+        self.apply_plain(&commands[batch_start..], replies);
     }
 
     fn is_short(&self, command: &Bytes) -> bool {

@@ -138,7 +138,8 @@ fn bounds(limits: &Limits) -> [u64; 5] {
 /// Replies are not decoded here. If a reply later fails to decode, only a retry of that request
 /// fails, and the snapshot stays valid.
 pub(super) fn read(from: &mut dyn Read, limits: Limits) -> io::Result<(Table, Keys)> {
-    if array(from)? != MAGIC {
+    let magic = array(from)?;
+    if magic != MAGIC {
         return Err(damage("the data is not a session snapshot"));
     }
 
@@ -149,53 +150,67 @@ pub(super) fn read(from: &mut dyn Read, limits: Limits) -> io::Result<(Table, Ke
         )));
     }
 
+    // With other limits, this member would evict other sessions than its peers.
     for expected in bounds(&limits) {
-        if take(from)? != expected {
+        let saved = read_u64(from)?;
+        if saved != expected {
             return Err(damage("the sessions were saved with different limits"));
         }
     }
 
     let mut table = Table::new(limits);
-    table.evicted_through = Index::new(take(from)?);
-    table.hash = take(from)?;
+    table.evicted_through = Index::new(read_u64(from)?);
+    table.hash = read_u64(from)?;
 
-    let count = take(from)?;
+    load_sessions(from, &mut table)?;
+    let keys = load_keys(from, limits)?;
+
+    let end = array(from)?;
+    ensure(end == END, "the end marker of the sessions is missing")?;
+    Ok((table, keys))
+}
+
+/// Reads all sessions into `table`, which has none yet.
+fn load_sessions(from: &mut dyn Read, table: &mut Table) -> io::Result<()> {
+    let limits = table.limits;
+    let count = read_u64(from)?;
     ensure(count <= limits.sessions_max, "the snapshot has too many sessions")?;
+
+    // The strict order rules out two sessions for one client.
     let mut sessions: Vec<(ClientId, Session)> = Vec::new();
     for _ in 0..count {
-        let (client, session) = load(from, &table)?;
+        let (client, session) = load_session(from, table)?;
         let is_next = sessions.last().is_none_or(|(last, _)| *last < client);
         ensure(is_next, "the sessions are not in order")?;
         table.bytes += session.bytes;
         sessions.push((client, session));
     }
 
+    // This restores the order of eviction, which a tie would leave undefined.
     sessions.sort_unstable_by_key(|(_, session)| session.last_used);
     let is_distinct = sessions.is_sorted_by(|(_, one), (_, next)| one.last_used < next.last_used);
     ensure(is_distinct, "two sessions were last used at the same index")?;
+
+    // The size limit never evicts the newest session, so a single one may exceed it.
     let fits = table.bytes <= limits.bytes_max || count <= 1;
     ensure(fits, "the cached replies exceed the total size limit")?;
-
-    let keys = load_keys(from, limits)?;
-    ensure(array(from)? == END, "the end marker of the sessions is missing")?;
 
     for (client, session) in sessions {
         table.sessions.insert(client, session);
     }
-
-    Ok((table, keys))
+    Ok(())
 }
 
 fn load_keys(from: &mut dyn Read, limits: Limits) -> io::Result<Keys> {
-    let is_same = [take(from)?, take(from)?] == [limits.keys_max, limits.key_bytes_max];
+    let is_same = [read_u64(from)?, read_u64(from)?] == [limits.keys_max, limits.key_bytes_max];
     ensure(is_same, "the keys were saved with different limits")?;
 
-    let hash = take(from)?;
-    let count = take(from)?;
+    let hash = read_u64(from)?;
+    let count = read_u64(from)?;
     let mut records = Vec::new();
     for _ in 0..count {
         let key = ClientId::new(u128::from_le_bytes(array(from)?));
-        let fingerprint = take(from)?;
+        let fingerprint = read_u64(from)?;
         records.push(Record { key, fingerprint, reply: load_reply(from, &limits)? });
     }
 
@@ -203,26 +218,28 @@ fn load_keys(from: &mut dyn Read, limits: Limits) -> io::Result<Keys> {
 }
 
 /// Reads one session.
-fn load(from: &mut dyn Read, table: &Table) -> io::Result<(ClientId, Session)> {
+fn load_session(from: &mut dyn Read, table: &Table) -> io::Result<(ClientId, Session)> {
     let limits = &table.limits;
     let client = ClientId::new(u128::from_le_bytes(array(from)?));
-    let last_used = Index::new(take(from)?);
-    let acknowledged = take(from)?;
-    let floor = Index::new(take(from)?);
+    let last_used = Index::new(read_u64(from)?);
+    let acknowledged = read_u64(from)?;
+    let floor = Index::new(read_u64(from)?);
+
+    // Sessions are evicted oldest first, and a floor is an earlier value of `evicted_through`.
     let is_consistent = table.evicted_through < last_used && floor <= table.evicted_through;
     ensure(is_consistent, "a session is inconsistent with the eviction index")?;
 
-    let count = take(from)?;
+    let count = read_u64(from)?;
     ensure(count <= limits.client_replies_max, "a session has too many replies")?;
 
     let mut session = Session::new(last_used, acknowledged, floor);
-    let mut above = acknowledged;
+    let mut previous = acknowledged;
     let mut largest = 0;
     for _ in 0..count {
-        let sequence = take(from)?;
-        let fingerprint = take(from)?;
-        ensure(above < sequence, "the replies of a session are not in order")?;
-        above = sequence;
+        let sequence = read_u64(from)?;
+        let fingerprint = read_u64(from)?;
+        ensure(previous < sequence, "the replies of a session are not in order")?;
+        previous = sequence;
 
         let reply = load_reply(from, limits)?;
         let cached = CachedReply { sequence, fingerprint, reply };
@@ -242,7 +259,7 @@ fn load(from: &mut dyn Read, table: &Table) -> io::Result<(ClientId, Session)> {
 fn load_reply(from: &mut dyn Read, limits: &Limits) -> io::Result<Option<Saved>> {
     match array(from)? {
         [REPLY] => {
-            let length = take(from)?;
+            let length = read_u64(from)?;
             ensure(length <= limits.reply_bytes_max, "a reply is too large")?;
 
             let mut bytes = Vec::new();
@@ -261,7 +278,7 @@ fn array<const N: usize>(from: &mut dyn Read) -> io::Result<[u8; N]> {
     Ok(bytes)
 }
 
-fn take(from: &mut dyn Read) -> io::Result<u64> {
+fn read_u64(from: &mut dyn Read) -> io::Result<u64> {
     array(from).map(u64::from_le_bytes)
 }
 

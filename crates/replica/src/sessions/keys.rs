@@ -107,19 +107,24 @@ impl Keys {
         is_wanted: bool,
         apply: impl FnOnce() -> R,
     ) -> Option<Result<R, SessionError>> {
+        // A key has no sequence numbers, so errors describe it as the first request of a session.
+        let sequence = 1;
+
         let fingerprint = digest::fingerprint(body);
         if let Some(&found) = self.numbers.get(&header.client) {
+            // The saved reply would be the wrong answer to a request with another body.
             let record = self.record(found);
             if record.fingerprint != fingerprint {
                 self.hash = digest::step(self.hash, at, header, Step::Rejected);
-                return is_wanted.then_some(Err(SessionError::Reused { sequence: 1 }));
+                return is_wanted.then_some(Err(SessionError::Reused { sequence }));
             }
 
-            let reply = is_wanted.then(|| load(record.reply.as_ref(), 1));
+            let reply = is_wanted.then(|| load(record.reply.as_ref(), sequence));
             self.hash = digest::step(self.hash, at, header, Step::Duplicate);
             return reply;
         }
 
+        // The key of a pending request is not recorded, so that a retry is applied again.
         let reply = apply();
         let step = if reply.is_final() {
             let saved = Saved::of(&reply, self.limits.reply_bytes_max, &mut self.buffer);

@@ -150,13 +150,17 @@ impl Table {
     ) -> Option<Result<R, SessionError>> {
         let fingerprint = digest::fingerprint(body);
         let lookup = match self.sessions.find(header.client) {
-            Some(slot) => self.look_up(at, header, fingerprint, slot),
+            Some(slot) => {
+                self.record_use(at, header, slot);
+                self.look_up(at, header, fingerprint, slot)
+            }
             None => self.create(at, header).map(Lookup::New),
         };
 
         match lookup {
             Ok(Lookup::New(slot)) => {
                 let reply = apply();
+                // Without a cached reply, a retry of a pending request is applied again.
                 if reply.is_final() {
                     self.cache_reply(at, header, fingerprint, slot, &reply);
                 } else {
@@ -175,7 +179,17 @@ impl Table {
         }
     }
 
-    /// Records the use of an existing session, and looks up the request in it.
+    /// Makes a session the most recently used, and frees the replies that `header` acknowledges.
+    fn record_use(&mut self, at: Index, header: &RequestHeader, slot: SlotId) {
+        self.sessions.touch(slot);
+        let session = self.sessions.session(slot);
+        session.last_used = at;
+
+        let released = session.acknowledge(header.acknowledged);
+        self.bytes -= released;
+    }
+
+    /// Looks up the request of the command at index `at` in an existing session.
     fn look_up(
         &mut self,
         at: Index,
@@ -183,30 +197,33 @@ impl Table {
         fingerprint: u64,
         slot: SlotId,
     ) -> Result<Lookup, SessionError> {
-        self.sessions.touch(slot);
         let session = self.sessions.session(slot);
-        session.last_used = at;
-        self.bytes -= session.acknowledge(header.acknowledged);
 
+        // Acknowledged replies are gone, so such a request would otherwise look new.
         let RequestHeader { sequence, .. } = *header;
         if sequence <= session.acknowledged {
             let acknowledged = session.acknowledged;
             return Err(SessionError::WentBack { sequence, acknowledged });
         }
 
-        if let Ok(at) = session.position_of(sequence) {
-            let cached = &session.cached[at];
+        if let Ok(position) = session.position_of(sequence) {
+            // The cached reply would be the wrong answer to a request with another body.
+            let cached = &session.cached[position];
             if cached.fingerprint != fingerprint {
                 return Err(SessionError::Reused { sequence });
             }
+
+            // The request must not be applied again, even if its reply was too large to keep.
             let reply = cached.reply.clone().ok_or(SessionError::ReplyTooLarge { sequence })?;
             return Ok(Lookup::Duplicate(reply));
         }
 
+        // An earlier attempt may have been applied in a session that was evicted since.
         if header.since.is_some_and(|since| since < session.floor) {
             return Err(SessionError::Expired { at });
         }
 
+        // The client may still ask for any cached reply, so none can make room for a new one.
         let is_full = self.limits.client_replies_max <= number(session.cached.len())
             || self.limits.client_bytes_max <= session.bytes;
         if is_full { Err(SessionError::Full) } else { Ok(Lookup::New(slot)) }

@@ -15,7 +15,7 @@ use crate::message::SnapshotChunk;
 use crate::snapshot::fetch::assembly::{Assembly, Fetched, Purpose};
 use crate::snapshot::stored::prune_checkpoints;
 use crate::snapshot::verify::STEP_BYTES;
-use crate::snapshot::write::{CheckpointWrite, Written};
+use crate::snapshot::write::{CheckpointWrite, Progress, Written};
 use crate::state_machine::WriteSnapshot;
 
 /// The maximum size of a snapshot file accepted from a peer.
@@ -173,16 +173,18 @@ impl<D: Disk> SnapshotJob<D> {
     pub fn step(self) -> ControlFlow<SnapshotDone<D>, Self> {
         let done = match self {
             Self::Write(mut write) => match write.step() {
-                Ok(true) => return ControlFlow::Continue(Self::Write(write)),
-                Ok(false) => SnapshotDone::Written(write.finish()),
+                Ok(Progress::Unfinished) => return ControlFlow::Continue(Self::Write(write)),
+                Ok(Progress::ReadyToFinish) => SnapshotDone::Written(write.finish()),
                 Err(error) => SnapshotDone::Written(Err(error)),
             },
             Self::Begin { disk, id, file_bytes } => {
                 SnapshotDone::Begun(SnapshotDownload::begin(&disk, id, file_bytes, FILE_BYTES_MAX))
             }
-            Self::WritePart { mut part, offset, bytes } => {
-                let written = part.write_at(offset, &bytes);
-                SnapshotDone::PartWritten(written.map(|_| part))
+            Self::WritePart { part: mut file, offset, bytes } => {
+                // The receive window yields each part once and in order, so the result needs no
+                // check for a gap or a duplicate.
+                let written = file.write_at(offset, &bytes);
+                SnapshotDone::PartWritten(written.map(|_accepted| file))
             }
             Self::Finish { disk, purpose, part, identity } => {
                 SnapshotDone::Finished(Assembly::begin(disk, identity, part, purpose))
@@ -197,13 +199,18 @@ impl<D: Disk> SnapshotJob<D> {
                 let result = verify_part(&disk, identity, &file, offset);
                 SnapshotDone::Verified { file, result }
             }
-            Self::RemoveDeltas { disk } => SnapshotDone::Pruned(prune_deltas(&disk, |_| true)),
+            Self::RemoveDeltas { disk } => SnapshotDone::Pruned(remove_all_deltas(&disk)),
             Self::Prune { disk, keep, identity, before, in_use } => {
                 SnapshotDone::Pruned(prune_checkpoints(&disk, identity, keep, before, in_use))
             }
         };
         ControlFlow::Break(done)
     }
+}
+
+fn remove_all_deltas<D: Disk>(disk: &D) -> io::Result<()> {
+    let is_unneeded = |_| true;
+    prune_deltas(disk, is_unneeded)
 }
 
 fn read_part<D: Disk>(

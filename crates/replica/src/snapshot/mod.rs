@@ -501,7 +501,8 @@ impl<D: Disk> Snapshots<D> {
         // Keep the log back to the previous snapshot, in case the new one gets damaged.
         let cut = cut.min(previous.index);
 
-        // A flush of values could not wait for the peer. Its transfer would start over each time.
+        // A flush of values cannot wait for a peer's transfer, but the compaction can. Otherwise
+        // each flush would restart that transfer.
         if !checkpoint.values.is_empty() && self.must_wait_for_peers(context, admission) {
             self.retain(checkpoint, Succession::Hold { cut });
             return None;

@@ -8,6 +8,7 @@ use quorate_raft::{EntryId, NodeId, Term};
 use crate::context::{Context, Outbox};
 use crate::message::{Body, SnapshotChunk};
 use crate::snapshot::Snapshots;
+use crate::snapshot::fetch::SNAPSHOT_FILE;
 use crate::snapshot::fetch::window::WINDOW_MAX;
 use crate::snapshot::job::SnapshotJob;
 
@@ -59,7 +60,7 @@ impl<D: Disk> Snapshots<D> {
         let last_included = kept.checkpoint.last_included();
         if last_included != request.last_included {
             // The position means nothing in another snapshot.
-            request = PartRequest { delta: 0, offset: 0, ..request };
+            request = PartRequest { delta: SNAPSHOT_FILE, offset: 0, ..request };
         }
         let PartRequest { delta, offset, accepts_damage, .. } = request;
 

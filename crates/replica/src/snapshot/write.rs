@@ -152,6 +152,14 @@ impl<D: Disk> Written<D> {
     }
 }
 
+/// The state of a [`CheckpointWrite`] after a step.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Progress {
+    Unfinished,
+    /// Only the snapshot file remains to be written.
+    ReadyToFinish,
+}
+
 impl<D: Disk> CheckpointWrite<D> {
     pub(crate) fn new(Checkpoint { head, chains, values }: Checkpoint, to: Destination<D>) -> Self {
         // A chain without a history is not listed again, so its deltas are pruned.
@@ -195,8 +203,8 @@ impl<D: Disk> CheckpointWrite<D> {
         matches!(&self.stage, Stage::Delta(delta) if delta.is_merge)
     }
 
-    /// Does one step of the work. Returns false if only [`Self::finish`] remains.
-    pub(crate) fn step(&mut self) -> io::Result<bool> {
+    /// Does one step of the work.
+    pub(crate) fn step(&mut self) -> io::Result<Progress> {
         self.stage = match std::mem::replace(&mut self.stage, Stage::Failed) {
             Stage::NextChain => self.next_chain()?,
             Stage::Check(position, history) => self.check_delta(position, history)?,
@@ -210,7 +218,8 @@ impl<D: Disk> CheckpointWrite<D> {
             Stage::SnapshotFile | Stage::Failed => unreachable!("the last step has been done"),
         };
 
-        Ok(!matches!(self.stage, Stage::SnapshotFile))
+        let is_last_stage = matches!(self.stage, Stage::SnapshotFile);
+        Ok(if is_last_stage { Progress::ReadyToFinish } else { Progress::Unfinished })
     }
 
     /// Completes the current chain, and does the first step of the next one if there is any.

@@ -99,7 +99,7 @@ fn append_fork<D: Disk>(open: &mut OpenLog<D>, setup: &Setup) -> Result<Fork, Op
     let term = open.recovered.hard_state.term.next();
     let index = open.log.last().index.next();
 
-    // The incarnation is random, so two survivors never choose the same id.
+    // The incarnation is random, so two survivors are unlikely to choose the same id.
     let fork = Fork { index, cluster: derive_id([setup.incarnation, index.value()]).get() };
     let members = open.members().followed_by(Membership::of_voters([own]), &BTreeMap::new());
     let members = Members { fork: Some(fork), ..members };

@@ -37,7 +37,7 @@ use crate::proposals::dedup::AppliedProposals;
 use crate::snapshot::meta::Meta;
 use crate::snapshot::schedule::SnapshotPolicy;
 use crate::snapshot::stored::{Chains, StoredCheckpoint};
-use crate::snapshot::write::{CheckpointWrite, Destination};
+use crate::snapshot::write::{CheckpointWrite, Destination, Progress};
 use crate::snapshot::{Existing, SnapshotSetup, Snapshots};
 use crate::startup::fork::ClusterIds;
 use crate::startup::replace_log::LogOpener;
@@ -45,6 +45,13 @@ use crate::state_machine::{Checkpoint, RawStateMachine, WriteSnapshot};
 use crate::upgrade::Versions;
 use crate::upgrade::delay::Run;
 use crate::version::Version;
+
+/// The number of snapshots that a member needs: the newest one, and one to fall back on.
+const SNAPSHOTS_KEPT: usize = 2;
+
+/// Decides whether a damaged member may rejoin. It receives the cluster id and a description of the
+/// damage, and returns the new data directory id, or `None` to refuse.
+type MayRejoin<'a> = dyn FnMut(u64, &str) -> Option<u64> + 'a;
 
 /// The parts of a replica that depend on the contents of its data directory.
 pub(crate) struct Started<D: Disk, M> {
@@ -68,7 +75,7 @@ struct OpenLog<D: Disk> {
 struct Found<D: Disk> {
     log: OpenLog<D>,
     start: StartSnapshot<D>,
-    /// True if more than two snapshots exist.
+    /// True if more than [`SNAPSHOTS_KEPT`] snapshots exist.
     needs_pruning: bool,
 }
 
@@ -89,7 +96,7 @@ pub(crate) fn start<D: Disk, M: RawStateMachine>(
     disk: D,
     mut machine: M,
     now: Instant,
-    may_rejoin: &mut dyn FnMut(u64, &str) -> Option<u64>,
+    may_rejoin: &mut MayRejoin<'_>,
 ) -> Result<Started<D, M>, OpenError> {
     // Opening the log writes to it, so these refusals come first.
     let is_divergence_cleared = consistency::check_marker(&disk)?;
@@ -97,7 +104,7 @@ pub(crate) fn start<D: Disk, M: RawStateMachine>(
     let supported = Version { release: setup.upgrades.release, machine: machine.version() };
     supported.check(setup.bootstrap.version)?;
 
-    // The log is unreadable if a rejoin is needed, so the peers get the id that is known without it.
+    // A rejoin is decided before the memberships are decoded, so its cluster id cannot use them.
     let cluster_ids = ClusterIds::load(&disk, setup.identity.cluster, setup.bootstrap.fork)?;
     let may_rejoin = &mut |reason: &str| may_rejoin(cluster_ids.cluster(&[]), reason);
 
@@ -106,8 +113,10 @@ pub(crate) fn start<D: Disk, M: RawStateMachine>(
     let found = opener.find(&mut machine, supported)?;
     found.check_state(setup, &mut notices)?;
 
+    // Forcing a cluster cannot be undone, so it follows the check that the state is complete.
     let Found { mut log, start, needs_pruning } = found;
-    notices.extend(force_new_cluster::apply_flag(&disk, &mut log, setup, supported)?);
+    let forced = force_new_cluster::apply_flag(&disk, &mut log, setup, supported)?;
+    notices.extend(forced);
 
     let election_timeout = setup.raft.election_timeout_min;
     let directory = setup.identity.directory;
@@ -115,6 +124,7 @@ pub(crate) fn start<D: Disk, M: RawStateMachine>(
     let earlier_time = run.take_running_time(&disk);
     let versions = Versions::new(run, earlier_time, setup.upgrades, election_timeout, now);
 
+    // A forced cluster has a new id, so the id is saved only now.
     let consensus_setup = log.persist_cluster(&disk, setup, &cluster_ids)?;
     let consensus = log.into_consensus(consensus_setup, setup, &start, now)?;
     let checks = Checks::new(
@@ -268,10 +278,11 @@ impl<D: Disk> LogOpener<'_, D> {
         let (mut log, mut recovered) = self.open()?;
         self.notices.extend(recovered.notes.drain(..).map(Notice::Log));
 
+        // The open log locks the directory, so no other process is writing these temporary files.
         sweep_snapshots(self.disk)?;
         let found = snapshots(self.disk, self.setup.identity)?;
         check_versions(&found, supported)?;
-        let needs_pruning = found.len() > 2;
+        let needs_pruning = SNAPSHOTS_KEPT < found.len();
         let damage = replace_log::damage(&found, recovered.base.index);
 
         let mut start = self.restore_newest(found, &log, machine)?;
@@ -279,6 +290,7 @@ impl<D: Disk> LogOpener<'_, D> {
             // A log that has all its entries needs nothing from a damaged snapshot.
             start = start.filter(|start| start.restored.is_some());
         } else if start.is_none() {
+            // The log is compacted, and no usable snapshot has the membership before its entries.
             (log, recovered) = self.replace(log, recovered.base, damage)?;
 
             // The new log is empty, so even a snapshot that was too old for the previous log is
@@ -574,7 +586,7 @@ pub fn bootstrap_checkpoint<D: Disk>(
     };
 
     let mut write = CheckpointWrite::new(checkpoint, destination);
-    while write.step()? {}
+    while write.step()? == Progress::Unfinished {}
     write.finish()?;
 
     // The checkpoint comes first, because a log that begins after it is useless without it.

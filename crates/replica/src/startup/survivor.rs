@@ -44,11 +44,12 @@ pub enum Precedence {
 }
 
 impl Survivor {
-    /// Reads a data directory that is about to force a new cluster. Also returns the notices from
-    /// recovery.
+    /// Reads a data directory that is about to force a new cluster. Adds the notices from recovery
+    /// to `notices`.
     ///
-    /// Returns `None` if the flag was already applied. Also returns `None` if the log cannot be
-    /// opened, because [`Replica::open`](crate::Replica::open) then reports the cause.
+    /// Returns `None` if the flag was already applied, or no membership is readable. Also returns
+    /// `None` if the log cannot be opened, because [`Replica::open`](crate::Replica::open) then
+    /// reports the cause.
     ///
     /// # Errors
     /// Fails if the disk fails.

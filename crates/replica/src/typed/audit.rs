@@ -60,9 +60,11 @@ impl<M: StateMachine> Audit<M> {
         index: Index,
         command: impl Fn() -> M::Command,
     ) -> M::Reply {
+        // A new copy must be made before the command changes the state.
         let copy = self.copy.take().or_else(|| restored_copy(machine, version));
         let reply = machine.apply(command());
 
+        // A difference proves nothing unless the fingerprint of this reply is stable.
         let fingerprint = fingerprint_of_reply(&reply);
         let agrees = fingerprint.is_none_or(|Fingerprint(hash)| self.witness.agrees(index, hash));
         if !agrees && is_stable(&reply) {
@@ -74,6 +76,8 @@ impl<M: StateMachine> Audit<M> {
         if fingerprint_of_reply(&other) != fingerprint && is_stable(&reply) {
             self.fail(index, "a copy that was restored from a snapshot has a different reply");
         }
+
+        // Comparing whole states is expensive, so it waits for the copy's last command.
         if 0 < commands_left {
             self.copy = Some((copy, commands_left - 1));
         } else if states_differ(machine, &copy) {

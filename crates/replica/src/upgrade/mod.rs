@@ -196,6 +196,7 @@ impl Versions {
             return Upgrade::Waiting { target: highest, members: numbers.into_iter().collect() };
         }
 
+        // The upgrade rules out a rollback for all members, so it waits for the last one.
         let last = known().max_by_key(|support| support.ready_at);
         let delay = last.and_then(|support| support.delay(context.now));
         Upgrade::Ready { target, delay }

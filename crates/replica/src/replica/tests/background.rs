@@ -71,7 +71,7 @@ fn a_checkpoint_does_not_reuse_a_deleted_delta() {
     };
 
     let mut write = CheckpointWrite::new(checkpoint, destination);
-    while write.step().unwrap() {}
+    while write.step().unwrap() == crate::snapshot::write::Progress::Unfinished {}
     assert!(write.finish().unwrap().damage.is_some());
 }
 

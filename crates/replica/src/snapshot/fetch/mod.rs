@@ -26,7 +26,7 @@ use crate::snapshot::meta::DeltaInfo;
 use crate::snapshot::{SnapshotEffect, Snapshots};
 
 /// The number by which messages name the snapshot file. Its deltas have the numbers from 1.
-const SNAPSHOT_FILE: u32 = 0;
+pub(super) const SNAPSHOT_FILE: u32 = 0;
 
 /// The number of consecutive timeouts after which another peer is tried. The timeout doubles each
 /// time.
@@ -42,6 +42,8 @@ pub(crate) struct Fetch<D: Disk> {
     /// The damaged value file, if only its revisions are needed.
     repair: Option<DeltaInfo>,
     state: State<D>,
+    /// The expected size of the parts of the file that was begun last.
+    part_bytes: u64,
     /// The checkpoint whose deltas are being fetched.
     assembly: Option<Box<Assembly<D>>>,
     /// True if that checkpoint may fit once this member's own files are gone.
@@ -60,10 +62,7 @@ enum State<D: Disk> {
     /// Receiving the parts of one snapshot.
     Receiving(Transfer<D>),
     /// A job is creating the file, or verifying the complete one.
-    Busy {
-        /// The size of the parts that follow, or 0 if none do.
-        part_bytes: u64,
-    },
+    Busy,
 }
 
 /// The results of earlier fetches, which determine the next one.
@@ -108,6 +107,18 @@ struct Transfer<D: Disk> {
 }
 
 impl<D: Disk> Transfer<D> {
+    /// Creates a transfer that continues after the bytes that `file` already has.
+    fn new(
+        last_included: EntryId,
+        delta: u32,
+        file: &SnapshotDownload<D>,
+        part_bytes: u64,
+    ) -> Self {
+        let file_bytes = file.file_bytes();
+        let parts = ReceiveWindow::new(file.received(), file_bytes, part_bytes);
+        Self { last_included, delta, id: file.id(), file_bytes, parts, file: None }
+    }
+
     /// Returns whether `chunk` belongs to the file that is being received.
     fn expects(&self, chunk: &SnapshotChunk) -> bool {
         self.last_included == chunk.last_included
@@ -133,6 +144,7 @@ impl<D: Disk> Fetch<D> {
             index_min,
             repair: None,
             state: State::Requesting,
+            part_bytes: 0,
             assembly: None,
             fits_after_removal: false,
             retry,
@@ -150,10 +162,28 @@ impl<D: Disk> Fetch<D> {
         !matches!(self.state, State::Requesting)
     }
 
+    /// Returns the transfer that fills `file`, or `None` if this fetch has no use for the file.
+    fn transfer_into(&self, file: &SnapshotDownload<D>) -> Option<Transfer<D>> {
+        let State::Busy = self.state else { return None };
+
+        let id = file.id();
+        let Some(assembly) = &self.assembly else {
+            let is_snapshot_file = id.after.is_none();
+            return is_snapshot_file
+                .then(|| Transfer::new(id.last_included, SNAPSHOT_FILE, file, self.part_bytes));
+        };
+
+        let (delta, missing) = assembly.missing()?;
+        if missing.id() != id {
+            return None;
+        }
+        Some(Transfer::new(assembly.last_included(), delta, file, self.part_bytes))
+    }
+
     /// Returns the deadline for a response, or `None` while the transfer waits for the disk.
     fn deadline(&self) -> Option<Instant> {
         match &self.state {
-            State::Busy { .. } | State::Receiving(Transfer { file: None, .. }) => None,
+            State::Busy | State::Receiving(Transfer { file: None, .. }) => None,
             State::Requesting | State::Receiving(_) => self.retry.deadline(),
         }
     }
@@ -260,9 +290,7 @@ impl<D: Disk> Snapshots<D> {
             State::Receiving(transfer) if fetch.timeouts < REQUESTS_MAX => {
                 transfer.parts.on_timeout()
             }
-            State::Requesting | State::Receiving(_) | State::Busy { .. } => {
-                self.switch_sender(context)
-            }
+            State::Requesting | State::Receiving(_) | State::Busy => self.switch_sender(context),
         }
         self.request_parts(context, outbox);
     }
@@ -292,7 +320,7 @@ impl<D: Disk> Snapshots<D> {
                     request(transfer.last_included, transfer.delta, offset);
                 }
             }
-            State::Busy { .. } => return,
+            State::Busy => return,
         }
         fetch.retry.start(context.now);
     }
@@ -324,7 +352,8 @@ impl<D: Disk> Snapshots<D> {
         let Some(fetch) = self.fetch.as_mut().filter(|fetch| fetch.from == from) else { return };
 
         match &mut fetch.state {
-            State::Busy { .. } => {}
+            // No file can take the part. If it is needed, it is requested again after the job.
+            State::Busy => {}
             State::Requesting | State::Receiving(_) if chunk.is_damaged() => {
                 // Try another peer, and then this one again, which repairs its files meanwhile.
                 self.fetch = None;
@@ -344,7 +373,8 @@ impl<D: Disk> Snapshots<D> {
                     transfer.parts.on_part(context.now, chunk.offset, chunk.bytes, timeout);
                 if is_new {
                     fetch.timeouts = 0;
-                    self.jobs.extend(transfer.next_write());
+                    let write = transfer.next_write();
+                    self.jobs.extend(write);
                     self.request_parts(context, outbox);
                 }
             }
@@ -381,7 +411,8 @@ impl<D: Disk> Snapshots<D> {
     /// Creates the file, or reopens a partial one.
     fn begin_file(&mut self, id: FileId, file_bytes: u64, part_bytes: usize) {
         let Some(fetch) = &mut self.fetch else { return };
-        fetch.state = State::Busy { part_bytes: part_bytes as u64 };
+        fetch.state = State::Busy;
+        fetch.part_bytes = part_bytes as u64;
         self.jobs.push_back(SnapshotJob::Begin { disk: self.setup.disk.clone(), id, file_bytes });
     }
 
@@ -412,27 +443,16 @@ impl<D: Disk> Snapshots<D> {
         file: SnapshotDownload<D>,
         outbox: &mut Outbox,
     ) {
+        // The file is now on disk, so a later fetch can resume it even if this one has ended.
         let id = file.id();
         let is_snapshot_file = id.after.is_none();
         if is_snapshot_file {
             self.next_fetch.partial = Some(id.last_included);
         }
 
-        // The transfer may have been abandoned during the job, and another one begun.
+        // The fetch may have been cancelled during the job.
         let Some(fetch) = &mut self.fetch else { return };
-        let State::Busy { part_bytes } = fetch.state else { return };
-        let (last_included, delta) = match &fetch.assembly {
-            Some(assembly) => match assembly.missing() {
-                Some((number, info)) if info.id() == id => (assembly.last_included(), number),
-                Some(_) | None => return,
-            },
-            None if is_snapshot_file => (id.last_included, SNAPSHOT_FILE),
-            None => return,
-        };
-
-        let file_bytes = file.file_bytes();
-        let parts = ReceiveWindow::new(file.received(), file_bytes, part_bytes);
-        let transfer = Transfer { last_included, delta, id, file_bytes, parts, file: None };
+        let Some(transfer) = fetch.transfer_into(&file) else { return };
         fetch.state = State::Receiving(transfer);
 
         // A resumed file may already be complete.
@@ -456,24 +476,25 @@ impl<D: Disk> Snapshots<D> {
             self.finish_file(context, file);
         } else {
             transfer.file = Some(file);
-            self.jobs.extend(transfer.next_write());
+            let write = transfer.next_write();
+            self.jobs.extend(write);
             self.request_parts(context, outbox);
         }
     }
 
     /// Queues the verification of a completely received file.
-    fn finish_file(&mut self, context: &Context<'_>, part: SnapshotDownload<D>) {
+    fn finish_file(&mut self, context: &Context<'_>, file: SnapshotDownload<D>) {
         let Some(fetch) = &mut self.fetch else { return };
-        fetch.state = State::Busy { part_bytes: 0 };
+        fetch.state = State::Busy;
         if let Some(assembly) = fetch.assembly.take() {
-            self.jobs.push_back(SnapshotJob::FinishDelta { part, assembly });
+            self.jobs.push_back(SnapshotJob::FinishDelta { part: file, assembly });
             return;
         }
 
         // A checkpoint after the waiting entry may have compacted the lost value. It is installed
         // as a whole, which skips that entry.
         if let Some(failed_index) = context.machine.failed_index
-            && failed_index <= part.id().last_included.index
+            && failed_index <= file.id().last_included.index
             && fetch.is_repair()
         {
             fetch.repair = None;
@@ -481,12 +502,12 @@ impl<D: Disk> Snapshots<D> {
         }
 
         let purpose = match fetch.repair {
-            Some(file) => Purpose::Repair(file.after..file.through),
+            Some(damaged) => Purpose::Repair(damaged.after..damaged.through),
             None => Purpose::Install { reuses: self.reuses, damaged: self.retained.all_damage() },
         };
         let disk = self.setup.disk.clone();
         let identity = self.setup.identity;
-        self.jobs.push_back(SnapshotJob::Finish { disk, purpose, part, identity });
+        self.jobs.push_back(SnapshotJob::Finish { disk, purpose, part: file, identity });
     }
 
     /// Handles the failure of any job of a transfer.
