@@ -267,7 +267,10 @@ impl fmt::Display for Notice {
                 for member in removed {
                     write!(f, " {:x}", member.value())?;
                 }
-                f.write_str(if removed.is_empty() { " none" } else { "" })
+                if removed.is_empty() {
+                    f.write_str(" none")?;
+                }
+                Ok(())
             }
             Self::NewClusterAlreadyForced => f.write_str(
                 "a new cluster was already forced at an earlier start: the setting is ignored, and \

@@ -294,7 +294,7 @@ impl Monitor {
         self.compare_with_peers(context, lag);
 
         let cannot_commit = impaired_lag <= self.commit.waited(context.now);
-        let reason_to_drain = self.reason_to_drain(context, diagnosis);
+        let reason_to_drain = self.update_draining(context, diagnosis);
         self.current = match (reason_to_drain, diagnosis.cause) {
             (Some(reason), _) => Availability::Draining(reason),
             (None, Some(cause)) => Availability::Impaired(cause),
@@ -431,44 +431,51 @@ impl Monitor {
         Diagnosis { cause, delay, lag: delay.max(disk) }
     }
 
-    /// Returns the reason why this member sends its clients away, if it does.
-    fn reason_to_drain(
+    /// Begins, continues or ends the draining. Returns its reason while it lasts.
+    fn update_draining(
         &mut self,
         context: &Context<'_>,
         diagnosis: Diagnosis,
     ) -> Option<Impairment> {
-        let now = context.now;
-        let timeout = context.election_timeout;
-        let lingering = self.lingering.take();
-        if self.imposed.is_some() {
+        // The driver's order holds in any case. Without one, clients need somewhere to go.
+        if self.imposed.is_some() || !self.can_clients_move(context, diagnosis) {
+            self.lingering = None;
             return self.imposed;
         }
 
-        // Sending clients away helps only if other members can serve them.
-        let is_delayed = timeout <= diagnosis.delay;
-        let can_move = if self.current.is_draining() {
-            // Clients must not return during an election among the others.
-            now.since(self.others_served_at) < timeout * LEADERLESS_TIMEOUTS
-        } else {
-            self.have_others_served(now, timeout)
-        };
-        if !can_move || diagnosis.cause == Some(Impairment::NoLeader) {
-            return None;
-        }
-
-        if is_delayed && let Some(reason) = diagnosis.cause.or(lingering) {
-            // A start is no fault that could recur, so the member then serves without a delay.
+        let is_delayed = context.election_timeout <= diagnosis.delay;
+        if is_delayed && let Some(reason) = diagnosis.cause.or(self.lingering) {
+            // A start and the wait for a first vote cannot recur, so their end needs no probation.
             if self.has_caught_up && reason != Impairment::AwaitingVote {
-                let is_new_fault = lingering.is_none();
-                self.linger(now, reason, is_new_fault, timeout);
+                let is_new_fault = self.lingering.is_none();
+                self.linger(context.now, reason, is_new_fault, context.election_timeout);
+            } else {
+                self.lingering = None;
             }
             return Some(reason);
         }
 
         // The delay of a recovery must never leave the cluster without a ready member.
         let is_needed = context.raft.peers().any(|peer| self.is_impaired(context, peer));
-        self.lingering = lingering.filter(|_| !is_needed && !self.recovery.is_due(now));
+        if is_needed || self.recovery.is_due(context.now) {
+            self.lingering = None;
+        }
         self.lingering
+    }
+
+    /// Returns whether other members can serve the clients of this one.
+    fn can_clients_move(&self, context: &Context<'_>, diagnosis: Diagnosis) -> bool {
+        let Context { now, election_timeout, .. } = *context;
+        if diagnosis.cause == Some(Impairment::NoLeader) {
+            return false;
+        }
+
+        if self.current.is_draining() {
+            // Clients must not return during an election among the others.
+            now.since(self.others_served_at) < election_timeout * LEADERLESS_TIMEOUTS
+        } else {
+            self.have_others_served(now, election_timeout)
+        }
     }
 
     /// Returns whether a peer has recently reported that it cannot serve.

@@ -194,13 +194,16 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         Ok(())
     }
 
+    /// Records one block. It takes a reply for each awaited command, and a digest for each check
+    /// request, in the order in which the job has produced them.
     fn on_block_applied(
         &mut self,
         block: &Block,
         replies: &mut vec::IntoIter<M::Reply>,
         digests: &mut vec::IntoIter<u64>,
     ) -> Result<(), Fatal> {
-        // Terms never decrease along the log, so the unapplied proposals of earlier ones are lost.
+        // Terms never decrease along the log, so the unapplied proposals of earlier terms can no
+        // longer appear in it. Only now is it safe to send them again.
         if self.applied().term < block.term() {
             self.proposer.own.on_term_applied(block.term());
         }

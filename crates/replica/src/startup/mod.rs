@@ -79,6 +79,15 @@ struct Found<D: Disk> {
     needs_pruning: bool,
 }
 
+/// The result of trying to restore one snapshot.
+enum Attempt<D: Disk> {
+    Restored(Meta, StoredCheckpoint<D>),
+    /// The state is unreadable, but the membership names the peers that can send another one.
+    Damaged(Meta),
+    /// Nothing of this snapshot may be used.
+    Skipped,
+}
+
 /// The snapshot that a member starts from. Without any, it is the empty state before entry 1.
 struct StartSnapshot<D: Disk> {
     last_included: EntryId,
@@ -110,7 +119,7 @@ pub(crate) fn start<D: Disk, M: RawStateMachine>(
 
     let mut notices = Vec::new();
     let mut opener = LogOpener { disk: &disk, setup, may_rejoin, notices: &mut notices };
-    let found = opener.find(&mut machine, supported)?;
+    let found = opener.recover(&mut machine, supported)?;
     found.check_state(setup, &mut notices)?;
 
     // Forcing a cluster cannot be undone, so it follows the check that the state is complete.
@@ -270,7 +279,7 @@ impl<D: Disk> StartSnapshot<D> {
 
 impl<D: Disk> LogOpener<'_, D> {
     /// Opens or replaces the log, and restores the snapshot that precedes it.
-    fn find<M: RawStateMachine>(
+    fn recover<M: RawStateMachine>(
         &mut self,
         machine: &mut M,
         supported: Version,
@@ -321,55 +330,62 @@ impl<D: Disk> LogOpener<'_, D> {
                 break;
             }
 
-            let Some(mut start) = self.restore(candidate, log, machine)? else { continue };
-            if let Some(restored) = &start.restored {
-                start.older = open_older(self.disk, self.setup.identity, candidates, restored)?;
-                return Ok(Some(start));
+            let last_included = candidate.last_included;
+            match self.restore(candidate, log, machine)? {
+                Attempt::Restored(meta, checkpoint) => {
+                    let older =
+                        open_older(self.disk, self.setup.identity, candidates, &checkpoint)?;
+                    let restored = Some(checkpoint);
+                    return Ok(Some(StartSnapshot { last_included, meta, restored, older }));
+                }
+                Attempt::Damaged(meta) => {
+                    let start = StartSnapshot { last_included, meta, restored: None, older: None };
+                    damaged = damaged.or(Some(start));
+                }
+                Attempt::Skipped => {}
             }
-            damaged = damaged.or(Some(start));
         }
 
         Ok(damaged)
     }
 
-    /// Tries to restore one snapshot. Returns `None` if not even its membership should be used.
+    /// Tries to restore one snapshot.
     fn restore<M: RawStateMachine>(
         &mut self,
         FoundSnapshot { name, last_included, file }: FoundSnapshot<D>,
         log: &Log<D>,
         machine: &mut M,
-    ) -> Result<Option<StartSnapshot<D>>, OpenError> {
-        let Some(file) = self.usable(file)? else { return Ok(None) };
+    ) -> Result<Attempt<D>, OpenError> {
+        let Some(file) = self.usable(file)? else { return Ok(Attempt::Skipped) };
         let Some(meta) = Meta::of(&file) else {
             self.report_unusable(format!("{name} has metadata in an unsupported format"));
-            return Ok(None);
+            return Ok(Attempt::Skipped);
         };
 
-        // A restore's snapshot is useless after a quarantine, because it has no history.
+        // A restore's snapshot names no history, so it needs the log that begins right after it.
+        // A quarantine has replaced that log with an empty one.
         if meta.members().is_restored() && last_included.index != log.base().index {
-            return Ok(None);
+            return Ok(Attempt::Skipped);
         }
 
-        // From here on, a failure still leaves the membership, with which a peer can be asked.
-        let mut start = StartSnapshot { last_included, meta, restored: None, older: None };
         let identity = self.setup.identity;
         let opened = StoredCheckpoint::open(self.disk, identity, file);
-        let Some(checkpoint) = self.usable(opened)? else { return Ok(Some(start)) };
+        let Some(checkpoint) = self.usable(opened)? else { return Ok(Attempt::Damaged(meta)) };
 
-        // The checkpoint is usable without those values, but a sole member would lose them.
+        // The checkpoint is usable without those values, but only a peer could then repair them.
+        // A replay from an older checkpoint rebuilds them even for a sole member.
         if checkpoint.lacks_value_files() && can_rebuild(self.disk, identity, log, &checkpoint)? {
             self.report_unusable(format!("a value file of {name} is missing or damaged"));
-            return Ok(None);
+            return Ok(Attempt::Skipped);
         }
 
-        match checkpoint.restore(machine) {
-            Ok(()) => {
-                machine.set_version(start.meta.members().version);
-                start.restored = Some(checkpoint);
-            }
-            Err(error) => self.report_unusable(error.to_string()),
+        if let Err(error) = checkpoint.restore(machine) {
+            self.report_unusable(error.to_string());
+            return Ok(Attempt::Damaged(meta));
         }
-        Ok(Some(start))
+
+        machine.set_version(meta.members().version);
+        Ok(Attempt::Restored(meta, checkpoint))
     }
 
     /// Returns what was `opened`, or reports its damage.

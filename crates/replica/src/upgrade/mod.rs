@@ -172,32 +172,27 @@ impl Versions {
 
     /// Returns the state of an upgrade. Only the leader knows which members respond.
     pub(crate) fn upgrade(&self, context: &Context<'_>) -> Upgrade {
+        // A blank log has no version to raise, because the founding chooses the first one.
         let current = context.members.version;
-        let members = || context.members.membership.members();
-        let known = || members().filter_map(|id| self.last_known(context, id));
-
-        let highest = known().map(|support| support.version).fold(current, Version::highest);
+        let highest =
+            self.known(context).map(|known| known.version).fold(current, Version::highest);
         if highest == current || context.raft.is_blank() {
             return Upgrade::None;
         }
 
-        // A silent member may have been rolled back, so its last greeting proves nothing.
-        let silent = self.silent_peers(context);
-        let version_of = |id| match self.last_known(context, id) {
-            Some(support) if !silent.contains(&id) => support.version,
-            Some(_) | None => current,
-        };
-
-        let target = members().map(version_of).fold(highest, Version::lowest);
-        if target == current || !target.covers(current) {
+        // The two parts of a version rise independently, and an upgrade must lower neither.
+        let proven = self.proven_versions(context);
+        let target = proven.values().copied().fold(highest, Version::lowest);
+        let is_higher = target != current && target.covers(current);
+        if !is_higher {
             // During the replacement of a disk, two ids have the same number.
-            let waiting = members().filter(|id| !version_of(*id).covers(highest));
-            let numbers: BTreeSet<_> = waiting.map(NodeId::value).collect();
+            let waiting = proven.iter().filter(|(_, version)| !version.covers(highest));
+            let numbers: BTreeSet<_> = waiting.map(|(id, _)| id.value()).collect();
             return Upgrade::Waiting { target: highest, members: numbers.into_iter().collect() };
         }
 
         // The upgrade rules out a rollback for all members, so it waits for the last one.
-        let last = known().max_by_key(|support| support.ready_at);
+        let last = self.known(context).max_by_key(|support| support.ready_at);
         let delay = last.and_then(|support| support.delay(context.now));
         Upgrade::Ready { target, delay }
     }
@@ -220,6 +215,22 @@ impl Versions {
 
         let running_time = self.earlier_time.saturating_add(context.now.since(self.started_at));
         self.run.save_running_time(disk, running_time)
+    }
+
+    /// Returns the version that each member is known to support now.
+    fn proven_versions(&self, context: &Context<'_>) -> BTreeMap<NodeId, Version> {
+        // A silent member may have been rolled back, so its last greeting proves nothing.
+        let silent = self.silent_peers(context);
+        let version_of = |id| match self.last_known(context, id) {
+            Some(support) if !silent.contains(&id) => support.version,
+            Some(_) | None => context.members.version,
+        };
+        context.members.membership.members().map(|id| (id, version_of(id))).collect()
+    }
+
+    /// Returns the last known programs of the members.
+    fn known(&self, context: &Context<'_>) -> impl Iterator<Item = &Support> {
+        context.members.membership.members().filter_map(|id| self.last_known(context, id))
     }
 
     fn last_known(&self, context: &Context<'_>, id: NodeId) -> Option<&Support> {

@@ -43,7 +43,7 @@ pub use write::Snapshot;
 struct Preamble {
     revisions: Revisions,
     hash: StateHash,
-    /// The checksum of all live keys of the store, or `None` in a whole snapshot.
+    /// The checksum of all live keys of the store. The encoding of a whole snapshot omits it.
     checksum: Option<u32>,
 }
 
