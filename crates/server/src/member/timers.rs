@@ -97,7 +97,7 @@ impl LeaseTimers {
         queries: Vec<TimerQuery>,
     ) -> Result<Vec<TimerState>, Error> {
         let (reply, replied) = oneshot::channel();
-        let _place = Place::take(&self.queue, owner, Waiting { queries, reply })?;
+        let _slot = Slot::take(&self.queue, owner, Waiting { queries, reply })?;
         self.queued.notify_one();
 
         replied.await.map_err(|_| Error::Stopped)
@@ -252,12 +252,12 @@ impl Queue {
 
 /// A guard that removes its call from the queue. Without it, abandoned calls would pile up while no
 /// leader answers.
-struct Place<'a> {
+struct Slot<'a> {
     queue: &'a Weak<Mutex<Queue>>,
     ticket: Ticket,
 }
 
-impl<'a> Place<'a> {
+impl<'a> Slot<'a> {
     /// Adds a call to the queue. Fails if the member has stopped.
     fn take(queue: &'a Weak<Mutex<Queue>>, owner: Owner, waiting: Waiting) -> Result<Self, Error> {
         let running = queue.upgrade().ok_or(Error::Stopped)?;
@@ -266,7 +266,7 @@ impl<'a> Place<'a> {
     }
 }
 
-impl Drop for Place<'_> {
+impl Drop for Slot<'_> {
     fn drop(&mut self) {
         if let Some(queue) = self.queue.upgrade() {
             queue.lock().calls.remove(&self.ticket);
@@ -344,8 +344,8 @@ mod tests {
     fn an_abandoned_call_leaves_the_queue() {
         let queue = Arc::default();
         let handle = Arc::downgrade(&queue);
-        let abandoned = Place::take(&handle, GREEDY, renewals(1, 1)).unwrap();
-        let _waiting = Place::take(&handle, GREEDY, renewals(2, 1)).unwrap();
+        let abandoned = Slot::take(&handle, GREEDY, renewals(1, 1)).unwrap();
+        let _waiting = Slot::take(&handle, GREEDY, renewals(2, 1)).unwrap();
 
         drop(abandoned);
         assert_eq!(next_batch(&mut queue.lock()), [2]);

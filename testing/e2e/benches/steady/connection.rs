@@ -41,7 +41,7 @@ const KNOWN_HEADERS: [u8; 6] = [0xc3, 0xc2, 0xc1, 0xc0, 0xbf, 0xbe];
 /// The amount by which the connection's receive window is opened at a time.
 const WINDOW_STEP: u32 = 1 << 29;
 
-/// The maximum number of open streams. Further calls wait, which counts towards their latency.
+/// The maximum number of open streams. Further calls wait, which adds to their latency.
 const STREAMS_MAX: usize = 500;
 
 const READ_BUFFER_BYTES: usize = 256 << 10;
