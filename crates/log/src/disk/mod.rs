@@ -12,6 +12,8 @@
 pub(crate) mod memory;
 #[cfg(unix)]
 pub(crate) mod real;
+#[cfg(unix)]
+mod reclaim;
 
 use std::fmt::Debug;
 use std::io;

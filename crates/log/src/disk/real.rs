@@ -1,15 +1,16 @@
-//! The [`Disk`] backed by the file system. No other module of this crate accesses files directly.
-#![expect(clippy::disallowed_methods, reason = "only this module accesses files")]
+//! The [`Disk`] backed by the file system. The rest of this crate accesses files through it.
+#![expect(clippy::disallowed_methods, reason = "only the real disk accesses files")]
 
 use std::fs::{DirBuilder, File, OpenOptions};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use rustix::fs::{FallocateFlags, FlockOperation};
 use rustix::io::Errno;
 
+use crate::disk::reclaim::{Inode, Reclaimer};
 use crate::disk::{Disk, DiskFile};
 use crate::format::{narrow, wide};
 
@@ -19,6 +20,7 @@ pub struct RealDisk {
     path: Arc<Path>,
     directory: Arc<File>,
     is_writable: bool,
+    pub(super) reclaimer: Option<Arc<Reclaimer>>,
 }
 
 impl RealDisk {
@@ -37,19 +39,41 @@ impl RealDisk {
         }
 
         let directory = Arc::new(File::open(&path)?);
-        Ok(Self { path: path.into(), directory, is_writable: true })
+        Ok(Self { path: path.into(), directory, is_writable: true, reclaimer: None })
     }
 
     /// Opens an existing directory whose files are only read, such as one on a read-only mount.
     pub fn read_only(path: impl Into<PathBuf>) -> io::Result<Self> {
         let path = path.into();
         let directory = Arc::new(File::open(&path)?);
-        Ok(Self { path: path.into(), directory, is_writable: false })
+        Ok(Self { path: path.into(), directory, is_writable: false, reclaimer: None })
+    }
+
+    /// Starts a thread that frees removed files in small steps, so that they delay no sync for
+    /// long. It calls `pause` after each MiB.
+    ///
+    /// A removed file then stays readable only through handles from this disk or a clone.
+    pub fn with_gradual_removal(self, pause: fn()) -> io::Result<Self> {
+        let reclaimer = Reclaimer::start(&self.path, pause)?;
+        Ok(Self { reclaimer: Some(Arc::new(reclaimer)), ..self })
     }
 
     fn open_with(&self, name: &str, options: &mut OpenOptions) -> io::Result<RealFile> {
         options.read(true).write(self.is_writable).mode(0o600);
-        Ok(RealFile(options.open(self.path.join(name))?))
+        let path = self.path.join(name);
+        let Some(reclaimer) = &self.reclaimer else {
+            return Ok(RealFile { file: options.open(path)?, inode: None });
+        };
+
+        let mut file = options.open(&path)?;
+        let mut inode = reclaimer.register(&file)?;
+
+        // If another thread removed the file before its registration, it may already be shrinking.
+        if file.metadata()?.nlink() == 0 {
+            file = options.open(&path)?;
+            inode = reclaimer.register(&file)?;
+        }
+        Ok(RealFile { file, inode: Some(inode) })
     }
 }
 
@@ -60,7 +84,7 @@ impl Disk for RealDisk {
     fn lock(&self) -> io::Result<RealLock> {
         let mut options = OpenOptions::new();
         let file = match self.open_with("lock", options.create(self.is_writable).truncate(false)) {
-            Ok(RealFile(file)) => file,
+            Ok(RealFile { file, .. }) => file,
             // A running member would have created the file.
             Err(error) if !self.is_writable && error.kind() == io::ErrorKind::NotFound => {
                 File::open(&self.path)?
@@ -98,7 +122,14 @@ impl Disk for RealDisk {
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        std::fs::remove_file(self.path.join(name))
+        // A file that cannot be opened must still be removed. It is then freed at once.
+        let opened = self.reclaimer.as_ref().and_then(|_| self.open(name).ok());
+        std::fs::remove_file(self.path.join(name))?;
+
+        if let Some(RealFile { file, inode: Some(inode) }) = opened {
+            inode.on_removed(file);
+        }
+        Ok(())
     }
 
     fn sync_dir(&self) -> io::Result<()> {
@@ -112,13 +143,17 @@ impl Disk for RealDisk {
 
 /// A file of a [`RealDisk`].
 #[derive(Debug)]
-pub struct RealFile(File);
+pub struct RealFile {
+    file: File,
+    /// The guard that keeps the content, if the disk has a reclaimer.
+    inode: Option<Arc<Inode>>,
+}
 
 impl DiskFile for RealFile {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
         let mut read = 0;
         while read < buffer.len() {
-            match self.0.read_at(&mut buffer[read..], offset + wide(read)) {
+            match self.file.read_at(&mut buffer[read..], offset + wide(read)) {
                 Ok(0) => break,
                 Ok(count) => read += count,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
@@ -136,11 +171,11 @@ impl DiskFile for RealFile {
 
         let length = buffer.len();
         let buffers = &mut [io::IoSliceMut::new(buffer)];
-        preadv2(&self.0, buffers, offset, ReadWriteFlags::NOWAIT) == Ok(length)
+        preadv2(&self.file, buffers, offset, ReadWriteFlags::NOWAIT) == Ok(length)
     }
 
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
-        self.0.write_all_at(bytes, offset)
+        self.file.write_all_at(bytes, offset)
     }
 
     fn allocate(&self, length: u64) -> io::Result<()> {
@@ -155,7 +190,7 @@ impl DiskFile for RealFile {
         }
 
         loop {
-            match rustix::fs::fallocate(&self.0, FallocateFlags::empty(), old, length - old) {
+            match rustix::fs::fallocate(&self.file, FallocateFlags::empty(), old, length - old) {
                 Ok(()) => return Ok(()),
                 Err(Errno::INTR) => {}
                 // Not every file system supports `fallocate`. Writing zeros also reserves space.
@@ -166,12 +201,12 @@ impl DiskFile for RealFile {
     }
 
     fn length(&self) -> io::Result<u64> {
-        Ok(self.0.metadata()?.len())
+        Ok(self.file.metadata()?.len())
     }
 
     fn sync_data(&self) -> io::Result<()> {
         // On macOS, the standard library uses `F_FULLFSYNC`. An `fsync` would not reach the disk.
-        self.0.sync_data()
+        self.file.sync_data()
     }
 }
 
@@ -222,7 +257,7 @@ mod tests {
     #[cfg(target_os = "linux")]
     fn supports_reads_without_wait(file: &RealFile) -> bool {
         let flags = rustix::io::ReadWriteFlags::NOWAIT;
-        rustix::io::preadv2(&file.0, &mut [io::IoSliceMut::new(&mut [0])], 0, flags).is_ok()
+        rustix::io::preadv2(&file.file, &mut [io::IoSliceMut::new(&mut [0])], 0, flags).is_ok()
     }
 
     #[cfg(not(target_os = "linux"))]
@@ -259,7 +294,7 @@ mod tests {
     #[test]
     fn zeros_extend_a_file_to_the_exact_length() {
         for (old, added) in [(0, 10), (3, 0), (3, 2 * ZEROS_BYTES_MAX + 10)] {
-            let file = RealFile(tempfile::tempfile().unwrap());
+            let file = RealFile { file: tempfile::tempfile().unwrap(), inode: None };
             let mut expected = vec![7; old];
             file.write_at(&expected, 0).unwrap();
 

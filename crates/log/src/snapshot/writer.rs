@@ -19,7 +19,7 @@ use crate::snapshot::reader::SnapshotFile;
 
 /// The number of bytes between syncs of the snapshot file. A sync of the log may have to wait for
 /// all unsynced snapshot data. Frequent syncs keep that delay short for clients.
-pub(crate) const SYNC_BYTES: u64 = 4 * 1024 * 1024;
+pub(crate) const SYNC_BYTES: u64 = 1024 * 1024;
 
 /// A writer for a snapshot file. Write the body through [`Write`], then call
 /// [`SnapshotWriter::finish`]. Dropping the writer discards the snapshot.

@@ -23,6 +23,9 @@ use crate::metrics::NodeMetrics;
 /// that space was freed.
 const FULL_PAUSE: Duration = Duration::from_millis(250);
 
+/// The pause after each freed MiB of a removed file. It is several times as long as that step.
+const REMOVAL_PAUSE: Duration = Duration::from_millis(7);
+
 /// The nice value of a thread with [`Priority::Low`].
 #[cfg(target_os = "linux")]
 const LOW_PRIORITY_NICE: i32 = 10;
@@ -300,6 +303,11 @@ impl<M: Machine> Runner<M> {
             | SnapshotDone::Pruned(_) => {}
         }
     }
+}
+
+/// Leaves the device to the log between two steps of a removal.
+pub(super) fn pause_removal() {
+    thread::sleep(REMOVAL_PAUSE);
 }
 
 /// Fails if the member is shutting down.

@@ -21,7 +21,7 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{oneshot, watch};
 
 use super::directory::IdentityFile;
-use super::io::Workers;
+use super::io::{Workers, pause_removal};
 use super::leadership::Leadership;
 use super::logging::PeerWarnings;
 use super::members::MembershipState;
@@ -219,6 +219,7 @@ impl<M: Machine> Driver<M> {
         let parent = data_dir.parent().unwrap_or(Path::new(""));
         fs::create_dir_all(parent).map_err(unusable)?;
         let disk = RealDisk::at(&data_dir).map_err(unusable)?;
+        let disk = disk.with_gradual_removal(pause_removal).map_err(unusable)?;
         #[cfg(feature = "testing")]
         let disk = Storage::Real(disk);
         warn_if_exposed(&data_dir);

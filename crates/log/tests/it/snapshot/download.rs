@@ -319,8 +319,8 @@ fn writing_and_receiving_do_not_disturb_each_other() {
 }
 
 #[test]
-fn writers_and_downloads_sync_after_every_4_mib() {
-    let sample = Sample { body: vec![7; 9 << 20], ..Sample::new(7, 0) };
+fn writers_and_downloads_sync_after_every_mib() {
+    let sample = Sample { body: vec![7; 5 << 19], ..Sample::new(7, 0) };
     let writer = MemDisk::new();
     let receiver = MemDisk::new();
     sample.write(&writer).unwrap();
@@ -333,7 +333,7 @@ fn writers_and_downloads_sync_after_every_4_mib() {
         let done = disk.operations();
         let syncs = done.windows(2).filter(|pair| pair[1].kind == OperationKind::SyncData);
         let written_mib = syncs.map(|pair| (pair[0].offset + pair[0].length) >> 20);
-        assert_eq!(Vec::from_iter(written_mib), [4, 8, 9]);
+        assert_eq!(Vec::from_iter(written_mib), [1, 2, 2]);
     }
 }
 

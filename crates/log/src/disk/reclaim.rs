@@ -1,0 +1,165 @@
+//! Frees the space of removed files in small steps, on a thread of its own.
+//!
+//! A file system frees a removed file at once, as soon as its last handle closes. If it discards
+//! the blocks, all syncs on the device wait meanwhile, which can take 35 ms for 64 MiB. Each
+//! checkpoint removes several such files. RocksDB's `DeleteScheduler` has the same purpose.
+//!
+//! **Invariant.** A file shrinks only if its removal is durable, it has no other name, and the disk
+//! has no other handle to it.
+#![expect(clippy::disallowed_methods, reason = "only the real disk uses this module")]
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+use std::sync::mpsc::{SyncSender, sync_channel};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
+use std::{io, thread};
+
+/// The space that one step frees.
+const STEP_BYTES: u64 = 1 << 20;
+
+/// The maximum number of waiting files. Further ones are freed at once.
+const QUEUE_MAX: usize = 16;
+
+/// The free space below which files are freed at once, because a write may need their space.
+const FREE_BYTES_MIN: u64 = 1 << 30;
+
+/// The open files of one directory, and the queue of the thread.
+#[derive(Debug)]
+pub(super) struct Reclaimer {
+    inodes: Mutex<BTreeMap<u64, Weak<Inode>>>,
+    queue: SyncSender<File>,
+}
+
+impl Reclaimer {
+    /// Starts the thread, which ends after the reclaimer and all its inodes are dropped.
+    pub(super) fn start(path: &Path, pause: fn()) -> io::Result<Self> {
+        // Each descriptor reports a failed sync only once. On a shared one, the log could miss it.
+        let directory = File::open(path)?;
+        let (queue, removed) = sync_channel(QUEUE_MAX);
+
+        thread::Builder::new().name("quorate-reclaim".into()).spawn(move || {
+            for file in removed {
+                // After an error, closing the file frees the rest.
+                drop(shrink(&directory, &file, pause));
+            }
+        })?;
+        Ok(Self { inodes: Mutex::default(), queue })
+    }
+
+    /// Returns the guard that keeps the content of an open file.
+    pub(super) fn register(&self, file: &File) -> io::Result<Arc<Inode>> {
+        let number = file.metadata()?.ino();
+        let mut inodes = self.inodes.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(inode) = inodes.get(&number).and_then(Weak::upgrade) {
+            return Ok(inode);
+        }
+
+        let inode = Arc::new(Inode { removed: OnceLock::new(), queue: self.queue.clone() });
+        inodes.retain(|_, known| 0 < known.strong_count());
+        inodes.insert(number, Arc::downgrade(&inode));
+        Ok(inode)
+    }
+}
+
+/// The state that all handles to one file share. The last one passes a removed file to the thread.
+#[derive(Debug)]
+pub(super) struct Inode {
+    removed: OnceLock<File>,
+    queue: SyncSender<File>,
+}
+
+impl Inode {
+    /// Keeps a removed file open, so that the file system does not free it yet.
+    pub(super) fn on_removed(&self, file: File) {
+        self.removed.get_or_init(|| file);
+    }
+}
+
+impl Drop for Inode {
+    fn drop(&mut self) {
+        if let Some(file) = self.removed.take().filter(has_free_space) {
+            drop(self.queue.try_send(file));
+        }
+    }
+}
+
+fn has_free_space(file: &File) -> bool {
+    let Ok(volume) = rustix::fs::fstatvfs(file) else { return false };
+    FREE_BYTES_MIN <= volume.f_bavail.saturating_mul(volume.f_frsize)
+}
+
+/// Truncates a removed file step by step, until at most one step remains.
+fn shrink(directory: &File, file: &File, pause: fn()) -> io::Result<()> {
+    let metadata = file.metadata()?;
+    let mut length = metadata.len();
+
+    // Another name may belong to an operator's copy of the directory, made with hard links.
+    if 0 < metadata.nlink() || length <= STEP_BYTES {
+        return Ok(());
+    }
+
+    // Otherwise, a crash could bring the name back with only a part of the content.
+    directory.sync_all()?;
+
+    while STEP_BYTES < length && has_free_space(file) {
+        length -= STEP_BYTES;
+        file.set_len(length)?;
+        pause();
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc::Receiver;
+
+    use super::*;
+    use crate::{Disk, DiskFile, RealDisk};
+
+    const FILE_BYTES: u64 = 3 * STEP_BYTES;
+
+    /// Returns a disk with one large file, and the queue that the thread would read.
+    fn disk_with_file(path: &Path) -> (RealDisk, Receiver<File>) {
+        let (queue, removed) = sync_channel(QUEUE_MAX);
+        let mut disk = RealDisk::at(path).unwrap();
+        disk.reclaimer = Some(Arc::new(Reclaimer { inodes: Mutex::default(), queue }));
+
+        disk.create("file").unwrap().write_at(b"x", FILE_BYTES - 1).unwrap();
+        (disk, removed)
+    }
+
+    fn length_after_shrinking(path: &Path, removed: &Receiver<File>) -> u64 {
+        let file = removed.try_recv().expect("the file is queued if 1 GiB is free");
+        shrink(&File::open(path).unwrap(), &file, || ()).unwrap();
+        file.metadata().unwrap().len()
+    }
+
+    #[test]
+    fn a_file_shrinks_only_after_its_removal_and_its_last_reader() {
+        let directory = tempfile::tempdir().unwrap();
+        let (disk, removed) = disk_with_file(directory.path());
+
+        let first_reader = disk.open("file").unwrap();
+        disk.rename("file", "renamed").unwrap();
+        let second_reader = disk.open("renamed").unwrap();
+        disk.remove("renamed").unwrap();
+        assert!(disk.list().unwrap().is_empty());
+
+        drop(second_reader);
+        assert!(removed.try_recv().is_err());
+        drop(first_reader);
+        assert_eq!(length_after_shrinking(directory.path(), &removed), STEP_BYTES);
+    }
+
+    #[test]
+    fn a_file_with_another_name_keeps_its_content() {
+        let directory = tempfile::tempdir().unwrap();
+        let (disk, removed) = disk_with_file(directory.path());
+        std::fs::hard_link(disk.path_of("file"), disk.path_of("copy")).unwrap();
+
+        disk.remove("file").unwrap();
+        assert_eq!(length_after_shrinking(directory.path(), &removed), FILE_BYTES);
+    }
+}
