@@ -1,4 +1,4 @@
-//! The traits that the application implements: bytes and batches here, and types in [`crate::typed`].
+//! The trait of a state machine that applies batches of bytes. [`crate::typed`] wraps it.
 
 use std::fmt;
 use std::io::{self, Read, Write};
@@ -104,8 +104,8 @@ pub trait RawStateMachine {
         false
     }
 
-    /// Returns whether the memory that a checkpoint or [deferred work](Self::maintain) will free has
-    /// reached its limit. While such work runs, the member then applies nothing, and falls behind.
+    /// Returns whether the memory that a checkpoint or [deferred work](Self::maintain) will free
+    /// has reached its limit. While such work runs, the member then applies nothing.
     ///
     /// This also delays its reads, so it is the last resort. Delay the proposals that cause the
     /// backlog well before that.

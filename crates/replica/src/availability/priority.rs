@@ -324,7 +324,7 @@ impl Priorities {
         let term = context.raft.term();
         let timeout = context.election_timeout;
 
-        // Without this setback, a target that cannot win would interrupt the writes again and again.
+        // Without this setback, a target that cannot win would keep interrupting the writes.
         let transferring = context.raft.transferring();
         let ended = self.target.take_if(|target| transferring != Some(*target));
         if let Some(target) = ended.filter(|target| *target != leader) {

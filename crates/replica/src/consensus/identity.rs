@@ -121,7 +121,7 @@ impl<D: Disk> Consensus<D> {
             (None, None) => return Ok(()),
         };
 
-        // Any other member has peers that vouch for its history, or replaces the old one on purpose.
+        // Any other member shares its history with peers, or replaces the old one on purpose.
         if !self.members().is_only_founder(self.raft.id()) {
             return Ok(());
         }

@@ -110,8 +110,8 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
     }
 
     /// Queues client commands, which [`Self::poll`] then proposes in order. The commands get
-    /// consecutive sequence numbers, which identify them in [`crate::Effects::replies`]. Returns the first
-    /// number.
+    /// consecutive sequence numbers, which identify them in [`crate::Effects::replies`]. Returns
+    /// the first number.
     ///
     /// Commands wait while there is no leader, and are resent after a leader change. Each is
     /// applied at most once. Unless it is [abandoned](Self::abandon) or this member stops, each
