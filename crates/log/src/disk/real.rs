@@ -6,11 +6,12 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use rustix::fs::{FallocateFlags, FlockOperation};
 use rustix::io::Errno;
 
-use crate::disk::reclaim::{Inode, Reclaimer};
+use crate::disk::reclaim::{Inode, PENDING_BYTES, Reclaimer};
 use crate::disk::{Disk, DiskFile};
 use crate::format::{narrow, wide};
 
@@ -56,6 +57,13 @@ impl RealDisk {
     pub fn with_gradual_removal(self, pause: fn()) -> io::Result<Self> {
         let reclaimer = Reclaimer::start(&self.path, pause)?;
         Ok(Self { reclaimer: Some(Arc::new(reclaimer)), ..self })
+    }
+
+    /// Returns the space that the [gradual removals](Self::with_gradual_removal) of this process
+    /// have yet to free. It appears neither in a directory nor as free space.
+    #[must_use]
+    pub fn pending_removal_bytes() -> u64 {
+        PENDING_BYTES.load(Ordering::Relaxed)
     }
 
     fn open_with(&self, name: &str, options: &mut OpenOptions) -> io::Result<RealFile> {

@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{SyncSender, sync_channel};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 use std::{io, thread};
@@ -25,11 +26,14 @@ const QUEUE_MAX: usize = 16;
 /// The free space below which files are freed at once, because a write may need their space.
 const FREE_BYTES_MIN: u64 = 1 << 30;
 
+/// The space that the threads of this process have yet to free.
+pub(super) static PENDING_BYTES: AtomicU64 = AtomicU64::new(0);
+
 /// The open files of one directory, and the queue of the thread.
 #[derive(Debug)]
 pub(super) struct Reclaimer {
     inodes: Mutex<BTreeMap<u64, Weak<Inode>>>,
-    queue: SyncSender<File>,
+    queue: SyncSender<Removed>,
 }
 
 impl Reclaimer {
@@ -40,9 +44,9 @@ impl Reclaimer {
         let (queue, removed) = sync_channel(QUEUE_MAX);
 
         thread::Builder::new().name("quorate-reclaim".into()).spawn(move || {
-            for file in removed {
+            for mut file in removed {
                 // After an error, closing the file frees the rest.
-                drop(shrink(&directory, &file, pause));
+                drop(shrink(&directory, &mut file, pause));
             }
         })?;
         Ok(Self { inodes: Mutex::default(), queue })
@@ -67,7 +71,7 @@ impl Reclaimer {
 #[derive(Debug)]
 pub(super) struct Inode {
     removed: OnceLock<File>,
-    queue: SyncSender<File>,
+    queue: SyncSender<Removed>,
 }
 
 impl Inode {
@@ -80,8 +84,36 @@ impl Inode {
 impl Drop for Inode {
     fn drop(&mut self) {
         if let Some(file) = self.removed.take().filter(has_free_space) {
-            drop(self.queue.try_send(file));
+            drop(self.queue.try_send(Removed::new(file)));
         }
+    }
+}
+
+/// A removed file, whose length is a part of [`PENDING_BYTES`] until it is closed.
+#[derive(Debug)]
+struct Removed {
+    file: File,
+    length: u64,
+}
+
+impl Removed {
+    fn new(file: File) -> Self {
+        let length = file.metadata().map_or(0, |metadata| metadata.len());
+        PENDING_BYTES.fetch_add(length, Ordering::Relaxed);
+        Self { file, length }
+    }
+
+    fn free(&mut self, bytes: u64) -> io::Result<()> {
+        self.file.set_len(self.length - bytes)?;
+        self.length -= bytes;
+        PENDING_BYTES.fetch_sub(bytes, Ordering::Relaxed);
+        Ok(())
+    }
+}
+
+impl Drop for Removed {
+    fn drop(&mut self) {
+        PENDING_BYTES.fetch_sub(self.length, Ordering::Relaxed);
     }
 }
 
@@ -91,21 +123,17 @@ fn has_free_space(file: &File) -> bool {
 }
 
 /// Truncates a removed file step by step, until at most one step remains.
-fn shrink(directory: &File, file: &File, pause: fn()) -> io::Result<()> {
-    let metadata = file.metadata()?;
-    let mut length = metadata.len();
-
+fn shrink(directory: &File, removed: &mut Removed, pause: fn()) -> io::Result<()> {
     // Another name may belong to an operator's copy of the directory, made with hard links.
-    if 0 < metadata.nlink() || length <= STEP_BYTES {
+    if 0 < removed.file.metadata()?.nlink() || removed.length <= STEP_BYTES {
         return Ok(());
     }
 
     // Otherwise, a crash could bring the name back with only a part of the content.
     directory.sync_all()?;
 
-    while STEP_BYTES < length && has_free_space(file) {
-        length -= STEP_BYTES;
-        file.set_len(length)?;
+    while STEP_BYTES < removed.length && has_free_space(&removed.file) {
+        removed.free(STEP_BYTES)?;
         pause();
     }
     Ok(())
@@ -121,7 +149,7 @@ mod tests {
     const FILE_BYTES: u64 = 3 * STEP_BYTES;
 
     /// Returns a disk with one large file, and the queue that the thread would read.
-    fn disk_with_file(path: &Path) -> (RealDisk, Receiver<File>) {
+    fn disk_with_file(path: &Path) -> (RealDisk, Receiver<Removed>) {
         let (queue, removed) = sync_channel(QUEUE_MAX);
         let mut disk = RealDisk::at(path).unwrap();
         disk.reclaimer = Some(Arc::new(Reclaimer { inodes: Mutex::default(), queue }));
@@ -130,10 +158,12 @@ mod tests {
         (disk, removed)
     }
 
-    fn length_after_shrinking(path: &Path, removed: &Receiver<File>) -> u64 {
-        let file = removed.try_recv().expect("the file is queued if 1 GiB is free");
-        shrink(&File::open(path).unwrap(), &file, || ()).unwrap();
-        file.metadata().unwrap().len()
+    fn length_after_shrinking(path: &Path, queue: &Receiver<Removed>) -> u64 {
+        let mut removed = queue.try_recv().expect("the file is queued if 1 GiB is free");
+        assert!(FILE_BYTES <= RealDisk::pending_removal_bytes());
+
+        shrink(&File::open(path).unwrap(), &mut removed, || ()).unwrap();
+        removed.file.metadata().unwrap().len()
     }
 
     #[test]

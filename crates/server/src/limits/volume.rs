@@ -6,6 +6,8 @@
 use std::path::Path;
 use std::{fs, io};
 
+use quorate_log::RealDisk;
+
 /// The space for the log's segments, however short the interval between checkpoints is.
 const SEGMENTS_BYTES: u64 = 96 << 20;
 
@@ -50,7 +52,10 @@ impl Volume {
         let blocks = status.f_blocks.saturating_sub(status.f_bfree).saturating_add(status.f_bavail);
         let bytes_of =
             |blocks: u64| Self::UNLIMITED.bytes.min(blocks.saturating_mul(status.f_frsize));
-        Ok(Self { bytes: bytes_of(blocks), free_bytes: bytes_of(status.f_bavail) })
+
+        // Files that are being freed would look like another program's, and lower the quota.
+        let free_bytes = bytes_of(status.f_bavail) + RealDisk::pending_removal_bytes();
+        Ok(Self { bytes: bytes_of(blocks), free_bytes })
     }
 
     /// Returns the part of each of the `members` that share this volume.
