@@ -10,10 +10,13 @@
 
 use quorate_store::FlushBacklog;
 
-use crate::tasks::Usage;
+use crate::tasks::{Resource, Usage};
 
 /// The size of the largest write that counts as small, in bytes.
 const SMALL_BYTES_MAX: u64 = 4096;
+
+/// The growth that retained history on the disk never delays. It covers the grant of a lease.
+const TINY_BYTES_MAX: u64 = 1024;
 
 /// The number of small writes that must fit into the margin, because many are pending at once.
 const SMALL_WRITES_MIN: u64 = 4096;
@@ -52,7 +55,16 @@ pub fn growth_max(usage: Usage, compacted: i64) -> u64 {
     }
 
     // Otherwise a compaction or the alarm follows at once, and decides about all writes.
-    if usage.may_fit_once_freed(compacted) { small_bytes_max(usage.margin()) } else { 0 }
+    if !usage.may_fit_once_freed(compacted) {
+        return 0;
+    }
+
+    match usage.resource {
+        Resource::Memory => small_bytes_max(usage.margin()),
+        // The writes at the other members may use up this margin while the member keeps serving.
+        // Its clients' small writes would then wait for a backlog that they have not caused.
+        Resource::Disk => small_bytes_max(usage.margin()).max(TINY_BYTES_MAX),
+    }
 }
 
 /// Returns the most bytes of large values that a write may add, given the usage of the `memory`.

@@ -146,7 +146,7 @@ impl Reader {
     }
 
     /// Returns whether a backup, a long read or another reader keeps compacted versions from being
-    /// freed. The store's own checkpoints and evictions do not count.
+    /// freed. It is false if an older checkpoint or eviction keeps them anyway.
     pub fn is_retained_by_reader(&self) -> bool {
         self.shared.has_reader_before(self.compacted())
     }

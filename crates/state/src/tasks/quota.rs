@@ -807,10 +807,14 @@ mod tests {
         let checkpoint = follower.member.state.checkpoint(&[]);
         assert_eq!(follower.check()[1..], [NO_CHANGE], "after the compaction");
 
+        // A later backup is not the cause either, even if it also retains compacted versions.
+        let backup = follower.member.state.store().reader().view();
+        let revision = backup.revision();
+        follower.apply(Operation::Compact(CompactionRequest { revision, physical: false }));
         follower.member.now = 2 * WAIT_MAX;
         assert_eq!(follower.check(), [NO_CHANGE]);
 
-        drop(checkpoint);
+        drop((checkpoint, backup));
         follower.check();
         assert!(!follower.member.usage.is_exceeded());
     }

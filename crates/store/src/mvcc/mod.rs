@@ -243,11 +243,16 @@ impl Shared {
         pins.lowest(pins.epoch).map_or(floor, |lowest| lowest.min(floor))
     }
 
-    /// Returns whether the view of a reader retains versions from before the revision `compacted`.
+    /// Returns whether a reader has the oldest view, and that precedes the revision `compacted`.
     pub(crate) fn has_reader_before(&self, compacted: i64) -> bool {
         let pins = self.pins();
-        let mut current = pins.views.keys().filter(|pin| pin.epoch == pins.epoch);
-        current.any(|pin| pin.holder == Holder::Reader && pin.floor.revision < compacted)
+        let Some(oldest) = pins.lowest(pins.epoch) else { return false };
+
+        // Behind an older checkpoint, the end of a reader would free nothing.
+        let is_oldest =
+            |pin: &&Pin| pin.epoch == pins.epoch && pin.floor.revision == oldest.revision;
+        let mut oldest_pins = pins.views.keys().filter(is_oldest);
+        oldest.revision < compacted && oldest_pins.any(|pin| pin.holder == Holder::Reader)
     }
 
     /// Returns whether a view retains a tree that was replaced.

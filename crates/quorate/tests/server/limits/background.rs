@@ -207,7 +207,8 @@ async fn drive_clock() {
 #[tokio::test(start_paused = true)]
 async fn a_member_whose_checkpoint_hangs_delays_no_write_at_the_others() {
     for is_leader in [false, true] {
-        let cluster = start(&["--quota-backend-bytes=8000000"]).await;
+        let cluster =
+            start(&["--quota-backend-bytes=2000000", "--snapshot-log-bytes=500000"]).await;
         let slow = (cluster.leader().await + usize::from(!is_leader)) % 3;
         let checkpoints = &cluster.checkpoints()[slow];
         checkpoints.hang_next();
@@ -218,7 +219,12 @@ async fn a_member_whose_checkpoint_hangs_delays_no_write_at_the_others() {
 
         // The slow member passes its quota, and then the limit of its backlog.
         let large = value(0);
-        for _ in 0..10 * FLUSH_VALUES {
+        for number in 0..10 * FLUSH_VALUES {
+            // Until then, it serves its own clients, although the others have used up its margin.
+            if number == 5 * FLUSH_VALUES {
+                assert_prompt("a grant", cluster.members[slow].client(TIMEOUT).lease_grant(5))
+                    .await;
+            }
             assert_prompt("a large put", healthy.put("large", large.clone(), PutOptions::new()))
                 .await;
         }
