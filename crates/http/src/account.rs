@@ -287,6 +287,14 @@ impl Account {
             return Ok(charge);
         }
 
+        // Large writes may fill that budget while they wait for a checkpoint. A small request needs
+        // hardly more of its stream's memory to run than it would need to wait behind them.
+        if bytes <= CALL_BYTES
+            && let Some(charge) = budgets.streams.try_reserve_lasting(owner, bytes)
+        {
+            return Ok(charge);
+        }
+
         // The bytes that have already arrived stay in memory while the call waits.
         let mut waiting = self.cover();
         let is_covered = waiting.try_resize(received);

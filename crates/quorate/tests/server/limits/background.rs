@@ -142,6 +142,25 @@ async fn a_checkpoint_at_the_quota_delays_only_large_writes() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn delayed_writes_leave_memory_for_small_requests() {
+    let cluster = start(&[]).await;
+    cluster.checkpoints().iter().for_each(Checkpoints::hang_next);
+
+    // Ever smaller writes fill each gap in their client's share of the memory for requests.
+    let client = cluster.members[0].client(TIMEOUT);
+    let mut writers = JoinSet::new();
+    for (count, bytes) in [(30, 500_000), (10, 60_000), (10, 8000), (4, 2500)] {
+        for _ in 0..count {
+            let client = client.clone();
+            writers.spawn(async move { client.put("k", vec![0; bytes], PutOptions::new()).await });
+        }
+        sleep(Duration::from_secs(1)).await;
+    }
+
+    assert_prompt("a read", client.get(vec![1; 3000], RangeOptions::new())).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_merge_delays_only_large_writes() {
     let cluster = start(&["--snapshot-log-bytes=10000"]).await;
     let checkpoints = cluster.checkpoints();
