@@ -112,12 +112,14 @@ pub enum Body {
 }
 
 /// A member's leader priority, and its knowledge of a suspension.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PriorityReport {
     /// The sender's priority.
     pub priority: u32,
     /// The time for which the sender has been able to lead. It is zero in a leader's report.
     pub healthy_for: Duration,
+    /// The member numbers of the peers that answer the sender's probes.
+    pub reached: Vec<u64>,
     /// The newest suspension that the sender knows.
     pub suspension: Suspension,
 }

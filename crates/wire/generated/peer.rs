@@ -539,7 +539,7 @@ pub struct Lag {
     pub wants_reply: bool,
 }
 /// A member's leader priority, and the newest suspension of the priorities that it knows.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Priority {
     /// The sender's priority.
     #[prost(uint32, tag = "1")]
@@ -556,6 +556,9 @@ pub struct Priority {
     /// The remaining time of that suspension, in nanoseconds.
     #[prost(uint64, tag = "5")]
     pub suspension_remaining: u64,
+    /// The member numbers of the peers that answer the sender's probes.
+    #[prost(uint64, repeated, tag = "6")]
+    pub reached: ::prost::alloc::vec::Vec<u64>,
 }
 /// A chunk of a snapshot file (see docs/internals/snapshots.md). The sender verifies the file's own
 /// checksums. If the requested snapshot is damaged, it sends a chunk in which all fields are 0.

@@ -292,23 +292,7 @@ impl Checked for wire::ForwardResponse {
             Some(forward_response::Body::Lag(wire::Lag { nanoseconds, wants_reply })) => {
                 sum.numbers([8, *nanoseconds, u64::from(*wants_reply)])
             }
-            Some(forward_response::Body::Priority(report)) => {
-                let wire::Priority {
-                    priority,
-                    healthy_for,
-                    suspension_term,
-                    suspension_number,
-                    suspension_remaining,
-                } = *report;
-                sum.numbers([
-                    9,
-                    u64::from(priority),
-                    healthy_for,
-                    suspension_term,
-                    suspension_number,
-                    suspension_remaining,
-                ])
-            }
+            Some(forward_response::Body::Priority(report)) => sum_priority(sum, report),
             Some(forward_response::Body::Snapshot(chunk)) => {
                 let wire::SnapshotChunk {
                     last_included_index,
@@ -332,6 +316,27 @@ impl Checked for wire::ForwardResponse {
 
         sum.finish(*history)
     }
+}
+
+fn sum_priority(sum: Sum, report: &wire::Priority) -> Sum {
+    let wire::Priority {
+        priority,
+        healthy_for,
+        suspension_term,
+        suspension_number,
+        suspension_remaining,
+        reached,
+    } = report;
+    let sum = sum.numbers([
+        9,
+        u64::from(*priority),
+        *healthy_for,
+        *suspension_term,
+        *suspension_number,
+        *suspension_remaining,
+    ]);
+
+    reached.iter().fold(sum.length(reached), |sum, member| sum.numbers([*member]))
 }
 
 #[cfg(test)]

@@ -244,7 +244,12 @@ fn decode_priority(report: wire::Priority) -> Body {
         remaining: Duration::from_nanos(report.suspension_remaining),
     };
     let healthy_for = Duration::from_nanos(report.healthy_for);
-    Body::Priority(PriorityReport { priority: report.priority, healthy_for, suspension })
+    Body::Priority(PriorityReport {
+        priority: report.priority,
+        healthy_for,
+        reached: report.reached,
+        suspension,
+    })
 }
 
 fn entry_id(term: u64, index: u64) -> EntryId {

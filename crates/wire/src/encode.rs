@@ -283,13 +283,14 @@ fn forward_reply(term: u64, body: forward_response::Body) -> Outgoing {
 }
 
 fn encode_priority(report: PriorityReport) -> forward_response::Body {
-    let PriorityReport { priority, healthy_for, suspension } = report;
+    let PriorityReport { priority, healthy_for, reached, suspension } = report;
     forward_response::Body::Priority(wire::Priority {
         priority,
         healthy_for: nanoseconds(healthy_for),
         suspension_term: suspension.term.value(),
         suspension_number: suspension.number,
         suspension_remaining: nanoseconds(suspension.remaining),
+        reached,
     })
 }
 

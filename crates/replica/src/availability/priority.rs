@@ -8,7 +8,8 @@
 //!
 //! A leader transfers its leadership only to a strictly higher priority, and only after it has led
 //! for [`STABLE_TIMEOUTS`] election timeouts. The target must have been healthy for the same time,
-//! must have caught up, and must reach a quorum.
+//! must have caught up, and must reach a quorum. It must also reach every voter that the leader
+//! reaches, because such a voter would otherwise be left without a leader.
 //!
 //! A member suffers a *setback* if it loses the leadership, or fails to take it over. Each further
 //! setback doubles the time for which it must be healthy. The other members record the setbacks,
@@ -22,7 +23,7 @@
 //!
 //! These rules only start ordinary transfers (thesis 3.10), so they cannot affect safety.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quorate_raft::{Index, Instant, NodeId, PeerView, Term};
@@ -47,6 +48,9 @@ const PAUSE_TIMEOUTS: u32 = 3;
 
 /// The number of reports per election timeout. A report is valid for one election timeout.
 const REPORTS_PER_TIMEOUT: u32 = 2;
+
+/// The time in which a reachable peer answers at least two probes, in election timeouts.
+const ANSWER_TIMEOUTS: u32 = 2;
 
 /// The fraction of an election timeout in which a successor must store the committed entries.
 /// Writes wait for that time during a transfer.
@@ -74,6 +78,8 @@ pub(crate) struct Priorities {
     tenure: Option<Tenure>,
     /// The reports of this term. A follower has only its leader's.
     peers: BTreeMap<NodeId, Reported>,
+    /// The peers' answers to the probes of this term.
+    answers: BTreeMap<NodeId, Answers>,
     /// The setbacks by member number, because a failing member may also lose its data directory.
     setbacks: BTreeMap<u64, Setbacks>,
     /// The target of the transfer that a priority has started.
@@ -100,16 +106,33 @@ struct Tenure {
 }
 
 /// The last report of a peer.
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 struct Reported {
     priority: u32,
     healthy_for: Duration,
+    /// The members that the peer reaches.
+    reached: BTreeSet<NodeId>,
     at: Instant,
     /// The commit index at the report's arrival. Under load, a distant peer never has the current
     /// one.
     commit_index: Index,
     /// The last time at which the peer had promptly stored the `commit_index` of a report.
     caught_up_at: Option<Instant>,
+}
+
+/// The arrival times of a peer's last two answers.
+#[derive(Clone, Copy, Debug)]
+struct Answers {
+    last_at: Instant,
+    previous_at: Option<Instant>,
+}
+
+impl Answers {
+    /// Returns whether the link works in both directions. One answer does not show that, because a
+    /// peer sends the same message without a probe when its lag ends.
+    fn are_recent(&self, now: Instant, election_timeout: Duration) -> bool {
+        self.previous_at.is_some_and(|at| now.since(at) < election_timeout * ANSWER_TIMEOUTS)
+    }
 }
 
 /// The recent setbacks of one member.
@@ -142,6 +165,7 @@ impl Priorities {
             polled_at: Instant::default(),
             tenure: None,
             peers: BTreeMap::new(),
+            answers: BTreeMap::new(),
             setbacks: BTreeMap::new(),
             target: None,
             suspension: Suspension::default(),
@@ -226,13 +250,24 @@ impl Priorities {
         self.target = Some(member);
     }
 
+    /// Records a peer's answer to a probe.
+    pub(crate) fn on_answer(&mut self, context: &Context<'_>, from: NodeId, term: Term) {
+        if term != context.raft.term() {
+            return;
+        }
+
+        let previous_at = self.answers.get(&from).map(|answers| answers.last_at);
+        self.answers.insert(from, Answers { last_at: context.now, previous_at });
+        self.answers.retain(|id, _| context.is_peer(*id));
+    }
+
     /// Handles [`Body::Priority`], and returns the reply of a leader.
     pub(crate) fn on_report(
         &mut self,
         context: &Context<'_>,
         from: NodeId,
         term: Term,
-        report: PriorityReport,
+        report: &PriorityReport,
     ) -> Option<Body> {
         let Context { now, election_timeout, raft, .. } = *context;
         if !context.is_peer(from) {
@@ -263,13 +298,15 @@ impl Priorities {
         {
             setbacks.unstable_at = now;
         }
-        Some(self.own_report(now, Duration::ZERO))
+        Some(self.own_report(context, Duration::ZERO))
     }
 
-    fn record(&mut self, context: &Context<'_>, from: NodeId, report: PriorityReport) {
+    fn record(&mut self, context: &Context<'_>, from: NodeId, report: &PriorityReport) {
+        let is_reached = |peer: &NodeId| report.reached.contains(&peer.value());
         let reported = Reported {
             priority: report.priority,
             healthy_for: report.healthy_for,
+            reached: context.raft.peers().filter(is_reached).collect(),
             at: context.now,
             commit_index: context.raft.commit_index(),
             caught_up_at: self.peers.get(&from).and_then(|earlier| earlier.caught_up_at),
@@ -346,6 +383,7 @@ impl Priorities {
 
         self.tenure = Some(Tenure { term, leader, since: now });
         self.peers.clear();
+        self.answers.clear();
         self.report.reset();
     }
 
@@ -395,17 +433,24 @@ impl Priorities {
             monitor.probe_peers(context, outbox);
         }
         self.report.start(now);
-        outbox.send(context, leader, self.own_report(now, healthy_for));
+        outbox.send(context, leader, self.own_report(context, healthy_for));
     }
 
     fn report_to_all(&mut self, context: &Context<'_>, outbox: &mut Outbox) {
         self.report.start(context.now);
-        outbox.broadcast(context, &self.own_report(context.now, Duration::ZERO));
+        outbox.broadcast(context, &self.own_report(context, Duration::ZERO));
     }
 
-    fn own_report(&self, now: Instant, healthy_for: Duration) -> Body {
-        let suspension = self.suspension(now);
-        Body::Priority(PriorityReport { priority: self.own, healthy_for, suspension })
+    fn own_report(&self, context: &Context<'_>, healthy_for: Duration) -> Body {
+        let mut reached = Vec::new();
+        for (peer, answers) in &self.answers {
+            if answers.are_recent(context.now, context.election_timeout) {
+                reached.push(peer.value());
+            }
+        }
+
+        let suspension = self.suspension(context.now);
+        Body::Priority(PriorityReport { priority: self.own, healthy_for, reached, suspension })
     }
 
     /// Records the peers that have promptly stored the entries that preceded their reports.
@@ -425,6 +470,7 @@ impl Priorities {
             self.own < reported.priority
                 && self.is_fit(context, peer, reported)
                 && !monitor.is_impaired(context, peer)
+                && !would_cut_off_voter(context, peer, reported)
         });
         let (&member, reported) =
             candidates.max_by_key(|(_, reported)| (reported.priority, reported.healthy_for))?;
@@ -457,4 +503,16 @@ impl Priorities {
 
         has_caught_up && is_stable && context.raft.membership().incoming.contains(&peer)
     }
+}
+
+/// Returns whether this leader reaches a voter that `target` does not reach.
+fn would_cut_off_voter(context: &Context<'_>, target: NodeId, reported: &Reported) -> bool {
+    // With a shorter time, a voter could return from a restart to a leader that it cannot reach.
+    let silence_max = context.election_timeout * STABLE_TIMEOUTS;
+
+    context.raft.peer_views().iter().any(|peer| {
+        let is_other_voter = peer.id != target && context.raft.membership().is_voter(peer.id);
+        let is_reached_by_leader = context.now.since(peer.heard_at) < silence_max;
+        is_other_voter && is_reached_by_leader && !reported.reached.contains(&peer.id)
+    })
 }

@@ -193,13 +193,16 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
             }
             Body::ProposalsRejected { reason } => self.on_rejected(now, header, reason),
             Body::Lag { lag, wants_reply } => {
+                if !wants_reply {
+                    self.priorities.on_answer(&context, from, term);
+                }
                 let reply = self.monitor.on_lag(&context, from, lag, wants_reply);
                 if let Some(reply) = reply {
                     self.outbox.send(&context, from, reply);
                 }
             }
             Body::Priority(report) => {
-                let reply = self.priorities.on_report(&context, from, term, report);
+                let reply = self.priorities.on_report(&context, from, term, &report);
                 if let Some(reply) = reply {
                     self.outbox.send(&context, from, reply);
                 }

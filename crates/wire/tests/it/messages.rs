@@ -66,7 +66,8 @@ impl Random {
         let remaining = Duration::from_nanos(self.number());
         let suspension = Suspension { term: self.term(), number: self.number(), remaining };
         let healthy_for = Duration::from_nanos(self.number());
-        PriorityReport { priority: self.byte().into(), healthy_for, suspension }
+        let reached = (0..self.below(4)).map(|_| self.number()).collect();
+        PriorityReport { priority: self.byte().into(), healthy_for, reached, suspension }
     }
 
     /// Returns a block of up to four entries, each with up to `body_bytes_max` bytes.

@@ -426,6 +426,7 @@ impl<W: Workload> World<W> {
             self.marks.hit(Mark::CutOff);
             return;
         }
+        self.network.on_arrival(from, to, message.term);
 
         if connection.is_none() && message.term < self.safety.seen[to].term {
             self.marks.hit(Mark::ReplayedTerm);

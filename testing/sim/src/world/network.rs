@@ -7,7 +7,7 @@
 //! Each link has a data connection and a control connection. On a slow link, they share a limited
 //! bandwidth. Large messages queue on the data connection, and small control messages bypass them.
 
-use quorate_raft::{Message, NodeId};
+use quorate_raft::{Message, NodeId, Term};
 use quorate_replica::{Body, ConnectionClass, PeerMessage};
 
 use crate::runner::{Mark, Marks};
@@ -55,6 +55,8 @@ struct Link {
     /// True if faults no longer affect the link.
     is_healed: bool,
     latency: Time,
+    /// The highest term of a message that has arrived.
+    arrived_term: Term,
 }
 
 /// One of the two connections on a link.
@@ -129,6 +131,7 @@ impl Network {
             connection: 0,
             is_healed: false,
             latency,
+            arrived_term: Term::ZERO,
         };
         let links = (0..settings.all() * settings.all())
             .map(|_| link(if settings.even { latency } else { latency + random.below(latency) }))
@@ -242,6 +245,17 @@ impl Network {
     pub(crate) fn arrives(&self, from: usize, to: usize, connection: Option<u32>) -> bool {
         let link = &self.links[from * self.members + to];
         connection.map_or(link.cuts == 0, |connection| connection == link.connection)
+    }
+
+    /// Records the arrival of a message of `term`.
+    pub(crate) fn on_arrival(&mut self, from: usize, to: usize, term: Term) {
+        let link = self.link(from, to);
+        link.arrived_term = link.arrived_term.max(term);
+    }
+
+    /// Returns whether a message of `term` or a later one has arrived over a link.
+    pub(crate) fn has_delivered(&self, from: usize, to: usize, term: Term) -> bool {
+        term <= self.links[from * self.members + to].arrived_term
     }
 
     /// Sends a message and appends the resulting deliveries to `deliveries`.

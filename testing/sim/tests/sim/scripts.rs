@@ -67,6 +67,7 @@ scripts! {
     members_are_upgraded_and_rolled_back = "rollback",
     the_leader_finalizes_after_the_delay = "upgrade-delay",
     the_preferred_member_leads_after_the_faults = "priorities",
+    a_priority_cuts_off_no_voter = "priority-with-cut-link",
     a_healthy_leader_keeps_its_leadership_on_slow_links = "slow-links",
 }
 

@@ -14,12 +14,22 @@ fn with(leader_priority: u32) -> Setup {
 }
 
 fn report(priority: u32, healthy_for: Duration) -> Body {
-    Body::Priority(PriorityReport { priority, healthy_for, suspension: Suspension::default() })
+    report_reaching(priority, healthy_for, vec![1, 2, 3])
+}
+
+fn report_reaching(priority: u32, healthy_for: Duration, reached: Vec<u64>) -> Body {
+    let suspension = Suspension::default();
+    Body::Priority(PriorityReport { priority, healthy_for, reached, suspension })
 }
 
 fn suspension(number: u64, remaining: Duration) -> Body {
     let suspension = Suspension { term: Term::new(1), number, remaining };
-    Body::Priority(PriorityReport { priority: 0, healthy_for: Duration::ZERO, suspension })
+    Body::Priority(PriorityReport {
+        priority: 0,
+        healthy_for: Duration::ZERO,
+        reached: Vec::new(),
+        suspension,
+    })
 }
 
 fn leader(priority: u32) -> Member {
@@ -83,6 +93,46 @@ fn a_preferred_member_must_have_caught_up() {
 
     member.acknowledge(&[2]);
     assert_eq!(member.until_transfer(0, &[(2, report(1, LONG))]), Some((2, 0)));
+}
+
+#[test]
+fn a_preferred_member_must_reach_each_voter_that_the_leader_reaches() {
+    let mut member = leader(0);
+    let partial = (2, report_reaching(9, LONG, vec![1]));
+    assert_eq!(member.until_transfer(3000, std::slice::from_ref(&partial)), None);
+
+    // The highest priority does not block a lower one.
+    assert_eq!(member.until_transfer(0, &[partial, (3, report(1, LONG))]), Some((3, 0)));
+}
+
+#[test]
+fn a_voter_that_is_down_delays_a_transfer_only_for_the_stable_time() {
+    let mut member = leader(0);
+    let reports = [(2, report_reaching(1, LONG, vec![1]))];
+    assert_eq!(member.until_transfer(2000, &reports), None);
+
+    member.responsive = vec![2];
+    assert_eq!(member.until_transfer(900, &reports), None);
+    assert!(matches!(member.until_transfer(100, &reports), Some((2, _))));
+}
+
+#[test]
+fn a_follower_reaches_only_the_peers_that_keep_answering_it() {
+    let mut member = Member::follower(with(1));
+    let mut reached_after = |rounds, lag, wants_reply| {
+        for _ in 0..rounds {
+            member.receive(3, Body::Lag { lag, wants_reply });
+            member.wait(50);
+        }
+        member.reports().pop().expect("the member reports").1.reached
+    };
+
+    // A peer that receives nothing still announces its lag, and the end of that lag.
+    assert!(reached_after(5, LONG, true).is_empty());
+    assert!(reached_after(1, Duration::ZERO, false).is_empty());
+
+    assert_eq!(reached_after(5, LONG, false), [3], "a lagging peer needs a leader too");
+    assert!(reached_after(5, LONG, true).is_empty());
 }
 
 #[test]

@@ -3,6 +3,8 @@
 //! The leadership must reach a voter with the highest priority, through one election per step. It
 //! must then stay there, and the members must stop reporting their priorities.
 
+use std::time::Duration;
+
 use quorate_raft::NodeId;
 
 use super::Stage;
@@ -88,6 +90,32 @@ impl<W: Workload> World<W> {
             leader + 1,
             target + 1
         );
+        self.check_reach(leader, target);
+    }
+
+    /// Checks that `target` has heard from each voter that answers `leader`. The network may delay
+    /// a report for a whole term, so any message of that term suffices.
+    fn check_reach(&self, leader: usize, target: usize) {
+        let Some(replica) = &self.members[leader].replica else { return };
+        let raft = replica.raft();
+        let timeout = Duration::from_micros(self.schedule.settings.election_timeout);
+
+        for peer in raft.peer_views() {
+            let voter = slot_of(peer.id.value());
+            let answers_leader = self.local(leader).since(peer.heard_at) < timeout;
+            if voter == target || !answers_leader || !raft.membership().is_voter(peer.id) {
+                continue;
+            }
+
+            ensure!(
+                self.network.has_delivered(voter, target, raft.term()),
+                Priority,
+                "member {} prefers member {}, which would cut off voter {}",
+                leader + 1,
+                target + 1,
+                voter + 1
+            );
+        }
     }
 
     /// Returns whether an operator's transfer still suspends the priorities at a member.
