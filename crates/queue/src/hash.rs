@@ -110,6 +110,8 @@ pub(crate) enum Change {
     Settings = 12,
     Tick = 13,
     AgeMark = 14,
+    /// A topic has left out some message IDs.
+    SkippedIds = 15,
 }
 
 #[cfg(test)]

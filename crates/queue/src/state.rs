@@ -194,6 +194,14 @@ impl State {
         &mut self.topics.get_mut(&created).expect(EXISTS).data
     }
 
+    /// Implements [`crate::Topics::skip_ids`].
+    pub(crate) fn skip_ids(&mut self, count_after: impl Fn(u64) -> u64) {
+        for Topic { data, .. } in self.topics.values_mut() {
+            data.next_id += count_after(data.next_id - 1);
+            self.counters.hash.change(Change::SkippedIds, &[data.created, data.next_id]);
+        }
+    }
+
     /// Adds a topic without messages. Its name and creation number must be unused.
     pub(crate) fn add_topic(&mut self, data: TopicData) -> &mut Topic {
         if data.settings.max_age_ms > 0 {

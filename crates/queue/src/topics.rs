@@ -197,6 +197,12 @@ impl Topics {
         counters.hash.skip_deliveries(count);
     }
 
+    /// Leaves out message IDs in each topic. `count_after` receives the topic's last ID, and
+    /// returns their number. Use this after a restore, because clients know IDs of lost messages.
+    pub fn skip_ids(&mut self, count_after: impl Fn(u64) -> u64) {
+        self.shared.write().skip_ids(count_after);
+    }
+
     /// Returns a read handle for use on other threads.
     #[must_use]
     pub fn reader(&self) -> Reader {

@@ -49,7 +49,10 @@ pub(crate) fn apply_bump(bump: BumpRevision, store: &mut Store, topics: &mut Top
 
     // Only an explicit bump of an earlier restore can have left no room, and it was large enough.
     store.advance(distance(store.status().revision)).ok();
-    topics.skip_deliveries(distance(topics.last_delivery().cast_signed()).cast_unsigned());
+
+    let count_after = |last: u64| distance(last.cast_signed()).cast_unsigned();
+    topics.skip_deliveries(count_after(topics.last_delivery()));
+    topics.skip_ids(count_after);
 }
 
 #[cfg(test)]
