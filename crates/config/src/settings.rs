@@ -116,6 +116,11 @@ pub struct Settings {
           require_equals = true, default_missing_value = "true")]
     pub accept_data_loss: Option<bool>,
 
+    /// With --force-new-cluster: 0 keeps the revision and the history, which is safe only if this
+    /// member has all writes. By default, the revision jumps ahead, as after a restore
+    #[arg(long, value_name = "0", env = "QUORATE_BUMP_REVISION")]
+    pub bump_revision: Option<u64>,
+
     /// Start a restored data directory even if --initial-cluster lists members that the restore
     /// lacks
     #[arg(long, value_name = "BOOL", env = "QUORATE_KEEP_RESTORED_MEMBERS", num_args = 0..=1,

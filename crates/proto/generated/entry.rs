@@ -400,12 +400,15 @@ pub struct TrimSessions {
     #[prost(uint64, required, tag = "1")]
     pub bytes_max: u64,
 }
-/// Raises the revision and the delivery numbers of a restored cluster. Only the first one counts.
+/// Raises the revision, the delivery numbers and the message IDs of a restored or forced cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BumpRevision {
-    /// The number that both should reach, or 0 if the proposer's time is absurd.
+    /// The number that they should reach, or 0 if the proposer's time is absurd.
     #[prost(int64, required, tag = "1")]
     pub floor: i64,
+    /// True if this begins a forced cluster. Otherwise only the first one after a restore counts.
+    #[prost(bool, required, tag = "2")]
+    pub is_forced: bool,
 }
 /// Records a member's settings for the continuous backup.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

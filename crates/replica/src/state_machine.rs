@@ -61,6 +61,15 @@ pub trait RawStateMachine {
     /// the first call, the version is [`Version::FIRST`].
     fn set_version(&mut self, _version: Version) {}
 
+    /// Returns the command with which a forced cluster begins, if it needs one. Such a cluster may
+    /// lack commands whose replies clients have seen.
+    ///
+    /// The command is written atomically with the new membership, and all members apply it like any
+    /// other. It may therefore depend on a clock. This is called before the log is replayed.
+    fn fork_command(&self) -> Option<Bytes> {
+        None
+    }
+
     /// Frees the state before a peer's snapshot replaces it, so that the member never holds two
     /// states. Returns whether it did. The default implementation keeps the state.
     ///

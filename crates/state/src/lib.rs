@@ -43,7 +43,9 @@ pub use growth::{REQUEST_BYTES_MAX, can_copy, can_grant, cost_of_txn};
 pub use machine::{Attributes, Changes, ServerState};
 pub use quorate_proto::entry::entry::Operation;
 pub use quorate_proto::entry::reply::Response;
-pub use recovery::{Backups, Lineage, REVISION_BUMP, REVISION_FLOOR_MAX, Span, bump_at};
+pub use recovery::{
+    Backups, Lineage, REVISION_BUMP, REVISION_FLOOR_MAX, Span, bump_at, forced_bump_at,
+};
 pub use tasks::Ticker;
 pub use time::Times;
 

@@ -565,9 +565,17 @@ impl Data {
         DONE
     }
 
-    /// Raises the numbers of a restored state. Each member proposes this, and the first one wins.
+    /// Raises the numbers of a restored or forced cluster, once.
     fn bump_revision(&mut self, bump: BumpRevision) -> Response {
-        if self.awaits_bump {
+        let is_due = if bump.is_forced {
+            // A restored state waits for its own bump, whose floor also covers the archives.
+            !self.awaits_bump
+        } else {
+            // Each restored member proposes a bump, and the first one wins.
+            self.awaits_bump
+        };
+
+        if is_due {
             self.awaits_bump = false;
             apply_bump(bump, &mut self.store, &mut self.topics);
         }

@@ -116,6 +116,25 @@ pub(super) fn check_restore(settings: &Settings) -> Result<(), Problem> {
     Ok(())
 }
 
+/// Rejects a `--bump-revision` that only `snapshot restore` would honour.
+pub(super) fn check_bump(settings: &Settings, is_first_start: bool) -> Result<(), Problem> {
+    let Some(bump) = settings.bump_revision else { return Ok(()) };
+
+    if bump != 0 {
+        let cause = format!("--bump-revision is {bump}, but a member accepts only 0");
+        let remedy = "remove it; --force-new-cluster then raises the revision by itself";
+        return Err(Problem::new("bump-revision", cause, remedy));
+    }
+
+    if is_first_start && settings.initial_restore.is_some() {
+        let cause = "--bump-revision has no effect on --initial-restore";
+        let remedy = "remove it, or use 'quorate snapshot restore --bump-revision 0'";
+        return Err(Problem::new("bump-revision", cause, remedy));
+    }
+
+    Ok(())
+}
+
 /// Returns the `--initial-cluster` of a cluster with one member.
 fn only_member(name: &str, peer_urls: &[String]) -> String {
     let pairs: Vec<_> = peer_urls.iter().map(|url| format!("{name}={url}")).collect();

@@ -22,7 +22,7 @@ use quorate_node::{SnapshotPolicy, UpgradePolicy};
 use quorate_server::{AuthConfig, AutoCompaction, Scope, ServerConfig, WebAccess};
 use quorate_tls::TlsConfig;
 
-use self::cluster::{Identity, check_first_start, check_restore, join_urls};
+use self::cluster::{Identity, check_bump, check_first_start, check_restore, join_urls};
 use self::data_dir::Directories;
 pub use self::history::{CompactionMode, Retention};
 pub(crate) use self::limits::REQUEST_BYTES;
@@ -90,6 +90,7 @@ impl Plan {
 
         let join_urls = problems.check(join_urls(settings)).unwrap_or_default();
         problems.check(check_restore(settings));
+        problems.check(check_bump(settings, is_first_start));
         let tuning = Tuning::check(settings, problems);
 
         // The URLs decide which TLS settings apply.
@@ -245,6 +246,7 @@ fn server_config(
         rejoin_urls: Vec::new(),
         force_new_cluster: settings.force_new_cluster.unwrap_or(false),
         accept_data_loss: settings.accept_data_loss.unwrap_or(false),
+        keeps_revision: settings.bump_revision == Some(0),
         keep_restored_members: settings.keep_restored_members.unwrap_or(false),
         timing: tuning.timers.timing,
         lease: tuning.timers.lease,

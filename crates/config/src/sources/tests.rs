@@ -166,6 +166,8 @@ fn a_join_contradicts_a_founding() {
         ("--join http://a:1 --initial-cluster-state new", "starts a new one"),
         ("--join http://a:1 --initial-restore file", "starts a new one"),
         ("--initial-restore-at 7", "set --initial-restore too"),
+        ("--bump-revision 7", "accepts only 0"),
+        ("--bump-revision 0 --initial-restore file", "no effect on --initial-restore"),
     ] {
         let error = plan(flags).unwrap_err().to_string();
         assert!(error.contains(expected), "{flags}: {error}");

@@ -243,6 +243,8 @@ fn listen_addresses(config: &ServerConfig) -> Vec<ListenAddress> {
 fn warn_of_risky_settings(config: &ServerConfig) {
     if config.force_new_cluster {
         tracing::warn!("started with --force-new-cluster: remove this flag before the next start");
+    } else if config.keeps_revision {
+        tracing::warn!("--bump-revision has no effect without --force-new-cluster; remove it");
     }
 
     if let Some(url) = config.advertise_client_urls.iter().find(|url| has_wildcard_host(url)) {

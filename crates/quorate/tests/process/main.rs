@@ -4,4 +4,5 @@
 mod crashes;
 mod dev;
 mod escapes;
+mod forced_cluster;
 mod signals;

@@ -10,7 +10,9 @@
 //!
 //! **Invariants**
 //! - The entry is durable before any request is served. After a crash, the log is either unchanged
-//!   or ends with the entry.
+//!   or has the entry.
+//! - The state machine's [first command](RawStateMachine::fork_command) is in the same block, so
+//!   the log has it exactly once for each fork.
 //! - The former members are recorded as removed.
 //! - A marker file prevents the operation from being repeated while the flag stays set. Otherwise
 //!   each restart would remove the members added since. A start without the flag deletes the
@@ -18,6 +20,7 @@
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
 use quorate_log::{BlockBuilder, Disk, EntryKind, prune_deltas};
 use quorate_raft::{HardState, Index, Membership, Run};
 
@@ -28,6 +31,7 @@ use crate::marker::{self, LOST_ENTRIES, SUPERSEDED};
 use crate::membership::{Fork, Members};
 use crate::notice::Notice;
 use crate::startup::{OpenLog, sync};
+use crate::state_machine::RawStateMachine;
 use crate::version::Version;
 
 /// The name of the marker file.
@@ -44,6 +48,7 @@ pub(super) fn apply_flag<D: Disk>(
     open: &mut OpenLog<D>,
     setup: &Setup,
     supported: Version,
+    machine: &impl RawStateMachine,
 ) -> Result<Option<Notice>, OpenError> {
     if !setup.force_new_cluster {
         marker::remove(disk, NAME)?;
@@ -61,13 +66,14 @@ pub(super) fn apply_flag<D: Disk>(
     if marker::exists(disk, NAME)? {
         return Ok(Some(Notice::NewClusterAlreadyForced));
     }
-    force_new_cluster(disk, open, setup).map(Some)
+    force_new_cluster(disk, open, setup, machine.fork_command()).map(Some)
 }
 
 fn force_new_cluster<D: Disk>(
     disk: &D,
     open: &mut OpenLog<D>,
     setup: &Setup,
+    command: Option<Bytes>,
 ) -> Result<Notice, OpenError> {
     let own = setup.raft.id;
     let current = open.members();
@@ -83,7 +89,7 @@ fn force_new_cluster<D: Disk>(
     let term = open.recovered.hard_state.term;
     let fork = match current.fork {
         Some(fork) if open.log.term_at(fork.index) == Some(term) => fork,
-        Some(_) | None => append_fork(open, setup)?,
+        Some(_) | None => append_fork(open, setup, command)?,
     };
 
     // Until the fork is durable, these markers must keep the member out of its old cluster.
@@ -93,8 +99,12 @@ fn force_new_cluster<D: Disk>(
     Ok(Notice::NewClusterForced { removed, last: open.log.last(), cluster: fork.cluster })
 }
 
-/// Durably appends the membership that has only this member, and a new cluster id.
-fn append_fork<D: Disk>(open: &mut OpenLog<D>, setup: &Setup) -> Result<Fork, OpenError> {
+/// Durably appends the membership that has only this member and a new cluster id, and `command`.
+fn append_fork<D: Disk>(
+    open: &mut OpenLog<D>,
+    setup: &Setup,
+    command: Option<Bytes>,
+) -> Result<Fork, OpenError> {
     let own = setup.raft.id;
     let term = open.recovered.hard_state.term.next();
     let index = open.log.last().index.next();
@@ -109,6 +119,11 @@ fn append_fork<D: Disk>(open: &mut OpenLog<D>, setup: &Setup) -> Result<Fork, Op
     if open.members().is_restored() {
         // The membership is the founding entry, and a second entry ends the founding.
         builder.push(EntryKind::NoOp, 0, 0, &[]);
+    }
+    if let Some(command) = command {
+        // Under this member's incarnation, the command would be mistaken for a client's proposal.
+        // The cluster id is just as unique.
+        builder.push(EntryKind::Command, fork.cluster, 1, &command);
     }
     let block = builder.finish(index, term);
 

@@ -124,7 +124,7 @@ pub(crate) fn start<D: Disk, M: RawStateMachine>(
 
     // Forcing a cluster cannot be undone, so it follows the check that the state is complete.
     let Found { mut log, start, needs_pruning } = found;
-    let forced = force_new_cluster::apply_flag(&disk, &mut log, setup, supported)?;
+    let forced = force_new_cluster::apply_flag(&disk, &mut log, setup, supported, &machine)?;
     notices.extend(forced);
 
     let election_timeout = setup.raft.election_timeout_min;

@@ -12,15 +12,26 @@ use quorate_replica::{
 
 use crate::{IDENTITY, options, setup};
 
-/// A state machine that tracks the number of applied commands.
-#[derive(Debug, Default)]
-struct Count(usize);
+const FORK_COMMAND: &[u8] = b"fork";
+
+/// A state machine that counts the applied commands.
+#[derive(Debug, Default, PartialEq, Eq)]
+struct Count {
+    ordinary: usize,
+    forks: usize,
+}
 
 impl RawStateMachine for Count {
     type Reply = ();
 
     fn apply(&mut self, commands: &[Command], _: &mut Vec<()>) {
-        self.0 += commands.len();
+        let forks = commands.iter().filter(|command| command.body == FORK_COMMAND).count();
+        self.forks += forks;
+        self.ordinary += commands.len() - forks;
+    }
+
+    fn fork_command(&self) -> Option<Bytes> {
+        Some(FORK_COMMAND.into())
     }
 
     fn snapshot(&self) -> WriteSnapshot {
@@ -99,7 +110,7 @@ fn a_forced_cluster_keeps_all_entries() {
     let (mut replica, notices) = open(&disk, true).expect("there is data");
     let is_reported = |notice: &Notice| {
         matches!(notice, Notice::NewClusterForced { removed, last, .. }
-        if *removed == [2, 3].map(id) && *last == EntryId::new(Term::new(4), Index::new(21)))
+        if *removed == [2, 3].map(id) && *last == EntryId::new(Term::new(4), Index::new(22)))
     };
     assert!(notices.iter().any(is_reported), "{notices:?}");
     // The member votes for itself in the new term 4, because the old leader may have written a
@@ -116,7 +127,7 @@ fn a_forced_cluster_keeps_all_entries() {
         assert_eq!(replica.cluster(), cluster);
         assert_eq!(replica.members().cluster(IDENTITY.cluster), cluster, "new members get this id");
         run(&mut replica);
-        assert_eq!(replica.machine().unwrap().0, 20);
+        assert_eq!(replica.machine(), Some(&Count { ordinary: 20, forks: 1 }));
     }
 }
 
@@ -166,7 +177,7 @@ fn the_flag_takes_effect_only_once() {
     let disk = one_of_three();
     drop(open(&disk, true).expect("there is data"));
     let (replica, _) = open(&disk, true).expect("there is data");
-    assert_eq!(replica.status().last.index, Index::new(21));
+    assert_eq!(replica.status().last.index, Index::new(22));
     drop(replica);
     let with_four = Membership::of_voters([1, 4].map(id));
     append(&disk, 5, 1, Some(&with_four.clone().into()));
@@ -209,13 +220,13 @@ fn a_snapshot_without_log_entries_is_enough() {
     let body: WriteSnapshot = Box::new(|_| Ok(()));
     bootstrap(&disk, IDENTITY, options(), three().into(), last_included, body).expect("it works");
     let (mut replica, _) = open(&disk, true).expect("there is data");
-    assert_eq!(replica.status().last, EntryId::new(Term::new(3), Index::new(10)));
+    assert_eq!(replica.status().last, EntryId::new(Term::new(3), Index::new(11)));
     run(&mut replica);
     assert_eq!(replica.members_applied().removed, [2, 3].map(id));
 }
 
 /// After a power failure at any point, the membership is either the old or the new one. A second
-/// attempt succeeds.
+/// attempt succeeds. With or without it, a forced cluster applies its first command once.
 #[test]
 fn a_crash_on_the_way_is_harmless() {
     let mut seen = [false; 2];
@@ -233,10 +244,14 @@ fn a_crash_on_the_way_is_harmless() {
             let is_other = replica.cluster() != IDENTITY.cluster;
             assert_eq!(is_forced, is_other, "cut {cut}, seed {seed}: the id goes with the members");
             seen[usize::from(is_forced)] = true;
-            let (mut replica, _) = open(&again, true).expect("the log is intact");
-            assert_eq!(replica.raft().membership(), &sole_voter());
-            run(&mut replica);
-            assert_eq!(replica.machine().unwrap().0, 20, "cut {cut}, seed {seed}");
+
+            let (repeated, _) = open(&again, true).expect("the log is intact");
+            assert_eq!(repeated.raft().membership(), &sole_voter());
+            for mut forced in is_forced.then_some(replica).into_iter().chain([repeated]) {
+                run(&mut forced);
+                let expected = Count { ordinary: 20, forks: 1 };
+                assert_eq!(forced.machine(), Some(&expected), "cut {cut}, seed {seed}");
+            }
         }
         if is_done {
             break;

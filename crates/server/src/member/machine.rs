@@ -5,13 +5,13 @@ use std::io::{self, Read};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use bytes::Bytes;
 use quorate_replica::{
     Checkpoint, Command, DeltaReader, Failure, RawStateMachine, ValueFile, Version, WriteSnapshot,
 };
-use quorate_state::{Backups, Changes, Reply, ServerState};
+use quorate_state::{Backups, Changes, Entry, Principal, Reply, ServerState, forced_bump_at};
 use tokio::sync::{Notify, watch};
 
 use super::quota::Quota;
@@ -37,10 +37,12 @@ pub(crate) struct MeasuredState {
     /// True while compacted versions are being freed.
     pub(crate) is_freeing: watch::Sender<bool>,
     pub(crate) compaction: CompactionTimer,
+    /// True if a forced cluster continues with the numbers of its survivor.
+    pub(crate) keeps_revision: bool,
 }
 
 impl MeasuredState {
-    pub(crate) fn new(state: ServerState, quota: Quota) -> Self {
+    pub(crate) fn new(state: ServerState, quota: Quota, keeps_revision: bool) -> Self {
         Self {
             state,
             quota: Arc::new(quota),
@@ -50,6 +52,7 @@ impl MeasuredState {
             timers_changed: Arc::default(),
             is_freeing: watch::Sender::default(),
             compaction: CompactionTimer::default(),
+            keeps_revision,
         }
     }
 
@@ -88,6 +91,21 @@ impl RawStateMachine for MeasuredState {
     fn set_version(&mut self, version: Version) {
         self.state.set_version(version);
         self.quota.record(&self.state);
+    }
+
+    fn fork_command(&self) -> Option<Bytes> {
+        if self.keeps_revision {
+            return None;
+        }
+
+        // A forced cluster has only this member, so this clock is the cluster's time.
+        let time = UNIX_EPOCH.elapsed().unwrap_or_default();
+        let entry = Entry {
+            principal: Principal::System,
+            time: Some(time.as_secs()),
+            ..Entry::new(forced_bump_at(time))
+        };
+        Some(entry.encode())
     }
 
     fn is_short(&self, command: &Bytes) -> bool {

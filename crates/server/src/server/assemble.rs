@@ -131,7 +131,8 @@ impl EmptyState {
         let attributes = Attributes::default();
         let state =
             ServerState::new(store, topics, auth, attributes.clone()).with_loader(load_store);
-        let machine = MeasuredState::new(state, Quota::new(config.quota_bytes, capacity));
+        let quota = Quota::new(config.quota_bytes, capacity);
+        let machine = MeasuredState::new(state, quota, config.keeps_revision);
 
         let data = LocalData {
             reader,

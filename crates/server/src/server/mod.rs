@@ -71,6 +71,8 @@ pub struct ServerConfig {
     pub force_new_cluster: bool,
     /// True to force a new cluster even if a reachable member has a newer log.
     pub accept_data_loss: bool,
+    /// True to force a new cluster without raising the revision and the numbers of the topics.
+    pub keeps_revision: bool,
     /// True to start a restored data directory even if `cluster` has members that it lacks.
     pub keep_restored_members: bool,
     /// The data directory, which is created if missing.

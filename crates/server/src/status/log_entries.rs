@@ -87,7 +87,7 @@ fn describe_command(body: &Bytes) -> Option<String> {
         Operation::PauseWrites(_) => "delay large writes while a member frees memory".into(),
         Operation::BackupSettings(_) => "record a member's backup settings".into(),
         Operation::BackupProgress(_) => "record the progress of the backup".into(),
-        Operation::BumpRevision(_) => "raise the revision after a restore".into(),
+        Operation::BumpRevision(_) => "raise the revision after a recovery".into(),
     };
 
     Some(description)

@@ -1,4 +1,4 @@
-//! The revision with which a restored cluster begins.
+//! The revision with which a restored or forced cluster begins.
 //!
 //! Clients have seen revisions and delivery numbers that the backup lacks, also those of earlier
 //! restores. No file knows these numbers, but the clock bounds them: a restored cluster begins at
@@ -8,6 +8,9 @@
 //! revisions. The restore then treats the clock as if it were ahead by whole periods.
 //!
 //! The first leader's log decides that number, so hosts may restore the backup at different times.
+//!
+//! The survivor of a forced cluster may lack writes, like a backup. It needs no agreement with
+//! other members, so its bump is written together with the new membership.
 
 use std::time::Duration;
 
@@ -40,7 +43,13 @@ pub fn bump_at(time: Duration, revision_max: Option<i64>) -> BumpRevision {
     // same archives. With whole periods, the floor still rises with the clock.
     let revision_max = revision_max.unwrap_or(-1).min(REVISION_FLOOR_MAX);
     let periods = if revision_max < by_clock { 0 } else { (revision_max - by_clock) / PERIOD + 1 };
-    BumpRevision { floor: by_clock + periods * PERIOD }
+    BumpRevision { floor: by_clock + periods * PERIOD, is_forced: false }
+}
+
+/// Returns the bump for a cluster that is forced at a time since 1970.
+#[must_use]
+pub fn forced_bump_at(time: Duration) -> BumpRevision {
+    BumpRevision { is_forced: true, ..bump_at(time, None) }
 }
 
 pub(crate) fn apply_bump(bump: BumpRevision, store: &mut Store, topics: &mut Topics) {

@@ -6,5 +6,5 @@ mod lineage;
 
 pub use self::backups::Backups;
 pub(crate) use self::bump::apply_bump;
-pub use self::bump::{REVISION_BUMP, REVISION_FLOOR_MAX, bump_at};
+pub use self::bump::{REVISION_BUMP, REVISION_FLOOR_MAX, bump_at, forced_bump_at};
 pub use self::lineage::{Lineage, Span};

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use proptest::prelude::*;
 use quorate_auth::{Command as Users, PasswordHash};
 use quorate_proto::entry::{
-    ClearAlarm, LeasedTxn, NewLease, PauseWrites, RaiseAlarm, TrimSessions,
+    BumpRevision, ClearAlarm, LeasedTxn, NewLease, PauseWrites, RaiseAlarm, TrimSessions,
 };
 use quorate_proto::etcdserverpb::request_op::Request::{RequestPut, RequestRange, RequestTxn};
 use quorate_proto::etcdserverpb::{
@@ -363,13 +363,34 @@ fn a_restored_state_is_bumped_once_even_after_a_snapshot() {
     assert_ne!(state.digest(), ServerState::default().digest());
 
     let mut state = restored(&state);
-    let bump = |floor| plain(quorate_proto::entry::BumpRevision { floor });
-    apply(&mut state, &[bump(500), bump(900)]);
+    let bump = |floor, is_forced| plain(BumpRevision { floor, is_forced });
+    apply(&mut state, &[bump(300, true), bump(500, false), bump(900, false)]);
 
     let state = restored(&state);
     assert!(!state.awaits_bump());
     assert_eq!(state.store().status().revision, 500);
     assert_eq!(state.topics().last_delivery(), 500);
+}
+
+#[test]
+fn a_restore_and_a_forced_cluster_raise_all_future_numbers() {
+    for is_forced in [false, true] {
+        let mut state = with_messages(vec!["old".into()]);
+        if !is_forced {
+            state.await_bump();
+        }
+        let append = AppendRequest { topic: "t".into(), messages: vec!["new".into()], delay_ms: 0 };
+        apply(&mut state, &[plain(BumpRevision { floor: 500, is_forced }), plain(append)]);
+
+        let mut state = restored(&state);
+        assert_eq!(state.store().status().revision, 500);
+        assert_eq!(state.store().status().compacted, 500);
+
+        let reply = apply(&mut state, &[plain(take(2, 1000))]).remove(0);
+        let Ok(Response::Take(taken)) = reply else { panic!("{reply:?}") };
+        let numbers = taken.messages.iter().map(|message| (message.id, message.delivery));
+        assert_eq!(Vec::from_iter(numbers), [(1, 501), (501, 502)]);
+    }
 }
 
 #[test]

@@ -101,7 +101,7 @@ fn basic_entries() -> Vec<(Entry, &'static str)> {
             Entry::new(BackupProgress { term: 7, ..Default::default() }),
             "8a031e 0807 121a 090000000000000000 110000000000000000 1800 2000 2800 3800",
         ),
-        (Entry::new(BumpRevision { floor: 7 }), "920302 0807"),
+        (Entry::new(BumpRevision { floor: 7, is_forced: true }), "920304 0807 1001"),
     ]
 }
 

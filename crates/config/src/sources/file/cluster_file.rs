@@ -57,7 +57,7 @@ const TIMING_KEYS: [&str; 5] = [
 ];
 
 /// The keys that are not allowed in `[settings]`, because another section or a flag sets them.
-const RESERVED_KEYS: [&str; 18] = [
+const RESERVED_KEYS: [&str; 19] = [
     "name",
     "listen-client-urls",
     "listen-peer-urls",
@@ -76,6 +76,7 @@ const RESERVED_KEYS: [&str; 18] = [
     "join",
     "force-new-cluster",
     "accept-data-loss",
+    "bump-revision",
 ];
 
 /// A parsed cluster file.
