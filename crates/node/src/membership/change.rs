@@ -1,8 +1,8 @@
 //! Membership changes as users request them.
 //!
 //! The leader computes each change from its current membership, so concurrent changes never undo
-//! each other: the second one waits or is rejected. The log records whether a learner should become
-//! a voter, so any leader can promote it once it has caught up.
+//! each other: the second one waits. The log records whether a learner should become a voter,
+//! so any leader can promote it once it has caught up.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -76,8 +76,8 @@ pub enum ChangeErrorKind {
     NotReady,
     /// The leader cannot reach a quorum of the new membership.
     Unreachable,
-    /// Another change is in progress.
-    InProgress,
+    /// The membership is no longer the one that [`Change::Set`] expects.
+    Outdated,
     /// There are too many members.
     TooMany,
     /// The change is invalid.
@@ -103,7 +103,7 @@ const KINDS: [ChangeErrorKind; 15] = [
     ChangeErrorKind::NotALearner,
     ChangeErrorKind::NotReady,
     ChangeErrorKind::Unreachable,
-    ChangeErrorKind::InProgress,
+    ChangeErrorKind::Outdated,
     ChangeErrorKind::TooMany,
     ChangeErrorKind::Invalid,
     ChangeErrorKind::NotLeader,
@@ -176,10 +176,13 @@ impl From<ChangeRejected> for ChangeError {
 
 fn kind_of_core_error(error: &CoreError) -> ChangeErrorKind {
     match error {
+        // `RawNode::change` retries these. A change in progress may be the leader's own, such as a
+        // promotion, whose end the caller cannot observe.
         CoreError::NotLeader { .. }
+        | CoreError::InProgress { .. }
         | CoreError::Transferring { .. }
         | CoreError::TermNotCommitted => ChangeErrorKind::NotLeader,
-        CoreError::InProgress { .. } | CoreError::Unexpected { .. } => ChangeErrorKind::InProgress,
+        CoreError::Unexpected { .. } => ChangeErrorKind::Outdated,
         CoreError::NoVoters | CoreError::Overlap { .. } => ChangeErrorKind::Invalid,
         CoreError::TooManyVoters { .. } | CoreError::TooManyMembers { .. } => {
             ChangeErrorKind::TooMany

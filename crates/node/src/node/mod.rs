@@ -47,7 +47,7 @@ use crate::{Storage, driver};
 /// must take far less than an election timeout.
 pub const COMMAND_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// The retry interval of a membership change while there is no leader.
+/// The retry interval of a membership change while no leader can start it.
 const CHANGE_PAUSE: Duration = Duration::from_millis(100);
 
 /// An entry of the member list.
@@ -432,8 +432,8 @@ where
     /// request to the leader. Returns once the change is complete and visible on this member,
     /// unless it removes this member.
     ///
-    /// The call waits while there is no leader, so wrap it in a timeout. Dropping the future ends
-    /// the attempts, but a change that a leader has begun may still complete.
+    /// The call waits for a leader and for the end of another change, so wrap it in a timeout.
+    /// Dropping the future ends the attempts, but a change that a leader has begun may complete.
     ///
     /// # Errors
     /// After an error the membership is unchanged, unless the kind is [`ChangeErrorKind::Unknown`]

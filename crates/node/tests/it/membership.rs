@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use quorate_cluster::ports;
 use quorate_node::{
-    ChangeErrorKind, Command, Halted, MemberInfo, MemberKind, NodeBuilder, RawNode,
+    Change, ChangeErrorKind, Command, Halted, MemberInfo, MemberKind, NodeBuilder, NodeId, RawNode,
     RawStateMachine, ReplyMode, RoleName, SnapshotPolicy, Timing, Tls, TlsConfig, WriteSnapshot,
 };
+use quorate_raft::Index;
 use quorate_tls::pki::{Directory, LIFETIME};
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -97,12 +98,7 @@ async fn promote(node: &RawNode<Text>, id: u64) {
         loop {
             match node.promote(id).await {
                 Ok(()) => return,
-                // `InProgress` is temporary too: the leader may still be adding the learner's data
-                // directory id to the membership.
-                Err(error)
-                    if [ChangeErrorKind::NotReady, ChangeErrorKind::InProgress]
-                        .contains(&error.kind) =>
-                {
+                Err(error) if error.kind == ChangeErrorKind::NotReady => {
                     tokio::time::sleep(Duration::from_millis(20)).await;
                 }
                 Err(error) => panic!("{error}"),
@@ -281,7 +277,7 @@ async fn cluster_with_delays(dir: &TempDir, far: &[(usize, u64)]) -> Vec<RawNode
 
 /// The delays keep the first change uncommitted until the second one arrives.
 #[tokio::test(flavor = "multi_thread")]
-async fn of_two_changes_at_once_the_second_is_rejected() {
+async fn of_two_changes_at_once_the_second_waits() {
     let dir = tempfile::tempdir().unwrap();
     let nodes = cluster_with_delays(&dir, &[(2, 40), (3, 40)]).await;
     propose(&nodes[0], "a").await;
@@ -297,9 +293,14 @@ async fn of_two_changes_at_once_the_second_is_rejected() {
     .await
     .unwrap();
     one.unwrap();
-    let rejected = other.unwrap_err();
-    assert_eq!(rejected.kind, ChangeErrorKind::InProgress, "{rejected}");
-    assert_eq!(ids(&nodes[0]).await, [1, 2, 3, 8]);
+    other.unwrap();
+    assert_eq!(ids(&nodes[0]).await, [1, 2, 3, 8, 9]);
+
+    // No wait can help a change that expects an earlier membership.
+    let voters = [1, 2, 3].map(NodeId::new).into();
+    let change = Change::Set { voters, learners: [].into(), expected: Some(Index::new(1)) };
+    let rejected = timeout(TIMEOUT, nodes[0].change(change)).await.unwrap().unwrap_err();
+    assert_eq!(rejected.kind, ChangeErrorKind::Outdated, "{rejected}");
 }
 
 /// Even a lagging follower must list a change once the request returns. etcd's clients look for the

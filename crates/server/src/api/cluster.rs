@@ -29,7 +29,7 @@ use crate::member::auth::audit;
 use crate::member::{Call, LocalMember};
 use crate::metrics::slow::Part;
 
-/// The pause before a change is checked or tried again.
+/// The pause before a change is checked again.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 /// Adds a member with a new id, and returns it together with all members.
@@ -175,7 +175,7 @@ async fn commit(call: &Call, change: Change) -> Result<(), Error> {
 
     let span = call.measurements.span(Part::Log);
     check_change(&call.member, &change).await?;
-    let result = call.member.in_time(change_in_turn(&call.member, &change)).await?;
+    let result = call.member.in_time(call.member.node.change(change.clone())).await?;
     drop(span);
 
     let is_removal = matches!(change, Change::Remove { .. });
@@ -207,18 +207,6 @@ async fn check_change(member: &LocalMember, change: &Change) -> Result<(), Error
     }
 
     Ok(())
-}
-
-/// Passes a change to the node, and repeats it for as long as another change is in progress.
-///
-/// The other change may be an automatic promotion, of which the client cannot know.
-async fn change_in_turn(member: &LocalMember, change: &Change) -> Result<(), ChangeError> {
-    loop {
-        match member.node.change(change.clone()).await {
-            Err(error) if error.kind == ChangeErrorKind::InProgress => sleep(RETRY_PAUSE).await,
-            result => return result,
-        }
-    }
 }
 
 /// Fails if this member is the only one, and a new member at `new_urls` could not reach it.
@@ -331,7 +319,7 @@ fn of_change(error: &ChangeError, is_removal: bool) -> Error {
             Error::Conflict(format!("quorate: {error}. 'quorate status' names all such members"))
         }
         ChangeErrorKind::DiskFull => Error::DiskFull,
-        ChangeErrorKind::InProgress | ChangeErrorKind::NotLeader | ChangeErrorKind::Unknown => {
+        ChangeErrorKind::Outdated | ChangeErrorKind::NotLeader | ChangeErrorKind::Unknown => {
             Error::TimedOut
         }
         ChangeErrorKind::Stopped => Error::Stopped,
