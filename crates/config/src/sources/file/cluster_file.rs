@@ -301,15 +301,22 @@ impl ClusterFile {
             return Err(Problem::new("member", cause, remedy).at(self.origin(first)));
         };
 
-        let by_name = self.members.iter().find(|member| member.name == chosen);
-        let by_index = chosen.parse().ok().and_then(|index: usize| self.members.get(index));
+        if let Some(member) = self.members.iter().find(|member| member.name == chosen) {
+            return Ok(member);
+        }
 
-        by_name.or(by_index).ok_or_else(|| {
-            let last = self.members.len() - 1;
-            let cause = format!("member '{chosen}' not found");
-            let remedy = format!("choose one of {names} (or 0 to {last}), or add it to the file");
-            Problem::new("member", cause, remedy).at(self.origin(first))
-        })
+        // With the names 1 to 3, the index 0 and the name 1 would select the same member.
+        let has_indexes = self.members.iter().all(|member| member.name.parse::<usize>().is_err());
+        let by_index = chosen.parse().ok().and_then(|index: usize| self.members.get(index));
+        if has_indexes && let Some(member) = by_index {
+            return Ok(member);
+        }
+
+        let last = self.members.len() - 1;
+        let choices = if has_indexes { format!("{names} (or 0 to {last})") } else { names };
+        let cause = format!("member '{chosen}' not found");
+        let remedy = format!("choose one of {choices}, or add it to the file");
+        Err(Problem::new("member", cause, remedy).at(self.origin(first)))
     }
 
     /// Returns the settings of a member. `has_certs` is true if another source sets `--certs`.
@@ -541,6 +548,17 @@ client = '10.0.0.3:2379'
         let error = rejected(THREE, Some("n9"));
         assert!(error.starts_with("c.toml, line 3: member 'n9' not found"), "{error}");
         assert!(rejected(THREE, Some("3")).contains("(or 0 to 2)"));
+    }
+
+    #[test]
+    fn no_index_selects_a_member_if_a_name_is_a_number() {
+        let text = THREE.replace("'n1'", "'1'");
+        assert_eq!(settings("c.toml", &text, Some("1")).unwrap().name.unwrap(), "1");
+
+        for index in ["0", "2"] {
+            let error = rejected(&text, Some(index));
+            assert!(error.contains("choose one of 1, n2, n3, or add"), "{error}");
+        }
     }
 
     #[test]
