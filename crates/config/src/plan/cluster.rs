@@ -3,8 +3,9 @@
 use std::path::Path;
 
 use quorate_backup::initial_cluster::Cluster;
+use quorate_net::{Url, is_tls_url};
 
-use super::listen::{checked_urls, is_same_address, required_urls};
+use super::listen::{Urls, checked_urls, is_same_address, required_urls};
 use crate::{ClusterState, Problem, Settings};
 
 /// The settings by which the other members know this one.
@@ -90,7 +91,11 @@ pub(super) fn check_first_start(
 }
 
 /// Returns the URLs of `--join`, unless a setting that founds a cluster contradicts that flag.
-pub(super) fn join_urls(settings: &Settings) -> Result<Vec<String>, Problem> {
+/// `own_urls` is `None` if the member's URLs are faulty.
+pub(super) fn join_urls(
+    settings: &Settings,
+    own_urls: Option<&Urls>,
+) -> Result<Vec<String>, Problem> {
     let Some(list) = &settings.join else { return Ok(Vec::new()) };
 
     for (founding, is_set) in [
@@ -104,7 +109,18 @@ pub(super) fn join_urls(settings: &Settings) -> Result<Vec<String>, Problem> {
         }
     }
 
-    required_urls("join", list)
+    // The members of a cluster usually share one scheme, so `host:port` gets this member's.
+    let advertised = own_urls.map_or(&[][..], |urls| &urls.advertised_client);
+    let scheme = if advertised.iter().any(|url| is_tls_url(url)) { "https" } else { "http" };
+
+    let urls: Vec<_> = list.split(',').map(|item| with_scheme(item.trim(), scheme)).collect();
+    required_urls("join", &urls.join(","))
+}
+
+/// Returns the URL of `host:port`. A URL or an empty text is returned unchanged.
+fn with_scheme(item: &str, scheme: &str) -> String {
+    let has_scheme = item.contains("://") || Url::parse(item).is_ok();
+    if has_scheme || item.is_empty() { item.to_owned() } else { format!("{scheme}://{item}") }
 }
 
 /// Rejects a point of a backup without the backup.

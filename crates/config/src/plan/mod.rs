@@ -88,7 +88,7 @@ impl Plan {
             problems.check(check_first_start(settings, identity.as_ref(), &directories.data));
         }
 
-        let join_urls = problems.check(join_urls(settings)).unwrap_or_default();
+        let join_urls = problems.check(join_urls(settings, urls.as_ref())).unwrap_or_default();
         problems.check(check_restore(settings));
         problems.check(check_bump(settings, is_first_start));
         let tuning = Tuning::check(settings, problems);

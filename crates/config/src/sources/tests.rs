@@ -154,6 +154,15 @@ fn other_lines_are_left_to_clap() {
 }
 
 #[test]
+fn an_address_to_join_gets_the_scheme_of_the_member() {
+    for (flags, expected) in [("", "http://a:1"), ("--certs certs/n4", "https://a:1")] {
+        let line = format!("quorate serve --join a:1,http://b:1,https://c:1, {flags}");
+        let plan = run(&line).unwrap().plan().unwrap();
+        assert_eq!(plan.join_urls, [expected, "http://b:1", "https://c:1"]);
+    }
+}
+
+#[test]
 fn a_join_contradicts_a_founding() {
     let plan = |flags: &str| run(&format!("quorate serve {flags}")).unwrap().plan();
 
@@ -162,7 +171,7 @@ fn a_join_contradicts_a_founding() {
     assert!(joining.config.joins && joining.config.listens_without_peers);
 
     for (flags, expected) in [
-        ("--join a:1", "--join: 'a:1' is not a URL"),
+        ("--join ftp://a:1", "--join: 'ftp://a:1' is not a URL"),
         ("--join http://a:1 --initial-cluster-state new", "starts a new one"),
         ("--join http://a:1 --initial-restore file", "starts a new one"),
         ("--initial-restore-at 7", "set --initial-restore too"),

@@ -319,20 +319,21 @@ fn wrong_receiver(to: NodeId, own: NodeId, was_removed: bool) -> Status {
 /// Returns the rejection of a caller whose `cluster` id is not this member's.
 fn wrong_cluster(metadata: &MetadataMap, cluster: u64, local: &LocalIdentity) -> Status {
     let own_history = local.history();
-    let mut text = explain_cluster_mismatch(cluster, header(metadata, FOUNDERS), local);
 
-    let is_one_empty = matches!(
-        (history(metadata), own_history),
-        (HistoryId::EMPTY, HistoryId::Founded(_)) | (HistoryId::Founded(_), HistoryId::EMPTY)
-    );
-    if is_one_empty {
-        text = format!(
-            "one of the two members has an empty data directory. If it has lost its disk, start it \
-             with '--initial-cluster-state existing'. Otherwise: {text}"
-        );
-    }
-
+    let text = match (history(metadata), own_history) {
+        (HistoryId::EMPTY, HistoryId::Founded(_)) => explain_missing_join("caller"),
+        (HistoryId::Founded(_), HistoryId::EMPTY) => explain_missing_join("receiver"),
+        _ => explain_cluster_mismatch(cluster, header(metadata, FOUNDERS), local),
+    };
     other_cluster(text, own_history)
+}
+
+/// Returns the advice for the `side` of a call that has no data, while the other side has.
+fn explain_missing_join(side: &str) -> String {
+    format!(
+        "the {side} has an empty data directory, and its settings would found a second cluster. \
+         If it is new or has lost its disk, start it with --join and a running member's client URL"
+    )
 }
 
 /// Returns the likely reason why the caller's cluster id differs from this member's.
@@ -367,8 +368,7 @@ fn explain_cluster_mismatch(
         "cluster id {caller_cluster:x} of the caller is not {cluster:x}, the receiver's cluster \
          id: the caller's --initial-cluster lists {caller_founders}, and the receiver's lists \
          {founders}. --initial-cluster and --initial-cluster-token must be the same on all members \
-         that found a cluster. To add a member to a running cluster, start it with \
-         '--initial-cluster-state existing'. A member that has only lost its disk rejoins by itself"
+         that found a cluster"
     )
 }
 
@@ -398,6 +398,24 @@ mod tests {
         let founded = HistoryId::from_numbers([0xb, 0, 0]);
         assert!(is_other_cluster(&other_cluster(String::new(), founded)));
         assert!(!is_other_cluster(&call(0xb, 2, 1).unwrap_err()), "the receiver has no data");
+    }
+
+    #[test]
+    fn the_empty_side_of_a_call_between_two_clusters_is_advised_to_join() {
+        let empty = local(0xd, 0xd, 4);
+        let running = local(0xc, 0xc, 1);
+        running.publish_history(HistoryId::from_numbers([0xb, 0, 0]));
+
+        for (from, to, side) in
+            [(&empty, &running, "the caller"), (&running, &empty, "the receiver")]
+        {
+            let mut request = Request::new(());
+            introduce(&mut request, from, to.member);
+
+            let rejection = admit(request.metadata(), to, |_| false).unwrap_err();
+            let text = rejection.message();
+            assert!(text.starts_with(side) && text.contains("--join"), "{text}");
+        }
     }
 
     #[test]

@@ -475,6 +475,12 @@ impl Peers {
         }
     }
 
+    /// Returns whether the last connection to any peer failed for this reason.
+    fn has_failure(&self, reason: &str) -> bool {
+        let states = self.states.read();
+        states.values().any(|state| state.failure.lock().as_deref() == Some(reason))
+    }
+
     fn is_removed(&self, id: NodeId) -> bool {
         self.removed.read().contains(id)
     }

@@ -251,10 +251,14 @@ impl<M: Machine> Link<M> {
     /// driver, and pauses.
     async fn on_rejected(&self, url: &str, status: &Status) {
         let reason = status.message();
+        let is_other_cluster = identity::is_other_cluster(status);
+
+        // All members of another cluster give the same reason, so one line suffices.
+        let is_logged = is_other_cluster && self.peers.has_failure(reason);
         let is_new = self.state.record_failure(reason);
-        if is_new {
+        if is_new && !is_logged {
             let peer = self.state.name();
-            let error = identity::is_other_cluster(status).then_some(log_texts::CLUSTER_MISMATCH);
+            let error = is_other_cluster.then_some(log_texts::CLUSTER_MISMATCH);
             tracing::error!(%peer, url, reason, error, "a peer rejected this member");
         }
 

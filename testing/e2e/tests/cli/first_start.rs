@@ -170,6 +170,24 @@ fn a_join_under_mutual_tls_uses_a_folder_of_a_client() {
 }
 
 #[test]
+fn a_forgotten_join_is_reported_once() {
+    let mut cluster = Cluster::start(3);
+    let founder = &cluster.members[0];
+    let mut new = newcomer("n4", founder);
+    new.initial_cluster = format!("{},n4={}", founder.initial_cluster, new.peer_url());
+    new.start();
+
+    let advice = "start it with --join";
+    for member in &mut cluster.members {
+        member.process().stderr.wait_for(advice);
+    }
+    let log = &new.process().stderr;
+    log.wait_for(advice);
+    log.wait_for("a new cluster starts once all initial members are running");
+    assert_eq!(log.text().matches(advice).count(), 1, "{}", log.text());
+}
+
+#[test]
 fn a_member_that_joins_without_the_backup_settings_is_warned() {
     let mut cluster = Cluster::new(1);
     let archive = tempfile::tempdir().unwrap();

@@ -128,13 +128,14 @@ fn a_sole_founder_rejoins_after_a_change_of_its_url() {
 fn an_empty_member_with_another_token_rejoins_on_advice() {
     let mut cluster = Cluster::start(3);
     write(&cluster.members[0], "kept");
+    let join = format!("--join={}", cluster.members[1].client_url());
     let member = &mut cluster.members[0];
     unmount(member, "lost");
     member.token = "another".into();
     member.start();
-    member.process().stderr.wait_for("If it has lost its disk, start it with");
+    member.process().stderr.wait_for("has lost its disk, start it with --join");
     member.kill();
-    member.flags = vec!["--initial-cluster-state".into(), "existing".into()];
+    member.flags = vec![join];
     member.start();
     assert_eq!(read(member), "kept");
 }
