@@ -188,6 +188,50 @@ fn a_forgotten_join_is_reported_once() {
 }
 
 #[test]
+fn a_join_trusts_the_ca_of_the_member_instead_of_those_of_the_system() {
+    let pki = Cluster::new_tls(2).pki();
+    let other_pki = Cluster::new_tls(2).pki();
+    let mut cluster = Cluster::new(1).with_tls(&pki);
+    cluster.start_all();
+
+    let root = pki.folder("root");
+    let address = format!("127.0.0.1:{}", cluster.members[0].client_port);
+    let command = |member: &Member| {
+        let mut command = joining(member, &address);
+        command.env("QUORATE_CERT", root.join("client.crt"));
+        command.env("QUORATE_KEY", root.join("client.key"));
+        command
+    };
+
+    let mut new = newcomer("n2", &cluster.members[0]);
+    new.pki = Some(other_pki);
+    assert_refused(command(&new).env("SSL_CERT_FILE", root.join("ca.crt")), &new, "QUORATE_CACERT");
+
+    new.pki = Some(pki);
+    start_ready(&mut command(&new));
+}
+
+#[test]
+fn a_member_with_tls_sends_no_credentials_in_clear_text() {
+    let cluster = Cluster::start(1);
+    let founder = &cluster.members[0];
+    for line in ["user add root:secret", "user grant-role root root", "auth enable"] {
+        call(founder, line);
+    }
+
+    let mut new = newcomer("n2", founder);
+    new.pki = Some(Cluster::new_tls(2).pki());
+    for (variable, value) in [
+        ("QUORATE_ROOT_PASSWORD", "secret"),
+        ("QUORATE_USER", "root:secret"),
+        ("QUORATE_AUTH_JWT_TOKEN", "token"),
+    ] {
+        let mut command = joining(&new, &founder.client_url());
+        assert_refused(command.env(variable, value), &new, "no credentials in clear text");
+    }
+}
+
+#[test]
 fn a_member_that_joins_without_the_backup_settings_is_warned() {
     let mut cluster = Cluster::new(1);
     let archive = tempfile::tempdir().unwrap();

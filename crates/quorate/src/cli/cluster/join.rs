@@ -2,17 +2,24 @@
 //!
 //! The peer URL identifies the member, and a cluster accepts each URL once. A repeated or late
 //! request therefore adds no second member. The leader promotes the member once it has caught up.
+//!
+//! **Invariants**
+//! - The system's CAs are trusted only if neither the client's variables nor the member name a CA.
+//! - A password or a token is sent in clear text only if all of the member's client URLs are clear.
 
 use std::net::IpAddr;
 use std::time::Duration;
 
 use quorate_client::message::Member;
-use quorate_client::{Client, Code, Endpoint, Error, ErrorKind, MemberListOptions, Options};
-use quorate_net::Url;
+use quorate_client::{
+    Client, Code, Endpoint, Error, ErrorKind, MemberListOptions, Options, Tls, TlsConfig,
+};
+use quorate_net::{Url, is_tls_url};
 use quorate_node::EARLIER_RELEASE;
-use quorate_server::ServerConfig;
+use quorate_server::{Password, ServerConfig};
 use tokio::time::sleep;
 
+use crate::cli::failure::Failure;
 use crate::cli::security::credentials::Credentials;
 
 /// The pause after all URLs have failed.
@@ -26,8 +33,11 @@ const TEMPORARY: [ErrorKind; 4] = [
     ErrorKind::Unhealthy,
 ];
 
+const ONLY_OWN_URL: &str = "it names only this member; use the client URL of a running one";
+
 const CREDENTIALS_HINT: &str = "a join needs the role root; set QUORATE_USER and QUORATE_PASSWORD, \
-    or QUORATE_CLIENT_CERTS to a client's folder such as certs/root";
+    or QUORATE_CLIENT_CERTS to a client's folder such as certs/root. QUORATE_CACERT selects other \
+    CAs than the member's";
 
 /// Adds the member of `config` to the cluster at these client URLs, unless the cluster lists it.
 /// Returns all members in the format of `--initial-cluster`. Waits for an unavailable cluster.
@@ -37,26 +47,17 @@ pub(crate) async fn join(urls: &[String], config: &ServerConfig) -> Result<Strin
     let urls = without_own(urls, config);
     newcomer.check_reachable(&urls)?;
 
-    let mut options = client_options()?;
-    let mut root_password = config.auth.root_password.as_ref();
+    let access = Access::of(config).map_err(|failure| failure.to_string())?;
     let mut logged = vec![String::new(); urls.len()];
 
     loop {
         for (url, last_reason) in urls.iter().zip(&mut logged) {
-            let error = match newcomer.add(url, options.clone()).await {
+            let error = match access.call(url, |options| newcomer.add(url, options)).await {
                 Ok(members) => return Ok(newcomer.initial_cluster(&members)),
                 Err(Obstacle::Conflict(text)) => return Err(text),
                 Err(Obstacle::Starting) => continue,
                 Err(Obstacle::Call(error)) => error,
             };
-
-            // Root's password is sent only if the cluster has users, and no other user is set.
-            if error.kind() == Some(ErrorKind::UserEmpty)
-                && let Some(password) = root_password.take()
-            {
-                options = options.user("root", password.expose());
-                continue;
-            }
             check_temporary(&error)?;
 
             let reason = error.to_string();
@@ -75,22 +76,27 @@ pub(crate) async fn peer_urls_at(
     urls: &[String],
     config: &ServerConfig,
 ) -> Result<Vec<String>, String> {
-    let list = async |options| {
-        let client = Client::connect(without_own(urls, config), options)?;
-        client.member_list(MemberListOptions::new()).await
-    };
-    let options = client_options()?;
+    let access = Access::of(config).map_err(|failure| failure.to_string())?;
+    let mut reason = ONLY_OWN_URL.to_owned();
 
-    let mut listed = list(options.clone()).await;
-    if listed.as_ref().is_err_and(|error| error.kind() == Some(ErrorKind::UserEmpty))
-        && let Some(password) = &config.auth.root_password
-    {
-        listed = list(options.user("root", password.expose())).await;
+    for url in without_own(urls, config) {
+        match access.call(url, |options| list_members(url, options)).await {
+            Ok(members) => {
+                let peer_urls = members.into_iter().flat_map(|member| member.peer_ur_ls);
+                let others = peer_urls.filter(|url| !config.advertise_peer_urls.contains(url));
+                return Ok(others.collect());
+            }
+            Err(Obstacle::Call(error)) => reason = error.to_string(),
+            Err(Obstacle::Conflict(text)) => reason = text,
+            Err(Obstacle::Starting) => {}
+        }
     }
+    Err(reason)
+}
 
-    let members = listed.map_err(|error| error.to_string())?.members;
-    let peer_urls = members.into_iter().flat_map(|member| member.peer_ur_ls);
-    Ok(peer_urls.filter(|url| !config.advertise_peer_urls.contains(url)).collect())
+async fn list_members(url: &str, options: Options) -> Result<Vec<Member>, Obstacle> {
+    let client = Client::connect([url], options)?;
+    Ok(client.member_list(MemberListOptions::new()).await?.members)
 }
 
 /// Omits this member's client URLs. All members may share one list, but this one does not answer
@@ -99,9 +105,77 @@ fn without_own<'a>(urls: &'a [String], config: &ServerConfig) -> Vec<&'a String>
     urls.iter().filter(|url| !config.advertise_client_urls.contains(url)).collect()
 }
 
-/// Returns the options of a client with the credentials in the environment.
-fn client_options() -> Result<Options, String> {
-    Credentials::default().apply(Options::new()).map_err(|failure| failure.to_string())
+/// The CAs and the credentials with which a member calls the cluster.
+struct Access<'a> {
+    /// The options with the user or the token from the client's variables.
+    login: Options,
+    root_password: Option<&'a Password>,
+    /// `None` if nothing names a CA or requests TLS.
+    tls: Option<Tls>,
+    /// True if the client's variables request TLS. The client then refuses a URL without it.
+    requires_tls: bool,
+    /// True if credentials may be sent in clear text.
+    allows_clear_text: bool,
+}
+
+impl<'a> Access<'a> {
+    /// Combines the client's variables with the member's settings.
+    fn of(config: &'a ServerConfig) -> Result<Self, Failure> {
+        let credentials = Credentials::default().or_variables()?;
+        let mut tls_config = credentials.tls_config()?;
+        let requires_tls = tls_config.is_some();
+
+        let has_ca = tls_config.as_ref().is_some_and(|client| client.trusted_ca_file.is_some());
+        if !has_ca && let Some(port) = port_with_ca(config) {
+            let client = tls_config.get_or_insert_default();
+            client.trusted_ca_file.clone_from(&port.trusted_ca_file);
+            client.crl_file.clone_from(&port.crl_file);
+        }
+
+        Ok(Self {
+            tls: tls_config.map(Tls::load).transpose().map_err(Failure::new)?,
+            login: credentials.add_login(Options::new())?,
+            root_password: config.auth.root_password.as_ref(),
+            requires_tls,
+            allows_clear_text: !config.advertise_client_urls.iter().any(|url| is_tls_url(url)),
+        })
+    }
+
+    /// Runs `attempt` with the options for `url`. If the cluster demands a user and none is set,
+    /// repeats it with root's password.
+    async fn call<T, F>(&self, url: &str, attempt: impl Fn(Options) -> F) -> Result<T, Obstacle>
+    where
+        F: Future<Output = Result<T, Obstacle>>,
+    {
+        let may_log_in = is_tls_url(url) || self.allows_clear_text;
+        let mut options = if may_log_in { self.login.clone() } else { Options::new() };
+        if let Some(tls) = &self.tls
+            && (is_tls_url(url) || self.requires_tls)
+        {
+            options = options.tls(tls.clone());
+        }
+
+        let demand = match attempt(options.clone()).await {
+            Err(Obstacle::Call(error)) if error.kind() == Some(ErrorKind::UserEmpty) => error,
+            result => return result,
+        };
+
+        if !may_log_in {
+            return Err(Obstacle::Conflict(format!(
+                "{url} demands a user, but a member with TLS sends no credentials in clear text; \
+                 use an https URL"
+            )));
+        }
+        let Some(password) = self.root_password else { return Err(demand.into()) };
+        attempt(options.user("root", password.expose())).await
+    }
+}
+
+/// Returns the TLS settings of the member's client port if they name a CA, or else of its peer
+/// port. A cluster whose clients need no certificates names its CA only for the peers.
+fn port_with_ca(config: &ServerConfig) -> Option<&TlsConfig> {
+    let ports = config.client_tls.iter().chain(&config.peer_tls);
+    ports.map(Tls::config).find(|port| port.trusted_ca_file.is_some())
 }
 
 /// Fails unless a later attempt may succeed.
@@ -142,7 +216,7 @@ impl Newcomer<'_> {
     /// Fails if the members at `urls` could not dial this one. They would keep it as a learner.
     fn check_reachable(self, urls: &[&String]) -> Result<(), String> {
         if urls.is_empty() {
-            return Err("it names only this member; use the client URL of a running one".into());
+            return Err(ONLY_OWN_URL.into());
         }
 
         let is_cluster_local = urls.iter().any(|url| is_local(url));

@@ -116,23 +116,28 @@ impl Credentials {
     }
 
     /// Reads the variables, the files and a missing password, and adds the result to `options`.
-    pub(in crate::cli) fn apply(mut self, mut options: Options) -> Result<Options, Failure> {
-        // The flags take precedence over the variables, and each prefix over the later ones.
-        for prefix in VARIABLE_PREFIXES {
-            let variables = Self::from_variables(prefix)?;
-            self = self.or(variables);
-        }
+    pub(in crate::cli) fn apply(self, mut options: Options) -> Result<Options, Failure> {
+        let credentials = self.or_variables()?;
 
-        if let Some(config) = self.tls_config()? {
+        if let Some(config) = credentials.tls_config()? {
             let tls = Tls::load(config).map_err(Failure::new)?;
             options = options.tls(tls);
         }
 
-        self.add_login(options)
+        credentials.add_login(options)
+    }
+
+    /// Fills unset options from the variables. Each prefix takes precedence over the later ones.
+    pub(in crate::cli) fn or_variables(mut self) -> Result<Self, Failure> {
+        for prefix in VARIABLE_PREFIXES {
+            let variables = Self::from_variables(prefix)?;
+            self = self.or(variables);
+        }
+        Ok(self)
     }
 
     /// Adds the user or the token to `options`, and prompts for a missing password.
-    fn add_login(self, options: Options) -> Result<Options, Failure> {
+    pub(in crate::cli) fn add_login(self, options: Options) -> Result<Options, Failure> {
         if let Some(Secret(token)) = self.auth_jwt_token {
             if self.user.is_some() || self.password.is_some() {
                 return Err(Failure::usage(
@@ -182,7 +187,7 @@ impl Credentials {
     }
 
     /// Returns the TLS settings, if any option requests TLS.
-    fn tls_config(&self) -> Result<Option<TlsConfig>, Failure> {
+    pub(in crate::cli) fn tls_config(&self) -> Result<Option<TlsConfig>, Failure> {
         if self.cert.is_some() != self.key.is_some() {
             return Err(Failure::usage("only one of --cert and --key is set; set both"));
         }
