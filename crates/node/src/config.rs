@@ -1,6 +1,6 @@
 //! The configuration of a node and its validation.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -390,25 +390,46 @@ type Lookup = dyn Fn(NodeId) -> Option<String> + Send + Sync;
 #[derive(Clone, Default)]
 pub struct Names {
     lookup: Option<Arc<Lookup>>,
+    /// The names from the settings, by member number.
+    initial: Arc<BTreeMap<u64, String>>,
+    /// True if a certificate must also match a name in `initial`.
+    pub(crate) trusts_initial: bool,
 }
 
 impl Names {
     /// Creates names backed by `lookup`. It is called for each log line that names a member, and
     /// must not block.
     pub fn new(lookup: impl Fn(NodeId) -> Option<String> + Send + Sync + 'static) -> Self {
-        Self { lookup: Some(Arc::new(lookup)) }
+        Self { lookup: Some(Arc::new(lookup)), ..Self::default() }
+    }
+
+    /// Adds the names from the settings, for the member numbers that the lookup does not know yet.
+    ///
+    /// A member that starts with data uses them only in log messages. If the numbers are derived
+    /// from URLs, a member that has moved may be listed under the number of another.
+    #[must_use]
+    pub fn with_initial(self, names: BTreeMap<u64, String>) -> Self {
+        Self { initial: Arc::new(names), ..self }
     }
 
     /// Returns the name of a member, or its id.
     #[must_use]
     pub fn of(&self, id: NodeId) -> String {
-        self.find(id).unwrap_or_else(|| format!("{:x}", id.value()))
+        let name = self.find(id).or_else(|| self.initial_name(id));
+        name.unwrap_or_else(|| format!("{:x}", id.value()))
     }
 
-    /// Returns the name of a member. An empty name gives `None`.
+    /// Returns the name that a member's certificate must have. An empty name gives `None`.
     pub(crate) fn find(&self, id: NodeId) -> Option<String> {
         let lookup = self.lookup.as_ref()?;
-        lookup(id).filter(|name| !name.is_empty())
+        match lookup(id) {
+            None if self.trusts_initial => self.initial_name(id),
+            name => name.filter(|name| !name.is_empty()),
+        }
+    }
+
+    fn initial_name(&self, id: NodeId) -> Option<String> {
+        self.initial.get(&id.value()).filter(|name| !name.is_empty()).cloned()
     }
 }
 

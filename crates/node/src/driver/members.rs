@@ -1,7 +1,8 @@
 //! The driver's membership duties: it starts changes, promotes learners, updates the connections,
 //! and stops a removed member.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -31,6 +32,8 @@ pub(super) struct MembershipState {
     /// The member metadata known at startup, by member number. It is the fallback for members that
     /// have no metadata in the log.
     initial: BTreeMap<NodeId, Bytes>,
+    /// True if the membership lists this member at other URLs than its settings.
+    has_moved: bool,
     /// The learners that wait for promotion.
     to_promote: Vec<NodeId>,
     /// The time of the next promotion attempt.
@@ -71,6 +74,7 @@ impl MembershipState {
         Self {
             changes: Vec::new(),
             initial,
+            has_moved: false,
             to_promote: Vec::new(),
             promote_at: Instant::default(),
             last_removed: None,
@@ -374,12 +378,43 @@ impl<M: Machine> Driver<M> {
         let members = self.current_members();
         let targets = self.connection_targets(&members);
         self.transport.connect_to(&targets);
+        self.compare_own_urls(&members);
 
         let learners = members.membership.learners.iter().copied();
         self.membership.to_promote =
             learners.filter(|id| is_auto_promoted(&members, *id)).collect();
         // The next attempt is due at once.
         self.membership.promote_at = Instant::default();
+    }
+
+    /// Logs the beginning and the end of a difference between this member's URLs in its settings
+    /// and in `members`.
+    fn compare_own_urls(&mut self, members: &Members) {
+        // The URLs of a member without a peer port are only a default.
+        if self.shared.peers.has_closed_listeners.load(Ordering::Relaxed) {
+            return;
+        }
+
+        let local = self.transport.local();
+        let configured = &local.dialer.own_urls[..];
+        let Some(listed) = peer_urls(members).remove(&member_number(local.member)) else { return };
+
+        let has_moved = BTreeSet::from_iter(configured) != BTreeSet::from_iter(&listed);
+        if has_moved == self.membership.has_moved {
+            return;
+        }
+        self.membership.has_moved = has_moved;
+
+        if has_moved {
+            tracing::warn!(
+                configured = configured.join(","),
+                listed = listed.join(","),
+                "this member's peer URLs differ from those in its member list; if it has moved, \
+                 run 'member update' (in the library, `update`), or else correct its settings"
+            );
+        } else {
+            tracing::info!("the member list now has this member's peer URLs");
+        }
     }
 
     /// Returns the members to connect to, each with its URLs if they are known.

@@ -5,6 +5,7 @@
 //! - A member that requires a certificate from each caller also requires one from each peer that it
 //!   dials. No URL in the membership can make it send its log in clear text.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -12,6 +13,7 @@ use std::time::Duration;
 
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 use quorate_net::{Connection, Connector, Url, is_tls_url};
 use quorate_raft::{Config, NodeId};
 use quorate_tls::Tls;
@@ -24,8 +26,8 @@ use tower::service_fn;
 use super::accept::Handshakes;
 use super::certificates::check_name;
 use super::outbound::causes;
-use super::{SharedPort, Timeouts};
-use crate::config::{Names, NodeConfig, Timing};
+use super::{SharedPort, Timeouts, member_number};
+use crate::config::{Names, NodeConfig, Peer, Timing};
 
 /// The settings for outbound connections.
 #[derive(Clone, Debug, Default)]
@@ -35,12 +37,16 @@ pub(crate) struct Dialer {
     pub(super) requires_certificates: bool,
     local_address: Option<IpAddr>,
     /// The peer URLs of this member.
-    pub(super) own_urls: Arc<[String]>,
+    pub(crate) own_urls: Arc<[String]>,
+    /// The other members in the settings. Their ids may differ from those in the log.
+    pub(super) configured_peers: Arc<[Peer]>,
+    /// The URLs at which a [search](super::search) has found peers, by member number.
+    found_urls: Arc<Mutex<BTreeMap<NodeId, String>>>,
     /// The longest pause between two attempts to connect. A sole founder that lost its disk waits
     /// only briefly for its peers.
     pub(super) backoff_max: Duration,
     pub(super) timeouts: Timeouts,
-    names: Names,
+    pub(super) names: Names,
     /// The port whose secret the peers require.
     shared_port: Option<SharedPort>,
     /// The thread for handshakes. It is `None` until the transport has started.
@@ -53,6 +59,7 @@ impl Dialer {
             Self::new(config.tls.as_ref(), &config.urls, config.timing, config.local_address);
         Self {
             requires_certificates: config.requires_certificates(),
+            configured_peers: config.peers.as_slice().into(),
             names: config.names.clone(),
             shared_port: config.shared_port.clone(),
             ..dialer
@@ -96,6 +103,30 @@ impl Dialer {
     pub(crate) fn select(&self, urls: &[String]) -> Vec<String> {
         let needs_tls = self.has_tls() && urls.iter().any(|url| is_tls_url(url));
         urls.iter().filter(|url| !needs_tls || is_tls_url(url)).cloned().collect()
+    }
+
+    /// Like [`Self::select`], but begins with the URL at which a search has found `peer`. Another
+    /// member may now be at the `listed` URLs.
+    pub(super) fn urls_of(&self, peer: NodeId, listed: &[String]) -> Vec<String> {
+        let mut urls = Vec::from_iter(self.found_url(peer).filter(|url| !listed.contains(url)));
+        urls.extend_from_slice(listed);
+        self.select(&urls)
+    }
+
+    pub(super) fn found_url(&self, peer: NodeId) -> Option<String> {
+        self.found_urls.lock().get(&member_number(peer)).cloned()
+    }
+
+    pub(super) fn is_found_at(&self, peer: NodeId, url: &str) -> bool {
+        self.found_url(peer).as_deref() == Some(url)
+    }
+
+    pub(super) fn set_found_url(&self, peer: NodeId, url: &str) {
+        self.found_urls.lock().insert(member_number(peer), url.to_owned());
+    }
+
+    pub(super) fn forget_found_url(&self, peer: NodeId) {
+        self.found_urls.lock().remove(&member_number(peer));
     }
 
     /// Prepares one connection. If the peer's id is known, its certificate must not name another

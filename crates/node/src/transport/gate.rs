@@ -353,8 +353,15 @@ impl<M: Machine> Gate<M> {
             return Ok(());
         }
 
-        check_owner(certificate, from, members, names).map_err(Denial::Credentials)?;
-        self.check_peer(caller, urls).await.map_err(Denial::Credentials)
+        // A member that has moved has a certificate for its new host. A caller can advertise any
+        // URL, so the check uses the one at which this member has found it.
+        let mut urls = urls.clone();
+        urls.extend(self.local.dialer.found_url(from));
+        let mut members = members.clone();
+        members.insert(from, urls.clone());
+
+        check_owner(certificate, from, &members, names).map_err(Denial::Credentials)?;
+        self.check_peer(caller, &urls).await.map_err(Denial::Credentials)
     }
 
     /// Checks that the caller's certificate, if TLS requires one, suits a peer with these URLs.

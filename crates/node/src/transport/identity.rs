@@ -311,7 +311,7 @@ fn wrong_receiver(to: NodeId, own: NodeId, was_removed: bool) -> Status {
 
     let text = format!(
         "this is member {own:x}, not member {to:x}: a peer URL in --initial-cluster leads to the \
-         wrong member"
+         wrong member, or the two members have moved"
     );
     flagged(OTHER_MEMBER, text)
 }

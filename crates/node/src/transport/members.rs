@@ -146,7 +146,7 @@ pub(crate) async fn forward(
     }
 
     // A new connection proves that the leader runs. If it fails, the change is certainly unsent.
-    for url in &local.dialer.select(&urls) {
+    for url in &local.dialer.urls_of(leader, &urls) {
         if let Ok(connection) = Connection::open(&local.dialer, Some(leader), url).await {
             return connection.change(local, leader, change).await;
         }
@@ -162,7 +162,7 @@ pub(crate) async fn list_at(
 ) -> Result<Members, Status> {
     let mut failure = Status::unavailable("the member has no usable URL");
 
-    for url in &local.dialer.select(urls) {
+    for url in &local.dialer.urls_of(peer, urls) {
         match list(&local.dialer, Some(peer), url).await {
             Ok(listed) if listed.is_of_own_cluster(local) => return Ok(listed.members),
             Ok(_) => {
@@ -197,7 +197,7 @@ impl MemberList {
         self.members.cluster(self.founded)
     }
 
-    fn is_of_own_cluster(&self, local: &LocalIdentity) -> bool {
+    pub(super) fn is_of_own_cluster(&self, local: &LocalIdentity) -> bool {
         self.cluster() == local.cluster
             && local.history().conflict(self.members.history_id()).is_none()
     }

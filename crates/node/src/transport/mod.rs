@@ -15,7 +15,8 @@
 //! up; if one ends, both are replaced. If a stream is missing or its queue is full, the message is
 //! dropped. Raft tolerates loss, and a slow peer must not delay the others.
 //!
-//! If a member cannot dial its peer, it opens both connections through a [`tunnel`] in the peer's.
+//! If a member cannot dial its peer, it starts a [`search`] at the URLs in its settings.
+//! Meanwhile, it opens both connections through a [`tunnel`] in the peer's.
 //!
 //! A stream's metadata identifies the cluster, the sender's history, both members and their data
 //! directories. On a mismatch the stream is rejected, and both sides log the reason. A message is
@@ -32,6 +33,7 @@ mod identity;
 mod inbound;
 pub(crate) mod members;
 mod outbound;
+mod search;
 mod tunnel;
 
 /// The gRPC clients and servers, as generated from `peer.proto` in `quorate-proto`.
@@ -240,6 +242,8 @@ enum Path {
 struct Outbound {
     /// The member that accepted the connections, with its data directory id.
     peer: NodeId,
+    /// The URL that this member has dialled, or `None` for tunnels.
+    url: Option<String>,
     requests: ByClass<Requests>,
 }
 
@@ -475,6 +479,14 @@ impl Peers {
         }
     }
 
+    /// Returns whether any peer is connected at `url`.
+    fn is_connected_at(&self, url: &str) -> bool {
+        self.states.read().values().any(|state| {
+            let outbound = state.outbound.lock();
+            outbound.as_ref().is_some_and(|outbound| outbound.url.as_deref() == Some(url))
+        })
+    }
+
     /// Returns whether the last connection to any peer failed for this reason.
     fn has_failure(&self, reason: &str) -> bool {
         let states = self.states.read();
@@ -528,6 +540,9 @@ impl<M: Machine> Transport<M> {
         states: SharedPeers,
         inbox: &Arc<Inbox<M>>,
     ) -> io::Result<Self> {
+        // A founder knows the names of its peers only from the settings.
+        local.dialer.names.trusts_initial = local.history() == HistoryId::EMPTY;
+
         // The gate dials peers too, so its copy of the dialer needs the accept thread.
         let acceptor = Acceptor::start()?;
         local.dialer.handshakes = Some(acceptor.handshakes.clone());
@@ -617,6 +632,7 @@ impl<M: Machine> Transport<M> {
 
         for (id, link) in obsolete {
             link.abort();
+            self.local.dialer.forget_found_url(id);
 
             // The aborted task cannot report the end of its connections.
             let Some(state) = self.states.get(id) else { continue };

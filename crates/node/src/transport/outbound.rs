@@ -15,13 +15,14 @@ use quorate_raft::NodeId;
 use quorate_replica::{ConnectionClass, Greeting, RawStateMachine};
 use quorate_wire::peer::{AppendEntriesResponse, ForwardResponse, RequestVoteResponse};
 use quorate_wire::{Incoming, Route};
-use tokio::sync::mpsc;
+use tokio::sync::{Notify, mpsc};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, sleep_until};
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Status, Streaming};
 
 use super::dialer::Dial;
+use super::search::Search;
 use super::services::raft_client::RaftClient;
 use super::tunnel::{self, Offer};
 use super::{
@@ -33,7 +34,7 @@ use crate::driver::inbox::{Event, Inbox};
 use crate::log_texts;
 
 /// The first reconnect backoff.
-const BACKOFF_MIN: Duration = Duration::from_millis(10);
+pub(super) const BACKOFF_MIN: Duration = Duration::from_millis(10);
 
 /// The backoff after this member was reported as removed. Each such report starts a removal check.
 const BACKOFF_REMOVED: Duration = Duration::from_secs(5);
@@ -159,7 +160,7 @@ impl<M: Machine> Link<M> {
         // The messages are polled first. The offers never finish, and are dropped with the streams.
         let ended = tokio::select! {
             biased;
-            ended = self.serve(streams) => ended,
+            ended = self.serve(streams, Some(url.clone())) => ended,
             never = offer(control, ConnectionClass::Control) => match never {},
             never = offer(data, ConnectionClass::Data) => match never {},
         };
@@ -169,30 +170,55 @@ impl<M: Machine> Link<M> {
         self.report("lost the connection to a peer", &url, &ended);
     }
 
-    /// Dials the peer's URLs in turn, until both connections are open.
+    /// Opens both connections at a listed URL. After a failure, also searches for another URL.
     async fn connect(&self) -> Direct {
+        // The listed URLs get the first attempt, because the peer may have returned to them.
+        let dialer = &self.local.dialer;
+        dialer.forget_found_url(self.id);
+
+        let failed = Notify::new();
+        let search = async {
+            failed.notified().await;
+            Search { local: &self.local, peers: &self.peers, peer: &self.state }.run().await
+        };
+        let direct = tokio::select! {
+            direct = self.dial_in_turn(&failed) => direct,
+            never = search => match never {},
+        };
+
+        // The search may have changed its result meanwhile, but other calls must follow this URL.
+        if self.state.urls.lock().contains(&direct.url) {
+            dialer.forget_found_url(self.id);
+        } else {
+            dialer.set_found_url(self.id, &direct.url);
+            let peer = self.state.name();
+            tracing::info!(%peer, url = direct.url, "found a peer at a new URL");
+        }
+        direct
+    }
+
+    /// Dials the peer's URLs in turn, until both connections are open. Each failure notifies
+    /// `failed`.
+    async fn dial_in_turn(&self, failed: &Notify) -> Direct {
         let mut attempt = 0;
         let mut backoff = BACKOFF_MIN;
 
         loop {
             let began = Instant::now();
 
-            // The driver may change the URLs between two attempts.
-            let urls = self.local.dialer.select(&self.state.urls.lock());
+            // The driver and the search may change the URLs between two attempts.
+            let urls = self.local.dialer.urls_of(self.id, &self.state.urls.lock());
             let url = &urls[attempt % urls.len()];
             attempt += 1;
 
-            let dialled = self.dial(url).await;
-            let is_refused = matches!(dialled, Err(Failure::Untrusted(_) | Failure::Rejected(_)));
-            self.is_refused.store(is_refused, Ordering::Relaxed);
-
-            match dialled {
-                Ok(direct) => return direct,
-                Err(Failure::Broken(status) | Failure::Untrusted(status)) => {
-                    self.on_unreachable(url, &status);
+            match self.dial(url).await {
+                Ok(direct) => {
+                    self.is_refused.store(false, Ordering::Relaxed);
+                    return direct;
                 }
-                Err(Failure::Rejected(status)) => self.on_rejected(url, &status).await,
+                Err(failure) => self.on_failure(url, failure).await,
             }
+            failed.notify_one();
 
             // The backoff includes the attempt, and is shared among the peer's URLs.
             let url_count = u32::try_from(urls.len()).unwrap_or(u32::MAX);
@@ -224,6 +250,25 @@ impl<M: Machine> Link<M> {
                 self.state.disconnects.increment();
                 Err(Failure::of(status, &dials))
             }
+        }
+    }
+
+    /// Records and logs a failed attempt at `url`.
+    async fn on_failure(&self, url: &str, failure: Failure) {
+        // The failure of a former URL would hide the reason why the new one fails.
+        let has_moved = self.local.dialer.found_url(self.id).is_some_and(|found| found != url);
+        if has_moved {
+            return;
+        }
+
+        let is_refused = matches!(failure, Failure::Untrusted(_) | Failure::Rejected(_));
+        self.is_refused.store(is_refused, Ordering::Relaxed);
+
+        match failure {
+            Failure::Broken(status) | Failure::Untrusted(status) => {
+                self.on_unreachable(url, &status)
+            }
+            Failure::Rejected(status) => self.on_rejected(url, &status).await,
         }
     }
 
@@ -290,7 +335,7 @@ impl<M: Machine> Link<M> {
                 "this member cannot dial a peer, and uses that peer's connections instead; check \
                  the firewall, the name server and the peer's URL"
             );
-            self.serve(streams).await;
+            self.serve(streams, None).await;
         }
     }
 
@@ -334,7 +379,7 @@ impl<M: Machine> Link<M> {
         class: ConnectionClass,
     ) -> Infallible {
         loop {
-            if self.is_listed(url) {
+            if self.is_url_of_member(url) {
                 let introduce = |request| self.introduce(request, class);
                 let offered = tunnel::offer(&self.peers, self.id, channel.clone(), introduce);
                 if let Err(status) = offered.await {
@@ -346,11 +391,11 @@ impl<M: Machine> Link<M> {
         }
     }
 
-    /// Returns whether the membership lists `url` for the peer.
-    fn is_listed(&self, url: &str) -> bool {
+    /// Returns whether the membership lists the peer, and `url` is its listed or its found URL.
+    fn is_url_of_member(&self, url: &str) -> bool {
         let members = self.peers.members.lock();
         let Some(urls) = members.get(&self.id) else { return false };
-        urls.iter().any(|listed| listed == url)
+        urls.iter().any(|listed| listed == url) || self.local.dialer.is_found_at(self.id, url)
     }
 
     /// Opens the streams of both connections.
@@ -371,13 +416,13 @@ impl<M: Machine> Link<M> {
     }
 
     /// Passes messages on both connections, until one of their streams ends.
-    async fn serve(&self, streams: ByClass<Streams>) -> Status {
+    async fn serve(&self, streams: ByClass<Streams>, url: Option<String>) -> Status {
         let ByClass { control, data } = streams;
         let peer = control.replies.from;
 
         // The driver may send as soon as it learns of the connection, so the queues come first.
         let requests = ByClass { control: control.requests, data: data.requests };
-        *self.state.outbound.lock() = Some(Outbound { peer, requests });
+        *self.state.outbound.lock() = Some(Outbound { peer, url, requests });
         self.inbox.push(Event::Connected(peer, control.replies.greeting));
 
         let ended = tokio::select! {

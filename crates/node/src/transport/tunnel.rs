@@ -5,8 +5,8 @@
 //! runs an ordinary connection through it, so all calls and checks stay the same.
 //!
 //! **Invariants**
-//! - A member offers a tunnel only at a URL that the membership lists for the peer. It accepts
-//!   only that peer's calls from the tunnel.
+//! - A member offers a tunnel only at a URL that the membership lists for the peer, or at which
+//!   its search has found the peer. It accepts only that peer's calls from the tunnel.
 //! - A tunnel in clear text never replaces a connection that needs TLS.
 //! - A caller in a tunnel shows no certificate, because the connection around it has checked one. A
 //!   member that requires certificates dials only with TLS, so its tunnels admit nobody else.

@@ -156,6 +156,85 @@ async fn all_members_are_replaced_and_nothing_is_lost() {
     assert_eq!(known.into_iter().map(|MemberInfo { urls, .. }| urls).collect::<Vec<_>>(), urls);
 }
 
+/// Starts the member `id` with these addresses of all members.
+async fn start_at(dir: &TempDir, id: u64, addresses: &[String]) -> RawNode<Text> {
+    let node = builder(dir, id).members((1..).zip(addresses));
+    node.start_raw(Text::default()).await.expect("it starts")
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn members_find_each_other_at_the_addresses_of_their_settings() {
+    let dir = tempfile::tempdir().unwrap();
+    let (mut nodes, old) = cluster(&dir).await;
+    propose(&nodes[0], "a").await;
+    let listed = nodes[0].members().await.unwrap();
+
+    let all_new = [(); 3].map(|()| ports::free_address());
+    let rotated = [1, 2, 0].map(|position| old[position].clone());
+    for addresses in [all_new, rotated] {
+        for node in nodes.drain(..) {
+            node.stop().await;
+        }
+        for id in 1..=3 {
+            nodes.push(start_at(&dir, id, &addresses).await);
+        }
+
+        for node in &nodes {
+            assert_eq!(text(node).await, "a");
+            assert_eq!(node.members().await.unwrap(), listed);
+        }
+    }
+
+    // A follower must not forward a change to the member at the leader's former address.
+    for (id, node) in (1..).zip(&nodes) {
+        timeout(TIMEOUT, node.update(id, &ports::free_address())).await.unwrap().unwrap();
+    }
+}
+
+/// The settings of a member lack the addresses of those that move after it.
+#[tokio::test(flavor = "multi_thread")]
+async fn members_move_one_after_another() {
+    let dir = tempfile::tempdir().unwrap();
+    let (mut nodes, mut addresses) = cluster(&dir).await;
+    propose(&nodes[0], "a").await;
+
+    for (position, id) in (1..=3).enumerate() {
+        nodes[position].stop().await;
+        addresses[position] = ports::free_address();
+        nodes[position] = start_at(&dir, id, &addresses).await;
+    }
+
+    for node in &nodes {
+        assert_eq!(text(node).await, "a");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn members_that_have_moved_use_certificates_for_their_new_hosts() {
+    let dir = tempfile::tempdir().unwrap();
+    let pki = Directory::create(dir.path().join("pki"), &[], LIFETIME).unwrap();
+
+    for (name, host) in [("old", "localhost"), ("new", "127.0.0.1")] {
+        pki.add_member(name, &[host.to_owned()], LIFETIME).unwrap();
+        let tls = Tls::load(TlsConfig::peer_port_folder(pki.folder(name))).unwrap();
+        let members = [1, 2].map(|id| (id, format!("{host}:{}", ports::free())));
+
+        let mut nodes = Vec::new();
+        for id in [1, 2] {
+            let node = builder(&dir, id).members(members.clone()).tls(tls.clone());
+            nodes.push(node.start_raw(Text::default()).await.unwrap());
+        }
+
+        // The leader answers the read of a follower only if it accepts its certificate.
+        for node in &nodes {
+            text(node).await;
+        }
+        for node in nodes {
+            node.stop().await;
+        }
+    }
+}
+
 /// Replaces members 2 and 3, and returns the new members.
 async fn replace_two(
     dir: &TempDir,

@@ -227,15 +227,11 @@ fn exposure(listener: &Listener, risk: &str) -> Option<String> {
 /// cluster.
 fn names(attributes: &Attributes, cluster: &Cluster) -> Names {
     let attributes = attributes.clone();
-    let initial_members = cluster.members.clone();
-
-    Names::new(move |id| {
+    let published = Names::new(move |id| {
         let known = attributes.read().unwrap_or_else(PoisonError::into_inner);
-        if let Some(published) = known.get(&id.value()) {
-            return Some(published.name.clone());
-        }
+        known.get(&id.value()).map(|member| member.name.clone())
+    });
 
-        let initial = initial_members.iter().find(|initial| initial.id == id.value())?;
-        Some(initial.name.clone())
-    })
+    let initial = cluster.members.iter().map(|member| (member.id, member.name.clone()));
+    published.with_initial(initial.collect())
 }

@@ -2,6 +2,7 @@
 
 #![cfg(test)]
 
+mod addresses;
 mod configuration;
 mod console;
 mod coordination;

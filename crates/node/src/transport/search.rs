@@ -1,0 +1,138 @@
+//! The search for a peer that cannot be reached at the URLs that the membership lists.
+//!
+//! The settings may have its new URL, but cannot identify it, because a server derives their ids
+//! from the URLs. The search therefore asks each URL for its member. It uses the survey, which
+//! needs no leader and names no receiver, so it has no effect on the wrong member.
+//!
+//! **Invariants**
+//! - The result is never stored, and never changes the membership.
+//! - A connection to the found URL passes all usual checks.
+
+use std::collections::BTreeSet;
+use std::convert::Infallible;
+use std::future::pending;
+
+use futures_util::future::join_all;
+use quorate_net::is_tls_url;
+use tokio::time::{sleep, timeout};
+
+use super::outbound::BACKOFF_MIN;
+use super::{LocalIdentity, PeerState, Peers, member_number, members};
+
+/// The search for one peer.
+pub(super) struct Search<'a> {
+    pub(super) local: &'a LocalIdentity,
+    pub(super) peers: &'a Peers,
+    pub(super) peer: &'a PeerState,
+}
+
+impl Search<'_> {
+    /// Keeps the dialer informed of the peer's URL, until this future is dropped.
+    pub(super) async fn run(&self) -> Infallible {
+        // Each URL has its own loop, so that a silent one delays no other.
+        let candidates = self.candidates();
+        join_all(candidates.iter().map(|url| self.watch(url))).await;
+
+        // The loops never end, but there may be none.
+        pending().await
+    }
+
+    /// Returns the URLs to which the peer may have moved.
+    fn candidates(&self) -> BTreeSet<String> {
+        let dialer = &self.local.dialer;
+        let mut urls = BTreeSet::new();
+        for peer in dialer.configured_peers.iter() {
+            urls.extend(dialer.select(&peer.urls));
+        }
+
+        // A server derives its own id for a peer at its former URL, so its list omits that peer.
+        if let Some(former) = self.peers.members.lock().get(&member_number(self.local.member)) {
+            urls.extend(dialer.select(former));
+        }
+
+        let listed = self.peer.urls.lock();
+        urls.retain(|url| !listed.contains(url) && !dialer.own_urls.contains(url));
+
+        // Otherwise, an attacker who disturbs TLS could obtain a connection in clear text.
+        if listed.iter().any(|url| is_tls_url(url)) {
+            urls.retain(|url| is_tls_url(url));
+        }
+        urls
+    }
+
+    /// Records repeatedly whether the peer is at `url`.
+    async fn watch(&self, url: &str) -> Infallible {
+        let dialer = &self.local.dialer;
+        let id = self.peer.id;
+
+        loop {
+            if self.is_peer_at(url).await {
+                dialer.set_found_url(id, url);
+            } else if dialer.is_found_at(id, url) {
+                dialer.forget_found_url(id);
+            }
+
+            sleep(dialer.backoff_max.max(BACKOFF_MIN)).await;
+        }
+    }
+
+    async fn is_peer_at(&self, url: &str) -> bool {
+        // While one member is down, the healthy ones would otherwise get constant handshakes.
+        if self.peers.is_connected_at(url) {
+            return false;
+        }
+
+        let dialer = &self.local.dialer;
+        let survey = timeout(dialer.timeouts.list(), members::survey(dialer, url));
+        let Ok(Ok(answer)) = survey.await else { return false };
+
+        let list = members::MemberList { founded: answer.founded, members: answer.members };
+        answer.member == self.peer.id && list.is_of_own_cluster(self.local)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_raft::NodeId;
+
+    use super::*;
+    use crate::driver::EmptyMachine;
+    use crate::{NodeBuilder, Peer};
+
+    const ME: NodeId = NodeId::new(1);
+
+    #[test]
+    fn a_peer_that_is_listed_with_tls_is_not_sought_in_clear_text() {
+        let mut local = LocalIdentity::for_test(1, ME);
+        let configured = |url: &str| Peer { id: NodeId::new(9), urls: vec![url.to_owned()] };
+        local.dialer.configured_peers = ["http://a:1", "https://b:1"].map(configured).into();
+
+        for (listed, expected) in
+            [("http://old:1", "http://a:1,https://b:1"), ("https://old:1", "https://b:1")]
+        {
+            let peer = PeerState::default();
+            peer.urls.lock().push(listed.to_owned());
+
+            let search = Search { local: &local, peers: &Peers::default(), peer: &peer };
+            assert_eq!(Vec::from_iter(search.candidates()).join(","), expected);
+        }
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn only_the_sought_member_of_the_own_cluster_is_found() {
+        let dir = tempfile::tempdir().unwrap();
+        let address = quorate_cluster::ports::free_address();
+        let builder = NodeBuilder::new(2, dir.path()).members([(2, &address)]);
+        let node = builder.start_raw(EmptyMachine).await.unwrap();
+        let own = node.cluster();
+
+        for (cluster, member, is_found) in [(own, 2, true), (own, 3, false), (!own, 2, false)] {
+            let local = LocalIdentity::for_test(cluster, ME);
+            let peer = PeerState { id: NodeId::new(member), ..PeerState::default() };
+
+            let search = Search { local: &local, peers: &Peers::default(), peer: &peer };
+            assert_eq!(search.is_peer_at(&format!("http://{address}")).await, is_found);
+        }
+        node.stop().await;
+    }
+}
