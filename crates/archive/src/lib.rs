@@ -14,12 +14,14 @@
 //! - An object is deleted only after the checkpoint that replaces it was read and authenticated.
 //! - No wall clock alone makes an object expire.
 
+mod catalog;
 mod health;
 mod objects;
 mod restore;
 mod target;
 mod upload;
 
+pub use catalog::{archive_names, last_revision};
 pub use health::{Observations, Problem, probe};
 pub use objects::names::is_archive_name;
 pub use restore::{Executor, Moment, Point, Reader, Restored, Source, Verified, format_time};

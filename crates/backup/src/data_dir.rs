@@ -6,20 +6,23 @@
 //! - etcd cannot open the directory as its database, so it stops before it writes anything.
 //! - The path holds the data of only one of the two programs, so neither starts from stale data.
 
-use std::fs::{self, File};
-use std::io;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
-use quorate_log::RealDisk;
+use quorate_log::Disk;
+use quorate_node::{Platform, Storage};
+
+/// The name of the member's files in [`SNAP`].
+const FILES: &str = "db";
 
 /// The name under which a restore writes its files.
-pub const PARTIAL: &str = "member/snap/db.part";
+const PARTIAL: &str = "db.part";
 
 /// The name of a restore that is complete and durable, but not yet installed.
-const COMPLETE: &str = "member/snap/db.new";
+const COMPLETE: &str = "db.new";
 
 /// The name under which etcd's database is kept after a restore has replaced it.
-pub const ORIGINAL: &str = "member/snap/db.etcd";
+const ORIGINAL: &str = "db.etcd";
 
 /// The directory of etcd's snapshots.
 pub(crate) const SNAP: &str = "member/snap";
@@ -31,18 +34,20 @@ pub const WAL: &str = "member/wal";
 /// etcd's database.
 #[must_use]
 pub fn files(data_dir: &Path) -> PathBuf {
-    data_dir.join("member/snap/db")
+    data_dir.join(SNAP).join(FILES)
 }
 
 /// Returns whether a member would start empty, without its own data or data to import.
 #[must_use]
-pub fn is_vacant(data_dir: &Path) -> bool {
+pub fn is_empty(data_dir: &Path) -> bool {
     let files = files(data_dir);
 
     match files.metadata() {
-        Ok(metadata) => metadata.is_dir() && quorate_node::is_vacant(&files),
+        Ok(metadata) => metadata.is_dir() && quorate_node::start::is_empty(&files),
         // A complete restore is data too, because the start installs it.
-        Err(error) => error.kind() == io::ErrorKind::NotFound && !data_dir.join(COMPLETE).exists(),
+        Err(error) => {
+            error.kind() == io::ErrorKind::NotFound && !files.with_file_name(COMPLETE).exists()
+        }
     }
 }
 
@@ -69,72 +74,113 @@ pub fn wal_files(wal_dir: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(paths)
 }
 
-/// Returns the directories that [`create`] creates, with parents first.
-pub(crate) fn directories(data_dir: &Path) -> [PathBuf; 4] {
-    [data_dir.to_owned(), data_dir.join("member"), data_dir.join(SNAP), data_dir.join(WAL)]
+/// The files that show that an empty directory should have data.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Remains {
+    /// The directory of a restore that has not finished.
+    Restore(PathBuf),
+    /// A file of etcd that cannot be imported by itself.
+    Etcd(PathBuf),
 }
 
-/// Durably creates the missing directories.
-pub fn create(data_dir: &Path) -> io::Result<()> {
-    fs::create_dir_all(data_dir.parent().unwrap_or(Path::new("")))?;
-
-    for directory in directories(data_dir) {
-        RealDisk::at(directory)?;
-    }
-    Ok(())
+/// A data directory, which need not exist.
+#[derive(Clone, Copy, Debug)]
+pub struct DataDir<'a> {
+    /// The file system.
+    pub platform: &'a Platform,
+    /// The value of `--data-dir`.
+    pub path: &'a Path,
 }
 
-/// Finishes the installation of a restore, if a crash has interrupted it.
-pub fn resume(data_dir: &Path) -> io::Result<()> {
-    let complete = data_dir.join(COMPLETE);
-    let files = files(data_dir);
-
-    if complete.try_exists()? && !files.try_exists()? {
-        rename(&complete, &files)?;
-    }
-    Ok(())
-}
-
-/// Removes the files of a restore that has failed. Until etcd's database is renamed, etcd may
-/// write to it, so even a complete restore is obsolete.
-pub(crate) fn discard_restore(data_dir: &Path) -> io::Result<()> {
-    let partial = data_dir.join(PARTIAL);
-    let complete = data_dir.join(COMPLETE);
-
-    if partial.try_exists()? {
-        fs::remove_dir_all(&partial)?;
+impl DataDir<'_> {
+    /// Returns whether etcd's database is at the path of the member's files.
+    #[must_use]
+    pub fn has_etcd_database(self) -> bool {
+        let opened = self.platform.open_dir(&files(self.path));
+        opened.is_err_and(|error| error.kind() == io::ErrorKind::NotADirectory)
     }
 
-    // The removal is not atomic, so it must not happen under the name of a complete restore.
-    if complete.try_exists()? && files(data_dir).try_exists()? {
-        rename(&complete, &partial)?;
-        fs::remove_dir_all(&partial)?;
+    /// Opens the directory of the member's files, if it exists.
+    pub fn open_files(self) -> io::Result<Option<Storage>> {
+        if self.has_etcd_database() { Ok(None) } else { self.platform.open_dir(&files(self.path)) }
     }
 
-    Ok(())
-}
-
-/// Makes the files in [`PARTIAL`] the member's data, and keeps etcd's database as [`ORIGINAL`].
-/// After a crash, either the old data is unchanged, or [`resume`] finishes the work.
-pub(crate) fn install(data_dir: &Path) -> io::Result<()> {
-    let partial = data_dir.join(PARTIAL);
-    let complete = data_dir.join(COMPLETE);
-    let files = files(data_dir);
-
-    // The new name marks the restore as complete, so its files must be durable first.
-    File::open(&partial)?.sync_all()?;
-    rename(&partial, &complete)?;
-
-    // A file under this path is etcd's database.
-    if files.is_file() {
-        rename(&files, &data_dir.join(ORIGINAL))?;
+    /// Looks for the remains of other data, here and in etcd's `wal_dir`.
+    pub fn remains(self, wal_dir: &Path) -> io::Result<Option<Remains>> {
+        if self.has(PARTIAL)? {
+            return Ok(Some(Remains::Restore(self.partial())));
+        }
+        if self.has(ORIGINAL)? {
+            return Ok(Some(Remains::Etcd(self.original())));
+        }
+        Ok(wal_files(wal_dir).unwrap_or_default().pop().map(Remains::Etcd))
     }
 
-    rename(&complete, &files)
-}
+    /// Durably creates the missing directories around the member's files.
+    pub fn create(self) -> io::Result<()> {
+        for directory in self.directories() {
+            self.platform.create_dir(&directory)?;
+        }
+        Ok(())
+    }
 
-/// Durably renames an entry within its directory.
-fn rename(from: &Path, to: &Path) -> io::Result<()> {
-    fs::rename(from, to)?;
-    File::open(to.parent().unwrap_or(Path::new(".")))?.sync_all()
+    /// Finishes the installation of a restore, if a crash has interrupted it.
+    pub fn resume(self) -> io::Result<()> {
+        if self.has(COMPLETE)? && !self.has(FILES)? {
+            self.rename(COMPLETE, FILES)?;
+        }
+        Ok(())
+    }
+
+    /// Returns the directories that [`Self::create`] creates, with parents first.
+    pub(crate) fn directories(self) -> [PathBuf; 4] {
+        [self.path.to_owned(), self.path.join("member"), self.path.join(SNAP), self.path.join(WAL)]
+    }
+
+    /// Returns the path at which etcd's database is kept.
+    pub(crate) fn original(self) -> PathBuf {
+        self.path.join(SNAP).join(ORIGINAL)
+    }
+
+    /// Returns the directory that [`Self::install`] installs.
+    pub(crate) fn partial(self) -> PathBuf {
+        self.path.join(SNAP).join(PARTIAL)
+    }
+
+    /// Removes the files of a restore that has failed. Until etcd's database is renamed, etcd may
+    /// write to it, so even a complete restore is obsolete.
+    pub(crate) fn discard_restore(self) -> io::Result<()> {
+        if self.has(PARTIAL)? {
+            self.platform.remove_dir(&self.partial())?;
+        }
+
+        // The removal is not atomic, so it must not happen under the name of a complete restore.
+        if self.has(COMPLETE)? && self.has(FILES)? {
+            self.rename(COMPLETE, PARTIAL)?;
+            self.platform.remove_dir(&self.partial())?;
+        }
+
+        Ok(())
+    }
+
+    /// Makes the durable files in [`Self::partial`] the member's data, and keeps etcd's database.
+    /// After a crash, either the old data is unchanged, or [`Self::resume`] finishes the work.
+    pub(crate) fn install(self) -> io::Result<()> {
+        self.rename(PARTIAL, COMPLETE)?;
+        if self.has_etcd_database() {
+            self.rename(FILES, ORIGINAL)?;
+        }
+        self.rename(COMPLETE, FILES)
+    }
+
+    fn has(self, name: &str) -> io::Result<bool> {
+        let Some(snap) = self.platform.open_dir(&self.path.join(SNAP))? else { return Ok(false) };
+        Ok(snap.list()?.iter().any(|entry| entry == name))
+    }
+
+    fn rename(self, from: &str, to: &str) -> io::Result<()> {
+        let snap = self.platform.create_dir(&self.path.join(SNAP))?;
+        snap.rename(from, to)?;
+        snap.sync_dir()
+    }
 }

@@ -36,7 +36,7 @@ pub use etcd::{ImportError, hash_kv};
 pub use load::{Backup, HashCheck};
 pub use parallel::load_store;
 pub use quorate_store::Estimate;
-pub use restore::{RestoreError, RestoreOptions, restore_marked_member, restore_member};
+pub use restore::{RestoreError, RestoreOptions, restore_founder, restore_member};
 pub use salvage::{Salvage, SalvageError};
 pub use scratch::Scratch;
 pub use write::{BackupInfo, write};

@@ -14,10 +14,11 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, RwLock};
 
 use bytesize::ByteSize;
-use quorate_log::{Disk, DiskFile, Identity, Options, RealDisk, is_full};
-use quorate_node::{Peer, new_directory_id};
+use quorate_log::{Disk, Identity, Options, is_full};
+use quorate_node::{Peer, Platform, Storage, new_directory_id};
 use quorate_proto::entry::Publish;
 use quorate_raft::{EntryId, Index, NodeId, Term};
+use quorate_replica::start::{self, FirstStart};
 use quorate_replica::{
     Checkpoint, Members, OpenError, RawStateMachine, Version, bootstrap_checkpoint,
 };
@@ -26,7 +27,7 @@ use quorate_store::{AdvanceError, Status, Store};
 
 use super::Backup;
 use super::restored::Restored;
-use crate::data_dir::{self, PARTIAL, files};
+use crate::data_dir::{DataDir, files};
 use crate::initial_cluster::{Cluster, ClusterError};
 
 /// The log position of the restored snapshot. The new cluster's log starts after it.
@@ -46,6 +47,19 @@ pub struct RestoreOptions {
     /// With `None`, the cluster chooses a revision and delivery numbers when it starts, above those
     /// of all earlier restores.
     pub revision_bump: Option<i64>,
+    /// The file system of the data directory.
+    pub platform: Platform,
+}
+
+/// The source of a restore's member list.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Source {
+    /// An operator's command. The first start compares its settings with that list.
+    Command,
+    /// The settings of a start with `--initial-restore`.
+    Start,
+    /// etcd's data directory.
+    Etcd,
 }
 
 /// An error from restoring a backup. A failed restore removes its temporary files.
@@ -115,25 +129,16 @@ impl RestoreOptions {
 /// See [`RestoreError`].
 pub fn restore_member(backup: Backup, options: &RestoreOptions) -> Result<Status, RestoreError> {
     let _lock = lock_database(&options.data_dir)?;
-    write_member(backup, options, true, bootstrap)
+    write_member(backup, options, Source::Command, bootstrap)
 }
 
-/// Restores like [`restore_member`], and adds an empty file with the name `marker` to the member's
-/// files. After a crash, the marker exists exactly if they do.
+/// Works like [`restore_member`], for `--initial-restore`. A later start may discard the result, if
+/// the member's cluster turns out to exist.
 ///
 /// # Errors
 /// See [`RestoreError`].
-pub fn restore_marked_member(
-    backup: Backup,
-    options: &RestoreOptions,
-    marker: &str,
-) -> Result<Status, RestoreError> {
-    let _lock = lock_database(&options.data_dir)?;
-
-    write_member(backup, options, true, |disk, identity, members, state| {
-        bootstrap(disk, identity, members, state)?;
-        disk.create(marker)?.sync_data()
-    })
+pub fn restore_founder(backup: Backup, options: &RestoreOptions) -> Result<Status, RestoreError> {
+    write_member(backup, options, Source::Start, bootstrap)
 }
 
 /// Opens etcd's database if the data directory has one, and locks it as etcd does.
@@ -154,18 +159,16 @@ pub(super) fn lock_database(data_dir: &Path) -> Result<Option<File>, RestoreErro
     }
 }
 
-/// Writes a member's files. With `checks_settings`, the first start compares its settings with the
-/// restored members. `bootstrap` writes the replica's identity, membership and state into an empty
-/// directory.
+/// Writes a member's files. `bootstrap` writes the replica's identity, membership and state into an
+/// empty directory.
 pub(super) fn write_member(
     mut backup: Backup,
     options: &RestoreOptions,
-    checks_settings: bool,
-    bootstrap: impl FnOnce(&RealDisk, Identity, Members, Checkpoint) -> io::Result<()>,
+    source: Source,
+    bootstrap: impl FnOnce(&Storage, Identity, Members, Checkpoint) -> Result<(), OpenError>,
 ) -> Result<Status, RestoreError> {
-    let RestoreOptions { name, cluster, data_dir, .. } = options;
+    let RestoreOptions { name, cluster, data_dir: path, platform, .. } = options;
     let member = cluster.require(name)?;
-    ensure_empty(data_dir)?;
 
     bump_revision(&mut backup.store, options.revision_bump)?;
     let status = backup.store.status();
@@ -177,6 +180,7 @@ pub(super) fn write_member(
         name: member.name.clone(),
         id: member.id,
         cluster: cluster.clone(),
+        is_initial: source == Source::Start,
         revision_max: if awaits_bump { backup.revision_max } else { None },
     };
 
@@ -190,16 +194,29 @@ pub(super) fn write_member(
     let identity =
         Identity { cluster: cluster.id, member: member.id, directory: new_directory_id() };
 
-    // The files are written to a staging directory, so a failure leaves no partial member.
-    let write_files = |staging: &Path| {
-        bootstrap(&RealDisk::at(staging)?, identity, members, state)?;
-        if checks_settings {
-            restored.write(staging)?;
+    // An earlier restore may be complete but not yet installed. The check must see its files.
+    let data_dir = DataDir { platform, path };
+    let failed = |error| RestoreError::of_write(error, path, bytes);
+    data_dir.resume().map_err(failed)?;
+
+    if let Some(disk) = data_dir.open_files().map_err(failed)?.filter(|disk| !start::is_empty(disk))
+    {
+        if !start::has_restore(&disk, identity, &members) {
+            return Err(RestoreError::NotEmpty { path: path.clone() });
         }
-        Ok(())
+        return disk.sync_dir().map(|()| status).map_err(failed);
+    }
+
+    let first_start = FirstStart { name: name.clone(), contacts: Vec::new() };
+    let write_files = |disk: &Storage| {
+        start::restore(disk, &first_start, || {
+            if source != Source::Etcd {
+                restored.write(disk)?;
+            }
+            bootstrap(disk, identity, members, state)
+        })
     };
-    install_or_clean_up(data_dir, write_files)
-        .map_err(|error| RestoreError::of_write(error, data_dir, bytes))?;
+    install_or_clean_up(data_dir, |disk| write_files(disk).map_err(into_io)).map_err(failed)?;
 
     Ok(status)
 }
@@ -211,19 +228,6 @@ fn bump_revision(store: &mut Store, bump: Option<i64>) -> Result<(), AdvanceErro
     let amount = bump.unwrap_or(1);
     if amount != 0 {
         store.advance(amount)?;
-    }
-    Ok(())
-}
-
-/// Fails if the data directory already holds a member's files.
-fn ensure_empty(data_dir: &Path) -> Result<(), RestoreError> {
-    // An earlier restore may be complete but not yet installed. The check must see its files.
-    data_dir::resume(data_dir)
-        .map_err(|error| RestoreError::Write { path: data_dir.to_owned(), error })?;
-
-    let has_files = fs::read_dir(files(data_dir)).is_ok_and(|mut entries| entries.next().is_some());
-    if has_files {
-        return Err(RestoreError::NotEmpty { path: data_dir.to_owned() });
     }
     Ok(())
 }
@@ -265,16 +269,16 @@ fn founders(cluster: &Cluster, version: Version) -> Members {
 
 /// Runs [`install`]. If that fails, removes the files and the directories that it has created.
 fn install_or_clean_up(
-    data_dir: &Path,
-    write_files: impl FnOnce(&Path) -> io::Result<()>,
+    data_dir: DataDir<'_>,
+    write_files: impl FnOnce(&Storage) -> io::Result<()>,
 ) -> io::Result<()> {
     let new_directories: Vec<_> =
-        data_dir::directories(data_dir).into_iter().filter(|path| !path.exists()).collect();
+        data_dir.directories().into_iter().filter(|path| !path.exists()).collect();
 
     let result = install(data_dir, write_files);
     if result.is_err() {
         // Report the original error. If the cleanup fails, the next attempt repeats it.
-        data_dir::discard_restore(data_dir).ok();
+        data_dir.discard_restore().ok();
         for directory in new_directories.iter().rev() {
             fs::remove_dir(directory).ok();
         }
@@ -282,27 +286,39 @@ fn install_or_clean_up(
     result
 }
 
-/// Lets `write_files` fill the staging directory, and then makes its files the member's data.
-fn install(data_dir: &Path, write_files: impl FnOnce(&Path) -> io::Result<()>) -> io::Result<()> {
-    data_dir::create(data_dir)?;
+/// Lets `write_files` fill a directory, and makes its files the member's data.
+fn install(
+    data_dir: DataDir<'_>,
+    write_files: impl FnOnce(&Storage) -> io::Result<()>,
+) -> io::Result<()> {
+    data_dir.create()?;
 
     // An interrupted attempt may have left its files in the staging directory.
-    data_dir::discard_restore(data_dir)?;
-    write_files(&data_dir.join(PARTIAL))?;
+    data_dir.discard_restore()?;
 
-    data_dir::install(data_dir)
+    // A directory without data may have other files, such as a quarantined log, so it must stay.
+    if let Some(existing) = data_dir.open_files()? {
+        return write_files(&existing);
+    }
+
+    write_files(&data_dir.platform.create_dir(&data_dir.partial())?)?;
+    data_dir.install()
 }
 
 /// Writes the log and the first checkpoint of a replica.
 pub(super) fn bootstrap(
-    disk: &RealDisk,
+    disk: &Storage,
     identity: Identity,
     members: Members,
     state: Checkpoint,
-) -> io::Result<()> {
-    match bootstrap_checkpoint(disk, identity, Options::default(), members, (POINT, state)) {
-        // The caller recognizes a full disk by the kind of this error.
-        Err(OpenError::Snapshots(error)) => Err(error),
-        result => result.map_err(io::Error::other),
+) -> Result<(), OpenError> {
+    bootstrap_checkpoint(disk, identity, Options::default(), members, (POINT, state))
+}
+
+/// Keeps the kind of the error, by which the caller recognizes a full disk.
+fn into_io(error: OpenError) -> io::Error {
+    if let OpenError::Snapshots(cause) | OpenError::Mark { error: cause, .. } = error {
+        return cause;
     }
+    io::Error::other(error)
 }

@@ -1,9 +1,9 @@
 //! The file that records the settings of a restore, for the first start of its data directory.
 
-use std::fs::{self, File};
-use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
-use std::path::Path;
+use std::io;
+
+use quorate_node::Storage;
+use quorate_replica::marker::{self, RESTORED};
 
 use crate::initial_cluster::Cluster;
 
@@ -16,30 +16,28 @@ pub struct Restored {
     pub id: u64,
     /// The new cluster. The file keeps only its list of members.
     pub cluster: Cluster,
+    /// True if `--initial-restore` has written the directory, and not an operator's command.
+    pub is_initial: bool,
     /// The revision that the cluster must exceed, if the backup is an archive.
     pub revision_max: Option<i64>,
 }
 
 impl Restored {
-    /// The name of the file, which lies among the member's files.
-    pub const FILE: &str = "restored";
+    /// Durably creates the file.
+    pub(super) fn write(&self, disk: &Storage) -> io::Result<()> {
+        let Self { name, id, cluster, is_initial, revision_max } = self;
 
-    /// Durably creates the file in `directory`.
-    pub(super) fn write(&self, directory: &Path) -> io::Result<()> {
-        let path = directory.join(Self::FILE);
-        let mut file = File::options().write(true).create_new(true).mode(0o600).open(path)?;
-
-        writeln!(file, "{}\n{:x}\n{}", self.name, self.id, self.cluster.list())?;
-        if let Some(revision) = self.revision_max {
-            writeln!(file, "{revision}")?;
+        let mut text = format!("{name}\n{id:x}\n{}\n{is_initial}\n", cluster.list());
+        if let Some(revision) = revision_max {
+            text += &format!("{revision}\n");
         }
-        file.sync_all()
+        marker::write(disk, RESTORED, text)
     }
 
-    /// Reads the file at `path`. Fails if it is unreadable or damaged.
-    pub fn read(path: &Path) -> io::Result<Self> {
-        let text = fs::read_to_string(path)?;
-        Self::parse(&text).ok_or_else(|| io::Error::other("it is damaged"))
+    /// Reads the file, if it exists. Fails if it is unreadable or damaged.
+    pub fn read(disk: &Storage) -> io::Result<Option<Self>> {
+        let Some(text) = marker::read(disk, RESTORED)? else { return Ok(None) };
+        Self::parse(&text).map(Some).ok_or_else(|| io::Error::other("it is damaged"))
     }
 
     fn parse(text: &str) -> Option<Self> {
@@ -47,11 +45,12 @@ impl Restored {
         let name = lines.next()?.to_owned();
         let id = u64::from_str_radix(lines.next()?, 16).ok()?;
         let cluster = Cluster::parse(lines.next()?, "").ok()?;
+        let is_initial = lines.next()?.parse().ok()?;
         let revision_max = match lines.next() {
             Some(line) => Some(line.parse().ok()?),
             None => None,
         };
 
-        Some(Self { name, id, cluster, revision_max })
+        Some(Self { name, id, cluster, is_initial, revision_max })
     }
 }

@@ -10,21 +10,24 @@ use quorate_proto::etcdserverpb::{LeaseGrantRequest, Member, PutRequest};
 use quorate_proto::v1::{AppendRequest, CreateTopicRequest};
 use quorate_queue::{Proposal, Topics};
 use quorate_raft::{EntryId, Index, Membership, NodeId, Term};
-use quorate_replica::{Checkpoint, Command, RawStateMachine, Release, Version, WriteSnapshot};
+use quorate_replica::{
+    Checkpoint, Command, OpenError, RawStateMachine, Release, Version, WriteSnapshot,
+};
 use quorate_state::{Entry, ServerState, snapshot};
 use quorate_store::{ReplyMode, Store};
 use tempfile::TempDir;
 
 use super::error::Problem;
-use super::restore::write_member;
+use super::restore::{Source, write_member};
 use super::{
     Backup, BackupError, BackupInfo, Content, HashCheck, RestoreError, RestoreOptions, write,
 };
-use crate::data_dir::{PARTIAL, SNAP, files, is_vacant};
+use crate::data_dir::{SNAP, files, is_empty};
 use crate::initial_cluster::Cluster;
 
 const CLUSTER: u64 = 0xc1;
 const LEASE: i64 = 9;
+const PARTIAL: &str = "member/snap/db.part";
 
 pub(super) fn store(puts: usize) -> Store {
     let mut store = Store::new();
@@ -267,7 +270,7 @@ fn a_restored_cluster_begins_with_the_version_of_its_backup() {
         let backup = Backup { version, ..load_valid(&path) };
 
         let mut founders = None;
-        write_member(backup, &options(&directory, "new"), true, |_, _, members, _| {
+        write_member(backup, &options(&directory, "new"), Source::Command, |_, _, members, _| {
             assert_eq!(members.version, version);
             founders = members.backup;
             Ok(())
@@ -285,15 +288,16 @@ fn options(directory: &TempDir, token: &str) -> RestoreOptions {
         cluster: Cluster::parse("n1=http://a:1,n2=http://b:1", token).unwrap(),
         data_dir: directory.path().join("data"),
         revision_bump: Some(quorate_state::REVISION_BUMP),
+        platform: quorate_node::Platform::Real,
     }
 }
 
 /// Returns a function that writes the state to `path`.
-fn bootstrap(path: PathBuf) -> impl FnOnce(WriteSnapshot) -> io::Result<()> {
+fn bootstrap(path: PathBuf) -> impl FnOnce(WriteSnapshot) -> Result<(), OpenError> {
     move |body| {
         let mut bytes = Vec::new();
         body(&mut bytes)?;
-        fs::write(path, bytes)
+        Ok(fs::write(path, bytes)?)
     }
 }
 
@@ -310,8 +314,11 @@ fn a_restore_bumps_the_revision_and_stores_the_members() {
         let staging = options.data_dir.join(PARTIAL);
         let mut chains = Vec::new();
 
-        let status =
-            write_member(load_valid(&path), &options, true, |_, identity, members, body| {
+        let status = write_member(
+            load_valid(&path),
+            &options,
+            Source::Command,
+            |_, identity, members, body| {
                 for history in body.chains.into_iter().flatten() {
                     chains.push(vec![(history.encode)(Vec::new(), 0)?]);
                 }
@@ -320,9 +327,10 @@ fn a_restore_bumps_the_revision_and_stores_the_members() {
                 let ids = options.cluster.members.iter().map(|member| NodeId::new(member.id));
                 assert_eq!(members.membership, Membership::of_voters(ids));
                 assert_eq!(members.contexts.len(), 2, "each member has its URLs");
-                assert!(is_vacant(&options.data_dir), "incomplete files are not visible");
+                assert!(is_empty(&options.data_dir), "incomplete files are not visible");
                 bootstrap(staging.join("state"))(body.head)
-            });
+            },
+        );
 
         let status = status.unwrap();
         assert_eq!((status.revision, status.keys), (1_000_001_501, 1_000));
@@ -352,7 +360,7 @@ fn a_directory_that_exists_stays_the_same_one() {
     let data_dir = options.data_dir.clone();
     let write =
         |_: &_, _, _, body: Checkpoint| bootstrap(data_dir.join(PARTIAL).join("state"))(body.head);
-    write_member(load_valid(&path), &options, true, write).unwrap();
+    write_member(load_valid(&path), &options, Source::Command, write).unwrap();
 
     assert_eq!(fs::metadata(&options.data_dir).unwrap().ino(), inode);
     assert!(files(&options.data_dir).join("state").exists());
@@ -362,7 +370,8 @@ fn a_directory_that_exists_stays_the_same_one() {
 fn a_restore_without_a_bump_keeps_the_history() {
     let (directory, path) = file(&bytes(&store(1_500)));
     let options = RestoreOptions { revision_bump: Some(0), ..options(&directory, "new") };
-    let status = write_member(load_valid(&path), &options, true, |_, _, _, _| Ok(())).unwrap();
+    let status =
+        write_member(load_valid(&path), &options, Source::Command, |_, _, _, _| Ok(())).unwrap();
     assert_eq!((status.revision, status.compacted, status.versions), (1_501, -1, 1_500));
 }
 
@@ -373,7 +382,8 @@ fn a_rejected_restore_changes_nothing() {
         let before = fs::read_dir(directory.path()).unwrap().count();
         let backup = load_valid(&path);
         let error =
-            write_member(backup, options, true, |_, _, _, _| panic!("not rejected")).unwrap_err();
+            write_member(backup, options, Source::Command, |_, _, _, _| panic!("not rejected"))
+                .unwrap_err();
         assert_eq!(fs::read_dir(directory.path()).unwrap().count(), before);
         error
     };
@@ -391,9 +401,12 @@ fn a_rejected_restore_changes_nothing() {
 
     let taken = options(&directory, "new");
     fs::create_dir_all(files(&taken.data_dir)).unwrap();
-    fs::write(files(&taken.data_dir).join("log-1.seg"), "precious").unwrap();
+    fs::write(files(&taken.data_dir).join("log-0000000000000002.seg"), "precious").unwrap();
     assert!(matches!(rejected(&taken), RestoreError::NotEmpty { .. }));
-    assert_eq!(fs::read(files(&taken.data_dir).join("log-1.seg")).unwrap(), b"precious");
+    assert_eq!(
+        fs::read(files(&taken.data_dir).join("log-0000000000000002.seg")).unwrap(),
+        b"precious"
+    );
 }
 
 #[test]
@@ -403,18 +416,18 @@ fn a_disk_that_fails_leaves_nothing_behind_and_may_be_tried_again() {
 
     // These are the leftovers of an interrupted attempt.
     fs::create_dir_all(options.data_dir.join(PARTIAL).join("part")).unwrap();
-    let full = |_: &_, _, _, _| Err(io::ErrorKind::StorageFull.into());
-    let error = write_member(load_valid(&path), &options, true, full).unwrap_err();
+    let full = |_: &_, _, _, _| Err(OpenError::Snapshots(io::ErrorKind::StorageFull.into()));
+    let error = write_member(load_valid(&path), &options, Source::Command, full).unwrap_err();
     assert!(matches!(error, RestoreError::NoSpace { .. }), "{error}");
     assert_eq!(fs::read_dir(options.data_dir.join(SNAP)).unwrap().count(), 0, "something is left");
 
     fs::remove_dir_all(&options.data_dir).unwrap();
-    write_member(load_valid(&path), &options, true, full).unwrap_err();
+    write_member(load_valid(&path), &options, Source::Command, full).unwrap_err();
     assert!(!options.data_dir.exists(), "a directory is left");
 
     // An existing empty directory is accepted.
     fs::create_dir(&options.data_dir).unwrap();
-    write_member(load_valid(&path), &options, true, |_, _, _, _| Ok(())).unwrap();
+    write_member(load_valid(&path), &options, Source::Command, |_, _, _, _| Ok(())).unwrap();
     assert!(options.data_dir.is_dir());
 }
 

@@ -402,6 +402,12 @@ pub struct Settings {
     #[arg(long, value_name = "DURATION", env = "QUORATE_BACKUP_RETENTION", help_heading = BACKUP)]
     pub backup_retention: Option<String>,
 
+    /// Found a cluster although --backup-url has the archive of another, and begin a new archive
+    /// beside that one. Remove this flag after the first start
+    #[arg(long, value_name = "BOOL", env = "QUORATE_BACKUP_NEW_ARCHIVE", num_args = 0..=1,
+          require_equals = true, default_missing_value = "true", help_heading = BACKUP)]
+    pub backup_new_archive: Option<bool>,
+
     /// File with root's first password; enables users in a cluster that never had any.
     /// QUORATE_ROOT_PASSWORD may hold the password instead
     #[arg(long, value_name = "FILE", env = "QUORATE_ROOT_PASSWORD_FILE", help_heading = USERS)]

@@ -54,7 +54,8 @@ pub use error::{
 pub use format::{IDENTITY_FILE, QUARANTINE_FILE, segment_number};
 pub use log::{DiskSpace, Log, Sequence};
 pub use options::{Identity, Options};
-pub use recovery::open::{Note, Recovered, identity, remove_blank};
+pub use recovery::contents::{Contents, contents, is_log_file};
+pub use recovery::open::{Note, Recovered, identity, lock};
 pub use recovery::salvage::Salvage;
 pub use segments::read::ReadJob;
 pub use segments::sync::{SyncJob, Synced};

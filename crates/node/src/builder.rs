@@ -12,17 +12,18 @@ use quorate_replica::typed::{StateMachine, Typed};
 use quorate_replica::{RawStateMachine, SnapshotPolicy, UpgradePolicy};
 use quorate_tls::Tls;
 
-use crate::config::{ConfigError, Names, NodeConfig, Peer, Timing, check_address, peer_url};
+use crate::config::{
+    Bootstrap, ConfigError, Names, NodeConfig, Peer, Timing, check_address, peer_url,
+};
 use crate::error::StartError;
-use crate::membership::join::{Joined, StoredIdentity, rejoin_urls};
-use crate::node::backup_file::{self, BackupError};
-use crate::transport::Dialer;
-use crate::{Node, RawNode, SharedPort, new_directory_id};
+use crate::node::backup_file::{self, BackupError, RestoreTarget};
+use crate::{Node, Platform, RawNode, SharedPort, new_directory_id, start};
 
 /// The settings of a node. Finish them with [`Self::start`].
 ///
-/// All members must use the same [`Self::members`] and [`Self::cluster`], because the name and the
-/// member ids identify the cluster. Addresses may change between restarts.
+/// All founders must use the same [`Self::members`] and [`Self::cluster`], because the name and the
+/// member ids identify the cluster. After that, the data directory has the identity. `members` may
+/// then list the founders or the present members, and their addresses may change.
 #[derive(Debug)]
 #[must_use = "a builder does nothing until `start` is called"]
 pub struct NodeBuilder {
@@ -41,8 +42,7 @@ pub struct NodeBuilder {
     lease: Option<LeaseConfig>,
     force_new_cluster: bool,
     accept_data_loss: bool,
-    #[cfg(feature = "testing")]
-    pub(crate) network: Option<crate::testing::Network>,
+    pub(crate) platform: Platform,
 }
 
 /// An entry of [`NodeBuilder::members`].
@@ -109,8 +109,7 @@ impl NodeBuilder {
             lease: None,
             force_new_cluster: false,
             accept_data_loss: false,
-            #[cfg(feature = "testing")]
-            network: None,
+            platform: Platform::Real,
         }
     }
 
@@ -132,10 +131,10 @@ impl NodeBuilder {
     }
 
     /// Joins a running cluster that has already added this member with [`RawNode::add_voter`].
-    /// [`Self::members`] must list only this member, with the address under which it was added.
+    /// [`Self::members`] must list this member, with the address under which it was added.
     ///
-    /// `contacts` are addresses of running members. Keep this call for later starts. With the same
-    /// data directory, the contacts need not be running.
+    /// `contacts` are addresses of running members. Later starts with the same data directory
+    /// need neither this call nor the contacts.
     pub fn join<A: Into<String>>(mut self, contacts: impl IntoIterator<Item = A>) -> Self {
         self.contacts.extend(contacts.into_iter().map(Into::into));
         self
@@ -286,7 +285,8 @@ impl NodeBuilder {
     /// cluster, which may have other members than the old one. Old members cannot disturb it.
     ///
     /// # Errors
-    /// Fails if the directory has data, or if the backup is damaged. A failed call can be repeated.
+    /// Fails if the directory has other data, or if the backup is damaged. Until the member starts,
+    /// the call can be repeated.
     pub fn restore(&self, backup: impl AsRef<Path>) -> Result<(), BackupError> {
         self.check()?;
 
@@ -298,7 +298,13 @@ impl NodeBuilder {
         let mut founders = self.peers();
         founders.push(Peer { id: self.id, urls: self.own_urls() });
 
-        backup_file::restore(backup.as_ref(), &self.data_dir, identity, Peer::voters(founders))
+        let target = RestoreTarget {
+            platform: &self.platform,
+            data_dir: &self.data_dir,
+            cluster_name: &self.cluster,
+            identity,
+        };
+        backup_file::restore(backup.as_ref(), &target, Peer::voters(founders))
     }
 
     /// Opens or creates the log and starts the member. `machine` must be in its initial state,
@@ -330,24 +336,19 @@ impl NodeBuilder {
     where
         M: RawStateMachine<Reply: Send + 'static> + Send + 'static,
     {
-        #[cfg(feature = "testing")]
-        if let Some(network) = self.network.take() {
-            return network.start(self.into_config()?, machine).await;
-        }
-
         // The configuration has no fields for these settings.
         let listen = mem::replace(&mut self.listen, Listen::Own);
         let own_address = self.own_member().map(|member| member.address.clone());
-        let contacts = mem::take(&mut self.contacts);
+        let name = self.cluster.clone();
         let mut config = self.into_config()?;
 
-        // A member that joins already needs the secret of the shared port to call its contacts.
         if let Listen::Shared(port) = &listen {
             config.shared_port = Some(port.clone());
         }
-        find_cluster(&mut config, &contacts).await?;
 
-        if let Some(listener) = listen.into_listener(own_address).await? {
+        if matches!(config.platform, Platform::Real)
+            && let Some(listener) = listen.into_listener(own_address).await?
+        {
             if config.tls.is_some() {
                 config.tls_listeners.push(listener.into());
             } else {
@@ -355,6 +356,7 @@ impl NodeBuilder {
             }
         }
 
+        let config = start::of_library(config, name).await?;
         RawNode::start(config, machine).await
     }
 
@@ -363,14 +365,15 @@ impl NodeBuilder {
         self.check()?;
 
         let cluster = self.cluster_id();
+        let has_tls = self.tls.is_some();
         Ok(NodeConfig {
             token: cluster,
             cluster,
             member: self.id,
             urls: self.own_urls(),
             peers: self.peers(),
-            founds: true,
-            joined: None,
+            bootstrap: Bootstrap::Founders,
+            contacts: self.contacts.iter().map(|address| peer_url(address, has_tls)).collect(),
             force_new_cluster: self.force_new_cluster,
             accept_data_loss: self.accept_data_loss,
             listeners: Vec::new(),
@@ -388,6 +391,7 @@ impl NodeBuilder {
             lease: self.lease,
             names: Names::default(),
             buffer_bytes_max: u64::MAX,
+            platform: self.platform,
         })
     }
 }
@@ -410,36 +414,6 @@ fn check_member(member: &InitialMember, earlier: &[InitialMember]) -> Result<(),
         });
     }
 
-    Ok(())
-}
-
-/// Decides whether this member founds a cluster. If it joins, or has joined earlier, sets its
-/// cluster id, which it cannot derive from its settings. `addresses` are its configured contacts.
-async fn find_cluster(config: &mut NodeConfig, addresses: &[String]) -> Result<(), StartError> {
-    // An earlier run may have saved the URLs of a cluster that this member must rejoin.
-    let mut contacts = rejoin_urls(&config.data_dir);
-    let has_tls = config.tls.is_some();
-    contacts.extend(addresses.iter().map(|address| peer_url(address, has_tls)));
-    config.founds = contacts.is_empty();
-
-    // A founder needs this call too, because it deletes a blank log of another founding.
-    let own_founding = config.founds.then_some(config.cluster);
-    let stored = StoredIdentity::load(&config.data_dir, own_founding)?;
-    if config.founds {
-        return Ok(());
-    }
-
-    // Only a member without a stored identity must ask its contacts.
-    if let Some(stored) = stored {
-        config.cluster = stored.cluster;
-        config.token = stored.cluster;
-        return Ok(());
-    }
-
-    let joined = Joined::find_with(&Dialer::of(config), &contacts, &config.urls).await?;
-    config.cluster = joined.cluster;
-    config.token = joined.cluster;
-    config.joined = Some(joined);
     Ok(())
 }
 

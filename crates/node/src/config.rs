@@ -9,22 +9,21 @@ use std::time::Duration;
 
 use quorate_net::{Listener, Url};
 use quorate_raft::{LeaseConfig, NodeId};
-use quorate_replica::{SnapshotPolicy, UpgradePolicy};
+use quorate_replica::{HistoryId, Members, SnapshotPolicy, UpgradePolicy};
 use quorate_tls::Tls;
 
-use crate::SharedPort;
-use crate::membership::join::Joined;
+use crate::{Platform, SharedPort};
 
 /// The minimum size of the secret of a [`SharedPort`].
 const SECRET_BYTES_MIN: usize = 16;
 
 /// The full configuration of a node, for programs that assign cluster and member ids themselves.
 /// [`crate::NodeBuilder`] is simpler to use.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct NodeConfig {
     /// The cluster id, which is unique, permanent, and the same on all members. A member rejects
     /// peers and logs of other clusters. If the data directory already exists, use the id stored
-    /// there ([`crate::StoredIdentity`]).
+    /// there.
     pub cluster: u64,
     /// A number that the settings of all members share, even if they list different members. If a
     /// founded cluster with this token calls an empty member's URL, the member joins that cluster.
@@ -35,11 +34,10 @@ pub struct NodeConfig {
     pub urls: Vec<String>,
     /// The other initial members. Once the log has data, the log determines the membership.
     pub peers: Vec<Peer>,
-    /// True if this member and `peers` are the initial members. Otherwise this member catches up
-    /// from a running cluster, and uses `peers` only to contact that cluster.
-    pub founds: bool,
-    /// The initial state of a member that joins a running cluster ([`Joined::find`]).
-    pub joined: Option<Joined>,
+    /// The source of the membership before the first entry.
+    pub bootstrap: Bootstrap,
+    /// Further peer URLs of the cluster, for a member that joins it or has joined it.
+    pub contacts: Vec<String>,
     /// If true, this member continues as the only member, with the data it has (see
     /// docs/recovering/lost-majority.md). Repeated starts with this option have no further effect.
     pub force_new_cluster: bool,
@@ -78,6 +76,27 @@ pub struct NodeConfig {
     /// A limit on the pending proposals, and separately on the log's cache. It can only lower their
     /// standard sizes of 64 MiB and 32 MiB.
     pub buffer_bytes_max: u64,
+    /// The file system and the peer network. Use the default.
+    pub platform: Platform,
+}
+
+/// The source of a member's membership before the first entry of its log.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Bootstrap {
+    /// This member and its configured peers are the founders.
+    Founders,
+    /// As [`Self::Founders`], but `peer` has shown that the cluster exists. Even a sole founder
+    /// must therefore wait for its leader.
+    Founded {
+        /// The peer with data.
+        peer: NodeId,
+        /// The history of that data.
+        history: HistoryId,
+    },
+    /// These are the other members of the running cluster that this member joins.
+    Joined(Box<Members>),
+    /// Only the log or the leader knows the members.
+    Log,
 }
 
 /// Another member.
@@ -165,11 +184,6 @@ impl NodeConfig {
     /// # Errors
     /// Returns the first violated rule.
     pub fn check(&self) -> Result<(), ConfigError> {
-        if let Some(joined) = &self.joined
-            && joined.member != self.member
-        {
-            return Err(ConfigError::OtherMember { id: self.member, found: joined.member });
-        }
         self.check_members()?;
 
         if !self.tls_listeners.is_empty() && self.tls.is_none() {
@@ -454,8 +468,9 @@ mod tests {
             member: NodeId::new(member),
             urls: vec!["http://h:9".into()],
             peers,
-            founds: true,
-            joined: None,
+            bootstrap: Bootstrap::Founders,
+            contacts: Vec::new(),
+            platform: Platform::Real,
             force_new_cluster: false,
             accept_data_loss: false,
             listeners: vec![std::net::TcpListener::bind("127.0.0.1:0").unwrap().into()],

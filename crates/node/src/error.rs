@@ -1,14 +1,15 @@
 //! The errors of a node.
 
 use std::fmt;
+use std::path::Path;
 
 use quorate_raft::{Membership, NodeId, TransferError};
 use quorate_replica::{EnqueueError, OpenError, Version};
 
 use crate::config::ConfigError;
-use crate::membership::join::JoinError;
-use crate::membership::survivors::ForceError;
 use crate::node::COMMAND_BYTES_MAX;
+use crate::start::join::JoinError;
+use crate::start::survivors::ForceError;
 
 /// The reason why a request failed.
 ///
@@ -109,6 +110,29 @@ pub enum StartError {
     /// The replica could not be opened.
     #[error(transparent)]
     Open(#[from] OpenError),
+    /// The data directory has data, but no identity; nothing was written.
+    #[error(
+        "{path} has a member's data, but no identity file. Keep the data directory, and put that \
+         file back if you have a copy. If other members serve, move the directory away and start \
+         this member again; otherwise see 'quorate snapshot salvage'"
+    )]
+    NoIdentity {
+        /// The path of the data directory.
+        path: String,
+    },
+    /// The data directory belongs to a cluster with another name; nothing was written.
+    #[error(
+        "{path} belongs to the cluster '{stored}', not to '{configured}'; correct the directory, \
+         or the name in `cluster`"
+    )]
+    OtherCluster {
+        /// The path of the data directory.
+        path: String,
+        /// The name at the first start.
+        stored: String,
+        /// The name in the settings.
+        configured: String,
+    },
     /// The data directory cannot be created or opened.
     #[error(
         "the data directory {path} cannot be used ({error}); check the path and its permissions, \
@@ -128,6 +152,14 @@ pub enum StartError {
         /// The operating system's error.
         error: std::io::Error,
     },
+}
+
+impl StartError {
+    /// Returns the conversion of an I/O error that concerns the data directory `path`.
+    #[doc(hidden)]
+    pub fn of_data_dir(path: &Path) -> impl Fn(std::io::Error) -> Self + Copy {
+        move |error| Self::DataDir { path: path.display().to_string(), error }
+    }
 }
 
 impl fmt::Debug for StartError {

@@ -35,6 +35,9 @@ pub mod log_texts;
 mod membership;
 pub mod metrics;
 mod node;
+mod platform;
+#[doc(hidden)]
+pub mod start;
 mod status;
 #[cfg(feature = "testing")]
 pub mod testing;
@@ -42,17 +45,17 @@ mod transport;
 
 pub use builder::NodeBuilder;
 pub use bytes::Bytes;
-pub use config::{ConfigError, Names, NodeConfig, Peer, Timing};
+pub use config::{Bootstrap, ConfigError, Names, NodeConfig, Peer, Timing};
 pub use driver::new_directory_id;
 pub use driver::timeline::Stages;
 pub use error::{Error, Halted, LeadershipTransferError, StartError};
 pub use membership::change::{Change, ChangeError, ChangeErrorKind};
-pub use membership::join::{JoinError, Joined, StoredIdentity, is_vacant, rejoin_urls};
-pub use membership::survivors::ForceError;
 pub use node::backup_file::BackupError;
 pub use node::client::Client;
 pub use node::typed::Node;
 pub use node::{COMMAND_BYTES_MAX, MemberInfo, RawNode};
+#[doc(hidden)]
+pub use platform::Platform;
 #[cfg(not(feature = "testing"))]
 pub use quorate_log::RealDisk as Storage;
 pub use quorate_log::{EARLIER_RELEASE, EntryKind};
@@ -70,6 +73,8 @@ pub use quorate_replica::{
 #[cfg(feature = "certs")]
 pub use quorate_tls::pki;
 pub use quorate_tls::{Error as TlsError, Tls, TlsConfig, Version as TlsVersion};
+pub use start::join::JoinError;
+pub use start::survivors::ForceError;
 pub use status::{EntryDetail, Leadership, NodeDetail, NodeStatus, PeerDetail, TimerDetail};
 #[cfg(feature = "testing")]
 pub use testing::Storage;

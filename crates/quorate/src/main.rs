@@ -22,6 +22,7 @@ use clap::error::ErrorKind;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use quorate_config::log::{Logging, json as json_log, output as log_output};
 use quorate_config::{CommandLine, Configuration, Invocation, Problem, Problems};
+use quorate_node::StartError;
 use quorate_server::{ServerError, diagnostics};
 use tokio::runtime::Builder;
 
@@ -97,7 +98,11 @@ impl Severity {
         let is_refusal = error.is::<serve::Refusal>()
             || matches!(
                 error.downcast_ref(),
-                Some(ServerError::Import(_) | ServerError::FirstStart(_))
+                Some(
+                    ServerError::Import(_)
+                        | ServerError::FirstStart(_)
+                        | ServerError::Node(StartError::NoIdentity { .. })
+                )
             );
         if is_refusal { Self::Error } else { Self::Fatal }
     }

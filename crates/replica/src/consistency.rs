@@ -43,12 +43,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use quorate_log::{Block, BlockBuilder, Disk, EntryKind};
+use quorate_log::{Block, BlockBuilder, EntryKind};
 use quorate_raft::{Index, Instant, Membership, NodeId, Raft, Term};
 
 use crate::context::{Context, Outbox};
-use crate::error::{Fatal, OpenError};
-use crate::marker;
+use crate::error::Fatal;
 use crate::membership::changes::ChangeRejected;
 use crate::message::Body;
 use crate::notice::{CheckOutcome, Notice};
@@ -302,7 +301,7 @@ impl Checks {
 
     /// Applies the check entry at `index`. `digests` yields the digest before each check request.
     ///
-    /// If this fails, the caller must write the marker [`DIVERGED`], and stop.
+    /// If this fails, the caller must write the marker `diverged`, and stop.
     pub(crate) fn on_entry(
         &mut self,
         index: Index,
@@ -584,27 +583,6 @@ impl CheckEntry {
             _ => None,
         }
     }
-}
-
-/// The marker file that prevents a diverged member from starting. Its text is only for operators.
-///
-/// Without the marker, a supervisor would restart the member, possibly from a snapshot of the wrong
-/// state. The member would then serve that state until the next check.
-pub(crate) const DIVERGED: &str = "diverged";
-
-/// The name to which an operator renames the marker after finding the state correct
-/// (docs/recovering/diverged-states.md).
-///
-/// The log still contains the reports that stopped the member. With this file present, the member
-/// does not enforce checks that were in its log at startup.
-const DIVERGED_CLEARED: &str = "diverged-cleared";
-
-/// Fails if the marker exists. Otherwise returns whether an operator has cleared a marker.
-pub(crate) fn check_marker<D: Disk>(disk: &D) -> Result<bool, OpenError> {
-    if marker::exists(disk, DIVERGED)? {
-        return Err(OpenError::Diverged { path: disk.path_of(DIVERGED) });
-    }
-    marker::exists(disk, DIVERGED_CLEARED)
 }
 
 #[cfg(test)]

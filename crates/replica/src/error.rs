@@ -75,22 +75,21 @@ pub enum OpenError {
         /// The marker file, which contains the details.
         path: String,
     },
-    /// An earlier run found that this member's real cluster exists elsewhere.
-    #[error(
-        "{path} records that this member's data is superseded, because its real cluster exists \
-         elsewhere. {SUPERSEDED_ADVICE}"
-    )]
+    /// An earlier run found that the cluster has continued without this data.
+    #[error("{path} records that this member's data is superseded, so it does not start: {reason}")]
     Superseded {
-        /// The marker file, which contains the details.
-        path: String,
-    },
-    /// An earlier run found that the log has lost acknowledged entries.
-    #[error(
-        "{path} records that the log has lost acknowledged entries, so this member must not vote \
-         with it. {OLD_COPY_ADVICE}"
-    )]
-    EntriesLost {
         /// The marker file.
+        path: String,
+        /// The text of that file, with its advice.
+        reason: String,
+    },
+    /// A restore was interrupted.
+    #[error(
+        "{path} is a restore that was interrupted or still runs, so this member has no data yet. \
+         Repeat the restore. If other members have the data, join them instead"
+    )]
+    Unfinished {
+        /// The directory.
         path: String,
     },
     /// A marker file cannot be read, written or removed.

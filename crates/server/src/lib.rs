@@ -43,6 +43,7 @@ pub use router::fuzzing;
 pub use router::listing::Route;
 pub use server::first_start::FirstStartError;
 pub use server::host::Host;
+pub use server::start::{InitialRestore, JoinClient};
 pub use server::{Server, ServerConfig, ServerError};
 pub use tasks::root_reset::{ResetError, reset_root};
 

@@ -80,6 +80,9 @@ backup:
   # The period within which every point stays restorable. The default is the cluster's
   # current one, at first 7d.
   retention: ""
+  # A new cluster refuses to start empty if the URL already has an archive. To begin another one
+  # beside it, set this for the installation, and unset it afterwards.
+  newArchive: false
   # A Secret whose entries become variables, such as AWS_ACCESS_KEY_ID and AWS_ENDPOINT_URL.
   existingSecret: ""
   # A Secret whose entry `key` encrypts the backup. Keep a copy outside of this cluster.

@@ -36,7 +36,7 @@ const REPLICA: Layers = Layers {
     rows: &[
         &["replica"],
         &["startup", "effects"],
-        &["machine", "config"],
+        &["machine", "config", "start"],
         &["consensus", "snapshot", "consistency", "availability"],
         &["proposals", "reads", "upgrade", "replacement"],
         &["context", "marker", "typed"],

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures_util::future::join_all;
 use quorate_log::EARLIER_RELEASE;
 use quorate_replica::Version;
-use quorate_state::{Lineage, REVISION_FLOOR_MAX};
+use quorate_state::Lineage;
 
 use super::download::DOWNLOADS_MAX;
 use super::replay::Goal;
@@ -17,7 +17,7 @@ use super::{Executor, Point, Reader, Source};
 use crate::objects::content::{Checkpoint, Summary};
 use crate::objects::names::{Folder, LogObject, key_of};
 use crate::objects::{Archive, Listing};
-use crate::{Error, Target};
+use crate::{Error, Target, archive_names, last_revision};
 
 /// The maximum number of log objects in an archive. A busy cluster uploads that many in a year.
 const LOG_OBJECTS_MAX: usize = 32 << 20;
@@ -176,7 +176,7 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
         let url = self.target.url();
         let names = match &source.archive {
             Some(name) => vec![name.clone()],
-            None => self.archive_names()?,
+            None => self.executor.block_on(archive_names(self.target))?,
         };
 
         // An archive that is empty, has another key or is too old yields only a note, so that the
@@ -224,30 +224,16 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
         let mut warn = |error: Error| {
             warnings.push(format!("the new revision may not exceed all archives: {error}"));
         };
-        let names = self.archive_names().map_err(&mut warn).ok()?;
+        let names = self.executor.block_on(archive_names(self.target)).map_err(&mut warn).ok()?;
 
         let mut highest = None;
         for name in names.into_iter().filter(|name| self.key_mismatch(name).is_none()) {
-            let archive = Archive::new(self.target, self.key, name);
-            let listed = self.executor.block_on(archive.list());
-            let Ok(listing) = listed.map_err(&mut warn) else { continue };
-
-            // Anyone can invent a name in an archive without a key. It must not use up the numbers.
-            let revisions = listing.folders().map(|folder| folder.revision);
-            let plausible = revisions.filter(|revision| *revision <= REVISION_FLOOR_MAX);
-            highest = highest.max(plausible.max());
+            match self.executor.block_on(last_revision(self.target, self.key, name)) {
+                Ok(revision) => highest = highest.max(revision),
+                Err(error) => warn(error),
+            }
         }
         highest
-    }
-
-    /// Returns the sorted names of the folders that look like archives.
-    fn archive_names(&self) -> Result<Vec<String>, Error> {
-        let mut entries = self.executor.block_on(self.target.list(""))?;
-        entries.retain(|entry| entry.bytes.is_none() && key_of(&entry.name).is_some());
-
-        let mut names: Vec<_> = entries.into_iter().map(|entry| entry.name).collect();
-        names.sort();
-        Ok(names)
     }
 
     /// Describes the difference between this reader's key and that of an archive.

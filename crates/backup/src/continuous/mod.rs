@@ -10,12 +10,14 @@ mod directory;
 mod key;
 mod s3;
 
-use std::path::{self, PathBuf};
+use std::path::{self, Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
-use quorate_archive::{Entry, Error, Executor, Reader, Source, Target, is_archive_name};
+use quorate_archive::{
+    Entry, Error, Executor, Reader, Source, Target, archive_names, is_archive_name, last_revision,
+};
 pub use quorate_archive::{Moment, Point, Verified, format_time};
 use tokio::runtime::{Builder, Runtime};
 
@@ -241,10 +243,44 @@ fn read<T>(
     work(&reader, &source)
 }
 
-/// Returns true if a URL or a path ends with an archive and one of its branches.
+/// Returns whether a path or a URL names an archive, and not a backup file.
 #[must_use]
-pub fn is_branch(url: &str) -> bool {
-    split_source(url).source.term.is_some()
+pub fn is_archive(location: &str) -> bool {
+    // A branch has no directory of its own, so it would otherwise be reported as a missing file.
+    let is_branch = split_source(location).source.term.is_some();
+    location.contains("://") || Path::new(location).is_dir() || is_branch
+}
+
+/// An archive that a listing shows.
+#[derive(Clone, Debug)]
+pub struct ListedArchive {
+    /// The name of its folder, which a copy at another URL has too.
+    pub name: String,
+    /// See [`last_revision`].
+    pub revision: Option<i64>,
+}
+
+/// Lists the archives that `url` names. The function blocks, like [`restore`].
+///
+/// # Errors
+/// Fails if the target cannot be listed.
+pub fn list(url: &str, key: &Key) -> Result<Vec<ListedArchive>, ArchiveError> {
+    let SplitUrl { parent, source } = split_source(url);
+    let location = Location::parse(parent)?;
+    let runtime = Builder::new_current_thread().enable_all().build().map_err(Error::new)?;
+
+    let names = match source.archive {
+        Some(name) => vec![name],
+        None => runtime.block_on(archive_names(&location))?,
+    };
+
+    let mut archives = Vec::new();
+    for name in names {
+        // One unreadable archive must not hide the others.
+        let revision = runtime.block_on(last_revision(&location, key, name.clone()));
+        archives.push(ListedArchive { name, revision: revision.unwrap_or_default() });
+    }
+    Ok(archives)
 }
 
 /// The parts of a URL that may end with the names of an archive and of a branch.

@@ -19,10 +19,10 @@ use serde::Deserialize;
 use super::bolt::Reader;
 use super::wal::Wal;
 use super::{bucket, decode_number, field};
-use crate::data_dir::{ORIGINAL, SNAP, files, wal_files};
+use crate::data_dir::{DataDir, SNAP, files, wal_files};
 use crate::error::Problem;
 use crate::initial_cluster::{Cluster, InitialMember};
-use crate::restore::{bootstrap, lock_database, write_member};
+use crate::restore::{Source, bootstrap, lock_database, write_member};
 use crate::{Backup, BackupError, HashCheck, RestoreError, RestoreOptions, Scratch};
 
 /// The cluster that `etcdutl` restores without `--initial-cluster`.
@@ -75,10 +75,15 @@ pub enum ImportError {
     Restore(#[from] RestoreError),
 }
 
-/// If `data_dir` holds etcd's database, replaces it with a member's files, and returns the members.
-pub fn import_directory(data_dir: &Path, wal_dir: &Path) -> Result<Option<Cluster>, ImportError> {
+/// Replaces etcd's database in a data directory with a member's files, and returns the members.
+pub fn import_directory(directory: DataDir<'_>, wal_dir: &Path) -> Result<Cluster, ImportError> {
+    let data_dir = directory.path;
+
     // The open file holds the lock, which keeps etcd out until the import has ended.
-    let Some(file) = lock_database(data_dir)? else { return Ok(None) };
+    let Some(file) = lock_database(data_dir)? else {
+        let error = io::ErrorKind::NotADirectory.into();
+        return Err(RestoreError::Write { path: files(data_dir), error }.into());
+    };
     let database_path = files(data_dir);
 
     let wal = read_wal(data_dir, wal_dir)?;
@@ -97,27 +102,31 @@ pub fn import_directory(data_dir: &Path, wal_dir: &Path) -> Result<Option<Cluste
 
     // A restore without `--initial-cluster` yields a cluster of one, which may be a mistake. The
     // first start then compares it with the settings. Any other list was the operator's choice.
-    let checks_settings = !wal.has_run() && cluster.list() == DEFAULT_CLUSTER;
+    let may_be_mistaken = !wal.has_run() && cluster.list() == DEFAULT_CLUSTER;
+    let source = if may_be_mistaken { Source::Command } else { Source::Etcd };
 
     // etcd would continue at this revision, so a bump would only break the watches of its clients.
-    let options =
-        RestoreOptions { name, cluster, data_dir: data_dir.to_owned(), revision_bump: Some(0) };
-    let status =
-        write_member(backup, &options, checks_settings, |disk, identity, members, state| {
-            // The cluster of a member that has run may have grown since, and then takes precedence.
-            let members =
-                if wal.has_run() { members.continued(&metadata.removed) } else { members };
-            bootstrap(disk, identity, members, state)
-        })?;
+    let options = RestoreOptions {
+        name,
+        cluster,
+        data_dir: data_dir.to_owned(),
+        revision_bump: Some(0),
+        platform: directory.platform.clone(),
+    };
+    let status = write_member(backup, &options, source, |disk, identity, members, state| {
+        // The cluster of a member that has run may have grown since, and then takes precedence.
+        let members = if wal.has_run() { members.continued(&metadata.removed) } else { members };
+        bootstrap(disk, identity, members, state)
+    })?;
 
     tracing::info!(
         keys = status.keys,
         revision = status.revision,
         members = options.cluster.list(),
         "imported etcd's data; its database is kept as {}",
-        data_dir.join(ORIGINAL).display()
+        directory.original().display()
     );
-    Ok(Some(options.cluster))
+    Ok(options.cluster)
 }
 
 /// Reads etcd's log. Fails if it is missing or damaged.

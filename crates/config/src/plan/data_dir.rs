@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use quorate_backup::data_dir::{WAL, files, is_vacant};
+use quorate_backup::data_dir::{WAL, files, is_empty};
 
 use crate::{Problem, Settings};
 
@@ -41,7 +41,7 @@ impl Directories {
         }
 
         // A member keeps its files in a subdirectory, so it would overlook these and start empty.
-        if !quorate_node::is_vacant(&self.data) {
+        if !quorate_node::start::is_empty(&self.data) {
             let cause = format!("{path} has a member's files at its top level");
             let remedy =
                 format!("correct --data-dir, or move them to {}", files(&self.data).display());
@@ -50,8 +50,8 @@ impl Directories {
 
         // The default differs with and without `serve`, so a changed command could miss the data.
         if let Some(other) = &self.other_default
-            && is_vacant(&self.data)
-            && !is_vacant(other)
+            && is_empty(&self.data)
+            && !is_empty(other)
         {
             let other = other.display();
             let cause = format!("the default data directory {path} has no data, but {other} does");

@@ -16,7 +16,7 @@ mod web_access;
 use std::time::Duration;
 
 use quorate_backup::continuous::BackupConfig;
-use quorate_backup::data_dir::is_vacant;
+use quorate_backup::data_dir::is_empty;
 use quorate_net::is_tls_url;
 use quorate_node::{SnapshotPolicy, UpgradePolicy};
 use quorate_server::{AuthConfig, AutoCompaction, Scope, ServerConfig, WebAccess};
@@ -77,7 +77,7 @@ impl Plan {
 
         let directories = Directories::choose(settings, name);
         let has_valid_directory = problems.check(directories.check()).is_some();
-        let is_first_start = is_vacant(&directories.data);
+        let is_first_start = is_empty(&directories.data);
 
         let identity = match &urls {
             Some(urls) => problems.check(Identity::new(settings, name, &urls.peer, is_first_start)),
@@ -244,6 +244,10 @@ fn server_config(
         joins: settings.join.is_some()
             || settings.initial_cluster_state == Some(ClusterState::Existing),
         rejoin_urls: Vec::new(),
+        join_client: None,
+        initial_restore: None,
+        waits_if_removed: settings.wait_if_removed == Some(true),
+        begins_new_archive: settings.backup_new_archive == Some(true),
         force_new_cluster: settings.force_new_cluster.unwrap_or(false),
         accept_data_loss: settings.accept_data_loss.unwrap_or(false),
         keeps_revision: settings.bump_revision == Some(0),

@@ -7,7 +7,7 @@ use std::ffi::OsString;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use quorate_backup::data_dir::is_vacant;
+use quorate_backup::data_dir::is_empty;
 
 use super::setting::{Origin, Setting};
 use super::{CommandLine, Configuration, Environment};
@@ -81,7 +81,7 @@ fn parse(text: &str) -> Result<Vec<Setting>, Problem> {
 /// Returns the directory that has data, or else the first one on a volume, or else the last one.
 /// `mounts` is the text of `/proc/self/mountinfo`.
 fn choose<'a>(directories: &'a [PathBuf], mounts: &str) -> Result<Option<&'a PathBuf>, Problem> {
-    let mut used = directories.iter().filter(|directory| !is_vacant(directory));
+    let mut used = directories.iter().filter(|directory| !is_empty(directory));
     let first_used = used.next();
 
     if let Some(first) = first_used

@@ -6,6 +6,7 @@
 //! has the full decision table.
 
 mod anchor;
+pub(crate) mod contents;
 pub(crate) mod open;
 mod quarantine;
 pub(crate) mod salvage;
@@ -620,18 +621,6 @@ fn damaged<D: Disk>(disk: &D, position: Position, what: FormatError) -> OpenErro
 fn open_segment<D: Disk>(disk: &D, number: u32) -> Result<D::File, OpenError> {
     let name = segment_name(number);
     disk.open(&name).map_err(io_error(disk, &name))
-}
-
-/// Returns true if the first segment holds any record beyond those that creating a log writes.
-fn has_been_used<F: DiskFile>(file: &F) -> io::Result<bool> {
-    let mut found = false;
-    for_each_header(&mut Window::new(file), 1, 0, |header| {
-        found |=
-            matches!(header.kind, RecordKind::HardState | RecordKind::Block | RecordKind::Base);
-        found |= header.incarnation > 1;
-        if found { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
-    })?;
-    Ok(found)
 }
 
 /// Calls `visit` for each valid record header at or after `start`, skipping any bytes in between.

@@ -14,15 +14,15 @@ use crate::disk::{Disk, DiskFile};
 use crate::error::{FormatError, OpenError};
 use crate::format::{
     DIRECTORY_VERSION, IDENTITY_BYTES, IDENTITY_FILE, IDENTITY_FILE_NEW, Position, QUARANTINE_FILE,
-    SEAL_FILE, decode_identity, encode_identity, segment_name, segment_number,
+    SEAL_FILE, decode_identity, encode_identity, segment_number,
 };
 use crate::log::{InitialState, Log};
 use crate::options::{Identity, Options};
+use crate::recovery::Recovery;
 use crate::recovery::anchor::{AnchorRead, Survey};
-use crate::recovery::{Recovery, has_been_used};
+use crate::recovery::contents::is_unused;
 use crate::segments::index::Records;
 use crate::segments::writer::Writer;
-use crate::snapshot::format::parse_name;
 
 /// The content of the log when it was opened.
 #[derive(Clone, Debug)]
@@ -95,7 +95,10 @@ impl<D: Disk> Log<D> {
         }
 
         // If only that file was lost, a new log would make the member forget its vote and entries.
-        check_empty(&disk, &names, &segments)?;
+        if !is_unused(&disk, &names, &segments)? {
+            let file = disk.path_of(IDENTITY_FILE);
+            return Err(OpenError::Damaged { file, offset: 0, what: FormatError::Missing });
+        }
 
         // The seal of a deleted log would make the new log look truncated after a crash.
         if names.iter().any(|name| name == SEAL_FILE) {
@@ -232,48 +235,16 @@ pub fn identity<D: Disk>(disk: &D) -> Result<Option<Identity>, OpenError> {
     name.map(|name| read_identity(disk, name)).transpose()
 }
 
-/// Removes the log if it is blank: it holds at most the cluster's initial membership entry. Another
-/// member can then use the directory. Returns true if the log was removed.
-///
-/// # Errors
-/// The same as for [`Log::open`].
-pub fn remove_blank<D: Disk>(disk: &D) -> Result<bool, OpenError> {
-    let mut names = disk.list().map_err(io_error(disk, ""))?;
-    names.retain(|name| *name == SEAL_FILE || segment_number(name).is_some());
-    let segments = names.iter().filter(|name| **name != SEAL_FILE).count();
-    let Some(identity) = identity(disk)? else { return Ok(false) };
-
-    // A log with several segments is not blank, so skip the slow step of reading it.
-    if 1 < segments {
-        return Ok(false);
-    }
-
-    let (log, recovered) = Log::open(disk.clone(), identity, Options::default())?;
-    let last = log.last().index;
-    drop(log);
-
-    // Any entry other than the founding membership may be data that the cluster relies on.
-    let first_membership = recovered.memberships.first().map_or(Index::ZERO, |(index, _)| *index);
-    let is_blank = last <= first_membership.min(Index::new(1));
-    if !is_blank {
-        return Ok(false);
-    }
-
-    // The identity file marks a complete log, so it must not outlive the other files.
-    remove_durably(disk, IDENTITY_FILE)?;
-    for name in &names {
-        remove_durably(disk, name)?;
-    }
-
-    Ok(true)
-}
-
 fn remove_durably<D: Disk>(disk: &D, name: &str) -> Result<(), OpenError> {
     disk.remove(name).map_err(io_error(disk, name))?;
     disk.sync_dir().map_err(io_error(disk, ""))
 }
 
-pub(crate) fn lock<D: Disk>(disk: &D) -> Result<D::Lock, OpenError> {
+/// Locks a directory, as an open log does.
+///
+/// # Errors
+/// Fails if another process has the lock, or if the disk fails.
+pub fn lock<D: Disk>(disk: &D) -> Result<D::Lock, OpenError> {
     disk.lock().map_err(|error| {
         if error.kind() == io::ErrorKind::WouldBlock {
             OpenError::Locked { directory: disk.path_of("") }
@@ -316,30 +287,6 @@ fn read_identity<D: Disk>(disk: &D, name: &str) -> Result<Identity, OpenError> {
             | FormatError::Kind => OpenError::Damaged { file, offset, what },
         }
     })
-}
-
-/// Checks that a directory without an identity file never held a used log. Files from an
-/// interrupted creation of the log are allowed. A quarantined log or any snapshot file, even a
-/// partial one, proves that a log existed.
-fn check_empty<D: Disk>(disk: &D, names: &[String], segments: &[u32]) -> Result<(), OpenError> {
-    let has_history =
-        names.iter().any(|name| parse_name(name).is_some() || name == QUARANTINE_FILE);
-    let is_unused = match segments {
-        _ if has_history => false,
-        [] => true,
-        [1] => {
-            let name = segment_name(1);
-            let file = disk.open(&name).map_err(io_error(disk, &name))?;
-            !has_been_used(&file).map_err(io_error(disk, &name))?
-        }
-        _ => false,
-    };
-    if is_unused {
-        return Ok(());
-    }
-
-    let file = disk.path_of(IDENTITY_FILE);
-    Err(OpenError::Damaged { file, offset: 0, what: FormatError::Missing })
 }
 
 fn write_identity<D: Disk>(disk: &D, identity: Identity) -> Result<(), OpenError> {

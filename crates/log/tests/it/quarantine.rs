@@ -1,7 +1,7 @@
 //! A damaged log is quarantined, and its replacement has a new directory id.
 
 use quorate_log::{
-    Choices, Disk, Identity, Log, MemDisk, OpenError, Recovered, identity, remove_blank,
+    Choices, Contents, Disk, Identity, Log, MemDisk, OpenError, Recovered, contents, identity,
 };
 use quorate_raft::EntryId;
 
@@ -165,28 +165,37 @@ fn a_log_without_a_matching_identity_is_not_quarantined() {
 }
 
 #[test]
-fn only_a_blank_log_is_removed_for_another_member() {
+fn a_log_is_blank_until_its_first_command() {
     let disk = MemDisk::new();
-    let (log, _) = open(&disk).unwrap();
-    log.close().unwrap();
-    assert!(remove_blank(&disk).unwrap());
-    assert_eq!(identity(&disk).unwrap(), None);
-    let other = Identity { member: IDENTITY.member + 1, ..IDENTITY };
-    let (mut log, _) = Log::open(disk.clone(), other, SMALL).unwrap();
+    disk.set_content("lost+found", Vec::new());
+    assert_eq!(contents(&disk).unwrap(), Contents::Empty);
+
+    let (mut log, _) = open(&disk).unwrap();
+    assert_eq!(contents(&disk).unwrap(), Contents::Blank(IDENTITY));
+
     log.append(Some(state(1, 1)), &[block(1, 1, 1, 10, 5)]);
     sync(&mut log);
-    drop(log);
-    assert!(!remove_blank(&disk).unwrap(), "the log has an entry");
-    assert_eq!(identity(&disk).unwrap(), Some(other));
+    let before = disk.operations();
+    assert_eq!(contents(&disk).unwrap(), Contents::Data(IDENTITY));
+    assert_eq!(disk.operations(), before, "a refused start must change nothing");
+
+    disk.remove("identity").unwrap();
+    assert_eq!(contents(&disk).unwrap(), Contents::Unidentified);
 }
 
 #[test]
-fn a_log_of_several_segments_is_kept_without_being_read() {
+fn no_damaged_byte_makes_a_log_blank() {
     let disk = MemDisk::new();
     let (mut log, _) = open(&disk).unwrap();
-    log.append(None, &[block(1, 1, 1, 1500, 1), block(2, 1, 1, 1500, 2)]);
+    log.append(Some(state(1, 1)), &[block(1, 1, 1, 10, 5)]);
     log.close().unwrap();
-    let before = disk.operations();
-    assert!(!remove_blank(&disk).unwrap());
-    assert_eq!(disk.operations(), before, "opening the log would write to it");
+
+    for (name, length) in disk.files() {
+        for offset in 0..length {
+            let damaged = disk.fork();
+            damaged.rot(&name, offset, 1);
+            let found = contents(&damaged);
+            assert!(matches!(found, Ok(Contents::Data(_)) | Err(_)), "{name} at {offset}");
+        }
+    }
 }

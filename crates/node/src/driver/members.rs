@@ -17,7 +17,6 @@ use crate::config::Peer;
 use crate::error::Halted;
 use crate::log_texts::{ID_MISMATCH, REMOVED};
 use crate::membership::change::{Change, ChangeError, ChangeErrorKind, ChangeReply, ChangeWaiter};
-use crate::membership::join::save_rejoin_urls;
 use crate::membership::{MemberMetadata, PeerUrls, peer_urls, removal, urls};
 use crate::transport::{self, Removed, member_number};
 
@@ -459,19 +458,7 @@ impl<M: Machine> Driver<M> {
             return;
         }
 
-        // Stored URLs make every later start join through them, so not just anyone may name them.
-        let saved = if self.replica.authenticates_peers() {
-            save_rejoin_urls(&self.data_dir, &urls)
-        } else {
-            Ok(())
-        };
-
-        self.reason = match saved {
-            Ok(()) => Halted::MustRejoin { urls },
-            Err(error) => Halted::Failed(format!(
-                "cannot prepare to rejoin the cluster ({error}); check the disk"
-            )),
-        };
+        self.reason = Halted::MustRejoin { urls };
         self.stop();
     }
 

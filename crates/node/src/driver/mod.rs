@@ -4,7 +4,7 @@ mod directory;
 pub(crate) mod inbox;
 mod io;
 mod leadership;
-mod logging;
+pub(crate) mod logging;
 mod members;
 mod pending;
 pub(crate) mod replies;
@@ -14,7 +14,6 @@ pub(crate) mod timeline;
 
 use std::future::poll_fn;
 use std::mem;
-use std::path::PathBuf;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -41,9 +40,7 @@ use self::members::{MembershipState, voter};
 use self::pending::{PendingRequests, PendingTransfers, Proposer, TransferWaiter};
 use self::replies::{Answers, Outbox, ReadWaiter, Reader, respond};
 pub use self::start::new_directory_id;
-pub(crate) use self::start::start;
-#[cfg(feature = "testing")]
-pub(crate) use self::start::start_in_memory;
+pub(crate) use self::start::{local_identity, log_options, start};
 use self::timeline::{Timeline, Timelines};
 use crate::Storage;
 use crate::config::Peer;
@@ -118,7 +115,7 @@ struct Driver<M: Machine> {
     is_stopping: bool,
     /// The reason to report after a clean shutdown.
     reason: Halted,
-    data_dir: PathBuf,
+    disk: Storage,
 
     /// The events of this round. This buffer and the following ones are reused between rounds.
     events: Vec<Event<M>>,
@@ -786,11 +783,9 @@ pub(crate) trait Machine: RawStateMachine<Reply: Send + 'static> + Send + 'stati
 
 impl<M: RawStateMachine<Reply: Send + 'static> + Send + 'static> Machine for M {}
 
-/// An empty state machine for tests.
-#[cfg(test)]
+/// The state machine of a member that only answers surveys, and of tests.
 pub(crate) struct EmptyMachine;
 
-#[cfg(test)]
 impl RawStateMachine for EmptyMachine {
     type Reply = ();
 

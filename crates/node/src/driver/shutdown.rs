@@ -1,8 +1,8 @@
 //! The shutdown of the driver.
 
-use std::path::Path;
-
-use quorate_log::{Log, RealDisk, remove_blank};
+use quorate_replica::OpenError;
+use quorate_replica::marker::{self, REMOVED};
+use quorate_replica::start::{FirstStart, discard, is_empty};
 
 use super::inbox::Event;
 use super::replies::Reader;
@@ -43,8 +43,18 @@ impl<M: Machine> Driver<M> {
             tracing::warn!(%error, "cannot save the upgrade's delay; the next start resets it");
         }
 
-        if !matches!(reason, Halted::Failed(_)) {
-            close_log(self.replica.into_log(), &self.data_dir, &reason);
+        if matches!(reason, Halted::Failed(_)) {
+            return reason;
+        }
+
+        let authenticates_peers = self.replica.authenticates_peers();
+        if let Err(error) = self.replica.into_log().close() {
+            tracing::warn!(error = error.to_string(), "unclean shutdown: the log was not closed");
+        }
+
+        // After a failure or a crash, the next run learns the same from its peers.
+        if let Err(error) = prepare_next_start(&self.disk, &reason, authenticates_peers) {
+            tracing::warn!(%error, "cannot record why the member has stopped");
         }
         reason
     }
@@ -103,21 +113,27 @@ impl<M: Machine> Driver<M> {
     }
 }
 
-/// Closes the log after a clean stop. Errors are only logged.
-fn close_log(log: Log<Storage>, data_dir: &Path, reason: &Halted) {
-    if let Err(error) = log.close() {
-        tracing::warn!(error = error.to_string(), "unclean shutdown: the log was not closed");
-        return;
+/// Stores the facts that the next start needs after a stop for `reason`.
+fn prepare_next_start(
+    disk: &Storage,
+    reason: &Halted,
+    authenticates_peers: bool,
+) -> Result<(), OpenError> {
+    if *reason == Halted::Removed {
+        return marker::write(disk, REMOVED, "").map_err(marker::failed(disk, REMOVED));
     }
 
-    // These members wrongly started as founders. They need an empty directory to join the cluster.
-    if !matches!(reason, Halted::NotAFounder | Halted::MustRejoin { .. }) {
-        return;
+    // Stored URLs make every later start join through them, so not just anyone may name them.
+    if let Halted::MustRejoin { urls } = reason
+        && authenticates_peers
+    {
+        let first_start = FirstStart::read(disk).unwrap_or_default();
+        FirstStart { contacts: urls.clone(), ..first_start }.write(disk)?;
     }
 
-    let Ok(disk) = RealDisk::at(data_dir) else { return };
-    if let Err(error) = remove_blank(&disk) {
-        let path = data_dir.display();
-        tracing::warn!(%error, "cannot empty the data directory {path}; delete it manually");
+    // These members wrongly began as founders. With their logs, they would continue that founding.
+    if matches!(reason, Halted::NotAFounder | Halted::MustRejoin { .. }) && is_empty(disk) {
+        discard(disk)?;
     }
+    Ok(())
 }

@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use quorate_log::{Identity, Options, RealDisk, identity};
 use quorate_raft::{Config, NodeId};
 use quorate_replica::{
-    CheckPolicy, HistoryId, Limits, Members, Notice, PriorityStatus, Replica, Setup, Survivor,
+    CheckPolicy, HistoryId, Limits, Members, Notice, PriorityStatus, Replica, Setup,
 };
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{oneshot, watch};
@@ -30,10 +30,10 @@ use super::replies::{Answers, respond};
 use super::timeline::Timelines;
 use super::{Clock, Driver, Machine, STACK_BYTES, Shared, Turns, logging};
 use crate::Storage;
-use crate::config::{NodeConfig, Peer};
+use crate::config::{Bootstrap, NodeConfig, Peer};
 use crate::error::{Halted, StartError};
-use crate::membership::join::RejoinCheck;
-use crate::membership::survivors::survey;
+use crate::platform::storage;
+use crate::start::join::RejoinCheck;
 use crate::status::Space;
 use crate::transport::{Dialer, Listeners, LocalIdentity, Peers, Transport};
 
@@ -71,6 +71,11 @@ pub(crate) async fn start<M: Machine>(
     shared: Shared<M>,
     halt: watch::Sender<Option<Halted>>,
 ) -> Result<LocalIdentity, StartError> {
+    #[cfg(feature = "testing")]
+    if let crate::Platform::Memory(host) = config.platform.clone() {
+        return start_in_memory(&host.network, config, machine, shared, halt);
+    }
+
     let (waiter, started) = oneshot::channel();
     thread::Builder::new()
         .name("quorate-driver".into())
@@ -89,14 +94,15 @@ pub(crate) async fn start<M: Machine>(
 
 /// Like [`start`], but the driver is a task of the current runtime.
 #[cfg(feature = "testing")]
-pub(crate) fn start_in_memory<M: Machine>(
+fn start_in_memory<M: Machine>(
     network: &crate::testing::Network,
     config: NodeConfig,
     machine: M,
     shared: Shared<M>,
     halt: watch::Sender<Option<Halted>>,
 ) -> Result<LocalIdentity, StartError> {
-    let disk = network.disk(config.member);
+    let unusable = StartError::of_data_dir(&config.data_dir);
+    let disk = config.platform.create_dir(&config.data_dir).map_err(unusable)?;
     let checkpoints = network.checkpoints_of(config.member.value());
     let inbox = shared.inbox.clone();
 
@@ -121,7 +127,7 @@ fn run_thread<M: Machine>(
     waiter: StartWaiter,
     halt: &watch::Sender<Option<Halted>>,
 ) {
-    let runtime = match compare_survivors(&config, &shared).and_then(|()| new_runtime()) {
+    let runtime = match new_runtime() {
         Ok(runtime) => runtime,
         Err(error) => {
             respond(waiter, Err(error));
@@ -166,36 +172,6 @@ fn io_error(what: &'static str) -> impl FnOnce(io::Error) -> StartError {
     move |error| StartError::Io { what, error }
 }
 
-/// Fails if this member is about to force a new cluster, but another member should do that.
-fn compare_survivors<M: Machine>(
-    config: &NodeConfig,
-    shared: &Shared<M>,
-) -> Result<(), StartError> {
-    if !config.force_new_cluster || config.accept_data_loss {
-        return Ok(());
-    }
-
-    // `Driver::open` reports a directory that cannot be used.
-    let Ok(disk) = RealDisk::at(&config.data_dir) else { return Ok(()) };
-    let Ok(Some(stored)) = identity(&disk) else { return Ok(()) };
-
-    // The read may have repaired the log before it failed, so log the notices in any case.
-    let setup = setup(config, stored.directory);
-    let mut notices = Vec::new();
-    let own = Survivor::read(&disk, setup.identity, setup.log, &mut notices);
-    log_notices(&notices, &shared.peers);
-    let Some(own) = own? else { return Ok(()) };
-
-    let cluster = own.members.cluster(own.founded);
-    let local = local_identity(config, cluster, own.member, own.members.history_id());
-
-    // The survey has its own runtime, whose shutdown closes the connections that it accepted.
-    let runtime = new_runtime()?;
-    let result = runtime.block_on(survey::<M>(config, local, &own));
-    runtime.shutdown_background();
-    result
-}
-
 impl<M: Machine> Driver<M> {
     /// Runs the event loop as a task, which is cheaper to wake than the future of `block_on`.
     async fn spawn(self) -> Halted {
@@ -214,14 +190,12 @@ impl<M: Machine> Driver<M> {
     fn on_disk(config: NodeConfig, machine: M, shared: Shared<M>) -> Result<Self, StartError> {
         let data_dir = config.data_dir.clone();
         let check_interval = config.timing.election_timeout;
-        let unusable = |error| StartError::DataDir { path: data_dir.display().to_string(), error };
+        let unusable = StartError::of_data_dir(&data_dir);
 
         let parent = data_dir.parent().unwrap_or(Path::new(""));
         fs::create_dir_all(parent).map_err(unusable)?;
         let disk = RealDisk::at(&data_dir).map_err(unusable)?;
-        let disk = disk.with_gradual_removal(pause_removal).map_err(unusable)?;
-        #[cfg(feature = "testing")]
-        let disk = Storage::Real(disk);
+        let disk = storage(disk.with_gradual_removal(pause_removal).map_err(unusable)?);
         warn_if_exposed(&data_dir);
 
         let driver = Self::open(config, machine, shared, disk, |local, listeners, shared| {
@@ -279,7 +253,7 @@ impl<M: Machine> Driver<M> {
         transport: Transport<M>,
         workers: Workers<M>,
     ) -> Self {
-        let OpenedReplica { replica, clock, initial_contexts } = opened;
+        let OpenedReplica { replica, disk, clock, initial_contexts } = opened;
         let election_timeout = config.timing.election_timeout;
         let leadership = Leadership::new(clock.now(), election_timeout, replica.raft().is_blank());
 
@@ -305,7 +279,7 @@ impl<M: Machine> Driver<M> {
             stop_at: None,
             is_stopping: false,
             reason: Halted::Requested,
-            data_dir: config.data_dir,
+            disk,
             events: Vec::new(),
             commands: Vec::new(),
             proposers: Vec::new(),
@@ -319,6 +293,7 @@ impl<M: Machine> Driver<M> {
 /// A replica whose log is open, and which has no driver yet.
 struct OpenedReplica<M: Machine> {
     replica: Replica<Storage, M>,
+    disk: Storage,
     clock: Clock,
     /// The metadata of the members that are known at startup.
     initial_contexts: BTreeMap<NodeId, Bytes>,
@@ -345,7 +320,7 @@ impl<M: Machine> OpenedReplica<M> {
         let mut initial_contexts = setup.founders.contexts.clone();
         initial_contexts.extend(setup.bootstrap.contexts.clone());
 
-        let (replica, notices) = open_or_rejoin(config, setup, disk, machine, clock)?;
+        let (replica, notices) = open_or_rejoin(config, setup, disk.clone(), machine, clock)?;
         log_notices(&notices, peers);
 
         // A restore defines the founders, whatever the settings list.
@@ -354,7 +329,7 @@ impl<M: Machine> OpenedReplica<M> {
             initial_contexts.clone_from(&applied.contexts);
         }
 
-        Ok(Self { replica, clock, initial_contexts })
+        Ok(Self { replica, disk, clock, initial_contexts })
     }
 
     /// Returns whether the membership lists this member, and no other voter or learner.
@@ -400,6 +375,9 @@ fn open_or_rejoin<M: Machine>(
         Replica::open_or_replace(setup, disk, machine, clock.now(), &mut may_rejoin)?;
 
     // A sole founder must not found again with its new log, even if the peers connect late.
+    if let Bootstrap::Founded { peer, history } = config.bootstrap {
+        replica.contacted(clock.now(), peer, history);
+    }
     if let Some(members) = serving_members {
         let peers = members.membership.members().filter(|id| id.value() != config.member.value());
         for peer in peers {
@@ -425,7 +403,7 @@ fn panic_message(payload: &(dyn Any + Send)) -> Option<&str> {
 }
 
 /// Returns this member's identity in the peer protocol, with the default greeting.
-fn local_identity(
+pub(crate) fn local_identity(
     config: &NodeConfig,
     cluster: u64,
     member: NodeId,
@@ -470,13 +448,12 @@ fn setup(config: &NodeConfig, directory_id: u64) -> Setup {
         directory: directory_id,
     };
 
-    // If the member neither joins nor founds, its membership comes from the log or the leader.
     let mut founders = Members::default();
     let mut bootstrap = Members::default();
-    if let Some(joined) = &config.joined {
-        bootstrap = joined.members.clone();
-    } else if config.founds {
-        founders = configured_members(config);
+    match &config.bootstrap {
+        Bootstrap::Founders | Bootstrap::Founded { .. } => founders = configured_members(config),
+        Bootstrap::Joined(members) => bootstrap.clone_from(members),
+        Bootstrap::Log => {}
     }
 
     Setup {
@@ -515,7 +492,7 @@ fn raft_config(config: &NodeConfig, id: NodeId) -> Config {
     }
 }
 
-fn log_options(config: &NodeConfig) -> Options {
+pub(crate) fn log_options(config: &NodeConfig) -> Options {
     let defaults = Options::default();
     Options {
         ahead_bytes: 2 * RESERVE_BYTES,

@@ -1,9 +1,7 @@
-//! Membership changes, joining and rejoining a cluster, and the metadata of members.
+//! Membership changes, and the metadata of members.
 
 pub(crate) mod change;
-pub(crate) mod join;
 pub(crate) mod removal;
-pub(crate) mod survivors;
 
 use std::collections::BTreeMap;
 

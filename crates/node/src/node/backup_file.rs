@@ -11,13 +11,13 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use crc32c::{Crc32cReader, Crc32cWriter};
-use quorate_log::{Disk, IDENTITY_FILE, Identity, Options, RealDisk};
+use quorate_log::{Disk, Identity, Options};
 use quorate_raft::{EntryId, Index, Term};
+use quorate_replica::start::{self, FirstStart};
 use quorate_replica::{Members, Version, WriteSnapshot, bootstrap};
 
 use crate::config::ConfigError;
-use crate::membership::join::is_vacant;
-use crate::{Error, random_bytes};
+use crate::{Error, Platform, random_bytes};
 
 /// The first bytes of a backup, which identify its format.
 const MAGIC: &[u8; 16] = b"quorate state 2\n";
@@ -29,12 +29,6 @@ const CHECKSUM_BYTES: u64 = 4;
 
 /// The mode of a backup. It holds the whole state, so only its owner may read it.
 const FILE_MODE: u32 = 0o600;
-
-/// The folder in the data directory that holds an incomplete restore.
-const STAGING: &str = "restore.partial";
-
-/// The file that [`Disk::lock`] locks.
-const LOCK_FILE: &str = "lock";
 
 /// The reason why a backup or a restore failed. `Debug` prints the same text as `Display`.
 #[derive(thiserror::Error)]
@@ -120,59 +114,42 @@ fn rename_durably(from: &Path, to: &Path) -> io::Result<()> {
     File::open(directory)?.sync_all()
 }
 
+/// The member whose data directory a restore writes.
+pub(crate) struct RestoreTarget<'a> {
+    pub(crate) platform: &'a Platform,
+    pub(crate) data_dir: &'a Path,
+    pub(crate) cluster_name: &'a str,
+    pub(crate) identity: Identity,
+}
+
 /// Writes the data directory of a member that founds a new history with the backup's state.
 pub(crate) fn restore(
     path: &Path,
-    data_dir: &Path,
-    identity: Identity,
+    target: &RestoreTarget<'_>,
     members: Members,
 ) -> Result<(), BackupError> {
-    if !is_vacant(data_dir) {
+    let &RestoreTarget { platform, data_dir, cluster_name, identity } = target;
+    let Backup { last, version, checksum, mut state } =
+        Backup::open(path).map_err(file_error(path))?;
+
+    // These numbers identify the state, so founders with different backups refuse each other.
+    let state_id = [last.term.value(), last.index.value(), checksum.into()];
+    let founders = Members { version, ..members }.restored(state_id);
+
+    let disk = platform.create_dir(data_dir).map_err(file_error(data_dir))?;
+    if start::has_restore(&disk, identity, &founders) {
+        return disk.sync_dir().map_err(file_error(data_dir));
+    }
+    if !start::is_empty(&disk) {
         return Err(BackupError::NotEmpty(data_dir.to_owned()));
     }
 
-    let backup = Backup::open(path).map_err(file_error(path))?;
-
-    // These numbers identify the state, so founders with different backups refuse each other.
-    let state_id = [backup.last.term.value(), backup.last.index.value(), backup.checksum.into()];
-    let founders = Members { version: backup.version, ..members }.restored(state_id);
-
-    write_data_dir(data_dir, identity, founders, backup).map_err(file_error(data_dir))
-}
-
-/// Creates a log with the backup's state in [`STAGING`], and moves its files into `data_dir`.
-fn write_data_dir(
-    data_dir: &Path,
-    identity: Identity,
-    founders: Members,
-    backup: Backup,
-) -> io::Result<()> {
-    fs::create_dir_all(data_dir.parent().unwrap_or(Path::new("")))?;
-    let target = RealDisk::at(data_dir)?;
-    let _lock = target.lock()?;
-
-    // An interrupted restore may have left its files. Their absence is no error.
-    let staging_dir = data_dir.join(STAGING);
-    fs::remove_dir_all(&staging_dir).ok();
-    let staging = RealDisk::at(&staging_dir)?;
-
-    let Backup { last, mut state, .. } = backup;
+    let first_start = FirstStart { name: cluster_name.to_owned(), contacts: Vec::new() };
     let copy_state = Box::new(move |out: &mut dyn Write| io::copy(&mut state, out).map(drop));
-    bootstrap(&staging, identity, Options::default(), founders, last, copy_state)
-        .map_err(io::Error::other)?;
+    let write = || bootstrap(&disk, identity, Options::default(), founders, last, copy_state);
 
-    let mut names = staging.list()?;
-    // Replacing the lock file would admit a second process.
-    names.retain(|name| name != LOCK_FILE);
-    // The directory is vacant until it has the identity, so that file moves last.
-    names.sort_by_key(|name| name == IDENTITY_FILE);
-
-    // A sync after each move keeps that order across a crash.
-    for name in names {
-        fs::rename(staging_dir.join(&name), data_dir.join(&name))?;
-        target.sync_dir()?;
-    }
-    fs::remove_dir_all(&staging_dir)
+    let written = start::restore(&disk, &first_start, write);
+    written.map_err(io::Error::other).map_err(file_error(data_dir))
 }
 
 /// A backup file whose checksum is correct.

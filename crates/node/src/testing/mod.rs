@@ -7,6 +7,7 @@
 
 mod failover;
 mod hang;
+mod host;
 mod ledger;
 mod network;
 mod storage;
@@ -20,6 +21,8 @@ use tokio::time::{Instant, sleep, timeout};
 pub(crate) use self::failover::Failover;
 #[doc(hidden)]
 pub use self::hang::Checkpoints;
+#[doc(hidden)]
+pub use self::host::MemoryHost;
 use self::ledger::Ledger;
 pub use self::network::Network;
 pub(crate) use self::network::Port;

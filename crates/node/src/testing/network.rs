@@ -8,18 +8,20 @@ use parking_lot::Mutex;
 use quorate_log::MemDisk;
 use quorate_raft::NodeId;
 use quorate_replica::{Greeting, PeerMessage};
+use tonic::Status;
 
-use super::{Checkpoints, Storage, TIMING};
+use super::{Checkpoints, MemoryHost, TIMING};
+use crate::driver::Machine;
 use crate::driver::inbox::{Event, Inbox};
-use crate::driver::{Machine, start_in_memory};
 use crate::membership::change::{Change, ChangeReply, ChangeWaiter};
+use crate::transport::members::{self, MembersApi};
 use crate::transport::{LocalIdentity, SharedPeers, reaches_any_directory};
-use crate::{NodeBuilder, NodeConfig, RawNode, RawStateMachine, StartError};
+use crate::{NodeBuilder, Platform};
 
 /// A network in memory, with a disk in memory for each member.
 ///
 /// [`super::Cluster`] is easier to use. Use this type for other settings, or for a
-/// [`RawStateMachine`].
+/// [`crate::RawStateMachine`].
 #[derive(Clone)]
 pub struct Network {
     /// The disks by member number.
@@ -46,6 +48,9 @@ struct Member {
     /// The receiver of the application's calls.
     callee: SharedPeers,
     inbox: Arc<dyn Receiver>,
+    urls: Arc<[String]>,
+    /// The receiver of the calls from members that are starting.
+    service: Arc<dyn MembersApi>,
 }
 
 impl Network {
@@ -64,29 +69,12 @@ impl Network {
         Self { disks: Arc::new(disks), state: Arc::default() }
     }
 
-    /// Starts or restarts a member on this network, like [`RawNode::start`]. The listeners and the
-    /// data directory in `config` are not used.
-    ///
-    /// # Errors
-    /// Fails if the configuration is invalid, or the member is still running.
-    pub async fn start<M>(&self, config: NodeConfig, machine: M) -> Result<RawNode<M>, StartError>
-    where
-        M: RawStateMachine<Reply: Send + 'static> + Send + 'static,
-    {
-        config.check()?;
-
-        let start = |config, machine, shared, halt| async move {
-            start_in_memory(self, config, machine, shared, halt)
-        };
-        RawNode::with_driver(config, machine, start).await
-    }
-
     /// Returns the settings that start or restart a member. Its election timeout is 200 ms.
     pub fn builder(&self, id: u64) -> NodeBuilder {
-        // The addresses are never used.
         let members = self.ids().map(|id| (id, format!("member-{id}:1")));
         let mut builder = NodeBuilder::new(id, "").members(members).timing(TIMING);
-        builder.network = Some(self.clone());
+        let host = MemoryHost { network: self.clone(), root: self.disk_of(id) };
+        builder.platform = Platform::Memory(host);
         builder
     }
 
@@ -137,15 +125,19 @@ impl Network {
         panic!("member {id} is unknown; use one of {:?}", self.disks.keys())
     }
 
-    pub(crate) fn disk(&self, id: NodeId) -> Storage {
-        Storage::Memory(self.disk_of(id.value()))
-    }
-
     /// Returns the receiving side of a call, if `to` runs and `from` reaches it.
     pub(crate) fn callee(&self, from: NodeId, to: NodeId) -> Option<SharedPeers> {
         let state = self.state.lock();
         let member = state.reach(from, to)?;
         Some(member.callee.clone())
+    }
+
+    /// Returns the service of the running member at `url`, whatever the partition.
+    pub(crate) fn service_at(&self, url: &str) -> Result<Arc<dyn MembersApi>, Status> {
+        let state = self.state.lock();
+        let found = state.members.values().find(|member| member.urls.iter().any(|own| own == url));
+        let member = found.ok_or_else(|| Status::unavailable("no member runs there"))?;
+        Ok(member.service.clone())
     }
 
     /// Connects a member until the result is dropped.
@@ -159,11 +151,21 @@ impl Network {
         peers.network.get_or_init(|| self.clone());
 
         let mut state = self.state.lock();
-        let member = Member { id, callee: peers.clone(), inbox: inbox.clone() };
+        let member = Member {
+            id,
+            callee: peers.clone(),
+            inbox: inbox.clone(),
+            urls: local.dialer.own_urls.clone(),
+            service: members::service(local, inbox),
+        };
         state.members.insert(id.value(), member);
         state.greetings.insert(id.value(), local.greeting.clone());
 
         for peer in state.peers(id.value()) {
+            if peer.callee.is_removed(id) {
+                inbox.push(Event::Rejected);
+                continue;
+            }
             inbox.on_connection(peer.id, state.greeting(peer.id));
             peer.inbox.on_connection(id, state.greeting(id));
         }

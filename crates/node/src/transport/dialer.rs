@@ -51,6 +51,7 @@ pub(crate) struct Dialer {
     shared_port: Option<SharedPort>,
     /// The thread for handshakes. It is `None` until the transport has started.
     pub(super) handshakes: Option<Handshakes>,
+    pub(super) platform: crate::Platform,
 }
 
 impl Dialer {
@@ -62,6 +63,7 @@ impl Dialer {
             configured_peers: config.peers.as_slice().into(),
             names: config.names.clone(),
             shared_port: config.shared_port.clone(),
+            platform: config.platform.clone(),
             ..dialer
         }
     }

@@ -16,8 +16,9 @@ use tonic::{Code, Request, Response, Status};
 
 use super::dialer::Dial;
 use super::services::members_client::MembersClient;
-use super::services::members_server::Members as MembersApi;
+pub(crate) use super::services::members_server::Members as MembersApi;
 use super::{Dialer, LocalIdentity, Peers, Timeouts, identity, outbound};
+use crate::Platform;
 use crate::driver::Machine;
 use crate::driver::inbox::{Event, Inbox, MembersView};
 use crate::membership::change::{Change, ChangeError, ChangeErrorKind, ChangeReply};
@@ -31,6 +32,16 @@ pub(super) struct MembersService<M: RawStateMachine> {
     pub(super) founded: u64,
     pub(super) inbox: Arc<Inbox<M>>,
     pub(super) timeouts: Timeouts,
+}
+
+/// Returns the service of a member in a test cluster.
+#[cfg(feature = "testing")]
+pub(crate) fn service<M: Machine>(
+    local: &LocalIdentity,
+    inbox: &Arc<Inbox<M>>,
+) -> Arc<dyn MembersApi> {
+    let timeouts = local.dialer.timeouts;
+    Arc::new(MembersService { founded: local.founded, inbox: inbox.clone(), timeouts })
 }
 
 #[tonic::async_trait]
@@ -210,25 +221,39 @@ pub(crate) async fn list(
     peer: Option<NodeId>,
     url: &str,
 ) -> Result<MemberList, Status> {
-    let mut connection = Connection::open(dialer, peer, url).await?;
     let request = anonymous_request(dialer, ListRequest {});
-
-    let Ok(result) = timeout(dialer.timeouts.list(), connection.client.list(request)).await else {
-        return Err(Status::deadline_exceeded("the member did not send the member list in time"));
+    let response = match &dialer.platform {
+        Platform::Real => {
+            let mut connection = Connection::open(dialer, peer, url).await?;
+            let call = timeout(dialer.timeouts.list(), connection.client.list(request));
+            let Ok(result) = call.await else {
+                let text = "the member did not send the member list in time";
+                return Err(Status::deadline_exceeded(text));
+            };
+            result.map_err(|status| connection.explain(status))?
+        }
+        #[cfg(feature = "testing")]
+        Platform::Memory(host) => host.network.service_at(url)?.list(request).await?,
     };
-    let response = result.map_err(|status| connection.explain(status))?.into_inner();
 
+    let response = response.into_inner();
     Ok(MemberList { founded: response.cluster, members: decode(&response.members)? })
 }
 
 /// Fetches the state of a peer's log, which needs no leader.
 pub(crate) async fn survey(dialer: &Dialer, url: &str) -> Result<Survivor, Status> {
-    let mut connection = Connection::open(dialer, None, url).await?;
     let request = anonymous_request(dialer, SurveyRequest {});
+    let response = match &dialer.platform {
+        Platform::Real => {
+            let mut connection = Connection::open(dialer, None, url).await?;
+            let result = connection.client.survey(request).await;
+            result.map_err(|status| connection.explain(status))?
+        }
+        #[cfg(feature = "testing")]
+        Platform::Memory(host) => host.network.service_at(url)?.survey(request).await?,
+    };
 
-    let result = connection.client.survey(request).await;
-    let response = result.map_err(|status| connection.explain(status))?.into_inner();
-
+    let response = response.into_inner();
     Ok(Survivor {
         founded: response.cluster,
         member: NodeId::new(response.member),

@@ -493,7 +493,7 @@ impl Peers {
         states.values().any(|state| state.failure.lock().as_deref() == Some(reason))
     }
 
-    fn is_removed(&self, id: NodeId) -> bool {
+    pub(crate) fn is_removed(&self, id: NodeId) -> bool {
         self.removed.read().contains(id)
     }
 }

@@ -507,3 +507,26 @@ async fn a_member_that_nobody_can_dial_serves_and_leads() {
     propose(&nodes[1], "b").await;
     assert_eq!(text(&nodes[2]).await, "ab");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn after_the_first_start_only_another_id_or_cluster_name_prevents_a_start() {
+    let dir = tempfile::tempdir().unwrap();
+    let own = ports::free_address();
+    let start = async |id, name: &str, others: &[u64]| {
+        let others = others.iter().map(|id| (*id, format!("127.0.0.1:{id}")));
+        let node = NodeBuilder::new(id, dir.path()).cluster(name).members([(id, &own)]);
+        let timing = Timing::new(Duration::from_millis(10), Duration::from_millis(100));
+        node.members(others).timing(timing).start_raw(Text::default()).await
+    };
+
+    for (count, others) in (1..).zip([&[][..], &[2, 3], &[4], &[]]) {
+        let node = start(1, "first", others).await.unwrap();
+        assert_eq!(timeout(TIMEOUT, node.propose("a")).await.unwrap(), Ok(count));
+        node.stop().await;
+    }
+
+    let refusal = start(2, "first", &[1]).await.unwrap_err().to_string();
+    assert!(refusal.contains("belongs to member 1"), "{refusal}");
+    let refusal = start(1, "second", &[]).await.unwrap_err().to_string();
+    assert!(refusal.contains("belongs to the cluster 'first'"), "{refusal}");
+}

@@ -29,11 +29,11 @@ pub(crate) use coordination::launcher::launch_if_requested;
 use coordination::{elect, lease, lock, locks};
 use failure::Failure;
 use kv::bulk::{export, revert};
+pub(crate) use kv::moment::Moment;
 use kv::{compact, delete, get, put};
 pub(crate) use options::ClientOptions;
 use options::{WithOptions, WithSubcommand};
 use output::{Printer, Report};
-pub(crate) use snapshot::restore::restore_founder;
 
 /// The commands that talk to running members.
 #[derive(Debug, Subcommand)]

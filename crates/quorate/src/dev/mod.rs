@@ -11,10 +11,10 @@ use std::time::Instant;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use clap::Args;
-use futures_util::future::select_all;
+use futures_util::future::{select_all, try_join_all};
 use quorate_backup::initial_cluster::Cluster;
 use quorate_config::{BindError, CompactionMode, Plan, Retention, Settings, address_of, duration};
-use quorate_node::{Halted, StoredIdentity};
+use quorate_node::Halted;
 use quorate_server::{DevUrls, Host, Server, ServerConfig};
 use quorate_tls::pki::{Directory, LIFETIME, ROOT};
 use tokio::sync::mpsc::Receiver;
@@ -124,6 +124,10 @@ pub(crate) struct Dev {
     /// Directory or s3://BUCKET/PATH that receives a continuous backup
     #[arg(long, value_name = "URL")]
     backup_url: Option<String>,
+
+    /// Found a cluster although --backup-url has the archive of another
+    #[arg(long, requires = "backup_url")]
+    backup_new_archive: bool,
 
     /// Host names allowed in HTTP requests, comma-separated; * allows all. IP addresses and private
     /// names are always allowed
@@ -250,7 +254,7 @@ impl Dev {
         members.retain(|member| !self.removed_dir(member).exists());
         self.ensure_any(&members)?;
         self.check_layout(&members)?;
-        self.check_peer_urls(&members[0], &founders)?;
+        self.check_founders(&members, &founders)?;
 
         // The members report this URL in their status, so it must be known before they start.
         let controls = controls::listen().await?;
@@ -286,16 +290,14 @@ impl Dev {
         members: &[Member],
         founders: &[Member],
     ) -> Result<Vec<Server>> {
-        let mut servers = Vec::new();
-        for config in self.configs(members, founders)? {
+        let start = async |config: ServerConfig| {
             let directory = config.data_dir.display().to_string();
-            let server = Server::start(config, host.clone())
-                .await
-                .with_context(|| format!("cannot start the member in {directory}"))?;
-            servers.push(server);
-        }
+            let started = Server::start(config, host.clone()).await;
+            started.with_context(|| format!("cannot start the member in {directory}"))
+        };
 
-        Ok(servers)
+        // An empty member may need the answers of the others, so all start together.
+        try_join_all(self.configs(members, founders)?.into_iter().map(start)).await
     }
 
     /// Announces readiness, and handles stopped members and the requests to the controls. Returns
@@ -435,33 +437,35 @@ impl Dev {
         if self.certs.is_some() { "https" } else { "http" }
     }
 
-    /// Rejects the data of `member` if its stored peer URLs have the other scheme. Other ports
-    /// cause only a warning, because `member update` may have changed the membership to match.
-    fn check_peer_urls(&self, member: &Member, founders: &[Member]) -> Result<()> {
+    /// Fails if the data belongs to a cluster that these `founders` cannot continue. Other ports are
+    /// allowed, because members with data find each other at the addresses in their settings.
+    fn check_founders(&self, members: &[Member], founders: &[Member]) -> Result<()> {
+        let mut stored_ids = Vec::new();
+        for member in members {
+            let files = quorate_backup::data_dir::files(&self.data_dir.join(&member.name));
+            stored_ids.extend(quorate_node::start::owner(&files)?.map(|owner| owner.cluster));
+        }
+
         // A cluster's id is derived from its first peer URLs, so the stored id reveals the scheme.
         let other_scheme = if self.certs.is_some() { "http" } else { "https" };
-        let own_id = cluster_id(founders, self.scheme())?;
-        let other_scheme_id = cluster_id(founders, other_scheme)?;
-
-        // A new member has no identity yet. The member's start reports an unreadable one.
-        let files = quorate_backup::data_dir::files(&self.data_dir.join(&member.name));
-        let Ok(Some(stored)) = StoredIdentity::load(&files, Some(own_id)) else { return Ok(()) };
-
         ensure!(
-            stored.cluster != other_scheme_id,
+            !stored_ids.contains(&cluster_id(founders, other_scheme)?),
             "the cluster in {} was created {} --certs; start it that way, or change --data-dir",
             self.data_dir.display(),
             if self.certs.is_some() { "without" } else { "with" },
         );
 
-        // A single member elects itself, whatever its peer URL is.
-        if stored.cluster != own_id && founders.len() > 1 {
-            tracing::warn!(
-                "the cluster in {} was created with other ports or members, and may elect no \
-                 leader; start it as before, or change --data-dir",
-                self.data_dir.display(),
-            );
-        }
+        // An empty member would wait for a second founding, and too few would elect no leader.
+        let own_id = cluster_id(founders, self.scheme())?;
+        let omits_member = self.data_dir.join(format!("dev{}", founders.len() + 1)).exists();
+        let has_same_members = stored_ids.len() == members.len() && !omits_member;
+        ensure!(
+            has_same_members || stored_ids.iter().all(|id| *id == own_id),
+            "the cluster in {} was created with other --members or ports; start it as before, or \
+             choose a new directory for this one, such as --data-dir quorate-dev-{}",
+            self.data_dir.display(),
+            founders.len(),
+        );
 
         Ok(())
     }
@@ -554,6 +558,7 @@ impl Dev {
             auto_compaction_retention: self.auto_compaction_retention,
             watch_progress_notify_interval: self.watch_progress_notify_interval,
             backup_url: self.backup_url.clone(),
+            backup_new_archive: Some(self.backup_new_archive),
             host_whitelist: self.host_whitelist.clone(),
             cors: self.cors.clone(),
             certs: self.certs.as_ref().map(|certs| certs.join(&member.name)),

@@ -3,25 +3,20 @@
 mod preparation;
 
 use std::cell::Cell;
+use std::env;
 use std::future::pending;
 use std::net::SocketAddr;
-use std::path::Path;
-use std::{env, fs};
 
 use anyhow::{Result, bail, ensure};
 use clap::Args;
-use quorate_backup::data_dir;
 use quorate_config::{Configuration, Plan, Problems, ServeFlags, address_of};
 use quorate_node::Halted;
 use quorate_node::log_texts::{CAPABILITIES, READY, SERVING, TRAFFIC};
 use quorate_server::{API_VERSION, Host, Scope, Server, ServerConfig};
 
 pub(crate) use self::preparation::Refusal;
-use self::preparation::{Peers, Preparation, check_writable, discard};
+use self::preparation::{Preparation, check_writable};
 use crate::supervisor::{self, ShutdownSignals};
-
-/// The file from which a later start learns that the cluster has removed this member.
-const REMOVED_FILE: &str = "removed";
 
 /// The variable that carries [`ServerConfig::rejoin_urls`] across a [`restart`]. Unlike a file, it
 /// ends with the process, so a forged URL affects no later start.
@@ -106,9 +101,7 @@ impl Planned {
         config.rejoin_urls = inherited_rejoin_urls();
         warn_of_risky_settings(&config);
 
-        let files_dir = data_dir::files(&config.data_dir);
         let summary = Summary::new(&config, has_etcd_defaults);
-        let peers = Peers::of(&config);
         let members_in_process = 1;
         let host = Host::detect(members_in_process)?;
 
@@ -123,9 +116,6 @@ impl Planned {
             }
         };
 
-        // A forced new cluster makes the data of a removed member valid again. Usually the file
-        // does not exist, so the error is ignored.
-        fs::remove_file(files_dir.join(REMOVED_FILE)).ok();
         summary.log_started(&server);
 
         // This future never completes, so only a halt or a signal ends the `select!`.
@@ -145,11 +135,10 @@ impl Planned {
 
         tokio::select! {
             () = announce_readiness => {}
-            halted = server.stopped() => return on_halted(&halted, &files_dir, was_ready.get()),
+            halted = server.stopped() => return on_halted(&halted, was_ready.get()),
             signal = signals.next() => tracing::info!(signal, "stopping"),
-            () = preparation.until_restore_is_obsolete(&server, &files_dir, &peers) => {
+            () = server.restore_is_obsolete() => {
                 server.stop().await;
-                discard(&files_dir)?;
                 restart("the cluster runs without the restored data; restarting to join it", &[]);
                 bail!("the member must start again");
             }
@@ -241,6 +230,13 @@ fn listen_addresses(config: &ServerConfig) -> Vec<ListenAddress> {
 
 /// Warns of settings that work now, but can cause harm later or on other hosts.
 fn warn_of_risky_settings(config: &ServerConfig) {
+    if config.begins_new_archive {
+        tracing::warn!(
+            "started with --backup-new-archive: remove this flag once the cluster runs, or a \
+             member without its disk may found another cluster"
+        );
+    }
+
     if config.force_new_cluster {
         tracing::warn!("started with --force-new-cluster: remove this flag before the next start");
     } else if config.keeps_revision {
@@ -288,20 +284,19 @@ fn inherited_rejoin_urls() -> Vec<String> {
 
 /// Returns the command's result for a member that stopped without a signal. If the member can
 /// recover at its next start, this restarts the program instead.
-fn on_halted(halted: &Halted, files: &Path, was_ready: bool) -> Result<()> {
+fn on_halted(halted: &Halted, was_ready: bool) -> Result<()> {
     if let Halted::MustRejoin { urls } = halted {
-        restart("restarting to rejoin the cluster", urls);
-    }
-
-    let is_removed = *halted == Halted::Removed;
-    if is_removed {
-        // If this fails, the next start finds the removal again.
-        fs::write(files.join(REMOVED_FILE), "").ok();
+        let message = format!(
+            "restarting to rejoin the cluster that called this member from {}; to found a new \
+             cluster instead, stop that cluster and empty the data directory",
+            urls.join(",")
+        );
+        restart(&message, urls);
     }
 
     // A removal while serving is a success, so that a supervisor does not restart the member.
     // A member that was removed before it became ready has failed to start.
-    ensure!(is_removed && was_ready, "the member stopped: {halted}");
+    ensure!(*halted == Halted::Removed && was_ready, "the member stopped: {halted}");
     tracing::warn!("{halted}");
     Ok(())
 }

@@ -265,13 +265,19 @@ fn status_commands_and_common_errors() {
 }
 
 #[test]
-fn a_restart_with_other_ports_explains_the_missing_leader() {
+fn a_restart_accepts_other_ports_but_no_other_number_of_members() {
     let directory = tempfile::tempdir().unwrap();
+    let ports = three_ports();
+    Dev::start(&ports, directory.path()).stop();
+
+    let six = Vec::from_iter(ports.iter().chain(&three_ports()).map(u16::to_string));
+    for count in [1, 5] {
+        let mut command = quorate(&["dev", "--client-ports", &six[..count].join(",")]);
+        command.arg(format!("--members={count}")).arg("--data-dir").arg(directory.path());
+        fails(&quorate_cluster::process::run_command(&mut command), &["other --members"]);
+    }
+
     Dev::start(&three_ports(), directory.path()).stop();
-    let others: Vec<_> = three_ports().iter().map(u16::to_string).collect();
-    let mut command = quorate(&["dev", "--client-ports", &others.join(",")]);
-    let process = Process::spawn(command.arg("--data-dir").arg(directory.path()));
-    process.stderr.wait_for("was created with other ports or members");
 }
 
 #[test]

@@ -15,6 +15,7 @@ mod queue;
 mod rest;
 mod sessions;
 mod snapshots;
+mod start;
 mod timeouts;
 mod topic_reports;
 mod values;

@@ -1,6 +1,8 @@
 //! Keeps the log within its history, and stops a member whose log is superseded or an old copy.
 //!
-//! `history.rs` and `startup/lost_entries.rs` state the invariants.
+//! **Invariants**, beside those of `history.rs`
+//! - A member sends nothing once it has proof of lost entries, and marks its directory first.
+//! - Without peer authentication, no caller marks the directory of an only voter. It just stops.
 
 use std::num::NonZeroU64;
 use std::time::Duration;
@@ -12,7 +14,7 @@ use crate::consensus::Consensus;
 use crate::context::Outbox;
 use crate::error::Fatal;
 use crate::history::HistoryId;
-use crate::marker::{self, LOST_ENTRIES, SUPERSEDED};
+use crate::marker::{self, SUPERSEDED};
 use crate::membership::Members;
 use crate::notice::Notice;
 use crate::retry::Retry;
@@ -173,7 +175,7 @@ impl<D: Disk> Consensus<D> {
             return Fatal::Contradicted { statement: statement.to_owned() };
         }
 
-        marker::prevent_restart(&self.setup.disk, LOST_ENTRIES, Fatal::EntriesLost { index })
+        marker::prevent_restart(&self.setup.disk, SUPERSEDED, Fatal::EntriesLost { index })
     }
 }
 

@@ -6,7 +6,6 @@ use std::vec;
 use quorate_log::{Block, Disk, EntryKind, ReadError, ReadJob};
 use quorate_raft::{EntryId, Index, Instant};
 
-use crate::consistency::DIVERGED;
 use crate::error::Fatal;
 use crate::machine::apply_job::{Applied, ApplyDone, BackupRequest, Outcome, Task};
 use crate::marker;
@@ -246,7 +245,8 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         let disk = &self.consensus.setup.disk;
         let checked =
             self.checks.on_entry(index, body, digests, &self.machine.members().membership);
-        let notice = checked.map_err(|fatal| marker::prevent_restart(disk, DIVERGED, fatal))?;
+        let notice =
+            checked.map_err(|fatal| marker::prevent_restart(disk, marker::DIVERGED, fatal))?;
 
         self.outbox.notices.extend(notice);
         Ok(())

@@ -27,19 +27,16 @@ use quorate_raft::{HardState, Index, Membership, Run};
 use crate::config::Setup;
 use crate::error::OpenError;
 use crate::history::derive_id;
-use crate::marker::{self, LOST_ENTRIES, SUPERSEDED};
+use crate::marker::{self, FORCED, SUPERSEDED};
 use crate::membership::{Fork, Members};
 use crate::notice::Notice;
 use crate::startup::{OpenLog, sync};
 use crate::state_machine::RawStateMachine;
 use crate::version::Version;
 
-/// The name of the marker file.
-pub(super) const NAME: &str = "alone";
-
 /// An explanation for operators. The program checks only that the file exists.
-const TEXT: &str = "This member was started to go on alone, as the only one of its cluster. That \
-                    was done, and is not done again until it was started once in the usual way.\n";
+const TEXT: &str =
+    "A new cluster was forced. Only after a start without the flag can that recur.\n";
 
 /// Forces a new cluster if `setup` has the flag. Otherwise removes the marker file of an earlier
 /// forced start.
@@ -51,7 +48,7 @@ pub(super) fn apply_flag<D: Disk>(
     machine: &impl RawStateMachine,
 ) -> Result<Option<Notice>, OpenError> {
     if !setup.force_new_cluster {
-        marker::remove(disk, NAME)?;
+        marker::remove(disk, FORCED)?;
         return Ok(None);
     }
 
@@ -63,7 +60,7 @@ pub(super) fn apply_flag<D: Disk>(
     // An interrupted transfer may have left a history that the new cluster will not have.
     prune_deltas(disk, |id| open.log.last().index < id.last_included.index)?;
 
-    if marker::exists(disk, NAME)? {
+    if marker::exists(disk, FORCED)? {
         return Ok(Some(Notice::NewClusterAlreadyForced));
     }
     force_new_cluster(disk, open, setup, machine.fork_command()).map(Some)
@@ -92,10 +89,9 @@ fn force_new_cluster<D: Disk>(
         Some(_) | None => append_fork(open, setup, command)?,
     };
 
-    // Until the fork is durable, these markers must keep the member out of its old cluster.
+    // Until the fork is durable, this marker must keep the member out of its old cluster.
     marker::remove(disk, SUPERSEDED)?;
-    marker::remove(disk, LOST_ENTRIES)?;
-    marker::write(disk, NAME, TEXT).map_err(marker::failed(disk, NAME))?;
+    marker::write(disk, FORCED, TEXT).map_err(marker::failed(disk, FORCED))?;
     Ok(Notice::NewClusterForced { removed, last: open.log.last(), cluster: fork.cluster })
 }
 

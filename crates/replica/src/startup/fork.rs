@@ -19,12 +19,8 @@ use quorate_raft::Index;
 
 use crate::error::OpenError;
 use crate::history::derive_id;
-use crate::marker::failed;
+use crate::marker::{self, FORK, failed};
 use crate::membership::{Fork, Members};
-
-/// The file name, and the temporary name used while writing.
-const NAME: &str = "fork";
-const NAME_NEW: &str = "fork.new";
 
 /// The file size: two little-endian 64-bit numbers and their hash.
 const BYTES: usize = 24;
@@ -35,34 +31,30 @@ const DAMAGED: &str = "the file is damaged; if the log is intact, move the file 
 
 /// Reads the `fork` file from the data directory, if it exists.
 fn load<D: Disk>(disk: &D) -> Result<Option<Fork>, OpenError> {
-    let file = match disk.open(NAME) {
+    let file = match disk.open(FORK) {
         Ok(file) => file,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(failed(disk, NAME)(error)),
+        Err(error) => return Err(failed(disk, FORK)(error)),
     };
 
     let mut fields = [[0; 8]; 3];
-    let read = file.read_at(fields.as_flattened_mut(), 0).map_err(failed(disk, NAME))?;
+    let read = file.read_at(fields.as_flattened_mut(), 0).map_err(failed(disk, FORK))?;
     let [index, cluster, hash] = fields.map(u64::from_le_bytes);
     if read != BYTES || hash != derive_id([index, cluster]).get() {
-        return Err(failed(disk, NAME)(io::Error::other(DAMAGED)));
+        return Err(failed(disk, FORK)(io::Error::other(DAMAGED)));
     }
 
     Ok(Some(Fork { index: Index::new(index), cluster }))
 }
 
 /// Writes the `fork` file durably.
-fn save<D: Disk>(disk: &D, fork: Fork) -> io::Result<()> {
+fn save<D: Disk>(disk: &D, fork: Fork) -> Result<(), OpenError> {
     let index = fork.index.value();
     let hash = derive_id([index, fork.cluster]).get();
     let fields = [index, fork.cluster, hash].map(u64::to_le_bytes);
 
     // A crash must leave either the old file or the new one, because a torn one prevents the start.
-    let file = disk.create(NAME_NEW)?;
-    file.write_at(fields.as_flattened(), 0)?;
-    file.sync_data()?;
-    disk.rename(NAME_NEW, NAME)?;
-    disk.sync_dir()
+    marker::replace(disk, FORK, fields.as_flattened())
 }
 
 /// The sources of the cluster id that are available before the log is read.
@@ -106,7 +98,7 @@ impl ClusterIds {
         if newest != self.saved
             && let Some(fork) = newest
         {
-            save(disk, fork).map_err(failed(disk, NAME))?;
+            save(disk, fork)?;
         }
         Ok(self.cluster(history))
     }
@@ -127,7 +119,7 @@ mod tests {
         save(&disk, fork).expect("the disk works");
         assert_eq!(load(&disk).expect("the data is intact"), Some(fork));
 
-        disk.rot(NAME, 9, 1);
+        disk.rot(FORK, 9, 1);
         let error = load(&disk).expect_err("a byte changed").to_string();
         assert!(error.contains("fork cannot be used: the file is damaged"), "{error}");
     }

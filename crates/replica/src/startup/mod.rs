@@ -12,7 +12,6 @@
 
 mod force_new_cluster;
 pub(crate) mod fork;
-mod lost_entries;
 mod replace_log;
 pub(crate) mod salvage;
 pub(crate) mod survivor;
@@ -26,10 +25,10 @@ use quorate_raft::{EntryId, HardState, Index, Instant, Membership, Raft, Restore
 
 use crate::config::Setup;
 use crate::consensus::{Consensus, ConsensusSetup, without_contexts};
-use crate::consistency::{self, Checks};
+use crate::consistency::Checks;
 use crate::error::OpenError;
 use crate::machine::Machine;
-use crate::marker::{self, SUPERSEDED};
+use crate::marker::{self, DIVERGED_CLEARED};
 use crate::membership::Members;
 use crate::membership::changes::MembershipHistory;
 use crate::notice::Notice;
@@ -39,6 +38,7 @@ use crate::snapshot::schedule::SnapshotPolicy;
 use crate::snapshot::stored::{Chains, StoredCheckpoint};
 use crate::snapshot::write::{CheckpointWrite, Destination, Progress};
 use crate::snapshot::{Existing, SnapshotSetup, Snapshots};
+use crate::start::check_markers;
 use crate::startup::fork::ClusterIds;
 use crate::startup::replace_log::LogOpener;
 use crate::state_machine::{Checkpoint, RawStateMachine, WriteSnapshot};
@@ -108,8 +108,8 @@ pub(crate) fn start<D: Disk, M: RawStateMachine>(
     may_rejoin: &mut MayRejoin<'_>,
 ) -> Result<Started<D, M>, OpenError> {
     // Opening the log writes to it, so these refusals come first.
-    let is_divergence_cleared = consistency::check_marker(&disk)?;
-    check_history_markers(&disk, setup)?;
+    check_markers(&disk, setup.force_new_cluster)?;
+    let is_divergence_cleared = marker::exists(&disk, DIVERGED_CLEARED)?;
     let supported = Version { release: setup.upgrades.release, machine: machine.version() };
     supported.check(setup.bootstrap.version)?;
 
@@ -147,15 +147,6 @@ pub(crate) fn start<D: Disk, M: RawStateMachine>(
     let machine = Machine::new(machine, start.applied(), start.meta.clone());
     let snapshots = start.into_snapshots(disk, setup, supported, needs_pruning)?;
     Ok(Started { consensus, machine, snapshots, checks, versions, notices })
-}
-
-/// Fails if the directory must not take part in its cluster again. It may still force a new one.
-fn check_history_markers<D: Disk>(disk: &D, setup: &Setup) -> Result<(), OpenError> {
-    lost_entries::check_marker(disk, setup.force_new_cluster)?;
-    if !setup.force_new_cluster && marker::exists(disk, SUPERSEDED)? {
-        return Err(OpenError::Superseded { path: disk.path_of(SUPERSEDED) });
-    }
-    Ok(())
 }
 
 impl<D: Disk> Found<D> {

@@ -11,7 +11,7 @@ use quorate_raft::{EntryId, Index};
 
 use crate::error::OpenError;
 use crate::machine::apply_job::apply_blocks;
-use crate::marker::LOST_ENTRIES;
+use crate::marker::SUPERSEDED;
 use crate::membership::Members;
 use crate::proposals::own::Awaited;
 use crate::snapshot::meta::Meta;
@@ -177,8 +177,8 @@ impl Salvaged {
             Some("the log ends before the checkpoint, so its end may be lost".to_owned())
         } else if !self.skipped.is_empty() && self.last.index < self.last_index_seen {
             Some("only an unusable checkpoint has the later entries".to_owned())
-        } else if disk.open(LOST_ENTRIES).is_ok() {
-            Some("the directory is an old copy".to_owned())
+        } else if disk.open(SUPERSEDED).is_ok() {
+            Some("the directory is an old copy, or is otherwise superseded".to_owned())
         } else {
             None
         }

@@ -6,7 +6,6 @@
 use quorate_log::{Disk, Identity, Log, Options, snapshots};
 use quorate_raft::{EntryId, NodeId};
 
-use super::force_new_cluster;
 use crate::error::OpenError;
 use crate::marker;
 use crate::membership::Members;
@@ -59,7 +58,7 @@ impl Survivor {
         options: Options,
         notices: &mut Vec<Notice>,
     ) -> Result<Option<Self>, OpenError> {
-        if marker::exists(disk, force_new_cluster::NAME)? {
+        if marker::exists(disk, marker::FORCED)? {
             return Ok(None);
         }
 

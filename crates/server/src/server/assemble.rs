@@ -8,7 +8,7 @@ use quorate_backup::initial_cluster::Cluster;
 use quorate_backup::load_store;
 use quorate_http::listen::Scope;
 use quorate_net::Listener;
-use quorate_node::Names;
+use quorate_node::{Names, NodeConfig, RawNode};
 use quorate_queue::Topics;
 use quorate_state::{Attributes, ServerState};
 use quorate_store::Store;
@@ -18,7 +18,6 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use super::host::Host;
-use super::node::node_config;
 use super::watchdog::LoadWatchdog;
 use super::{ServerConfig, ServerError};
 use crate::common::security::Security;
@@ -40,6 +39,7 @@ use crate::member::{LocalMember, watches};
 /// Starts the node, and returns the member around it. Adds the tasks of its parts to `tasks`.
 pub(super) async fn start_member(
     config: &mut ServerConfig,
+    mut node_config: NodeConfig,
     host: &Host,
     audit_log: Option<AuditLog>,
     tasks: &mut JoinSet<()>,
@@ -49,10 +49,12 @@ pub(super) async fn start_member(
 
     // Two intervals of the log must leave most of a small volume to the data.
     let log_bytes_max = capacity.volume.file_bytes_max();
-    config.snapshots.log_bytes = config.snapshots.log_bytes.min(log_bytes_max);
+    node_config.snapshots.log_bytes = config.snapshots.log_bytes.min(log_bytes_max);
 
-    // This step reads the peer listeners, which the node then takes.
+    // The node may close its peer port, which a second handle would keep open.
     let peer_exposures = peer_exposures(config);
+    config.peer_listeners.clear();
+    config.peer_tls_listeners.clear();
 
     let store = Store::with_value_limits(memory.value_limits(capacity.volume));
     let store = store.with_watch_limits(memory.watch_limits());
@@ -66,11 +68,12 @@ pub(super) async fn start_member(
     let applied = machine.applied.clone();
     let timers_changed = machine.timers_changed.clone();
 
-    let node_config = node_config(config, data.names.clone(), memory).await?;
+    node_config.names = data.names.clone();
+    node_config.buffer_bytes_max = memory.node_buffers();
     let id = node_config.member.value();
     let node = {
         let _watchdog = LoadWatchdog::start(host, files(&config.data_dir));
-        host.start_node(node_config, machine).await?
+        RawNode::start(node_config, machine).await?
     };
 
     let mut exposures = client_exposures(config);
@@ -225,7 +228,7 @@ fn exposure(listener: &Listener, risk: &str) -> Option<String> {
 
 /// Returns the member names for log messages. Published names override those of the initial
 /// cluster.
-fn names(attributes: &Attributes, cluster: &Cluster) -> Names {
+pub(super) fn names(attributes: &Attributes, cluster: &Cluster) -> Names {
     let attributes = attributes.clone();
     let published = Names::new(move |id| {
         let known = attributes.read().unwrap_or_else(PoisonError::into_inner);

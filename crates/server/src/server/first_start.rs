@@ -1,7 +1,4 @@
-//! The first start of a data directory.
-//!
-//! A member without data founds an empty cluster. It must not do so beside the remains of a restore
-//! or of etcd, because its clients would then see an empty store in place of the real one.
+//! The first start of a restored data directory, and the refusals of any first start.
 //!
 //! A restore defines the members, and `--initial-cluster` has no effect afterwards. If each host
 //! of a cluster were restored as a single member, each would silently become its own cluster. The
@@ -10,15 +7,14 @@
 //! **Invariant.** The file `restored` exists from the restore until the member has caught up once,
 //! and has adopted its URLs.
 
-use std::fs::{self, File};
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
-use quorate_backup::data_dir::{ORIGINAL, PARTIAL, files, is_vacant, wal_files};
 use quorate_backup::initial_cluster::{Cluster, InitialMember};
 use quorate_backup::restored::Restored;
-use quorate_node::{Change, NodeId};
+use quorate_node::{Change, NodeId, Storage};
+use quorate_replica::marker::{self, RESTORED};
 use quorate_state::{REVISION_BUMP, bump_at};
 use tokio::time::sleep;
 
@@ -52,6 +48,15 @@ pub enum FirstStartError {
          {WITHOUT_REMAINS}"
     )]
     EtcdRemains(PathBuf),
+    /// The backup's target has an archive that is newer than the state of the new cluster.
+    #[error("{0}")]
+    Archive(String),
+    /// The member cannot add itself to the cluster.
+    #[error("--join: {0}")]
+    Join(String),
+    /// The backup cannot be restored.
+    #[error("--initial-restore: {0}")]
+    InitialRestore(String),
     /// The settings list members that the restore lacks.
     #[error(
         "--initial-cluster lists {missing}, but the data directory was restored with only \
@@ -89,36 +94,24 @@ pub enum FirstStartError {
 /// The remaining work of a first start.
 #[derive(Debug)]
 pub(crate) struct FirstStart {
-    path: PathBuf,
+    disk: Storage,
     /// The peer URLs that replace those of the restore.
     adopted_urls: Option<Vec<String>>,
     revision_max: Option<i64>,
 }
 
 impl FirstStart {
-    /// Compares the settings with those of the restore. Returns `None` unless this is the first
-    /// start of a restored directory.
-    pub(crate) fn check(config: &ServerConfig) -> Result<Option<Self>, FirstStartError> {
-        check_remains(config)?;
-
-        let path = files(&config.data_dir).join(Restored::FILE);
-        let restored = match Restored::read(&path) {
-            Ok(restored) => restored,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            Err(error) => return Err(FirstStartError::Unreadable { path, error }),
-        };
-        check_members(config, &restored)?;
-
+    /// Warns of the settings that differ from those of the restore on `disk`.
+    pub(super) fn new(config: &ServerConfig, disk: Storage, restored: &Restored) -> Self {
         // Only a single member can change its URLs by itself. Several must first reach each other.
         let adopted_urls = if let [only] = &restored.cluster.members[..] {
             urls_to_adopt(config, only)
         } else {
-            warn_of_other_urls(&restored.cluster, &config.cluster);
             warn_of_other_id(config, restored.id);
             None
         };
 
-        Ok(Some(Self { path, adopted_urls, revision_max: restored.revision_max }))
+        Self { disk, adopted_urls, revision_max: restored.revision_max }
     }
 
     /// Returns the highest revision that the restore has seen in any archive.
@@ -136,45 +129,17 @@ impl FirstStart {
             }
         }
 
-        if let Err(error) = remove_durably(&self.path) {
-            tracing::warn!(%error, "cannot remove {}; remove it manually", self.path.display());
+        if let Err(error) = marker::remove(&self.disk, RESTORED) {
+            tracing::warn!(%error, "cannot finish the restore; the next start tries again");
         }
     }
 }
 
-fn remove_durably(file: &Path) -> io::Result<()> {
-    fs::remove_file(file)?;
-
-    let directory = file.parent().unwrap_or(Path::new("."));
-    File::open(directory)?.sync_all()
-}
-
-/// Fails if the member would found an empty cluster, although other files show that data exists.
-fn check_remains(config: &ServerConfig) -> Result<(), FirstStartError> {
-    let data_dir = &config.data_dir;
-    let joins = config.joins || !config.known_rejoin_urls().is_empty();
-    if joins || !is_vacant(data_dir) {
-        return Ok(());
-    }
-
-    let partial = data_dir.join(PARTIAL);
-    if partial.exists() {
-        return Err(FirstStartError::UnfinishedRestore(partial));
-    }
-
-    let database = data_dir.join(ORIGINAL);
-    if database.exists() {
-        return Err(FirstStartError::EtcdRemains(database));
-    }
-
-    if let Some(log) = wal_files(&config.etcd_wal_dir).unwrap_or_default().pop() {
-        return Err(FirstStartError::EtcdRemains(log));
-    }
-    Ok(())
-}
-
 /// Fails if the directory was restored for another member, or without some configured members.
-fn check_members(config: &ServerConfig, restored: &Restored) -> Result<(), FirstStartError> {
+pub(super) fn check_members(
+    config: &ServerConfig,
+    restored: &Restored,
+) -> Result<(), FirstStartError> {
     // A new name is allowed, unless it belongs to another member of the restore.
     if restored.name != config.name && restored.cluster.member(&config.name).is_some() {
         return Err(FirstStartError::OtherMember {
@@ -249,22 +214,6 @@ fn warn_of_other_id(config: &ServerConfig, restored: u64) {
              Otherwise, if the member loses its disk, it rejoins only with --initial-cluster-state \
              existing"
         );
-    }
-}
-
-/// Warns of each member whose configured URLs are ignored in favour of those of the restore.
-fn warn_of_other_urls(restored: &Cluster, configured: &Cluster) {
-    for InitialMember { name, peer_urls, .. } in &configured.members {
-        if let Some(known) = restored.member(name)
-            && has_moved(known, peer_urls)
-        {
-            tracing::warn!(
-                "{name} was restored with the peer URL {}, so its setting {} is ignored; if the \
-                 members cannot connect, restore again with the new URLs",
-                known.peer_urls.join(","),
-                peer_urls.join(",")
-            );
-        }
     }
 }
 

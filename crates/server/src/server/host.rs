@@ -6,16 +6,15 @@ use std::path::Path;
 use std::sync::Arc;
 
 use quorate_http::connections::ConnectionTables;
+use quorate_node::Platform;
 #[cfg(feature = "testing")]
-use quorate_node::testing::Network;
-use quorate_node::{NodeConfig, RawNode, StartError};
+use quorate_node::testing::MemoryHost;
 use rustix::process::{Resource, getrlimit};
 
 use super::ServerError;
 use super::probes::ProbeThread;
 use crate::limits::memory::Memory;
 use crate::limits::volume::Volume;
-use crate::member::machine::MeasuredState;
 use crate::member::quota::Capacity;
 
 /// The memory, the file descriptors, the disk and the peer network on which servers run.
@@ -26,15 +25,15 @@ pub struct Host {
     /// The memory limit of each member at its start.
     pub(super) memory: Memory,
     pub(super) connections: ConnectionTables,
-    platform: Platform,
+    kind: Kind,
 }
 
 #[derive(Clone, Debug)]
-enum Platform {
+enum Kind {
     /// A process of the operating system, with this number of members.
     Process { members: u64 },
     #[cfg(feature = "testing")]
-    InMemory { network: Network, capacity: Arc<parking_lot::Mutex<Capacity>> },
+    InMemory { host: MemoryHost, capacity: Arc<parking_lot::Mutex<Capacity>> },
 }
 
 impl Host {
@@ -53,27 +52,27 @@ impl Host {
             memory: memory.divided_by(members),
             // All members share these tables, so they are sized for the whole process.
             connections: ConnectionTables::new(memory.connections_max(), descriptors),
-            platform: Platform::Process { members },
+            kind: Kind::Process { members },
         })
     }
 
-    /// Returns the host of one member whose log and peers are in `network`. The member derives its
+    /// Returns the host of one member whose log and peers are at `host`. The member derives its
     /// limits from `memory`, and from `descriptors`, which stands for `ulimit -n`.
     #[cfg(feature = "testing")]
     #[must_use]
-    pub fn in_memory(network: Network, memory: Memory, descriptors: usize) -> Self {
+    pub fn in_memory(host: MemoryHost, memory: Memory, descriptors: usize) -> Self {
         let capacity = Arc::new(Capacity { memory, volume: Volume::UNLIMITED }.into());
         Self {
             memory,
             connections: ConnectionTables::new(memory.connections_max(), descriptors),
-            platform: Platform::InMemory { network, capacity },
+            kind: Kind::InMemory { host, capacity },
         }
     }
 
     /// Changes the memory limit and the volume that the member of an in-memory host measures.
     #[cfg(feature = "testing")]
     pub fn resize(&self, memory: Memory, volume: Volume) {
-        if let Platform::InMemory { capacity, .. } = &self.platform {
+        if let Kind::InMemory { capacity, .. } = &self.kind {
             *capacity.lock() = Capacity { memory, volume };
         }
     }
@@ -81,8 +80,8 @@ impl Host {
     /// Returns one member's share of the memory limit, and of the volume that has `directory`. A
     /// resource that cannot be measured keeps its `last` value. This may block.
     pub(crate) fn measure(&self, directory: &Path, last: Capacity) -> Capacity {
-        match &self.platform {
-            Platform::Process { members } => {
+        match &self.kind {
+            Kind::Process { members } => {
                 let memory = Memory::detect_change().map(|memory| memory.divided_by(*members));
                 let volume = Volume::of(directory).map(|volume| volume.divided_by(*members));
                 Capacity {
@@ -91,50 +90,46 @@ impl Host {
                 }
             }
             #[cfg(feature = "testing")]
-            Platform::InMemory { capacity, .. } => *capacity.lock(),
+            Kind::InMemory { capacity, .. } => *capacity.lock(),
         }
     }
 
     /// Leaves enough file descriptors for the value files of each member, which has about `files`.
     pub(crate) fn reserve_descriptors(&self, files: u64) {
-        let members = match &self.platform {
-            Platform::Process { members } => *members,
+        let members = match &self.kind {
+            Kind::Process { members } => *members,
             #[cfg(feature = "testing")]
-            Platform::InMemory { .. } => 1,
+            Kind::InMemory { .. } => 1,
         };
         self.connections.reserve_descriptors((members * files).try_into().unwrap_or(usize::MAX));
     }
 
     /// Returns one member's share of the resident memory in bytes, if it is known.
     pub(crate) fn resident_bytes(&self) -> Option<u64> {
-        match &self.platform {
-            Platform::Process { members } => Some(quorate_os::anonymous_memory()? / members),
+        match &self.kind {
+            Kind::Process { members } => Some(quorate_os::anonymous_memory()? / members),
             // The memory of this process belongs to all tests, and must affect none of them.
             #[cfg(feature = "testing")]
-            Platform::InMemory { .. } => Some(0),
+            Kind::InMemory { .. } => Some(0),
         }
     }
 
     /// Starts the thread for the metrics URLs, unless all tasks must share one runtime.
     pub(super) fn start_probe_thread(&self) -> io::Result<Option<ProbeThread>> {
-        match &self.platform {
-            Platform::Process { .. } => ProbeThread::start().map(Some),
+        match &self.kind {
+            Kind::Process { .. } => ProbeThread::start().map(Some),
             // Another runtime would not follow the paused clock of a test.
             #[cfg(feature = "testing")]
-            Platform::InMemory { .. } => Ok(None),
+            Kind::InMemory { .. } => Ok(None),
         }
     }
 
-    /// Starts a node on the disk and the peer network of this host.
-    pub(super) async fn start_node(
-        &self,
-        config: NodeConfig,
-        machine: MeasuredState,
-    ) -> Result<RawNode<MeasuredState>, StartError> {
-        match &self.platform {
-            Platform::Process { .. } => RawNode::start(config, machine).await,
+    /// Returns the file system and the peer network of this host.
+    pub(super) fn platform(&self) -> Platform {
+        match &self.kind {
+            Kind::Process { .. } => Platform::Real,
             #[cfg(feature = "testing")]
-            Platform::InMemory { network, .. } => network.start(config, machine).await,
+            Kind::InMemory { host, .. } => Platform::Memory(host.clone()),
         }
     }
 }

@@ -7,6 +7,7 @@ mod health;
 pub(crate) mod host;
 mod node;
 mod probes;
+pub(crate) mod start;
 mod watchdog;
 
 use std::io;
@@ -18,7 +19,7 @@ use std::time::Duration;
 
 use quorate_backup::ImportError;
 use quorate_backup::continuous::BackupConfig;
-use quorate_backup::data_dir::{files, is_vacant};
+use quorate_backup::data_dir::files;
 use quorate_backup::initial_cluster::{Cluster, ClusterError};
 use quorate_http::listen::{self, ClientListener, Scope};
 use quorate_net::Listener;
@@ -36,8 +37,8 @@ use tokio::time::timeout;
 
 use self::first_start::{FirstStart, FirstStartError};
 use self::host::Host;
-use self::node::prepare_data_dir;
 use self::probes::ProbeThread;
+use self::start::{InitialRestore, JoinClient, Prepared, ProvisionalRestore};
 use crate::common::status_of;
 use crate::member::auth::audit::AuditLog;
 use crate::member::auth::marker;
@@ -66,6 +67,14 @@ pub struct ServerConfig {
     /// The URLs in [`Halted::MustRejoin`], if the previous run ended with that. A member without
     /// data then joins through them.
     pub rejoin_urls: Vec<String>,
+    /// The client with which a member without data adds itself to a cluster (`--join`).
+    pub join_client: Option<Arc<dyn JoinClient>>,
+    /// The backup from which a member without data founds its cluster.
+    pub initial_restore: Option<InitialRestore>,
+    /// True if a removed member waits until it is added again, and then deletes its data.
+    pub waits_if_removed: bool,
+    /// True to found a cluster even if the target of `backup` has another cluster's archive.
+    pub begins_new_archive: bool,
     /// True to continue as a single-member cluster with the local data, after all other members
     /// were permanently lost.
     pub force_new_cluster: bool,
@@ -144,15 +153,6 @@ pub struct ServerConfig {
 }
 
 impl ServerConfig {
-    /// Returns [`Self::rejoin_urls`], or else the URLs that an earlier run has stored.
-    #[must_use]
-    pub fn known_rejoin_urls(&self) -> Vec<String> {
-        if self.rejoin_urls.is_empty() {
-            return quorate_node::rejoin_urls(&files(&self.data_dir));
-        }
-        self.rejoin_urls.clone()
-    }
-
     /// The default threshold for slow requests, as in etcd.
     pub const SLOW_REQUEST_THRESHOLD: Duration = Duration::from_millis(300);
     /// The default interval between progress notifications, as in etcd.
@@ -177,8 +177,7 @@ impl ServerConfig {
         if !self.auth.has_valid_root_password() {
             return Err(ServerError::RootPassword);
         }
-        FirstStart::check(self)?;
-        Ok(())
+        start::check_restore(self)
     }
 }
 
@@ -188,7 +187,7 @@ pub enum ServerError {
     /// The node failed to start.
     #[error(transparent)]
     Node(#[from] StartError),
-    /// The settings conflict with those of the restore.
+    /// An empty or restored data directory does not start.
     #[error(transparent)]
     FirstStart(#[from] FirstStartError),
     /// The data directory holds etcd's data, which cannot be imported.
@@ -221,6 +220,7 @@ pub struct Server {
     tasks: JoinSet<()>,
     /// The thread of the metrics URLs, if they have one.
     probe_thread: Option<ProbeThread>,
+    provisional_restore: Option<ProvisionalRestore>,
     /// The timeout for the steps of a shutdown that no client waits for.
     stop_step_timeout: Duration,
 }
@@ -250,17 +250,16 @@ impl Server {
         }
 
         let audit_log = open_audit_log(&config)?;
-        prepare_data_dir(&config).await?;
-        let first_start = FirstStart::check(&config)?;
-        let start = recorder::Start {
-            is_empty: is_vacant(&config.data_dir),
-            forces_new_cluster: config.force_new_cluster,
-        };
+        let Prepared { node, first_start, provisional_restore, is_empty } =
+            start::prepare(&mut config, host.platform()).await?;
+        let start = recorder::Start { is_empty, forces_new_cluster: config.force_new_cluster };
 
         let mut tasks = JoinSet::new();
-        let member = assemble::start_member(&mut config, &host, audit_log, &mut tasks).await?;
+        let member =
+            assemble::start_member(&mut config, node, &host, audit_log, &mut tasks).await?;
         let stop_step_timeout = config.timing.election_timeout_max;
-        let mut server = Self { member, tasks, probe_thread: None, stop_step_timeout };
+        let mut server =
+            Self { member, tasks, probe_thread: None, provisional_restore, stop_step_timeout };
 
         server.tasks.spawn(recorder::run(server.member.clone(), start));
         server.start_catching_up(&mut config, first_start);
@@ -409,10 +408,15 @@ impl Server {
         self.member.node.status().leader == Some(self.member.identity.id)
     }
 
-    /// Returns the index of the last entry in this member's log.
-    #[must_use]
-    pub fn last_index(&self) -> u64 {
-        self.member.node.status().last_index
+    /// Completes if the cluster runs, although this member has nothing but its
+    /// [`ServerConfig::initial_restore`]. The member's next start then joins that cluster.
+    pub async fn restore_is_obsolete(&self) {
+        if let Some(restore) = &self.provisional_restore
+            && restore.becomes_obsolete(&self.member).await
+        {
+            return;
+        }
+        std::future::pending().await
     }
 
     /// Returns the peer URLs at which this member's own data lists it, if it does.

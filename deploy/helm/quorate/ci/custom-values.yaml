@@ -13,7 +13,7 @@ logLevel: debug
 autoCompactionMode: revision
 autoCompactionRetention: 1000000
 upgradeDelay: never
-backup: {url: "s3://backups/store", retention: 3d, existingSecret: s3, existingKeySecret: own-key}
+backup: {url: "s3://backups/store", retention: 3d, newArchive: true, existingSecret: s3, existingKeySecret: own-key}
 extraEnvVars: [{name: QUORATE_AUDIT_LOG, value: /audit/log}]
 extraVolumes: [{name: audit, emptyDir: {}}]
 extraVolumeMounts: [{name: audit, mountPath: /audit}]

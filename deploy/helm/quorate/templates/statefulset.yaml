@@ -27,6 +27,7 @@
   "AUTO_COMPACTION_RETENTION" (.Values.autoCompactionRetention | toJson | trimAll "\"")
   "UPGRADE_DELAY" .Values.upgradeDelay
   "BACKUP_URL" $backup.url
+  "BACKUP_NEW_ARCHIVE" ($backup.newArchive | default false | ternary "true" "")
   "BACKUP_RETENTION" $backup.retention }}
 {{- $restoreClaim := and $restore.enabled $restore.existingClaim }}
 {{- if $restore.enabled }}

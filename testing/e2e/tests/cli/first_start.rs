@@ -371,3 +371,51 @@ fn a_removed_member_returns_although_all_peers_of_its_join_have_left() {
     call(&successor, &format!("member add n2 --peer-urls {}", removed.peer_url()));
     start_ready(joining(&removed, &successor.client_url()).arg("--wait-if-removed"));
 }
+
+/// Starts a member, writes `key`, and deletes its disk once the archive has that write.
+fn archive_and_lose_disk(member: &mut Member, value: &str) {
+    member.start();
+    member.wait_until_ready();
+    call(member, &format!("put key {value}"));
+    member.process().stderr.wait_for("uploaded a checkpoint");
+
+    assert!(member.stop().success());
+    fs::remove_dir_all(&member.data_dir).unwrap();
+}
+
+#[test]
+fn a_member_without_its_disk_serves_nothing_older_than_its_own_archive() {
+    let mut cluster = Cluster::new(1);
+    let member = &mut cluster.members[0];
+    let first = member.data_dir.with_file_name("first").display().to_string();
+    let second = member.data_dir.with_file_name("second").display().to_string();
+
+    member.flags = vec![format!("--backup-url={first}")];
+    archive_and_lose_disk(member, "old");
+    assert_refused(&mut member.command(), member, "already has an archive");
+
+    member.flags = vec![format!("--backup-url={second}"), format!("--initial-restore={first}")];
+    archive_and_lose_disk(member, "new");
+    assert_refused(&mut member.command(), member, "has the newer archive");
+
+    let _process = start_ready(member.command().arg(format!("--initial-restore={second}")));
+    assert_eq!(call(member, "get key"), "key\nnew\n");
+}
+
+#[test]
+fn a_sole_founder_beside_its_archive_rejoins_the_members_that_were_added_later() {
+    let mut cluster = Cluster::start(1);
+    let founder = &mut cluster.members[0];
+    call(founder, "put key value");
+    let added = ["n2", "n3"].map(|name| newcomer(name, founder));
+    let _processes =
+        added.each_ref().map(|new| start_ready(&mut joining(new, &founder.client_url())));
+
+    let target = founder.data_dir.with_file_name("target");
+    fs::create_dir_all(target.join("00000000000000aa-plain")).unwrap();
+    founder.kill();
+    fs::remove_dir_all(&founder.data_dir).unwrap();
+
+    let _process = start_ready(founder.command().arg("--backup-url").arg(target));
+    assert_eq!(call(founder, "get key"), "key\nvalue\n");
+}

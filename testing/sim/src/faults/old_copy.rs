@@ -128,7 +128,7 @@ impl<W: Workload> World<W> {
 
         let disk = copy.disk.crash(&mut Choices::first());
         ensure!(
-            matches!(self.open_old_copy(member, &disk), Err(OpenError::EntriesLost { .. })),
+            matches!(self.open_old_copy(member, &disk), Err(OpenError::Superseded { .. })),
             Durability,
             "member {} starts under its old id, although it knows that it has lost entries",
             member + 1

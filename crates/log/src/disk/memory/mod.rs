@@ -13,6 +13,7 @@ pub(crate) mod crash;
 pub(crate) mod fault;
 mod names;
 
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -24,9 +25,13 @@ use crate::disk::{Disk, DiskFile};
 use crate::format::{narrow, wide};
 
 /// An in-memory directory. Clones refer to the same directory.
+///
+/// Subdirectories share the device, with its faults, its crashes and its one lock.
 #[derive(Clone, Debug)]
 pub struct MemDisk {
     state: Arc<Mutex<State>>,
+    /// The position in [`State::directories`].
+    directory: usize,
 }
 
 /// The lock of a [`MemDisk`].
@@ -61,7 +66,7 @@ impl MemDisk {
     /// All faults except broken sectors are cleared.
     #[must_use]
     pub fn crash(&self, choices: &mut Choices) -> Self {
-        Self::of(self.state().crash(choices))
+        Self { directory: self.directory, ..Self::of(self.state().crash(choices)) }
     }
 
     /// Returns the number of possible outcomes of a crash, saturating at `u64::MAX`.
@@ -73,7 +78,7 @@ impl MemDisk {
     /// Returns an independent, unlocked copy without faults. The copy includes the unsynced writes.
     #[must_use]
     pub fn fork(&self) -> Self {
-        Self::of(self.state().fork())
+        Self { directory: self.directory, ..Self::of(self.state().fork()) }
     }
 
     /// Returns the recorded operations. Reads and locks are never recorded.
@@ -87,22 +92,26 @@ impl MemDisk {
     pub fn files(&self) -> Vec<(String, u64)> {
         let state = self.state();
         let length = |file: usize| wide(state.files[file].length());
-        state.names.iter().map(|(name, file)| (name.to_owned(), length(file))).collect()
+        state.directories[self.directory]
+            .iter()
+            .map(|(name, file)| (name.to_owned(), length(file)))
+            .collect()
     }
 
     /// Returns the visible content of a file, including broken sectors.
     #[must_use]
     pub fn content(&self, name: &str) -> Option<Vec<u8>> {
         let state = self.state();
-        let file = state.names.find(name)?;
+        let file = state.directories[self.directory].find(name)?;
         Some(state.files[file].bytes())
     }
 
     /// Durably replaces or creates a file, to simulate arbitrary damage. Open handles stay valid.
     pub fn set_content(&self, name: &str, bytes: Vec<u8>) {
         let mut state = self.state();
-        let file = state.names.find(name).unwrap_or_else(|| state.create_file());
-        state.names.set_durable(name, file);
+        let file =
+            state.directories[self.directory].find(name).unwrap_or_else(|| state.create_file());
+        state.directories[self.directory].set_durable(name, file);
         state.files[file] = Arc::new(Content::durable(bytes));
 
         if let Some(faults) = &mut state.faults {
@@ -117,8 +126,33 @@ impl MemDisk {
         self.state().has_unsynced()
     }
 
-    fn of(state: State) -> Self {
-        Self { state: Arc::new(Mutex::new(state)) }
+    /// Opens a subdirectory. Fails if `name` is missing, or is a file.
+    pub fn open_dir(&self, name: &str) -> io::Result<Self> {
+        let state = self.state();
+        let entry = state.directories[self.directory].find(name).ok_or(io::ErrorKind::NotFound)?;
+        let directory = *state.subdirectories.get(&entry).ok_or(io::ErrorKind::NotADirectory)?;
+        Ok(Self { state: Arc::clone(&self.state), directory })
+    }
+
+    /// Opens a subdirectory, and durably creates it if it is missing. It is renamed and removed
+    /// like a file.
+    pub fn create_dir(&self, name: &str) -> io::Result<Self> {
+        match self.open_dir(name) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            opened => return opened,
+        }
+
+        let entry = self.create(name)?;
+        self.state().add_directory(entry.file);
+        self.sync_dir()?;
+        self.open_dir(name)
+    }
+
+    fn of(mut state: State) -> Self {
+        if state.directories.is_empty() {
+            state.directories.push(Names::default());
+        }
+        Self { state: Arc::new(Mutex::new(state)), directory: 0 }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -132,6 +166,12 @@ impl MemDisk {
     /// operations fail; continue with the disk that [`Self::crash`] returns.
     pub fn cut_power_after(&self, operations: u64) {
         self.state().faults_mut().power_left = Some(operations);
+    }
+
+    /// Returns false once the power has failed.
+    #[must_use]
+    pub fn has_power(&self) -> bool {
+        !self.state().has_no_power()
     }
 
     /// Limits the total further growth of all files to `bytes`. `None` removes the limit.
@@ -154,7 +194,9 @@ impl MemDisk {
     /// another write repairs it. Returns false if the byte does not exist.
     pub fn rot(&self, name: &str, offset: u64, mask: u8) -> bool {
         let mut state = self.state();
-        let (Some(file), Ok(offset)) = (state.names.find(name), usize::try_from(offset)) else {
+        let (Some(file), Ok(offset)) =
+            (state.directories[self.directory].find(name), usize::try_from(offset))
+        else {
             return false;
         };
         state.file_mut(file).rot(offset, mask)
@@ -167,7 +209,7 @@ impl MemDisk {
     /// Does nothing if the file does not exist.
     pub fn break_sector(&self, name: &str, sector: u64) {
         let mut state = self.state();
-        if let Some(file) = state.names.find(name) {
+        if let Some(file) = state.directories[self.directory].find(name) {
             state.faults_mut().break_sector(file, narrow(sector));
         }
     }
@@ -219,18 +261,21 @@ impl Disk for MemDisk {
     }
 
     fn list(&self) -> io::Result<Vec<String>> {
-        Ok(self.state().names.iter().map(|(name, _)| name.to_owned()).collect())
+        Ok(self.state().directories[self.directory]
+            .iter()
+            .map(|(name, _)| name.to_owned())
+            .collect())
     }
 
     fn create(&self, name: &str) -> io::Result<MemFile> {
         let mut state = self.state();
-        if let Some(file) = state.names.find(name) {
+        if let Some(file) = state.directories[self.directory].find(name) {
             return Ok(MemFile::new(&self.state, file, name));
         }
 
         state.begin(OperationKind::Create, name, 0, 0).map_err(Fault::error)?;
         let file = state.create_file();
-        state.names.change(NameChange::Set { name: name.to_owned(), file });
+        state.directories[self.directory].change(NameChange::Set { name: name.to_owned(), file });
         Ok(MemFile::new(&self.state, file, name))
     }
 
@@ -240,7 +285,7 @@ impl Disk for MemDisk {
             faults.on_operation(OperationKind::Open).map_err(Fault::error)?;
         }
 
-        let file = state.names.find(name).ok_or(io::ErrorKind::NotFound)?;
+        let file = state.directories[self.directory].find(name).ok_or(io::ErrorKind::NotFound)?;
         Ok(MemFile::new(&self.state, file, name))
     }
 
@@ -248,25 +293,25 @@ impl Disk for MemDisk {
         let mut state = self.state();
         state.begin(OperationKind::Rename, from, 0, 0).map_err(Fault::error)?;
 
-        let file = state.names.find(from).ok_or(io::ErrorKind::NotFound)?;
+        let file = state.directories[self.directory].find(from).ok_or(io::ErrorKind::NotFound)?;
         let from = from.to_owned();
         let to = to.to_owned();
-        state.names.change(NameChange::Rename { from, to, file });
+        state.directories[self.directory].change(NameChange::Rename { from, to, file });
         Ok(())
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
         let mut state = self.state();
         state.begin(OperationKind::Remove, name, 0, 0).map_err(Fault::error)?;
-        state.names.find(name).ok_or(io::ErrorKind::NotFound)?;
-        state.names.change(NameChange::Remove { name: name.to_owned() });
+        state.directories[self.directory].find(name).ok_or(io::ErrorKind::NotFound)?;
+        state.directories[self.directory].change(NameChange::Remove { name: name.to_owned() });
         Ok(())
     }
 
     fn sync_dir(&self) -> io::Result<()> {
         let mut state = self.state();
         state.begin(OperationKind::SyncDir, "", 0, 0).map_err(Fault::error)?;
-        state.names.make_durable();
+        state.directories[self.directory].make_durable();
         Ok(())
     }
 
@@ -352,7 +397,10 @@ struct State {
     /// The files, by number. They are never removed, because a handle may outlive the file's name.
     /// Copies of the disk share a file until one of them changes it.
     files: Vec<Arc<Content>>,
-    names: Names,
+    /// The entries of each directory. The root is the first.
+    directories: Vec<Names>,
+    /// The positions in `directories`, by the file numbers that stand for them in their parents.
+    subdirectories: BTreeMap<usize, usize>,
     is_locked: bool,
     /// The past operations, if recording is enabled.
     operations: Option<Vec<Operation>>,
@@ -367,7 +415,7 @@ impl State {
 
     /// Returns the state after a power failure.
     fn crash(&self, choices: &mut Choices) -> Self {
-        let names = self.names.crash(choices);
+        let directories = Vec::from_iter(self.directories.iter().map(|names| names.crash(choices)));
         let crash = |content: &Arc<Content>| {
             if content.has_unsynced() { content.crash(choices).into() } else { Arc::clone(content) }
         };
@@ -375,7 +423,7 @@ impl State {
 
         let empty = Arc::default();
         let mut is_named = vec![false; files.len()];
-        names.iter().for_each(|(_, file)| is_named[file] = true);
+        directories.iter().flat_map(Names::iter).for_each(|(_, file)| is_named[file] = true);
         for (content, is_named) in files.iter_mut().zip(is_named) {
             if !is_named {
                 // A file without a name is unreachable after a crash, so free its content. Its file
@@ -386,26 +434,34 @@ impl State {
 
         let operations = self.operations.is_some().then(Vec::new);
         let faults = self.faults.as_ref().and_then(|faults| faults.crash());
-        Self { files, names, is_locked: false, operations, faults }
+        let subdirectories = self.subdirectories.clone();
+        Self { files, directories, subdirectories, is_locked: false, operations, faults }
     }
 
     /// Returns a copy without the lock, the faults and the recorded operations.
     fn fork(&self) -> Self {
         let files = self.files.clone();
-        let names = self.names.clone();
+        let directories = self.directories.clone();
         let operations = self.operations.is_some().then(Vec::new);
-        Self { files, names, is_locked: false, operations, faults: None }
+        let subdirectories = self.subdirectories.clone();
+        Self { files, directories, subdirectories, is_locked: false, operations, faults: None }
     }
 
     fn crash_ways(&self) -> u64 {
         let contents = self.files.iter().map(|content| content.crash_ways());
-        self.names.crash_ways().chain(contents).fold(1, u64::saturating_mul)
+        let names = self.directories.iter().flat_map(Names::crash_ways);
+        names.chain(contents).fold(1, u64::saturating_mul)
     }
 
     /// Returns true if a crash could lose visible data.
     fn has_unsynced(&self) -> bool {
         let is_unsynced = |(_, file): (&str, usize)| self.files[file].has_unsynced();
-        self.names.has_unsynced() || self.names.iter().any(is_unsynced)
+        self.directories.iter().any(|names| names.has_unsynced() || names.iter().any(is_unsynced))
+    }
+
+    fn add_directory(&mut self, entry: usize) {
+        self.subdirectories.insert(entry, self.directories.len());
+        self.directories.push(Names::default());
     }
 
     /// Creates a file without a name.

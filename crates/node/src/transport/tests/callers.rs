@@ -10,6 +10,7 @@ use hyper_util::client::legacy::connect::HttpConnector;
 use quorate_log::{Identity, Options, RealDisk};
 use quorate_net::Url;
 use quorate_raft::Membership;
+use quorate_replica::start::FirstStart;
 use quorate_replica::{Members, OpenError, bootstrap};
 use tempfile::TempDir;
 use tokio::io::AsyncWriteExt;
@@ -21,7 +22,7 @@ use tower::ServiceExt;
 use super::certificates::{TIMEOUT, single, two_certificates};
 use super::*;
 use crate::transport::services::raft_client::RaftClient;
-use crate::{Halted, NodeBuilder, RawNode, StartError, rejoin_urls};
+use crate::{Halted, NodeBuilder, RawNode, StartError};
 
 /// The address that each caller advertises. Nothing listens there.
 const CALLER_ADDRESS: &str = "127.0.0.1:1";
@@ -129,7 +130,8 @@ async fn only_a_caller_with_a_certificate_binds_the_later_starts_of_an_empty_fou
         assert_eq!(halted, Halted::MustRejoin { urls: urls.clone() });
 
         let stored = if certificate == Certificate::Presented { urls } else { Vec::new() };
-        assert_eq!(rejoin_urls(&host.data_dir()), stored);
+        let disk = RealDisk::at(host.data_dir()).unwrap();
+        assert_eq!(FirstStart::read(&disk).unwrap().contacts, stored);
     }
 }
 

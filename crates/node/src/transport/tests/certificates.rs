@@ -50,13 +50,12 @@ async fn a_joining_member_that_requires_certificates_trusts_no_answer_in_clear_t
     let [tls, _] = two_certificates(dir.path());
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let peers = [format!("http://{}", listener.local_addr().unwrap())];
-    let own = ["https://127.0.0.1:1".to_owned()];
+    let builder = single(dir.path(), &quorate_cluster::ports::free_address()).tls(tls);
 
-    let timing = Timing::new(Duration::from_millis(10), Duration::from_millis(100));
     let first_byte = async { listener.accept().await.unwrap().0.read_u8().await.unwrap() };
     tokio::select! {
         byte = first_byte => assert_eq!(byte, HANDSHAKE_RECORD),
-        _ = crate::Joined::find(&peers, &own, timing, Some(&tls), None) => panic!("no dial"),
+        _ = builder.join(peers).start_raw(EmptyMachine) => panic!("no dial"),
     }
 }
 

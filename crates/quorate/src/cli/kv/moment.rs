@@ -25,7 +25,7 @@ const SKEW_MAX: u64 = 60;
 
 /// A point in the history of a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::cli) enum Moment {
+pub(crate) enum Moment {
     Revision(i64),
     /// The start of a second since 1970.
     Time(u64),
@@ -130,7 +130,7 @@ impl Moment {
         }
     }
 
-    pub(in crate::cli) fn in_archive(self) -> continuous::Moment {
+    pub(crate) fn in_archive(self) -> continuous::Moment {
         match self {
             Self::Revision(revision) => continuous::Moment::Revision(revision),
             Self::Time(time) => continuous::Moment::Time(time),

@@ -90,7 +90,13 @@ fn restore_without_data(
     match Cluster::parse(members, token) {
         Ok(cluster) => {
             let data_dir = data_dir.to_owned();
-            let options = RestoreOptions { name, cluster, data_dir, revision_bump: Some(0) };
+            let options = RestoreOptions {
+                name,
+                cluster,
+                data_dir,
+                revision_bump: Some(0),
+                platform: quorate_node::Platform::Real,
+            };
             restore_member(Backup::default(), &options).map_err(Problem::from_error)?;
         }
         Err(error) => report.add_problem(Refused, "cluster", Problem::from_error(error)),

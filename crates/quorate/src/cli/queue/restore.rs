@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use clap::Args;
 use quorate_backup::continuous::Restored;
+use quorate_backup::continuous::is_archive;
 use quorate_backup::{Backup, HashCheck, Scratch};
 use quorate_client::message::{Message, Topic};
 use quorate_client::{Client, Error, ErrorKind, QueueTxn, TopicOptions, Txn};
@@ -17,7 +18,7 @@ use crate::cli::failure::Failure;
 use crate::cli::kv::moment::{DatedRevision, Moment};
 use crate::cli::output::Outcome;
 use crate::cli::snapshot::load_file;
-use crate::cli::snapshot::replay::{KeyFile, is_archive};
+use crate::cli::snapshot::replay::KeyFile;
 use crate::cli::snapshot::restore::Loaded;
 use crate::output::note;
 

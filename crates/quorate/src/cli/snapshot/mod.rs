@@ -14,10 +14,11 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use indicatif::{ProgressBar, ProgressStyle};
+use quorate_backup::continuous::is_archive;
 use quorate_backup::{Backup, HashCheck, Scratch, data_dir};
 pub(super) use save::progress_bar;
 
-use self::replay::{KeyFile, is_archive};
+use self::replay::KeyFile;
 use super::failure::Failure;
 use super::options::{ClientOptions, WithOptions};
 

@@ -1,6 +1,6 @@
 //! The verification and the replay of a continuous backup.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::{Duration, UNIX_EPOCH};
 
 use clap::Args;
@@ -84,12 +84,6 @@ impl KeyFile {
         printer.print(&outcome(&verified))?;
         if verified.errors.is_empty() { Ok(()) } else { Err(Failure::silent(1)) }
     }
-}
-
-/// Returns whether a path or a URL names an archive, and not a backup file.
-pub(in crate::cli) fn is_archive(location: &str) -> bool {
-    // A branch has no directory of its own, so it would otherwise be reported as a missing file.
-    location.contains("://") || Path::new(location).is_dir() || continuous::is_branch(location)
 }
 
 /// Describes the periods and the faults that a verification has found.

@@ -2,17 +2,16 @@
 
 use std::env;
 use std::ffi::OsString;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use clap::Args;
 use quorate_backup::continuous::Point;
 use quorate_backup::initial_cluster::Cluster;
-use quorate_backup::{Backup, HashCheck, RestoreOptions, Scratch};
-use quorate_config::{Configuration, Settings};
+use quorate_backup::{Backup, RestoreOptions, Scratch};
+use quorate_config::Configuration;
+use quorate_node::Platform;
 use quorate_server::ServerConfig;
-use tokio::task::spawn_blocking;
 
-use super::replay::{self, KeyFile};
 use super::{BACKUP_HELP, ReadOptions, Source, load_file, with_spinner};
 use crate::cli::failure::Failure;
 use crate::cli::kv::moment::{DatedRevision, Moment};
@@ -156,7 +155,13 @@ impl Restore {
 
         let cluster = Cluster::parse(members, token).map_err(Failure::new)?;
         let data_dir = self.data_dir.clone().unwrap_or_else(|| format!("{name}.quorate").into());
-        Ok(RestoreOptions { name, cluster, data_dir, revision_bump: self.bump_revision })
+        Ok(RestoreOptions {
+            name,
+            cluster,
+            data_dir,
+            revision_bump: self.bump_revision,
+            platform: Platform::Real,
+        })
     }
 
     /// Returns the member that `serve` would start with the same flags, and adopts its backup key.
@@ -243,57 +248,6 @@ impl Restore {
     }
 }
 
-/// Restores `source`, the value of `--initial-restore`, into the data directory of `config`.
-/// The member's files include the empty file `marker`.
-pub(crate) async fn restore_founder(
-    source: &str,
-    settings: &Settings,
-    config: &ServerConfig,
-    marker: &'static str,
-) -> Result<(), String> {
-    let options = options_of(config, None);
-    let backup = load_initial(source, settings, Scratch::near(&options.data_dir)).await;
-    let backup = backup.map_err(|failure| failure.to_string())?;
-    for warning in &backup.warnings {
-        tracing::warn!("{warning}");
-    }
-
-    // The member's thread must stay free for a shutdown signal.
-    let writer =
-        spawn_blocking(move || quorate_backup::restore_marked_member(backup, &options, marker));
-    let written = writer.await.map_err(|error| error.to_string())?;
-    let status = written.map_err(|error| error.to_string())?;
-
-    tracing::info!(keys = status.keys, revision = status.revision, "restored the backup");
-    Ok(())
-}
-
-/// Loads the file or the archive of `--initial-restore`.
-async fn load_initial(
-    source: &str,
-    settings: &Settings,
-    scratch: Scratch,
-) -> Result<Backup, Failure> {
-    let at = settings.initial_restore_at.as_deref().map(str::parse::<Moment>).transpose();
-    let at = at.map_err(|fix| Failure::new(format!("--initial-restore-at is invalid; {fix}")))?;
-
-    if replay::is_archive(source) {
-        let key = KeyFile { key_file: settings.backup_key_file.clone() };
-        let restored = key.restore(source, at, scratch).await?;
-        tracing::info!("restoring {} from the archive", restored.point);
-        return Ok(restored.backup);
-    }
-
-    if at.is_some() {
-        let text = format!("{source} is not a continuous backup; remove --initial-restore-at");
-        return Err(Failure::new(text));
-    }
-
-    let path = source.to_owned();
-    let reader = spawn_blocking(move || load_file(Path::new(&path), HashCheck::Verify, &scratch));
-    reader.await.map_err(Failure::new)?
-}
-
 /// Returns the settings for restoring the member that `config` starts.
 fn options_of(config: &ServerConfig, revision_bump: Option<i64>) -> RestoreOptions {
     RestoreOptions {
@@ -301,6 +255,7 @@ fn options_of(config: &ServerConfig, revision_bump: Option<i64>) -> RestoreOptio
         cluster: config.cluster.clone(),
         data_dir: config.data_dir.clone(),
         revision_bump,
+        platform: Platform::Real,
     }
 }
 

@@ -4,6 +4,7 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use quorate_backup::data_dir::files;
 use quorate_backup::initial_cluster::InitialMember;
 use quorate_client::message::StatusResponse;
 use quorate_client::{Client, Endpoint, Error, Options, SnapshotFormat};
@@ -12,10 +13,11 @@ use quorate_cluster::clients::metrics::Page;
 use quorate_cluster::ports;
 use quorate_cluster::process::WAIT_MAX;
 use quorate_config::{Configuration, Environment, Invocation};
+use quorate_log::MemDisk;
 use quorate_net::{Address, Connector};
 use quorate_node::Halted;
-use quorate_node::testing::Network;
-use quorate_server::{Host, Memory, Server, ServerConfig, Volume};
+use quorate_node::testing::{MemoryHost, Network};
+use quorate_server::{Host, InitialRestore, Memory, Server, ServerConfig, ServerError, Volume};
 use tokio::net::UnixStream;
 use tokio::time::timeout;
 use tonic::transport::Channel;
@@ -36,7 +38,11 @@ pub(crate) struct Member {
     pub(crate) descriptors: usize,
     /// The path of the socket for clients.
     pub(crate) socket: PathBuf,
-    network: Network,
+    pub(crate) data_dir: PathBuf,
+    /// The disk and the peer network.
+    pub(crate) platform: MemoryHost,
+    /// The value of `--initial-restore`.
+    pub(crate) initial_restore: Option<String>,
     host: Option<Host>,
     server: Option<Server>,
 }
@@ -68,7 +74,9 @@ impl Member {
             volume: Volume::UNLIMITED,
             descriptors: 20_000,
             socket,
-            network: network.clone(),
+            data_dir,
+            platform: MemoryHost { network: network.clone(), root: network.disk_of(founder.id) },
+            initial_restore: None,
             host: None,
             server: None,
         }
@@ -84,12 +92,21 @@ impl Member {
 
     /// Starts the member from its disk, without waiting until it is ready.
     pub(crate) async fn start(&mut self) {
+        self.try_start().await.unwrap();
+    }
+
+    pub(crate) async fn try_start(&mut self) -> Result<(), ServerError> {
         let memory = Memory::new(self.memory_limit).expect("the limit is at least 128 MiB");
-        let host = Host::in_memory(self.network.clone(), memory, self.descriptors);
+        let host = Host::in_memory(self.platform.clone(), memory, self.descriptors);
 
         self.host = Some(host.clone());
         self.resize();
-        self.start_on(host).await;
+        self.start_on(host).await
+    }
+
+    /// Returns the directory of the log and the checkpoints.
+    fn disk(&self) -> MemDisk {
+        self.platform.open_dir(&files(&self.data_dir)).unwrap()
     }
 
     /// Applies the memory limit and the volume while the member runs.
@@ -100,7 +117,7 @@ impl Member {
 
     /// Returns the names and the sizes of the complete checkpoint files that begin with `prefix`.
     pub(crate) fn checkpoint_files(&self, prefix: &str) -> Vec<(String, u64)> {
-        let mut files = self.network.disk_of(self.id).files();
+        let mut files = self.disk().files();
         files.retain(|(name, _)| name.starts_with(prefix) && name.ends_with(".snap"));
         files
     }
@@ -116,22 +133,23 @@ impl Member {
 
     /// Limits the further growth of the member's files, in bytes.
     pub(crate) fn limit_space(&self, bytes: Option<u64>) {
-        self.network.disk_of(self.id).limit_space(bytes);
+        self.platform.root.limit_space(bytes);
     }
 
     /// Flips a bit in a file of the member.
     pub(crate) fn rot(&self, name: &str, offset: u64) {
-        assert!(self.network.disk_of(self.id).rot(name, offset, 1));
+        assert!(self.disk().rot(name, offset, 1));
     }
 
     /// Starts the member on a given host. A real one needs the real clock.
-    pub(crate) async fn start_on(&mut self, host: Host) {
+    pub(crate) async fn start_on(&mut self, host: Host) -> Result<(), ServerError> {
         assert!(!self.is_running(), "{} runs already", self.name);
-        self.server = Some(Server::start(self.config(), host).await.unwrap());
+        self.server = Some(Server::start(self.config(), host).await?);
+        Ok(())
     }
 
     /// Reads the flags as `quorate serve` does, and binds the sockets for clients.
-    fn config(&self) -> ServerConfig {
+    pub(crate) fn config(&self) -> ServerConfig {
         let mut arguments: Vec<OsString> = vec!["quorate".into(), "serve".into()];
         arguments.extend(self.flags.iter().map(OsString::from));
         let Invocation::Member(line) = Invocation::of(arguments).unwrap() else {
@@ -143,7 +161,10 @@ impl Member {
         let mut plan = Configuration::read(line, &environment).unwrap().plan().unwrap();
         plan.peer_urls.clear();
         plan.bind().unwrap();
-        plan.load().unwrap()
+
+        let restore = |source| InitialRestore { source, at: None, key_file: None };
+        let initial_restore = self.initial_restore.clone().map(restore);
+        ServerConfig { initial_restore, ..plan.load().unwrap() }
     }
 
     /// Waits until the member has caught up and serves.
@@ -154,8 +175,12 @@ impl Member {
 
     /// Stops the member at once, without a transfer of its leadership. Its active calls fail.
     pub(crate) async fn stop(&mut self) {
-        let server = self.server.take().expect("the member runs");
-        assert_eq!(server.stop().await, Halted::Requested);
+        assert_eq!(self.halt().await, Some(Halted::Requested));
+    }
+
+    /// Stops the member if it has started, and returns the reason, which may be an earlier one.
+    pub(crate) async fn halt(&mut self) -> Option<Halted> {
+        Some(self.server.take()?.stop().await)
     }
 
     pub(crate) fn server(&self) -> &Server {

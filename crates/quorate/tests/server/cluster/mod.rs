@@ -1,8 +1,8 @@
 //! Whole servers as tasks of a test: the real settings, listeners, router, limits and tasks.
 //!
-//! The logs and the network between the members are in memory, and the membership is fixed. Clients
-//! connect through Unix sockets. The kernel copies their bytes at once, whereas TCP has timers that
-//! follow the real clock.
+//! The logs and the network between the members are in memory. Clients connect through Unix
+//! sockets. The kernel copies their bytes at once, whereas TCP has timers that follow the real
+//! clock.
 //!
 //! Use `#[tokio::test(start_paused = true)]`. Time then passes only while all tasks wait, so a
 //! timeout costs almost no real time, and a busy machine causes none. Two rules follow:
@@ -43,7 +43,7 @@ pub(crate) struct Cluster {
     _clock: JoinSet<()>,
     _panics: PanicCheck,
     _watchdog: Watchdog,
-    /// The directory of the sockets, and of the marker files that a server keeps beside its log.
+    /// The directory of the sockets, and of the files that a server reads by their paths.
     _directory: TempDir,
 }
 
@@ -131,6 +131,12 @@ impl Cluster {
             member.stop().await;
         }
         self.start_all().await;
+    }
+
+    /// Begins an empty log and a new time limit, for a test with many independent cases.
+    pub(crate) fn begin_case(&mut self) {
+        logs::capture();
+        self._watchdog = Watchdog::start();
     }
 
     /// Returns the members that have started and not stopped.

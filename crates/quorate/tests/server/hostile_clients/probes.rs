@@ -14,7 +14,7 @@ async fn a_probe_is_answered_while_the_client_thread_is_blocked() {
 
     // A host in memory has no further threads.
     let member = &mut cluster.members[0];
-    member.start_on(Host::detect(1).unwrap()).await;
+    member.start_on(Host::detect(1).unwrap()).await.unwrap();
     member.wait_until_ready().await;
 
     // This call blocks the thread of the test, which is the member's only client thread.

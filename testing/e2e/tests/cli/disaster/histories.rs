@@ -236,7 +236,7 @@ fn an_old_copy_exits_until_its_directory_is_empty() {
     let first = &mut cluster.members[0];
     expect_exit(first, OLD_COPY);
     first.start();
-    expect_exit(first, "records that the log has lost acknowledged entries");
+    expect_exit(first, "so it does not start: this member has acknowledged");
 
     fs::remove_dir_all(&first.data_dir).unwrap();
     first.start_slow();

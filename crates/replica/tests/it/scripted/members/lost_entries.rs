@@ -31,7 +31,7 @@ fn marked_disk() -> MemDisk {
     for _ in 0..2 {
         member.hear_acknowledged(lost);
         member.settle();
-        assert!(member.fatal.is_none() && member.disk.open("lost-entries").is_err());
+        assert!(member.fatal.is_none() && member.disk.open("superseded").is_err());
     }
     member.messages.clear();
     member.hear_acknowledged(lost);
@@ -55,7 +55,7 @@ fn open(setup: Setup, disk: &MemDisk) -> Result<Replica<MemDisk, Journal>, OpenE
 }
 
 fn is_refused(setup: Setup, disk: &MemDisk) -> bool {
-    matches!(open(setup, disk), Err(OpenError::EntriesLost { .. }))
+    matches!(open(setup, disk), Err(OpenError::Superseded { .. }))
 }
 
 #[test]
@@ -76,7 +76,10 @@ fn a_proven_copy_refuses_each_start_unchanged_even_with_a_damaged_log() {
 fn the_last_copy_can_be_salvaged() {
     let salvaged = salvage(&marked_disk(), &mut Journal::default(), Release::CURRENT).unwrap();
     assert_eq!(salvaged.last, old_copy().0.replica.raft().last());
-    assert_eq!(salvaged.loss.as_deref(), Some("the directory is an old copy"));
+    assert_eq!(
+        salvaged.loss.as_deref(),
+        Some("the directory is an old copy, or is otherwise superseded")
+    );
 }
 
 #[test]
@@ -105,7 +108,7 @@ fn the_last_copy_can_be_forced_and_no_crash_returns_it_to_its_old_cluster() {
 #[test]
 fn a_flag_from_an_earlier_recovery_starts_no_copy_until_it_is_set_again() {
     let disk = marked_disk();
-    disk.create("alone").unwrap();
+    disk.create("forced").unwrap();
 
     for setup in [forcing(), forcing(), three()] {
         assert!(is_refused(setup, &disk));

@@ -2,28 +2,22 @@
 //!
 //! The member asks every other member for its last entry, which needs no quorum. Meanwhile it
 //! answers the same question, because several survivors may have been started with the flag.
-//!
-//! **Invariant.** The member takes no part in Raft during the survey, so its log does not change.
 
 use std::collections::BTreeSet;
-use std::convert::Infallible;
-use std::sync::Arc;
-use std::time::Duration;
 
 use futures_util::future::try_join_all;
+use quorate_log::Identity;
 use quorate_raft::EntryId;
 use quorate_replica::{Precedence, Survivor};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::peer_urls;
+use super::listen::{RETRY_INTERVAL, while_answering};
+use crate::Storage;
 use crate::config::NodeConfig;
-use crate::driver::Machine;
-use crate::driver::inbox::{Event, Inbox};
+use crate::driver::{log_options, logging};
 use crate::error::StartError;
-use crate::transport::{Listeners, LocalIdentity, Peers, Transport, member_number, members};
-
-/// The pause before a member is asked again.
-const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+use crate::membership::peer_urls;
+use crate::transport::{Dialer, Peers, member_number, members};
 
 /// The number of maximum election timeouts for which each member is asked. It may be starting at
 /// the same moment, or may be about to elect a leader.
@@ -69,58 +63,46 @@ impl ForceError {
     }
 }
 
-/// Fails if a reachable member takes precedence over `own`.
-///
-/// The caller must drop the runtime afterwards, which closes the accepted connections.
-pub(crate) async fn survey<M: Machine>(
+/// Returns the refusal if a reachable member takes precedence over the one on `disk`.
+pub(super) async fn compare(
     config: &NodeConfig,
-    local: LocalIdentity,
-    own: &Survivor,
-) -> Result<(), StartError> {
-    // Other survivors may be surveying at the same time, so this member must answer them.
-    let inbox = Arc::new(Inbox::<M>::new());
-    let states = Arc::new(Peers::new(config.names.clone()));
-    let _transport = Transport::start(local.clone(), Listeners::of(config), states, &inbox)
-        .map_err(|error| StartError::Io { what: "cannot serve the peer URL", error })?;
+    disk: &Storage,
+    stored: Identity,
+) -> Result<Option<ForceError>, StartError> {
+    // The read may have repaired the log before it failed, so log the notices in any case.
+    let mut notices = Vec::new();
+    let own = Survivor::read(disk, stored, log_options(config), &mut notices);
+    for notice in &notices {
+        logging::notice(notice, &Peers::new(config.names.clone()));
+    }
+    let Some(own) = own? else { return Ok(None) };
 
     let duration = ELECTION_TIMEOUTS_MAX * config.timing.election_timeout_max;
     tracing::info!("asking the other members for their last log entries, for up to {duration:?}");
 
-    let survey = Survey { config, local, own, ends_at: Instant::now() + duration };
-    let urls = survey.urls();
-    let comparisons = tokio::select! {
-        comparisons = try_join_all(urls.iter().map(|url| survey.ask(url))) => comparisons,
-        never = answer(&inbox, own) => match never {},
+    let survey = Survey {
+        config: config.clone(),
+        dialer: Dialer::of(config),
+        own: own.clone(),
+        ends_at: Instant::now() + duration,
     };
-
-    comparisons?;
-    Ok(())
-}
-
-/// Answers the surveys of other members, and drops all other events.
-async fn answer<M: Machine>(inbox: &Inbox<M>, own: &Survivor) -> Infallible {
-    loop {
-        inbox.wait().await;
-        let mut events = Vec::new();
-        inbox.take(&mut events);
-
-        for event in events {
-            if let Event::Survey(waiter) = event {
-                waiter.send(own.clone()).ok();
-            }
-        }
-    }
+    let comparison = async move {
+        let urls = survey.urls();
+        let calls = Vec::from_iter(urls.iter().map(|url| survey.ask(url)));
+        try_join_all(calls).await.err()
+    };
+    while_answering(config, own, comparison, |_| None).await
 }
 
 /// A running survey of the other members.
-struct Survey<'a> {
-    config: &'a NodeConfig,
-    local: LocalIdentity,
-    own: &'a Survivor,
+struct Survey {
+    config: NodeConfig,
+    dialer: Dialer,
+    own: Survivor,
     ends_at: Instant,
 }
 
-impl Survey<'_> {
+impl Survey {
     /// Returns the URLs of the other members. The settings may list members that an old log lacks.
     fn urls(&self) -> BTreeSet<String> {
         let in_log = peer_urls(&self.own.members).into_iter();
@@ -129,7 +111,7 @@ impl Survey<'_> {
         in_log
             .chain(configured)
             .filter(|(id, _)| *id != member_number(self.own.member))
-            .flat_map(|(_, urls)| self.local.dialer.select(&urls))
+            .flat_map(|(_, urls)| self.dialer.select(&urls))
             .collect()
     }
 
@@ -140,7 +122,7 @@ impl Survey<'_> {
 
         let asking = async {
             loop {
-                match members::survey(&self.local.dialer, url).await {
+                match members::survey(&self.dialer, url).await {
                     // The URL leads to this member itself.
                     Ok(other) if other.member == member_number(self.own.member) => return Ok(()),
                     // No answer is final. The other members may be in an election, or this one may

@@ -1,0 +1,119 @@
+//! The peer port of a member that has not decided how to start.
+//!
+//! Members that start together ask each other about their logs, so each must answer while it asks.
+//!
+//! **Invariant.** The member takes no part in Raft meanwhile, so its answer stays true.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_raft::NodeId;
+use quorate_replica::{HistoryId, Survivor};
+use tokio::runtime::Builder;
+use tokio::sync::oneshot;
+
+use crate::Platform;
+use crate::config::NodeConfig;
+use crate::driver::inbox::{Event, Inbox};
+use crate::driver::{EmptyMachine, local_identity};
+use crate::error::StartError;
+use crate::transport::{Listeners, LocalIdentity, Peers, Transport};
+
+/// The pause before a member is asked again.
+pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+
+/// A peer that belongs to a founded cluster.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Witness {
+    pub(super) peer: NodeId,
+    pub(super) history: HistoryId,
+}
+
+impl Witness {
+    pub(super) fn new(peer: NodeId, history: HistoryId) -> Option<Self> {
+        matches!(history, HistoryId::Founded(_)).then_some(Self { peer, history })
+    }
+}
+
+/// Runs `work`, and meanwhile answers each survey with `own`. If a member with data calls,
+/// `on_call` may supply the result instead.
+pub(super) async fn while_answering<T: Send + 'static>(
+    config: &NodeConfig,
+    own: Survivor,
+    work: impl Future<Output = T> + Send + 'static,
+    on_call: fn(Witness) -> Option<T>,
+) -> Result<T, StartError> {
+    let cluster = own.members.cluster(own.founded);
+    let local = local_identity(config, cluster, own.member, own.members.history_id());
+    let local = LocalIdentity { founded: own.founded, ..local };
+    let states = Arc::new(Peers::new(config.names.clone()));
+    let inbox = Arc::new(Inbox::new());
+
+    let run = async move |inbox: Arc<Inbox<EmptyMachine>>| {
+        tokio::select! {
+            result = work => result,
+            result = answer(&inbox, &own, on_call) => result,
+        }
+    };
+
+    match &config.platform {
+        Platform::Real => {
+            let listeners = Listeners::of(config);
+            let result = in_own_runtime(async move {
+                let _transport = Transport::start(local, listeners, states, &inbox)?;
+                Ok(run(inbox).await)
+            });
+            let unusable = |error| StartError::Io { what: "cannot serve the peer URL", error };
+            result.await.map_err(unusable)
+        }
+        #[cfg(feature = "testing")]
+        Platform::Memory(host) => {
+            let _transport = Transport::in_memory(local, &host.network, states, &inbox);
+            Ok(run(inbox).await)
+        }
+    }
+}
+
+/// Runs `work` in a runtime whose shutdown closes the accepted connections. Their callers would
+/// otherwise never reach the member that starts afterwards.
+async fn in_own_runtime<T: Send + 'static>(
+    work: impl Future<Output = io::Result<T>> + Send + 'static,
+) -> io::Result<T> {
+    let (sender, receiver) = oneshot::channel();
+
+    std::thread::Builder::new().name("quorate-survey".into()).spawn(move || {
+        let result = Builder::new_current_thread().enable_all().build().and_then(|runtime| {
+            let result = runtime.block_on(work);
+            runtime.shutdown_background();
+            result
+        });
+        sender.send(result).ok();
+    })?;
+
+    receiver.await.map_err(io::Error::other)?
+}
+
+/// Answers the surveys of other members, until `on_call` returns a result.
+async fn answer<T>(
+    inbox: &Inbox<EmptyMachine>,
+    own: &Survivor,
+    on_call: fn(Witness) -> Option<T>,
+) -> T {
+    loop {
+        inbox.wait().await;
+        let mut events = Vec::new();
+        inbox.take(&mut events);
+
+        for event in events {
+            if let Event::Survey(waiter) = event {
+                waiter.send(own.clone()).ok();
+            } else if let Event::Contacted(peer, history) | Event::Expected(peer, history, _) =
+                event
+                && let Some(result) = Witness::new(peer, history).and_then(on_call)
+            {
+                return result;
+            }
+        }
+    }
+}

@@ -1,0 +1,209 @@
+//! The facts in a data directory, and the steps that replace its contents.
+//!
+//! **Invariant.** A step that changes several files first writes a marker, and removes it last.
+//! While that marker exists, the directory is empty, so no half of a log is taken for data or for
+//! damage.
+
+use quorate_log::{Contents, Disk, Identity, Salvage, is_log_file, lock, snapshots};
+
+use super::Markers;
+use crate::error::OpenError;
+use crate::marker::{self, DISCARDING, DIVERGED, FORCED, REMOVED, RESTORING, SUPERSEDED};
+use crate::membership::Members;
+use crate::snapshot::meta::Meta;
+
+/// Returns the state of the log in a directory, and changes nothing.
+///
+/// # Errors
+/// Fails if the identity file is damaged or from another version, or if the disk fails.
+pub fn contents<D: Disk>(disk: &D) -> Result<Contents, OpenError> {
+    if is_restoring(disk)? || marker::exists(disk, DISCARDING)? {
+        return Ok(Contents::Empty);
+    }
+    Ok(quorate_log::contents(disk)?)
+}
+
+/// Returns whether a directory has no data: no entry after the founding one, and no complete
+/// snapshot. A directory whose files are unreadable may have data.
+pub fn is_empty<D: Disk>(disk: &D) -> bool {
+    matches!(contents(disk), Ok(Contents::Empty | Contents::Blank(_)))
+}
+
+/// Returns whether a [`restore`] has begun in this directory, and has not finished.
+pub fn is_restoring<D: Disk>(disk: &D) -> Result<bool, OpenError> {
+    marker::exists(disk, RESTORING)
+}
+
+/// Returns the founders of the restore that has written a directory, if the log is intact and has
+/// no entry since.
+pub fn unused_restore<D: Disk>(disk: &D) -> Option<Members> {
+    let Ok(Contents::Data(identity)) = contents(disk) else { return None };
+
+    let newest = snapshots(disk, identity).ok()?.into_iter().next()?;
+    let meta = Meta::of(&newest.file.ok()?)?;
+    if !meta.members().is_restored() {
+        return None;
+    }
+
+    let log = Salvage::open(disk.clone(), identity, newest.last_included).ok()?;
+    let is_unused = log.damage.is_none() && log.last_index == newest.last_included.index;
+    is_unused.then(|| meta.members().clone())
+}
+
+/// Returns whether a directory has exactly this restore, and is unused. A restore that was killed
+/// just before its end leaves such a directory, and its repetition must succeed.
+pub fn has_restore<D: Disk>(disk: &D, identity: Identity, founders: &Members) -> bool {
+    let Ok(Contents::Data(stored)) = contents(disk) else { return false };
+
+    let is_same_member = stored.cluster == identity.cluster && stored.member == identity.member;
+    is_same_member && unused_restore(disk).as_ref() == Some(founders)
+}
+
+/// Deletes the log, the checkpoints and their markers. Unrelated and quarantined files stay.
+///
+/// # Errors
+/// Fails if another process uses the directory, or if the disk fails.
+pub fn discard<D: Disk>(disk: &D) -> Result<(), OpenError> {
+    let _lock = lock(disk)?;
+    if obsolete_files(disk)?.is_empty() {
+        return Ok(());
+    }
+
+    clear(disk, DISCARDING)?;
+    marker::remove(disk, DISCARDING)
+}
+
+/// Lets `write` fill an empty directory. The files become data at once, when it has returned.
+///
+/// # Errors
+/// Fails if the directory has data or is in use, or if `write` or the disk fails. The call can then
+/// be repeated.
+pub fn restore<D: Disk>(
+    disk: &D,
+    first_start: &FirstStart,
+    write: impl FnOnce() -> Result<(), OpenError>,
+) -> Result<(), OpenError> {
+    let guard = lock(disk)?;
+    if !is_empty(disk) {
+        return Err(OpenError::NotEmpty { path: disk.path_of("") });
+    }
+    clear(disk, RESTORING)?;
+
+    // Both steps lock the directory themselves.
+    drop(guard);
+    first_start.write(disk)?;
+    write()?;
+
+    marker::remove(disk, RESTORING)
+}
+
+/// Writes the marker `name`, and then deletes all other files of the log.
+fn clear<D: Disk>(disk: &D, name: &str) -> Result<(), OpenError> {
+    marker::write(disk, name, "").map_err(marker::failed(disk, name))?;
+
+    for file in obsolete_files(disk)?.iter().filter(|file| *file != name) {
+        disk.remove(file).map_err(marker::failed(disk, file))?;
+    }
+
+    // Without this sync, a crash could keep some of the files, and lose the marker.
+    disk.sync_dir().map_err(marker::failed(disk, ""))
+}
+
+/// Lists the files that a new log must not inherit.
+fn obsolete_files<D: Disk>(disk: &D) -> Result<Vec<String>, OpenError> {
+    let is_obsolete = |name: &str| {
+        is_log_file(name)
+            || marker::OF_LOG.contains(&name)
+            || [DISCARDING, RESTORING].contains(&name)
+    };
+
+    let mut names = disk.list().map_err(marker::failed(disk, ""))?;
+    names.retain(|name| is_obsolete(name));
+    Ok(names)
+}
+
+impl Markers {
+    /// Reads the markers of a directory.
+    pub fn read<D: Disk>(disk: &D) -> Result<Self, OpenError> {
+        Ok(Self {
+            is_removed: marker::exists(disk, REMOVED)?,
+            is_diverged: marker::exists(disk, DIVERGED)?,
+            is_superseded: marker::exists(disk, SUPERSEDED)?,
+            is_forced: marker::exists(disk, FORCED)?,
+        })
+    }
+}
+
+/// Fails with the stored reason if a marker prevents the start.
+pub fn check_markers<D: Disk>(disk: &D, has_force_flag: bool) -> Result<(), OpenError> {
+    // A later start would delete whatever this one added to such a directory.
+    if is_restoring(disk)? || marker::exists(disk, DISCARDING)? {
+        return Err(OpenError::Unfinished { path: disk.path_of("") });
+    }
+
+    let markers = Markers::read(disk)?;
+    if !markers.prevent_start(has_force_flag) {
+        return Ok(());
+    }
+    if markers.is_diverged {
+        return Err(OpenError::Diverged { path: disk.path_of(DIVERGED) });
+    }
+
+    // Without this step of a normal start, the flag could never take effect again.
+    if !has_force_flag {
+        marker::remove(disk, FORCED)?;
+    }
+
+    let text = marker::read(disk, SUPERSEDED).map_err(marker::failed(disk, SUPERSEDED))?;
+    let reason = match text.as_deref().and_then(|text| text.strip_suffix('\n')) {
+        Some(reason) => reason,
+        // A crash has interrupted the write.
+        None => "keep a copy of the data directory, and start with an empty one",
+    };
+    Err(OpenError::Superseded { path: disk.path_of(SUPERSEDED), reason: reason.to_owned() })
+}
+
+/// The facts of a directory's first start that neither its log nor later settings have.
+///
+/// The file has a line with a checksum, one with the name, and one for each contact.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct FirstStart {
+    /// The name in the settings: that of a server, or that of the library's cluster.
+    pub name: String,
+    /// The peer URLs of the cluster that the member has joined. A founder has none.
+    pub contacts: Vec<String>,
+}
+
+impl FirstStart {
+    const FILE: &str = "first-start";
+
+    /// Returns `None` if the file is missing or damaged. A member with data starts without it.
+    pub fn read<D: Disk>(disk: &D) -> Option<Self> {
+        let text = marker::read(disk, Self::FILE).ok()??;
+        let (stored_checksum, content) = text.split_once('\n')?;
+        if stored_checksum != checksum(content) {
+            return None;
+        }
+
+        let mut lines = content.lines().map(str::to_owned);
+        Some(Self { name: lines.next()?, contacts: lines.collect() })
+    }
+
+    /// Replaces the file durably.
+    ///
+    /// # Errors
+    /// Fails if another process uses the directory, or if the disk fails.
+    pub fn write<D: Disk>(&self, disk: &D) -> Result<(), OpenError> {
+        let mut content = format!("{}\n", self.name);
+        for url in &self.contacts {
+            content += &format!("{url}\n");
+        }
+
+        let _lock = lock(disk)?;
+        marker::replace(disk, Self::FILE, format!("{}\n{content}", checksum(&content)).as_bytes())
+    }
+}
+
+fn checksum(content: &str) -> String {
+    format!("{:016x}", quorate_codec::fnv1a(content.bytes()))
+}

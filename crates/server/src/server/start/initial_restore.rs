@@ -1,0 +1,124 @@
+//! `--initial-restore`: a founder writes its own data directory from a backup.
+
+use std::cell::Cell;
+use std::error::Error;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use quorate_backup::continuous::{self, Key, Moment, is_archive};
+use quorate_backup::{Backup, HashCheck, RestoreOptions, Scratch, restore_founder};
+use quorate_node::start::Contacts;
+use quorate_node::{NodeConfig, Platform};
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
+
+use crate::member::LocalMember;
+use crate::server::ServerConfig;
+
+/// The index of a restored state. The founding entry follows it.
+const RESTORED_INDEX: u64 = 1;
+
+/// The pause before a restored member looks for a running cluster again.
+const SEARCH_INTERVAL: Duration = Duration::from_secs(3);
+
+/// The time between two reports of a download.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The backup from which a member without data founds its cluster.
+#[derive(Clone, Debug)]
+pub struct InitialRestore {
+    /// The path of a file, or the URL of a continuous backup.
+    pub source: String,
+    /// The point in a continuous backup. The default is its end.
+    pub at: Option<Moment>,
+    /// The file with the key of an encrypted archive.
+    pub key_file: Option<PathBuf>,
+}
+
+impl InitialRestore {
+    /// Writes the data directory of `config`. An error is a text for the operator.
+    pub(super) async fn run(self, config: &ServerConfig, platform: Platform) -> Result<(), String> {
+        let options = RestoreOptions {
+            name: config.name.clone(),
+            cluster: config.cluster.clone(),
+            data_dir: config.data_dir.clone(),
+            revision_bump: None,
+            platform,
+        };
+
+        // The member's thread must stay free for a shutdown signal.
+        let restore =
+            spawn_blocking(move || self.write(&options).map_err(|error| error.to_string()));
+        restore.await.map_err(|error| error.to_string())?
+    }
+
+    fn write(&self, options: &RestoreOptions) -> Result<(), Box<dyn Error>> {
+        tracing::info!("restoring {}", self.source);
+        let backup = self.load(&Scratch::near(&options.data_dir))?;
+        for warning in &backup.warnings {
+            tracing::warn!("{warning}");
+        }
+
+        let status = restore_founder(backup, options)?;
+        tracing::info!(keys = status.keys, revision = status.revision, "restored the backup");
+        Ok(())
+    }
+
+    fn load(&self, scratch: &Scratch) -> Result<Backup, Box<dyn Error>> {
+        let source = &self.source;
+        if is_archive(source) {
+            return self.replay(scratch);
+        }
+
+        if self.at.is_some() {
+            let text = format!("{source} is not a continuous backup; remove --initial-restore-at");
+            return Err(text.into());
+        }
+        Ok(Backup::load_with(Path::new(source), HashCheck::Verify, scratch, |file, _| file)?)
+    }
+
+    fn replay(&self, scratch: &Scratch) -> Result<Backup, Box<dyn Error>> {
+        let reported_at = Cell::new(Instant::now());
+        let report = |bytes: u64, total: u64| {
+            if PROGRESS_INTERVAL <= reported_at.get().elapsed() {
+                reported_at.set(Instant::now());
+                tracing::info!(bytes, total, "reading the archive");
+            }
+        };
+
+        let key = Key::load(self.key_file.as_deref())?;
+        let restored = continuous::restore(&self.source, &key, self.at, scratch, &report)?;
+        tracing::info!("restoring {} from the archive", restored.point);
+        Ok(restored.backup)
+    }
+}
+
+/// The result of an [`InitialRestore`] on which no cluster is founded yet.
+#[derive(Debug)]
+pub(in crate::server) struct ProvisionalRestore {
+    contacts: Contacts,
+}
+
+impl ProvisionalRestore {
+    pub(super) fn of(config: &NodeConfig) -> Self {
+        Self { contacts: Contacts::of(config) }
+    }
+
+    /// Waits for the founding. Returns true if the other members run a cluster without it, because
+    /// this member has lost its disk while they were down.
+    pub(in crate::server) async fn becomes_obsolete(&self, member: &LocalMember) -> bool {
+        let last_index = || member.node.status().last_index;
+
+        // The index is zero until the member has published its first status.
+        while last_index() <= RESTORED_INDEX {
+            let is_running = self.contacts.is_listed().await;
+
+            // The status of a member that has just founded that cluster needs a moment to show it.
+            sleep(SEARCH_INTERVAL).await;
+            if is_running && last_index() == RESTORED_INDEX {
+                return true;
+            }
+        }
+        false
+    }
+}
