@@ -86,6 +86,8 @@ type kubelet struct {
 	hosts map[string]string
 	// held has the names of the pods that must not start, like those that no node can run.
 	held map[string]bool
+	// slow has the names of the pods that get a slow link at their next creation.
+	slow map[string]bool
 	// starts counts the started containers by the name of their pod.
 	starts map[string]int
 	// endpoints has the addresses to which the service routes.
@@ -98,6 +100,7 @@ func startKubelet(c *cluster) *kubelet {
 	k := &kubelet{
 		cluster: c, hosts: map[string]string{}, held: map[string]bool{}, starts: map[string]int{},
 		endpoints: map[string]bool{}, entries: map[string]func([]string) *exec.Cmd{},
+		slow: map[string]bool{},
 	}
 	c.write("etc/nsswitch.conf", []byte("hosts: files\n"))
 	c.write("etc/hosts", nil)
@@ -221,6 +224,9 @@ func (k *kubelet) run(ctx context.Context, p pod, number int, mounts []string) e
 	if err = errors.Join(err, linked); err != nil {
 		return err
 	}
+	if err := k.limitLink(p, number); err != nil {
+		return err
+	}
 	timer := time.AfterFunc(dnsDelay, func() { k.publish(p, address) })
 	defer timer.Stop()
 
@@ -253,6 +259,19 @@ func (k *kubelet) run(ctx context.Context, p pod, number int, mounts []string) e
 		}
 	}
 	return nil
+}
+
+// limitLink lets a slow pod receive only 500 KB per second.
+func (k *kubelet) limitLink(p pod, number int) error {
+	var isSlow bool
+	k.locked(func() { isSlow = k.slow[p.Metadata.Name] })
+	if !isSlow {
+		return nil
+	}
+
+	_, err := output(shell(k.Context(),
+		`tc qdisc add dev "pod$1" root tbf rate 4mbit burst 128kb latency 100ms`, fmt.Sprint(number)))
+	return err
 }
 
 // runContainer reports the readiness of a container until it exits.

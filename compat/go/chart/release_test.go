@@ -3,7 +3,9 @@
 package chart
 
 import (
+	"bytes"
 	"context"
+	"crypto/rand"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -24,6 +26,8 @@ const release = "quorate"
 type installation struct {
 	*kubelet
 	values, scheme string
+	// flags are passed to each `helm upgrade`.
+	flags []string
 	// credentials are those of the first installation. They must stay valid.
 	credentials []string
 	// size and acknowledged are protected by the mutex of the kubelet.
@@ -34,8 +38,8 @@ type installation struct {
 	ids map[string]uint64
 }
 
-func install(t *testing.T, variant string, size int) *installation {
-	i := &installation{kubelet: startKubelet(startCluster(t)), scheme: "http"}
+func install(t *testing.T, variant string, size int, flags ...string) *installation {
+	i := &installation{kubelet: startKubelet(startCluster(t)), scheme: "http", flags: flags}
 	i.values = i.chart + "/ci/" + variant + "-values.yaml"
 	i.check(i.deploy(size, "--install"))
 	if root, err := i.secret(release + "-root"); err == nil {
@@ -63,6 +67,7 @@ func podName(ordinal int) string { return fmt.Sprint(release, "-", ordinal) }
 
 // deploy runs `helm upgrade`, and waits until the pods are updated and ready.
 func (i *installation) deploy(size int, flags ...string) error {
+	flags = slices.Concat(i.flags, flags)
 	_, err := i.helm(append([]string{"upgrade", release, i.chart, "--values", i.values, "--wait",
 		"--timeout", patience.String(), "--set", fmt.Sprint("replicaCount=", size)}, flags...)...)
 	return err
@@ -79,10 +84,14 @@ func (i *installation) uninstall() {
 
 // command runs a client command against one pod.
 func (i *installation) command(ordinal int, arguments ...string) (string, error) {
+	return output(i.clientCommand(ordinal, arguments...))
+}
+
+func (i *installation) clientCommand(ordinal int, arguments ...string) *exec.Cmd {
 	command := exec.CommandContext(i.Context(), i.quorate, arguments...)
 	command.Env = append(slices.Clone(i.credentials), fmt.Sprintf(
 		"QUORATE_ENDPOINTS=%s://%s.%s-peers.%s.svc:2379", i.scheme, podName(ordinal), release, namespace))
-	return output(command)
+	return command
 }
 
 // execute runs a client command in the container of a pod, as `kubectl exec` does.
@@ -136,9 +145,36 @@ func (i *installation) volume(claim string) string {
 }
 
 // hasData returns whether the volume of a pod has a member's log.
-func (i *installation) hasData(ordinal int) bool {
-	segments, _ := filepath.Glob(i.volume("data-"+podName(ordinal)) + "/data/member/snap/db/log-*")
-	return len(segments) > 0
+func (i *installation) hasData(ordinal int) bool { return i.hasFile(ordinal, "log-*") }
+
+// hasFile returns whether the member of a pod has a file whose name matches a pattern.
+func (i *installation) hasFile(ordinal int, pattern string) bool {
+	files, _ := filepath.Glob(i.volume("data-"+podName(ordinal)) + "/data/member/snap/db/" + pattern)
+	return len(files) > 0
+}
+
+// outgrowLogs writes large values until no member has the start of its log. A new member must then
+// download a checkpoint.
+func (i *installation) outgrowLogs() {
+	i.Helper()
+	// Value files are compressed, so only random bytes make the download long.
+	value := make([]byte, 1_000_000)
+	rand.Read(value)
+
+	number := 0
+	for ordinal := range len(i.ids) {
+		i.await(func() error {
+			if !i.hasFile(ordinal, "log-0000000000000001.seg") {
+				return nil
+			}
+
+			number++
+			put := i.clientCommand(ordinal, "put", fmt.Sprint("large-", number))
+			put.Stdin = bytes.NewReader(value)
+			_, err := output(put)
+			return errors.Join(fmt.Errorf("%s still has its whole log", podName(ordinal)), err)
+		})
+	}
 }
 
 // setReplicas changes the number of pods, as `kubectl scale` does.

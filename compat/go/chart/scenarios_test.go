@@ -107,6 +107,39 @@ func TestFailures(t *testing.T) {
 	i.update("podAnnotations.update=yes")
 }
 
+// TestEviction deletes a new pod during its first download. Its successor must join.
+func TestEviction(t *testing.T) {
+	i := install(t, "default", 3, "--set-json", `extraEnvVars=[
+		{"name": "QUORATE_SNAPSHOT_LOG_BYTES", "value": "2000000"},
+		{"name": "QUORATE_SNAPSHOT_TRAILING_BYTES", "value": "0"}]`)
+	i.outgrowLogs()
+
+	// On a fast link, the download would end during the pod's preStop hook.
+	i.locked(func() { i.slow[podName(3)] = true })
+	i.check(i.deploy(5, "--wait=hookOnly"))
+	i.await(func() error { return i.call("GET", core+"/pods/"+podName(3), "", nil) })
+	i.await(func() error {
+		if !i.hasFile(3, "*.part") {
+			return errors.New("the download has not begun")
+		}
+		return nil
+	})
+
+	i.stop(3)
+	if i.hasFile(3, "snapshot-*.snap") {
+		t.Fatal("the download has ended before the pod stopped")
+	}
+
+	i.locked(func() { clear(i.slow) })
+	restarts := i.restarts(func() {
+		i.resume()
+		i.verify("a new pod was deleted during its download", 5)
+	})
+	if count := restarts[podName(3)]; count != 1 {
+		t.Fatalf("%s has needed %d starts", podName(3), count)
+	}
+}
+
 // TestKubectlScale changes the number of pods without Helm. Scaling back must repair the cluster.
 func TestKubectlScale(t *testing.T) {
 	i := install(t, "default", 1)
