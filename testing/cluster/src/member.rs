@@ -70,7 +70,7 @@ pub struct Member {
     pub peer_listener_port: u16,
     /// The data directory.
     pub data_dir: PathBuf,
-    /// The value of `--initial-cluster`.
+    /// The value of `--initial-cluster`. If it is empty, the flag is omitted.
     pub initial_cluster: String,
     /// The value of `--initial-cluster-token`.
     pub token: String,
@@ -161,7 +161,8 @@ impl Member {
             ["--initial-cluster", &self.initial_cluster],
             ["--initial-cluster-token", &self.token],
         ];
-        pairs.as_flattened().iter().map(|&word| word.to_owned()).collect()
+        let given = pairs.into_iter().filter(|[_, value]| !value.is_empty());
+        given.flatten().map(str::to_owned).collect()
     }
 
     /// Returns all flags of the member.

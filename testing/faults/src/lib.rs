@@ -6,6 +6,7 @@
 
 pub mod scenario;
 
+mod changes;
 mod check;
 mod cluster;
 mod failover;
@@ -33,6 +34,7 @@ Examples:
   cargo xtask faults
   cargo xtask faults --seed 7 --faults 200 --binary target/release/quorate
   cargo xtask faults --kinds pause,isolate -- --lease-duration 200
+  cargo xtask faults --changes 200
   cargo xtask faults --upgrade --profile release
   cargo xtask faults --upgrade --binary old/quorate --upgrade-to new/quorate
   cargo xtask faults hosts --etcd target/etcd/etcd
@@ -76,6 +78,11 @@ struct Options {
     /// The kinds of faults, separated by commas [default: all]
     #[arg(long, value_enum, value_delimiter = ',')]
     kinds: Vec<Kind>,
+
+    /// Instead of the faults, add, remove, empty or move a member N times, and interrupt that
+    #[arg(long, value_name = "N", conflicts_with_all = ["faults", "kinds", "upgrade", "members"])]
+    #[arg(value_parser = value_parser!(u16).range(1..))]
+    changes: Option<u16>,
 
     /// The number of members [default: 3; with --upgrade, 5]
     #[arg(long, value_name = "N", default_value_t = 3, hide_default_value = true)]
@@ -147,12 +154,7 @@ fn execute(options: Options) -> Result<ExitCode> {
     }
 
     let seed = options.seed.unwrap_or_else(|| fastrand::u64(..1_000_000_000));
-    let members = options.members.into();
-    let mut steps = schedule::faults(seed, options.faults.into(), &options.kinds, members);
-    match options.upgrade {
-        true => steps = schedule::with_upgrade(&steps, members),
-        false => steps.extend(schedule::failovers(seed, &steps, members)),
-    }
+    let mut steps = draw_steps(&options, seed);
     if options.dry_run {
         let lines: String = steps.iter().map(|step| format!("{step}\n")).collect();
         write!(io::stdout().lock(), "seed {seed}\n{lines}")?;
@@ -174,6 +176,22 @@ fn execute(options: Options) -> Result<ExitCode> {
         false => write!(io::stdout().lock(), "{report}")?,
     }
     Ok(report.verdict.exit_code())
+}
+
+fn draw_steps(options: &Options, seed: u64) -> Vec<Step> {
+    let members = options.members.into();
+    if let Some(count) = options.changes {
+        let changes = changes::schedule(seed, count.into(), members);
+        return changes.into_iter().map(Step::Change).collect();
+    }
+
+    let mut steps = schedule::faults(seed, options.faults.into(), &options.kinds, members);
+    if options.upgrade {
+        return schedule::with_upgrade(&steps, members);
+    }
+
+    steps.extend(schedule::failovers(seed, &steps, members));
+    steps
 }
 
 /// Removes the faults that this machine cannot inject, and returns the reasons.

@@ -27,6 +27,7 @@ pub(crate) struct Report {
     pub(crate) services: Option<Counts>,
     /// The number of transfers that were sent.
     pub(crate) transfers: u32,
+    pub(crate) stops: Option<Stops>,
     pub(crate) failures: Vec<String>,
     /// The directory with the logs and the history, which remains after a failure.
     pub(crate) directory: Option<PathBuf>,
@@ -68,6 +69,14 @@ pub(crate) struct Totals {
     pub(crate) unknown_applied: usize,
     pub(crate) watch_streams: usize,
     pub(crate) watch_events: usize,
+}
+
+/// The numbers of the stops that have interrupted changes of the members.
+#[derive(Clone, Copy, Debug, Default, Serialize)]
+pub(crate) struct Stops {
+    pub(crate) total: usize,
+    /// The stops that have left their victim with only a part of its first checkpoint.
+    pub(crate) during_download: usize,
 }
 
 impl Verdict {
@@ -113,6 +122,9 @@ impl fmt::Display for Report {
                 f,
                 "  checked: {expired_leases} expiries, {messages} messages, {users} users"
             )?;
+        }
+        if let Some(Stops { total, during_download }) = self.stops {
+            writeln!(f, "  stops: {total}, of which {during_download} left a partial download")?;
         }
         for skipped in &self.skipped {
             writeln!(f, "  {skipped}")?;

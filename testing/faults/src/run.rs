@@ -18,7 +18,7 @@ use crate::load::history::Ack;
 use crate::load::services::{Counts, Topics};
 use crate::load::transfers::Phase;
 use crate::load::{Credentials, Load};
-use crate::report::{Completed, Report, Verdict, progress};
+use crate::report::{Completed, Report, Stops, Verdict, progress};
 use crate::schedule::Step;
 
 /// The time between two tests of a condition.
@@ -30,6 +30,7 @@ pub(crate) struct Run<'a> {
     pub(crate) plan: &'a Plan,
     pub(crate) cluster: Cluster,
     pub(crate) load: Rc<Load>,
+    pub(crate) stops: Stops,
     completed: Vec<Completed>,
 }
 
@@ -41,7 +42,7 @@ pub(crate) async fn run(plan: &Plan) -> Result<Report> {
     let ports: Vec<_> = cluster.members.iter().map(|member| member.client_port).collect();
     let credentials = if plan.options.upgrade { Credentials::Root } else { Credentials::Anonymous };
     let load = Load::new(&ports, credentials)?;
-    let mut run = Run { plan, cluster, load, completed: Vec::new() };
+    let mut run = Run { plan, cluster, load, stops: Stops::default(), completed: Vec::new() };
     let seed = plan.seed;
     let steps = plan.steps.len();
     progress(format_args!("seed {seed}: {steps} steps in {}", directory.path().display()));
@@ -60,6 +61,7 @@ pub(crate) async fn run(plan: &Plan) -> Result<Report> {
         totals: run.load.history.borrow().totals(),
         services: plan.options.upgrade.then(|| *run.load.services.counts.borrow()),
         transfers: run.load.transfers.sent.get(),
+        stops: plan.options.changes.map(|_| run.stops),
         failures: failures.iter().map(|error| format!("{error:#}")).collect(),
         directory: (verdict == Verdict::Failed).then(|| directory.path().to_owned()),
     };
@@ -106,18 +108,24 @@ impl Run<'_> {
             failures.extend(self.check_archive().await.context("the backup").err());
         }
         failures.extend(self.cluster.check_digests().err());
+        if self.plan.options.changes.is_some() {
+            failures.extend(self.cluster.check_no_damage().err());
+        }
         failures
     }
 
     async fn check_archive(&self) -> Result<()> {
         let program = self.plan.binaries.last().expect("a run has a binary");
-        archive::check(program, &self.cluster.directory, self.cluster.members[0].channel()).await
+        let voter = &self.cluster.members[self.cluster.voters[0]];
+        archive::check(program, &self.cluster.directory, voter.channel()).await
     }
 
     async fn run_under_load(&mut self, steps: &[Step]) -> Result<()> {
         let plan = self.plan;
         let mut random = Rng::with_seed(self.plan.seed);
-        (0..self.load.members()).try_for_each(|member| self.cluster.start(member))?;
+        for member in self.cluster.voters.clone() {
+            self.cluster.start(member)?;
+        }
         let mut clients = self.load.start_clients(&mut random, plan.options.rate);
         let mut watchers = self.load.start_watchers(&mut random);
         self.load.start_transfers(&mut clients);
@@ -126,6 +134,9 @@ impl Run<'_> {
             self.load.start_deliveries(&mut clients);
         }
         self.recover().await.context("the cluster did not start")?;
+        if plan.options.changes.is_some() {
+            self.prepare_changes().await?;
+        }
         self.run_steps(steps).await?;
         self.wait_for_services("a lease to expire", |counts| counts.expired_leases).await?;
         self.finish_transfers().await.context("the transfers")?;
@@ -134,7 +145,8 @@ impl Run<'_> {
             self.wait_for("the held messages", check).await.context("the held messages")?;
         }
         clients.shutdown().await;
-        let converge = async |run: &mut Self| Ok(run.load.common_revision().await);
+        let converge =
+            async |run: &mut Self| Ok(run.load.common_revision(&run.cluster.voters).await);
         let revision = self.wait_for("all members to reach the same revision", converge).await?;
         self.wait_for_watchers(revision).await?;
         watchers.shutdown().await;
@@ -182,6 +194,7 @@ impl Run<'_> {
             Step::Fault(fault) => self.inject(fault).await?,
             Step::Failover(fault) => return self.check_failover(fault).await,
             Step::Upgrade(step) => self.upgrade(step).await?,
+            Step::Change(change) => self.change(change).await?,
         };
         self.recover().await?;
         self.check_no_findings().await?;
@@ -191,11 +204,13 @@ impl Run<'_> {
     /// Waits until each member has acknowledged a new write, and its watcher has caught up.
     pub(crate) async fn recover(&mut self) -> Result<()> {
         let since = self.load.now();
-        for member in 0..self.load.members() {
+        for member in self.cluster.voters.clone() {
             self.wait_for_ack(member, since).await?;
         }
-        let resolve = async |run: &mut Self| Ok(run.load.resolve(0).await);
-        let revision = self.wait_for("n1 to serve historical reads", resolve).await?;
+        let reader = self.cluster.voters[0];
+        let event = format!("{} to serve historical reads", name(reader));
+        let resolve = async |run: &mut Self| Ok(run.load.resolve(reader).await);
+        let revision = self.wait_for(&event, resolve).await?;
         self.wait_for_watchers(revision).await?;
         self.wait_for_transfer().await?;
         self.wait_for_services("each message to return", |counts| counts.delivery_rounds).await?;
@@ -223,7 +238,7 @@ impl Run<'_> {
     }
 
     async fn wait_for_watchers(&mut self, revision: i64) -> Result<()> {
-        for member in 0..self.load.members() {
+        for member in self.cluster.voters.clone() {
             let event = format!("the watcher at {} to receive revision {revision}", name(member));
             let has_watched = |run: &Self| run.load.history.borrow().has_watched(member, revision);
             self.wait_for(&event, async |run| Ok(has_watched(run).then_some(()))).await?;
@@ -250,6 +265,16 @@ impl Run<'_> {
     pub(crate) async fn wait_for<T>(
         &mut self,
         event: &str,
+        poll: impl AsyncFnMut(&mut Self) -> Result<Option<T>>,
+    ) -> Result<T> {
+        self.poll_every(POLL_INTERVAL, event, poll).await
+    }
+
+    /// Waits like [`Self::wait_for`], with a pause of `interval` between two calls of `poll`.
+    pub(crate) async fn poll_every<T>(
+        &mut self,
+        interval: Duration,
+        event: &str,
         mut poll: impl AsyncFnMut(&mut Self) -> Result<Option<T>>,
     ) -> Result<T> {
         let deadline = self.deadline();
@@ -260,7 +285,7 @@ impl Run<'_> {
             if let Some(value) = result? {
                 return Ok(value);
             }
-            sleep(POLL_INTERVAL).await;
+            sleep(interval).await;
         }
         bail!(Timeout(format!("waited {} s in vain for {event}", self.plan.options.timeout)))
     }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use clap::ValueEnum;
 use fastrand::Rng;
 
+use crate::changes::Change;
 use crate::cluster::name;
 
 /// A kind of fault.
@@ -68,6 +69,7 @@ pub(crate) enum Step {
     /// A fault of a disk, during which a client with all endpoints must keep working.
     Failover(Fault),
     Upgrade(Upgrade),
+    Change(Change),
 }
 
 /// A step of an upgrade. The numbers are indexes of members.
@@ -97,7 +99,7 @@ impl Step {
     pub(crate) const fn kind(&self) -> Option<Kind> {
         match self {
             Self::Fault(fault) | Self::Failover(fault) => Some(fault.kind),
-            Self::Upgrade(_) => None,
+            Self::Upgrade(_) | Self::Change(_) => None,
         }
     }
 }
@@ -184,6 +186,7 @@ impl fmt::Display for Step {
                 write!(f, "{kind} at {}, with a client of all members", role(target))
             }
             Self::Upgrade(step) => step.fmt(f),
+            Self::Change(change) => change.fmt(f),
             Self::Fault(Fault { kind: Kind::KillAll, .. }) => write!(f, "{}", Kind::KillAll),
             Self::Fault(Fault { kind, target, duration, kills_other, .. }) => {
                 let target = role(target);

@@ -62,7 +62,7 @@ impl Run<'_> {
             })
         };
 
-        for observer in 0..members {
+        for observer in self.cluster.voters.clone() {
             self.wait_for_findings("the end of all findings", observer, is_healthy).await?;
         }
         Ok(())

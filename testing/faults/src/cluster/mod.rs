@@ -21,6 +21,7 @@ use tokio::task::JoinSet;
 use self::disk::Volume;
 use self::network::Network;
 use crate::Plan;
+use crate::changes::GROWTH_MAX;
 use crate::check::archive;
 use crate::load::ROOT_PASSWORD;
 use crate::schedule::Kind;
@@ -45,6 +46,9 @@ const UPGRADE_SETTINGS: [(&str, &str); 3] = [
 
 /// The warning about digests that differ. Without a majority for one of them, no member stops.
 const STATES_DIFFER: &str = "the members' states differ";
+
+/// A word in the reports of a damaged log or checkpoint.
+const DAMAGED: &str = "damaged";
 
 /// The size of a volume. It leaves space for several log segments and checkpoints.
 const VOLUME_MB: u64 = 256;
@@ -77,7 +81,12 @@ pub(crate) fn excerpt(log: &Path) -> String {
 /// All members. Dropping the cluster ends its processes and mounts.
 #[derive(Debug)]
 pub(crate) struct Cluster {
+    /// The founders, followed by the members that a change may add.
     pub(crate) members: Vec<Member>,
+    /// The indexes of the members that belong to the cluster now.
+    pub(crate) voters: Vec<usize>,
+    /// The member that may exit at any time, because its removal was requested.
+    pub(crate) leaving: Option<usize>,
     pub(crate) network: Rc<Network>,
     /// The file system of each data directory, if the run fills disks.
     pub(crate) volumes: Vec<Volume>,
@@ -91,15 +100,26 @@ impl Cluster {
     pub(crate) async fn new(plan: &Plan, directory: &Path) -> Result<Self> {
         let count = usize::from(plan.options.members);
         let has_volumes = plan.steps.iter().any(|step| step.kind() == Some(Kind::FullDisk));
-        let network = Network::new(count);
+        let has_changes = plan.options.changes.is_some();
+        let slots = if has_changes { count + GROWTH_MAX } else { count };
+        let network = Network::new(slots);
         let mut proxies = JoinSet::new();
         let mut volumes = Vec::new();
         let mut members = quorate_cluster::Cluster::new_in(directory, count).members;
+        members.extend((count..slots).map(|index| Member::new(&name(index), directory)));
+
         for (index, member) in members.iter_mut().enumerate() {
-            // The proxy listens on the advertised peer port.
-            let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, member.peer_port)).await?;
-            member.peer_listener_port = ports::free();
-            proxies.spawn_local(network.clone().serve(listener, index, member.peer_listener_port));
+            // The proxy listens on the advertised peer port. Only the faults need it.
+            if !has_changes {
+                let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, member.peer_port)).await?;
+                member.peer_listener_port = ports::free();
+                proxies.spawn_local(network.clone().serve(
+                    listener,
+                    index,
+                    member.peer_listener_port,
+                ));
+            }
+
             fs::create_dir(&member.data_dir)?;
             if has_volumes {
                 volumes.push(Volume::mount(&member.data_dir, VOLUME_MB)?);
@@ -113,7 +133,16 @@ impl Cluster {
         let more = UPGRADE_SETTINGS.into_iter().filter(|_| plan.options.upgrade);
         let directory = directory.into();
         let settings = SETTINGS.into_iter().chain(more).collect();
-        Ok(Self { members, network, volumes, directory, settings, _proxies: proxies })
+        Ok(Self {
+            members,
+            voters: (0..count).collect(),
+            leaving: None,
+            network,
+            volumes,
+            directory,
+            settings,
+            _proxies: proxies,
+        })
     }
 
     /// Starts a member, without waiting until it serves.
@@ -144,7 +173,8 @@ impl Cluster {
     /// Fails if a member has exited unexpectedly.
     pub(crate) fn check_running(&mut self) -> Result<()> {
         for (index, member) in self.members.iter_mut().enumerate() {
-            if let Some(process) = &mut member.process
+            if self.leaving != Some(index)
+                && let Some(process) = &mut member.process
                 && let Some(status) = process.has_ended()
             {
                 member.process = None;
@@ -160,6 +190,16 @@ impl Cluster {
         warning.map_or(Ok(()), |line| bail!("the digests differ: {line}"))
     }
 
+    /// Fails if a member has reported a damaged file.
+    pub(crate) fn check_no_damage(&self) -> Result<()> {
+        for member in 0..self.members.len() {
+            if let Some(line) = self.logged(member, DAMAGED) {
+                bail!("{} reports damage that no step has caused: {line}", name(member));
+            }
+        }
+        Ok(())
+    }
+
     /// Returns the first line of a member's log that contains `text`.
     pub(crate) fn logged(&self, member: usize, text: &str) -> Option<String> {
         let log = fs::read(self.log(member)).unwrap_or_default();
@@ -168,7 +208,7 @@ impl Cluster {
 
     /// Returns true if a majority of the members is running.
     pub(crate) fn has_majority(&mut self) -> bool {
-        let count = self.members.len();
+        let count = self.voters.len();
         let processes = self.members.iter_mut().filter_map(|member| member.process.as_mut());
         let running = processes.map(Process::has_ended).filter(Option::is_none);
         count < 2 * running.count()

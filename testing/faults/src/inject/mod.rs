@@ -1,9 +1,11 @@
-//! The faults, and the steps of an upgrade.
+//! The faults, the changes of the members, and the steps of an upgrade.
 //!
 //! Each method applies its fault, proves that it had an effect, and removes it. It returns the
 //! proof as a text. A fault without an effect fails the run.
 
+mod changes;
 mod disk;
+mod stops;
 mod upgrade;
 
 use std::cell::Cell;
@@ -125,7 +127,7 @@ impl Run<'_> {
         let before = self.wait_for("the metrics", async |run| count(run).await.map(Some)).await?;
         self.cluster.network.set(Condition::Isolated(member));
         self.wait_for_others(member).await?;
-        self.compact_other_logs(active).await?;
+        self.compact_logs(&self.other_voters(member), active.other).await?;
         self.hold(active).await?;
         self.cluster.network.set(Condition::Healthy);
         self.wait_for_ack(member, self.load.now()).await?;
@@ -134,10 +136,13 @@ impl Run<'_> {
         Ok("installed a snapshot".to_owned())
     }
 
-    /// Writes until the other members have deleted their present log segments.
-    async fn compact_other_logs(&mut self, active: Active) -> Result<()> {
-        let others = (0..self.load.members()).filter(|other| *other != active.member);
-        let segments = others.map(|other| self.cluster.newest_segment(other));
+    fn other_voters(&self, member: usize) -> Vec<usize> {
+        self.cluster.voters.iter().copied().filter(|voter| *voter != member).collect()
+    }
+
+    /// Sends writes to `receiver` until `members` have deleted their present log segments.
+    async fn compact_logs(&mut self, members: &[usize], receiver: usize) -> Result<()> {
+        let segments = members.iter().map(|member| self.cluster.newest_segment(*member));
         let segments = segments.collect::<Result<Vec<_>>>()?;
         let is_compacted = || segments.iter().all(|segment| !segment.exists());
 
@@ -146,15 +151,15 @@ impl Run<'_> {
             if is_compacted() {
                 return Ok(());
             }
-            let pad = async |run: &mut Self| Ok(run.load.pad(active.other).await.then_some(()));
+            let pad = async |run: &mut Self| Ok(run.load.pad(receiver).await.then_some(()));
             self.wait_for("a write of 1 MiB", pad).await?;
         }
 
         let pad = async |run: &mut Self| {
-            run.load.pad(active.other).await;
+            run.load.pad(receiver).await;
             Ok(is_compacted().then_some(()))
         };
-        self.wait_for("the others to compact their logs", pad).await
+        self.wait_for("the compaction of the logs", pad).await
     }
 
     async fn slow_process(&mut self, active: Active) -> Result<String> {

@@ -3,6 +3,7 @@
 use std::error::Error;
 
 use bytes::Bytes;
+use quorate_proto::ErrorKind;
 use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::{
@@ -66,6 +67,11 @@ pub(super) fn connect(port: u16) -> anyhow::Result<Channel> {
 
 /// Returns true for an answer to a request, as opposed to the effect of a fault.
 pub(super) fn is_final(status: &Status) -> bool {
+    // Another member serves the request that a learner refuses.
+    if ErrorKind::of(status.message()) == Some(ErrorKind::NotSupportedForLearner) {
+        return false;
+    }
+
     matches!(
         status.code(),
         Code::InvalidArgument

@@ -6,6 +6,7 @@
 mod api;
 mod deliveries;
 pub(crate) mod history;
+pub(crate) mod members;
 pub(crate) mod services;
 mod topics;
 pub(crate) mod transfers;
@@ -49,7 +50,8 @@ const ROAMING_WATCHERS: usize = 3;
 
 /// The state that all clients share.
 ///
-/// Further methods are in `services.rs`, `topics.rs`, `transfers.rs` and `deliveries.rs`.
+/// Further methods are in `services.rs`, `topics.rs`, `transfers.rs`, `deliveries.rs` and
+/// `members.rs`.
 #[derive(Debug)]
 pub(crate) struct Load {
     pub(crate) history: RefCell<History>,
@@ -142,11 +144,11 @@ impl Load {
         check::revision(&self.send(member, request).await?)
     }
 
-    /// Returns the revision of the cluster, if all members have reached it. The reads are part of
+    /// Returns the revision of the cluster, if all `members` have reached it. The reads are part of
     /// the history, so the check compares their contents.
-    pub(crate) async fn common_revision(&self) -> Option<i64> {
-        let revision = self.read(0, false).await?;
-        for member in 0..self.members() {
+    pub(crate) async fn common_revision(&self, members: &[usize]) -> Option<i64> {
+        let revision = self.read(members[0], false).await?;
+        for &member in members {
             self.read(member, true).await.filter(|own| *own == revision)?;
         }
         Some(revision)

@@ -75,7 +75,7 @@ struct Job {
 
 /// The result of one transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Attempt {
+pub(super) enum Attempt {
     Applied,
     DeliveryLost,
     /// An account has changed, or a fault has disturbed the request.
@@ -195,7 +195,7 @@ impl Load {
     }
 
     /// Sends a transaction once, and records it in the history as a put.
-    async fn transact(&self, request: TransactRequest) -> Attempt {
+    pub(super) async fn transact(&self, request: TransactRequest) -> Attempt {
         let member = fastrand::usize(..self.members());
         let key = fastrand::u16(..KEYS);
         let value = self.unique_value();

@@ -87,7 +87,8 @@ impl Clients {
     pub fn check(self) {
         let failures = self.run(async |Running { load, clients, watchers }| {
             clients.shutdown().await;
-            let converge = async || load.common_revision().await;
+            let members = Vec::from_iter(0..load.members());
+            let converge = async || load.common_revision(&members).await;
             let revision = wait_for("all members reach the same revision", converge).await;
             for member in 0..load.members() {
                 let watch =
