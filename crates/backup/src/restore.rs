@@ -201,7 +201,9 @@ pub(super) fn write_member(
 
     if let Some(disk) = data_dir.open_files().map_err(failed)?.filter(|disk| !start::is_empty(disk))
     {
-        if !start::has_restore(&disk, identity, &members) {
+        // A start may discard the result of `--initial-restore`, but never that of a command.
+        let is_initial = Restored::read(&disk).map_err(failed)?.is_some_and(|file| file.is_initial);
+        if is_initial || !start::has_restore(&disk, identity, &members) {
             return Err(RestoreError::NotEmpty { path: path.clone() });
         }
         return disk.sync_dir().map(|()| status).map_err(failed);

@@ -133,8 +133,9 @@ impl NodeBuilder {
     /// Joins a running cluster that has already added this member with [`RawNode::add_voter`].
     /// [`Self::members`] must list this member, with the address under which it was added.
     ///
-    /// `contacts` are addresses of running members. Later starts with the same data directory
-    /// need neither this call nor the contacts.
+    /// `contacts` are addresses of running members. With the same data directory, a later start
+    /// does not need them. Keep this call anyway, or the member may found a new cluster after the
+    /// loss of its directory.
     pub fn join<A: Into<String>>(mut self, contacts: impl IntoIterator<Item = A>) -> Self {
         self.contacts.extend(contacts.into_iter().map(Into::into));
         self

@@ -123,6 +123,12 @@ impl Location {
         Ok(Self { url: url.trim_end_matches('/').to_owned(), storage })
     }
 
+    /// Returns whether the target is a directory that does not exist. The first upload creates it.
+    pub async fn is_missing(&self) -> bool {
+        let Storage::Directory(directory) = &self.storage else { return false };
+        directory.run("", |directory, _| directory.path().try_exists()).await == Ok(false)
+    }
+
     /// Returns the time between two checks of the leader. Only the requests to S3 cost money.
     pub fn check_interval(&self) -> Duration {
         match self.storage {

@@ -47,6 +47,11 @@ impl Identity {
             } else if is_first_start {
                 check_advertised(name, &listed.peer_urls, &peer_urls)?;
                 peer_urls.clone_from(&listed.peer_urls);
+            } else if settings.initial_restore.is_some()
+                && check_advertised(name, &listed.peer_urls, &peer_urls).is_ok()
+            {
+                // This member may still have to join, and the cluster knows it by the listed URLs.
+                peer_urls.clone_from(&listed.peer_urls);
             }
         }
 

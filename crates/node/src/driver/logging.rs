@@ -19,7 +19,7 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 const PEERS_MAX: usize = 64;
 
 /// Logs a notice from the replica.
-pub(super) fn notice(notice: &Notice, peers: &Peers) {
+pub(crate) fn notice(notice: &Notice, peers: &Peers) {
     // The replica knows only ids, so the notices about one member get its name here.
     if let Notice::Replaced { member } = notice {
         tracing::warn!(

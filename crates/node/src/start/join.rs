@@ -35,7 +35,7 @@ const SEARCH_TIMEOUT: Duration = Duration::from_secs(3);
 #[derive(Clone, Debug)]
 pub struct Contacts {
     dialer: Dialer,
-    urls: BTreeSet<String>,
+    pub(super) urls: BTreeSet<String>,
 }
 
 impl Contacts {

@@ -1,4 +1,4 @@
-//! The execution of a start: it gathers the facts for [`decide`], and performs the action.
+//! The execution of a start: it gathers the facts for [`select_rule`], and performs the action.
 //!
 //! The server adds the steps that need its backups or its client. It is no part of the API for
 //! embedders.
@@ -14,11 +14,11 @@ use std::time::Duration;
 use quorate_log::{Contents, Disk, IDENTITY_FILE, Identity};
 use quorate_raft::NodeId;
 use quorate_replica::OpenError;
-use quorate_replica::marker::{self, REMOVED, SUPERSEDED};
+use quorate_replica::marker::{self, SUPERSEDED};
 use quorate_replica::start::{
     Action, Answers, Begun, Delay, Directory, Facts, FirstStart, Force, Founders, Listing, Markers,
-    Mode, Question, Refusal, Restore, Settings, check_markers, contents, decide, discard,
-    is_restoring,
+    Mode, Question, Refusal, Restore, Settings, check_markers, contents, discard, is_restoring,
+    select_rule,
 };
 use tokio::time::sleep;
 
@@ -59,8 +59,10 @@ pub enum Progress {
 pub struct Start {
     /// The configuration, which has a founder's identity until the start is [`Progress::Ready`].
     pub config: NodeConfig,
-    /// The facts so far.
+    /// The facts that are known.
     pub facts: Facts,
+    /// False if an unauthenticated caller has named the contacts. No later start then uses them.
+    pub trusts_contacts: bool,
     ids: Ids,
     /// See [`FirstStart::name`].
     name: String,
@@ -93,8 +95,8 @@ pub(crate) async fn of_library(
     let mut start = Start::new(config, settings, Ids::Assigned, cluster_name);
     loop {
         start.inspect()?;
-        match decide(&start.facts) {
-            Ok(rule) => match start.perform(rule.action).await? {
+        match select_rule(&start.facts) {
+            Ok(rule) => match start.execute(rule.action).await? {
                 Progress::Ready => return Ok(start.config),
                 Progress::Continue => {}
             },
@@ -129,6 +131,7 @@ impl Start {
         Self {
             config,
             facts: Facts { directory, settings, answers: Answers::default() },
+            trusts_contacts: true,
             ids,
             name,
             stored: None,
@@ -155,9 +158,15 @@ impl Start {
     fn read_directory(&mut self, disk: &Storage) -> Result<Directory, StartError> {
         let first_start = FirstStart::read(disk);
         let contacts = first_start.as_ref().map_or(&[][..], |first| &first.contacts);
-        self.add_contacts(contacts);
+        let found = contents(disk)?;
+        let markers = Markers::read(disk)?;
 
-        let begun = match contents(disk)? {
+        // An operator who has named the wrong cluster must be able to correct that.
+        if matches!(found, Contents::Data(_)) || self.facts.settings.mode == Mode::New {
+            self.add_contacts(contacts);
+        }
+
+        let begun = match found {
             Contents::Unidentified => return Ok(Directory::Unidentified),
             Contents::Data(stored) => {
                 if let Err(error) = self.check_owner(disk, stored, first_start) {
@@ -166,9 +175,9 @@ impl Start {
                 }
 
                 self.stored = Some(stored);
-                let markers = Markers::read(disk)?;
                 return Ok(Directory::Data { markers, restore: Restore::Settled });
             }
+            Contents::Blank(_) if markers.is_removed => Begun::Removed,
             Contents::Empty | Contents::Blank(_) if !contacts.is_empty() => Begun::Joining,
             Contents::Blank(stored) if self.is_founder(stored) => Begun::Founding,
             Contents::Empty | Contents::Blank(_) => Begun::Nothing,
@@ -271,11 +280,13 @@ impl Start {
 
     async fn list_members(&mut self) -> Listing {
         let contacts = Contacts::of(&self.config);
-        let Facts { directory, settings, .. } = self.facts;
+        let should_join = self.facts.settings.mode != Mode::New;
+        if self.knows_cluster() && !should_join {
+            tracing::info!("continuing a join; to found a cluster instead, empty {}", self.path());
+        }
 
         // Only a member that has no other way to start waits long for its peers.
-        let has_begun = matches!(directory, Directory::Empty { begun: Begun::Joining, .. });
-        let must_join = has_begun || self.stored.is_none() && settings.mode != Mode::New;
+        let must_join = self.knows_cluster() || self.stored.is_none() && should_join;
         let found = if must_join { contacts.find().await } else { contacts.search().await };
 
         match found {
@@ -300,7 +311,7 @@ impl Start {
     ///
     /// # Panics
     /// If only the server can perform the action.
-    pub async fn perform(&mut self, action: Action) -> Result<Progress, StartError> {
+    pub async fn execute(&mut self, action: Action) -> Result<Progress, StartError> {
         match action {
             Action::Found => self.found()?,
             Action::Rejoin => {
@@ -309,7 +320,7 @@ impl Start {
                 self.config.bootstrap = Bootstrap::Founded { peer, history };
             }
             Action::Join => self.join()?,
-            Action::Resume => self.resume()?,
+            Action::Resume => self.resume(),
             Action::Wait(delay) => {
                 self.wait(delay).await;
                 return Ok(Progress::Continue);
@@ -324,7 +335,7 @@ impl Start {
     }
 
     fn found(&self) -> Result<(), StartError> {
-        // The other founders may count on the vote in this log.
+        // The other founders may rely on the vote in this log.
         if matches!(self.facts.directory, Directory::Empty { begun: Begun::Founding, .. }) {
             return Ok(());
         }
@@ -344,7 +355,8 @@ impl Start {
         // The log gets a new directory id, so the cluster relies on nothing in an earlier one.
         let dialer = Dialer::of(&self.config);
         let urls = peer_urls(&members).into_values().flat_map(|urls| dialer.select(&urls));
-        self.reset_directory(urls.collect())?;
+        let is_trusted = self.trusts_contacts || self.knows_cluster();
+        self.reset_directory(if is_trusted { urls.collect() } else { Vec::new() })?;
 
         self.adopt(cluster, member);
         self.config.bootstrap = Bootstrap::Joined(Box::new(members));
@@ -360,16 +372,12 @@ impl Start {
         Ok(discard(&disk)?)
     }
 
-    fn resume(&mut self) -> Result<(), StartError> {
-        // A forced cluster makes this data valid again. Otherwise the peers repeat their report.
-        marker::remove(&self.disk()?, REMOVED)?;
-
+    fn resume(&mut self) {
         let stored = self.stored();
         if !self.is_founder(stored) {
             self.adopt(stored.cluster, NodeId::new(stored.member));
             self.config.bootstrap = Bootstrap::Log;
         }
-        Ok(())
     }
 
     /// Replaces the ids that the settings yield.
@@ -405,7 +413,7 @@ impl Start {
             Delay::ClusterDown => format!(
                 "waiting for the cluster at {}, which this member has begun to join. If that \
                  cluster is gone, empty {path}",
-                self.config.contacts.join(",")
+                Vec::from_iter(Contacts::of(&self.config).urls).join(",")
             ),
             Delay::FoundersDown => unreachable!("the server waits for the founders"),
         };
@@ -444,6 +452,10 @@ impl Start {
                 unreachable!("the server explains {refusal:?}")
             }
         }
+    }
+
+    fn knows_cluster(&self) -> bool {
+        matches!(self.facts.directory, Directory::Empty { begun, .. } if begun.knows_cluster())
     }
 
     fn take_obstacle(&mut self) -> StartError {

@@ -163,13 +163,14 @@ async fn a_backup_founds_a_cluster_of_another_size() {
     let mut nodes = Vec::new();
     for id in 1..=3 {
         member(id).restore(&file).unwrap();
-        assert!(matches!(member(id).restore(&file), Err(BackupError::NotEmpty(_))));
+        member(id).restore(&file).expect("an unused restore can be repeated");
         nodes.push(member(id).start(List::default()).await.unwrap());
     }
     assert_eq!(list(&nodes[2]).await, [1, 2]);
     assert_eq!(nodes[0].client().propose_with_key(7, Change::Push(2)).await.unwrap(), "2");
     assert_eq!(nodes[1].client().propose(Change::Push(3)).await.unwrap(), "3");
     nodes[0].stop().await;
+    assert!(matches!(member(1).restore(&file), Err(BackupError::NotEmpty(_))));
     assert_eq!(list(&member(1).start(List::default()).await.unwrap()).await, [1, 2, 3]);
 }
 

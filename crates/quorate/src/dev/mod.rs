@@ -437,8 +437,8 @@ impl Dev {
         if self.certs.is_some() { "https" } else { "http" }
     }
 
-    /// Fails if the data belongs to a cluster that these `founders` cannot continue. Other ports are
-    /// allowed, because members with data find each other at the addresses in their settings.
+    /// Fails if the data belongs to a cluster that these `founders` cannot continue. Other ports
+    /// are allowed, because members with data find each other at the addresses in their settings.
     fn check_founders(&self, members: &[Member], founders: &[Member]) -> Result<()> {
         let mut stored_ids = Vec::new();
         for member in members {

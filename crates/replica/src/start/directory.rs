@@ -56,7 +56,7 @@ pub fn has_restore<D: Disk>(disk: &D, identity: Identity, founders: &Members) ->
     let Ok(Contents::Data(stored)) = contents(disk) else { return false };
 
     let is_same_member = stored.cluster == identity.cluster && stored.member == identity.member;
-    is_same_member && unused_restore(disk).as_ref() == Some(founders)
+    is_same_member && unused_restore(disk).as_ref() == Some(founders) && lock(disk).is_ok()
 }
 
 /// Deletes the log, the checkpoints and their markers. Unrelated and quarantined files stay.
@@ -92,7 +92,13 @@ pub fn restore<D: Disk>(
     // Both steps lock the directory themselves.
     drop(guard);
     first_start.write(disk)?;
-    write()?;
+    if let Err(error) = write() {
+        // The next attempt may need the space. The marker stays, because the data is still missing.
+        if let Ok(_lock) = lock(disk) {
+            clear(disk, RESTORING).ok();
+        }
+        return Err(error);
+    }
 
     marker::remove(disk, RESTORING)
 }

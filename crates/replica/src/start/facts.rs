@@ -7,7 +7,7 @@ pub struct Facts {
     pub directory: Directory,
     /// The operator's intent.
     pub settings: Settings,
-    /// The answers to the questions so far.
+    /// The answers that it has obtained.
     pub answers: Answers,
 }
 
@@ -45,6 +45,16 @@ pub enum Begun {
     Founding,
     /// A join. The member therefore knows that its cluster exists.
     Joining,
+    /// A join that ended because the cluster removed the member.
+    Removed,
+}
+
+impl Begun {
+    /// Returns whether an earlier start has found the member's cluster.
+    #[must_use]
+    pub const fn knows_cluster(self) -> bool {
+        matches!(self, Self::Joining | Self::Removed)
+    }
 }
 
 /// The findings that earlier runs have stored in [marker files](crate::marker).

@@ -1,8 +1,8 @@
 //! The decision how a member starts, for the library, the server and `quorate dev`.
 //!
-//! [`decide`] maps the [`Facts`] to a [`Rule`], which has one [`Action`]. If a rule needs an answer
-//! that is missing, the caller obtains it, and decides again. It also decides again after a restore,
-//! an import or a wait. `docs/reference/start.md` has one row for each rule.
+//! [`select_rule`] maps the [`Facts`] to a [`Rule`], which has one [`Action`]. If a rule needs an
+//! answer that is missing, the caller obtains it, and calls again. It also calls again after a
+//! restore, an import or a wait. `docs/reference/start.md` has one row for each rule.
 //!
 //! **Invariants**
 //! - Data is deleted only if a cluster with a quorum lists this member's URL, and the data is that
@@ -93,7 +93,7 @@ pub struct Rule {
 }
 
 /// Returns the first rule that applies, or the question whose answer that depends on.
-pub fn decide(facts: &Facts) -> Result<Rule, Question> {
+pub fn select_rule(facts: &Facts) -> Result<Rule, Question> {
     match facts.directory {
         Directory::Etcd => rule(1, Action::Import),
         Directory::Unidentified => refuse(2, Refusal::NoIdentity),
@@ -109,10 +109,7 @@ fn with_data(facts: &Facts, markers: Markers, restore: Restore) -> Result<Rule, 
 
     // Another cluster may use the same URLs. Only the one that removed this member has its writes.
     if markers.is_removed && settings.waits_if_removed && !has_force_flag {
-        if answers.cluster.ok_or(Question::Cluster)? == Listing::AddedAgain {
-            return rule(4, Action::Join);
-        }
-        return rule(5, Action::Wait(Delay::Removed));
+        return after_removal(answers.cluster.ok_or(Question::Cluster)? == Listing::AddedAgain);
     }
 
     if markers.prevent_start(has_force_flag) {
@@ -152,6 +149,11 @@ fn without_data(facts: &Facts, begun: Begun, has_remains: bool) -> Result<Rule, 
         return refuse(12, Refusal::NothingToForce);
     }
 
+    // With `--join`, this member would otherwise undo its own removal.
+    if begun == Begun::Removed && settings.waits_if_removed {
+        return after_removal(is_listed(answers)?);
+    }
+
     // With `--join`, the cluster supplies the list.
     if !settings.is_listed && settings.mode != Mode::Join {
         return refuse(13, Refusal::UnknownName);
@@ -160,7 +162,7 @@ fn without_data(facts: &Facts, begun: Begun, has_remains: bool) -> Result<Rule, 
         return Err(Question::Addition);
     }
 
-    if settings.mode == Mode::New && begun != Begun::Joining {
+    if settings.mode == Mode::New && !begun.knows_cluster() {
         return as_founder(facts, has_remains);
     }
 
@@ -197,6 +199,10 @@ fn as_founder(facts: &Facts, has_remains: bool) -> Result<Rule, Question> {
     }
 
     if settings.restores { rule(22, Action::Restore) } else { rule(23, Action::Found) }
+}
+
+const fn after_removal(is_added_again: bool) -> Result<Rule, Question> {
+    if is_added_again { rule(4, Action::Join) } else { rule(5, Action::Wait(Delay::Removed)) }
 }
 
 fn is_listed(answers: &Answers) -> Result<bool, Question> {

@@ -26,7 +26,7 @@ fn any_directory(choices: &mut Choices) -> Directory {
     match choices.pick(3) {
         0 => pick(choices, [Directory::Etcd, Directory::Unidentified, Directory::Foreign]),
         1 => Directory::Empty {
-            begun: pick(choices, [Begun::Nothing, Begun::Founding, Begun::Joining]),
+            begun: pick(choices, [Begun::Nothing, Begun::Founding, Begun::Joining, Begun::Removed]),
             has_remains: flag(choices),
         },
         _ => Directory::Data {
@@ -69,7 +69,7 @@ fn run(world: Facts) -> Case {
     let mut questions = Vec::new();
 
     loop {
-        let question = match decide(&facts) {
+        let question = match select_rule(&facts) {
             Ok(rule) => return Case { world, questions, rule },
             Err(question) => question,
         };
@@ -125,7 +125,7 @@ fn no_cluster_begins_beside_evidence_of_the_real_one() {
         let Facts { directory, settings, answers } = world;
         let Directory::Empty { begun, has_remains } = directory else { return };
 
-        let has_evidence = begun == Begun::Joining
+        let has_evidence = begun.knows_cluster()
             || settings.force != Force::No
             || settings.mode == Mode::Join
             || settings.mode == Mode::Existing && begun != Begun::Founding

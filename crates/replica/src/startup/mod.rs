@@ -28,7 +28,7 @@ use crate::consensus::{Consensus, ConsensusSetup, without_contexts};
 use crate::consistency::Checks;
 use crate::error::OpenError;
 use crate::machine::Machine;
-use crate::marker::{self, DIVERGED_CLEARED};
+use crate::marker::{self, DIVERGED_CLEARED, REMOVED};
 use crate::membership::Members;
 use crate::membership::changes::MembershipHistory;
 use crate::notice::Notice;
@@ -126,6 +126,9 @@ pub(crate) fn start<D: Disk, M: RawStateMachine>(
     let Found { mut log, start, needs_pruning } = found;
     let forced = force_new_cluster::apply_flag(&disk, &mut log, setup, supported, &machine)?;
     notices.extend(forced);
+
+    // A forced cluster makes a removed member's data valid. Otherwise the peers report it again.
+    marker::remove(&disk, REMOVED)?;
 
     let election_timeout = setup.raft.election_timeout_min;
     let directory = setup.identity.directory;

@@ -28,6 +28,7 @@ use quorate_node::{
 };
 use quorate_proto::entry::Publish;
 use quorate_raft::{NodeId, TransferError};
+use quorate_replica::start::Action;
 use quorate_state::tasks::{AutoCompaction, Resource};
 use quorate_tls::Tls;
 use tokio::runtime::Handle;
@@ -250,13 +251,16 @@ impl Server {
         }
 
         let audit_log = open_audit_log(&config)?;
-        let Prepared { node, first_start, provisional_restore, is_empty } =
+        let Prepared { node, first_start, provisional_restore, rule } =
             start::prepare(&mut config, host.platform()).await?;
+        let is_empty = rule.action != Action::Resume;
         let start = recorder::Start { is_empty, forces_new_cluster: config.force_new_cluster };
 
         let mut tasks = JoinSet::new();
         let member =
             assemble::start_member(&mut config, node, &host, audit_log, &mut tasks).await?;
+        tracing::info!(action = ?rule.action, rule = rule.number, "opened the data directory");
+
         let stop_step_timeout = config.timing.election_timeout_max;
         let mut server =
             Self { member, tasks, probe_thread: None, provisional_restore, stop_step_timeout };

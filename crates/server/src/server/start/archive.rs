@@ -7,34 +7,50 @@ use std::time::Duration;
 use quorate_archive::{Target, archive_names};
 use quorate_backup::continuous::{self, ArchiveConfig, ArchiveError, BackupConfig, is_archive};
 use tokio::task::spawn_blocking;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use crate::server::ServerConfig;
 
 /// The time after which a member starts without an answer from its target.
 const LIST_TIMEOUT: Duration = Duration::from_secs(5);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Returns the advice for the operator, if the target has an archive that is newer than the state
 /// with which this member would found its cluster.
 pub(super) async fn find_newer(config: &ServerConfig) -> Option<String> {
     let BackupConfig::On(own) = &config.backup else { return None };
 
-    let search = async {
-        let Some(restore) = config.initial_restore.clone() else { return find_any(own).await };
-        let own = own.clone();
-        let comparison = spawn_blocking(move || find_newer_than(&restore.source, &own));
-        comparison.await.map_err(ArchiveError::new)?
+    // On a new host, DNS or the credentials may need a moment.
+    let mut reason = format!("it has not answered within {LIST_TIMEOUT:?}");
+    let attempts = async {
+        loop {
+            match search(config, own).await {
+                Ok(advice) => return advice,
+                Err(error) => reason = error.to_string(),
+            }
+            sleep(RETRY_INTERVAL).await;
+        }
     };
+    if let Ok(advice) = timeout(LIST_TIMEOUT, attempts).await {
+        return advice;
+    }
 
-    let reason = match timeout(LIST_TIMEOUT, search).await {
-        Ok(Ok(advice)) => return advice,
-        Ok(Err(error)) => error.to_string(),
-        Err(_) => format!("it has not answered within {LIST_TIMEOUT:?}"),
-    };
-
-    // The folder of a first archive usually does not exist yet. The uploads report a real fault.
-    tracing::info!(reason, "starting without knowing whether --backup-url already has an archive");
+    tracing::warn!(reason, "starting without knowing whether --backup-url has a newer archive");
     None
+}
+
+async fn search(
+    config: &ServerConfig,
+    own: &ArchiveConfig,
+) -> Result<Option<String>, ArchiveError> {
+    if own.location.is_missing().await {
+        return Ok(None);
+    }
+    let Some(restore) = config.initial_restore.clone() else { return find_any(own).await };
+
+    let own = own.clone();
+    let comparison = spawn_blocking(move || find_newer_than(&restore.source, &own));
+    comparison.await.map_err(ArchiveError::new)?
 }
 
 async fn find_any(own: &ArchiveConfig) -> Result<Option<String>, ArchiveError> {

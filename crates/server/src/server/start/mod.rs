@@ -1,6 +1,6 @@
 //! The server's part of a start: etcd's directory layout, `--join`, the import and the backups.
 //!
-//! [`decide`] chooses each step, and [`Start`] performs those that the library has too.
+//! [`select_rule`] chooses each step, and [`Start`] performs those that the library has too.
 
 mod archive;
 mod initial_restore;
@@ -20,7 +20,7 @@ use quorate_node::start::{Ids, Progress, Start};
 use quorate_node::{NodeConfig, Platform, StartError, Storage};
 use quorate_replica::marker::RESTORED;
 use quorate_replica::start::{
-    Action, Delay, Directory, Force, Mode, Question, Refusal, Restore, Rule, Settings, decide,
+    Action, Delay, Directory, Force, Mode, Question, Refusal, Restore, Rule, Settings, select_rule,
     unused_restore,
 };
 use tokio::task::spawn_blocking;
@@ -52,8 +52,8 @@ pub(super) struct Prepared {
     pub(super) node: NodeConfig,
     pub(super) first_start: Option<FirstStart>,
     pub(super) provisional_restore: Option<ProvisionalRestore>,
-    /// True if the member begins without data.
-    pub(super) is_empty: bool,
+    /// The last rule that has applied.
+    pub(super) rule: Rule,
 }
 
 /// Follows the rules of a start until the member's log can be opened.
@@ -62,7 +62,9 @@ pub(super) async fn prepare(
     platform: Platform,
 ) -> Result<Prepared, ServerError> {
     let node = node_config(config, platform);
-    let start = Start::new(node, settings(config), Ids::Derived, config.name.clone());
+    let mut start = Start::new(node, settings(config), Ids::Derived, config.name.clone());
+    start.trusts_contacts = config.rejoin_urls.is_empty();
+
     let mut server = ServerStart {
         config,
         start,
@@ -73,8 +75,8 @@ pub(super) async fn prepare(
 
     loop {
         server.inspect()?;
-        match decide(&server.start.facts) {
-            Ok(rule) => match server.perform(rule.action).await? {
+        match select_rule(&server.start.facts) {
+            Ok(rule) => match server.execute(rule.action).await? {
                 Progress::Ready => return server.finish(rule),
                 Progress::Continue => {}
             },
@@ -231,7 +233,7 @@ impl ServerStart<'_> {
         }
     }
 
-    async fn perform(&mut self, action: Action) -> Result<Progress, ServerError> {
+    async fn execute(&mut self, action: Action) -> Result<Progress, ServerError> {
         match action {
             Action::Import => self.import().await?,
             Action::Restore => {
@@ -247,15 +249,15 @@ impl ServerStart<'_> {
             }
             Action::Refuse(refusal) => {
                 self.refuse(refusal)?;
-                self.start.perform(action).await?;
+                self.start.execute(action).await?;
             }
             Action::Wait(Delay::Removed | Delay::ClusterDown) => {
-                self.start.perform(action).await?;
+                self.start.execute(action).await?;
             }
             Action::Found | Action::Resume | Action::Join | Action::Rejoin => {
                 // No earlier step creates the directories, because scripts take them for data.
                 self.data_dir().create().map_err(|error| self.unusable(error))?;
-                return Ok(self.start.perform(action).await?);
+                return Ok(self.start.execute(action).await?);
             }
         }
         Ok(Progress::Continue)
@@ -301,7 +303,6 @@ impl ServerStart<'_> {
         let is_provisional = is_resumed
             && matches!(directory, Directory::Data { restore: Restore::Provisional, .. });
 
-        tracing::info!(action = ?rule.action, rule = rule.number, "decided how to start");
         if self.config.initial_restore.is_some() && !is_provisional {
             tracing::info!("--initial-restore is ignored, because the cluster already exists");
         }
@@ -316,6 +317,6 @@ impl ServerStart<'_> {
 
         let node = self.start.config;
         let provisional_restore = may_be_obsolete.then(|| ProvisionalRestore::of(&node));
-        Ok(Prepared { node, first_start, provisional_restore, is_empty: !is_resumed })
+        Ok(Prepared { node, first_start, provisional_restore, rule })
     }
 }
