@@ -22,6 +22,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::{Result, ensure};
+use clap::builder::ArgPredicate;
 use clap::{Parser, Subcommand, value_parser};
 use tokio::task::LocalSet;
 
@@ -90,8 +91,9 @@ struct Options {
     #[arg(value_parser = value_parser!(u8).range(3..=7))]
     members: u8,
 
-    /// Requests per second, for all members together
-    #[arg(long, value_name = "N", default_value_t = 300)]
+    /// Requests per second, for all members together [default: 300; with --changes, 75]
+    #[arg(long, value_name = "N", default_value_t = 300, hide_default_value = true)]
+    #[arg(default_value_if("changes", ArgPredicate::IsPresent, "75"))]
     #[arg(value_parser = value_parser!(u32).range(30..))]
     rate: u32,
 

@@ -44,6 +44,10 @@ const UPGRADE_SETTINGS: [(&str, &str); 3] = [
     ("QUORATE_BCRYPT_COST", "4"),
 ];
 
+/// The setting that overrides [`SETTINGS`] if the members change. Each checkpoint adds files, and a
+/// download syncs each of them.
+const CHANGE_SETTING: (&str, &str) = ("QUORATE_SNAPSHOT_LOG_BYTES", "1048576");
+
 /// The warning about digests that differ. Without a majority for one of them, no member stops.
 const STATES_DIFFER: &str = "the members' states differ";
 
@@ -130,16 +134,22 @@ impl Cluster {
             member.wrapper = launch::wrapper();
             member.flags.clone_from(&plan.options.flags);
         }
-        let more = UPGRADE_SETTINGS.into_iter().filter(|_| plan.options.upgrade);
-        let directory = directory.into();
-        let settings = SETTINGS.into_iter().chain(more).collect();
+
+        let mut settings = SETTINGS.to_vec();
+        if plan.options.upgrade {
+            settings.extend(UPGRADE_SETTINGS);
+        }
+        if has_changes {
+            settings.push(CHANGE_SETTING);
+        }
+
         Ok(Self {
             members,
             voters: (0..count).collect(),
             leaving: None,
             network,
             volumes,
-            directory,
+            directory: directory.into(),
             settings,
             _proxies: proxies,
         })
