@@ -82,9 +82,13 @@ impl Search<'_> {
             return false;
         }
 
-        let dialer = &self.local.dialer;
-        let survey = timeout(dialer.timeouts.list(), members::survey(dialer, url));
-        let Ok(Ok(answer)) = survey.await else { return false };
+        // The task outlives the search, because the receiver logs an aborted handshake as an error.
+        let dialer = self.local.dialer.clone();
+        let url = url.to_owned();
+        let survey = tokio::spawn(async move {
+            timeout(dialer.timeouts.list(), members::survey(&dialer, &url)).await.ok()?.ok()
+        });
+        let Ok(Some(answer)) = survey.await else { return false };
 
         let list = members::MemberList { founded: answer.founded, members: answer.members };
         answer.member == self.peer.id && list.is_of_own_cluster(self.local)
