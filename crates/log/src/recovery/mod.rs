@@ -642,6 +642,12 @@ fn for_each_header<F: DiskFile>(
             break;
         }
 
+        // Each start scans the preallocated space, which has millions of candidates but no header.
+        if is_all_zeros(bytes) {
+            offset += wide(bytes.len() - RECORD_HEADER_BYTES + 1).next_multiple_of(ALIGNMENT);
+            continue;
+        }
+
         // Damage hides the boundaries of the records, so each aligned offset is a candidate. The
         // next read begins at the first candidate that does not fit into this one.
         for candidate in bytes.windows(RECORD_HEADER_BYTES).step_by(narrow(ALIGNMENT)) {
@@ -656,6 +662,12 @@ fn for_each_header<F: DiskFile>(
     }
 
     Ok(())
+}
+
+/// Compares whole slices, which is fast even in a build without optimisation.
+fn is_all_zeros(bytes: &[u8]) -> bool {
+    static ZEROS: [u8; 4096] = [0; 4096];
+    bytes.chunks(ZEROS.len()).all(|chunk| *chunk == ZEROS[..chunk.len()])
 }
 
 /// Decodes `bytes` if they are a valid record header for this offset of segment `number`.
