@@ -487,7 +487,10 @@ impl<M: Machine> Gated<M> {
         let admitted = match gate.admit(method, &metadata, &caller).await {
             Ok(admitted) => admitted,
             Err(status) => {
-                gate.rejections.log(Some(caller.address), &identity::reason_to_log(&status));
+                let is_known = |id| gate.states.members.lock().contains_key(&id);
+                let knows_addressee = identity::addressee(&metadata).is_some_and(is_known);
+                let reason = identity::reason_to_log(&status, knows_addressee);
+                gate.rejections.log(Some(caller.address), &reason);
                 return Ok(status.into_http());
             }
         };

@@ -100,6 +100,11 @@ fn required_number(metadata: &MetadataMap, key: &str) -> Result<u64, Status> {
     })
 }
 
+/// Returns the number of the member for which a call is meant.
+pub(super) fn addressee(metadata: &MetadataMap) -> Option<NodeId> {
+    number(metadata, TO).map(NodeId::new)
+}
+
 /// Returns the caller's history.
 pub(super) fn history(metadata: &MetadataMap) -> HistoryId {
     HistoryId::from_numbers(HISTORY.map(|key| number(metadata, key).unwrap_or_default()))
@@ -163,9 +168,12 @@ fn flagged(flag: &'static str, text: String) -> Status {
 
 /// Returns the reason for a rejection, for the receiver's log. The caller logs only the message,
 /// because [`ID_MISMATCH`] would make scripts delete the caller's data.
-pub(super) fn reason_to_log(status: &Status) -> String {
+///
+/// If the call was meant for a member that the receiver knows, one of the two has only moved, and
+/// the receiver's data must stay too.
+pub(super) fn reason_to_log(status: &Status, knows_addressee: bool) -> String {
     let text = status.message();
-    if status.metadata().contains_key(OTHER_MEMBER) {
+    if status.metadata().contains_key(OTHER_MEMBER) && !knows_addressee {
         format!("{ID_MISMATCH}: {text}")
     } else {
         text.to_owned()
@@ -480,9 +488,11 @@ mod tests {
     }
 
     #[test]
-    fn a_call_for_a_removed_member_does_not_make_scripts_delete_the_data() {
-        let is_mismatch = |to| reason_to_log(&call(0xc, 2, to).unwrap_err()).contains(ID_MISMATCH);
-        assert_eq!([3, 4].map(is_mismatch), [true, false]);
+    fn a_call_for_a_moved_or_removed_member_does_not_make_scripts_delete_the_data() {
+        let is_mismatch = |(to, is_known)| {
+            reason_to_log(&call(0xc, 2, to).unwrap_err(), is_known).contains(ID_MISMATCH)
+        };
+        assert_eq!([(3, false), (3, true), (4, false)].map(is_mismatch), [true, false, false]);
     }
 
     #[test]
