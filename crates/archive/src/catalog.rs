@@ -23,7 +23,7 @@ pub async fn archive_names(target: &impl Target) -> Result<Vec<String>, Error> {
 ///
 /// # Errors
 /// Fails if the archive cannot be listed.
-pub async fn last_revision(
+pub(crate) async fn last_revision(
     target: &impl Target,
     key: &dyn Key,
     archive: String,

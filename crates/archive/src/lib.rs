@@ -21,10 +21,10 @@ mod restore;
 mod target;
 mod upload;
 
-pub use catalog::{archive_names, last_revision};
+pub use catalog::archive_names;
 pub use health::{Observations, Problem, probe};
 pub use objects::names::is_archive_name;
-pub use restore::{Executor, Moment, Point, Reader, Restored, Source, Verified, format_time};
+pub use restore::{End, Executor, Moment, Point, Reader, Restored, Source, Verified, format_time};
 pub use target::{Entry, Error, Key, LISTING_MAX, Target};
 pub use upload::lead;
 pub use upload::member::{Limits, Member, Notice, Progress, Settings, Task, View};

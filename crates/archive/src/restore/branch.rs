@@ -13,11 +13,12 @@ use quorate_state::Lineage;
 
 use super::download::DOWNLOADS_MAX;
 use super::replay::Goal;
-use super::{Executor, Point, Reader, Source};
+use super::{End, Executor, Point, Reader, Source};
+use crate::catalog::last_revision;
 use crate::objects::content::{Checkpoint, Summary};
 use crate::objects::names::{Folder, LogObject, key_of};
 use crate::objects::{Archive, Listing};
-use crate::{Error, Target, archive_names, last_revision};
+use crate::{Error, Target, archive_names};
 
 /// The maximum number of log objects in an archive. A busy cluster uploads that many in a year.
 const LOG_OBJECTS_MAX: usize = 32 << 20;
@@ -214,6 +215,19 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
         // Each restored cluster restarts its indexes, so the time decides first.
         branches.sort_by_key(|branch| (branch.end.time, branch.end.revision, branch.end.index));
         Ok(Found { branches, notes })
+    }
+
+    /// Returns the end of the archive in `source` that was written last.
+    ///
+    /// # Errors
+    /// Fails if the target fails, or has no archive that this reader can restore.
+    pub fn end(&self, source: &Source) -> Result<End, Error> {
+        let Found { branches, notes } = self.find(source)?;
+        let newest = branches.last().expect("a search finds a branch, or fails");
+
+        let Summary { index, revision, time, .. } = newest.end;
+        let point = Point { index, revision, time };
+        Ok(End { url: newest.url.clone(), point, notes })
     }
 
     /// Returns the highest revision in the names of all archives that have this reader's key.

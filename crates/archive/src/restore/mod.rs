@@ -55,6 +55,17 @@ impl fmt::Display for Point {
     }
 }
 
+/// The result of [`Reader::end`].
+#[derive(Clone, Debug)]
+pub struct End {
+    /// The URL with which a user selects that archive.
+    pub url: String,
+    /// Its last point.
+    pub point: Point,
+    /// The notes about archives that the reader could not compare.
+    pub notes: Vec<String>,
+}
+
 /// The result of [`Reader::restore`].
 #[derive(Debug)]
 pub struct Restored {

@@ -15,10 +15,8 @@ use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
-use quorate_archive::{
-    Entry, Error, Executor, Reader, Source, Target, archive_names, is_archive_name, last_revision,
-};
-pub use quorate_archive::{Moment, Point, Verified, format_time};
+pub use quorate_archive::{End, Moment, Point, Verified, format_time};
+use quorate_archive::{Entry, Error, Executor, Reader, Source, Target, is_archive_name};
 use tokio::runtime::{Builder, Runtime};
 
 use self::directory::Directory;
@@ -257,36 +255,12 @@ pub fn is_archive(location: &str) -> bool {
     location.contains("://") || Path::new(location).is_dir() || is_branch
 }
 
-/// An archive that a listing shows.
-#[derive(Clone, Debug)]
-pub struct ListedArchive {
-    /// The name of its folder, which a copy at another URL has too.
-    pub name: String,
-    /// See [`last_revision`].
-    pub revision: Option<i64>,
-}
-
-/// Lists the archives that `url` names. The function blocks, like [`restore`].
+/// Returns the end of the archive at `url` that was written last. It blocks, like [`restore`].
 ///
 /// # Errors
-/// Fails if the target cannot be listed.
-pub fn list(url: &str, key: &Key) -> Result<Vec<ListedArchive>, ArchiveError> {
-    let SplitUrl { parent, source } = split_source(url);
-    let location = Location::parse(parent)?;
-    let runtime = Builder::new_current_thread().enable_all().build().map_err(Error::new)?;
-
-    let names = match source.archive {
-        Some(name) => vec![name],
-        None => runtime.block_on(archive_names(&location))?,
-    };
-
-    let mut archives = Vec::new();
-    for name in names {
-        // One unreadable archive must not hide the others.
-        let revision = runtime.block_on(last_revision(&location, key, name.clone()));
-        archives.push(ListedArchive { name, revision: revision.unwrap_or_default() });
-    }
-    Ok(archives)
+/// Fails if no archive there can be read.
+pub fn end(url: &str, key: &Key) -> Result<End, ArchiveError> {
+    read(url, key, &Scratch::default(), &|_, _| {}, |reader, source| reader.end(source))
 }
 
 /// The parts of a URL that may end with the names of an archive and of a branch.

@@ -76,7 +76,8 @@ pub(super) fn check_first_start(
         let cause = format!(
             "--force-new-cluster needs the data of a surviving member, but {data_dir} has no data"
         );
-        let remedy = "check --data-dir, or restore a backup ('quorate snapshot restore')";
+        let remedy = "check --data-dir. If the cluster still runs, remove this flag; otherwise \
+                      restore a backup ('quorate snapshot restore')";
         return Err(Problem::new("force-new-cluster", cause, remedy));
     }
 

@@ -87,6 +87,7 @@ pub(crate) async fn of_library(
         mode: if config.contacts.is_empty() { Mode::New } else { Mode::Existing },
         force: Force::new(config.force_new_cluster, config.accept_data_loss),
         is_listed: true,
+        has_peers: !config.peers.is_empty(),
         restores: false,
         waits_if_removed: false,
         checks_archive: false,

@@ -15,7 +15,7 @@ use futures_util::future::{select_all, try_join_all};
 use quorate_backup::initial_cluster::Cluster;
 use quorate_config::{BindError, CompactionMode, Plan, Retention, Settings, address_of, duration};
 use quorate_node::Halted;
-use quorate_server::{DevUrls, Host, Server, ServerConfig};
+use quorate_server::{DevUrls, FirstStartError, Host, Server, ServerConfig, ServerError};
 use quorate_tls::pki::{Directory, LIFETIME, ROOT};
 use tokio::sync::mpsc::Receiver;
 
@@ -293,6 +293,14 @@ impl Dev {
         let start = async |config: ServerConfig| {
             let directory = config.data_dir.display().to_string();
             let started = Server::start(config, host.clone()).await;
+
+            // The server's advice names a flag that only `serve` has.
+            ensure!(
+                !matches!(started, Err(ServerError::FirstStart(FirstStartError::Archive(_)))),
+                "{directory} has no data, but --backup-url already has an archive. To restore it, \
+                 pass that URL to 'quorate serve --initial-restore'. For an empty cluster, choose \
+                 another --backup-url, or add --backup-new-archive"
+            );
             started.with_context(|| format!("cannot start the member in {directory}"))
         };
 

@@ -101,6 +101,8 @@ pub struct Settings {
     pub force: Force,
     /// True if the initial members include this one.
     pub is_listed: bool,
+    /// True if the initial members include another one.
+    pub has_peers: bool,
     /// True with `--initial-restore`.
     pub restores: bool,
     /// True with `--wait-if-removed`.

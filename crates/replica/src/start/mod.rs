@@ -198,6 +198,12 @@ fn as_founder(facts: &Facts, has_remains: bool) -> Result<Rule, Question> {
         };
     }
 
+    // Once it is restored, a sole founder would ignore the members that were added after it.
+    let needs_no_vote = settings.restores && !settings.has_peers;
+    if needs_no_vote && answers.founders.ok_or(Question::Founders)? == Founders::HaveData {
+        return rule(19, Action::Rejoin);
+    }
+
     if settings.restores { rule(22, Action::Restore) } else { rule(23, Action::Found) }
 }
 

@@ -46,6 +46,7 @@ fn any_world(choices: &mut Choices) -> Facts {
         mode: pick(choices, [Mode::New, Mode::Existing, Mode::Join]),
         force: pick(choices, [Force::No, Force::Checked, Force::Unchecked]),
         is_listed: flag(choices),
+        has_peers: flag(choices),
         restores: flag(choices),
         waits_if_removed: flag(choices),
         checks_archive: flag(choices),
@@ -135,6 +136,8 @@ fn no_cluster_begins_beside_evidence_of_the_real_one() {
             assert!(!has_evidence && !has_remains && !settings.restores, "{world:?}");
         } else if rule.action == Action::Restore {
             assert!(!has_evidence && is_listed(&answers) == Ok(false), "{world:?}");
+            let is_called = answers.founders == Some(Founders::HaveData);
+            assert!(settings.has_peers || !is_called, "{world:?}");
         }
     });
 }

@@ -259,7 +259,7 @@ impl Server {
         let mut tasks = JoinSet::new();
         let member =
             assemble::start_member(&mut config, node, &host, audit_log, &mut tasks).await?;
-        tracing::info!(action = ?rule.action, rule = rule.number, "opened the data directory");
+        start::log_outcome(&config, rule, &member).await;
 
         let stop_step_timeout = config.timing.election_timeout_max;
         let mut server =

@@ -403,7 +403,7 @@ fn a_member_without_its_disk_serves_nothing_older_than_its_own_archive() {
 }
 
 #[test]
-fn a_sole_founder_beside_its_archive_rejoins_the_members_that_were_added_later() {
+fn a_sole_founder_with_a_backup_rejoins_the_members_that_were_added_later() {
     let mut cluster = Cluster::start(1);
     let founder = &mut cluster.members[0];
     call(founder, "put key value");
@@ -414,8 +414,18 @@ fn a_sole_founder_beside_its_archive_rejoins_the_members_that_were_added_later()
     let target = founder.data_dir.with_file_name("target");
     fs::create_dir_all(target.join("00000000000000aa-plain")).unwrap();
     founder.kill();
-    fs::remove_dir_all(&founder.data_dir).unwrap();
 
-    let _process = start_ready(founder.command().arg("--backup-url").arg(target));
-    assert_eq!(call(founder, "get key"), "key\nvalue\n");
+    for flag in ["--backup-url", "--initial-restore"] {
+        fs::remove_dir_all(&founder.data_dir).unwrap();
+        let _process = start_ready(founder.command().arg(flag).arg(&target));
+        assert_eq!(call(founder, "get key"), "key\nvalue\n");
+    }
+}
+
+#[test]
+fn a_member_that_has_founded_its_own_cluster_warns_that_it_ignores_join() {
+    let mut cluster = Cluster::start(1);
+    let member = &mut cluster.members[0];
+    member.kill();
+    start_ready(&mut joining(member, "http://127.0.0.1:1")).stderr.wait_for("--join is ignored");
 }

@@ -289,7 +289,9 @@ impl Newcomer<'_> {
             if name == self.name && !self.has_url_of(member) {
                 return Err(format!(
                     "the cluster has a member {name} at {urls}; use another --name, or first run \
-                     'quorate member remove {id:x}'"
+                     'quorate member remove {id:x}'. If that member has moved here, run 'quorate \
+                     member update {id:x} --peer-urls {}' instead",
+                    self.peer_urls.join(",")
                 ));
             }
         }

@@ -17,7 +17,7 @@ use quorate_log::MemDisk;
 use quorate_net::{Address, Connector};
 use quorate_node::Halted;
 use quorate_node::testing::{MemoryHost, Network};
-use quorate_server::{Host, InitialRestore, Memory, Server, ServerConfig, ServerError, Volume};
+use quorate_server::{Host, Memory, Server, ServerConfig, ServerError, Volume};
 use tokio::net::UnixStream;
 use tokio::time::timeout;
 use tonic::transport::Channel;
@@ -41,8 +41,8 @@ pub(crate) struct Member {
     pub(crate) data_dir: PathBuf,
     /// The disk and the peer network.
     pub(crate) platform: MemoryHost,
-    /// The value of `--initial-restore`.
-    pub(crate) initial_restore: Option<String>,
+    /// The change of the configuration for settings whose flags need the program or real files.
+    pub(crate) configure: fn(&mut ServerConfig),
     host: Option<Host>,
     server: Option<Server>,
 }
@@ -76,7 +76,7 @@ impl Member {
             socket,
             data_dir,
             platform: MemoryHost { network: network.clone(), root: network.disk_of(founder.id) },
-            initial_restore: None,
+            configure: |_| {},
             host: None,
             server: None,
         }
@@ -162,9 +162,9 @@ impl Member {
         plan.peer_urls.clear();
         plan.bind().unwrap();
 
-        let restore = |source| InitialRestore { source, at: None, key_file: None };
-        let initial_restore = self.initial_restore.clone().map(restore);
-        ServerConfig { initial_restore, ..plan.load().unwrap() }
+        let mut config = plan.load().unwrap();
+        (self.configure)(&mut config);
+        config
     }
 
     /// Waits until the member has caught up and serves.

@@ -15,6 +15,7 @@ use quorate_cluster::process::WAIT_MAX;
 use quorate_cluster::{print_line, wait_for};
 use quorate_log::{Choices, MemDisk};
 use quorate_node::{Halted, Platform};
+use quorate_server::{InitialRestore, ServerConfig};
 use tokio::time::timeout;
 
 use super::lose_disk;
@@ -29,10 +30,12 @@ const STOPS: [Stop; 3] = [Stop::Kill, Stop::PowerLoss, Stop::TornWrites];
 /// The keys of each cluster that has data. Their values are large enough for a value file.
 const KEYS: u64 = 3;
 
+const BACKUP_FILE: &str = "backup";
+
 /// The peer URL of the first member, which is the one that is stopped.
 const URL: &str = "http://127.0.0.1:1";
 
-/// The log that `etcdutl snapshot restore` writes for that member, without most of its zeros.
+/// The log that `etcdutl snapshot restore` writes for that member, up to its hard state.
 const ETCD_LOG: &[u8] = include_bytes!("restored.wal");
 
 #[derive(Clone, Copy, Debug)]
@@ -120,8 +123,7 @@ async fn restoring_at_the_first_start() {
     let mut cluster = lost_with_backup(2, SnapshotFormat::Native).await;
     restore(&cluster.members[1]).unwrap();
 
-    let member = &mut cluster.members[0];
-    member.initial_restore = Some(backup_path(member).display().to_string());
+    cluster.members[0].configure = set_initial_restore;
     sweep(cluster, Command::Start).await;
 }
 
@@ -132,7 +134,7 @@ async fn discarding_an_obsolete_restore() {
 
     let member = &mut cluster.members[0];
     lose_disk(member).await;
-    member.initial_restore = Some(backup_path(member).display().to_string());
+    member.configure = set_initial_restore;
     member.start().await;
     sweep(cluster, Command::Start).await;
 }
@@ -159,7 +161,8 @@ async fn forcing_a_new_cluster() {
     let mut cluster = filled(2).await;
     halt_all(&mut cluster).await;
     cluster.members.truncate(1);
-    sweep(cluster.with_flags(&["--force-new-cluster"]), Command::Start).await;
+    cluster.members[0].configure = |config| config.force_new_cluster = true;
+    sweep(cluster, Command::Start).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -232,7 +235,12 @@ async fn remove_and_add(cluster: &mut Cluster) {
 }
 
 fn backup_path(member: &Member) -> PathBuf {
-    member.data_dir.with_file_name("backup")
+    member.data_dir.with_file_name(BACKUP_FILE)
+}
+
+fn set_initial_restore(config: &mut ServerConfig) {
+    let source = config.data_dir.with_file_name(BACKUP_FILE).display().to_string();
+    config.initial_restore = Some(InitialRestore { source, at: None, key_file: None });
 }
 
 fn restore(member: &Member) -> Result<(), String> {

@@ -31,6 +31,7 @@ pub(super) use self::initial_restore::ProvisionalRestore;
 use super::first_start::{FirstStart, FirstStartError, check_members};
 use super::node::node_config;
 use super::{ServerConfig, ServerError};
+use crate::member::LocalMember;
 
 /// The pause before a removed member lists the members again. Each list may cost a login.
 const LIST_INTERVAL: Duration = Duration::from_secs(60);
@@ -85,6 +86,32 @@ pub(super) async fn prepare(
     }
 }
 
+/// Logs how a member has started, and warns if its `--join` has had no effect.
+pub(super) async fn log_outcome(config: &ServerConfig, rule: Rule, member: &LocalMember) {
+    let outcome = if rule.action == Action::Resume {
+        "resuming with the identity and the members in the data directory"
+    } else if rule.action == Action::Found {
+        "the data directory is empty; starting as a founder"
+    } else {
+        "the data directory is empty; joining the existing cluster"
+    };
+    tracing::info!("{outcome} (rule {} in docs/reference/start.md)", rule.number);
+
+    // An operator who has forgotten the flag at the first start has founded a separate cluster.
+    if rule.action != Action::Resume || config.join_client.is_none() || config.force_new_cluster {
+        return;
+    }
+    if let Ok([only]) = member.node.members().await.as_deref()
+        && only.id == member.identity.id
+    {
+        let data_dir = config.data_dir.display();
+        tracing::warn!(
+            "--join is ignored, because {data_dir} has a cluster whose only member is this one; \
+             to join another cluster, stop this member and move that directory away"
+        );
+    }
+}
+
 /// Fails if the settings conflict with those of the restore that has written the data directory.
 pub(super) fn check_restore(config: &ServerConfig) -> Result<(), ServerError> {
     let data_dir = DataDir { platform: &Platform::Real, path: &config.data_dir };
@@ -107,6 +134,7 @@ fn settings(config: &ServerConfig) -> Settings {
         mode,
         force: Force::new(config.force_new_cluster, config.accept_data_loss),
         is_listed: config.cluster.member(&config.name).is_some(),
+        has_peers: config.cluster.members.iter().any(|member| member.name != config.name),
         restores: config.initial_restore.is_some(),
         waits_if_removed: config.waits_if_removed,
         checks_archive: matches!(config.backup, BackupConfig::On(_)) && !config.begins_new_archive,
