@@ -181,6 +181,11 @@ impl Start {
             Contents::Blank(_) if markers.is_removed => Begun::Removed,
             Contents::Empty | Contents::Blank(_) if !contacts.is_empty() => Begun::Joining,
             Contents::Blank(stored) if self.is_founder(stored) => Begun::Founding,
+            // Another founder of this cluster may have stored its vote here.
+            Contents::Blank(stored) if self.is_other_founder(stored) => {
+                self.obstacle = Some(self.other_owner(disk, stored));
+                return Ok(Directory::Foreign);
+            }
             Contents::Empty | Contents::Blank(_) => Begun::Nothing,
         };
         Ok(Directory::Empty { begun, has_remains: is_restoring(disk)? })
@@ -204,6 +209,19 @@ impl Start {
             && stored.member == self.config.member.value()
     }
 
+    /// Returns whether the settings yield the ids of `stored` for another founder than this one.
+    fn is_other_founder(&self, stored: Identity) -> bool {
+        self.facts.settings.is_listed
+            && stored.cluster == self.config.cluster
+            && self.config.peers.iter().any(|peer| peer.id.value() == stored.member)
+    }
+
+    fn other_owner(&self, disk: &Storage, found: Identity) -> StartError {
+        let file = disk.path_of(IDENTITY_FILE);
+        let expected = Identity { member: self.config.member.value(), ..found };
+        OpenError::from(quorate_log::OpenError::Foreign { file, found, expected }).into()
+    }
+
     /// Fails if the settings prove that the directory belongs to another member or cluster.
     fn check_owner(
         &self,
@@ -211,23 +229,15 @@ impl Start {
         stored: Identity,
         first_start: Option<FirstStart>,
     ) -> Result<(), StartError> {
-        let NodeConfig { cluster, member, peers, .. } = &self.config;
         let has_own_name = first_start.as_ref().is_some_and(|first| first.name == self.name);
 
         let is_other_member = match self.ids {
-            Ids::Assigned => stored.member != member.value(),
+            Ids::Assigned => stored.member != self.config.member.value(),
             // Two founders that have swapped their URLs also derive each other's ids.
-            Ids::Derived if has_own_name || !self.facts.settings.is_listed => false,
-            Ids::Derived => {
-                stored.cluster == *cluster
-                    && peers.iter().any(|peer| peer.id.value() == stored.member)
-            }
+            Ids::Derived => !has_own_name && self.is_other_founder(stored),
         };
         if is_other_member {
-            let file = disk.path_of(IDENTITY_FILE);
-            let expected = Identity { member: member.value(), ..stored };
-            let error = quorate_log::OpenError::Foreign { file, found: stored, expected };
-            return Err(OpenError::from(error).into());
+            return Err(self.other_owner(disk, stored));
         }
 
         // A member that joins need not know the name of its cluster.

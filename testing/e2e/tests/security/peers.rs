@@ -172,7 +172,7 @@ async fn every_method_checks_the_cluster_the_member_and_its_certificate() {
         // A joining member knows neither its id nor that of the cluster. A survivor also asks
         // members that its log does not list.
         if path != LIST && !path.ends_with("/Survey") {
-            Claim { cluster: 9, ..claim }.expect(&own, path, "cluster id 9").await;
+            Claim { cluster: 9, ..claim }.expect(&own, path, "found a second cluster").await;
             Claim { to: 9, ..claim }.expect(&own, path, "not member 9").await;
             Claim { from: 9, ..claim }.expect(&non_member, path, "9 is not a member").await;
             claim.expect(&other, path, "belongs to member n3, not to member n2").await;

@@ -227,6 +227,10 @@ impl ServerStart<'_> {
                 self.archive_advice = advice.unwrap_or_default();
             }
             Question::Cluster => {
+                // Bitnami's scripts empty a directory without `member/snap` while its member joins.
+                if self.start.facts.settings.mode != Mode::New {
+                    self.data_dir().create().map_err(|error| self.unusable(error))?;
+                }
                 self.maybe_refresh_contacts().await;
                 self.start.ask(question).await?;
             }
@@ -283,7 +287,7 @@ impl ServerStart<'_> {
                 self.start.execute(action).await?;
             }
             Action::Found | Action::Resume | Action::Join | Action::Rejoin => {
-                // No earlier step creates the directories, because scripts take them for data.
+                // A refused founder creates no directories, because scripts take them for data.
                 self.data_dir().create().map_err(|error| self.unusable(error))?;
                 return Ok(self.start.execute(action).await?);
             }

@@ -144,13 +144,15 @@ fn a_directory_that_was_restored_for_another_member_is_refused() {
 }
 
 #[test]
-fn a_second_restore_says_what_to_move_away() {
+fn a_different_second_restore_says_what_to_move_away() {
     let backup = Backup::new();
     let cluster = Cluster::new(1);
     let member = &cluster.members[0];
     backup.restore_default(member);
     let data_dir = member.data_dir.to_str().unwrap();
-    let again = || run(&["snapshot", "restore", &backup.path(), "--data-dir", data_dir]).stderr;
+    let token = "--initial-cluster-token=other";
+    let again =
+        || run(&["snapshot", "restore", &backup.path(), "--data-dir", data_dir, token]).stderr;
     assert!(again().contains(&format!("move {} away", member.files().display())), "{}", again());
     fs::rename(member.files(), member.data_dir.join("old")).unwrap();
     backup.restore_default(member);

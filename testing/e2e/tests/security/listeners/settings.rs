@@ -157,7 +157,7 @@ fn a_restore_with_http_urls_and_a_start_with_https_cause_a_warning() {
         assert_eq!(outcome.code, Some(0), "{outcome:?}");
     }
     member.start();
-    member.process().stderr.wait_for("restore again with the new URLs");
+    member.process().stderr.wait_for("peer URLs differ from those in its member list");
 }
 
 #[test]
