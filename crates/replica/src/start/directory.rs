@@ -161,11 +161,10 @@ pub fn check_markers<D: Disk>(disk: &D, has_force_flag: bool) -> Result<(), Open
     }
 
     let text = marker::read(disk, SUPERSEDED).map_err(marker::failed(disk, SUPERSEDED))?;
-    let reason = match text.as_deref().and_then(|text| text.strip_suffix('\n')) {
-        Some(reason) => reason,
-        // A crash has interrupted the write.
-        None => "keep a copy of the data directory, and start with an empty one",
-    };
+
+    // A crash may have interrupted the write.
+    let complete = text.as_deref().and_then(|text| text.strip_suffix('\n'));
+    let reason = complete.unwrap_or("keep a copy of the directory, and start with an empty one");
     Err(OpenError::Superseded { path: disk.path_of(SUPERSEDED), reason: reason.to_owned() })
 }
 
