@@ -1,5 +1,5 @@
-//! The varint encoding, the hashes, the [`ReplyMode`] and the [`ValueFile`] that quorate's state
-//! machines share.
+//! The varint encoding, the hashes, the [`Frame`], the [`ReplyMode`] and the [`ValueFile`] that
+//! quorate's state machines share.
 //!
 //! Logs and snapshots store the results of these functions, so the results must never change.
 //!
@@ -9,8 +9,12 @@
 //!
 //! The hashes detect accidental differences between members. They are not cryptographic.
 
+mod frame;
+mod page;
 mod value_file;
 
+pub use frame::{Frame, FrameReader, FrameWriter};
+pub use page::{PAGE_BYTES, Page, Pages};
 pub use value_file::{NewValueFile, NewValueFiles, ValueFile, ValueFileBody};
 
 /// The maximum length of a varint.

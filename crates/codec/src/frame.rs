@@ -1,0 +1,264 @@
+//! Frames, which a reader can find and verify after any damage (`docs/internals/snapshots.md`).
+//!
+//! A frame has one [`Page`] of a *section*. Its header names its own offset in the stream. A frame
+//! inside a user's value, such as a stored backup, is therefore never mistaken for a real one.
+//!
+//! **Invariant.** No input causes a panic, or an allocation that is unrelated to its own size.
+
+use std::io::{self, BufReader, Read, Write};
+
+use bytes::{Buf, BufMut};
+
+use crate::{PAGE_BYTES, Page};
+
+const MAGIC: [u8; 4] = *b"qFr\xc1";
+
+const HEADER_BYTES: usize = 38;
+
+/// A verified frame.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Frame {
+    /// The kind of its section, with at most 255 bytes.
+    pub label: Vec<u8>,
+    /// The length of the data in the earlier frames of its section.
+    pub start: u64,
+    /// True if it ends its section.
+    pub is_last: bool,
+    /// The content.
+    pub page: Page,
+}
+
+/// The writer of a stream of frames.
+#[derive(Debug)]
+pub struct FrameWriter<W> {
+    out: W,
+    offset: u64,
+    /// The length of the data that the current section has so far.
+    section_bytes: u64,
+}
+
+impl<W: Write> FrameWriter<W> {
+    /// Begins a stream.
+    pub fn new(out: W) -> Self {
+        Self { out, offset: 0, section_bytes: 0 }
+    }
+
+    /// Writes one frame. The arguments are the fields of a [`Frame`].
+    ///
+    /// # Errors
+    /// Fails if the output fails, or if a part of the page has 4 GiB.
+    pub fn write(&mut self, label: &[u8], page: &Page, is_last: bool) -> io::Result<()> {
+        let header = Header {
+            start: self.section_bytes,
+            is_last,
+            label_bytes: label.len().try_into().map_err(io::Error::other)?,
+            context_bytes: page.context.len().try_into().map_err(io::Error::other)?,
+            data_bytes: page.data.len().try_into().map_err(io::Error::other)?,
+            checksum: checksum(label, page),
+        };
+
+        for part in [&header.encode(self.offset)[..], label, &page.context, &page.data] {
+            self.out.write_all(part)?;
+            self.offset += part.len() as u64;
+        }
+
+        self.section_bytes = if is_last { 0 } else { header.start + page.data.len() as u64 };
+        Ok(())
+    }
+
+    /// Returns the output.
+    pub fn get_mut(&mut self) -> &mut W {
+        &mut self.out
+    }
+
+    /// Returns the output, without flushing it.
+    pub fn into_inner(self) -> W {
+        self.out
+    }
+}
+
+/// The reader of a stream of frames.
+#[derive(Debug)]
+pub struct FrameReader<R> {
+    from: BufReader<R>,
+    /// The number of bytes that were consumed.
+    offset: u64,
+    has_skipped: bool,
+}
+
+impl<R: Read> FrameReader<R> {
+    /// Begins to read a stream.
+    pub fn new(from: R) -> Self {
+        Self { from: BufReader::new(from), offset: 0, has_skipped: false }
+    }
+
+    /// Returns the next frame, or `None` at the end of the stream.
+    ///
+    /// # Errors
+    /// Fails if the input fails, or if the frame is damaged or incomplete.
+    pub fn next_frame(&mut self) -> io::Result<Option<Frame>> {
+        let offset = self.offset;
+        let bytes = self.take(HEADER_BYTES)?;
+        if bytes.is_empty() {
+            return Ok(None);
+        }
+
+        let damaged = || {
+            let text = format!("the frame at offset {offset} is damaged or incomplete");
+            io::Error::new(io::ErrorKind::InvalidData, text)
+        };
+        let header = Header::decode(&bytes, offset).ok_or_else(damaged)?;
+        self.read_content(&header)?.map(Some).ok_or_else(damaged)
+    }
+
+    /// Works like [`Self::next_frame`], but skips damage. The input must replace the bytes that it
+    /// has lost, so that the later ones keep their offsets.
+    ///
+    /// # Errors
+    /// Fails if the input fails.
+    pub fn next_intact(&mut self) -> io::Result<Option<Frame>> {
+        while let Some(header) = self.find_header()? {
+            if let Some(frame) = self.read_content(&header)? {
+                return Ok(Some(frame));
+            }
+            self.has_skipped = true;
+        }
+        Ok(None)
+    }
+
+    /// Returns whether any damage precedes the last frame that was returned.
+    pub fn has_skipped(&self) -> bool {
+        self.has_skipped
+    }
+
+    /// Consumes the input up to the end of the next valid header.
+    fn find_header(&mut self) -> io::Result<Option<Header>> {
+        let mut window = self.take(HEADER_BYTES)?;
+
+        while window.len() == HEADER_BYTES {
+            if let Some(header) = Header::decode(&window, self.offset - HEADER_BYTES as u64) {
+                return Ok(Some(header));
+            }
+            self.has_skipped = true;
+
+            let candidate = (1..HEADER_BYTES).find(|at| window[*at] == MAGIC[0]);
+            let skipped = candidate.unwrap_or(HEADER_BYTES);
+            window.drain(..skipped);
+            window.extend(self.take(skipped)?);
+        }
+        Ok(None)
+    }
+
+    /// Consumes the rest of a frame. Returns `None` if it is damaged or incomplete.
+    fn read_content(&mut self, header: &Header) -> io::Result<Option<Frame>> {
+        let label = self.take(header.label_bytes.into())?;
+        let context = self.take(header.context_bytes as usize)?;
+        let data = self.take(header.data_bytes as usize)?;
+
+        let page = Page { context, data };
+        let is_intact = checksum(&label, &page) == header.checksum;
+        Ok(is_intact.then_some(Frame { label, start: header.start, is_last: header.is_last, page }))
+    }
+
+    /// Consumes `count` bytes, or fewer at the end of the input.
+    fn take(&mut self, count: usize) -> io::Result<Vec<u8>> {
+        let mut bytes = Vec::with_capacity(count.min(8 * PAGE_BYTES));
+        self.from.by_ref().take(count as u64).read_to_end(&mut bytes)?;
+        self.offset += bytes.len() as u64;
+        Ok(bytes)
+    }
+}
+
+struct Header {
+    start: u64,
+    is_last: bool,
+    label_bytes: u8,
+    context_bytes: u32,
+    data_bytes: u32,
+    /// The checksum of the label and the page.
+    checksum: u32,
+}
+
+impl Header {
+    fn encode(&self, offset: u64) -> Vec<u8> {
+        let mut bytes = Vec::with_capacity(HEADER_BYTES);
+        bytes.put_slice(&MAGIC);
+        bytes.put_u64_le(offset);
+        bytes.put_u64_le(self.start);
+        bytes.put_u8(self.is_last.into());
+        bytes.put_u8(self.label_bytes);
+        bytes.put_u32_le(self.context_bytes);
+        bytes.put_u32_le(self.data_bytes);
+        bytes.put_u32_le(self.checksum);
+
+        bytes.put_u32_le(crc32c::crc32c(&bytes));
+        bytes
+    }
+
+    /// Returns the header in `bytes`, if it is intact and was written at `offset`.
+    fn decode(bytes: &[u8], offset: u64) -> Option<Self> {
+        let mut fields = bytes.strip_prefix(&MAGIC)?;
+        if bytes.len() != HEADER_BYTES || fields.get_u64_le() != offset {
+            return None;
+        }
+
+        let header = Self {
+            start: fields.get_u64_le(),
+            is_last: fields.get_u8() != 0,
+            label_bytes: fields.get_u8(),
+            context_bytes: fields.get_u32_le(),
+            data_bytes: fields.get_u32_le(),
+            checksum: fields.get_u32_le(),
+        };
+
+        // A reader fills the gap before `start` with zeros, so the stream must bound that number.
+        (header.start <= offset && header.encode(offset) == bytes).then_some(header)
+    }
+}
+
+fn checksum(label: &[u8], page: &Page) -> u32 {
+    [label, &page.context, &page.data].into_iter().fold(0, crc32c::crc32c_append)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn stream(data: &[u8], frames: u8) -> Vec<u8> {
+        let mut writer = FrameWriter::new(Vec::new());
+        for number in 0..frames {
+            let page = Page { context: vec![number], data: data.to_vec() };
+            writer.write(b"label", &page, number + 1 == frames).unwrap();
+        }
+        writer.into_inner()
+    }
+
+    /// Returns the numbers of the intact frames.
+    fn intact(bytes: &[u8]) -> Vec<usize> {
+        let mut reader = FrameReader::new(bytes);
+        let frames = std::iter::from_fn(|| reader.next_intact().unwrap());
+        frames.map(|frame| frame.page.context[0].into()).collect()
+    }
+
+    fn is_valid(bytes: &[u8]) -> bool {
+        let mut reader = FrameReader::new(bytes);
+        std::iter::from_fn(|| reader.next_frame().transpose()).all(|frame| frame.is_ok())
+    }
+
+    #[test]
+    fn damage_costs_only_its_frame_even_if_the_data_has_frames() {
+        let bytes = stream(&stream(b"inner", 2), 3);
+        let frame_bytes = bytes.len() / 3;
+
+        for at in 0..bytes.len() {
+            let mut flipped = bytes.clone();
+            flipped[at] ^= 1 << (at % 8);
+            let others = Vec::from_iter((0..3).filter(|number| *number != at / frame_bytes));
+            assert_eq!(intact(&flipped), others, "a bit at {at}");
+            assert!(!is_valid(&flipped), "a bit at {at}");
+
+            assert_eq!(intact(&bytes[..at]), Vec::from_iter(0..at / frame_bytes), "a cut at {at}");
+            assert_eq!(is_valid(&bytes[..at]), at % frame_bytes == 0, "a cut at {at}");
+        }
+    }
+}
