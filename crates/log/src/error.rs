@@ -81,6 +81,17 @@ pub enum OpenError {
         /// The underlying I/O error.
         error: io::Error,
     },
+    /// A read of a segment failed. The error may end, so it proves no damage.
+    #[error(
+        "{file} cannot be read ({error}); check the disk. If the error stays, and no other member \
+         or backup has the data, rescue the rest with 'quorate snapshot salvage'"
+    )]
+    Unreadable {
+        /// The path of the file.
+        file: String,
+        /// The underlying I/O error.
+        error: io::Error,
+    },
     /// The disk failed.
     #[error("{file} cannot be used ({error}); {}", remedy(error))]
     Io {
@@ -132,7 +143,7 @@ pub enum FormatError {
     /// The format version is not supported.
     #[error("format version {0}")]
     Version(u32),
-    /// The record has an unknown kind, flag or group, or an entry of an unknown kind.
+    /// The record has an unknown kind or group, or an entry of an unknown kind.
     #[error("record or entry of unknown kind")]
     Kind,
 }
@@ -246,6 +257,11 @@ pub(crate) const EMFILE: i32 = 24;
 /// Returns true if the error means that no further file can be opened.
 pub(crate) fn is_out_of_descriptors(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(ENFILE | EMFILE))
+}
+
+/// Returns false for an error that only concerns this process, and not the file.
+pub(crate) fn is_of_device(error: &io::Error) -> bool {
+    !is_out_of_descriptors(error) && error.kind() != io::ErrorKind::PermissionDenied
 }
 
 /// Returns the advice for an I/O error, such as "check the disk".

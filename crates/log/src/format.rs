@@ -107,6 +107,9 @@ pub(crate) struct RecordHeader {
     pub(crate) position: Position,
     /// The durable end of the log when this record was written.
     pub(crate) synced: Position,
+    /// The length that the record's segment durably had when the record was written, or less. The
+    /// lowest byte is not stored.
+    pub(crate) length_synced: u32,
     /// The incarnation that wrote the record. It never decreases along the log.
     pub(crate) incarnation: u32,
     /// The length of the body, without padding.
@@ -129,6 +132,7 @@ impl RecordHeader {
             kind,
             position: Position::ZERO,
             synced: Position::ZERO,
+            length_synced: 0,
             incarnation,
             body_bytes: 0,
             body_crc: 0,
@@ -150,6 +154,7 @@ impl RecordHeader {
             RecordKind::Padding => 6,
         };
 
+        bytes[9..12].copy_from_slice(&self.length_synced.to_le_bytes()[1..]);
         put_u64(&mut bytes, 16, self.position.0);
         put_u64(&mut bytes, 24, self.synced.0);
         put_u32(&mut bytes, 32, self.incarnation);
@@ -190,8 +195,8 @@ impl RecordHeader {
             0 | 7.. => return Err(FormatError::Kind),
         };
 
-        // These bytes are reserved for flags and a group number in later versions.
-        if bytes[9..16] != [0; 7] {
+        // These bytes are reserved for a group number in later versions.
+        if bytes[12..16] != [0; 4] {
             return Err(FormatError::Kind);
         }
 
@@ -199,6 +204,7 @@ impl RecordHeader {
             kind,
             position,
             synced: Position(u64_at(bytes, 24)),
+            length_synced: u32_at(bytes, 8) & !0xff,
             incarnation: u32_at(bytes, 32),
             body_bytes: u32_at(bytes, 36),
             body_crc: u32_at(bytes, 40),

@@ -65,7 +65,9 @@ pub use snapshot::directory::{
 pub use snapshot::download::{Received, SnapshotDownload};
 pub use snapshot::error::{SnapshotDamage, SnapshotError};
 pub use snapshot::format::{FileId, SNAPSHOT_META_BYTES_MAX};
+pub use snapshot::raw_body::{RawBody, ReadAt};
 pub use snapshot::reader::{SnapshotFile, SnapshotReader};
 pub use snapshot::sink::SnapshotSink;
 pub use snapshot::source::SnapshotSource;
+pub use snapshot::staged::StagedFile;
 pub use snapshot::writer::SnapshotWriter;

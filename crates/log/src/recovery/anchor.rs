@@ -7,17 +7,16 @@
 //! **Invariant.** Nothing is repaired or moved. The damaged segment stays until it is compacted,
 //! and each start until then finds an anchor again. A crash therefore cannot make things worse.
 
-use std::ops::ControlFlow;
-
 use quorate_raft::{EntryId, Index, Term};
 
-use super::{Recovery, Window, check_owner, for_each_header, open_segment};
+use super::scan::{Header, scan};
+use super::{Recovery, Window, open_segment};
 use crate::disk::Disk;
 use crate::error::OpenError;
-use crate::format::{RecordHeader, RecordKind, SEGMENT_HEADER_BYTES, SegmentHeader, segment_name};
+use crate::format::{RecordHeader, RecordKind};
 use crate::options::Identity;
-use crate::recovery::open::io_error;
 use crate::segments::index::Records;
+use crate::segments::writer::PAGE_BYTES;
 
 /// The result of reading all valid record headers, whatever lies between them.
 #[derive(Debug)]
@@ -26,8 +25,6 @@ pub(super) struct Survey {
     covered: EntryId,
     /// The latest block that qualifies as the anchor.
     anchor: Option<Anchor>,
-    /// The last entry of the last block that has a valid header.
-    pub(super) last_index: Index,
     /// The highest term so far.
     term: Term,
     /// The highest incarnation so far. Records of earlier ones are left over from a torn write.
@@ -43,46 +40,20 @@ struct Anchor {
 }
 
 impl Survey {
-    /// Reads all valid headers, even those after damage. Finds the last index, and the anchor for a
-    /// snapshot that ends at `covered`. Fails on an I/O error, or if a segment has another owner.
+    /// Finds the anchor for a snapshot that ends at `covered`. If a failed read hides the anchor,
+    /// an earlier block is chosen, and recovery then has to read the hidden part again.
     pub(super) fn run<D: Disk>(
         disk: &D,
         identity: Identity,
         segments: &[u32],
         covered: EntryId,
     ) -> Result<Self, OpenError> {
-        // A later block replaces an earlier one, so the order matters. No log has a segment 0.
-        let mut numbers = segments.to_vec();
-        numbers.retain(|number| 0 < *number);
-        numbers.sort_unstable();
-
-        let mut survey = Self {
-            covered,
-            anchor: None,
-            last_index: Index::ZERO,
-            term: Term::ZERO,
-            incarnation: 0,
-        };
-        for number in numbers {
-            let name = segment_name(number);
-            let file = open_segment(disk, number)?;
-            let mut window = Window::new(&file);
-
-            // The header may have the only intact copy of the term. If it is damaged, the records
-            // after it can still be valid.
-            let bytes = window.bytes(0, SEGMENT_HEADER_BYTES).map_err(io_error(disk, &name))?;
-            if let Ok(header) = SegmentHeader::decode(bytes, number) {
-                check_owner(disk, &header, identity)?;
-                survey.term = survey.term.max(header.hard_state.term);
-            }
-
-            let visit = |header| {
-                survey.on_record(header);
-                ControlFlow::Continue(())
-            };
-            for_each_header(&mut window, number, 0, visit).map_err(io_error(disk, &name))?;
-        }
-
+        let mut survey = Self { covered, anchor: None, term: Term::ZERO, incarnation: 0 };
+        scan(disk, identity, segments, PAGE_BYTES, |header| match header {
+            // The header may have the only intact copy of the term.
+            Header::Segment(header) => survey.term = survey.term.max(header.hard_state.term),
+            Header::Record(header) => survey.on_record(header),
+        })?;
         Ok(survey)
     }
 
@@ -94,11 +65,9 @@ impl Survey {
         self.incarnation = header.incarnation;
         self.term = self.term.max(Term::new(header.term));
 
-        if header.kind == RecordKind::Block && 0 < header.first && 0 < header.count {
-            self.last_index = last_of(&header).index;
-            if Index::new(header.first) <= self.covered.index.next() {
-                self.anchor = Some(Anchor { header, term: self.term });
-            }
+        let has_entries = header.kind == RecordKind::Block && 0 < header.first && 0 < header.count;
+        if has_entries && Index::new(header.first) <= self.covered.index.next() {
+            self.anchor = Some(Anchor { header, term: self.term });
         }
     }
 }
@@ -113,8 +82,7 @@ pub(super) enum AnchorRead {
 }
 
 impl Recovery {
-    /// Continues at the anchor, and reads the rest of the log. After an error, the state
-    /// describes the log up to the damage.
+    /// Continues at the anchor, and reads the rest of the log.
     pub(super) fn read_from_anchor<D: Disk>(
         &mut self,
         disk: &D,

@@ -10,6 +10,7 @@ pub(crate) mod contents;
 pub(crate) mod open;
 mod quarantine;
 pub(crate) mod salvage;
+mod scan;
 
 use std::io;
 use std::ops::ControlFlow;
@@ -56,6 +57,8 @@ enum EndReason {
     /// A marker was found. It ends the segment's records, because the next record would have
     /// overwritten it.
     Marker,
+    /// The file ends within the next record, and was durably longer. No crash causes that.
+    Cut,
 }
 
 impl EndReason {
@@ -92,17 +95,8 @@ impl Recovery {
     /// Reads a log whose segments have these numbers.
     fn run<D: Disk>(disk: &D, identity: Identity, segments: &[u32]) -> Result<Self, OpenError> {
         let mut recovery = Self::begin(disk, segments)?;
-        recovery.read_all(disk, identity, segments)?;
+        recovery.read_segments(disk, identity, segments, EndReason::End(FormatError::Missing))?;
         Ok(recovery)
-    }
-
-    fn read_all<D: Disk>(
-        &mut self,
-        disk: &D,
-        identity: Identity,
-        segments: &[u32],
-    ) -> Result<(), OpenError> {
-        self.read_segments(disk, identity, segments, EndReason::End(FormatError::Missing))
     }
 
     /// Returns the state before the first segment.
@@ -117,8 +111,7 @@ impl Recovery {
         Ok(recovery)
     }
 
-    /// Reads the remaining segments. `reason` is the end of the last segment that was read. After
-    /// an error, the state still describes the log up to the damage.
+    /// Reads the remaining segments. `reason` is the end of the last segment that was read.
     fn read_segments<D: Disk>(
         &mut self,
         disk: &D,
@@ -240,7 +233,7 @@ impl Recovery {
         window: &mut Window<'_, D::File>,
     ) -> Result<NextSegment, OpenError> {
         let name = segment_name(number);
-        let bytes = window.bytes(0, SEGMENT_HEADER_BYTES).map_err(io_error(disk, &name))?;
+        let bytes = window.bytes(0, SEGMENT_HEADER_BYTES).map_err(unreadable(disk, &name))?;
         let header = match SegmentHeader::decode(bytes, number) {
             Ok(header) => header,
             // If another version's segment counted as a torn write, it would be overwritten.
@@ -320,14 +313,20 @@ impl Recovery {
         window: &mut Window<'_, D::File>,
     ) -> Result<EndReason, OpenError> {
         let name = segment_name(self.tail.segment());
+        let file_bytes = window.file.length().map_err(io_error(disk, &name))?;
+        let mut has_shrunk = false;
 
         loop {
             let offset = self.tail.offset();
-            let bytes = window.bytes(offset, RECORD_HEADER_BYTES).map_err(io_error(disk, &name))?;
+            let bytes =
+                window.bytes(offset, RECORD_HEADER_BYTES).map_err(unreadable(disk, &name))?;
             let header = match RecordHeader::decode(bytes, self.tail) {
                 Ok(header) => header,
                 // A later version wrote this intact record. Ending the log here would drop it.
                 Err(what @ FormatError::Kind) => return Err(self.record_error(disk, what)),
+                Err(_) if has_shrunk && bytes.len() < RECORD_HEADER_BYTES => {
+                    return Ok(EndReason::Cut);
+                }
                 Err(what) => return Ok(EndReason::End(what)),
             };
 
@@ -336,9 +335,14 @@ impl Recovery {
                 return Ok(EndReason::End(FormatError::Stale));
             }
 
+            has_shrunk = file_bytes < u64::from(header.length_synced);
+            if has_shrunk && file_bytes < offset + header.bytes() {
+                return Ok(EndReason::Cut);
+            }
+
             // Sectors reach the disk in any order, so a valid header may have a torn body.
             let length = RECORD_HEADER_BYTES + narrow(u64::from(header.body_bytes));
-            let record = window.bytes(offset, length).map_err(io_error(disk, &name))?;
+            let record = window.bytes(offset, length).map_err(unreadable(disk, &name))?;
             let body = record.get(RECORD_HEADER_BYTES..).unwrap_or_default();
             if record.len() < length || crc32c::crc32c(body) != header.body_crc {
                 return Ok(EndReason::End(FormatError::Checksum));
@@ -437,14 +441,7 @@ impl Recovery {
             Err(_) => return Err(FormatError::Entries),
         }
 
-        let record = Record {
-            first,
-            term,
-            count: header.count,
-            count_stored: header.count,
-            body_bytes: header.body_bytes,
-            position: header.position,
-        };
+        let record = Record::of(header);
         if self.records.accepts(first, term) {
             self.records.push(record);
         } else if self.records.may_replace_base(first) {
@@ -491,7 +488,7 @@ impl Recovery {
         let evidence = self.scan_past_tail(disk, identity, segments)?;
 
         // Durable records may have been acknowledged, so they must never be dropped.
-        if evidence.was_durable || self.synced > self.tail {
+        if evidence.was_durable || self.synced > self.tail || matches!(reason, EndReason::Cut) {
             return Err(damaged(disk, position, what));
         }
 
@@ -524,6 +521,7 @@ impl Recovery {
         let what = match *reason {
             EndReason::End(what) => what,
             EndReason::Marker => next_error,
+            EndReason::Cut => FormatError::Blank,
         };
         Suspect { position: self.tail, what }
     }
@@ -545,7 +543,8 @@ impl Recovery {
             // If a later segment has lost its records, its header may be the only evidence.
             let is_tail = number == self.tail.segment();
             if !is_tail {
-                let bytes = window.bytes(0, SEGMENT_HEADER_BYTES).map_err(io_error(disk, &name))?;
+                let bytes =
+                    window.bytes(0, SEGMENT_HEADER_BYTES).map_err(unreadable(disk, &name))?;
                 if let Ok(header) = SegmentHeader::decode(bytes, number)
                     && header.identity == identity
                 {
@@ -556,7 +555,7 @@ impl Recovery {
 
             let start = if is_tail { self.tail.offset() } else { 0 };
             let visit = |header| self.examine_past_tail(&header, &mut evidence);
-            for_each_header(&mut window, number, start, visit).map_err(io_error(disk, &name))?;
+            for_each_header(&mut window, number, start, visit).map_err(unreadable(disk, &name))?;
 
             if evidence.was_durable {
                 break;
@@ -591,11 +590,10 @@ fn read_seal<D: Disk>(disk: &D) -> Result<Position, OpenError> {
         Err(error) => return Err(io_error(disk, SEAL_FILE)(error)),
     };
 
+    // A torn or unreadable seal is ignored, because recovery also works without it. The seal only
+    // helps to detect a lost tail.
     let mut bytes = [0; RECORD_HEADER_BYTES];
-    let read = file.read_at(&mut bytes, 0).map_err(io_error(disk, SEAL_FILE))?;
-
-    // A torn seal file is ignored, because recovery also works without it. The seal only helps to
-    // detect a lost tail.
+    let read = file.read_at(&mut bytes, 0).unwrap_or(0);
     let seal = RecordHeader::decode(&bytes[..read], Position::ZERO);
     Ok(seal.map_or(Position::ZERO, |seal| seal.synced))
 }
@@ -616,6 +614,11 @@ fn check_owner<D: Disk>(
 fn damaged<D: Disk>(disk: &D, position: Position, what: FormatError) -> OpenError {
     let file = disk.path_of(&segment_name(position.segment()));
     OpenError::Damaged { file, offset: position.offset(), what }
+}
+
+/// Returns a function that converts the error from a read of the segment `name`.
+fn unreadable<D: Disk>(disk: &D, name: &str) -> impl FnOnce(io::Error) -> OpenError {
+    move |error| OpenError::Unreadable { file: disk.path_of(name), error }
 }
 
 fn open_segment<D: Disk>(disk: &D, number: u32) -> Result<D::File, OpenError> {
@@ -687,11 +690,13 @@ struct Window<'a, F> {
     buffer: Vec<u8>,
     /// The number of valid bytes in the buffer.
     held: usize,
+    /// The size of the pieces in which a failed read is repeated. With `None`, it is an error.
+    piece_bytes: Option<u64>,
 }
 
 impl<'a, F: DiskFile> Window<'a, F> {
     const fn new(file: &'a F) -> Self {
-        Self { file, start: 0, buffer: Vec::new(), held: 0 }
+        Self { file, start: 0, buffer: Vec::new(), held: 0, piece_bytes: None }
     }
 
     /// Returns `length` bytes at `offset`, or fewer at the end of the file.
@@ -726,11 +731,31 @@ impl<'a, F: DiskFile> Window<'a, F> {
             self.buffer.resize(wanted, 0);
         }
         if kept < wanted {
-            self.held += self.file.read_at(&mut self.buffer[kept..wanted], offset + wide(kept))?;
+            let start = offset + wide(kept);
+            let rest = &mut self.buffer[kept..wanted];
+            self.held += match (self.file.read_at(rest, start), self.piece_bytes) {
+                (Err(_), Some(piece_bytes)) => read_pieces(self.file, rest, start, piece_bytes),
+                (read, _) => read?,
+            };
         }
 
         Ok(())
     }
+}
+
+/// Fills `buffer` in aligned pieces, and returns its length. An unreadable piece gets bytes that
+/// cannot complete a header, as zeros could.
+fn read_pieces(file: &impl DiskFile, buffer: &mut [u8], start: u64, piece_bytes: u64) -> usize {
+    let mut done = 0;
+    while done < buffer.len() {
+        let offset = start + wide(done);
+        let end = buffer.len().min(done + narrow(piece_bytes - offset % piece_bytes));
+
+        let read = file.read_at(&mut buffer[done..end], offset).unwrap_or(0);
+        buffer[done + read..end].fill(0xff);
+        done = end;
+    }
+    done
 }
 
 /// The size of one read.
@@ -813,6 +838,7 @@ mod tests {
                 synced: Position::ZERO,
                 incarnation: 1,
                 body_bytes: 0,
+                length_synced: 0,
                 body_crc: 0,
                 count: 0,
                 first: 0,

@@ -108,14 +108,14 @@ impl<D: Disk> Log<D> {
         Self::create(&disk, identity, options, writer)
     }
 
-    /// Opens a log that [`Self::open`] found damaged, if the snapshot that ends at `covered`
-    /// replaces the damaged entries. Returns `None` if it does not.
+    /// Opens a log that [`Self::open`] found damaged or unreadable, if the snapshot that ends at
+    /// `covered` replaces those entries. Returns `None` if it does not.
     ///
     /// The log then begins near that snapshot. The last vote may be lost, so only the only voter of
     /// a cluster may continue with the result.
     ///
     /// # Errors
-    /// Fails like [`Self::open`], except for damage.
+    /// Fails like [`Self::open`], except for damage and failed reads of segments.
     pub fn open_after(
         disk: D,
         identity: Identity,
@@ -139,7 +139,8 @@ impl<D: Disk> Log<D> {
         match recovery.read_from_anchor(&disk, identity, &segments, &survey) {
             Ok(AnchorRead::Complete) => {}
             // Without an anchor, or with damage after it, entries beyond the snapshot may be lost.
-            Ok(AnchorRead::NoAnchor) | Err(OpenError::Damaged { .. }) => return Ok(None),
+            Ok(AnchorRead::NoAnchor)
+            | Err(OpenError::Damaged { .. } | OpenError::Unreadable { .. }) => return Ok(None),
             Err(error) => return Err(error),
         }
 

@@ -1,29 +1,51 @@
 //! Reading what is left of a stopped member's log, without changing it.
+//!
+//! A first pass finds all valid headers, which prove how much of the log was durable. A second pass
+//! follows the records. Within the durable part, it continues after each damaged spot. After that
+//! part, it ends at the first one, as a recovery ends at a torn write.
 
-use quorate_raft::{EntryId, Index};
+use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::io;
+use std::ops::{ControlFlow, RangeInclusive};
 
-use super::anchor::{AnchorRead, Survey};
+use quorate_raft::{EntryId, Index, NUMBER_MAX, Term};
+
 use super::open::{identity, io_error, lock};
-use super::{Recovery, open_segment};
-use crate::block::Block;
+use super::read_seal;
+use super::scan::{Header, readable, scan, segment_header};
+use crate::block::{Block, Malformed};
 use crate::disk::{Disk, DiskFile};
-use crate::error::{FormatError, OpenError, ReadError};
-use crate::format::{SEGMENT_HEADER_BYTES, SegmentHeader, VERSION, segment_number};
+use crate::error::{FormatError, OpenError, ReadError, is_of_device};
+use crate::format::{
+    Position, RECORD_HEADER_BYTES, RecordHeader, RecordKind, SEGMENT_HEADER_BYTES, SegmentHeader,
+    narrow, segment_name, segment_number, wide,
+};
 use crate::options::Identity;
-use crate::segments::index::Records;
+use crate::segments::index::{Record, truncate};
 use crate::segments::read::ReadJob;
 use crate::snapshot::reader::SnapshotFile;
+
+/// The smallest unit in which a device fails.
+const SECTOR_BYTES: u64 = 512;
 
 /// The entries of a log that can still be read.
 #[derive(Debug)]
 pub struct Salvage<D: Disk> {
     disk: D,
-    records: Records,
-    covered: EntryId,
-    /// The last index that any record mentions. It exceeds the readable entries after damage.
+    /// The readable records, in ascending order and without overlaps.
+    records: Vec<Record>,
+    /// The last index that the log is known to have had. It may exceed the readable entries.
     pub last_index: Index,
-    /// The damage at which the readable entries end, if any.
-    pub damage: Option<OpenError>,
+    /// The file, the offset and the cause of each damaged spot. Not each of them costs entries.
+    pub damage: Vec<String>,
+    /// True if durable records may follow the last readable entry.
+    pub may_lack_end: bool,
+    /// The last readable entry before each run of lost records across which the term changes.
+    ///
+    /// In a lost record, a new leader may have replaced that entry and some before it. The log
+    /// cannot rule this out, but the entries of an only voter are never replaced.
+    pub unconfirmed: Vec<Index>,
 }
 
 impl<D: Disk> Salvage<D> {
@@ -39,16 +61,21 @@ impl<D: Disk> Salvage<D> {
     /// Without one, a snapshot provides the cluster's id, and the other ids are 0.
     ///
     /// # Errors
-    /// Fails if the disk fails, if another version wrote the files, or if all copies are damaged.
+    /// Fails if another version wrote the files, or if all copies are damaged or unreadable.
     pub fn identity(disk: &D) -> Result<Option<Identity>, OpenError> {
         let from_file = identity(disk);
-        if !matches!(from_file, Ok(None) | Err(OpenError::Damaged { .. })) {
+        if !matches!(from_file, Ok(None) | Err(OpenError::Damaged { .. } | OpenError::Io { .. })) {
             return from_file;
         }
 
         let names = disk.list().map_err(io_error(disk, ""))?;
-        if let Some(identity) = identity_in_segments(disk, &names)? {
-            return Ok(Some(identity));
+        for name in &names {
+            let Some(number) = segment_number(name) else { continue };
+            let read = read_bytes(disk, Position::new(number, 0), SEGMENT_HEADER_BYTES);
+            let Some(bytes) = readable(disk, name, read)? else { continue };
+            if let Some(header) = segment_header(disk, number, &bytes)? {
+                return Ok(Some(header.identity));
+            }
         }
 
         let snapshot = names.iter().rev().find_map(|name| SnapshotFile::open_any(disk, name).ok());
@@ -58,83 +85,350 @@ impl<D: Disk> Salvage<D> {
         }
     }
 
-    /// Finds the entries that follow a snapshot that ends at `covered`.
+    /// Finds all readable entries. Missing first segments look like a compaction.
     ///
     /// # Errors
-    /// Fails if the disk fails, or if a file belongs to another member or version. Damage is no
-    /// error.
-    pub fn open(disk: D, identity: Identity, covered: EntryId) -> Result<Self, OpenError> {
+    /// Fails if a file belongs to another member or version, or if this process may not open it.
+    /// Damage and failed reads are no errors.
+    pub fn open(disk: D, identity: Identity) -> Result<Self, OpenError> {
         let names = disk.list().map_err(io_error(&disk, ""))?;
         let segments: Vec<u32> = names.iter().filter_map(|name| segment_number(name)).collect();
 
-        let mut recovery = Recovery::begin(&disk, &segments)?;
-        let mut damage = only_damage(recovery.read_all(&disk, identity, &segments))?;
-        let mut last_index = recovery.records.last().index;
-        if damage.is_some() {
-            let survey = Survey::run(&disk, identity, &segments, covered)?;
-            last_index = last_index.max(survey.last_index);
+        let mut headers = Vec::new();
+        scan(&disk, identity, &segments, SECTOR_BYTES, |header| headers.push(header))?;
+        let seal = match read_seal(&disk) {
+            Err(OpenError::Io { error, .. }) if is_of_device(&error) => Position::ZERO,
+            seal => seal?,
+        };
 
-            let mut anchored = Recovery::begin(&disk, &segments)?;
-            match anchored.read_from_anchor(&disk, identity, &segments, &survey) {
-                Ok(AnchorRead::NoAnchor) => {}
-                read => {
-                    damage = only_damage(read.map(drop))?;
-                    recovery = anchored;
+        let first = segments.iter().copied().filter(|number| 0 < *number).min().unwrap_or(1);
+        let mut walk = Walk::new(disk, first, Extent::of(&headers, seal));
+        for header in &headers {
+            let flow = match header {
+                Header::Segment(header) => walk.on_segment(header)?,
+                Header::Record(header) => walk.on_record(header)?,
+            };
+            if flow.is_break() {
+                break;
+            }
+        }
+        walk.finish()
+    }
+
+    /// Returns the longest runs of readable entries, in ascending order.
+    #[must_use]
+    pub fn ranges(&self) -> Vec<RangeInclusive<Index>> {
+        let runs = self.records.chunk_by(|earlier, later| earlier.next() == later.first);
+        runs.map(|run| run[0].first..=run[run.len() - 1].next().previous()).collect()
+    }
+
+    /// Returns the term of a readable entry.
+    #[must_use]
+    pub fn term_at(&self, index: Index) -> Option<Term> {
+        let record = self.records_from(index).first()?;
+        (record.first <= index).then_some(record.term)
+    }
+
+    /// Reads all readable entries from `first` on, one record at a time. The iterator skips gaps,
+    /// and continues after an error.
+    pub fn read(&self, first: Index) -> impl Iterator<Item = Result<Vec<Block>, ReadError>> {
+        let records = self.records_from(first).iter();
+        records.map(move |record| ReadJob::of_record(self.disk.clone(), *record, first).run())
+    }
+
+    fn records_from(&self, index: Index) -> &[Record] {
+        let at = self.records.partition_point(|record| record.next() <= index);
+        &self.records[at..]
+    }
+}
+
+/// The part of the segments that is proven to belong to the log.
+struct Extent {
+    /// The position before which the log was durable.
+    durable: Position,
+    /// The known ends of finished segments. Only the remains of dropped writes follow them.
+    ends: BTreeMap<u32, Position>,
+}
+
+impl Extent {
+    fn of(headers: &[Header], seal: Position) -> Self {
+        let synced = headers.iter().map(|header| match header {
+            Header::Segment(header) => header.synced,
+            Header::Record(header) => header.synced,
+        });
+        let durable = synced.fold(seal, Position::max);
+
+        let ends = headers.iter().filter_map(|header| match header {
+            // A header that was never durable may belong to a dropped write itself.
+            Header::Segment(header) => {
+                let is_durable = Position::new(header.number, 0) < durable;
+                (is_durable && 1 < header.number).then_some(header.previous_end)
+            }
+            // Only the last marker of a segment is written after the next segment.
+            Header::Record(header) => {
+                (header.position.segment() < header.synced.segment()).then_some(header.position)
+            }
+        });
+        Self { durable, ends: ends.map(|end| (end.segment(), end)).collect() }
+    }
+
+    fn is_past_segment(&self, position: Position) -> bool {
+        self.ends.get(&position.segment()).is_some_and(|end| *end <= position)
+    }
+}
+
+/// The second pass.
+struct Walk<D: Disk> {
+    found: Salvage<D>,
+    extent: Extent,
+    /// The position at which the log continues, unless it is damaged there.
+    next: Position,
+    /// The latest incarnation. Records of earlier ones are left over from a dropped write.
+    incarnation: u32,
+    /// The length that the segment of `next` is proven to have had.
+    length_synced: u64,
+    /// True if records were lost since the last header that named an entry.
+    has_gap: bool,
+    /// The last entry that a compaction or a reset has discarded.
+    base: Index,
+}
+
+impl<D: Disk> Walk<D> {
+    fn new(disk: D, first_segment: u32, extent: Extent) -> Self {
+        let found = Salvage {
+            disk,
+            records: Vec::new(),
+            last_index: Index::ZERO,
+            damage: Vec::new(),
+            may_lack_end: false,
+            unconfirmed: Vec::new(),
+        };
+        Self {
+            found,
+            extent,
+            next: Position::new(first_segment, 0),
+            incarnation: 0,
+            length_synced: 0,
+            has_gap: false,
+            base: Index::ZERO,
+        }
+    }
+
+    fn on_segment(&mut self, header: &SegmentHeader) -> Result<ControlFlow<()>, OpenError> {
+        if header.incarnation < self.incarnation || NUMBER_MAX < header.last.index.value() {
+            return Ok(ControlFlow::Continue(()));
+        }
+
+        let start = Position::new(header.number, 0);
+        if self.next != start && self.next != header.previous_end {
+            if self.extent.durable < header.previous_end {
+                return Ok(ControlFlow::Break(()));
+            }
+            self.skip_to(start)?;
+        } else if self.incarnation == 0 {
+            self.base = header.last.index;
+        }
+
+        // The header names the last entry, so it reveals entries that a lost record has replaced.
+        let last = header.last;
+        let is_replaced = self.found.term_at(last.index).is_some_and(|term| term != last.term);
+        self.replace(if is_replaced { last.index } else { last.index.next() }, last);
+
+        self.incarnation = header.incarnation;
+        self.length_synced = 0;
+        self.next = start.plus(wide(SEGMENT_HEADER_BYTES));
+        Ok(ControlFlow::Continue(()))
+    }
+
+    fn on_record(&mut self, header: &RecordHeader) -> Result<ControlFlow<()>, OpenError> {
+        if !self.is_in_log(header) {
+            return Ok(ControlFlow::Continue(()));
+        }
+
+        let position = header.position;
+        let is_durable = position < self.extent.durable;
+        if position != self.next {
+            // A gap is damage only if it was durable, which the first record of a job proves.
+            if !is_durable && header.synced != position {
+                return Ok(ControlFlow::Break(()));
+            }
+            self.skip_to(position)?;
+        }
+
+        self.length_synced = u64::from(header.length_synced);
+        let body = self.check_body(header)?;
+        match &body {
+            Body::Intact => {}
+            Body::Invalid(_) if !is_durable => return Ok(ControlFlow::Break(())),
+            Body::Invalid(what) => self.report(position, what),
+            Body::Lost(error) => self.report(position, error),
+        }
+        self.apply(header, &body);
+
+        self.incarnation = header.incarnation;
+        self.next = position.plus(header.bytes());
+        if self.extent.is_past_segment(self.next) {
+            self.next = Position::new(position.segment() + 1, 0);
+        }
+        Ok(ControlFlow::Continue(()))
+    }
+
+    /// Returns false for a marker, for the remains of a dropped write, for a header within a value,
+    /// and for numbers that no member writes.
+    fn is_in_log(&self, header: &RecordHeader) -> bool {
+        let has_valid_indexes = match header.kind {
+            RecordKind::Marker => return false,
+            RecordKind::Opened | RecordKind::HardState | RecordKind::Padding => true,
+            RecordKind::Base => header.first <= NUMBER_MAX,
+            RecordKind::Block => {
+                let first_max = NUMBER_MAX + 1 - u64::from(header.count);
+                0 < header.count && (1..=first_max).contains(&header.first)
+            }
+        };
+
+        has_valid_indexes
+            && header.position.offset() + header.bytes() <= u64::from(u32::MAX)
+            && self.next <= header.position
+            && self.incarnation <= header.incarnation
+            && !self.extent.is_past_segment(header.position)
+    }
+
+    fn check_body(&self, header: &RecordHeader) -> Result<Body, OpenError> {
+        let start = header.position.plus(wide(RECORD_HEADER_BYTES));
+        let body = match self.read(start, narrow(u64::from(header.body_bytes))) {
+            Ok(body) => body,
+            Err(error) => return Ok(Body::Lost(error)),
+        };
+        if crc32c::crc32c(&body) != header.body_crc {
+            return Ok(Body::Invalid(FormatError::Checksum));
+        }
+        if header.kind != RecordKind::Block {
+            return Ok(Body::Intact);
+        }
+
+        match Block::walk(Index::new(header.first), header.count, &body, |_, _, _| {}) {
+            Ok(()) => Ok(Body::Intact),
+            Err(Malformed::UnknownKind { .. }) => Err(self.incompatible(header.position)),
+            Err(_) => Ok(Body::Invalid(FormatError::Entries)),
+        }
+    }
+
+    /// Applies a record. Its header alone determines which entries it replaces.
+    fn apply(&mut self, header: &RecordHeader, body: &Body) {
+        match header.kind {
+            RecordKind::Block => {
+                let record = Record::of(header);
+                self.replace(record.first, EntryId::new(record.term, record.next().previous()));
+                self.base = self.base.min(record.first.previous());
+                if matches!(body, Body::Intact) {
+                    self.found.records.push(record);
                 }
             }
-        }
-
-        Ok(Self { disk, records: recovery.records, covered, last_index, damage })
-    }
-
-    /// Returns the entry before the first readable one.
-    #[must_use]
-    pub const fn base(&self) -> EntryId {
-        self.records.base()
-    }
-
-    /// Reads the entries after the snapshot, one record at a time. It yields nothing unless the log
-    /// contains the snapshot's last entry.
-    pub fn read(&self) -> impl Iterator<Item = Result<Vec<Block>, ReadError>> {
-        let continues = self.records.term_at(self.covered.index) == Some(self.covered.term);
-        let first = self.covered.index.next();
-        let records = if continues { self.records.from(first) } else { &[] };
-
-        records
-            .iter()
-            .map(move |record| ReadJob::of_record(self.disk.clone(), *record, first).run())
-    }
-}
-
-/// Returns the identity in the first intact segment header among the files `names`.
-fn identity_in_segments<D: Disk>(
-    disk: &D,
-    names: &[String],
-) -> Result<Option<Identity>, OpenError> {
-    for name in names {
-        let Some(number) = segment_number(name) else { continue };
-        let file = open_segment(disk, number)?;
-        let mut bytes = [0; SEGMENT_HEADER_BYTES];
-        let read = file.read_at(&mut bytes, 0).map_err(io_error(disk, name))?;
-
-        match SegmentHeader::decode(&bytes[..read], number) {
-            Ok(header) => return Ok(Some(header.identity)),
-            // The checkpoints of another version would otherwise be skipped as damaged.
-            Err(FormatError::Version(found)) => {
-                return Err(OpenError::of_version(disk.path_of(name), found, VERSION));
+            RecordKind::Base => {
+                self.base = Index::new(header.first);
+                self.replace(Index::ZERO, EntryId::new(Term::new(header.term), self.base));
             }
-            Err(_) => {}
+            RecordKind::Opened
+            | RecordKind::HardState
+            | RecordKind::Marker
+            | RecordKind::Padding => {}
         }
     }
 
-    Ok(None)
+    /// Drops the entries at or after `first`. The log then ends with `last`.
+    fn replace(&mut self, first: Index, last: EntryId) {
+        let Salvage { records, unconfirmed, last_index, .. } = &mut self.found;
+        *last_index = last.index;
+        truncate(records, first);
+
+        // Terms never fall along a log, so a lost record has replaced these entries.
+        while records.last().is_some_and(|record| last.term < record.term) {
+            records.pop();
+        }
+
+        // A doubt about a dropped entry also concerns the remaining ones before it.
+        let kept = records.last().map_or(Index::ZERO, |record| record.next().previous());
+        let is_in_doubt = self.has_gap || unconfirmed.last().is_some_and(|index| kept <= *index);
+        unconfirmed.retain(|index| *index < kept);
+        self.has_gap = false;
+
+        // A log with an entry of some term has all earlier entries of that term (§5.3).
+        if is_in_doubt && records.last().is_some_and(|record| record.term != last.term) {
+            unconfirmed.push(kept);
+        }
+    }
+
+    /// Reports the damage that lies before `position`.
+    fn skip_to(&mut self, position: Position) -> Result<(), OpenError> {
+        let is_segment_start = self.next.offset() == 0;
+        let length = if is_segment_start { SEGMENT_HEADER_BYTES } else { RECORD_HEADER_BYTES };
+
+        match self.read(self.next, length).map(|bytes| RecordHeader::decode(&bytes, self.next)) {
+            Ok(Ok(_)) => self.report(self.next, FormatError::OutOfOrder),
+            Ok(Err(FormatError::Kind)) => return Err(self.incompatible(self.next)),
+            Ok(Err(what)) => self.report(self.next, what),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                self.report(self.next, FormatError::Missing);
+            }
+            Err(error) => self.report(self.next, error),
+        }
+
+        let lacks_only_header = is_segment_start && self.next.plus(wide(length)) == position;
+        self.has_gap |= !lacks_only_header;
+        Ok(())
+    }
+
+    fn finish(mut self) -> Result<Salvage<D>, OpenError> {
+        // Each log has a durable record, and only a successful read can show that none follows.
+        let has_no_record = self.incarnation == 0;
+        let is_end_unreadable = self.read(self.next, RECORD_HEADER_BYTES).is_err();
+        if has_no_record || is_end_unreadable || self.next < self.extent.durable {
+            self.skip_to(self.next)?;
+        }
+
+        let last_record = self.found.records.last();
+        let last_held = last_record.map_or(self.base, |record| record.next().previous());
+        self.found.may_lack_end = self.has_gap || last_held < self.found.last_index;
+        Ok(self.found)
+    }
+
+    /// Reads up to `length` bytes. Fails if the segment has provably lost any of them.
+    fn read(&self, position: Position, length: usize) -> io::Result<Vec<u8>> {
+        let bytes = read_bytes(&self.found.disk, position, length)?;
+        if bytes.len() < length && position.offset() + wide(bytes.len()) < self.length_synced {
+            return Err(io::Error::other(FormatError::Blank));
+        }
+        Ok(bytes)
+    }
+
+    fn report(&mut self, position: Position, cause: impl Display) {
+        let file = self.found.disk.path_of(&segment_name(position.segment()));
+        let offset = position.offset();
+        self.found.damage.push(format!("{file} is damaged at offset {offset} ({cause})"));
+    }
+
+    fn incompatible(&self, position: Position) -> OpenError {
+        let file = self.found.disk.path_of(&segment_name(position.segment()));
+        OpenError::Incompatible { file, offset: position.offset(), what: FormatError::Kind }
+    }
 }
 
-/// Separates damage from the other errors.
-fn only_damage(read: Result<(), OpenError>) -> Result<Option<OpenError>, OpenError> {
-    match read {
-        Ok(()) => Ok(None),
-        Err(damage @ OpenError::Damaged { .. }) => Ok(Some(damage)),
-        Err(error) => Err(error),
-    }
+/// The condition of a record's body.
+enum Body {
+    Intact,
+    /// The bytes are wrong, as after damage or a torn write.
+    Invalid(FormatError),
+    /// The bytes are unreadable or cut off, which no torn write explains.
+    Lost(io::Error),
+}
+
+/// Returns `length` bytes, or fewer at the end of the segment.
+fn read_bytes<D: Disk>(disk: &D, position: Position, length: usize) -> io::Result<Vec<u8>> {
+    let file = disk.open(&segment_name(position.segment()))?;
+    let left = file.length()?.saturating_sub(position.offset());
+
+    let mut bytes = vec![0; narrow(wide(length).min(left))];
+    let read = file.read_at(&mut bytes, position.offset())?;
+    bytes.truncate(read);
+    Ok(bytes)
 }

@@ -7,7 +7,7 @@
 
 use quorate_raft::{EntryId, Index, Run, Term};
 
-use crate::format::Position;
+use crate::format::{Position, RecordHeader};
 use crate::segments::Segments;
 
 /// A record of entries.
@@ -25,6 +25,18 @@ pub(crate) struct Record {
 }
 
 impl Record {
+    /// Returns the record of a block with all its entries.
+    pub(crate) fn of(header: &RecordHeader) -> Self {
+        Self {
+            first: Index::new(header.first),
+            term: Term::new(header.term),
+            count: header.count,
+            count_stored: header.count,
+            body_bytes: header.body_bytes,
+            position: header.position,
+        }
+    }
+
     /// Returns the index after the last entry that has not been replaced.
     pub(crate) fn next(&self) -> Index {
         self.first.plus(u64::from(self.count))
@@ -191,20 +203,24 @@ impl Records {
     }
 
     fn truncate(&mut self, from: Index) {
-        while self.records.last().is_some_and(|record| record.first >= from) {
-            self.records.pop();
-        }
-
-        if let Some(record) = self.records.last_mut()
-            && record.next() > from
-        {
-            let left = from.since(record.first);
-            record.count = u32::try_from(left).expect("a subrange of a block fits in u32");
-        }
-
+        truncate(&mut self.records, from);
         while self.terms.last().is_some_and(|&(first, _)| first >= from) {
             self.terms.pop();
         }
+    }
+}
+
+/// Drops the entries at or after `from`.
+pub(crate) fn truncate(records: &mut Vec<Record>, from: Index) {
+    while records.last().is_some_and(|record| record.first >= from) {
+        records.pop();
+    }
+
+    if let Some(record) = records.last_mut()
+        && record.next() > from
+    {
+        let left = from.since(record.first);
+        record.count = u32::try_from(left).expect("a subrange of a block fits in u32");
     }
 }
 

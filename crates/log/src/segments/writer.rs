@@ -15,8 +15,8 @@ use bytes::Bytes;
 use crate::disk::{Disk, DiskFile};
 use crate::error::{CloseError, is_full};
 use crate::format::{
-    Position, RECORD_HEADER_BYTES, RecordHeader, SEAL_FILE, SegmentHeader, narrow, segment_name,
-    wide,
+    Position, RECORD_HEADER_BYTES, RecordHeader, SEAL_FILE, SegmentHeader, field, narrow,
+    segment_name, wide,
 };
 use crate::options::Options;
 use crate::segments::Removal;
@@ -28,7 +28,7 @@ pub(crate) enum Pending {
     Segment(SegmentHeader),
     /// A record.
     Record {
-        /// The header, still without `synced` and `body_crc`.
+        /// The header, still without `synced`, `length_synced` and `body_crc`.
         header: RecordHeader,
         body: Bytes,
     },
@@ -102,6 +102,8 @@ pub(crate) struct Writer<D: Disk> {
     has_new_names: bool,
     /// The disk space consumed since the log was opened, including the current job.
     pub(crate) consumed: u64,
+    /// The end of the file that the last successful job has synced. No crash shortens that file.
+    file_end_synced: Position,
     /// The moving average of the size of a chunk.
     chunk_bytes: u64,
     pub(crate) removal: Removal,
@@ -155,6 +157,7 @@ impl<D: Disk> Writer<D> {
             spare: None,
             has_new_names: false,
             consumed: 0,
+            file_end_synced: Position::ZERO,
             chunk_bytes: 0,
             removal: Removal::new(1),
             shared: Arc::default(),
@@ -177,7 +180,7 @@ impl<D: Disk> Writer<D> {
         marker: RecordHeader,
         keep_from: u32,
     ) -> Result<(), WriteError> {
-        let chunks = encode(pending, synced);
+        let chunks = encode(pending, synced, self.file_end_synced);
         let mut result = self.try_write(&chunks, marker);
         if self.removal.oldest() < keep_from {
             result = self.remove(keep_from, &chunks, marker, result);
@@ -243,9 +246,15 @@ impl<D: Disk> Writer<D> {
         match self.mark(marker) {
             // A full disk may prevent the marker. That is harmless, because the next job's records
             // also prove that this batch is durable.
-            Err(failure) if !failure.is_fatal => Ok(()),
-            result => result,
+            Err(failure) if !failure.is_fatal => {}
+            result => result?,
         }
+
+        // This step comes last, so that a retry of the job encodes the same bytes.
+        let current = self.current.as_ref().expect("a segment is open");
+        let length = u32::try_from(current.allocated).unwrap_or(u32::MAX);
+        self.file_end_synced = Position::new(current.number, length);
+        Ok(())
     }
 
     /// Removes the segments before `first`. `result` is the outcome of the job's write; after a
@@ -460,7 +469,7 @@ impl<D: Disk> Writer<D> {
 }
 
 /// Encodes the pending items into one chunk per segment.
-fn encode(pending: &[Pending], synced: Position) -> Vec<Chunk> {
+fn encode(pending: &[Pending], synced: Position, file_end_synced: Position) -> Vec<Chunk> {
     let mut chunks: Vec<Chunk> = Vec::new();
     let mut bytes_left = narrow(pending.iter().map(Pending::bytes).sum());
     for item in pending {
@@ -478,10 +487,15 @@ fn encode(pending: &[Pending], synced: Position) -> Vec<Chunk> {
                     chunks.push(Chunk { number, start, bytes: Vec::new(), previous_end: None });
                 }
 
+                let mut header = RecordHeader { synced, ..*header };
+                if file_end_synced.segment() == number {
+                    header.length_synced = field(narrow(file_end_synced.offset()));
+                }
+
                 // One allocation serves all remaining records. A growing buffer would copy them.
                 let chunk = chunks.last_mut().expect("the segment has a chunk");
                 chunk.bytes.reserve_exact(bytes_left);
-                chunk.push_record(RecordHeader { synced, ..*header }, body);
+                chunk.push_record(header, body);
                 bytes_left -= narrow(header.bytes());
             }
         }

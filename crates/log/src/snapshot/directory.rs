@@ -9,6 +9,7 @@ use crate::options::Identity;
 use crate::snapshot::error::SnapshotError;
 use crate::snapshot::format::{FileId, NameKind, parse_name, sort_key};
 use crate::snapshot::reader::SnapshotFile;
+use crate::snapshot::staged::is_staged;
 
 /// A snapshot in a directory.
 #[derive(Debug)]
@@ -93,6 +94,9 @@ pub fn prune_deltas<D: Disk>(disk: &D, is_unneeded: impl Fn(FileId) -> bool) -> 
 /// # Errors
 /// If the disk fails.
 pub fn sweep_snapshots<D: Disk>(disk: &D) -> io::Result<()> {
+    for name in disk.list()?.iter().filter(|name| is_staged(name)) {
+        disk.remove(name)?;
+    }
     Ok(remove_where(disk, |kind, _| kind == NameKind::Temporary)?)
 }
 

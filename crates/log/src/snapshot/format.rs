@@ -288,13 +288,25 @@ impl Footer {
             return Err(SnapshotDamage::Footer);
         }
 
-        Ok(Self {
+        Ok(Self::unverified(bytes))
+    }
+
+    /// Decodes a footer without its checksum, which only an intact header can verify.
+    pub(crate) fn unverified(bytes: &[u8; FOOTER_BYTES]) -> Self {
+        Self {
             last_crc: u32_at(bytes, 12),
             chunks: u64_at(bytes, 16),
             body_bytes: u64_at(bytes, 24),
             file_bytes: u64_at(bytes, 32),
             plain_bytes: u64_at(bytes, 40),
-        })
+        }
+    }
+
+    /// Returns the offset of the first chunk, unless the fields contradict each other.
+    pub(crate) fn body_start(&self) -> Option<u64> {
+        let footer_start = self.file_bytes.checked_sub(wide(FOOTER_BYTES))?;
+        let header_bytes = self.chunks.checked_mul(wide(CHUNK_HEADER_BYTES))?;
+        footer_start.checked_sub(header_bytes)?.checked_sub(self.body_bytes)
     }
 }
 
@@ -356,7 +368,7 @@ impl Layout {
 }
 
 /// The length of a full chunk with its header.
-const CHUNK_BYTES: u64 = wide(CHUNK_HEADER_BYTES + PAYLOAD_BYTES);
+pub(crate) const CHUNK_BYTES: u64 = wide(CHUNK_HEADER_BYTES + PAYLOAD_BYTES);
 
 const HEADER_MAGIC: [u8; 8] = *b"quorsn\r\n";
 const FOOTER_MAGIC: [u8; 8] = *b"quorse\r\n";

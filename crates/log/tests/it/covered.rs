@@ -1,6 +1,8 @@
 //! A snapshot can replace the damaged part of a log, but damage after it is never overlooked.
 
-use quorate_log::{Disk, IDENTITY_FILE, Identity, Log, MemDisk, Salvage, SnapshotWriter};
+use quorate_log::{
+    Disk, IDENTITY_FILE, Identity, Log, MemDisk, OpenError, Salvage, SnapshotWriter,
+};
 use quorate_raft::{EntryId, Index, Term};
 
 use crate::model::{Contents, IDENTITY, SMALL, block, open, state, sync};
@@ -72,22 +74,24 @@ fn a_log_opens_after_its_snapshot_with_all_later_entries_or_not_at_all() {
 }
 
 #[test]
-fn a_salvage_changes_nothing_and_reports_every_loss() {
+fn an_unreadable_sector_is_skipped_only_if_the_snapshot_covers_it() {
     let (disk, held) = closed_log();
-    let files =
-        |disk: &MemDisk| Vec::from_iter(disk.list().unwrap().iter().map(|name| disk.content(name)));
+    let names = segments(&disk);
 
-    for (damaged, position) in damaged_copies(&disk) {
-        let before = files(&damaged);
-        let salvage = Salvage::open(damaged.clone(), IDENTITY, COVERED).unwrap();
-        let blocks: Vec<_> = salvage.read().map_while(Result::ok).flatten().collect();
-        let entries = blocks.iter().flat_map(|block| block.entries());
-        let found: Vec<_> = entries.map(|entry| (entry.id, entry.body.to_vec())).collect();
+    for (name, sector) in names[..4].iter().flat_map(|name| [(name, 0), (name, 2)]) {
+        let damaged = copy(&disk);
+        damaged.break_sector(name, sector);
+        assert!(matches!(open(&damaged), Err(OpenError::Unreadable { .. })));
 
-        let expected = held.entries.iter().map(|(id, .., body)| (*id, body.clone()));
-        assert!(expected.take(found.len()).eq(found.iter().cloned()), "{position}");
-        assert!(found.len() == held.entries.len() || salvage.damage.is_some(), "{position}");
-        assert!(files(&damaged) == before, "{position}");
+        let found = open_after(&damaged).map(|log| Contents::of(&log, u64::MAX));
+        assert_eq!(found.is_some(), names[..2].contains(name), "{name}:{sector}");
+        if let Some(found) = found {
+            assert!(found.compacted_to(COVERED).unwrap() == held, "{name}:{sector}");
+        }
+
+        // Once the error has ended, even the covered entries are back.
+        damaged.recover();
+        assert_eq!(Contents::of(&open(&damaged).unwrap().0, u64::MAX).entries.len(), 36);
     }
 }
 

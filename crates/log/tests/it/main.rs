@@ -14,4 +14,5 @@ mod quarantine;
 mod reading;
 mod real;
 mod rot;
+mod salvage;
 mod snapshot;

@@ -330,13 +330,15 @@ fn no_log_is_created_next_to_existing_snapshots() {
 
 #[test]
 fn a_read_error_is_not_taken_for_the_end() {
+    // The first read is that of the identity. A log opens without its seal.
     let (disk, _) = closed_log();
-    let mut reads = 0;
+    disk.remove("sealed").unwrap();
+    let mut reads = 1;
     loop {
         let failing = copy(&disk);
         failing.fail(OperationKind::Read, reads, Fault::Io);
         match open(&failing) {
-            Err(error) => assert!(matches!(error, OpenError::Io { .. }), "{error}"),
+            Err(error) => assert!(matches!(error, OpenError::Unreadable { .. }), "{error}"),
             Ok(_) => break,
         }
         reads += 1;

@@ -88,6 +88,8 @@ pub(crate) struct Faults {
     pub(crate) space_left: Option<u64>,
     /// One-time faults, each with the number of operations of its kind to skip first.
     once: Vec<(OperationKind, u64, Fault)>,
+    /// A one-time fault of any operation but a read, with the number of those to skip first.
+    pub(crate) any_change: Option<(u64, Fault)>,
     /// Permanent faults, by kind of operation.
     always: BTreeMap<OperationKind, Fault>,
     /// Silent faults, each with the number of successful writes to skip first.
@@ -146,16 +148,23 @@ impl Faults {
 
     /// Advances the countdowns by one operation, and fails if a fault is due. The power must be on.
     pub(crate) fn on_operation(&mut self, kind: OperationKind) -> Result<(), Fault> {
+        let mut injected = self.always.get(&kind).copied();
         if !matches!(kind, OperationKind::Read | OperationKind::Open) {
             self.power_left = self.power_left.map(|left| left - 1);
+            injected = injected.or_else(|| self.due_change());
         }
 
-        let always = self.always.get(&kind).copied();
-        let Some(fault) = always.or_else(|| self.due(kind)) else { return Ok(()) };
+        let Some(fault) = injected.or_else(|| self.due(kind)) else { return Ok(()) };
         if fault == Fault::Power {
             self.power_left = Some(0);
         }
         Err(fault)
+    }
+
+    fn due_change(&mut self) -> Option<Fault> {
+        let (skip, fault) = self.any_change.take()?;
+        self.any_change = skip.checked_sub(1).map(|left| (left, fault));
+        (skip == 0).then_some(fault)
     }
 
     fn due(&mut self, kind: OperationKind) -> Option<Fault> {
@@ -214,6 +223,11 @@ impl Faults {
     /// Subtracts the growth of a file from the free space.
     pub(crate) fn on_growth(&mut self, bytes: usize) {
         self.space_left = self.space_left.map(|left| left - wide(bytes));
+    }
+
+    /// Adds the length of a deleted file to the free space.
+    pub(crate) fn on_freed(&mut self, bytes: usize) {
+        self.space_left = self.space_left.map(|left| left.saturating_add(wide(bytes)));
     }
 }
 

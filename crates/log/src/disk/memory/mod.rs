@@ -155,6 +155,11 @@ impl MemDisk {
         Self { state: Arc::new(Mutex::new(state)), directory: 0 }
     }
 
+    fn handle(&self, state: &mut State, file: usize, name: &str) -> MemFile {
+        state.open.entry(file).or_default().handles += 1;
+        MemFile { state: Arc::clone(&self.state), file, name: name.to_owned() }
+    }
+
     fn state(&self) -> MutexGuard<'_, State> {
         lock(&self.state)
     }
@@ -174,7 +179,9 @@ impl MemDisk {
         !self.state().has_no_power()
     }
 
-    /// Limits the total further growth of all files to `bytes`. `None` removes the limit.
+    /// Sets the free space to `bytes`. `None` removes the limit.
+    ///
+    /// As on Linux, a removed or replaced file frees its space once its last handle is closed.
     pub fn limit_space(&self, bytes: Option<u64>) {
         self.state().faults_mut().space_left = bytes;
     }
@@ -182,6 +189,15 @@ impl MemDisk {
     /// Fails one operation of `kind`, after `skip` successful ones. Simulates a transient error.
     pub fn fail(&self, kind: OperationKind, skip: u64, fault: Fault) {
         self.state().faults_mut().fail(kind, skip, fault);
+    }
+
+    /// Runs `work`, and fails one of its operations after `skip` others, excluding reads. If it has
+    /// fewer, nothing fails.
+    pub fn fail_during<T>(&self, skip: u64, fault: Fault, work: impl FnOnce() -> T) -> T {
+        self.state().faults_mut().any_change = Some((skip, fault));
+        let result = work();
+        self.state().faults_mut().any_change = None;
+        result
     }
 
     /// Fails every operation of `kind`. Simulates a lost device, or a file system that was
@@ -270,13 +286,13 @@ impl Disk for MemDisk {
     fn create(&self, name: &str) -> io::Result<MemFile> {
         let mut state = self.state();
         if let Some(file) = state.directories[self.directory].find(name) {
-            return Ok(MemFile::new(&self.state, file, name));
+            return Ok(self.handle(&mut state, file, name));
         }
 
         state.begin(OperationKind::Create, name, 0, 0).map_err(Fault::error)?;
         let file = state.create_file();
         state.directories[self.directory].change(NameChange::Set { name: name.to_owned(), file });
-        Ok(MemFile::new(&self.state, file, name))
+        Ok(self.handle(&mut state, file, name))
     }
 
     fn open(&self, name: &str) -> io::Result<MemFile> {
@@ -286,7 +302,7 @@ impl Disk for MemDisk {
         }
 
         let file = state.directories[self.directory].find(name).ok_or(io::ErrorKind::NotFound)?;
-        Ok(MemFile::new(&self.state, file, name))
+        Ok(self.handle(&mut state, file, name))
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
@@ -294,6 +310,12 @@ impl Disk for MemDisk {
         state.begin(OperationKind::Rename, from, 0, 0).map_err(Fault::error)?;
 
         let file = state.directories[self.directory].find(from).ok_or(io::ErrorKind::NotFound)?;
+        if let Some(replaced) = state.directories[self.directory].find(to)
+            && replaced != file
+        {
+            state.on_removed(replaced);
+        }
+
         let from = from.to_owned();
         let to = to.to_owned();
         state.directories[self.directory].change(NameChange::Rename { from, to, file });
@@ -303,8 +325,10 @@ impl Disk for MemDisk {
     fn remove(&self, name: &str) -> io::Result<()> {
         let mut state = self.state();
         state.begin(OperationKind::Remove, name, 0, 0).map_err(Fault::error)?;
-        state.directories[self.directory].find(name).ok_or(io::ErrorKind::NotFound)?;
+
+        let file = state.directories[self.directory].find(name).ok_or(io::ErrorKind::NotFound)?;
         state.directories[self.directory].change(NameChange::Remove { name: name.to_owned() });
+        state.on_removed(file);
         Ok(())
     }
 
@@ -334,9 +358,9 @@ pub struct MemFile {
     name: String,
 }
 
-impl MemFile {
-    fn new(state: &Arc<Mutex<State>>, file: usize, name: &str) -> Self {
-        Self { state: Arc::clone(state), file, name: name.to_owned() }
+impl Drop for MemFile {
+    fn drop(&mut self) {
+        lock(&self.state).on_closed(self.file);
     }
 }
 
@@ -401,11 +425,19 @@ struct State {
     directories: Vec<Names>,
     /// The positions in `directories`, by the file numbers that stand for them in their parents.
     subdirectories: BTreeMap<usize, usize>,
+    /// The files that have a handle, by number.
+    open: BTreeMap<usize, OpenFile>,
     is_locked: bool,
     /// The past operations, if recording is enabled.
     operations: Option<Vec<Operation>>,
     /// `None` until a fault is injected, so that a healthy disk needs only one check.
     faults: Option<Box<Faults>>,
+}
+
+#[derive(Debug, Default)]
+struct OpenFile {
+    handles: usize,
+    is_removed: bool,
 }
 
 impl State {
@@ -435,7 +467,7 @@ impl State {
         let operations = self.operations.is_some().then(Vec::new);
         let faults = self.faults.as_ref().and_then(|faults| faults.crash());
         let subdirectories = self.subdirectories.clone();
-        Self { files, directories, subdirectories, is_locked: false, operations, faults }
+        Self { files, directories, subdirectories, operations, faults, ..Self::default() }
     }
 
     /// Returns a copy without the lock, the faults and the recorded operations.
@@ -444,7 +476,7 @@ impl State {
         let directories = self.directories.clone();
         let operations = self.operations.is_some().then(Vec::new);
         let subdirectories = self.subdirectories.clone();
-        Self { files, directories, subdirectories, is_locked: false, operations, faults: None }
+        Self { files, directories, subdirectories, operations, ..Self::default() }
     }
 
     fn crash_ways(&self) -> u64 {
@@ -468,6 +500,34 @@ impl State {
     fn create_file(&mut self) -> usize {
         self.files.push(Arc::default());
         self.files.len() - 1
+    }
+
+    /// Frees the space of a file or a subdirectory that has lost its name, unless it is open.
+    fn on_removed(&mut self, file: usize) {
+        if let Some(open) = self.open.get_mut(&file) {
+            open.is_removed = true;
+        } else if let Some(&directory) = self.subdirectories.get(&file) {
+            let entries = Vec::from_iter(self.directories[directory].iter().map(|(_, file)| file));
+            for entry in entries {
+                self.on_removed(entry);
+            }
+        } else if let Some(faults) = &mut self.faults {
+            faults.on_freed(self.files[file].length());
+        }
+    }
+
+    fn on_closed(&mut self, file: usize) {
+        let open = self.open.get_mut(&file).expect("each handle is counted");
+        open.handles -= 1;
+        if 0 < open.handles {
+            return;
+        }
+
+        let is_removed = open.is_removed;
+        self.open.remove(&file);
+        if is_removed {
+            self.on_removed(file);
+        }
     }
 
     fn file_mut(&mut self, file: usize) -> &mut Content {

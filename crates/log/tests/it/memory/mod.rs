@@ -299,6 +299,30 @@ fn a_crash_ends_the_faults_of_a_running_machine() {
 }
 
 #[test]
+fn a_deleted_file_frees_its_space_once_it_is_closed() {
+    let (disk, file) = disk_with(1);
+    disk.create("replaced").unwrap().allocate(10).unwrap();
+    disk.create_dir("folder").unwrap().create("inner").unwrap().allocate(3).unwrap();
+    disk.limit_space(Some(0));
+
+    let filler = disk.create("filler").unwrap();
+    let freed_bytes = || {
+        filler.allocate(10_000).unwrap_err();
+        filler.length().unwrap()
+    };
+
+    disk.rename("file", "replaced").unwrap();
+    assert_eq!(freed_bytes(), 10);
+    disk.remove("folder").unwrap();
+    assert_eq!(freed_bytes(), 13);
+
+    disk.remove("replaced").unwrap();
+    assert_eq!(freed_bytes(), 13);
+    drop(file);
+    assert_eq!(freed_bytes(), 13 + 512);
+}
+
+#[test]
 fn a_write_that_finds_no_space_takes_none() {
     let (disk, file) = disk_with(1);
     disk.limit_space(Some(600));

@@ -1,0 +1,83 @@
+//! The search for all valid headers of a log, whatever lies between them.
+
+use std::io;
+use std::ops::ControlFlow;
+
+use super::open::io_error;
+use super::{SEGMENT_NUMBER_MAX, Window, check_owner, for_each_header};
+use crate::disk::Disk;
+use crate::error::{FormatError, OpenError, is_of_device};
+use crate::format::{RecordHeader, SEGMENT_HEADER_BYTES, SegmentHeader, VERSION, segment_name};
+use crate::options::Identity;
+
+/// A header with a valid checksum, at the position for which it was written.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Header {
+    Segment(SegmentHeader),
+    Record(RecordHeader),
+}
+
+/// Visits the headers of `segments` in the order of their positions. A failed read is repeated in
+/// pieces of `piece_bytes`, and those that fail again are skipped.
+///
+/// # Errors
+/// Fails if a segment has another owner or version, or if this process may not open it.
+pub(super) fn scan<D: Disk>(
+    disk: &D,
+    identity: Identity,
+    segments: &[u32],
+    piece_bytes: u64,
+    mut visit: impl FnMut(Header),
+) -> Result<(), OpenError> {
+    let mut numbers = segments.to_vec();
+    numbers.retain(|number| (1..=SEGMENT_NUMBER_MAX).contains(number));
+    numbers.sort_unstable();
+
+    for number in numbers {
+        let name = segment_name(number);
+        let Some(file) = readable(disk, &name, disk.open(&name))? else { continue };
+        let mut window = Window { piece_bytes: Some(piece_bytes), ..Window::new(&file) };
+
+        // If the segment's header is damaged, the records after it can still be valid.
+        let bytes = readable(disk, &name, window.bytes(0, SEGMENT_HEADER_BYTES))?;
+        if let Some(header) = segment_header(disk, number, bytes.unwrap_or_default())? {
+            check_owner(disk, &header, identity)?;
+            visit(Header::Segment(header));
+        }
+
+        let scanned = for_each_header(&mut window, number, 0, |header| {
+            visit(Header::Record(header));
+            ControlFlow::Continue(())
+        });
+        readable(disk, &name, scanned)?;
+    }
+
+    Ok(())
+}
+
+/// Decodes the header of segment `number`, unless it is damaged.
+pub(super) fn segment_header<D: Disk>(
+    disk: &D,
+    number: u32,
+    bytes: &[u8],
+) -> Result<Option<SegmentHeader>, OpenError> {
+    match SegmentHeader::decode(bytes, number) {
+        // The intact files of another version would otherwise be skipped as damaged.
+        Err(FormatError::Version(found)) => {
+            Err(OpenError::of_version(disk.path_of(&segment_name(number)), found, VERSION))
+        }
+        decoded => Ok(decoded.ok()),
+    }
+}
+
+/// Returns `None` if the device has failed an access to the file `name`.
+pub(super) fn readable<D: Disk, T>(
+    disk: &D,
+    name: &str,
+    result: io::Result<T>,
+) -> Result<Option<T>, OpenError> {
+    match result {
+        Err(error) if !is_of_device(&error) => Err(io_error(disk, name)(error)),
+        result => Ok(result.ok()),
+    }
+}
