@@ -57,6 +57,8 @@ pub use commands::clock::{Clock, Schedule};
 pub use error::Error;
 pub use quorate_codec::ReplyMode;
 pub use reader::Reader;
-pub use snapshot::{Loaded, MAGIC, RestoreError, Snapshot, load};
+pub use snapshot::{
+    Loaded, LostMessages, MAGIC, Remains, RestoreError, Snapshot, load, load_with_contents,
+};
 pub use state::Status;
 pub use topics::{Observer, Topics};

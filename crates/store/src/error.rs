@@ -61,7 +61,7 @@ pub enum Error {
     /// A transaction needs more steps than its proposer has reserved. The proposer reserves more
     /// and retries, so no client receives this error, and no session saves it.
     Underestimated,
-    /// A value is in a damaged file. Only this member is affected, so no session saves this error.
+    /// A value is in a damaged file. Only this member is affected, so it is no final error.
     Unreadable,
     /// A put sets both `value` and `ignore_value`.
     ValueProvided,

@@ -66,12 +66,14 @@ pub use ops::txn::{is_read_only, is_short_txn};
 pub use ops::work::{TXN_STEPS_MAX, WorkLimit};
 pub use quorate_codec::ReplyMode;
 pub use snapshot::{
-    Batch, Decoder, Delta, Estimate, Import, ImportError, Loaded, RestoreError, Snapshot, Values,
-    load,
+    Batch, Decoder, Delta, Estimate, Gap, Import, ImportError, Loaded, Remains, RestoreError,
+    Salvaged, Snapshot, Values, load,
 };
-pub use store::{AdvanceError, Store};
+pub use store::{AdvanceError, IncompleteReply, Store};
 pub use values::files::{FilesStatus, LostValue, ValueFiles};
 pub use values::flush::FlushBacklog;
+pub use values::recover::{Recovery, SearchScope};
+pub use values::salvage::identify_value_file;
 pub use values::spool::{MemorySpool, Spool};
 pub use values::unloaded::{HasPairs, Unloaded};
 pub use values::{ValueLimits, ValueSize};

@@ -259,12 +259,31 @@ impl Store {
         Ok(())
     }
 
-    /// Returns whether a reply since the last call lacks a value, because its file is damaged. The
-    /// command itself has been applied as on all other members.
-    pub fn take_incomplete_reply(&mut self) -> bool {
+    /// Returns the defect of a reply since the last call that has needed an unreadable value. No
+    /// client may see that reply. The command itself has been applied as on all other members.
+    pub fn take_incomplete_reply(&mut self) -> Option<IncompleteReply> {
         // The flag is nearly never set, and a load is cheaper than an atomic change.
-        let flag = &self.shared.has_incomplete_reply;
-        flag.load(Ordering::Relaxed) && flag.swap(false, Ordering::Relaxed)
+        if !self.shared.has_incomplete_reply.load(Ordering::Relaxed) {
+            return None;
+        }
+
+        self.shared.has_incomplete_reply.store(false, Ordering::Relaxed);
+        let is_unsorted = self.shared.has_unsorted_reply.swap(false, Ordering::Relaxed);
+        Some(if is_unsorted { IncompleteReply::LacksPairs } else { IncompleteReply::LacksValues })
+    }
+
+    /// Records whether the store has no peer that could supply a lost value. The length and the
+    /// checksum of such a value then decide whether it equals the operand of a comparison.
+    pub fn set_sole_member(&mut self, is_sole_member: bool) {
+        // This precedes each batch, and a write would evict the readers' cache line.
+        if self.is_sole_member() != is_sole_member {
+            self.shared.is_sole_member.store(is_sole_member, Ordering::Relaxed);
+        }
+    }
+
+    /// Returns the last argument of [`Self::set_sole_member`], or else false.
+    pub fn is_sole_member(&self) -> bool {
+        self.shared.is_sole_member.load(Ordering::Relaxed)
     }
 
     /// Returns a read handle for use on other threads.
@@ -512,6 +531,15 @@ impl Store {
         versions.hash = self.hash;
         self.compactor.schedule(versions.floor());
     }
+}
+
+/// The defect of a reply that has needed an unreadable value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum IncompleteReply {
+    /// Zeros replace some values, so the reply has the size of the complete one.
+    LacksValues,
+    /// A sort by value has failed, so even the size is unknown.
+    LacksPairs,
 }
 
 /// The error for an invalid argument to [`Store::advance`].

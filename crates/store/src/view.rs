@@ -200,6 +200,11 @@ impl Reader {
         }
     }
 
+    /// Returns whether a lease exists.
+    pub fn has_lease(&self, id: i64) -> bool {
+        self.shared.read().leases.table.get(id).is_some()
+    }
+
     /// Returns the sorted keys of a lease, or `None` if the lease does not exist. The list may
     /// reflect only some changes of a concurrent command.
     pub fn lease_keys(&self, id: i64) -> Option<Vec<Bytes>> {
@@ -410,6 +415,11 @@ impl View {
         revision: i64,
     ) -> Result<impl Iterator<Item = Result<Record, Error>>, Error> {
         Ok(records::hashed(self.context(), self.status.revision_to_read(revision)?))
+    }
+
+    /// Returns the store's current [`Reader::lost_values`].
+    pub fn lost_values(&self) -> Vec<LostValue> {
+        Reader::new(Arc::clone(&self.shared)).lost_values()
     }
 
     /// Returns the pinned revision.

@@ -1,42 +1,46 @@
 //! A delta that is encoded while it is read, so that a checkpoint never copies a whole backlog.
 
-use std::collections::VecDeque;
-use std::io::{self, Read};
+use std::io;
 use std::sync::Arc;
+
+use quorate_codec::{Page, Pages};
 
 use super::Snapshot;
 use super::format::{self, Position};
-use super::stream::Output;
+use super::stream::{Output, write_name};
 
 impl Snapshot {
-    /// Returns a reader for the output of [`Self::write_delta`]. It encodes one part at a time.
+    /// Returns the output of [`Self::write_delta`] as pages, which [`super::Remains`] can read.
     #[must_use]
-    pub fn into_delta(self: Arc<Self>, after: u64) -> Box<dyn Read + Send> {
-        let next = Some(Position::default());
-        Box::new(Delta { snapshot: self, after, next, unread: VecDeque::new() })
-    }
-}
+    pub fn into_delta(self: Arc<Self>, after: u64) -> Pages {
+        let mut next = Some(Position::default());
 
-struct Delta {
-    snapshot: Arc<Snapshot>,
-    /// The revision after which the delta begins.
-    after: u64,
-    /// The position of the next part, or `None` after the last one.
-    next: Option<Position>,
-    /// The rest of the current part.
-    unread: VecDeque<u8>,
-}
-
-impl Read for Delta {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        if self.unread.is_empty()
-            && let Some(position) = self.next
-        {
-            let mut out = Output::to(&mut self.unread);
-            self.next = format::write_part(&self.snapshot, self.after, position, &mut out)?;
+        Pages::new(move || {
+            let Some(start) = next else { return Ok(None) };
+            let mut data = Vec::new();
+            let mut out = Output::to(&mut data);
+            next = format::write_part(&self, after, start, &mut out)?;
             out.finish()?;
+
+            Ok(Some(Page { context: self.context(after, start, next)?, data }))
+        })
+    }
+
+    /// Returns the context of a page: 1 if it continues a topic, and each topic that it has.
+    fn context(&self, after: u64, start: Position, end: Option<Position>) -> io::Result<Vec<u8>> {
+        let mut context = Vec::new();
+        let mut out = Output::to(&mut context);
+        out.varints(&[start.id.is_some().into()])?;
+
+        let topics_end = end.map_or(self.topics.len(), |end| end.topics + 1);
+        for topic in &self.topics[start.topics..topics_end] {
+            if topic.messages.first_id_after(after).is_some() {
+                out.varints(&[topic.created])?;
+                write_name(&mut out, &topic.name)?;
+            }
         }
 
-        self.unread.read(buffer)
+        out.finish()?;
+        Ok(context)
     }
 }

@@ -28,29 +28,29 @@ const CONTENTS_IN_DELTAS: u64 = 0;
 const CONTENTS_FOLLOW: u64 = 1;
 
 /// The size at which a part of the contents ends.
-const PART_BYTES: u64 = 1 << 16;
+const PART_BYTES: u64 = quorate_codec::PAGE_BYTES as u64;
 
 /// The position at which the next part of the contents begins.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Position {
     /// The number of complete topics.
-    topics: usize,
+    pub(super) topics: usize,
     /// The next message, if a part has ended inside a topic.
-    id: Option<u64>,
+    pub(super) id: Option<u64>,
 }
 
 /// Messages with consecutive IDs and the same progress. Their positions are consecutive too, unless
 /// they are delayed.
 #[derive(Clone, Copy)]
-struct Run {
-    length: u64,
-    first_id: u64,
+pub(super) struct Run {
+    pub(super) length: u64,
+    pub(super) first_id: u64,
     first: Progress,
 }
 
 impl Run {
     /// Returns the progress of the message that has `offset` predecessors in the run.
-    fn progress_at(self, offset: u64) -> Progress {
+    pub(super) fn progress_at(self, offset: u64) -> Progress {
         let position = if self.first.position == 0 { 0 } else { self.first.position + offset };
         Progress { position, ..self.first }
     }
@@ -171,18 +171,14 @@ fn write_content(Message { id, content, .. }: &Message, out: &mut Output<'_>) ->
 }
 
 /// A state whose messages are known by their progress, and wait for their contents.
-struct Loader {
-    state: State,
+pub(super) struct Loader {
+    pub(super) state: State,
     /// The runs of the messages that are still missing, by topic.
-    missing: BTreeMap<u64, VecDeque<Run>>,
+    pub(super) missing: BTreeMap<u64, VecDeque<Run>>,
 }
 
-pub(super) fn read(
-    input: &mut Input<'_>,
-    deltas: Vec<Box<dyn Read + Send>>,
-) -> Result<State, RestoreError> {
+pub(super) fn read(input: &mut Input<'_>, deltas: Vec<impl Read>) -> Result<State, RestoreError> {
     let mut loader = Loader::read_topics(input)?;
-    loader.check_dead_letter_topics()?;
 
     for mut delta in deltas {
         let mut input = Input::new(&mut delta, u64::MAX);
@@ -203,7 +199,7 @@ pub(super) fn read(
 }
 
 impl Loader {
-    fn read_topics(input: &mut Input<'_>) -> Result<Self, RestoreError> {
+    pub(super) fn read_topics(input: &mut Input<'_>) -> Result<Self, RestoreError> {
         let hash = StateHash::from_value(input.fixed()?);
         let term = input.fixed()?;
         let [next_topic, last_delivery, revision, ms, count] = input.varints()?;
@@ -221,6 +217,8 @@ impl Loader {
             loader.missing.insert(data.created, read_runs(input, data.next_id)?);
             loader.state.add_topic(data);
         }
+
+        loader.check_dead_letter_topics()?;
         Ok(loader)
     }
 
@@ -247,12 +245,16 @@ impl Loader {
                 let content = read_content(input)?;
                 let key = Key { topic, id };
                 let Some(progress) = self.take_missing(key) else { continue };
-
-                let message = Message { id, content, progress };
-                self.check_message(topic, &message)?;
-                self.state.insert(topic, message);
+                self.insert(topic, Message { id, content, progress })?;
             }
         }
+        Ok(())
+    }
+
+    /// Adds a message after the others of its topic.
+    pub(super) fn insert(&mut self, topic: u64, message: Message) -> Result<(), RestoreError> {
+        self.check_message(topic, &message)?;
+        self.state.insert(topic, message);
         Ok(())
     }
 
@@ -301,7 +303,7 @@ impl Loader {
 }
 
 /// Reads the number with which the next element of a list begins, or the end of that list.
-fn next_element(input: &mut Input<'_>) -> Result<Option<u64>, RestoreError> {
+pub(super) fn next_element(input: &mut Input<'_>) -> Result<Option<u64>, RestoreError> {
     let [first] = input.varints()?;
     Ok((first != LIST_END).then_some(first))
 }
@@ -355,7 +357,7 @@ fn read_runs(input: &mut Input<'_>, next_id: u64) -> Result<VecDeque<Run>, Resto
     Ok(runs)
 }
 
-fn read_content(input: &mut Input<'_>) -> Result<Content, RestoreError> {
+pub(super) fn read_content(input: &mut Input<'_>) -> Result<Content, RestoreError> {
     let [revision] = input.varints()?;
     let sent_at = input.any_varint()?;
 

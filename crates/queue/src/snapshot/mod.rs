@@ -20,10 +20,12 @@
 
 mod delta;
 mod format;
+mod salvage;
 mod stream;
 
 use std::io::{self, Read, Write};
 
+pub use self::salvage::{LostMessages, Remains};
 use self::stream::{Input, Output, array};
 use crate::hash::StateHash;
 use crate::messages::number;
@@ -190,6 +192,12 @@ pub struct Loaded {
 }
 
 impl Loaded {
+    fn new(mut state: State) -> Self {
+        // The observer hears only that all topics were replaced.
+        state.notices = Notices::default();
+        Self { state }
+    }
+
     /// Returns the state hash of the snapshot.
     #[must_use]
     pub fn state_hash(&self) -> u64 {
@@ -219,14 +227,19 @@ pub fn load(
     source: &mut dyn Read,
     deltas: Vec<Box<dyn Read + Send>>,
 ) -> Result<Loaded, RestoreError> {
-    let version = u32::from_le_bytes(array(source)?);
-    if version != format::VERSION {
-        return Err(RestoreError::Incompatible { found: version });
-    }
+    load_with_contents(source, deltas)
+}
 
-    let length = u64::from_le_bytes(array(source)?);
-    let mut input = Input::new(source, length);
-    let mut state = format::read(&mut input, deltas)?;
+/// Works like [`load`], for deltas from any kind of reader.
+///
+/// # Errors
+/// Fails like [`load`].
+pub fn load_with_contents(
+    source: &mut dyn Read,
+    deltas: Vec<impl Read>,
+) -> Result<Loaded, RestoreError> {
+    let mut input = open(source)?;
+    let state = format::read(&mut input, deltas)?;
 
     if input.array()? != END {
         return Err(damaged("there is no end marker after the last topic"));
@@ -236,9 +249,18 @@ pub fn load(
         return Err(damaged("the length is wrong"));
     }
 
-    // The observer hears only that all topics were replaced.
-    state.notices = Notices::default();
-    Ok(Loaded { state })
+    Ok(Loaded::new(state))
+}
+
+/// Reads the version and the length, which follow the magic bytes.
+fn open(source: &mut dyn Read) -> Result<Input<'_>, RestoreError> {
+    let version = u32::from_le_bytes(array(source)?);
+    if version != format::VERSION {
+        return Err(RestoreError::Incompatible { found: version });
+    }
+
+    let length = u64::from_le_bytes(array(source)?);
+    Ok(Input::new(source, length))
 }
 
 fn damaged(what: &'static str) -> RestoreError {

@@ -1,17 +1,14 @@
 //! The numbers and strings of which a snapshot consists, and their checks.
 
-use std::io::{self, BufReader, ErrorKind, Read, Take, Write};
+use std::io::{self, BufRead, BufReader, ErrorKind, Read, Take, Write};
 
-use quorate_codec::{decode_varint, encode_varint};
+use quorate_codec::{PAGE_BYTES, decode_varint, encode_varint};
 
 use super::{NUMBER_MAX, RestoreError, damaged};
 use crate::check::{self, MESSAGE_BYTES_MAX, TOPICS_MAX};
 use crate::messages::number;
 use crate::state::State;
 use crate::topic::TopicData;
-
-/// The size of the write buffer.
-const PAGE_BYTES: usize = 1 << 16;
 
 /// A buffered writer that can also just count the bytes.
 pub(super) struct Output<'w> {
@@ -118,12 +115,24 @@ impl<'r> Input<'r> {
         self.slice(length)
     }
 
-    /// Reads the name of a topic that `state` lacks, and returns the data of an empty topic.
-    pub(super) fn topic(&mut self, state: &State, created: u64) -> Result<TopicData, RestoreError> {
+    /// Reads the name of a topic.
+    pub(super) fn name(&mut self) -> Result<&str, RestoreError> {
         let length = u16::from_le_bytes(self.array()?);
         let name = self.slice(length.into())?;
         let name = str::from_utf8(name).map_err(|_| damaged("a name is not UTF-8"))?;
-        if check::name(name).is_err() || state.find(name).is_ok() {
+
+        check::name(name).map_err(|_| damaged("a topic name is invalid or duplicated"))?;
+        Ok(name)
+    }
+
+    pub(super) fn is_at_end(&mut self) -> io::Result<bool> {
+        Ok(self.source.fill_buf()?.is_empty())
+    }
+
+    /// Reads the name of a topic that `state` lacks, and returns the data of an empty topic.
+    pub(super) fn topic(&mut self, state: &State, created: u64) -> Result<TopicData, RestoreError> {
+        let name = self.name()?;
+        if state.find(name).is_ok() {
             return Err(damaged("a topic name is invalid or duplicated"));
         }
 

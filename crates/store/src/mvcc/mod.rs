@@ -62,6 +62,10 @@ pub(crate) struct Shared {
     value_limits: Mutex<ValueLimits>,
     /// True if the reply to a command lacks a value, because its file was unreadable.
     pub(crate) has_incomplete_reply: AtomicBool,
+    /// True if that reply also lacks pairs, because they could not be sorted.
+    pub(crate) has_unsorted_reply: AtomicBool,
+    /// True if no peer can supply a lost value.
+    pub(crate) is_sole_member: AtomicBool,
     /// The memory of the large values that were put or loaded since the last flush began.
     pub(crate) unflushed_bytes: AtomicU64,
 }
@@ -186,6 +190,8 @@ impl Shared {
             inline_bytes_max: value_limits.inline_bytes_max,
             value_limits: Mutex::new(value_limits),
             has_incomplete_reply: AtomicBool::new(false),
+            has_unsorted_reply: AtomicBool::new(false),
+            is_sole_member: AtomicBool::new(false),
             unflushed_bytes: AtomicU64::new(0),
         }
     }

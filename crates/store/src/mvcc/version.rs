@@ -129,6 +129,10 @@ impl Version {
 
     /// Returns this put with `value`, or `None` if that is not its value.
     pub(crate) fn with_value(&self, value: &[u8]) -> Option<Self> {
+        if value.len() != self.value_len() {
+            return None;
+        }
+
         let metadata = self.metadata();
         let key = self.key_in(&metadata);
         let whole = Self::set(self.revision(), metadata.sub, key, metadata.fields(value));

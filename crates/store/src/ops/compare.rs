@@ -8,6 +8,7 @@
 
 use std::cmp::Ordering;
 use std::ops::ControlFlow;
+use std::sync::atomic::Ordering::Relaxed;
 
 use quorate_proto::etcdserverpb::Compare;
 use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -79,12 +80,29 @@ fn holds_for_large(
             work.add_load(context, version)?;
         }
 
-        let loaded = loads::load(context, &mut loader, version)?;
-        if !holds_for(compare, &loaded) {
+        let holds = match loads::load(context, &mut loader, version) {
+            Err(Error::Unreadable) if context.shared.is_sole_member.load(Relaxed) => {
+                holds_for_lost(compare, version)?
+            }
+            loaded => holds_for(compare, &loaded?),
+        };
+        if !holds {
             return Ok(false);
         }
     }
     Ok(true)
+}
+
+/// Compares a lost value by its length and its checksum. Fails if the result depends on the order
+/// of two different values.
+fn holds_for_lost(compare: &Compare, stub: &Version) -> Result<bool, Error> {
+    if stub.with_value(value(compare)).is_some() {
+        return Ok(relates(compare, Ordering::Equal));
+    }
+
+    let if_less = relates(compare, Ordering::Less);
+    let if_greater = relates(compare, Ordering::Greater);
+    if if_less == if_greater { Ok(if_less) } else { Err(Error::Unreadable) }
 }
 
 /// Returns whether a comparison needs the values of its keys.
@@ -195,7 +213,7 @@ fn number(compare: &Compare) -> i64 {
 }
 
 /// Returns the value operand, or an empty slice if the operand has another type.
-pub(super) fn value(compare: &Compare) -> &[u8] {
+pub(crate) fn value(compare: &Compare) -> &[u8] {
     match &compare.target_union {
         Some(TargetUnion::Value(value)) => value,
         Some(

@@ -1,6 +1,6 @@
 //! The execution of reads, writes and transactions.
 
-mod compare;
+pub(crate) mod compare;
 pub(crate) mod cost;
 pub(crate) mod cursor;
 mod loads;

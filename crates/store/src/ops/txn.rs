@@ -218,7 +218,7 @@ fn range_in_change(
         // A sort by value has read a damaged file. The changes must still be made, as on all other
         // members.
         Err(Error::Unreadable) => {
-            change.on_unreadable_reply();
+            change.on_failed_sort();
             return Ok(RangeResponse::default());
         }
         found => found?,

@@ -41,6 +41,8 @@ pub(crate) struct Change<'c> {
     hash: &'c mut StateHash,
     /// The number of pairs that the reply may still need.
     pub(crate) pairs_left: usize,
+    /// True if a value of the reply was unreadable.
+    lacks_value: bool,
     /// The leases that have lost their last key, and end unless they get another.
     unused: Vec<i64>,
     /// The steps of the changes.
@@ -59,6 +61,7 @@ impl<'c> Change<'c> {
             made: 0,
             hash,
             pairs_left: 0,
+            lacks_value: false,
             unused: Vec::new(),
             steps: 0,
             kept: BTreeMap::new(),
@@ -84,7 +87,7 @@ impl<'c> Change<'c> {
 
     /// Returns the pair of a version for the reply. The caller must not hold the store's lock.
     ///
-    /// The pair lacks its value if the reply is already too large to be of use. It also lacks an
+    /// The pair lacks its value if the reply is already too large to be of use. Zeros replace an
     /// unreadable one. The command then still succeeds, because it must on all members.
     pub(crate) fn reply_pair(&mut self, version: &Version) -> KeyValue {
         let metadata = version.metadata();
@@ -95,19 +98,25 @@ impl<'c> Change<'c> {
             return version.key_only(&metadata);
         }
 
-        let context = self.context(self.shared);
-        let Ok(loaded) = loads::load(&context, &mut self.loader, version) else {
-            self.on_unreadable_reply();
-            return version.key_only(&metadata);
-        };
-
         self.pairs_left = self.pairs_left.saturating_sub(version.value_len() / PAIR_BYTES_MIN);
-        loaded.key_value(&loaded.metadata())
+
+        // After one failure, only the size of the reply matters, and a failing disk may be slow.
+        let context = self.context(self.shared);
+        if !self.lacks_value {
+            match loads::load(&context, &mut self.loader, version) {
+                Ok(loaded) => return loaded.key_value(&loaded.metadata()),
+                Err(_) => self.lacks_value = true,
+            }
+        }
+
+        self.shared.has_incomplete_reply.store(true, Ordering::Relaxed);
+        KeyValue { value: vec![0; version.value_len()].into(), ..version.key_only(&metadata) }
     }
 
-    /// Records that the reply is useless, so that it needs no further pairs.
-    pub(crate) fn on_unreadable_reply(&mut self) {
+    /// Records that a sort by value has failed. The reply is useless, and needs no further pairs.
+    pub(crate) fn on_failed_sort(&mut self) {
         self.shared.has_incomplete_reply.store(true, Ordering::Relaxed);
+        self.shared.has_unsorted_reply.store(true, Ordering::Relaxed);
         self.pairs_left = 0;
     }
 

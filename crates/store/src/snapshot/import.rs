@@ -6,14 +6,14 @@
 //! The records have the order of value files, so the large values stream into a spool.
 
 use std::collections::BTreeMap;
-use std::io::{self, Read};
+use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_codec::ValueFile;
+use quorate_codec::{Pages, ValueFile};
 
 use super::estimate::{Estimate, Estimator};
-use super::write::{Filled, Page, Pages};
+use super::write::{Encoder, Filled};
 use super::{NUMBER_MAX, Preamble, RestoreError};
 use crate::hash::StateHash;
 use crate::lease::Lease;
@@ -233,8 +233,8 @@ impl Import {
         let revisions = Revisions { after: 0, through, compacted };
         let preamble = Preamble { revisions, hash, checksum: None };
         let leases: Vec<_> = leases.into_iter().collect();
-        let first_page = Page::new(&preamble, &leases, limits.inline_bytes_max);
-        let mut pages = encode(first_page, versions, counts);
+        let encoder = Encoder::new(&preamble, &leases, limits.inline_bytes_max);
+        let mut pages = encode(encoder, versions, counts);
 
         let mut store = Store::with_value_limits(limits).with_spool(spool);
         store.restore_spooled(files, &mut pages)?;
@@ -248,27 +248,27 @@ impl Import {
 }
 
 /// The numbers of versions of one key.
-struct VersionCounts {
-    total: usize,
+pub(super) struct VersionCounts {
+    pub(super) total: usize,
     /// The number of oldest versions that the snapshot omits.
-    obsolete: usize,
+    pub(super) obsolete: usize,
 }
 
 /// Returns a snapshot of `versions`, which are sorted by key. `counts` has one item for each key.
-fn encode(
-    first_page: Page,
+pub(super) fn encode(
+    encoder: Encoder,
     versions: Vec<Version>,
     counts: Vec<VersionCounts>,
-) -> Box<dyn Read + Send> {
+) -> Pages {
     // Each key is freed once it is encoded. Otherwise the memory would hold the state twice.
     let mut counts = counts.into_iter();
     let mut versions = versions.into_iter();
 
-    Pages::boxed(first_page, move |page: &mut Page| {
+    encoder.into_pages(move |encoder| {
         let Some(VersionCounts { total, obsolete }) = counts.next() else { return Ok(Filled::End) };
         let history: Vec<_> = versions.by_ref().take(total).collect();
         if obsolete < total {
-            page.history(history[0].key_bytes(), &history[obsolete..]);
+            encoder.history(history[0].key_bytes(), &history[obsolete..]);
         }
         Ok(Filled::More)
     })
@@ -291,7 +291,7 @@ fn is_valid(record: &Record) -> bool {
 }
 
 /// Returns the number of a key's oldest versions that a complete compaction removes.
-fn count_obsolete(history: &[Version], compacted: i64) -> usize {
+pub(super) fn count_obsolete(history: &[Version], compacted: i64) -> usize {
     let (before, rest) =
         history.split_at(history.partition_point(|one| one.revision() < compacted));
     let is_readable = before.last().is_some_and(|last| !last.is_tombstone())
@@ -300,7 +300,7 @@ fn count_obsolete(history: &[Version], compacted: i64) -> usize {
 }
 
 /// Checks that each version continues the previous one, which the encoder relies on.
-fn check_history(history: &[Version], compacted: i64) -> Result<(), ImportError> {
+pub(super) fn check_history(history: &[Version], compacted: i64) -> Result<(), ImportError> {
     let mut last = None;
     for (at, version) in history.iter().enumerate() {
         let metadata = version.metadata();

@@ -25,6 +25,7 @@ mod import;
 mod input;
 mod merge;
 mod read;
+mod salvage;
 mod write;
 
 use std::io;
@@ -36,6 +37,7 @@ pub use estimate::Estimate;
 pub use import::{Import, ImportError};
 pub use merge::{Loaded, Values, load};
 pub use read::{Batch, Decoder, Delta};
+pub use salvage::{Gap, Remains, Salvaged};
 pub use write::Snapshot;
 
 /// The beginning of a delta.

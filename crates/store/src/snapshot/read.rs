@@ -3,7 +3,10 @@
 use std::io::Read;
 use std::ops::{Range, RangeInclusive};
 
+use quorate_codec::{Page, take_varint};
+
 use super::input::Input;
+use super::salvage::Boundary;
 use super::{MAGIC, NUMBER_MAX, Preamble, RestoreError, VERSION};
 use crate::hash::StateHash;
 use crate::lease::{LEASE_TTL_MAX, Lease};
@@ -91,7 +94,7 @@ pub(super) struct Decoded {
 #[derive(Debug)]
 pub struct Decoder<R> {
     input: Input<R>,
-    revisions: Revisions,
+    pub(super) revisions: Revisions,
     /// The current key.
     key: Option<Vec<u8>>,
     /// The number of its unread versions. A long history is split between batches.
@@ -113,16 +116,35 @@ impl<R: Read> Iterator for Decoder<R> {
             return None;
         }
 
-        let mut batch = Batch::default();
-        let end = self.input.consumed() + BATCH_BYTES;
-        while !self.is_ended && self.input.consumed() < end {
-            if let Err(error) = self.read_key(&mut batch, end) {
-                self.is_ended = true;
-                return Some(Err(error));
-            }
-        }
+        let batch = self.read_through(self.input.consumed() + BATCH_BYTES);
+        self.is_ended |= batch.is_err();
+        Some(batch)
+    }
+}
 
-        Some(Ok(batch))
+impl<'p> Decoder<&'p [u8]> {
+    /// Returns a decoder for a later page of a delta, in the state that its context describes.
+    pub(super) fn resume(page: &'p Page) -> Result<Self, RestoreError> {
+        let input = Input::new(&page.data[..]);
+        let mut context = &page.context[..];
+        let mut next = || {
+            let number = take_varint(&mut context).map(u64::cast_signed);
+            let number = number.filter(|number| (0..=NUMBER_MAX).contains(number));
+            number.ok_or_else(|| input.damaged("the context of a page is invalid"))
+        };
+
+        let revisions = Revisions { after: next()?, through: next()?, compacted: next()? - 1 };
+        let last = Header { revision: next()?, sub: next()?, generation: None };
+        let generation = Generation { create_revision: next()?, version: next()? };
+        let generation = (generation.version != 0).then_some(generation);
+        let [unread, keys, versions, live] =
+            [next()?, next()?, next()?, next()?].map(i64::cast_unsigned);
+
+        // The encoder counts a live key only when the next one begins.
+        let live = live + u64::from(unread == 0 && generation.is_some());
+        let key = Some(context.to_vec());
+        let last = Some(Header { generation, ..last });
+        Ok(Self { input, revisions, key, unread, last, keys, versions, live, is_ended: false })
     }
 }
 
@@ -161,6 +183,20 @@ struct Generation {
 }
 
 impl<R: Read> Decoder<R> {
+    /// Reads the versions that begin before the offset `end`.
+    pub(super) fn read_through(&mut self, end: u64) -> Result<Batch, RestoreError> {
+        let mut batch = Batch::default();
+        while !self.is_ended && self.input.consumed() < end {
+            self.read_key(&mut batch, end)?;
+        }
+        Ok(batch)
+    }
+
+    /// Returns the current point in the delta, or `None` after its end marker.
+    pub(super) fn boundary(&self) -> Option<Boundary> {
+        (!self.is_ended).then(|| Boundary { key: self.key.clone(), unread: self.unread })
+    }
+
     /// Reads the versions of a key until the offset `end`, or reads the end marker.
     fn read_key(&mut self, batch: &mut Batch, end: u64) -> Result<(), RestoreError> {
         // If versions are unread, the last batch has ended within the history of the current key.

@@ -1,11 +1,11 @@
 //! Encoding snapshots and deltas.
 
+use std::collections::VecDeque;
 use std::io::{self, Read, Write};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use quorate_codec::NewValueFile;
-use quorate_codec::NewValueFiles;
+use quorate_codec::{NewValueFile, NewValueFiles, PAGE_BYTES, Page, Pages};
 
 use super::merge::Merge;
 use super::{Decoder, Delta, HAS_CHECKPOINT, MAGIC, Preamble, VERSION};
@@ -14,20 +14,29 @@ use crate::lease::Lease;
 use crate::mvcc::Walk;
 use crate::mvcc::leaf::{HistoryVisitor, Revisions};
 use crate::mvcc::version::{Metadata, Omitted, Version};
+use crate::values::write::OnLoss;
 use crate::{View, values};
 
 /// A [`View`] with its state hash and leases, ready to be serialized.
 /// [`Store::snapshot`](crate::Store::snapshot) creates it.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Snapshot {
     view: Arc<View>,
     hash: StateHash,
     leases: Vec<(i64, Lease)>,
+    on_loss: OnLoss,
 }
 
 impl Snapshot {
     pub(crate) fn new(view: View, hash: StateHash, leases: Vec<(i64, Lease)>) -> Self {
-        Self { view: Arc::new(view), hash, leases }
+        Self { view: Arc::new(view), hash, leases, on_loss: OnLoss::Fail }
+    }
+
+    /// Lets the value files omit each unreadable value, instead of failing. Its stub stays in the
+    /// keys, so [`View::find_lost_values`] names it after a restore.
+    #[must_use]
+    pub fn omitting_lost_values(self) -> Self {
+        Self { on_loss: OnLoss::Omit, ..self }
     }
 
     /// Returns files with all readable large values after the revision `after`. Stores with the
@@ -39,7 +48,8 @@ impl Snapshot {
     /// Works like [`Self::value_files`], but omits the values after the revision `through`.
     pub fn value_files_through(&self, after: i64, through: i64) -> NewValueFiles {
         let limits = self.view.context().shared.value_limits();
-        values::write::flush(&self.view, after, through.min(self.view.revision()), limits)
+        let through = through.min(self.view.revision());
+        values::write::flush(&self.view, after, through, limits, self.on_loss)
     }
 
     /// Returns a file without values, for a range of revisions that has none.
@@ -87,7 +97,7 @@ impl Snapshot {
     /// Writes the readable history of the view. Members that applied the same commands write
     /// identical bytes, on every call.
     ///
-    /// Each write to `out` contains a few tens of kilobytes. The store's lock is held only while
+    /// Each write to `out` contains one page. The store's lock is held only while
     /// the data for the next write is collected. Memory use does not depend on the size of the
     /// store. `out` is not flushed.
     ///
@@ -110,24 +120,27 @@ impl Snapshot {
     /// # Panics
     /// Panics unless `stored` is 0 or the snapshot [can continue](Self::can_continue) there.
     pub fn write_after(&self, stored: i64, out: &mut dyn Write) -> io::Result<()> {
-        let preamble = self.preamble(stored);
-        let context = self.view.context();
-        let mut page = self.first_page(&preamble, &self.leases);
-        let mut walk = Walk::new(preamble.revisions);
-        while context.walk(&mut walk, &mut page) {
-            page.write_to(out)?;
+        let mut pages = self.pages_after(stored);
+        while let Some(page) = pages.next_page()? {
+            out.write_all(&page.data)?;
         }
+        Ok(())
+    }
 
-        page.end();
-        page.write_to(out)
+    /// Returns the output of [`Self::write_after`] as pages, which [`crate::Remains`] can read.
+    ///
+    /// # Panics
+    /// Panics like that method.
+    pub fn pages_after(&self, stored: i64) -> Pages {
+        self.encode(&self.preamble(stored), &self.leases)
     }
 
     /// Returns the empty delta that completes the deltas up to the snapshot's revision. It has
     /// the current compacted revision, hash and leases, which can change without a new revision.
     pub fn head(&self) -> Vec<u8> {
-        let mut page = self.first_page(&self.preamble(self.view.revision()), &self.leases);
-        page.end();
-        page.bytes
+        let mut encoder = self.encoder(&self.preamble(self.view.revision()), &self.leases);
+        encoder.end();
+        encoder.bytes
     }
 
     /// Returns one delta that contains the `earlier` deltas and the changes after `stored`.
@@ -138,17 +151,14 @@ impl Snapshot {
     ///
     /// # Panics
     /// Panics like [`write_after`](Self::write_after).
-    pub fn into_delta(
-        self,
-        earlier: Vec<Box<dyn Read + Send>>,
-        stored: i64,
-    ) -> io::Result<Box<dyn Read + Send>> {
-        let changes = self.encode(&self.preamble(stored));
+    pub fn into_delta(self, earlier: Vec<Box<dyn Read + Send>>, stored: i64) -> io::Result<Pages> {
+        let changes = self.encode(&self.preamble(stored), &[]);
         if earlier.is_empty() {
             return Ok(changes);
         }
 
         let earlier = earlier.into_iter().map(Delta::open).collect::<Result<_, _>>()?;
+        let changes: Box<dyn Read + Send> = Box::new(changes);
         let merge = Merge::new(earlier, Delta::open(changes)?)?;
         Ok(self.encode_merged(merge))
     }
@@ -157,32 +167,29 @@ impl Snapshot {
     /// cover the later revisions, it loads as the same state as all deltas.
     ///
     /// Returns `None` before the first compaction.
-    pub fn base(&self) -> Option<Box<dyn Read + Send>> {
+    pub fn base(&self) -> Option<Pages> {
         let mut preamble = self.preamble(0);
         preamble.revisions.through = preamble.revisions.compacted;
-        (0 < preamble.revisions.through).then(|| self.encode(&preamble))
+        (0 < preamble.revisions.through).then(|| self.encode(&preamble, &[]))
     }
 
-    fn encode(&self, preamble: &Preamble) -> Box<dyn Read + Send> {
+    fn encode(&self, preamble: &Preamble, leases: &[(i64, Lease)]) -> Pages {
         let mut walk = Walk::new(preamble.revisions);
         let view = Arc::clone(&self.view);
-        Pages::boxed(self.first_page(preamble, &[]), move |page: &mut Page| {
-            let has_more = view.context().walk(&mut walk, page);
+        self.encoder(preamble, leases).into_pages(move |encoder| {
+            let has_more = view.context().walk(&mut walk, encoder);
             Ok(if has_more { Filled::More } else { Filled::End })
         })
     }
 
     /// Returns a reader that encodes the keys of `merge` as one delta.
-    fn encode_merged(
-        self,
-        mut merge: Merge<Decoder<Box<dyn Read + Send>>>,
-    ) -> Box<dyn Read + Send> {
-        let page = self.first_page(&merge.preamble, &[]);
+    fn encode_merged(self, mut merge: Merge<Decoder<Box<dyn Read + Send>>>) -> Pages {
+        let encoder = self.encoder(&merge.preamble, &[]);
         let view = self.view;
 
         // A long history spans several pages, so the position in it must outlive each call.
         let mut written = 0;
-        Pages::boxed(page, move |page: &mut Page| {
+        encoder.into_pages(move |encoder| {
             if written == merge.history.len() {
                 // Without sharing, a long history would be in memory twice.
                 let has_key = merge.advance(|version| view.context().share(version))?;
@@ -190,12 +197,12 @@ impl Snapshot {
                     return Ok(Filled::End);
                 }
                 written = 0;
-                page.key(&merge.key, merge.history.len());
+                encoder.key(&merge.key, merge.history.len());
             }
 
             for version in &merge.history[written..] {
                 written += 1;
-                let flow = page.version(version);
+                let flow = encoder.version(version);
                 if flow.is_break() {
                     break;
                 }
@@ -205,8 +212,8 @@ impl Snapshot {
         })
     }
 
-    fn first_page(&self, preamble: &Preamble, leases: &[(i64, Lease)]) -> Page {
-        Page::new(preamble, leases, self.view.context().shared.inline_bytes_max)
+    fn encoder(&self, preamble: &Preamble, leases: &[(i64, Lease)]) -> Encoder {
+        Encoder::new(preamble, leases, self.view.context().shared.inline_bytes_max)
     }
 
     fn preamble(&self, after: i64) -> Preamble {
@@ -217,54 +224,27 @@ impl Snapshot {
     }
 }
 
-/// The result of filling a page.
+/// The result of one step of an encoding.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Filled {
-    /// Another page may follow.
+    /// More versions may follow.
     More,
     /// Only the end marker follows.
     End,
 }
 
-/// A reader that encodes a delta page by page.
-pub(super) struct Pages<F> {
-    page: Page,
-    /// The number of bytes of the page that were read.
-    read: usize,
-    /// The function that fills the page and returns whether more follows. `None` at the end.
-    fill: Option<F>,
-}
-
-impl<F: FnMut(&mut Page) -> io::Result<Filled> + Send + 'static> Pages<F> {
-    pub(super) fn boxed(page: Page, fill: F) -> Box<dyn Read + Send> {
-        Box::new(Self { page, read: 0, fill: Some(fill) })
-    }
-}
-
-impl<F: FnMut(&mut Page) -> io::Result<Filled>> Read for Pages<F> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        while self.read == self.page.bytes.len()
-            && let Some(fill) = &mut self.fill
-        {
-            self.page.bytes.clear();
-            self.read = 0;
-            let filled = fill(&mut self.page)?;
-            if filled == Filled::End {
-                self.page.end();
-                self.fill = None;
-            }
-        }
-
-        let count = (&self.page.bytes[self.read..]).read(buffer)?;
-        self.read += count;
-        Ok(count)
-    }
-}
-
-/// The output buffer and the state of the encoder.
-#[derive(Debug, Default)]
-pub(super) struct Page {
+/// The output and the state of the encoder.
+#[derive(Debug)]
+pub(super) struct Encoder {
+    revisions: Revisions,
+    /// The complete pages that were not read yet.
+    pages: VecDeque<Page>,
+    /// The context and the data of the current page.
+    context: Vec<u8>,
     bytes: Vec<u8>,
+    /// The current key, and the number of its versions that are still to come.
+    key: Vec<u8>,
+    unwritten: usize,
     /// The length above which values are omitted.
     inline_bytes_max: usize,
     /// The previous version of the current key.
@@ -279,12 +259,13 @@ pub(super) struct Page {
 #[derive(Clone, Copy, Debug)]
 struct Last {
     revision: i64,
+    sub: i64,
     /// The creation revision and version, or `None` for a tombstone.
     generation: Option<(i64, i64)>,
 }
 
-impl Page {
-    /// Returns the first page of a delta, which has its preamble and the leases.
+impl Encoder {
+    /// Begins a delta with its preamble and the leases.
     pub(super) fn new(
         preamble: &Preamble,
         leases: &[(i64, Lease)],
@@ -309,7 +290,41 @@ impl Page {
             put_lease(&mut bytes, *id, lease);
         }
 
-        Self { bytes, inline_bytes_max, ..Self::default() }
+        Self {
+            revisions: preamble.revisions,
+            pages: VecDeque::new(),
+            context: Vec::new(),
+            bytes,
+            key: Vec::new(),
+            unwritten: 0,
+            inline_bytes_max,
+            last: None,
+            keys: 0,
+            versions: 0,
+            live: 0,
+        }
+    }
+
+    /// Returns the pages of the delta. `fill` adds its next versions whenever a page is needed.
+    pub(super) fn into_pages(
+        mut self,
+        fill: impl FnMut(&mut Self) -> io::Result<Filled> + Send + 'static,
+    ) -> Pages {
+        // The function holds a view of the store, so it is dropped as early as possible.
+        let mut fill = Some(fill);
+
+        Pages::new(move || {
+            while self.pages.is_empty()
+                && let Some(step) = &mut fill
+            {
+                if step(&mut self)? == Filled::End {
+                    self.end();
+                    self.end_page();
+                    fill = None;
+                }
+            }
+            Ok(self.pages.pop_front())
+        })
     }
 
     /// Encodes a key with all its versions.
@@ -341,6 +356,12 @@ impl Page {
         if !version.is_tombstone() {
             self.value(version, &metadata);
         }
+
+        // Only the bytes decide where a page ends, so all members write the same pages.
+        self.unwritten -= 1;
+        if PAGE_BYTES <= self.bytes.len() {
+            self.end_page();
+        }
     }
 
     /// Encodes the length of a put's value, and the value or its checksum.
@@ -357,11 +378,24 @@ impl Page {
         self.bytes.extend_from_slice(value);
     }
 
-    /// Writes and clears the buffer.
-    fn write_to(&mut self, out: &mut dyn Write) -> io::Result<()> {
-        out.write_all(&self.bytes)?;
-        self.bytes.clear();
-        Ok(())
+    /// Completes the page. The context of the next one is the input of [`Decoder::resume`].
+    fn end_page(&mut self) {
+        let context = std::mem::take(&mut self.context);
+        let data = std::mem::replace(&mut self.bytes, Vec::with_capacity(2 * PAGE_BYTES));
+        self.pages.push_back(Page { context, data });
+
+        // After the end marker, there is no current key.
+        let Some(Last { revision, sub, generation }) = self.last else { return };
+        let Revisions { after, through, compacted } = self.revisions;
+        let (create_revision, version) = generation.unwrap_or_default();
+
+        for number in [after, through, compacted + 1, revision, sub, create_revision, version] {
+            put_number(&mut self.context, number.cast_unsigned());
+        }
+        for number in [count(self.unwritten), self.keys, self.versions, self.live] {
+            put_number(&mut self.context, number);
+        }
+        self.context.extend_from_slice(&self.key);
     }
 
     /// Encodes a version without its value.
@@ -374,7 +408,7 @@ impl Page {
 
         let generation =
             (!version.is_tombstone()).then_some((metadata.create_revision, metadata.version));
-        self.last = Some(Last { revision: version.revision(), generation });
+        self.last = Some(Last { revision: version.revision(), sub: metadata.sub, generation });
 
         let Some(generation) = generation else { return };
         match last.map(|last| last.generation) {
@@ -396,10 +430,13 @@ impl Page {
     }
 }
 
-impl HistoryVisitor for Page {
+impl HistoryVisitor for Encoder {
     fn key(&mut self, key: &[u8], versions: usize) {
         self.keys += 1;
         self.end_key();
+        key.clone_into(&mut self.key);
+        self.unwritten = versions;
+
         put_number(&mut self.bytes, count(versions));
         put_number(&mut self.bytes, count(key.len()));
         self.bytes.extend_from_slice(key);
@@ -408,7 +445,7 @@ impl HistoryVisitor for Page {
     fn version(&mut self, version: &Version) -> ControlFlow<()> {
         self.push(version);
 
-        if self.bytes.len() < PAGE_BYTES {
+        if self.pages.len() < PAGES_MAX {
             ControlFlow::Continue(())
         } else {
             ControlFlow::Break(())
@@ -441,5 +478,5 @@ fn count(items: usize) -> u64 {
     u64::try_from(items).expect("a length fits")
 }
 
-/// The buffer size at which the encoder pauses, releases the store's lock and writes the buffer.
-const PAGE_BYTES: usize = 1 << 16;
+/// The number of unread pages at which the encoder pauses, and releases the store's lock.
+const PAGES_MAX: usize = 4;

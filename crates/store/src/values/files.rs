@@ -3,6 +3,8 @@
 //! The files cover the revisions from the first one on, without gaps. Files from different members
 //! may overlap. A revision then belongs to the first file that covers it.
 
+use std::collections::BTreeMap;
+use std::fmt;
 use std::io;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -15,6 +17,7 @@ use super::format::Table;
 use super::load::Loader;
 use super::plan::{self, FileUsage};
 use crate::RestoreError;
+use crate::mvcc::history::Position;
 use crate::mvcc::version::Version;
 use crate::snapshot::NUMBER_MAX;
 
@@ -40,10 +43,12 @@ pub(super) struct File {
     after: i64,
     pub(super) through: i64,
     pub(super) body: Arc<dyn ValueFileBody>,
-    /// The table, which is empty if it was unreadable.
+    /// The table. If it was rebuilt, it lacks the damaged blocks.
     pub(super) table: Table,
     /// The result of the last repair, if it has failed.
     loss: Mutex<Option<Loss>>,
+    /// The file with the [recovered](super::recover) copy of each unreadable value that has one.
+    copies: Mutex<BTreeMap<Position, Arc<Self>>>,
 }
 
 /// The values that a repair could not read.
@@ -51,7 +56,10 @@ pub(super) struct File {
 pub(super) struct Loss {
     /// The file's live bytes at that time. Without help, a repair fails again until they change.
     pub(super) live_bytes: u64,
+    /// The values, in revision order.
     pub(super) values: Vec<LostValue>,
+    /// True if another repair may have another result, for example after a read error has ended.
+    pub(super) is_uncertain: bool,
 }
 
 /// A version whose value is in a damaged part of a file.
@@ -63,6 +71,12 @@ pub struct LostValue {
     pub revision: i64,
 }
 
+impl fmt::Display for LostValue {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}@{}", self.key.escape_ascii(), self.revision)
+    }
+}
+
 /// The state of a store's value files.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct FilesStatus {
@@ -70,6 +84,8 @@ pub struct FilesStatus {
     pub files: u64,
     /// The number of files with known damage.
     pub damaged_files: u64,
+    /// True if another repair may change the list of the lost values, even without a peer.
+    pub has_uncertain_loss: bool,
     /// The size of all files, after their compression.
     pub file_bytes: u64,
     /// The length of all values in the files, including the compacted ones.
@@ -79,16 +95,54 @@ pub struct FilesStatus {
 }
 
 impl File {
-    /// Reads the table of a file. If that fails, the file is marked as damaged, and has no values.
+    /// Reads the table of a file. If that fails, the file is marked as damaged, and stays usable.
     pub(super) fn open(ValueFile { after, through, body }: ValueFile) -> Self {
-        let table = Table::read(&*body).unwrap_or_else(|error| {
-            body.mark_damaged(&error.to_string());
-            Table::default()
-        });
+        let table = Table::read(&*body).unwrap_or_default();
 
         let after = after.try_into().unwrap_or(i64::MAX);
         let through = through.try_into().unwrap_or(i64::MAX);
-        Self { after, through, body, table, loss: Mutex::default() }
+        Self { after, through, body, table, loss: Mutex::default(), copies: Mutex::default() }
+    }
+
+    /// Returns the handle from which this file was opened.
+    pub(super) fn handle(&self) -> ValueFile {
+        ValueFile {
+            after: self.after.cast_unsigned(),
+            through: self.through.cast_unsigned(),
+            body: Arc::clone(&self.body),
+        }
+    }
+
+    /// Records that the value of a stub is unreadable, so that a checkpoint attempts a repair.
+    pub(super) fn on_unreadable(&self, stub: &Version, cause: &str) {
+        self.body.mark_damaged(cause);
+
+        // Otherwise further damage in this file would never be reported.
+        if let Some(loss) = &mut *self.loss() {
+            let known = loss.values.binary_search_by_key(&stub.revision(), |lost| lost.revision);
+            loss.is_uncertain |= known.is_err();
+        }
+    }
+
+    /// Lets all reads of the value at `position` use another file.
+    pub(super) fn redirect(&self, position: Position, to: &Arc<Self>) {
+        self.copies().insert(position, Arc::clone(to));
+
+        // The last repair has lacked this copy, so the next one must not be skipped.
+        *self.loss() = None;
+    }
+
+    /// Returns the file to which the value at `position` is redirected, if any.
+    pub(super) fn copy_of(&self, position: Position) -> Option<Arc<Self>> {
+        self.copies().get(&position).cloned()
+    }
+
+    fn copies(&self) -> MutexGuard<'_, BTreeMap<Position, Arc<Self>>> {
+        self.copies.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn has_uncertain_loss(&self) -> bool {
+        self.loss().as_ref().is_some_and(|loss| loss.is_uncertain)
     }
 
     /// Returns whether the file's own range has this revision.
@@ -150,12 +204,7 @@ impl ValueFiles {
 
     /// Returns the handles from which these files were opened.
     pub(crate) fn handles(&self) -> Vec<ValueFile> {
-        let handle = |slot: &Slot| ValueFile {
-            after: slot.file.after.cast_unsigned(),
-            through: slot.file.through.cast_unsigned(),
-            body: Arc::clone(&slot.file.body),
-        };
-        self.slots.iter().map(handle).collect()
+        self.slots.iter().map(|slot| slot.file.handle()).collect()
     }
 
     /// Returns the file for a revision.
@@ -251,6 +300,7 @@ impl ValueFiles {
         FilesStatus {
             files: usages.len() as u64,
             damaged_files: usages.iter().filter(|usage| usage.is_damaged).count() as u64,
+            has_uncertain_loss: self.slots.iter().any(|slot| slot.file.has_uncertain_loss()),
             file_bytes: self.slots.iter().map(|slot| slot.file.body.bytes()).sum(),
             value_bytes: usages.iter().map(|usage| usage.value_bytes).sum(),
             reclaimable_bytes: rewritten.map(|number| usages[number].dead_bytes()).sum(),

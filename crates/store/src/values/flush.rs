@@ -1,7 +1,7 @@
 //! The store's part in a checkpoint: it hands out the new value files, and later adopts them.
 
 use std::io;
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -11,7 +11,7 @@ use super::evict::Evictor;
 use super::files::{LostValue, ValueFiles};
 use super::load::Loader;
 use super::spool::{MemorySpool, Spool};
-use super::{ValueSize, write};
+use super::{ValueLimits, ValueSize, plan, write};
 use crate::mvcc::Walk;
 use crate::mvcc::leaf::{HistoryVisitor, Revisions};
 use crate::mvcc::records::LargeVersions;
@@ -123,7 +123,8 @@ impl Store {
     }
 
     /// Moves the large values to the spool, if there is one and they need too much memory. It
-    /// replaces the checkpoints for a store that applies a log outside a member.
+    /// replaces the checkpoints for a store that applies a log outside a member, so it also
+    /// removes compacted values from the files.
     ///
     /// # Errors
     /// Fails if the spool fails.
@@ -131,6 +132,48 @@ impl Store {
         let Some(spool) = self.flushes.spool.clone().filter(|_| self.wants_flush()) else {
             return Ok(());
         };
+
+        self.remove_garbage(&*spool)?;
+        self.flush_to(&*spool)
+    }
+
+    /// Moves all large values into intact files of `spool`. `is_own` recognizes the files that this
+    /// spool already has. The others are replaced one at a time, which needs little extra space.
+    ///
+    /// # Errors
+    /// Fails if the spool fails, or if any value is unreadable.
+    pub fn settle(
+        &mut self,
+        spool: &dyn Spool,
+        is_own: impl Fn(&ValueFile) -> bool,
+    ) -> io::Result<()> {
+        // Only a read shows that a file has the value of each stub.
+        if let Some(LostValue { key, revision }) = self.reader().view().find_lost_values().first() {
+            let key = key.escape_ascii();
+            let text = format!("the value of {key} at revision {revision} is unreadable");
+            return Err(io::Error::other(text));
+        }
+        self.remove_garbage(spool)?;
+
+        // A file that covered future revisions would keep their values from being flushed.
+        let revision = self.status().revision;
+        for number in (0..self.value_files().len()).rev() {
+            let file = self.value_files().swap_remove(number);
+            let through = file.through.cast_signed();
+            if is_own(&file) && !file.body.is_damaged() && through <= revision {
+                continue;
+            }
+
+            let after = self.shared.read().files.start_of(number);
+            let copy = self.copy_range(spool, after, through.min(revision))?;
+            self.replace_files(number..number + 1, copy)?;
+        }
+
+        self.flush_to(spool)
+    }
+
+    /// Writes the values that no file has yet, and evicts them.
+    fn flush_to(&mut self, spool: &dyn Spool) -> io::Result<()> {
         self.on_flush();
 
         let old = Arc::clone(&self.shared.read().files);
@@ -143,6 +186,64 @@ impl Store {
         self.flushes.has_durable_files = false;
         while self.free_step() {}
         Ok(())
+    }
+
+    /// Rewrites the files that a member's checkpoints would. Each is released before the next one.
+    fn remove_garbage(&mut self, spool: &dyn Spool) -> io::Result<()> {
+        while self.free_step() {}
+
+        let versions = self.shared.read();
+        let mut usages = versions.files.usages(versions.evicted);
+        for (number, usage) in usages.iter_mut().enumerate() {
+            // If someone else has a handle, the old file stays, and a rewrite only costs space.
+            usage.is_settled &= Arc::strong_count(&versions.files.get(number).body) == 1;
+        }
+        drop(versions);
+
+        // No command waits for these copies, so their amount needs no limit.
+        let limits = ValueLimits { unflushed_bytes_max: u64::MAX, ..self.shared.value_limits() };
+
+        // In descending order, a replacement does not change the numbers of the remaining runs.
+        for run in plan::rewrites(&usages, &limits).into_iter().rev() {
+            let view = Arc::new(self.reader().view());
+            let old = view.context().files();
+            let live = run.clone().filter(|number| 0 < usages[*number].live_bytes).collect();
+
+            match spool.write(write::rewrite(&view, &old, run.clone(), live, limits.block_bytes)) {
+                Ok(file) => self.replace_files(run, Some(file))?,
+                // The intact blocks of such a file remain usable.
+                Err(_) if run.clone().any(|number| old.get(number).body.is_damaged()) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+
+    /// Writes one file with the readable values of a range of revisions, unless the range is empty.
+    fn copy_range(
+        &self,
+        spool: &dyn Spool,
+        after: i64,
+        through: i64,
+    ) -> io::Result<Option<ValueFile>> {
+        if through <= after {
+            return Ok(None);
+        }
+
+        let view = Arc::new(self.reader().view());
+        let versions = write::large_versions(&view, after, through);
+        let mut loader = Loader::for_scan();
+        let load = move |version: Version| Ok(loader.load_in(&view.context(), &version)?);
+
+        let block_bytes = self.shared.value_limits().block_bytes;
+        spool.write(write::new_file(after, through, versions.map(load), block_bytes)).map(Some)
+    }
+
+    fn replace_files(&mut self, numbers: Range<usize>, new: Option<ValueFile>) -> io::Result<()> {
+        let mut files = self.value_files();
+        files.splice(numbers, new);
+        self.flushes.has_durable_files = false;
+        Ok(self.switch_to(files)?)
     }
 
     fn unflushed_bytes(&self) -> u64 {

@@ -2,6 +2,7 @@
 //!
 //! `docs/internals/values.md` describes the format. Each block and the table have a checksum of
 //! their own, so a read needs only one block, and damage costs only the values of that block.
+//! The table is only an index: if it is unusable, the headers of the blocks replace it.
 //!
 //! **Invariant.** No input causes a panic, or an allocation that is unrelated to its own size.
 
@@ -9,7 +10,7 @@ use std::io::{self, Read};
 use std::iter::Peekable;
 use std::ops::Range;
 
-use bytes::Buf;
+use bytes::{Buf, BufMut};
 use quorate_codec::{ValueFileBody, encode_varint, take_varint};
 
 use crate::mvcc::history::Position;
@@ -20,6 +21,15 @@ const MAGIC: [u8; 4] = *b"qvf1";
 
 /// The size of the trailer: the offset of the table, its checksum, and [`MAGIC`].
 const TRAILER_BYTES: usize = 16;
+
+/// The first bytes of each block.
+const BLOCK_MAGIC: [u8; 4] = *b"qvb1";
+
+/// The size of an encoded [`BlockHeader`].
+const HEADER_BYTES: usize = 20;
+
+/// The size of each read in the search for a header. A disk fails in no smaller unit.
+const SEARCH_BYTES: usize = 512;
 
 /// The highest ratio that LZ4 can reach.
 const COMPRESSION_RATIO_MAX: u64 = 255;
@@ -39,6 +49,8 @@ pub(super) struct Table {
     blocks: Vec<BlockInfo>,
     /// The total length of the values.
     pub(super) value_bytes: u64,
+    /// True if the disk has failed a read, so another attempt may find more blocks.
+    pub(super) has_read_error: bool,
 }
 
 /// The location of one block.
@@ -46,9 +58,18 @@ pub(super) struct Table {
 struct BlockInfo {
     /// The position of the first value.
     first: Position,
-    /// The offset after the block, at which the next one begins.
-    end: u64,
+    /// The offset of the header.
+    start: u64,
+    /// The size without the header.
+    compressed_bytes: u32,
     /// The size before the compression.
+    plain_bytes: u32,
+}
+
+/// The fields before the compressed bytes of a block.
+#[derive(Clone, Copy, Debug)]
+struct BlockHeader {
+    compressed_bytes: u32,
     plain_bytes: u32,
     /// The CRC-32C of the compressed bytes.
     checksum: u32,
@@ -70,8 +91,25 @@ struct RecordRanges {
 }
 
 impl Table {
-    /// Reads and verifies the table of a file.
+    /// Reads the table of a file. If it is unusable, marks the file as damaged, and reads all of it
+    /// to list its intact blocks. Fails if it certainly has none.
     pub(super) fn read(body: &dyn ValueFileBody) -> io::Result<Self> {
+        let error = match Self::read_stored(body) {
+            Ok(table) => return Ok(table),
+            Err(error) => error,
+        };
+        body.mark_damaged(&error.to_string());
+
+        let mut table = Self::default();
+        let mut offset = 0;
+        while offset < body.bytes() {
+            offset = table.add_next_block(body, offset);
+        }
+
+        if table.blocks.is_empty() && !table.has_read_error { Err(error) } else { Ok(table) }
+    }
+
+    fn read_stored(body: &dyn ValueFileBody) -> io::Result<Self> {
         let table_end = body.bytes().saturating_sub(TRAILER_BYTES as u64);
         let mut trailer = [0; TRAILER_BYTES];
         body.read_at(&mut trailer, table_end)?;
@@ -88,6 +126,45 @@ impl Table {
         table.ok_or_else(|| invalid("the table is invalid"))
     }
 
+    /// Searches a few bytes from `offset` on for a header, and adds its block if that is intact.
+    /// Returns the offset at which the search continues.
+    fn add_next_block(&mut self, body: &dyn ValueFileBody, offset: u64) -> u64 {
+        // Most blocks follow an intact one. A longer read could reach damage behind a small block.
+        let wanted = if offset == self.end() { HEADER_BYTES } else { SEARCH_BYTES };
+        let remaining = usize::try_from(body.bytes() - offset).unwrap_or(usize::MAX);
+        let mut window = vec![0; wanted.min(remaining)];
+        if let Err(error) = body.read_at(&mut window, offset) {
+            self.has_read_error |= is_read_error(&error);
+            read_suffix(body, &mut window, offset);
+        }
+
+        for (start, bytes) in (offset..).zip(window.windows(HEADER_BYTES)) {
+            let Some(header) = BlockHeader::decode(bytes, start) else { continue };
+            match Block::read(body, start, header.compressed_bytes) {
+                Ok(block) => self.add_found(&block, start, header),
+                Err(error) => self.has_read_error |= is_read_error(&error),
+            }
+            return end_of_block(start, header.compressed_bytes);
+        }
+
+        // The windows overlap, or a header on their border would be missed.
+        offset + (wanted - HEADER_BYTES + 1) as u64
+    }
+
+    /// Appends a block that a search has found, unless it is out of order.
+    fn add_found(&mut self, block: &Block, start: u64, header: BlockHeader) {
+        let first = block.records().next().map(|record| record.position);
+        let Some(first) = first.filter(|first| self.can_append(*first)) else { return };
+
+        let BlockHeader { compressed_bytes, plain_bytes, .. } = header;
+        self.blocks.push(BlockInfo { first, start, compressed_bytes, plain_bytes });
+        self.value_bytes += block.records().map(|record| record.value.len() as u64).sum::<u64>();
+    }
+
+    fn can_append(&self, first: Position) -> bool {
+        self.blocks.last().is_none_or(|last| last.first < first)
+    }
+
     /// Returns the number of blocks.
     pub(super) fn len(&self) -> usize {
         self.blocks.len()
@@ -101,24 +178,16 @@ impl Table {
     /// Reads, verifies and decompresses the block with this number.
     pub(super) fn read_block(&self, body: &dyn ValueFileBody, number: usize) -> io::Result<Block> {
         let info = self.blocks[number];
-        let start = self.start_of(number);
-        let compressed = read_verified(body, start..info.end, info.checksum)?;
-
-        let block = Block::decompress(&compressed, info.plain_bytes);
-        block.ok_or_else(|| invalid(format!("the block at offset {start} is invalid")))
+        Block::read(body, info.start, info.compressed_bytes)
     }
 
     /// Works like [`Self::read_block`], but returns `None` instead of blocking or failing.
     pub(super) fn try_read_block(&self, body: &dyn ValueFileBody, number: usize) -> Option<Block> {
         let info = self.blocks[number];
-        let start = self.start_of(number);
-        let mut compressed = vec![0; usize::try_from(info.end - start).ok()?];
+        let mut bytes = vec![0; HEADER_BYTES + info.compressed_bytes as usize];
 
-        let is_read = body.try_read_at(&mut compressed, start);
-        if !is_read || crc32c::crc32c(&compressed) != info.checksum {
-            return None;
-        }
-        Block::decompress(&compressed, info.plain_bytes)
+        let is_read = body.try_read_at(&mut bytes, info.start);
+        if is_read { Block::decode(&bytes, info.start) } else { None }
     }
 
     /// Returns the size of the block with this number, before its compression.
@@ -126,50 +195,67 @@ impl Table {
         self.blocks[number].plain_bytes as usize
     }
 
-    /// Returns the offset of the block with this number.
-    fn start_of(&self, number: usize) -> u64 {
-        number.checked_sub(1).map_or(0, |previous| self.blocks[previous].end)
-    }
-
     /// Returns the offset after the last block.
     fn end(&self) -> u64 {
-        self.blocks.last().map_or(0, |block| block.end)
+        self.blocks.last().map_or(0, |block| end_of_block(block.start, block.compressed_bytes))
     }
 
     fn encode(&self, out: &mut Vec<u8>) {
         put_number(out, self.value_bytes);
 
-        let mut start = 0;
         for block in &self.blocks {
             put_position(out, block.first);
-            put_number(out, block.end - start);
+            put_number(out, block.compressed_bytes.into());
             put_number(out, block.plain_bytes.into());
-            out.extend(block.checksum.to_le_bytes());
-            start = block.end;
         }
     }
 
     fn decode(mut bytes: &[u8]) -> Option<Self> {
-        let mut table = Self { blocks: Vec::new(), value_bytes: take_varint(&mut bytes)? };
+        let mut table = Self { value_bytes: take_varint(&mut bytes)?, ..Self::default() };
 
         while !bytes.is_empty() {
             let first = take_position(&mut bytes)?;
-            let compressed_bytes = take_varint(&mut bytes)?;
+            let compressed_bytes = u32::try_from(take_varint(&mut bytes)?).ok()?;
             let plain_bytes = u32::try_from(take_varint(&mut bytes)?).ok()?;
-            let checksum = bytes.try_get_u32_le().ok()?;
-
-            let is_next = table.blocks.last().is_none_or(|last| last.first < first);
-            let plain_bytes_max = compressed_bytes.saturating_mul(COMPRESSION_RATIO_MAX);
-            if !is_next || plain_bytes_max < plain_bytes.into() {
+            if !table.can_append(first) {
                 return None;
             }
 
-            let end = table.end().checked_add(compressed_bytes)?;
-            table.blocks.push(BlockInfo { first, end, plain_bytes, checksum });
+            let start = table.end();
+            table.blocks.push(BlockInfo { first, start, compressed_bytes, plain_bytes });
         }
 
         table.blocks.shrink_to_fit();
         Some(table)
+    }
+}
+
+impl BlockHeader {
+    /// Encodes the header of the block at offset `start`. Its own checksum covers that offset, so a
+    /// search ignores a block that is only a part of some value.
+    fn encode(self, start: u64) -> Vec<u8> {
+        let mut bytes = Vec::with_capacity(HEADER_BYTES);
+        bytes.extend(BLOCK_MAGIC);
+        bytes.put_u32_le(self.compressed_bytes);
+        bytes.put_u32_le(self.plain_bytes);
+        bytes.put_u32_le(self.checksum);
+
+        let own_checksum = crc32c::crc32c_append(crc32c::crc32c(&bytes), &start.to_le_bytes());
+        bytes.put_u32_le(own_checksum);
+        bytes
+    }
+
+    fn decode(bytes: &[u8], start: u64) -> Option<Self> {
+        let mut fields = bytes.strip_prefix(&BLOCK_MAGIC)?;
+        let header = Self {
+            compressed_bytes: fields.try_get_u32_le().ok()?,
+            plain_bytes: fields.try_get_u32_le().ok()?,
+            checksum: fields.try_get_u32_le().ok()?,
+        };
+
+        let plain_bytes_max = u64::from(header.compressed_bytes) * COMPRESSION_RATIO_MAX;
+        let is_possible = u64::from(header.plain_bytes) <= plain_bytes_max;
+        (is_possible && header.encode(start) == bytes).then_some(header)
     }
 }
 
@@ -188,6 +274,30 @@ impl Block {
         let position = stub.position();
         let record = self.records().find(|record| record.position == position)?;
         stub.with_value(record.value)
+    }
+
+    fn read(body: &dyn ValueFileBody, start: u64, compressed_bytes: u32) -> io::Result<Self> {
+        if body.bytes() < end_of_block(start, compressed_bytes) {
+            return Err(invalid(format!("the block at offset {start} is cut off")));
+        }
+
+        let mut bytes = vec![0; HEADER_BYTES + compressed_bytes as usize];
+        body.read_at(&mut bytes, start)?;
+
+        let block = Self::decode(&bytes, start);
+        block.ok_or_else(|| invalid(format!("the block at offset {start} is invalid")))
+    }
+
+    /// Verifies and decompresses the block at offset `start`.
+    fn decode(bytes: &[u8], start: u64) -> Option<Self> {
+        let (header, compressed) = bytes.split_at_checked(HEADER_BYTES)?;
+        let header = BlockHeader::decode(header, start)?;
+
+        let has_size = compressed.len() == header.compressed_bytes as usize;
+        if !has_size || crc32c::crc32c(compressed) != header.checksum {
+            return None;
+        }
+        Self::decompress(compressed, header.plain_bytes)
     }
 
     fn decompress(compressed: &[u8], plain_bytes: u32) -> Option<Self> {
@@ -275,14 +385,17 @@ impl<I: Iterator<Item = io::Result<Version>>> Encoder<I> {
     /// Compresses the current block, and adds it to the table.
     fn finish_block(&mut self, first: Position) -> Vec<u8> {
         let compressed = lz4_flex::block::compress(&self.plain);
+        let size_of = |bytes: &[u8]| bytes.len().try_into().expect("a request has less than 2 GiB");
+        let compressed_bytes = size_of(&compressed);
+        let plain_bytes = size_of(&self.plain);
 
-        self.table.blocks.push(BlockInfo {
-            first,
-            end: self.table.end() + compressed.len() as u64,
-            plain_bytes: self.plain.len().try_into().expect("a request has less than 2 GiB"),
-            checksum: crc32c::crc32c(&compressed),
-        });
-        compressed
+        let start = self.table.end();
+        self.table.blocks.push(BlockInfo { first, start, compressed_bytes, plain_bytes });
+
+        let checksum = crc32c::crc32c(&compressed);
+        let mut out = BlockHeader { compressed_bytes, plain_bytes, checksum }.encode(start);
+        out.extend(compressed);
+        out
     }
 
     fn encode_end(&self, out: &mut Vec<u8>) {
@@ -304,6 +417,26 @@ impl<I: Iterator<Item = io::Result<Version>>> Read for Encoder<I> {
             self.output = io::Cursor::new(self.encode_next(versions)?);
         }
         self.output.read(buffer)
+    }
+}
+
+/// Returns whether the disk has failed a read. Unlike wrong or missing bytes, that may end.
+pub(super) fn is_read_error(error: &io::Error) -> bool {
+    !matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof)
+}
+
+fn end_of_block(start: u64, compressed_bytes: u32) -> u64 {
+    start.saturating_add(HEADER_BYTES as u64 + u64::from(compressed_bytes))
+}
+
+/// Repeats a failed read from its end, up to the last unreadable byte. The rest becomes zeros.
+fn read_suffix(body: &dyn ValueFileBody, window: &mut [u8], offset: u64) {
+    for position in (0..window.len()).rev() {
+        let read = body.read_at(&mut window[position..=position], offset + position as u64);
+        if read.is_err() {
+            window[..=position].fill(0);
+            return;
+        }
     }
 }
 

@@ -145,8 +145,7 @@ impl Loader {
             Ok(Some(loaded)) => loaded,
             Ok(None) => return Err(on_absent(shared, Some(file), version)),
             Err(error) => {
-                // A checkpoint repairs only the files that are marked.
-                file.body.mark_damaged(&error.to_string());
+                file.on_unreadable(version, &error.to_string());
                 return Err(Error::Unreadable);
             }
         };
@@ -159,6 +158,8 @@ impl Loader {
 
     /// Reads the value of a stub. Returns `None` if the file lacks it, or has another one there.
     pub(super) fn read(&mut self, file: &Arc<File>, stub: &Version) -> io::Result<Option<Version>> {
+        let copy = file.copy_of(stub.position());
+        let file = copy.as_ref().unwrap_or(file);
         let Some(number) = file.table.find(stub.position()) else { return Ok(None) };
 
         let last = match self.last.take().filter(|last| last.is(file, number)) {
@@ -229,6 +230,6 @@ fn on_absent(shared: &Shared, file: Option<&Arc<File>>, stub: &Version) -> Error
     }
 
     let cause = format!("the value of revision {} is missing or wrong", stub.revision());
-    file.inspect(|file| file.body.mark_damaged(&cause));
+    file.inspect(|file| file.on_unreadable(stub, &cause));
     Error::Unreadable
 }

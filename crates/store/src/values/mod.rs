@@ -13,7 +13,9 @@
 //! | [`flush`] | the store's part in a checkpoint: it hands out new files, and adopts them |
 //! | [`plan`] | the choice of the files that a checkpoint rewrites |
 //! | [`write`] | the content of new files |
+//! | [`recover`] | the search for local copies of unreadable values |
 //! | [`evict`] | the replacement of versions with stubs |
+//! | [`salvage`] | files whose checkpoint is damaged |
 //! | [`spool`] | files for a store that belongs to no member |
 //!
 //! # Invariants
@@ -30,6 +32,8 @@ pub(crate) mod flush;
 mod format;
 pub(crate) mod load;
 mod plan;
+pub(crate) mod recover;
+pub(crate) mod salvage;
 pub(crate) mod spool;
 pub(crate) mod unloaded;
 pub(crate) mod write;

@@ -95,7 +95,7 @@ fn choose_emptiest(files: &[FileUsage], limits: &ValueLimits, is_chosen: &mut [b
         let is_worthwhile = dead_bytes_max < dead_bytes;
 
         // Unlimited copying would delay the next flush. A file without live values needs no copy.
-        let has_time = copied_bytes < COPY_FACTOR * limits.unflushed_bytes_max;
+        let has_time = copied_bytes < COPY_FACTOR.saturating_mul(limits.unflushed_bytes_max);
         let is_due = file.live_bytes == 0 || (is_worthwhile && has_time);
         if !is_due {
             return;

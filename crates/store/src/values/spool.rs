@@ -9,18 +9,18 @@ use quorate_codec::{NewValueFile, ValueFile, ValueFileBody};
 
 /// A store for temporary value files. Each file disappears with its last handle.
 pub trait Spool: Debug + Send + Sync {
-    /// Copies `body` to its end, and returns the copy.
+    /// Copies `body` to its end, as the file for the revisions after `after`, up to `through`.
     ///
     /// # Errors
     /// Fails if `body` fails, or if the copy cannot be written.
-    fn copy(&self, body: &mut dyn Read) -> io::Result<Arc<dyn ValueFileBody>>;
+    fn copy(&self, after: u64, through: u64, body: &mut dyn Read) -> io::Result<ValueFile>;
 
     /// Writes a new file, and opens it.
     ///
     /// # Errors
     /// Fails like [`Self::copy`].
     fn write(&self, mut file: NewValueFile) -> io::Result<ValueFile> {
-        Ok(ValueFile { after: file.after, through: file.through, body: self.copy(&mut file.body)? })
+        self.copy(file.after, file.through, &mut file.body)
     }
 }
 
@@ -29,10 +29,12 @@ pub trait Spool: Debug + Send + Sync {
 pub struct MemorySpool;
 
 impl Spool for MemorySpool {
-    fn copy(&self, body: &mut dyn Read) -> io::Result<Arc<dyn ValueFileBody>> {
+    fn copy(&self, after: u64, through: u64, body: &mut dyn Read) -> io::Result<ValueFile> {
         let mut bytes = Vec::new();
         body.read_to_end(&mut bytes)?;
-        Ok(Arc::new(MemoryBody { bytes: bytes.into(), is_damaged: AtomicBool::new(false) }))
+
+        let body = Arc::new(MemoryBody { bytes: bytes.into(), is_damaged: AtomicBool::new(false) });
+        Ok(ValueFile { after, through, body })
     }
 }
 

@@ -11,12 +11,19 @@ use bytes::Bytes;
 use quorate_codec::{NewValueFile, NewValueFiles, ValueFile};
 
 use super::files::{File, Loss, LostValue, ValueFiles};
-use super::format::{Encoder, Record};
+use super::format::{Encoder, Record, is_read_error};
 use super::load::Loader;
 use super::{ValueLimits, plan};
-use crate::View;
 use crate::mvcc::records::LargeVersions;
 use crate::mvcc::version::Version;
+use crate::{Error, View};
+
+/// The effect of an unreadable value on a new file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum OnLoss {
+    Fail,
+    Omit,
+}
 
 /// Returns the files for a checkpoint whose predecessor has the store's current files.
 ///
@@ -28,7 +35,8 @@ pub(crate) fn for_checkpoint(view: &Arc<View>, spares: Vec<ValueFile>) -> NewVal
     let files = view.context().files();
     let usages = files.usages(shared.read().evicted);
 
-    let mut work: Vec<NewValueFiles> = vec![flush(view, files.through(), view.revision(), limits)];
+    let mut work: Vec<NewValueFiles> =
+        vec![flush(view, files.through(), view.revision(), limits, OnLoss::Fail)];
 
     let damaged = usages.iter().enumerate().filter(|(_, usage)| usage.is_damaged);
     for (number, usage) in damaged {
@@ -64,6 +72,7 @@ pub(crate) fn flush(
     mut after: i64,
     last: i64,
     limits: ValueLimits,
+    on_loss: OnLoss,
 ) -> NewValueFiles {
     let view = Arc::clone(view);
     let mut versions = large_versions(&view, after, last).peekable();
@@ -75,9 +84,12 @@ pub(crate) fn flush(
         // Each value is loaded only when it is encoded, so a file need not fit into the memory.
         let view = Arc::clone(&view);
         let mut loader = Loader::for_scan();
-        let load = move |version: Version| Ok(loader.load_in(&view.context(), &version)?);
+        let load = move |version: Version| match loader.load_in(&view.context(), &version) {
+            Err(Error::Unreadable) if on_loss == OnLoss::Omit => None,
+            loaded => Some(loaded.map_err(io::Error::from)),
+        };
 
-        let file = new_file(after, through, batch.into_iter().map(load), limits.block_bytes);
+        let file = new_file(after, through, batch.into_iter().filter_map(load), limits.block_bytes);
         after = through;
         Some(file)
     }))
@@ -120,7 +132,7 @@ pub(crate) fn new_file(
 }
 
 /// Returns the readable versions with large values in a range of revisions, in revision order.
-fn large_versions(
+pub(super) fn large_versions(
     view: &Arc<View>,
     after: i64,
     through: i64,
@@ -141,7 +153,7 @@ struct SourceBlock {
 /// Returns one file with the live values of a `run` of neighbours. It reads only those in `live`.
 ///
 /// It scans these files and not the tree, so its cost does not grow with the store.
-fn rewrite(
+pub(super) fn rewrite(
     view: &Arc<View>,
     files: &ValueFiles,
     run: Range<usize>,
@@ -211,21 +223,21 @@ impl Repair {
     fn run(self, spares: Vec<ValueFile>) -> Option<NewValueFile> {
         let Self { view, after, file, live_bytes, block_bytes } = self;
         let through = file.through;
-        let mut sources = Sources::new(&file, after, spares);
+        let mut sources = Sources::overlapping(spares, after, through);
 
-        // Unless a spare has arrived or values were compacted, another attempt would read the whole
-        // file only to fail again.
-        let has_failed = file.loss().as_ref().is_some_and(|loss| loss.live_bytes == live_bytes);
-        if has_failed && !sources.has_spares() {
+        // If nothing has changed, another attempt would read the whole file only to fail again.
+        let is_final = |loss: &Loss| loss.live_bytes == live_bytes && !loss.is_uncertain;
+        if file.loss().as_ref().is_some_and(is_final) && sources.files.is_empty() {
             return None;
         }
+        sources.add_damaged(&file);
 
         // All values are checked first, so that no file is begun that cannot be completed.
         let versions: Vec<_> = large_versions(&view, after, through).collect();
         let lost = versions.iter().filter(|version| sources.load(version).is_none());
         let values: Vec<_> = lost.map(LostValue::of).collect();
         if !values.is_empty() {
-            *file.loss() = Some(Loss { live_bytes, values });
+            *file.loss() = Some(Loss { live_bytes, values, is_uncertain: sources.has_read_error });
             return None;
         }
 
@@ -244,34 +256,49 @@ impl LostValue {
 }
 
 /// The files from which a repair may take a value, each with a loader of its own.
-struct Sources {
+pub(super) struct Sources {
     files: Vec<(Arc<File>, Loader)>,
+    /// True if the disk has failed a read of any of them.
+    has_read_error: bool,
 }
 
 impl Sources {
-    /// Combines a damaged file with the spares that overlap its revisions after `after`.
-    fn new(damaged: &Arc<File>, after: i64, spares: Vec<ValueFile>) -> Self {
-        let overlaps = |spare: &ValueFile| {
-            spare.after < damaged.through.cast_unsigned() && after.cast_unsigned() < spare.through
-        };
-        let spares = spares.into_iter().filter(overlaps).map(File::open).map(Arc::new);
+    /// Opens the spares that have any of the revisions after `after`, up to `through`.
+    pub(super) fn overlapping(mut spares: Vec<ValueFile>, after: i64, through: i64) -> Self {
+        spares.retain(|spare| {
+            spare.after < through.cast_unsigned() && after.cast_unsigned() < spare.through
+        });
 
-        let files = once(Arc::clone(damaged)).chain(spares);
-        Self { files: files.map(|file| (file, Loader::for_scan())).collect() }
+        let open = |spare| (Arc::new(File::open(spare)), Loader::for_scan());
+        Self { files: spares.into_iter().map(open).collect(), has_read_error: false }
     }
 
-    fn has_spares(&self) -> bool {
-        1 < self.files.len()
+    /// Adds the file that is being repaired, as the first choice.
+    fn add_damaged(&mut self, damaged: &Arc<File>) {
+        self.files.insert(0, (Arc::clone(damaged), Loader::for_scan()));
+
+        // Its table lacks the blocks that were unreadable when it was opened.
+        if damaged.table.has_read_error {
+            let reopened = File::open(damaged.handle());
+            self.has_read_error |= reopened.table.has_read_error;
+            self.files.push((Arc::new(reopened), Loader::for_scan()));
+        }
     }
 
     /// Returns the version with its value, if the memory or any file has it.
-    fn load(&mut self, version: &Version) -> Option<Version> {
+    pub(super) fn load(&mut self, version: &Version) -> Option<Version> {
         if !version.is_stub() {
             return Some(version.clone());
         }
 
-        let mut covering =
-            self.files.iter_mut().filter(|(file, _)| file.covers(version.revision()));
-        covering.find_map(|(file, loader)| loader.read(file, version).ok()?)
+        let covering = self.files.iter_mut().filter(|(file, _)| file.covers(version.revision()));
+        for (file, loader) in covering {
+            match loader.read(file, version) {
+                Ok(Some(loaded)) => return Some(loaded),
+                Ok(None) => {}
+                Err(error) => self.has_read_error |= is_read_error(&error),
+            }
+        }
+        None
     }
 }

@@ -15,9 +15,9 @@ use crate::fixture::{Fixture, delete};
 fn large() -> Fixture {
     let mut fixture = Fixture::new();
     for number in 0..2_000 {
-        fixture.put(&format!("{number:05}"), "first");
+        fixture.put(&format!("{number:05}"), &"first".repeat(80));
         if number % 3 == 0 {
-            fixture.put(&format!("{number:05}"), "second");
+            fixture.put(&format!("{number:05}"), &"second".repeat(80));
         }
         if number % 5 == 0 {
             fixture.put("01000", &format!("at {number}"));
@@ -132,7 +132,7 @@ fn a_restore_does_not_affect_open_snapshots() {
     assert_eq!(fixture.store.status().versions, 3, "nothing is held back any more");
 }
 
-/// The amount of data copied under the lock is bounded, regardless of value size.
+/// Each write has one page, regardless of value size.
 #[test]
 fn it_is_written_in_small_pieces() {
     struct Pieces {
@@ -152,14 +152,18 @@ fn it_is_written_in_small_pieces() {
         }
     }
 
-    for (length, longest_max) in [(1, 2_000), (500, 67_000), (90_000, 4_000)] {
+    for length in [1, 500, 90_000] {
         let mut fixture = Fixture::new();
         for number in 0..300 {
             fixture.put(&format!("{:05}", number % 150), &"v".repeat(length));
         }
         let mut pieces = Pieces { longest: 0, count: 0 };
         fixture.store.snapshot().write_to(&mut pieces).unwrap();
-        assert!(pieces.longest <= longest_max, "{} of {length}", pieces.longest);
+        assert!(
+            pieces.longest <= quorate_codec::PAGE_BYTES + 600,
+            "{} of {length}",
+            pieces.longest
+        );
         assert!(pieces.count <= 15, "{} writes of {length}", pieces.count);
     }
 }

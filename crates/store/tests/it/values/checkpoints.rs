@@ -35,6 +35,8 @@ pub(crate) struct StoredFile {
 #[derive(Debug, Default)]
 pub(crate) struct Body {
     pub(crate) bytes: Mutex<Vec<u8>>,
+    /// The offset of a byte at which each read fails.
+    pub(crate) unreadable: Mutex<Option<u64>>,
     is_damaged: AtomicBool,
 }
 
@@ -110,6 +112,11 @@ impl ValueFileBody for Body {
     }
 
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
+        let wanted = offset..offset + buffer.len() as u64;
+        if self.unreadable.lock().unwrap().is_some_and(|byte| wanted.contains(&byte)) {
+            return Err(io::Error::other("the disk has failed"));
+        }
+
         let bytes = self.bytes.lock().unwrap();
         bytes.get(usize::try_from(offset).unwrap()..).unwrap_or_default().read_exact(buffer)
     }

@@ -1,9 +1,13 @@
 //! Damaged value files.
 
+use std::ops::Range;
+
 use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use quorate_proto::etcdserverpb::range_request::SortOrder;
 use quorate_proto::etcdserverpb::{PutRequest, RangeRequest, TxnRequest};
-use quorate_store::{Error, LostValue, ReplyMode, WorkLimit, Write};
+use quorate_store::{
+    Error, IncompleteReply, LostValue, ReplyMode, Store, ValueFiles, WorkLimit, Write,
+};
 
 use super::{LIMITS, Member, VALUE_BYTES, key, value};
 use crate::fixture::{compare, op, put, range, txn};
@@ -14,36 +18,159 @@ impl Member {
         self.checkpoints.files[file].body.bytes.lock().unwrap()[5] ^= 1;
     }
 
-    fn try_get(&self, number: usize) -> Result<(), Error> {
+    pub(super) fn try_get(&self, number: usize) -> Result<(), Error> {
         self.fixture.get_at(&key(number), 0).map(drop)
     }
 
-    fn damaged_files(&self) -> u64 {
+    pub(super) fn damaged_files(&self) -> u64 {
         self.fixture.reader.files_status().damaged_files
     }
 }
 
-fn lost(number: usize) -> LostValue {
+pub(super) fn lost(number: usize) -> LostValue {
     LostValue { key: key(number).into(), revision: i64::try_from(number).unwrap() + 2 }
 }
 
+/// Returns the offsets at which the blocks of a file end.
+fn block_ends(file: &[u8]) -> Vec<usize> {
+    let table_start = u64::from_le_bytes(*file[file.len() - 16..].first_chunk().unwrap());
+    let later_starts = (1..file.len()).filter(|offset| file[*offset..].starts_with(b"qvb1"));
+    later_starts.chain([usize::try_from(table_start).unwrap()]).collect()
+}
+
 #[test]
-fn no_flipped_bit_and_no_truncation_yields_a_wrong_value() {
-    let member = Member::with_keys(5);
-    let body = &member.checkpoints.files[0].body;
+fn damage_at_any_offset_costs_only_the_blocks_that_it_covers() {
+    let mut member = Member::with_keys(6);
+    let body = member.checkpoints.files[0].body.clone();
     let intact = body.bytes.lock().unwrap().clone();
+    let ends = block_ends(&intact);
+    assert_eq!(ends.len(), 3);
 
-    let flipped = (0..intact.len() * 8).map(|bit| {
-        let mut bytes = intact.clone();
-        bytes[bit / 8] ^= 1 << (bit % 8);
-        bytes
-    });
-    let truncated = (0..intact.len()).map(|length| intact[..length].to_vec());
+    let mut check = |bytes: &[u8], lost_blocks: Range<usize>| {
+        *body.bytes.lock().unwrap() = bytes.to_vec();
+        member.restart();
+        for number in 0..6 {
+            if lost_blocks.contains(&(number / 2)) {
+                assert_eq!(member.try_get(number), Err(Error::Unreadable));
+            } else {
+                member.check([number]);
+            }
+        }
+    };
 
-    for bytes in flipped.chain(truncated) {
-        *body.bytes.lock().unwrap() = bytes;
-        let reader = member.checkpoints.restore(LIMITS).reader();
-        assert_eq!(reader.range(&range("k", "l")), Err(Error::Unreadable));
+    for offset in 0..intact.len() {
+        let block = ends.partition_point(|end| *end <= offset);
+        check(&intact[..offset], block..3);
+
+        // Without its last byte, the file has no usable table either.
+        for length in [intact.len(), intact.len() - 1] {
+            for bit in 0..8 {
+                let mut flipped = intact.clone();
+                flipped[offset] ^= 1 << bit;
+                check(&flipped[..length], block..block + 1);
+            }
+
+            *body.unreadable.lock().unwrap() = Some(offset as u64);
+            check(&intact[..length], block..block + 1);
+            *body.unreadable.lock().unwrap() = None;
+        }
+    }
+}
+
+#[test]
+fn a_file_without_its_table_is_replaced() {
+    let mut member = Member::with_keys(6);
+    member.checkpoints.files[0].body.bytes.lock().unwrap().pop();
+    member.restart();
+    assert_eq!(member.damaged_files(), 1);
+
+    member.flush();
+    member.restart();
+    assert_eq!(member.damaged_files(), 0);
+    member.check(0..6);
+}
+
+#[test]
+fn a_read_error_that_ends_is_no_loss() {
+    for lacks_table in [false, true] {
+        let mut member = Member::with_keys(6);
+        let body = member.checkpoints.files[0].body.clone();
+        *body.unreadable.lock().unwrap() = Some(30);
+        if lacks_table {
+            body.bytes.lock().unwrap().pop();
+            member.restart();
+        }
+
+        member.try_get(0).unwrap_err();
+        member.flush();
+        assert_eq!(member.fixture.reader.lost_values(), [lost(0), lost(1)]);
+        assert!(member.fixture.reader.files_status().has_uncertain_loss);
+
+        *body.unreadable.lock().unwrap() = None;
+        member.flush();
+        assert_eq!(member.damaged_files(), 0);
+        member.check(0..6);
+    }
+}
+
+#[test]
+fn only_further_damage_repeats_a_failed_repair() {
+    let mut member = Member::with_keys(4);
+    member.damage(0);
+    member.try_get(0).unwrap_err();
+    member.flush();
+    member.try_get(0).unwrap_err();
+    assert!(!member.fixture.reader.files_status().has_uncertain_loss);
+
+    member.checkpoints.files[0].body.bytes.lock().unwrap().clear();
+    member.try_get(3).unwrap_err();
+    member.flush();
+    assert_eq!(member.fixture.reader.lost_values(), [0, 1, 2, 3].map(lost));
+}
+
+#[test]
+fn a_snapshot_omits_lost_values_only_on_request() {
+    let member = Member::with_keys(6);
+    member.damage(0);
+    let mut copy = Store::with_value_limits(LIMITS);
+
+    let snapshot = member.fixture.store.snapshot();
+    copy.spool().write(snapshot.value_files(0).next().unwrap()).unwrap_err();
+
+    let snapshot = snapshot.omitting_lost_values();
+    let files = snapshot.value_files(0).map(|file| copy.spool().write(file).unwrap()).collect();
+    let mut keys = Vec::new();
+    snapshot.write_to(&mut keys).unwrap();
+
+    copy.restore_spooled(ValueFiles::open(files).unwrap(), &mut &keys[..]).unwrap();
+    assert_eq!(copy.reader().view().find_lost_values(), [lost(0), lost(1)]);
+}
+
+#[test]
+fn without_peers_a_comparison_fails_only_if_it_needs_the_order_of_a_lost_value() {
+    use CompareResult::{Equal, Greater, Less, NotEqual};
+
+    let mut intact = Member::with_keys(2);
+    let mut member = Member::with_keys(2);
+    member.damage(0);
+    member.fixture.store.set_sole_member(true);
+
+    for relation in [Equal, NotEqual, Less, Greater] {
+        for operand in [value(0), value(1), String::new()] {
+            let needs_order = matches!(relation, Less | Greater) && operand != value(0);
+            let operand = TargetUnion::Value(operand.into());
+            let request = TxnRequest {
+                compare: vec![compare(&key(0), CompareTarget::Value, relation, operand)],
+                ..txn(vec![op(put("other", ""))])
+            };
+
+            let expected = if needs_order {
+                Err(Error::Unreadable)
+            } else {
+                intact.fixture.store.txn(&request)
+            };
+            assert_eq!(member.fixture.store.txn(&request), expected);
+        }
     }
 }
 
@@ -213,9 +340,9 @@ fn a_write_whose_reply_needs_a_lost_value_is_applied_like_on_other_members() {
     }
     assert_eq!(member.fixture.store.state_hash(), peer.fixture.store.state_hash());
 
-    assert!(!peer.fixture.store.take_incomplete_reply());
-    assert!(member.fixture.store.take_incomplete_reply());
-    assert!(!member.fixture.store.take_incomplete_reply());
+    assert_eq!(peer.fixture.store.take_incomplete_reply(), None);
+    assert_eq!(member.fixture.store.take_incomplete_reply(), Some(IncompleteReply::LacksValues));
+    assert_eq!(member.fixture.store.take_incomplete_reply(), None);
 }
 
 #[test]

@@ -3,6 +3,7 @@
 pub(crate) mod checkpoints;
 mod damage;
 mod reads;
+mod recovery;
 mod space;
 mod work;
 

@@ -1,0 +1,375 @@
+//! Building a store from the intact pages of deltas, and from what value files add to them.
+//!
+//! A page proves everything about a range of keys in a range of revisions: it has each of their
+//! changes. The pages may come from several checkpoints. Whatever no page covers is a [`Gap`].
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+
+use quorate_codec::{Page, ValueFile};
+
+use super::import::{VersionCounts, check_history, count_obsolete, encode};
+use super::read::{Decoder, Delta};
+use super::write::Encoder;
+use super::{Loaded, NUMBER_MAX, Preamble, RestoreError, load};
+use crate::hash::StateHash;
+use crate::lease::{LEASE_TTL_MAX, Lease};
+use crate::mvcc::leaf::Revisions;
+use crate::mvcc::version::Version;
+use crate::values::salvage::{chain, stubs};
+use crate::{Store, ValueFiles};
+
+/// The changes of some keys that are lost. Each of these keys may be missing, may have an older
+/// value, or may exist although it was deleted.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Gap {
+    /// The first key, which is empty for the start of the key space.
+    pub key: Vec<u8>,
+    /// The key after the last one, or `None` for the end of the key space.
+    pub range_end: Option<Vec<u8>>,
+    /// The revision before the first lost change.
+    pub after: i64,
+    /// The revision of the last one, or `None` if the store's last revision is unknown.
+    pub through: Option<i64>,
+}
+
+/// The intact parts of a store.
+#[derive(Debug, Default)]
+pub struct Remains {
+    versions: Vec<Found>,
+    runs: Vec<Run>,
+    /// The preamble of the part that follows all deltas.
+    last: Option<Preamble>,
+    /// The last revision of the store, which each page of that part has.
+    revision: Option<i64>,
+    leases: BTreeMap<i64, Lease>,
+    files: Vec<ValueFile>,
+}
+
+/// The result of [`Remains::finish`].
+#[derive(Debug)]
+pub struct Salvaged {
+    /// The store. It has its history only if there is no gap.
+    pub loaded: Loaded,
+    /// The lost changes.
+    pub gaps: Vec<Gap>,
+    /// The number of keys that only a value file had. They have no lease, and the version 1.
+    pub rebuilt_keys: usize,
+    /// The leases that only their keys name, or `None` if the list of leases is intact. They have
+    /// the longest time to live, because a shorter one could delete keys too early.
+    pub unknown_leases: Option<Vec<i64>>,
+}
+
+#[derive(Debug)]
+struct Found {
+    version: Version,
+    /// The last revision of the delta that has it, or 0 for a value file.
+    through: i64,
+}
+
+/// Consecutive intact pages of one delta.
+#[derive(Debug)]
+struct Run {
+    after: i64,
+    through: i64,
+    start: Boundary,
+    /// `None` if the run reaches the end of its delta.
+    end: Option<Boundary>,
+}
+
+/// A point between two pages.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Boundary {
+    /// The last key that has begun, if any.
+    pub(super) key: Option<Vec<u8>>,
+    /// The number of its versions that follow.
+    pub(super) unread: u64,
+}
+
+impl Remains {
+    /// Adds a page of a delta. The pages of each delta must arrive in their order.
+    ///
+    /// # Errors
+    /// Fails if the page is invalid, or has an unknown format.
+    pub fn add_delta_page(&mut self, page: &Page) -> Result<(), RestoreError> {
+        let mut decoder = if page.context.is_empty() {
+            Delta::open(&page.data[..])?.batches
+        } else {
+            Decoder::resume(page)?
+        };
+
+        let Revisions { after, through, .. } = decoder.revisions;
+        let start = decoder.boundary().unwrap_or_default();
+        let batch = decoder.read_through(page.data.len() as u64)?;
+        let end = decoder.boundary();
+
+        for decoded in batch.versions {
+            self.versions.push(Found { version: decoded.version, through });
+        }
+
+        let run = Run { after, through, start, end };
+        match self.runs.last_mut() {
+            Some(previous) if previous.precedes(&run) => previous.end = run.end,
+            Some(_) | None => self.runs.push(run),
+        }
+        Ok(())
+    }
+
+    /// Adds a page of the part that follows all deltas. Only that part has the leases.
+    ///
+    /// # Errors
+    /// Fails like [`Self::add_delta_page`].
+    pub fn add_last_page(&mut self, page: &Page) -> Result<(), RestoreError> {
+        if page.context.is_empty() {
+            let delta = Delta::open(&page.data[..])?;
+            self.last = Some(delta.preamble);
+            self.leases = delta.leases.into_iter().collect();
+        }
+
+        self.add_delta_page(page)?;
+        self.revision = self.runs.last().map(|run| run.through);
+        Ok(())
+    }
+
+    /// Adds a value file, which may be damaged. Of two that overlap, the first one is preferred.
+    pub fn add_value_file(&mut self, file: ValueFile) {
+        if file.after < file.through && file.through <= NUMBER_MAX.cast_unsigned() {
+            self.files.push(file);
+        }
+    }
+
+    /// Builds the state for [`Store::replace`] on `store`.
+    ///
+    /// # Errors
+    /// Fails if the spool fails, or if the pages are not those of one history.
+    pub fn finish(mut self, store: &Store) -> io::Result<Salvaged> {
+        let revision = self.revision.unwrap_or_else(|| self.highest_revision());
+        let gaps = self.find_gaps();
+        self.add_stubs_within(&gaps);
+        self.sort_versions(revision);
+
+        // A history cannot have a gap, so any loss leaves only the newest version of each key.
+        let complete = self.last.filter(|_| gaps.is_empty());
+        let mut preamble = complete.unwrap_or_else(|| self.drop_history(revision));
+        preamble.revisions.after = 0;
+
+        let unknown_leases = self.add_unknown_leases();
+        let rebuilt_keys = self.versions.iter().filter(|found| found.through == 0).count();
+        let loaded = self.load(&preamble, store)?;
+        Ok(Salvaged { loaded, gaps, rebuilt_keys, unknown_leases })
+    }
+
+    fn highest_revision(&self) -> i64 {
+        let of_files = self.files.iter().map(|file| file.through.cast_signed());
+        self.runs.iter().map(|run| run.through).chain(of_files).max().unwrap_or(1)
+    }
+
+    /// Returns the keys and revisions that no run covers.
+    fn find_gaps(&self) -> Vec<Gap> {
+        // Between two of these bounds, the same runs cover all keys.
+        let mut bounds = BTreeSet::from([Vec::new()]);
+        for run in &self.runs {
+            bounds.insert(run.first_key());
+            bounds.extend(run.range_end());
+        }
+
+        let mut gaps: Vec<Gap> = Vec::new();
+        let mut bounds = bounds.into_iter().peekable();
+        while let Some(key) = bounds.next() {
+            for gap in self.gaps_between(&key, bounds.peek()) {
+                match gaps.iter_mut().find(|earlier| earlier.precedes(&gap)) {
+                    Some(earlier) => earlier.range_end = gap.range_end,
+                    None => gaps.push(gap),
+                }
+            }
+        }
+        gaps
+    }
+
+    /// Returns the gaps in a range of keys, within which no run begins or ends.
+    fn gaps_between(&self, key: &[u8], range_end: Option<&Vec<u8>>) -> Vec<Gap> {
+        let gap = |after, through| Gap {
+            key: key.to_vec(),
+            range_end: range_end.cloned(),
+            after,
+            through,
+        };
+        let mut runs = Vec::from_iter(self.runs.iter().filter(|run| run.has_key(key)));
+        runs.sort_by_key(|run| run.after);
+
+        // The empty store has revision 1, so no change has that revision.
+        let mut covered = 1;
+        let mut gaps = Vec::new();
+        for run in runs {
+            if covered < run.after {
+                gaps.push(gap(covered, Some(run.after)));
+            }
+            covered = covered.max(run.through);
+        }
+
+        if self.revision.is_none_or(|revision| covered < revision) {
+            gaps.push(gap(covered, self.revision));
+        }
+        gaps
+    }
+
+    /// Adds the puts of large values that lie in a gap. Their files have the keys too.
+    fn add_stubs_within(&mut self, gaps: &[Gap]) {
+        for file in &self.files {
+            if !gaps.iter().any(|gap| gap.overlaps(file)) {
+                continue;
+            }
+
+            for version in stubs(&*file.body) {
+                if gaps.iter().any(|gap| gap.contains(version.key_bytes(), version.revision())) {
+                    self.versions.push(Found { version, through: 0 });
+                }
+            }
+        }
+    }
+
+    /// Orders the versions by key and position. Drops duplicates, and those that were compacted.
+    fn sort_versions(&mut self, revision: i64) {
+        self.versions.sort_by(|one, other| one.rank().cmp(&other.rank()));
+        self.versions.dedup_by(|one, other| one.version.position() == other.version.position());
+
+        // A deleted key leaves no tombstone in a later delta with the whole history. Only its
+        // absence there keeps an earlier delta from bringing it back.
+        let runs = &self.runs;
+        self.versions.retain(|found| {
+            found.version.revision() <= revision && !runs.iter().any(|run| run.omits(found))
+        });
+    }
+
+    /// Keeps only the live version of each key. Returns the preamble for those.
+    fn drop_history(&mut self, revision: i64) -> Preamble {
+        self.versions.reverse();
+        self.versions.dedup_by(|one, other| one.version.key_bytes() == other.version.key_bytes());
+        self.versions.retain(|found| !found.version.is_tombstone());
+        self.versions.reverse();
+
+        // Members that have lost different parts must not found one cluster.
+        let mut hash = StateHash::new();
+        for Found { version, .. } in &self.versions {
+            let checksum = version.checksum().to_le_bytes();
+            hash.set((version.revision(), 0), version.key_bytes(), &checksum, 0);
+        }
+
+        // The end of a lease has deleted its keys, even if a gap hides that.
+        if self.last.is_some() {
+            let leases = &self.leases;
+            self.versions.retain(|found| found.lease().is_none_or(|id| leases.contains_key(&id)));
+        }
+
+        let revisions = Revisions { after: 0, through: revision, compacted: revision };
+        Preamble { revisions, hash, checksum: None }
+    }
+
+    /// Replaces a lost list of leases. See [`Salvaged::unknown_leases`].
+    fn add_unknown_leases(&mut self) -> Option<Vec<i64>> {
+        if self.last.is_some() {
+            return None;
+        }
+
+        let ttl = LEASE_TTL_MAX;
+        let lease = Lease { ttl, remaining: ttl, generation: 0, needs_keys: false, user: None };
+        let ids = self.versions.iter().filter_map(Found::lease);
+        self.leases = ids.map(|id| (id, lease)).collect();
+        Some(self.leases.keys().copied().collect())
+    }
+
+    /// Passes the versions through the snapshot format, which checks all rules of a store.
+    fn load(self, preamble: &Preamble, store: &Store) -> io::Result<Loaded> {
+        let Revisions { through, compacted, .. } = preamble.revisions;
+        let versions = Vec::from_iter(self.versions.into_iter().map(|found| found.version));
+
+        let mut counts = Vec::new();
+        for history in versions.chunk_by(|one, other| one.key_bytes() == other.key_bytes()) {
+            let obsolete = count_obsolete(history, compacted);
+            check_history(&history[obsolete..], compacted).map_err(io::Error::other)?;
+            counts.push(VersionCounts { total: history.len(), obsolete });
+        }
+
+        let mut files = self.files;
+        files.retain(|file| file.through <= through.cast_unsigned());
+        let last_stub = versions.iter().filter(|one| one.is_stub()).map(Version::revision).max();
+        let files = chain(&files, last_stub.unwrap_or(0).cast_unsigned(), &*store.spool())?;
+        let values = store.values_in(ValueFiles::open(files)?, false);
+
+        let leases = Vec::from_iter(self.leases);
+        let encoder = Encoder::new(preamble, &leases, values.inline_bytes_max);
+        let no_deltas = Vec::<Delta<std::iter::Empty<_>>>::new();
+        Ok(load(no_deltas, &mut encode(encoder, versions, counts), values)?)
+    }
+}
+
+impl Found {
+    /// Returns the sort key. Of two copies of a version, the one from the later delta is first.
+    fn rank(&self) -> impl Ord {
+        (self.version.key_bytes(), self.version.position(), Reverse(self.through))
+    }
+
+    fn lease(&self) -> Option<i64> {
+        Some(self.version.metadata().lease).filter(|id| *id != 0)
+    }
+}
+
+impl Run {
+    fn precedes(&self, next: &Self) -> bool {
+        let is_same_delta = self.after == next.after && self.through == next.through;
+        is_same_delta && self.end.as_ref() == Some(&next.start)
+    }
+
+    /// Returns the first key of which the run has all versions.
+    fn first_key(&self) -> Vec<u8> {
+        self.start.key.as_deref().map(successor).unwrap_or_default()
+    }
+
+    /// Returns the key after the last one of which the run has all versions.
+    fn range_end(&self) -> Option<Vec<u8>> {
+        let Boundary { key, unread } = self.end.as_ref()?;
+        let key = key.as_deref().unwrap_or_default();
+        Some(if *unread == 0 { successor(key) } else { key.to_vec() })
+    }
+
+    /// Returns whether the run has all versions of a key.
+    fn has_key(&self, key: &[u8]) -> bool {
+        let key = Some(key);
+        let is_before_end = |end: &Boundary| match end.unread {
+            0 => key <= end.key.as_deref(),
+            _ => key < end.key.as_deref(),
+        };
+        self.start.key.as_deref() < key && self.end.as_ref().is_none_or(is_before_end)
+    }
+
+    /// Returns whether the run covers a version that only an earlier delta has.
+    fn omits(&self, Found { version, through }: &Found) -> bool {
+        let has_revision = (self.after + 1..=self.through).contains(&version.revision());
+        has_revision && *through < self.through && self.has_key(version.key_bytes())
+    }
+}
+
+impl Gap {
+    /// Returns whether the gap covers the change of a key at a revision.
+    #[must_use]
+    pub fn contains(&self, key: &[u8], revision: i64) -> bool {
+        let has_key = *self.key <= *key && self.range_end.as_deref().is_none_or(|end| key < end);
+        has_key && self.after < revision && self.through.is_none_or(|last| revision <= last)
+    }
+
+    fn overlaps(&self, file: &ValueFile) -> bool {
+        self.after < file.through.cast_signed()
+            && self.through.is_none_or(|last| file.after.cast_signed() < last)
+    }
+
+    fn precedes(&self, next: &Self) -> bool {
+        let has_same_revisions = self.after == next.after && self.through == next.through;
+        has_same_revisions && self.range_end.as_ref() == Some(&next.key)
+    }
+}
+
+/// Returns the smallest key above `key`.
+fn successor(key: &[u8]) -> Vec<u8> {
+    [key, b"\0"].concat()
+}

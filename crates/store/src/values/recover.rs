@@ -1,0 +1,232 @@
+//! The search for other local copies of unreadable values: the cache, older files and the log.
+//!
+//! The copies go to the store's spool, and stand in for the damaged blocks until a checkpoint
+//! replaces their file.
+//!
+//! **Invariant.** A copy is used only if it has the key, the length and the checksum of its stub.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::io;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use quorate_codec::ValueFile;
+use quorate_proto::etcdserverpb::request_op::Request;
+use quorate_proto::etcdserverpb::{PutRequest, TxnRequest};
+
+use super::files::{File, LostValue};
+use super::load::Loader;
+use super::spool::Spool;
+use super::write::{Sources, new_file};
+use crate::mvcc::records::LargeVersions;
+use crate::mvcc::version::Version;
+use crate::ops::compare;
+use crate::{Store, View, Write};
+
+/// The number of mismatches after which a key's lost versions are tried only in their order.
+///
+/// Comparing each put of a busy key with each of its lost versions would take quadratic time, and
+/// would eventually find a wrong value with the right checksum.
+const MISMATCHES_MAX: usize = 4096;
+
+/// The files in which a search looks for unreadable values.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SearchScope {
+    /// All files, so the search reads every large value.
+    AllFiles,
+    /// The files that are known to be damaged.
+    DamagedFiles,
+}
+
+/// A search for copies of a store's unreadable values.
+#[derive(Debug)]
+#[must_use = "the last copies become readable only with `finish`"]
+pub struct Recovery {
+    view: View,
+    spool: Arc<dyn Spool>,
+    lost: BTreeMap<Bytes, LostVersions>,
+    /// The copies that are not in the spool yet.
+    found: Vec<Version>,
+    found_bytes: u64,
+}
+
+/// The stubs of one key whose values are still lost.
+#[derive(Debug, Default)]
+struct LostVersions {
+    /// The stubs in revision order, rotated so that the first one follows the last match.
+    stubs: VecDeque<Version>,
+    mismatches: usize,
+}
+
+impl Store {
+    /// Finds the unreadable values, and looks for them in the cache and in `spares`.
+    ///
+    /// # Errors
+    /// Fails if the spool fails.
+    pub fn begin_recovery(
+        &self,
+        scope: SearchScope,
+        spares: Vec<ValueFile>,
+    ) -> io::Result<Recovery> {
+        let mut recovery = Recovery {
+            view: self.reader().view(),
+            spool: self.spool(),
+            lost: BTreeMap::new(),
+            found: Vec::new(),
+            found_bytes: 0,
+        };
+
+        let stubs = recovery.view.unreadable_stubs(scope);
+        let (Some(first), Some(last)) = (stubs.first(), stubs.last()) else { return Ok(recovery) };
+        let mut sources = Sources::overlapping(spares, first.revision() - 1, last.revision());
+
+        for stub in stubs {
+            match self.shared.cache.get(&stub).or_else(|| sources.load(&stub)) {
+                Some(copy) => recovery.add(copy)?,
+                None => recovery.lost.entry(stub.key()).or_default().stubs.push_back(stub),
+            }
+        }
+        Ok(recovery)
+    }
+}
+
+impl Recovery {
+    /// Returns whether each unreadable value has a copy.
+    pub fn is_complete(&self) -> bool {
+        self.lost.is_empty()
+    }
+
+    /// Takes the lost values that a write puts or compares. Pass writes in the order of the log.
+    ///
+    /// # Errors
+    /// Fails if the spool fails.
+    pub fn search(&mut self, write: Write<'_>) -> io::Result<()> {
+        match write {
+            Write::Put(PutRequest { key, value, .. }) => self.try_value(key, value),
+            Write::Txn(txn) => self.search_txn(txn),
+            Write::DeleteRange(_) => Ok(()),
+        }
+    }
+
+    /// Makes all copies readable.
+    ///
+    /// # Errors
+    /// Fails if the spool fails.
+    pub fn finish(mut self) -> io::Result<()> {
+        self.write_found()
+    }
+
+    fn search_txn(&mut self, txn: &TxnRequest) -> io::Result<()> {
+        for comparison in &txn.compare {
+            self.try_value(&comparison.key, compare::value(comparison))?;
+        }
+
+        for operation in txn.success.iter().chain(&txn.failure) {
+            match &operation.request {
+                Some(Request::RequestPut(put)) => self.try_value(&put.key, &put.value)?,
+                Some(Request::RequestTxn(nested)) => self.search_txn(nested)?,
+                Some(Request::RequestRange(_) | Request::RequestDeleteRange(_)) | None => {}
+            }
+        }
+        Ok(())
+    }
+
+    fn try_value(&mut self, key: &[u8], value: &[u8]) -> io::Result<()> {
+        let Some(versions) = self.lost.get_mut(key) else { return Ok(()) };
+        versions.seek(value);
+
+        // With `ignore_value`, the following versions have this value without a put of their own.
+        while let Some(copy) = self.take_next(key, value) {
+            self.add(copy)?;
+        }
+        Ok(())
+    }
+
+    /// Removes the next lost version of a key, if it has this value.
+    fn take_next(&mut self, key: &[u8], value: &[u8]) -> Option<Version> {
+        let stubs = &mut self.lost.get_mut(key)?.stubs;
+        let copy = stubs.front()?.with_value(value)?;
+
+        stubs.pop_front();
+        if stubs.is_empty() {
+            self.lost.remove(key);
+        }
+        Some(copy)
+    }
+
+    fn add(&mut self, copy: Version) -> io::Result<()> {
+        self.found_bytes += copy.value_len() as u64;
+        self.found.push(copy);
+
+        let bytes_max = self.view.context().shared.value_limits().unflushed_bytes_max;
+        if self.found_bytes < bytes_max { Ok(()) } else { self.write_found() }
+    }
+
+    /// Moves the found copies into one file, and redirects their reads to it.
+    fn write_found(&mut self) -> io::Result<()> {
+        let mut found = std::mem::take(&mut self.found);
+        self.found_bytes = 0;
+        if found.is_empty() {
+            return Ok(());
+        }
+
+        found.sort_unstable_by_key(Version::position);
+        let positions: Vec<_> = found.iter().map(Version::position).collect();
+
+        let context = self.view.context();
+        let block_bytes = context.shared.value_limits().block_bytes;
+        let content = new_file(0, self.view.revision(), found.into_iter().map(Ok), block_bytes);
+        let copies = Arc::new(File::open(self.spool.write(content)?));
+
+        let files = context.files();
+        for position in positions {
+            let damaged = files.find(position.revision).expect("the search has read that file");
+            damaged.redirect(position, &copies);
+        }
+        Ok(())
+    }
+}
+
+impl LostVersions {
+    /// Moves the first stub with this value to the front, because the log may lack earlier ones.
+    fn seek(&mut self, value: &[u8]) {
+        if MISMATCHES_MAX <= self.mismatches {
+            return;
+        }
+
+        let position = self.stubs.iter().position(|stub| stub.with_value(value).is_some());
+        self.mismatches += position.unwrap_or(self.stubs.len());
+        self.stubs.rotate_left(position.unwrap_or(0));
+    }
+}
+
+impl View {
+    /// Works like [`Self::find_lost_values`], but reads only the files with known damage.
+    pub fn find_lost_in_damaged_files(&self) -> Vec<LostValue> {
+        self.unreadable_stubs(SearchScope::DamagedFiles).iter().map(LostValue::of).collect()
+    }
+
+    /// Returns the stubs whose files do not yield their values, in revision order.
+    fn unreadable_stubs(&self, scope: SearchScope) -> Vec<Version> {
+        let context = self.context();
+        let files = context.files();
+        let mut loader = Loader::for_scan();
+        let mut unreadable = Vec::new();
+
+        let mut versions = LargeVersions::new(&context, 0, self.revision());
+        while let Some(version) = versions.next(&context) {
+            let Some(file) = files.find(version.revision()) else { break };
+            let is_in_scope = scope == SearchScope::AllFiles || file.body.is_damaged();
+            if !is_in_scope || !version.is_stub() {
+                continue;
+            }
+
+            let loaded = loader.read(file, &version);
+            if !matches!(loaded, Ok(Some(_))) {
+                file.on_unreadable(&version, "a value is unreadable");
+                unreadable.push(version);
+            }
+        }
+        unreadable
+    }
+}
