@@ -172,12 +172,13 @@ pub use snapshot::job::{SnapshotDone, SnapshotJob};
 pub use snapshot::schedule::SnapshotPolicy;
 pub use snapshot::stored::{Deltas, StoredCheckpoint};
 pub use snapshot::write::{CheckpointWrite, Written};
-pub use startup::salvage::{Salvaged, salvage};
+pub use startup::salvage::StoppedMember;
 pub use startup::survivor::{Precedence, Survivor};
-pub use startup::{bootstrap, bootstrap_checkpoint};
+pub use startup::{FirstCheckpoint, bootstrap, bootstrap_checkpoint};
 pub use state_machine::{
-    Base, Checkpoint, Command, DeltaReader, EncodeDelta, Failure, History, NewValueFile,
-    NewValueFiles, RawStateMachine, ReplyMode, ValueFile, ValueFileBody, WriteSnapshot,
+    Base, Checkpoint, Command, DeltaReader, EncodeDelta, Failure, History, LocalCopies,
+    NewValueFile, NewValueFiles, RawStateMachine, ReplyMode, ValueFile, ValueFileBody,
+    WriteSnapshot,
 };
 pub use upgrade::{Greeting, Upgrade, UpgradePolicy};
 pub use version::{Release, UnsupportedVersion, Version};

@@ -355,8 +355,8 @@ impl fmt::Display for Notice {
             }
             Self::StateFailed(Failure { index, cause }) => write!(
                 f,
-                "cannot apply entry {index}, because {cause}; this member serves again once a peer \
-                 has sent that value, or a later snapshot"
+                "cannot apply entry {index}, because {cause}; this member serves again once it has \
+                 found a copy of that value, or a peer has sent a later snapshot"
             ),
             Self::SenderDamaged { sender } => write!(
                 f,

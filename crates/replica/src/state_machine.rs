@@ -91,8 +91,8 @@ pub trait RawStateMachine {
         0
     }
 
-    /// Returns whether the state is too large for this member. A full learner reports no digest, so
-    /// it gets no vote. As a voter, it would limit or stop the whole cluster.
+    /// Returns whether the state is too large for this member. A full member is impaired, and a
+    /// full learner gets no vote. Each poll calls this method, so it must be fast.
     fn is_full(&self) -> bool {
         false
     }
@@ -144,8 +144,17 @@ pub trait RawStateMachine {
     /// replace that file with their help, but must verify each value.
     fn adopt(&mut self, _files: Vec<ValueFile>, _spares: Vec<ValueFile>) {}
 
+    /// Receives whether the member has no peer, before each job. It then stops after a
+    /// [failure](Self::failure), so a command should do without a lost value if it can. The effect
+    /// of that command and the digest must be the same as with the value.
+    fn set_sole_member(&mut self, _is_sole_member: bool) {}
+
+    /// Searches the member's other data for the values of damaged files, so that reads and the next
+    /// checkpoint can use them. This follows new damage, and may block on the disk.
+    fn search_copies(&mut self, _copies: LocalCopies<'_>) {}
+
     /// Reads the values that the next command will need from value files, and changes nothing. The
-    /// replica calls this for a command that is not [short](Self::is_short), if it has a peer.
+    /// replica calls this for a command that is not [short](Self::is_short).
     ///
     /// # Errors
     /// Fails if a value file is damaged, and marks it. The command then waits for the repair.
@@ -201,6 +210,20 @@ pub struct Checkpoint {
     /// The changes to the value files that the state machine has [adopted](RawStateMachine::adopt),
     /// or `None` if it uses none. If a file only replaces others and fails, those remain.
     pub values: Option<NewValueFiles>,
+}
+
+/// The data in which a member may have a second copy of a value. Each copy must be verified.
+pub struct LocalCopies<'a> {
+    /// The value files that only earlier checkpoints list.
+    pub files: Vec<ValueFile>,
+    /// The readable commands of the whole log, in order. They are read on demand.
+    pub commands: &'a mut dyn Iterator<Item = Bytes>,
+}
+
+impl fmt::Debug for LocalCopies<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("LocalCopies").field("files", &self.files).finish_non_exhaustive()
+    }
 }
 
 /// A command that a state machine could not apply.

@@ -127,7 +127,7 @@ fn prepare_next_start(
     if let Halted::MustRejoin { urls } = reason
         && authenticates_peers
     {
-        let first_start = FirstStart::read(disk).unwrap_or_default();
+        let first_start = FirstStart::read(disk)?.unwrap_or_default();
         FirstStart { contacts: urls.clone(), ..first_start }.write(disk)?;
     }
 

@@ -80,11 +80,17 @@ pub(super) async fn while_answering<T: Send + 'static>(
 async fn in_own_runtime<T: Send + 'static>(
     work: impl Future<Output = io::Result<T>> + Send + 'static,
 ) -> io::Result<T> {
-    let (sender, receiver) = oneshot::channel();
+    let (mut sender, receiver) = oneshot::channel();
 
     std::thread::Builder::new().name("quorate-survey".into()).spawn(move || {
         let result = Builder::new_current_thread().enable_all().build().and_then(|runtime| {
-            let result = runtime.block_on(work);
+            // A cancelled start must free its ports.
+            let result = runtime.block_on(async {
+                tokio::select! {
+                    result = work => result,
+                    () = sender.closed() => Err(io::ErrorKind::Interrupted.into()),
+                }
+            });
             runtime.shutdown_background();
             result
         });

@@ -157,7 +157,7 @@ impl Start {
     }
 
     fn read_directory(&mut self, disk: &Storage) -> Result<Directory, StartError> {
-        let first_start = FirstStart::read(disk);
+        let first_start = FirstStart::read(disk)?;
         let contacts = first_start.as_ref().map_or(&[][..], |first| &first.contacts);
         let found = contents(disk)?;
         let markers = Markers::read(disk)?;

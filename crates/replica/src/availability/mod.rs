@@ -111,6 +111,8 @@ impl Availability {
 pub enum Impairment {
     /// The log has no space for new entries.
     DiskFull,
+    /// The state is [too large](crate::RawStateMachine::is_full) for this member.
+    LacksSpace,
     /// A write to the log has been waiting for a long time.
     DiskSlow,
     /// Committed entries are not applied yet.
@@ -133,6 +135,7 @@ impl fmt::Display for Impairment {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::DiskFull => "its disk is full",
+            Self::LacksSpace => "it lacks the space for the data",
             Self::DiskSlow => "its disk is slow or hung",
             Self::CatchingUp => "it has not caught up with the log",
             Self::Stalled => "its requests do not reach the leader",
@@ -412,6 +415,8 @@ impl Monitor {
             let cause =
                 if is_impaired(disk) { Impairment::DiskSlow } else { Impairment::CatchingUp };
             return Diagnosis::unbounded(cause);
+        } else if context.machine.is_full {
+            return Diagnosis::unbounded(Impairment::LacksSpace);
         } else if awaits_vote {
             return Diagnosis::unbounded(Impairment::AwaitingVote);
         }

@@ -4,6 +4,7 @@
 
 use std::{fmt, io};
 
+use bytes::Bytes;
 use quorate_log::{Block, Disk, Entry, EntryKind, ReadError, ReadJob};
 use quorate_raft::{EntryId, Index};
 
@@ -13,7 +14,7 @@ use crate::proposals::own::Awaited;
 use crate::snapshot::Adoption;
 use crate::snapshot::stored::StoredCheckpoint;
 use crate::state_machine::{
-    Checkpoint, Command, Failure, RawStateMachine, ReplyMode, WriteSnapshot,
+    Checkpoint, Command, Failure, LocalCopies, RawStateMachine, ReplyMode, ValueFile, WriteSnapshot,
 };
 use crate::version::Version;
 
@@ -47,6 +48,8 @@ pub(crate) enum Task<D: Disk> {
     Capture(Vec<u64>),
     /// Passes the value files of the newest checkpoint to the state machine.
     Adopt(Adoption),
+    /// Searches the files of earlier checkpoints, and the log, for the values of damaged files.
+    SearchCopies { files: Vec<ValueFile>, log: Vec<ReadJob<D>> },
     /// Frees the state, so that its files can be removed.
     Discard,
     /// Replaces the state with a peer's checkpoint.
@@ -170,6 +173,11 @@ impl<M: RawStateMachine> Worker<M> {
                 self.machine.adopt(files, spares);
                 self.apply_no_entries()
             }
+            Task::SearchCopies { files, log } => {
+                let commands = &mut log.into_iter().flat_map(read_commands);
+                self.machine.search_copies(LocalCopies { files, commands });
+                self.apply_no_entries()
+            }
             Task::Discard => {
                 if !self.is_discarded {
                     self.is_discarded = self.machine.discard();
@@ -289,6 +297,13 @@ impl<R> Batch<R> {
         machine.apply(&self.commands, &mut self.replies);
         self.commands.clear();
     }
+}
+
+/// Returns the commands in a part of the log, or none if that part is unreadable.
+fn read_commands<D: Disk>(read: ReadJob<D>) -> Vec<Bytes> {
+    let blocks = read.run().unwrap_or_default();
+    let entries = blocks.iter().flat_map(Block::entries);
+    entries.filter(|entry| entry.kind == EntryKind::Command).map(|entry| entry.body).collect()
 }
 
 /// Returns the entries of some consecutive blocks that precede `end`.

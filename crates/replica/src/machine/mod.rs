@@ -33,6 +33,8 @@ pub(crate) struct Machine<M> {
     /// The last entry that has needed a lost value. Readers may have seen all earlier ones, so a
     /// state that replaces this one must not be older.
     failed_index: Index,
+    /// The last entry that has waited in vain, because the member has no peer.
+    abandoned_index: Index,
     report: Report,
     /// The start of the current or the last job.
     job_began: Instant,
@@ -83,6 +85,7 @@ impl<M: RawStateMachine> Machine<M> {
             members_index,
             applied_proposals: meta.applied_proposals,
             failed_index: Index::ZERO,
+            abandoned_index: Index::ZERO,
             report: Report::default(),
             job_began: Instant::default(),
             backups: VecDeque::new(),
@@ -167,6 +170,13 @@ impl<M: RawStateMachine> Machine<M> {
         awaits_values || (frees_memory && self.report.retains_too_much)
     }
 
+    /// Asks an idle state machine whether it is full, which also changes without any entry.
+    pub(crate) fn poll_fullness(&mut self) {
+        if let Some(machine) = self.get() {
+            self.report.is_full = machine.is_full();
+        }
+    }
+
     pub(crate) fn needs_maintenance(&self) -> bool {
         self.report.needs_maintenance
     }
@@ -185,14 +195,21 @@ impl<M: RawStateMachine> Machine<M> {
         Some(Task::Backup(self.applied, self.members.version, request))
     }
 
-    /// Moves the idle state machine into a job. `can_repair` is true if the member has value files,
-    /// and a peer from which it could get a lost value.
+    /// Informs the idle state machine whether the member has no peer.
+    pub(crate) fn set_sole_member(&mut self, is_sole_member: bool) {
+        if let State::Idle(machine, Condition::Ready | Condition::AwaitingValues) = &mut self.state
+        {
+            machine.set_sole_member(is_sole_member);
+        }
+    }
+
+    /// Moves the idle state machine into a job.
     pub(crate) fn begin_job<D: Disk>(
         &mut self,
         now: Instant,
         task: Task<D>,
         awaited: Awaited,
-        can_repair: bool,
+        has_value_files: bool,
     ) -> ApplyJob<D, M> {
         let State::Idle(machine, condition) = self.take_state() else {
             unreachable!("only an idle state machine gets a task")
@@ -202,6 +219,7 @@ impl<M: RawStateMachine> Machine<M> {
 
         // Deferred work follows each job, and would delay the driver.
         let is_short = !self.report.needs_maintenance && task.is_short(&*machine);
+        let can_repair = has_value_files && self.applied.index.next() != self.abandoned_index;
         ApplyJob {
             machine,
             task,
@@ -252,6 +270,12 @@ impl<M: RawStateMachine> Machine<M> {
         {
             *condition = Condition::Ready;
         }
+    }
+
+    /// Lets the next job apply the waiting entry, which fails if its value is still lost.
+    pub(crate) fn abandon_repair(&mut self) {
+        self.abandoned_index = self.failed_index;
+        self.retry_entry();
     }
 
     /// Continues from the restored checkpoint, which the core has accepted.

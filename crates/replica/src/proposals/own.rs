@@ -75,9 +75,6 @@ pub(crate) struct Awaited {
 }
 
 impl Awaited {
-    /// No proposal needs a reply.
-    pub(crate) const NONE: Self = Self { incarnation: 0, unanswered_through: u64::MAX };
-
     pub(crate) fn contains(self, incarnation: u64, sequence: u64) -> bool {
         incarnation == self.incarnation && self.unanswered_through < sequence
     }

@@ -18,6 +18,9 @@ use crate::version::Version;
 /// The bytes of entries that [`Replica::read_applied`] reads at once.
 const READ_BYTES_MAX: u64 = 4 << 20;
 
+/// The bytes of entries that a search for lost values reads at once, and skips after an error.
+const SEARCH_BYTES_MAX: u64 = 256 << 10;
+
 impl<D: Disk, M: RawStateMachine> Replica<D, M> {
     /// Requests the whole state for a backup. An apply job passes the last applied entry, its
     /// cluster version and the captured state to `receive`.
@@ -72,8 +75,9 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         }
         let Some(task) = self.next_task(now)? else { return Ok(()) };
 
-        let can_repair = self.snapshots.has_value_files() && self.has_peers();
-        let job = self.machine.begin_job(now, task, self.proposer.own.awaited(), can_repair);
+        self.machine.set_sole_member(!self.has_peers());
+        let has_value_files = self.snapshots.has_value_files();
+        let job = self.machine.begin_job(now, task, self.proposer.own.awaited(), has_value_files);
         if is_blocking || job.is_short() {
             return self.apply_done(now, job.run());
         }
@@ -84,7 +88,9 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
 
     /// Returns whether the state machine is idle although it has work.
     pub(super) fn has_machine_work(&self) -> bool {
-        let needs_state = self.machine.has_backups() || self.snapshots.can_adopt();
+        let needs_state = self.machine.has_backups()
+            || self.snapshots.can_adopt()
+            || self.snapshots.needs_search();
         let has_work = self.can_apply()
             || (needs_state && !self.lacks_state())
             || self.snapshots.can_give_way()
@@ -172,7 +178,28 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
             return Some(Task::Adopt(adoption));
         }
 
+        // The next checkpoint may remove the log and the files that have the lost values.
+        if !context.machine.lacks_state
+            && let Some(files) = self.snapshots.begin_search()
+        {
+            self.machine.retry_entry();
+            return Some(Task::SearchCopies { files, log: self.begin_reads_of_log() });
+        }
+
         self.snapshots.begin_capture(&context.machine).map(Task::Capture)
+    }
+
+    /// Prepares reads that together cover the whole log.
+    fn begin_reads_of_log(&self) -> Vec<ReadJob<D>> {
+        let log = self.log();
+        let mut reads = Vec::new();
+        let mut from = log.base().index.next();
+
+        while let (count @ 1.., _) = log.fit(from, u64::MAX, SEARCH_BYTES_MAX) {
+            reads.extend(log.begin_read(from, from.plus(count), u64::MAX));
+            from = from.plus(count);
+        }
+        reads
     }
 
     fn on_applied(&mut self, now: Instant, applied: Applied<M::Reply>) -> Result<(), Fatal> {

@@ -67,6 +67,8 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
 
     /// Updates the availability. A draining member leaves the leadership to a faster one.
     pub(super) fn poll_availability(&mut self, now: Instant) {
+        self.machine.poll_fullness();
+
         let work = PendingWork {
             oldest_write: self.consensus.pending_writes().next(),
             newest_write: self.consensus.pending_writes().next_back(),

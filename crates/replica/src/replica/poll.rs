@@ -131,7 +131,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
                 self.consensus.compact(through.min(durable));
             }
             Some(SnapshotEffect::Unsupported(version)) => self.versions.announce(version),
-            Some(SnapshotEffect::NoRepair) => self.machine.retry_entry(),
+            Some(SnapshotEffect::NoRepair) => self.machine.abandon_repair(),
             None => {}
         }
     }

@@ -7,7 +7,8 @@ use bytes::Bytes;
 use super::envelope::{self, Envelope, RequestHeader};
 use super::{Limits, SavedReply, SessionError, SessionTable};
 use crate::state_machine::{
-    Checkpoint, Command, DeltaReader, Failure, RawStateMachine, ReplyMode, ValueFile, WriteSnapshot,
+    Checkpoint, Command, DeltaReader, Failure, LocalCopies, RawStateMachine, ReplyMode, ValueFile,
+    WriteSnapshot,
 };
 use crate::version::Version;
 
@@ -95,6 +96,15 @@ impl<M: RawStateMachine<Reply: SavedReply>> Sessions<M> {
     }
 }
 
+/// Returns a command without its envelope, unless that is malformed.
+fn inner_command(command: &Bytes) -> Option<Bytes> {
+    match envelope::open(command) {
+        Envelope::Unwrapped => Some(command.clone()),
+        Envelope::Plain { begin } | Envelope::Session { begin, .. } => Some(command.slice(begin..)),
+        Envelope::Malformed => None,
+    }
+}
+
 /// The reply to a session command, unless the state machine has [failed](RawStateMachine::failure).
 /// The table is then discarded together with that state.
 struct Attempt<R>(Option<R>);
@@ -170,13 +180,7 @@ impl<M: RawStateMachine<Reply: SavedReply>> RawStateMachine for Sessions<M> {
     }
 
     fn load_values(&self, command: &Bytes) -> io::Result<()> {
-        match envelope::open(command) {
-            Envelope::Unwrapped => self.machine.load_values(command),
-            Envelope::Plain { begin } | Envelope::Session { begin, .. } => {
-                self.machine.load_values(&command.slice(begin..))
-            }
-            Envelope::Malformed => Ok(()),
-        }
+        inner_command(command).map_or(Ok(()), |inner| self.machine.load_values(&inner))
     }
 
     fn version(&self) -> u32 {
@@ -210,6 +214,15 @@ impl<M: RawStateMachine<Reply: SavedReply>> RawStateMachine for Sessions<M> {
 
     fn adopt(&mut self, files: Vec<ValueFile>, spares: Vec<ValueFile>) {
         self.machine.adopt(files, spares);
+    }
+
+    fn set_sole_member(&mut self, is_sole_member: bool) {
+        self.machine.set_sole_member(is_sole_member);
+    }
+
+    fn search_copies(&mut self, copies: LocalCopies<'_>) {
+        let commands = &mut copies.commands.filter_map(|command| inner_command(&command));
+        self.machine.search_copies(LocalCopies { files: copies.files, commands });
     }
 
     fn failure(&self) -> Option<Failure> {

@@ -6,6 +6,7 @@
 //! limit on the log size bounds this delay. A snapshot that flushes values cannot wait, so the
 //! older ones are *held* for the peer instead, within the same limit.
 
+pub(crate) mod compression;
 pub(crate) mod fetch;
 mod give_way;
 pub(crate) mod install;

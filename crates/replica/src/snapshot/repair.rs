@@ -1,7 +1,8 @@
 //! Repairs damaged value files, while the member continues to serve.
 //!
 //! 1. Any reader marks a file as damaged. The replica notices that within a moment.
-//! 2. It takes a checkpoint, in which the state machine tries to replace the file by itself.
+//! 2. The state machine searches the log and the earlier checkpoints for the lost values. It then
+//!    tries to replace the file in a checkpoint.
 //! 3. If the file remains, the replica fetches a peer's files for the same revisions, as *spares*.
 //! 4. The state machine takes the lost values from them in another checkpoint.
 //!
@@ -21,8 +22,9 @@ use quorate_raft::NodeId;
 use crate::context::{Context, Outbox};
 use crate::notice::Notice;
 use crate::retry::Retry;
-use crate::snapshot::values::ValueFiles;
+use crate::snapshot::values::{ValueFiles, handles};
 use crate::snapshot::{SnapshotEffect, Snapshots};
+use crate::state_machine::ValueFile;
 
 /// The number of searches for new damage in one election timeout. Each one visits all files.
 const CHECKS_PER_TIMEOUT: u32 = 4;
@@ -42,6 +44,8 @@ pub(super) struct ValueRepair<D: Disk> {
     fetches: usize,
     /// The number of fetches that have brought spares since the damage last changed.
     useless_fetches: usize,
+    /// True from new damage until the search for local copies.
+    needs_search: bool,
     /// True if a checkpoint must follow, even without a new entry.
     pub(super) needs_checkpoint: bool,
     /// The fetched files, until the state machine receives them.
@@ -56,6 +60,7 @@ impl<D: Disk> ValueRepair<D> {
             damaged_files: 0,
             fetches: 0,
             useless_fetches: 0,
+            needs_search: false,
             needs_checkpoint: false,
             spares: Vec::new(),
         }
@@ -72,6 +77,17 @@ impl<D: Disk> Snapshots<D> {
     /// Ends the pause between two fetches, because a new entry waits for a lost value.
     pub(crate) fn hurry_repair(&mut self, election_timeout: Duration) {
         self.repair.restart(election_timeout);
+    }
+
+    /// Returns whether the state machine must search for local copies of lost values.
+    pub(crate) fn needs_search(&self) -> bool {
+        self.repair.needs_search
+    }
+
+    /// Begins that search if it is due, and returns the files that may have such copies.
+    pub(crate) fn begin_search(&mut self) -> Option<Vec<ValueFile>> {
+        let is_due = std::mem::take(&mut self.repair.needs_search);
+        is_due.then(|| handles(&self.retained.replaced_values()))
     }
 
     /// Reports new damage, and starts the next step of a repair if one is due.
@@ -135,6 +151,7 @@ impl<D: Disk> Snapshots<D> {
             let Some(cause) = file.take_new_damage() else { continue };
             let path = self.setup.disk.path_of(&file.info.id().name());
             outbox.notify(Notice::ValuesDamaged { path, cause: cause.to_owned() });
+            repair.needs_search = true;
             repair.needs_checkpoint = true;
         }
 
@@ -154,7 +171,7 @@ impl<D: Disk> Snapshots<D> {
         damaged: &ValueFiles<D>,
         outbox: &mut Outbox,
     ) -> Option<SnapshotEffect> {
-        // The last peer may be gone since an entry began to wait. That entry must now fail.
+        // The local copies were tried, so without a peer, a waiting entry must now fail.
         let peers: Vec<NodeId> = context.raft.peers().collect();
         if peers.is_empty() {
             return Some(SnapshotEffect::NoRepair);

@@ -1,5 +1,6 @@
 //! The complete checkpoints that a member keeps open.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quorate_codec::ValueFileBody;
@@ -145,6 +146,15 @@ impl<D: Disk> Retained<D> {
     pub(super) fn newest_damage(&self) -> ValueFiles<D> {
         let files = self.newest.iter().flat_map(|kept| &kept.checkpoint.values);
         files.filter(|file| file.is_damaged()).cloned().collect()
+    }
+
+    /// Returns the value files that only the earlier checkpoints list.
+    pub(super) fn replaced_values(&self) -> ValueFiles<D> {
+        let current = self.newest().into_iter().flat_map(StoredCheckpoint::infos);
+        let current: BTreeSet<_> = current.map(|info| info.id().name()).collect();
+
+        let files = self.earlier().flat_map(|kept| &kept.checkpoint.values);
+        files.filter(|file| !current.contains(&file.info.id().name())).cloned().collect()
     }
 
     /// Returns the value files of all checkpoints that are known to be damaged.

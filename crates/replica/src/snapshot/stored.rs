@@ -9,13 +9,13 @@ use std::collections::BTreeSet;
 use std::io;
 use std::sync::{Arc, Weak};
 
-use lz4_flex::frame::FrameDecoder;
 use quorate_log::{
     Disk, FileId, Identity, SnapshotDamage, SnapshotError, SnapshotFile, prune, prune_deltas,
     snapshots,
 };
 use quorate_raft::{EntryId, Index};
 
+use crate::snapshot::compression::decompress;
 use crate::snapshot::meta::{DeltaInfo, Meta};
 use crate::snapshot::values::{StoredValueFile, ValueFiles, handles};
 use crate::state_machine::{DeltaReader, RawStateMachine};
@@ -90,14 +90,6 @@ impl<D: Disk> StoredCheckpoint<D> {
         self.values.iter().any(|values| values.file.is_none())
     }
 
-    /// Returns whether all value files are open, and all other files are intact. It reads the
-    /// latter completely.
-    pub(crate) fn is_complete(&self) -> bool {
-        let deltas = self.chains.0.iter().map(|delta| &delta.file);
-        let mut files = deltas.chain([&self.file]);
-        !self.lacks_value_files() && files.all(|file| file.verify().is_ok())
-    }
-
     /// Returns the deltas and the value files as the snapshot file lists them.
     pub(crate) fn infos(&self) -> impl Iterator<Item = DeltaInfo> {
         let deltas = self.chains.0.iter().map(|delta| delta.info);
@@ -147,7 +139,11 @@ impl<D: Disk> StoredCheckpoint<D> {
         self.values.get(position).map(Arc::as_ref)
     }
 
-    pub(crate) fn restore(&self, machine: &mut impl RawStateMachine) -> io::Result<()> {
+    /// Replaces the state of `machine` with this checkpoint.
+    ///
+    /// # Errors
+    /// Fails if a file is unreadable or damaged.
+    pub fn restore(&self, machine: &mut impl RawStateMachine) -> io::Result<()> {
         let chains = self.chains.split().iter().map(Deltas::readers).collect();
         machine.restore_checkpoint(chains, handles(&self.values), &mut self.file.reader())
     }
@@ -231,20 +227,6 @@ impl<D: Disk> Deltas<D> {
     }
 }
 
-/// The content of a delta. It ends only at the end of the file, which verifies the whole body.
-struct Decompressed<R: io::Read>(FrameDecoder<R>);
-
-impl<R: io::Read> io::Read for Decompressed<R> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        match self.0.read(buffer)? {
-            0 if !buffer.is_empty() && 0 < self.0.get_mut().read(&mut [0])? => {
-                Err(io::Error::new(io::ErrorKind::InvalidData, "a delta has data after its end"))
-            }
-            count => Ok(count),
-        }
-    }
-}
-
 /// An open delta. The metadata in its file is its last revision.
 #[derive(Clone, Debug)]
 pub(crate) struct Delta<D: Disk> {
@@ -261,7 +243,7 @@ impl<D: Disk> Delta<D> {
     fn reader(&self) -> DeltaReader {
         match self.file.plain_bytes() {
             0 => Box::new(self.file.reader()),
-            _ => Box::new(Decompressed(FrameDecoder::new(self.file.reader()))),
+            _ => Box::new(decompress(self.file.reader())),
         }
     }
 

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use quorate_codec::{ValueFile, ValueFileBody};
-use quorate_log::{Disk, Identity, SnapshotError, SnapshotFile};
+use quorate_log::{Disk, DiskFile, Identity, RawBody, SnapshotError, SnapshotFile};
 
 use crate::snapshot::meta::DeltaInfo;
 use crate::snapshot::stored::Delta;
@@ -23,6 +23,8 @@ pub(crate) struct StoredValueFile<D: Disk> {
     pub(crate) info: DeltaInfo,
     /// The open file, or `None` if it could not be opened.
     pub(crate) file: Option<Arc<SnapshotFile<D>>>,
+    /// The remains of a file whose header or footer is unusable. No peer receives them.
+    remains: Option<RawBody<D::File>>,
     /// The first damage that was found.
     damage: OnceLock<String>,
     is_damage_reported: AtomicBool,
@@ -35,21 +37,26 @@ impl<D: Disk> From<Delta<D>> for StoredValueFile<D> {
 }
 
 impl<D: Disk> StoredValueFile<D> {
-    /// Opens a listed file. If the file is unusable, the result is damaged and has no content.
+    /// Opens a listed file. If that fails, the result is damaged, and has the bytes that remain.
     pub(crate) fn open(
         disk: &D,
         identity: Identity,
         listed: DeltaInfo,
     ) -> Result<Self, SnapshotError> {
-        let cause = match Delta::open(disk, identity, listed.id()) {
+        let error = match Delta::open(disk, identity, listed.id()) {
             Ok(delta) => return Ok(delta.into()),
             Err(error) if error.is_out_of_descriptors() => return Err(error),
-            Err(error) => error.to_string(),
+            Err(error) => error,
         };
 
-        let lost = Self::new(listed, None);
-        lost.mark_damaged(&cause);
-        Ok(lost)
+        // An intact header proves that such a file has other values than the listed one.
+        let is_other_file =
+            matches!(error, SnapshotError::Foreign { .. } | SnapshotError::Mismatch { .. });
+        let remains = if is_other_file { None } else { open_remains(disk, listed).ok() };
+
+        let damaged = Self { remains, ..Self::new(listed, None) };
+        damaged.mark_damaged(&error.to_string());
+        Ok(damaged)
     }
 
     /// Returns the handle for the state machine.
@@ -65,16 +72,29 @@ impl<D: Disk> StoredValueFile<D> {
     }
 
     fn new(info: DeltaInfo, file: Option<Arc<SnapshotFile<D>>>) -> Self {
-        Self { info, file, damage: OnceLock::new(), is_damage_reported: AtomicBool::new(false) }
+        Self {
+            info,
+            file,
+            remains: None,
+            damage: OnceLock::new(),
+            is_damage_reported: AtomicBool::new(false),
+        }
     }
 }
 
 impl<D: Disk> ValueFileBody for StoredValueFile<D> {
     fn bytes(&self) -> u64 {
+        if let Some(remains) = &self.remains {
+            return remains.body_bytes();
+        }
         self.file.as_ref().map_or(0, |file| file.body_bytes())
     }
 
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
+        if let Some(remains) = &self.remains {
+            return remains.read_body_at(buffer, offset);
+        }
+
         let file = self.file.as_ref().ok_or(io::ErrorKind::NotFound)?;
         Ok(file.read_body_at(buffer, offset)?)
     }
@@ -95,4 +115,10 @@ impl<D: Disk> ValueFileBody for StoredValueFile<D> {
 /// Returns the handles of some files for the state machine.
 pub(crate) fn handles<D: Disk>(files: &[Arc<StoredValueFile<D>>]) -> Vec<ValueFile> {
     files.iter().map(StoredValueFile::handle).collect()
+}
+
+fn open_remains<D: Disk>(disk: &D, listed: DeltaInfo) -> io::Result<RawBody<D::File>> {
+    let file = disk.open(&listed.id().name())?;
+    let file_bytes = file.length()?;
+    Ok(RawBody::new(file, file_bytes))
 }

@@ -13,13 +13,13 @@ use std::fmt;
 use std::io::{self, Read};
 use std::sync::Arc;
 
-use lz4_flex::frame::{BlockSize, FrameEncoder, FrameInfo};
 use quorate_codec::ValueFileBody;
 use quorate_log::{Disk, FileId, Identity, SnapshotError, SnapshotWriter};
 use quorate_raft::{EntryId, Term};
 
 use crate::context::Outbox;
 use crate::notice::Notice;
+use crate::snapshot::compression::Compressor;
 use crate::snapshot::job::write;
 use crate::snapshot::meta::Meta;
 use crate::snapshot::schedule::SnapshotPolicy;
@@ -112,7 +112,7 @@ pub(crate) struct ValueFileWrite<D: Disk> {
 pub(crate) struct DeltaWrite<D: Disk> {
     id: FileId,
     from: DeltaReader,
-    to: FrameEncoder<SnapshotWriter<D>>,
+    to: Compressor<SnapshotWriter<D>>,
     /// The number of bytes read from `from`.
     plain_bytes: u64,
     is_merge: bool,
@@ -366,15 +366,12 @@ impl<D: Disk> CheckpointWrite<D> {
 
     fn create(&self, id: FileId, through: u64, from: DeltaReader) -> io::Result<DeltaWrite<D>> {
         let file = SnapshotWriter::create(&self.disk, self.identity, id, &through.to_le_bytes())?;
-        let to =
-            FrameEncoder::with_frame_info(FrameInfo::new().block_size(BlockSize::Max64KB), file);
+        let to = Compressor::new(file);
         Ok(DeltaWrite { id, from, to, plain_bytes: 0, is_merge: false, then: None })
     }
 
     fn finish_delta(&mut self, write: DeltaWrite<D>) -> io::Result<Stage<D>> {
-        // An empty body has no frame, because its footer marks it as uncompressed.
-        let file =
-            if write.plain_bytes == 0 { write.to.into_inner() } else { write.to.finish()? };
+        let file = write.to.finish()?;
         file.finish_compressed(write.plain_bytes)?;
 
         let delta = Delta::open(&self.disk, self.identity, write.id)?;

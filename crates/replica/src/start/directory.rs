@@ -4,7 +4,9 @@
 //! While that marker exists, the directory is empty, so no half of a log is taken for data or for
 //! damage.
 
-use quorate_log::{Contents, Disk, Identity, Salvage, is_log_file, lock, snapshots};
+use quorate_log::{
+    Contents, Disk, Identity, Salvage, is_log_file, lock, snapshots, sweep_snapshots,
+};
 
 use super::Markers;
 use crate::error::OpenError;
@@ -45,8 +47,8 @@ pub fn unused_restore<D: Disk>(disk: &D) -> Option<Members> {
         return None;
     }
 
-    let log = Salvage::open(disk.clone(), identity, newest.last_included).ok()?;
-    let is_unused = log.damage.is_none() && log.last_index == newest.last_included.index;
+    let log = Salvage::open(disk.clone(), identity).ok()?;
+    let is_unused = log.damage.is_empty() && log.last_index == newest.last_included.index;
     is_unused.then(|| meta.members().clone())
 }
 
@@ -71,6 +73,22 @@ pub fn discard<D: Disk>(disk: &D) -> Result<(), OpenError> {
 
     clear(disk, DISCARDING)?;
     marker::remove(disk, DISCARDING)
+}
+
+/// Locks a directory, and frees the space that an interrupted [`restore`] or [`discard`] occupies.
+///
+/// # Errors
+/// Fails if another process uses the directory, or if the disk fails.
+pub fn prepare_restore<D: Disk>(disk: &D) -> Result<D::Lock, OpenError> {
+    let guard = lock(disk)?;
+    for name in [RESTORING, DISCARDING] {
+        if marker::exists(disk, name)? {
+            clear(disk, name)?;
+        }
+    }
+
+    sweep_snapshots(disk)?;
+    Ok(guard)
 }
 
 /// Lets `write` fill an empty directory. The files become data at once, when it has returned.
@@ -183,8 +201,19 @@ impl FirstStart {
     const FILE: &str = "first-start";
 
     /// Returns `None` if the file is missing or damaged. A member with data starts without it.
-    pub fn read<D: Disk>(disk: &D) -> Option<Self> {
-        let text = marker::read(disk, Self::FILE).ok()??;
+    ///
+    /// # Errors
+    /// Fails if the file is unreadable in a directory without data. It may name the cluster that
+    /// this member was joining, and the member would found a second one.
+    pub fn read<D: Disk>(disk: &D) -> Result<Option<Self>, OpenError> {
+        match marker::read(disk, Self::FILE) {
+            Ok(text) => Ok(text.as_deref().and_then(Self::parse)),
+            Err(error) if is_empty(disk) => Err(marker::failed(disk, Self::FILE)(error)),
+            Err(_) => Ok(None),
+        }
+    }
+
+    fn parse(text: &str) -> Option<Self> {
         let (stored_checksum, content) = text.split_once('\n')?;
         if stored_checksum != checksum(content) {
             return None;

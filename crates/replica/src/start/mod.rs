@@ -16,8 +16,8 @@ mod facts;
 mod tests;
 
 pub use self::directory::{
-    FirstStart, check_markers, contents, discard, has_restore, is_empty, is_restoring, restore,
-    unused_restore,
+    FirstStart, check_markers, contents, discard, has_restore, is_empty, is_restoring,
+    prepare_restore, restore, unused_restore,
 };
 pub use self::facts::{
     Answers, Begun, Directory, Facts, Force, Founders, Listing, Markers, Mode, Question, Restore,

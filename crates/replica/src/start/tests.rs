@@ -206,3 +206,13 @@ fn the_reference_has_one_row_for_each_rule() {
 fn first_word(text: &str) -> String {
     text.chars().take_while(char::is_ascii_alphabetic).collect::<String>().to_lowercase()
 }
+
+#[test]
+fn a_read_error_does_not_hide_an_unfinished_join() {
+    let disk = quorate_log::MemDisk::new();
+    let contacts = vec!["http://peer:2380".to_owned()];
+    FirstStart { name: "n2".to_owned(), contacts }.write(&disk).unwrap();
+
+    disk.break_sector("first-start", 0);
+    FirstStart::read(&disk).unwrap_err();
+}

@@ -3,7 +3,7 @@
 //! **Invariants**
 //! - The state machine starts either empty or from a snapshot that was read completely.
 //! - If the newest snapshot is damaged, the older one is restored. The log still has all entries
-//!   after the older snapshot. The same holds if a lost value file is newer than that snapshot.
+//!   after the older snapshot. A damaged value file leaves its snapshot usable.
 //! - If the log ends before the snapshot or conflicts with it, the snapshot is newer. The log is
 //!   then reset to the snapshot before anything else happens.
 //! - If every snapshot that covers the compacted entries is damaged, the state is fetched from a
@@ -16,10 +16,12 @@ mod replace_log;
 pub(crate) mod salvage;
 pub(crate) mod survivor;
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use quorate_log::{
-    Disk, FoundSnapshot, Identity, Log, Options, Recovered, SnapshotError, partial_snapshot,
-    snapshots, sweep_snapshots,
+    Disk, FoundSnapshot, Identity, Log, Options, Recovered, SnapshotError, StagedFile,
+    partial_snapshot, snapshots, sweep_snapshots,
 };
 use quorate_raft::{EntryId, HardState, Index, Instant, Membership, Raft, Restored};
 
@@ -35,7 +37,7 @@ use crate::notice::Notice;
 use crate::proposals::dedup::AppliedProposals;
 use crate::snapshot::meta::Meta;
 use crate::snapshot::schedule::SnapshotPolicy;
-use crate::snapshot::stored::{Chains, StoredCheckpoint};
+use crate::snapshot::stored::{Chains, Delta, StoredCheckpoint};
 use crate::snapshot::write::{CheckpointWrite, Destination, Progress};
 use crate::snapshot::{Existing, SnapshotSetup, Snapshots};
 use crate::start::check_markers;
@@ -366,13 +368,6 @@ impl<D: Disk> LogOpener<'_, D> {
         let opened = StoredCheckpoint::open(self.disk, identity, file);
         let Some(checkpoint) = self.usable(opened)? else { return Ok(Attempt::Damaged(meta)) };
 
-        // The checkpoint is usable without those values, but only a peer could then repair them.
-        // A replay from an older checkpoint rebuilds them even for a sole member.
-        if checkpoint.lacks_value_files() && can_rebuild(self.disk, identity, log, &checkpoint)? {
-            self.report_unusable(format!("a value file of {name} is missing or damaged"));
-            return Ok(Attempt::Skipped);
-        }
-
         if let Err(error) = checkpoint.restore(machine) {
             self.report_unusable(error.to_string());
             return Ok(Attempt::Damaged(meta));
@@ -407,38 +402,6 @@ fn check_versions<D: Disk>(
         }
     }
     Ok(())
-}
-
-/// Returns whether a replay of `log` reaches the state of `checkpoint` without any lost file.
-fn can_rebuild<D: Disk>(
-    disk: &D,
-    identity: Identity,
-    log: &Log<D>,
-    checkpoint: &StoredCheckpoint<D>,
-) -> Result<bool, OpenError> {
-    // A log that ends earlier, or has other entries, would lead to another state.
-    let last_included = checkpoint.last_included();
-    if log.term_at(last_included.index) != Some(last_included.term) {
-        return Ok(false);
-    }
-
-    // A complete log needs no checkpoint to start from.
-    if log.base() == EntryId::ZERO {
-        return Ok(true);
-    }
-
-    let replayable = log.base().index..last_included.index;
-    let mut found = snapshots(disk, identity)?;
-    found.retain(|found| replayable.contains(&found.last_included.index));
-
-    // The previous checkpoint may list the lost file too, while a third one does not.
-    for candidate in found {
-        let older = open_older(disk, identity, std::iter::once(candidate), checkpoint)?;
-        if older.is_some_and(|older| older.is_complete()) {
-            return Ok(true);
-        }
-    }
-    Ok(false)
 }
 
 /// Opens the first usable checkpoint of those that were `found` before the `newest` one.
@@ -559,11 +522,22 @@ pub fn bootstrap<D: Disk>(
     body: WriteSnapshot,
 ) -> Result<(), OpenError> {
     let checkpoint = Checkpoint { head: body, chains: Vec::new(), values: None };
-    bootstrap_checkpoint(disk, identity, options, members, (last_included, checkpoint))
+    let first = FirstCheckpoint { last_included, checkpoint, values: Vec::new() };
+    bootstrap_checkpoint(disk, identity, options, members, first)
 }
 
-/// Works like [`bootstrap`], for a state with chains or value files. The `checkpoint` must have
-/// been captured without any stored revisions.
+/// The state with which [`bootstrap_checkpoint`] fills a directory.
+#[derive(Debug)]
+pub struct FirstCheckpoint<D: Disk> {
+    /// The entry after which the log begins.
+    pub last_included: EntryId,
+    /// The state, which must have been captured without any stored revisions.
+    pub checkpoint: Checkpoint,
+    /// The value files that wait in the directory, in the order of their revisions.
+    pub values: Vec<Arc<StagedFile<D>>>,
+}
+
+/// Works like [`bootstrap`], for a state with chains or value files.
 ///
 /// # Errors
 /// Fails like [`bootstrap`].
@@ -572,11 +546,19 @@ pub fn bootstrap_checkpoint<D: Disk>(
     identity: Identity,
     options: Options,
     members: Members,
-    (last_included, checkpoint): (EntryId, Checkpoint),
+    FirstCheckpoint { last_included, checkpoint, values: staged }: FirstCheckpoint<D>,
 ) -> Result<(), OpenError> {
     let (mut log, mut recovered) = Log::open(disk.clone(), identity, options)?;
     if !recovered.created {
         return Err(OpenError::NotEmpty { path: disk.path_of("") });
+    }
+
+    // No log is created beside value files, so they get their names only now.
+    let mut values = Vec::new();
+    for file in staged {
+        file.install()?;
+        let installed = Delta::open(disk, identity, file.id()).map_err(std::io::Error::from)?;
+        values.push(Arc::new(installed.into()));
     }
 
     let meta = Meta {
@@ -592,7 +574,7 @@ pub fn bootstrap_checkpoint<D: Disk>(
         meta,
         chains: Chains(Vec::new()),
         verifies: false,
-        values: Vec::new(),
+        values,
     };
 
     let mut write = CheckpointWrite::new(checkpoint, destination);

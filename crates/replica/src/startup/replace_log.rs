@@ -34,18 +34,22 @@ impl<D: Disk> LogOpener<'_, D> {
     /// Opens the log, or replaces it if it is damaged.
     pub(crate) fn open(&mut self) -> Result<(Log<D>, Recovered), OpenError> {
         let opened = Log::open(self.disk.clone(), self.setup.identity, self.setup.log);
-        if let Err(LogError::Damaged { file, offset, what }) = &opened {
-            let reason = format!("{file} is damaged at offset {offset} ({what})");
-            if let Some(next) = self.next_directory(&reason) {
-                return self.quarantine(reason, next);
+        let reason = match &opened {
+            Err(LogError::Damaged { file, offset, what }) => {
+                let reason = format!("{file} is damaged at offset {offset} ({what})");
+                if let Some(next) = self.next_directory(&reason) {
+                    return self.quarantine(reason, next);
+                }
+                reason
             }
-            if let Some(covered) = self.open_covered()? {
-                self.notices.push(Notice::DamageCovered { reason });
-                return Ok(covered);
-            }
-        }
+            // The error may end, so it must not cause a quarantine.
+            Err(LogError::Unreadable { file, error }) => format!("{file} cannot be read ({error})"),
+            Ok(_) | Err(_) => return Ok(opened?),
+        };
 
-        Ok(opened?)
+        let Some(covered) = self.open_covered()? else { return Ok(opened?) };
+        self.notices.push(Notice::DamageCovered { reason });
+        Ok(covered)
     }
 
     /// Opens a damaged log after a snapshot that covers the damage, if this is the only voter.

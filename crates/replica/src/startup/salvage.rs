@@ -1,203 +1,214 @@
-//! The recovery of as much state as possible from the directory of a stopped member.
+//! Access to whatever is left in the directory of a stopped member.
 //!
-//! The state is that of the newest usable checkpoint, followed by the readable entries of the log.
 //! No data is changed, so the directory remains available for a better attempt.
 
-use std::collections::BTreeMap;
 use std::error::Error;
+use std::fmt;
+use std::sync::Arc;
 
-use quorate_log::{Block, Disk, EntryKind, FoundSnapshot, Identity, Salvage, snapshots};
+use quorate_log::{
+    Block, Disk, DiskFile, Entry, FileId, Identity, RawBody, Salvage, SnapshotFile, deltas,
+    snapshots,
+};
 use quorate_raft::{EntryId, Index};
 
 use crate::error::OpenError;
-use crate::machine::apply_job::apply_blocks;
 use crate::marker::SUPERSEDED;
 use crate::membership::Members;
-use crate::proposals::own::Awaited;
-use crate::snapshot::meta::Meta;
+use crate::snapshot::compression::decompress_remains;
+use crate::snapshot::meta::{DeltaInfo, Meta};
 use crate::snapshot::stored::StoredCheckpoint;
+use crate::snapshot::values::StoredValueFile;
 use crate::startup::check_versions;
-use crate::state_machine::{Failure, RawStateMachine};
-use crate::version::{Release, Version};
+use crate::state_machine::{DeltaReader, RawStateMachine, ValueFile};
+use crate::version::Version;
 
-/// The result of [`salvage`].
-#[derive(Debug)]
-pub struct Salvaged {
-    /// The identity of the data directory.
+/// The directory of a stopped member. No member can start there while this exists.
+pub struct StoppedMember<D: Disk> {
+    /// The identity of the directory.
     pub identity: Identity,
-    /// The last entry that the state includes. In a cluster with other voters, the last entries may
-    /// be uncommitted.
-    pub last: EntryId,
-    /// The members at that entry.
-    pub members: Members,
-    /// The last index that the directory is known to have held. It may be unknown after damage.
-    pub last_index_seen: Index,
-    /// The damage that costs entries after `last`, if any.
-    pub loss: Option<String>,
-    /// The reason for each checkpoint that is newer than the one used, but unusable.
-    pub skipped: Vec<String>,
+    /// One line for each damaged file that was noticed. Another file may have the same data.
+    pub damage: Vec<String>,
+    disk: D,
+    log: Salvage<D>,
+    /// The last entries of the snapshot files, newest first.
+    snapshots: Vec<EntryId>,
+    /// The deltas and value files, newest first.
+    files: Vec<FileId>,
+    _lock: D::Lock,
 }
 
-/// Restores `machine`, which must be in its initial state, from the directory of a stopped member.
-/// `release` is the newest release that this program supports.
-///
-/// # Errors
-/// Fails if the member is running, if the directory has no data or needs a later program, or if
-/// neither a checkpoint nor the first entries are readable.
-pub fn salvage<D: Disk, M: RawStateMachine>(
-    disk: &D,
-    machine: &mut M,
-    release: Release,
-) -> Result<Salvaged, OpenError> {
-    let identity =
-        Salvage::identity(disk)?.ok_or_else(|| OpenError::NoData { path: disk.path_of("") })?;
+impl<D: Disk> StoppedMember<D> {
+    /// Opens a directory. `supported` is the newest version that this program supports.
+    ///
+    /// # Errors
+    /// Fails if the member is running, or if the directory has no data or needs a later program.
+    pub fn open(disk: D, supported: Version) -> Result<Self, OpenError> {
+        let identity = Salvage::identity(&disk)?;
+        let identity = identity.ok_or_else(|| OpenError::NoData { path: disk.path_of("") })?;
 
-    // A running member would replace the files while they are read.
-    let _lock = Salvage::lock(disk)?;
-    let supported = Version { release, machine: machine.version() };
+        // A running member would replace the files while they are read.
+        let lock = Salvage::lock(&disk)?;
+        let found = snapshots(&disk, identity)?;
+        check_versions(&found, supported)?;
+        let snapshots = found.iter().map(|found| found.last_included).collect();
 
-    let mut salvaged = Salvaged {
-        identity,
-        last: EntryId::ZERO,
-        members: Members::default(),
-        last_index_seen: Index::ZERO,
-        loss: None,
-        skipped: Vec::new(),
-    };
-    salvaged.restore_newest(disk, machine, supported)?;
+        let mut files = deltas(&disk).map_err(std::io::Error::from)?;
+        files.reverse();
 
-    // Entries without the state before them would yield a wrong state, not a partial one.
-    let log = Salvage::open(disk.clone(), identity, salvaged.last)?;
-    if salvaged.last == EntryId::ZERO && log.base() != EntryId::ZERO {
-        let reason = salvaged.skipped.pop().unwrap_or_else(|| "files are missing".to_owned());
-        return Err(OpenError::MissingSnapshot { base: log.base(), reason });
+        let log = Salvage::open(disk.clone(), identity)?;
+        let mut damage = log.damage.clone();
+        if disk.open(SUPERSEDED).is_ok() {
+            damage.push("the directory is an old copy, or is otherwise superseded".to_owned());
+        }
+        Ok(Self { identity, damage, disk, log, snapshots, files, _lock: lock })
     }
 
-    let failure = salvaged.replay(&log, machine, supported)?;
-    salvaged.last_index_seen = salvaged.last_index_seen.max(log.last_index);
-    salvaged.loss = failure.or_else(|| salvaged.describe_loss(disk, &log));
-    Ok(salvaged)
-}
-
-impl Salvaged {
-    /// Restores the newest usable checkpoint, if there is one.
-    fn restore_newest<D: Disk>(
-        &mut self,
-        disk: &D,
-        machine: &mut impl RawStateMachine,
-        supported: Version,
-    ) -> Result<(), OpenError> {
-        for found in snapshots(disk, self.identity)? {
-            let last_included = found.last_included;
-            self.last_index_seen = self.last_index_seen.max(last_included.index);
-            check_versions(std::slice::from_ref(&found), supported)?;
-
-            match self.restore(disk, found, machine) {
-                Ok(members) => {
-                    self.last = last_included;
-                    self.members = members;
-                    break;
-                }
-                Err(reason) => self.skipped.push(reason.to_string()),
+    /// Restores an intact checkpoint from which the log leads to the newest one, and returns its
+    /// last entry. `machine` must be in its initial state, which is the checkpoint before entry 1.
+    pub fn restore(&mut self, machine: &mut impl RawStateMachine) -> Option<EntryId> {
+        for checkpoint in self.starting_points() {
+            match self.restore_at(checkpoint, machine) {
+                Ok(()) => return Some(checkpoint),
+                Err(cause) => self.damage.push(cause.to_string()),
             }
         }
-        Ok(())
+        self.leads_to_newest(EntryId::ZERO).then_some(EntryId::ZERO)
     }
 
-    /// Restores one checkpoint, and returns its members.
-    fn restore<D: Disk>(
-        &self,
-        disk: &D,
-        found: FoundSnapshot<D>,
-        machine: &mut impl RawStateMachine,
-    ) -> Result<Members, Box<dyn Error>> {
-        let file = found.file?;
-        let Some(meta) = Meta::decode(file.meta()) else {
-            return Err(format!("{} has metadata in an unknown format", found.name).into());
+    /// Returns the checkpoint that has lost the least, if [`Self::restore`] has found none.
+    pub fn best_damaged_checkpoint(&self) -> EntryId {
+        // The deltas of all checkpoints can be combined, but a head has only one copy.
+        let has_head = |checkpoint: &EntryId| {
+            let file = SnapshotFile::open_id(&self.disk, self.identity, (*checkpoint).into());
+            file.is_ok_and(|file| file.verify().is_ok())
         };
-
-        StoredCheckpoint::open(disk, self.identity, file)?.restore(machine)?;
-        machine.set_version(meta.members().version);
-        Ok(meta.members().clone())
+        self.starting_points().into_iter().find(has_head).unwrap_or_else(|| self.newest())
     }
 
-    /// Applies the log up to its first unreadable or failing entry. Returns the cause of that end.
-    fn replay<D: Disk>(
-        &mut self,
-        log: &Salvage<D>,
+    /// Returns the head of a checkpoint, and the deltas of this one and all earlier ones. Nothing
+    /// is verified, and unreadable parts are zeros.
+    pub fn bodies(&self, checkpoint: EntryId) -> impl Iterator<Item = DeltaReader> {
+        let head = self.raw_body(checkpoint.into()).map(|body| -> DeltaReader { Box::new(body) });
+
+        let ids = self.files_through(checkpoint.index).filter(|id| id.chain != FileId::VALUES);
+        let deltas = ids.filter_map(|id| self.raw_body(id)).map(decompress_remains);
+        head.into_iter().chain(deltas.map(|delta| -> DeltaReader { Box::new(delta) }))
+    }
+
+    /// Returns the value files that were written up to the entry `last`, newest first.
+    ///
+    /// # Errors
+    /// Fails if the process may open no more files.
+    pub fn value_files(&self, last: Index) -> Result<Vec<ValueFile>, OpenError> {
+        let mut files = Vec::new();
+        for id in self.files_through(last).filter(|id| id.chain == FileId::VALUES) {
+            let FileId { last_included, after, chain, through } = id;
+            let after = after.unwrap_or(0);
+            let info = DeltaInfo { chain, last_included, after, through, file_bytes: 0 };
+
+            let file = StoredValueFile::open(&self.disk, self.identity, info);
+            files.push(Arc::new(file.map_err(|_| OpenError::Descriptors)?).handle());
+        }
+        Ok(files)
+    }
+
+    /// Returns the members of the newest checkpoint up to `last` whose metadata is intact.
+    pub fn members(&self, last: Index) -> Option<Members> {
+        self.snapshots.iter().filter(|id| id.index <= last).find_map(|id| {
+            let file = SnapshotFile::open_id(&self.disk, self.identity, (*id).into()).ok()?;
+            Some(Meta::decode(file.meta())?.members().clone())
+        })
+    }
+
+    /// Returns the readable entries after a checkpoint, in order. They may have gaps.
+    pub fn entries_after(&self, checkpoint: EntryId) -> impl Iterator<Item = Entry> {
+        // A member may have stopped before it replaced its log with a peer's checkpoint.
+        let is_obsolete = self.conflicts_with_log(checkpoint);
+        let records = self.log.read(checkpoint.index.next()).take_while(move |_| !is_obsolete);
+
+        let entries = |blocks: Vec<Block>| Vec::from_iter(blocks.iter().flat_map(Block::entries));
+        records.filter_map(Result::ok).flat_map(entries)
+    }
+
+    /// Returns the entries that a later leader may have replaced in a lost record, together with
+    /// some before them.
+    pub fn unconfirmed(&self) -> &[Index] {
+        &self.log.unconfirmed
+    }
+
+    /// Returns the last index that the directory is known to have held.
+    pub fn last_index(&self) -> Index {
+        let newest = self.newest();
+        if self.conflicts_with_log(newest) {
+            return newest.index;
+        }
+        newest.index.max(self.log.last_index)
+    }
+
+    /// Returns whether entries after [`Self::last_index`] may be lost.
+    pub fn may_lack_end(&self) -> bool {
+        let is_old_copy = self.disk.open(SUPERSEDED).is_ok();
+        self.log.may_lack_end || self.log.last_index < self.newest().index || is_old_copy
+    }
+
+    /// Returns the last entry of the newest checkpoint, even if its snapshot file is gone.
+    fn newest(&self) -> EntryId {
+        let newest = self.snapshots.first().copied().unwrap_or(EntryId::ZERO);
+        if self.has_entries(newest.index, self.log.last_index) {
+            return newest;
+        }
+
+        // A delta after the log belongs to an unfinished download, which has only some files.
+        let written = self.files_through(self.log.last_index).map(|id| id.last_included);
+        let mut complete = written.filter(|id| id.term != EntryId::ZERO.term);
+        let without_head = complete.next().filter(|id| !self.has_entries(newest.index, id.index));
+        without_head.unwrap_or(newest)
+    }
+
+    /// Returns the snapshots from which the log leads to the newest checkpoint, newest first.
+    fn starting_points(&self) -> Vec<EntryId> {
+        self.snapshots.iter().copied().filter(|id| self.leads_to_newest(*id)).collect()
+    }
+
+    fn leads_to_newest(&self, start: EntryId) -> bool {
+        let newest = self.newest();
+        start == newest
+            || (self.has_entries(start.index, newest.index) && !self.conflicts_with_log(newest))
+    }
+
+    /// Returns whether all entries after `after`, up to `last`, are readable.
+    fn has_entries(&self, after: Index, last: Index) -> bool {
+        let ranges = self.log.ranges();
+        last <= after || ranges.iter().any(|run| run.contains(&after.next()) && run.contains(&last))
+    }
+
+    fn conflicts_with_log(&self, entry: EntryId) -> bool {
+        self.log.term_at(entry.index).is_some_and(|term| term != entry.term)
+    }
+
+    fn restore_at(
+        &self,
+        checkpoint: EntryId,
         machine: &mut impl RawStateMachine,
-        supported: Version,
-    ) -> Result<Option<String>, OpenError> {
-        for blocks in log.read() {
-            let blocks = match blocks {
-                Ok(blocks) => blocks,
-                Err(error) => return Ok(Some(error.to_string())),
-            };
-            let memberships = decode_memberships(&blocks, supported)?;
-
-            // There is no peer, so an entry cannot wait for a lost value.
-            let loads_values = false;
-            let applied = apply_blocks(machine, blocks, Awaited::NONE, loads_values);
-            while machine.maintain() {}
-
-            let failure = machine.failure();
-            self.advance(&applied.blocks, memberships, failure.as_ref());
-            if let Some(failure) = failure {
-                return Ok(Some(failure.cause));
-            }
-        }
-        Ok(None)
+    ) -> Result<(), Box<dyn Error>> {
+        let file = SnapshotFile::open_id(&self.disk, self.identity, checkpoint.into())?;
+        Ok(StoredCheckpoint::open(&self.disk, self.identity, file)?.restore(machine)?)
     }
 
-    /// Records applied blocks. The state machine has ignored the entries from its `failure` on.
-    fn advance(
-        &mut self,
-        blocks: &[Block],
-        mut memberships: BTreeMap<Index, Members>,
-        failure: Option<&Failure>,
-    ) {
-        for entry in blocks.iter().flat_map(Block::borrowed_entries) {
-            if failure.is_some_and(|failure| failure.index <= entry.id.index) {
-                return;
-            }
-
-            self.last = entry.id;
-            if let Some(members) = memberships.remove(&entry.id.index) {
-                self.members = members;
-            }
-        }
+    fn files_through(&self, last: Index) -> impl Iterator<Item = FileId> {
+        self.files.iter().copied().filter(move |id| id.last_included.index <= last)
     }
 
-    fn describe_loss<D: Disk>(&self, disk: &D, log: &Salvage<D>) -> Option<String> {
-        if let Some(quorate_log::OpenError::Damaged { file, offset, what }) = &log.damage {
-            Some(format!("{file} is damaged at offset {offset} ({what})"))
-        } else if self.last.index < log.base().index {
-            Some("the log no longer has the entries after the usable checkpoint".to_owned())
-        } else if log.last_index < self.last.index {
-            Some("the log ends before the checkpoint, so its end may be lost".to_owned())
-        } else if !self.skipped.is_empty() && self.last.index < self.last_index_seen {
-            Some("only an unusable checkpoint has the later entries".to_owned())
-        } else if disk.open(SUPERSEDED).is_ok() {
-            Some("the directory is an old copy, or is otherwise superseded".to_owned())
-        } else {
-            None
-        }
+    fn raw_body(&self, id: FileId) -> Option<RawBody<D::File>> {
+        let file = self.disk.open(&id.name()).ok()?;
+        let file_bytes = file.length().ok()?;
+        Some(RawBody::new(file, file_bytes))
     }
 }
 
-/// Decodes the membership entries of some blocks. Fails if this program must not apply them.
-fn decode_memberships(
-    blocks: &[Block],
-    supported: Version,
-) -> Result<BTreeMap<Index, Members>, OpenError> {
-    let mut memberships = BTreeMap::new();
-    for entry in blocks.iter().flat_map(Block::borrowed_entries) {
-        if entry.kind == EntryKind::Membership {
-            let index = entry.id.index;
-            let members = Members::decode(entry.body).ok_or(OpenError::Membership { index })?;
-            supported.check(members.version)?;
-            memberships.insert(index, members);
-        }
+impl<D: Disk> fmt::Debug for StoppedMember<D> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("StoppedMember").field("identity", &self.identity).finish_non_exhaustive()
     }
-    Ok(memberships)
 }

@@ -10,7 +10,8 @@ use quorate_raft::{
 };
 use quorate_replica::{
     Body, Command, HistoryId, Members, Notice, OpenError, PeerMessage, RawStateMachine, Release,
-    Replica, Setup, SnapshotChunk, SnapshotPolicy, WriteSnapshot, bootstrap, salvage,
+    Replica, Setup, SnapshotChunk, SnapshotPolicy, StoppedMember, Version, WriteSnapshot,
+    bootstrap,
 };
 
 use crate::{IDENTITY, Stateless, options};
@@ -152,10 +153,10 @@ fn a_salvage_reports_a_log_that_ends_before_its_checkpoint() {
         let (name, _) = from.files().into_iter().find(|(name, _)| name.ends_with(".snap")).unwrap();
         disk.set_content(&name, from.content(&name).expect("it is there"));
 
-        let salvaged =
-            salvage(&disk, &mut Stateless, Release::CURRENT).expect("nothing is damaged");
-        assert_eq!(salvaged.last.index, Index::new(index.max(20)));
-        assert_eq!(salvaged.loss.is_none(), is_complete, "{salvaged:?}");
+        let supported = Version { release: Release::CURRENT, machine: 0 };
+        let member = StoppedMember::open(disk, supported).expect("nothing is damaged");
+        assert_eq!(member.last_index(), Index::new(index.max(20)));
+        assert_eq!(member.may_lack_end(), !is_complete);
     }
 }
 

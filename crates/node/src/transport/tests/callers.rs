@@ -131,7 +131,7 @@ async fn only_a_caller_with_a_certificate_binds_the_later_starts_of_an_empty_fou
 
         let stored = if certificate == Certificate::Presented { urls } else { Vec::new() };
         let disk = RealDisk::at(host.data_dir()).unwrap();
-        assert_eq!(FirstStart::read(&disk).unwrap().contacts, stored);
+        assert_eq!(FirstStart::read(&disk).unwrap().unwrap().contacts, stored);
     }
 }
 

@@ -2,7 +2,7 @@
 
 use quorate_log::{Choices, Disk, DiskFile, Fault, MemDisk, OperationKind};
 use quorate_raft::{EntryId, Instant, Membership, Message, Term};
-use quorate_replica::{Body, Fatal, OpenError, Release, Replica, Setup, salvage};
+use quorate_replica::{Body, Fatal, OpenError, Release, Replica, Setup, StoppedMember, Version};
 
 use crate::scripted::{Journal, Member, millis, node, three};
 
@@ -74,12 +74,11 @@ fn a_proven_copy_refuses_each_start_unchanged_even_with_a_damaged_log() {
 
 #[test]
 fn the_last_copy_can_be_salvaged() {
-    let salvaged = salvage(&marked_disk(), &mut Journal::default(), Release::CURRENT).unwrap();
-    assert_eq!(salvaged.last, old_copy().0.replica.raft().last());
-    assert_eq!(
-        salvaged.loss.as_deref(),
-        Some("the directory is an old copy, or is otherwise superseded")
-    );
+    let supported = Version { release: Release::CURRENT, machine: 0 };
+    let member = StoppedMember::open(marked_disk(), supported).unwrap();
+    assert_eq!(member.last_index(), old_copy().0.replica.raft().last().index);
+    assert!(member.may_lack_end());
+    assert_eq!(member.damage, ["the directory is an old copy, or is otherwise superseded"]);
 }
 
 #[test]
