@@ -461,6 +461,10 @@ pub struct ArchiveRecord {
     /// True if points within the retention precede the period, because a part was lost.
     #[prost(bool, required, tag = "7")]
     pub has_gap: bool,
+    /// The index of the last checkpoint that a leader has announced, which it does before it uploads
+    /// the manifest. The next checkpoint may reuse the value files of only this one.
+    #[prost(uint64, optional, tag = "8")]
+    pub announced: ::core::option::Option<u64>,
 }
 /// A checkpoint, and the log that follows it without a gap.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

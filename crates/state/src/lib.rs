@@ -30,7 +30,9 @@ mod machine;
 #[cfg_attr(not(feature = "next-release"), path = "next_release_stub.rs")]
 pub mod next_release;
 mod recovery;
+pub mod salvage;
 pub mod snapshot;
+pub mod space;
 pub mod tasks;
 pub mod throttle;
 pub mod time;

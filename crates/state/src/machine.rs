@@ -11,18 +11,18 @@ use quorate_proto::etcdserverpb::TxnResponse;
 use quorate_proto::v1::{TransactRequest, TransactResponse};
 use quorate_queue::{Proposal, Topics};
 use quorate_raft::Term;
-use quorate_replica::sessions::{Limits, SessionTable};
+use quorate_replica::sessions::{Limits, SavedReply, SessionTable};
 use quorate_replica::{
-    Base, Checkpoint, Command, DeltaReader, Failure, History, RawStateMachine, ReplyMode,
-    ValueFile, Version, WriteSnapshot,
+    Checkpoint, Command, DeltaReader, Failure, LocalCopies, RawStateMachine, ReplyMode, ValueFile,
+    Version, WriteSnapshot,
 };
-use quorate_store::{Store, WorkLimit};
+use quorate_store::{IncompleteReply, SearchScope, Store, WorkLimit};
 
 use crate::authorize::{Decision, authorize};
-use crate::entry::reply::Saved;
+use crate::entry::reply::{Executed, Saved};
 use crate::next_release::Proposers;
 use crate::recovery::apply_bump;
-use crate::snapshot::{self, Contents, Files, Head, Keys, LoadStore};
+use crate::snapshot::{self, Contents, Files, Head, Keys, LoadStore, Loaded};
 use crate::throttle::is_backlog_full;
 use crate::{
     Alarms, Backups, Cause, Entry, Error, Lineage, Operation, Reply, Response, Times, entry,
@@ -215,7 +215,7 @@ impl ServerState {
     /// the revision `covered`. Value files must supply those to [`Self::restore_spooled`].
     pub fn snapshot_after(&self, covered: i64) -> WriteSnapshot {
         let topics = Arc::new(self.topics().snapshot());
-        let keys = Keys::with_values_after(self.store().snapshot(), covered);
+        let keys = Keys::with_values_after(&self.store().snapshot(), covered);
         self.capture(topics, Contents::InSection, keys)
     }
 
@@ -237,6 +237,43 @@ impl ServerState {
     /// Fails if the spool fails.
     pub fn spill(&mut self) -> io::Result<()> {
         self.data.store.spill()
+    }
+
+    /// Reads all large values. Makes each unreadable one readable again, if one of the `spares` or
+    /// of the log's `commands` has it. Reads only as many commands as that needs.
+    ///
+    /// # Errors
+    /// Fails if the store's spool fails.
+    pub fn recover_values(
+        &mut self,
+        spares: Vec<ValueFile>,
+        commands: &mut dyn Iterator<Item = Bytes>,
+    ) -> io::Result<()> {
+        self.recover_in(SearchScope::AllFiles, spares, commands)
+    }
+
+    /// Lets [`Self::try_apply`] treat lost values like a member without peers. An entry then fails
+    /// only if it copies a lost value, or needs its order.
+    pub fn continue_without_peers(&mut self) {
+        self.set_sole_member(true);
+    }
+
+    fn recover_in(
+        &self,
+        scope: SearchScope,
+        spares: Vec<ValueFile>,
+        commands: &mut dyn Iterator<Item = Bytes>,
+    ) -> io::Result<()> {
+        let mut recovery = self.store().begin_recovery(scope, spares)?;
+
+        while !recovery.is_complete() {
+            let Some(command) = commands.next() else { break };
+            let Ok(entry) = Entry::decode(&command) else { continue };
+            if let Some(write) = entry.write() {
+                recovery.search(write)?;
+            }
+        }
+        recovery.finish()
     }
 
     /// Returns the parts that a backup contains.
@@ -285,7 +322,7 @@ impl ServerState {
     }
 
     /// Runs an entry, and records its time.
-    fn run_timed_entry(&mut self, command: &Command, entry: Entry) -> Option<Reply> {
+    pub(crate) fn run_timed_entry(&mut self, command: &Command, entry: Entry) -> Option<Reply> {
         // A mark records the time of a run of revisions. Most entries share the mark of their
         // second, and need not read the store's status.
         let needs_mark = self.times.on_command(command.index, entry.time);
@@ -326,7 +363,7 @@ impl ServerState {
             proposal: Proposal { time: entry.time, usage_max: entry.topics_usage_max },
         };
         let Some(header) = session else {
-            let reply = data.check_and_execute(entry, denial, execution);
+            let reply = data.run(entry, denial, execution).into_reply();
             return is_reply_wanted.then_some(reply);
         };
 
@@ -341,18 +378,21 @@ impl ServerState {
         // The checks can reject only the first attempt. A retry receives its saved reply even after
         // a loss of rights, and during an alarm.
         let request = entry.repeated_part(&command.body);
-        let first_attempt = || Saved(data.check_and_execute(entry, denial, execution));
+        let first_attempt = || data.run(entry, denial, execution);
         match sessions.apply_once(command, &header, request, first_attempt)? {
-            Ok(Saved(reply)) => Some(reply),
+            Ok(executed) => Some(executed.into_reply()),
             Err(error) => Some(Err(Error::Session(error))),
         }
     }
 
     fn restore_files(&mut self, files: Files, head: &mut dyn Read) -> io::Result<()> {
         // Read everything first, so that a damaged checkpoint changes nothing.
-        let sessions = SessionTable::read(head, Limits::STANDARD)?;
         let loaded = snapshot::read(head, files, self.store(), self.load_store)?;
+        self.replace(loaded);
+        Ok(())
+    }
 
+    pub(crate) fn replace(&mut self, loaded: Loaded) {
         // The users come first, because no reader may see the new keys with the old permissions.
         let data = &mut self.data;
         data.auth.replace(loaded.auth);
@@ -367,12 +407,29 @@ impl ServerState {
         data.changes =
             Changes { auth: true, alarms: true, pause: None, backups: true, grant: true };
 
-        self.sessions = sessions;
+        self.sessions = loaded.sessions.unwrap_or_else(|| SessionTable::new(Limits::STANDARD));
         self.times = loaded.times;
         self.lineage = loaded.lineage;
         self.proposers = loaded.proposers;
         self.failure = None;
-        Ok(())
+    }
+
+    pub(crate) fn store_mut(&mut self) -> &mut Store {
+        &mut self.data.store
+    }
+
+    pub(crate) fn topics_mut(&mut self) -> &mut Topics {
+        &mut self.data.topics
+    }
+
+    pub(crate) fn clear_alarms(&mut self) {
+        self.data.alarms = Alarms::default();
+    }
+
+    /// Lets a salvage continue after an entry that has needed a lost value.
+    pub(crate) fn clear_failure(&mut self) {
+        self.failure = None;
+        self.data.has_failed = false;
     }
 
     /// Captures everything except the `topics` and the `keys`.
@@ -380,7 +437,7 @@ impl ServerState {
         &self,
         topics: Arc<quorate_queue::Snapshot>,
         contents: Contents,
-        keys: Keys<'static>,
+        keys: Keys,
     ) -> WriteSnapshot {
         // The result is written while later entries are applied, so it must own all parts.
         let members = self.data.attributes.read().unwrap_or_else(PoisonError::into_inner).clone();
@@ -391,9 +448,12 @@ impl ServerState {
         let backups = self.backups().clone();
         let awaits_bump = self.awaits_bump();
         let proposers = self.proposers.section(self.version);
+        let sessions = Some(self.sessions.followed_by(Box::new(|_| Ok(()))));
 
-        self.sessions.followed_by(Box::new(move |out| {
+        Box::new(move |out| {
             let head = Head {
+                sessions,
+                missing: Vec::new(),
                 members,
                 alarms,
                 times,
@@ -406,7 +466,7 @@ impl ServerState {
                 proposers,
             };
             head.write(out, keys)
-        }))
+        })
     }
 }
 
@@ -417,6 +477,26 @@ impl Default for ServerState {
 }
 
 impl Data {
+    /// Runs an entry's operation, and records whether a lost value has changed its effect.
+    fn run(
+        &mut self,
+        entry: Entry,
+        denial: Option<quorate_auth::Error>,
+        execution: Execution,
+    ) -> Executed {
+        let reply = self.check_and_execute(entry, denial, execution);
+        let Some(defect) = self.store.take_incomplete_reply() else {
+            self.has_failed = matches!(reply, Err(UNREADABLE));
+            return Executed::Complete(Saved(reply));
+        };
+
+        // A reply that only a client receives may fail, like one that the network loses. A saved
+        // one must have the right size, and a member with peers can get all of it from them.
+        let can_save = self.store.is_sole_member() && defect == IncompleteReply::LacksValues;
+        self.has_failed = execution.is_saved && !can_save;
+        Executed::Incomplete { bytes: Saved(reply).saved_len() }
+    }
+
     /// Executes an entry's operation, unless the access check or a lack of space rejects it.
     fn check_and_execute(
         &mut self,
@@ -435,14 +515,6 @@ impl Data {
         }
 
         let reply = self.execute(entry.operation, execution);
-
-        // A reply that only a client receives may fail here, like one that the network loses.
-        let is_incomplete = self.store.take_incomplete_reply();
-        if is_incomplete || matches!(reply, Err(UNREADABLE)) {
-            self.has_failed = execution.is_saved || !is_incomplete;
-            return Err(UNREADABLE);
-        }
-
         self.changes.grant |= matches!(reply, Ok(Response::LeaseGrant(_) | Response::LeasedTxn(_)));
 
         // Each user's leases without keys are limited, so the store must know their user.
@@ -663,6 +735,15 @@ impl RawStateMachine for ServerState {
         self.data.store.adopt(files, spares).expect("the files of a checkpoint have no gap");
     }
 
+    fn set_sole_member(&mut self, is_sole_member: bool) {
+        self.data.store.set_sole_member(is_sole_member);
+    }
+
+    fn search_copies(&mut self, copies: LocalCopies<'_>) {
+        // After a failure, the values stay lost, which the next checkpoint reports.
+        self.recover_in(SearchScope::DamagedFiles, copies.files, copies.commands).ok();
+    }
+
     fn load_values(&self, command: &Bytes) -> io::Result<()> {
         // Apply handles an entry that cannot be decoded.
         let Ok(entry) = Entry::decode(command) else { return Ok(()) };
@@ -671,9 +752,9 @@ impl RawStateMachine for ServerState {
             return Ok(());
         };
 
-        // Only a session makes the reply a part of the state.
-        let reply_mode =
-            if entry.session.is_some() { ReplyMode::Reply } else { ReplyMode::NoReply };
+        // Only a session makes the reply a part of the state. Without peers, its size is enough.
+        let needs_reply = entry.session.is_some() && !self.store().is_sole_member();
+        let reply_mode = if needs_reply { ReplyMode::Reply } else { ReplyMode::NoReply };
         let loaded = reader.prefetch(write, reply_mode, entry.work_limit());
         loaded.map_err(|_| io::Error::other(NEEDS_LOST_VALUE))
     }
@@ -692,21 +773,7 @@ impl RawStateMachine for ServerState {
 
         // The head has the leases and the compacted revision, which change without a new revision.
         let store_head = store.head();
-
-        let status = store.view().status();
-        let base = store.base().map(|content| Base {
-            revision: status.compacted.cast_unsigned(),
-            bytes: store.base_bytes_estimate(),
-            content,
-        });
-        let history = History {
-            base,
-            revision: store.view().revision().cast_unsigned(),
-            bytes: store.bytes_estimate(),
-            can_continue: store.can_continue(stored_revision),
-            merges_from_memory: false,
-            encode: Box::new(|earlier, after| store.into_delta(earlier, after.cast_signed())),
-        };
+        let history = snapshot::chains::store(store, stored_revision);
 
         let topics = Arc::new(self.topics().snapshot());
         let messages = snapshot::chains::messages(&topics, end_of(1));

@@ -8,12 +8,12 @@
 //! is finalized, a member therefore produces exactly the bytes and the digests of the old release.
 
 use std::borrow::Cow;
-use std::io::{self, Write};
+use std::io;
 
 use bytes::{Buf, Bytes};
 use quorate_replica::{Command, Release, Version};
 
-use crate::snapshot::sections::{self, Label, Section};
+use crate::snapshot::sections::{self, Label, Output, Section};
 
 /// The release that has these changes.
 const NEXT: Release = Release::CURRENT.next();
@@ -67,7 +67,7 @@ impl Proposers {
     }
 
     /// Writes the new section.
-    pub(crate) fn write_section(self, out: &mut dyn Write) -> io::Result<()> {
+    pub(crate) fn write_section(self, out: &mut Output<'_>) -> io::Result<()> {
         sections::write(out, PROPOSERS, |out| out.write_all(&self.0.to_le_bytes()))
     }
 

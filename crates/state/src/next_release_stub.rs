@@ -4,12 +4,12 @@
 //! checkpoint.
 
 use std::borrow::Cow;
-use std::io::{self, Write};
+use std::io;
 
 use bytes::Bytes;
 use quorate_replica::{Command, Release, Version};
 
-use crate::snapshot::sections::Section;
+use crate::snapshot::sections::{Output, Section};
 
 /// The newest release that this build supports.
 pub(crate) const NEWEST: Release = Release::CURRENT;
@@ -41,7 +41,7 @@ impl Proposers {
     }
 
     /// Writes nothing.
-    pub(crate) fn write_section(self, _: &mut dyn Write) -> io::Result<()> {
+    pub(crate) fn write_section(self, _: &mut Output<'_>) -> io::Result<()> {
         Ok(())
     }
 

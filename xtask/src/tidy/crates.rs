@@ -14,7 +14,7 @@ const ARROWS: [(&str, &[&str]); 32] = [
     ("store", &["proto", "codec"]),
     ("queue", &["proto", "codec"]),
     ("auth", &["proto", "codec"]),
-    ("state", &["codec", "raft", "replica", "store", "queue", "auth", "proto"]),
+    ("state", &["codec", "raft", "log", "replica", "store", "queue", "auth", "proto"]),
     ("archive", &["codec", "raft", "log", "replica", "store", "state", "proto"]),
     ("tls", &[]),
     ("net", &["tls"]),

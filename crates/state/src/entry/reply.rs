@@ -86,6 +86,58 @@ impl SavedReply for Saved {
     }
 }
 
+/// The result of an operation on this member.
+#[derive(Debug)]
+pub(crate) enum Executed {
+    Complete(Saved),
+    /// The operation was applied, but its reply of this size has needed a lost value.
+    ///
+    /// A session saves that many zeros, which are no valid reply. Its evictions and its digest
+    /// depend only on the size, so they equal those of a replay that has the value.
+    Incomplete {
+        bytes: usize,
+    },
+}
+
+impl Executed {
+    pub(crate) fn into_reply(self) -> Reply {
+        match self {
+            Self::Complete(Saved(reply)) => reply,
+            Self::Incomplete { .. } => Err(quorate_store::Error::Unreadable.into()),
+        }
+    }
+}
+
+impl SavedReply for Executed {
+    fn saved_len(&self) -> usize {
+        match self {
+            Self::Complete(saved) => saved.saved_len(),
+            Self::Incomplete { bytes } => *bytes,
+        }
+    }
+
+    fn save(&self, out: &mut Vec<u8>) {
+        match self {
+            Self::Complete(saved) => saved.save(out),
+            Self::Incomplete { bytes } => out.resize(out.len() + bytes, 0),
+        }
+    }
+
+    fn load(bytes: &[u8]) -> Option<Self> {
+        if bytes.starts_with(&[0]) {
+            return Some(Self::Incomplete { bytes: bytes.len() });
+        }
+        Saved::load(bytes).map(Self::Complete)
+    }
+
+    fn is_final(&self) -> bool {
+        match self {
+            Self::Complete(saved) => saved.is_final(),
+            Self::Incomplete { .. } => true,
+        }
+    }
+}
+
 /// Converts an error for a session. Returns `None` for the errors that no operation returns.
 fn to_failure(error: Error) -> Option<Failure> {
     match error {

@@ -1,21 +1,33 @@
 //! The encoding of the state in snapshots and backups (`docs/internals/snapshots.md`).
 
 pub(crate) mod chains;
+mod remains;
 pub(crate) mod sections;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::io::{self, Read, Write};
+use std::sync::Arc;
 
 use prost::Message;
+use quorate_codec::{FrameReader, Page, Pages};
 use quorate_proto::entry::Publish;
-use quorate_replica::{DeltaReader, NewValueFile, NewValueFiles, ValueFile};
+use quorate_replica::sessions::{Limits, SessionTable};
+use quorate_replica::{DeltaReader, NewValueFile, NewValueFiles, ValueFile, WriteSnapshot};
 use quorate_store::{Delta, Snapshot, Store, ValueFiles, Values};
 
 use self::chains::Chains;
-use self::sections::{Label, Section, expect_end, read_array};
+pub use self::chains::delta_pages;
+pub use self::remains::Remains;
+use self::sections::{Label, Output, Section, expect_end, read_array};
 use crate::next_release::Proposers;
 use crate::{Alarms, Backups, Lineage, Times};
+
+/// The sessions and idempotency keys.
+const SESSIONS: Label<'_> = Label { name: "sessions", version: 1 };
+
+/// The lines that describe what a salvaged backup lacks.
+const MISSING: Label<'_> = Label { name: "missing", version: 1 };
 
 /// The published attributes of the members.
 const MEMBERS: Label<'_> = Label { name: "members", version: 2 };
@@ -38,13 +50,16 @@ const AWAITS_BUMP: Label<'_> = Label { name: "awaits-bump", version: 1 };
 /// The users and roles.
 const AUTH: Label<'_> = Label { name: "auth", version: 1 };
 
-/// The topics and their messages.
+/// The topics, and the progress of their messages.
 const TOPICS: Label<'_> = Label { name: "topics", version: 1 };
 
-/// A copy of one delta of a checkpoint. Only backups have such sections.
+/// The contents of messages: all of them, or those of one delta.
+const MESSAGES: Label<'_> = Label { name: "messages", version: 1 };
+
+/// One delta of the store, in its own file or in a backup.
 const DELTA: Label<'_> = Label { name: "delta", version: 1 };
 
-/// One value file: its two revisions, and its body. A checkpoint has separate files instead.
+/// One value file, with its two revisions as the context. A checkpoint has separate files instead.
 const VALUES: Label<'_> = Label { name: "values", version: 1 };
 
 /// The part of the store that follows all deltas.
@@ -60,9 +75,12 @@ const BUFFER_BYTES: u64 = 1 << 18;
 pub type LoadStore =
     fn(Vec<DeltaReader>, &mut dyn Read, Values) -> Result<quorate_store::Loaded, ReadError>;
 
-/// A capture of the state without the store and the sessions.
-#[derive(Debug)]
+/// A capture of the state without the store.
 pub struct Head<'a> {
+    /// The writer of the session table. A backup has none.
+    pub sessions: Option<WriteSnapshot>,
+    /// One line for each loss, if the state was salvaged.
+    pub missing: Vec<String>,
     /// The published attributes by member id.
     pub members: BTreeMap<u64, Publish>,
     /// The active alarms.
@@ -88,81 +106,105 @@ pub struct Head<'a> {
 /// The location at which the contents of the messages are stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Contents {
-    /// The section of the topics has them. A backup and a whole snapshot need no other file.
+    /// A section has them. A backup and a whole snapshot need no other file.
     InSection,
     /// A checkpoint's chain has them.
     InChain,
 }
 
 /// The sections of the store.
-pub struct Keys<'a> {
+pub struct Keys {
     values: Option<NewValueFiles>,
     /// The copies of a checkpoint's deltas.
     deltas: Vec<DeltaReader>,
-    last: WriteKeys<'a>,
+    /// The part of the store that follows all deltas.
+    last: Pages,
 }
 
-/// A function that writes the part of the store which follows all deltas.
-type WriteKeys<'a> = Box<dyn FnOnce(&mut dyn Write) -> io::Result<()> + Send + 'a>;
-
-impl<'a> Keys<'a> {
+impl Keys {
     /// Returns the sections with all keys, and with the large values after the revision `covered`.
-    pub fn with_values_after(store: Snapshot, covered: i64) -> Self {
+    pub fn with_values_after(store: &Snapshot, covered: i64) -> Self {
         let values = Some(store.value_files(covered));
-        Self { values, deltas: Vec::new(), last: Box::new(move |out| store.write_to(out)) }
+        Self { values, deltas: Vec::new(), last: store.pages_after(0) }
     }
 
     /// Returns the sections with the whole store, whose keys up to the revision `stored` are copies
     /// of `deltas`.
-    pub fn after_deltas(store: &'a Snapshot, deltas: Vec<DeltaReader>, stored: i64) -> Self {
-        let values = Some(store.value_files(0));
-        Self { values, deltas, last: Box::new(move |out| store.write_after(stored, out)) }
+    pub fn after_deltas(store: &Snapshot, deltas: Vec<DeltaReader>, stored: i64) -> Self {
+        Self { values: Some(store.value_files(0)), deltas, last: store.pages_after(stored) }
     }
 
     /// Returns the only section for a store whose deltas and value files lie elsewhere.
     pub(crate) fn encoded(head: Vec<u8>) -> Self {
-        Self { values: None, deltas: Vec::new(), last: Box::new(move |out| out.write_all(&head)) }
+        let mut page = Some(Page { context: Vec::new(), data: head });
+        Self { values: None, deltas: Vec::new(), last: Pages::new(move || Ok(page.take())) }
     }
 }
 
-impl fmt::Debug for Keys<'_> {
+impl fmt::Debug for Keys {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Keys").field("deltas", &self.deltas.len()).finish_non_exhaustive()
     }
 }
 
+impl fmt::Debug for Head<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Head").field("contents", &self.contents).finish_non_exhaustive()
+    }
+}
+
 impl Head<'_> {
-    /// Writes a section for each part that is in use, and then those of the store.
+    /// Writes all sections. Their order is part of the format.
     ///
     /// # Errors
     /// Fails if a write fails, or a read of a delta or a value.
-    pub fn write(&self, out: &mut dyn Write, keys: Keys<'_>) -> io::Result<()> {
-        out.write_all(&sections::MAGIC)?;
+    pub fn write(mut self, out: &mut dyn Write, keys: Keys) -> io::Result<()> {
+        let out = &mut Output::new(out);
         self.write_used_parts(out)?;
+        self.write_users_and_topics(out)?;
 
         // The reader loads the store when it reaches the keys, so the other parts come first.
         for file in keys.values.into_iter().flatten() {
-            sections::write(out, VALUES, |out| write_value_file(file, out))?;
+            write_value_file(file, out)?;
         }
-        for mut delta in keys.deltas {
-            sections::write(out, DELTA, |out| io::copy(&mut delta, out).map(drop))?;
+        for delta in keys.deltas {
+            sections::write_pages(out, DELTA, delta_pages(delta))?;
         }
-        sections::write(out, KEYS, keys.last)?;
-
-        sections::end(out)
+        sections::write_pages(out, KEYS, keys.last)
     }
 
-    /// Writes the sections that precede the store. Their order is part of the format.
+    /// Writes these sections even if they are empty, so that their absence proves damage.
+    fn write_users_and_topics(&self, out: &mut Output<'_>) -> io::Result<()> {
+        let auth = if self.auth.is_untouched() { Vec::new() } else { self.auth.encode() };
+        sections::write(out, AUTH, |out| out.write_all(&auth))?;
+
+        if self.topics.is_untouched() {
+            return sections::write(out, TOPICS, |_| Ok(()));
+        }
+        sections::write(out, TOPICS, |out| self.topics.write_head(out))?;
+
+        if self.contents == Contents::InSection {
+            let messages = Arc::new(self.topics.clone()).into_delta(0);
+            sections::write_pages(out, MESSAGES, messages)?;
+        }
+        Ok(())
+    }
+
+    /// Writes the sections that precede the users.
     ///
     /// A part that the cluster version lacks is empty, and so has no section. An older release can
     /// therefore read the output until the upgrade is finalized.
-    fn write_used_parts(&self, out: &mut dyn Write) -> io::Result<()> {
-        if !self.alarms.is_empty() {
-            sections::write(out, ALARMS, |out| out.write_all(&self.alarms.encode()))?;
+    fn write_used_parts(&mut self, out: &mut Output<'_>) -> io::Result<()> {
+        if let Some(sessions) = self.sessions.take() {
+            sections::write(out, SESSIONS, sessions)?;
         }
 
-        if !self.auth.is_untouched() {
-            sections::write(out, AUTH, |out| out.write_all(&self.auth.encode()))?;
+        if !self.missing.is_empty() {
+            sections::write(out, MISSING, |out| out.write_all(self.missing.join("\n").as_bytes()))?;
+        }
+
+        if !self.alarms.is_empty() {
+            sections::write(out, ALARMS, |out| out.write_all(&self.alarms.encode()))?;
         }
 
         if self.awaits_bump {
@@ -183,13 +225,6 @@ impl Head<'_> {
 
         if !self.times.is_empty() {
             sections::write(out, TIMES, |out| self.times.write(out))?;
-        }
-
-        if !self.topics.is_untouched() {
-            sections::write(out, TOPICS, |out| match self.contents {
-                Contents::InSection => self.topics.write_to(out),
-                Contents::InChain => self.topics.write_head(out),
-            })?;
         }
 
         if let Some(proposers) = self.proposers {
@@ -235,6 +270,10 @@ impl From<ReadError> for io::Error {
 /// A completely loaded state.
 #[derive(Debug)]
 pub struct Loaded {
+    /// The sessions. A backup has none.
+    pub sessions: Option<SessionTable>,
+    /// One line for each loss, if the state was salvaged.
+    pub missing: Vec<String>,
     /// The published attributes by member id.
     pub members: BTreeMap<u64, Publish>,
     /// The active alarms.
@@ -285,10 +324,6 @@ pub fn read(
     store: &Store,
     load_store: LoadStore,
 ) -> Result<Loaded, ReadError> {
-    if read_array(from)? != sections::MAGIC {
-        return Err(invalid("the state has no sections; use the version that wrote it").into());
-    }
-
     let Chains { store: deltas, messages: message_deltas } = Chains::new(chains)?;
     let mut parts = Parts {
         deltas,
@@ -298,7 +333,10 @@ pub fn read(
         ..Parts::default()
     };
 
-    while let Some(mut section) = Section::next(from)? {
+    let mut frames = FrameReader::new(from);
+    while let Some(first) = frames.next_frame()? {
+        let next_frame = &mut || frames.next_frame();
+        let mut section = Section::new(first, next_frame);
         parts.read_section(&mut section, store, load_store)?;
         expect_end(&mut section)?;
     }
@@ -320,6 +358,8 @@ pub(crate) fn load_store(
 /// and keeps its default.
 #[derive(Default)]
 struct Parts {
+    sessions: Option<SessionTable>,
+    missing: Vec<String>,
     members: BTreeMap<u64, Publish>,
     alarms: Alarms,
     times: Times,
@@ -328,6 +368,8 @@ struct Parts {
     awaits_bump: bool,
     auth: quorate_auth::View,
     topics: quorate_queue::Loaded,
+    /// The section of the topics, which waits for the contents of the messages.
+    topics_head: Vec<u8>,
     proposers: Proposers,
     /// The deltas that wait for the section of the keys, oldest first.
     deltas: Vec<DeltaReader>,
@@ -349,6 +391,8 @@ impl Parts {
         load_store: LoadStore,
     ) -> Result<(), ReadError> {
         match section.label() {
+            SESSIONS => self.sessions = Some(SessionTable::read(section, Limits::STANDARD)?),
+            MISSING => self.missing = read_lines(section)?,
             ALARMS => self.alarms = read_alarms(section)?,
             AUTH => self.auth = read_auth(section)?,
             AWAITS_BUMP => self.awaits_bump = true,
@@ -356,10 +400,8 @@ impl Parts {
             LINEAGE => self.lineage = read_lineage(section)?,
             MEMBERS => self.members = read_members(section)?,
             TIMES => self.times = Times::read(section)?,
-            TOPICS => {
-                let deltas = std::mem::take(&mut self.message_deltas);
-                self.topics = read_topics(section, deltas)?;
-            }
+            TOPICS => self.topics_head = read_all(section)?,
+            MESSAGES => self.load_topics(vec![section])?,
             DELTA => self.buffer_delta(section)?,
             VALUES => self.spool_values(section, store)?,
             KEYS => {
@@ -380,6 +422,12 @@ impl Parts {
         Ok(())
     }
 
+    fn load_topics(&mut self, contents: Vec<impl Read>) -> Result<(), ReadError> {
+        let head = std::mem::take(&mut self.topics_head);
+        self.topics = quorate_queue::load_with_contents(&mut after_magic(&head)?, contents)?;
+        Ok(())
+    }
+
     /// Keeps a delta of a backup in memory, because the store is loaded from all deltas at once.
     fn buffer_delta(&mut self, from: &mut dyn Read) -> io::Result<()> {
         let follows_keys = self.store.is_some();
@@ -393,25 +441,29 @@ impl Parts {
     }
 
     /// Copies a value file of a backup to the spool of `store`.
-    fn spool_values(&mut self, from: &mut dyn Read, store: &Store) -> io::Result<()> {
+    fn spool_values(&mut self, from: &mut Section<'_>, store: &Store) -> io::Result<()> {
         if self.store.is_some() || self.has_durable_values {
             return Err(invalid("a section with values is unexpected"));
         }
 
-        let after = u64::from_le_bytes(read_array(from)?);
-        let through = u64::from_le_bytes(read_array(from)?);
-        self.values.push(ValueFile { after, through, body: store.spool().copy(from)? });
+        let context = from.context().to_vec();
+        self.values.push(spool_value_file(&context, from, store)?);
         Ok(())
     }
 
     /// Returns the state after its last section. Fails if a necessary section was missing.
-    fn finish(self) -> Result<Loaded, ReadError> {
-        if !self.message_deltas.is_empty() {
+    fn finish(mut self) -> Result<Loaded, ReadError> {
+        let message_deltas = std::mem::take(&mut self.message_deltas);
+        if !self.topics_head.is_empty() {
+            self.load_topics(message_deltas)?;
+        } else if !message_deltas.is_empty() {
             return Err(invalid("the checkpoint has deltas of messages, but no topics").into());
         }
 
         let store = self.store.ok_or(quorate_store::RestoreError::NoSnapshot)?;
         Ok(Loaded {
+            sessions: self.sessions,
+            missing: self.missing,
             members: self.members,
             alarms: self.alarms,
             times: self.times,
@@ -460,10 +512,20 @@ impl Read for Buffered {
     }
 }
 
-fn write_value_file(mut file: NewValueFile, out: &mut dyn Write) -> io::Result<()> {
-    out.write_all(&file.after.to_le_bytes())?;
-    out.write_all(&file.through.to_le_bytes())?;
-    io::copy(&mut file.body, out).map(drop)
+fn write_value_file(mut file: NewValueFile, out: &mut Output<'_>) -> io::Result<()> {
+    let range = [file.after.to_le_bytes(), file.through.to_le_bytes()].concat();
+    sections::write_with_context(out, VALUES, range, |out| io::copy(&mut file.body, out).map(drop))
+}
+
+/// Copies the output of [`write_value_file`] to the spool of `store`.
+fn spool_value_file(
+    mut context: &[u8],
+    body: &mut dyn Read,
+    store: &Store,
+) -> io::Result<ValueFile> {
+    let after = u64::from_le_bytes(read_array(&mut context)?);
+    let through = u64::from_le_bytes(read_array(&mut context)?);
+    store.spool().copy(after, through, body)
 }
 
 /// Encodes each member with a length prefix.
@@ -491,6 +553,9 @@ fn read_alarms(from: &mut dyn Read) -> io::Result<Alarms> {
 
 fn read_auth(from: &mut dyn Read) -> io::Result<quorate_auth::View> {
     let bytes = read_all(from)?;
+    if bytes.is_empty() {
+        return Ok(quorate_auth::View::default());
+    }
     quorate_auth::View::decode(&bytes).map_err(invalid)
 }
 
@@ -504,15 +569,14 @@ fn read_lineage(from: &mut dyn Read) -> io::Result<Lineage> {
     Lineage::decode(&bytes).ok_or_else(|| invalid("the section of the lineage is invalid"))
 }
 
-fn read_topics(
-    from: &mut dyn Read,
-    deltas: Vec<DeltaReader>,
-) -> Result<quorate_queue::Loaded, ReadError> {
-    if read_array(from)? != quorate_queue::MAGIC {
-        return Err(invalid("the section of the topics is invalid").into());
-    }
+fn read_lines(from: &mut dyn Read) -> io::Result<Vec<String>> {
+    Ok(io::read_to_string(from)?.lines().map(str::to_owned).collect())
+}
 
-    Ok(quorate_queue::load(from, deltas)?)
+/// Returns the section of the topics without its magic bytes.
+fn after_magic(topics_head: &[u8]) -> io::Result<&[u8]> {
+    let rest = topics_head.strip_prefix(&quorate_queue::MAGIC);
+    rest.ok_or_else(|| invalid("the section of the topics is invalid"))
 }
 
 fn read_all(from: &mut dyn Read) -> io::Result<Vec<u8>> {

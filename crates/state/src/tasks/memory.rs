@@ -2,7 +2,7 @@
 //!
 //! The usage is only an estimate, and omits the holes that deletes leave in the allocator's pages.
 //! If such waste grows, the member defragments its store. If memory is still short, the *ceiling*
-//! lowers its quota. The history then gives way, and finally the usual alarm rejects new data.
+//! lowers its capacity, with the effects that `space.rs` describes.
 
 use std::time::Duration;
 

@@ -56,8 +56,6 @@ pub struct Context<'a> {
     pub alarms: &'a Alarms,
     /// The member's quota and usage of the resource that the task manages.
     pub usage: Usage,
-    /// The published quotas of all voters for that resource, including those that are down.
-    pub quotas: &'a [u64],
     /// True if this member is a learner, whose quota must not affect the cluster.
     pub is_learner: bool,
     /// True if a further checkpoint would free much space, which only the previous one still uses.
@@ -125,7 +123,6 @@ mod fixture {
         pub(super) now: Duration,
         pub(super) leader_term: Option<u64>,
         pub(super) usage: Usage,
-        pub(super) quotas: Vec<u64>,
         pub(super) is_learner: bool,
         pub(super) has_replaced_files: bool,
     }
@@ -138,7 +135,6 @@ mod fixture {
                 now: Duration::ZERO,
                 leader_term: Some(1),
                 usage: Usage { limit: u64::MAX, ..Usage::default() },
-                quotas: Vec::new(),
                 is_learner: false,
                 has_replaced_files: false,
             }
@@ -157,7 +153,6 @@ mod fixture {
                 lessor: &self.lessor(),
                 alarms: self.state.alarms(),
                 usage: self.usage,
-                quotas: &self.quotas,
                 is_learner: self.is_learner,
                 has_replaced_files: self.has_replaced_files,
             };

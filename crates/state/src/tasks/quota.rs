@@ -1,13 +1,13 @@
 //! A member's quota, and the task that raises and clears alarms (`docs/reference/quota.md`).
 //!
-//! A member has a quota of memory, and one of stored data. It runs a task for each [`Resource`].
+//! `space.rs` decides the quota of each [`Resource`], and a member runs a task for each.
 //! It has at most one alarm, which only the task that raised it clears.
 //!
 //! A member that exceeds its quota raises the alarm only if it can free nothing. Until then, it
 //! compacts the history if the retention allows that, and delays its large writes (`throttle.rs`).
 //! If a reader retains that history, it asks all members to delay theirs.
 //!
-//! A learner proposes nothing, so adding one is harmless. If it cannot hold the data, it stops.
+//! A learner proposes nothing, so adding one is harmless.
 //!
 //! As in etcd, a disarmed alarm returns only with the next attempt to add data.
 //!
@@ -144,26 +144,19 @@ impl Usage {
     }
 
     /// Returns the usage that all topics together may reach by appends, if they use `topics_usage`
-    /// now. They get half of the space that other data leaves in the smallest quota.
+    /// now. They get half of the space that other data leaves in the quota.
     ///
     /// The history does not count, because it gives way.
     #[must_use]
-    pub fn topics_usage_max(self, topics_usage: u64, voter_quotas: &[u64]) -> u64 {
-        let limit = voter_quotas.iter().copied().fold(self.limit, u64::min);
+    pub fn topics_usage_max(self, topics_usage: u64) -> u64 {
         let other_usage = self.live().saturating_sub(topics_usage);
-        limit.saturating_sub(other_usage) / TOPICS_DIVISOR
+        self.limit.saturating_sub(other_usage) / TOPICS_DIVISOR
     }
 
     /// Returns whether the state exceeds the quota.
     #[must_use]
     pub fn is_exceeded(self) -> bool {
         self.limit < self.used()
-    }
-
-    /// Returns whether the state exceeds the quota by more than the admitted writes explain.
-    #[must_use]
-    pub fn is_far_exceeded(self) -> bool {
-        self.margin() == 0
     }
 
     /// Returns the bytes that the state may still grow by. That includes an overshoot above the
@@ -176,18 +169,6 @@ impl Usage {
     /// Returns whether the live data fits, and versions up to `compacted` have yet to be freed.
     pub(crate) fn may_fit_once_freed(self, compacted: i64) -> bool {
         self.freed < compacted && self.live() <= self.limit
-    }
-
-    /// Returns whether a learner with this usage would harm the cluster as a voter. `voter_quotas`
-    /// are the quotas that the voters have published.
-    ///
-    /// If a voter's quota is no larger, that voter frees memory or raises the alarm in time.
-    #[must_use]
-    pub fn outgrows_learner(self, voter_quotas: &[u64]) -> bool {
-        match voter_quotas.iter().min() {
-            Some(smallest) => self.limit < *smallest && self.is_exceeded(),
-            None => self.is_far_exceeded(),
-        }
     }
 
     /// Returns the request that trims the sessions, if they exceed their share.
@@ -203,15 +184,14 @@ impl Usage {
         Some(TrimSessions { bytes_max: share - margin })
     }
 
-    /// Returns whether a tenth of `quota` is free. The margin prevents a flapping alarm.
-    fn can_clear(self, quota: u64) -> bool {
-        self.used() <= clear_below(quota)
+    /// Returns the usage at which an alarm ends. The margin prevents a flapping alarm.
+    fn clear_at(self) -> u64 {
+        self.limit - self.limit / 10
     }
-}
 
-/// Returns the usage at which an alarm for `quota` ends.
-fn clear_below(quota: u64) -> u64 {
-    quota - quota / 10
+    fn can_clear(self) -> bool {
+        self.used() <= self.clear_at()
+    }
 }
 
 /// A member, as its leader sees it.
@@ -258,13 +238,6 @@ struct Wait {
     /// The freed revision. The wait ends when a later one is freed.
     freed: i64,
     since: Duration,
-}
-
-/// An alarm that a member has raised because it exceeded its quota.
-#[derive(Clone, Copy)]
-struct QuotaAlarm {
-    member: u64,
-    quota: u64,
 }
 
 impl Task for QuotaCheck {
@@ -400,13 +373,16 @@ impl QuotaCheck {
         Some(Step::Propose(Operation::PauseWrites(pause)))
     }
 
-    /// Returns the revision to compact at, if the history crowds any quota or sustains an alarm.
+    /// Returns the revision to compact at, if the history crowds the quota or sustains an alarm.
     fn early_target(&self, context: &Context<'_>) -> Option<i64> {
         if !self.compacts_early {
             return None;
         }
 
-        let usage = Usage { limit: tightest_limit(context), ..context.usage };
+        let mut usage = context.usage;
+        if quota_alarms(context).next().is_some() {
+            usage.limit = usage.clear_at();
+        }
         early_target(usage, self.live_peak, &context.store.status())
     }
 
@@ -429,7 +405,7 @@ impl QuotaCheck {
             }
         };
 
-        if usage.can_clear(usage.limit) {
+        if usage.can_clear() {
             return Some(clear_alarm(self.member));
         }
 
@@ -438,26 +414,26 @@ impl QuotaCheck {
         }
         self.repeat_at = now + REPEAT_INTERVAL;
 
-        // A repeated alarm could overtake `alarm disarm` and undo it, so only a new quota is worth
-        // that risk. Any other entry also resumes a compaction.
-        if alarm_quota == usage.limit {
+        // A repeated alarm could overtake `alarm disarm` and undo it, so only a very different
+        // quota is worth that risk. Any other entry also resumes a compaction.
+        if alarm_quota.abs_diff(usage.limit) <= alarm_quota / 16 {
             Some(Step::Propose(NO_CHANGE))
         } else {
             Some(raise_alarm(self.member, usage))
         }
     }
 
-    /// Clears the alarm of a removed member, or that of a silent member whose quota the state fits.
+    /// Clears the alarm of a removed member, or that of a silent member if the data fits again.
     fn clear_for_absent(&self, context: &Context<'_>, members: &[MemberHealth]) -> Option<Step> {
-        for alarm in self.alarms_of_others(context) {
-            let health = members.iter().find(|health| health.id == alarm.member);
+        for member in self.alarms_of_others(context) {
+            let health = members.iter().find(|health| health.id == member);
             let is_obsolete = match health {
-                Some(health) => self.is_silent(health) && context.usage.can_clear(alarm.quota),
+                Some(health) => self.is_silent(health) && context.usage.can_clear(),
                 None => true,
             };
 
             if is_obsolete {
-                return Some(clear_alarm(alarm.member));
+                return Some(clear_alarm(member));
             }
         }
         None
@@ -468,9 +444,9 @@ impl QuotaCheck {
         self.silence_max <= health.silence || !health.has_disk_space
     }
 
-    /// Returns the alarms that the other members have raised.
-    fn alarms_of_others(&self, context: &Context<'_>) -> impl Iterator<Item = QuotaAlarm> {
-        quota_alarms(context).filter(|alarm| alarm.member != self.member)
+    /// Returns the other members that have raised an alarm.
+    fn alarms_of_others(&self, context: &Context<'_>) -> impl Iterator<Item = u64> {
+        quota_alarms(context).filter(|member| *member != self.member)
     }
 
     /// Returns the last step of a check: a checkpoint if one is due, or else the sleep.
@@ -501,25 +477,6 @@ impl QuotaCheck {
     }
 }
 
-/// Returns the lowest usage that this member's quota, an alarm, or a voter's quota demands.
-fn tightest_limit(context: &Context<'_>) -> u64 {
-    let mut limit = context.usage.limit;
-
-    for alarm in quota_alarms(context) {
-        limit = limit.min(clear_below(alarm.quota));
-    }
-
-    // A member that is down must be able to load the state when it returns. If even the live data
-    // exceeds its quota, a shorter history would not help it.
-    let live = context.usage.live();
-    for &quota in context.quotas {
-        if live < quota {
-            limit = limit.min(quota);
-        }
-    }
-    limit
-}
-
 /// Returns whether the tombstones need much memory, and some of them are compacted. The usage omits
 /// tombstones, and only checkpoints release the compacted ones.
 fn has_many_compacted_tombstones(context: &Context<'_>) -> bool {
@@ -528,12 +485,13 @@ fn has_many_compacted_tombstones(context: &Context<'_>) -> bool {
     usage.limit / TOMBSTONES_DIVISOR < tombstone_bytes && store.retains_tombstones()
 }
 
-/// Returns the alarms for the task's resource, in the order of their member ids.
-fn quota_alarms(context: &Context<'_>) -> impl Iterator<Item = QuotaAlarm> {
-    context.alarms.iter().filter_map(|(member, cause)| {
-        let quota = cause.quota_of(context.usage.resource)?;
-        Some(QuotaAlarm { member, quota })
-    })
+/// Returns the members that have an alarm for the task's resource, in the order of their ids.
+fn quota_alarms(context: &Context<'_>) -> impl Iterator<Item = u64> {
+    let resource = context.usage.resource;
+    context
+        .alarms
+        .iter()
+        .filter_map(move |(member, cause)| cause.quota_of(resource).and(Some(member)))
 }
 
 fn raise_alarm(member: u64, usage: Usage) -> Step {
@@ -584,15 +542,10 @@ mod tests {
     }
 
     #[test]
-    fn a_full_learner_proposes_nothing_and_stops_only_if_the_voters_are_larger() {
+    fn a_full_learner_proposes_nothing() {
         let (mut member, mut task) = member_using(QUOTA + 1);
         member.is_learner = true;
         assert_eq!(member.step(&mut task, Event::Woken), sleep_until(100));
-
-        assert!(member.usage.outgrows_learner(&[2 * QUOTA, 3 * QUOTA]));
-        assert!(!member.usage.outgrows_learner(&[QUOTA, 3 * QUOTA]));
-        assert!(!member.usage.outgrows_learner(&[]));
-        assert!(!member_using(QUOTA).0.usage.outgrows_learner(&[2 * QUOTA]));
     }
 
     /// A follower whose usage is measured, and whose task's proposals are applied.
@@ -748,7 +701,7 @@ mod tests {
     }
 
     #[test]
-    fn history_does_not_sustain_the_alarm_of_another_member() {
+    fn the_old_quota_of_a_silent_member_neither_shortens_the_history_nor_sustains_its_alarm() {
         let mut follower = Follower::new(AutoCompaction::default());
         (0..40).for_each(|_| follower.put(0));
         assert_eq!(follower.check(), []);
@@ -758,21 +711,11 @@ mod tests {
             quota: QUOTA / 4,
             is_disk: false,
         }));
-        follower.check();
-        assert!(follower.member.usage.can_clear(QUOTA / 4));
-    }
-
-    #[test]
-    fn the_history_fits_the_smallest_quota_that_holds_the_live_data() {
-        let mut follower = Follower::new(AutoCompaction::default());
-        (0..40).for_each(|number| follower.put(number % 10));
-        follower.member.quotas = vec![QUOTA / 10, QUOTA];
         assert_eq!(follower.check(), []);
 
-        follower.member.quotas.push(QUOTA / 4);
-        follower.check();
-        let usage = follower.member.usage;
-        assert!(usage.used() < QUOTA / 4 && QUOTA / 20 < usage.history, "{usage:?}");
+        let silent = MemberHealth { id: 2, silence: Duration::MAX, has_disk_space: true };
+        let step = follower.member.step(&mut follower.task, Event::Members(vec![silent]));
+        assert_eq!(step, clear_alarm(2));
     }
 
     #[test]
@@ -860,7 +803,7 @@ mod tests {
 
         member.usage.data -= 1;
         assert_eq!(check(&member, &mut task), clear_alarm(1));
-        assert!(Usage { limit: u64::MAX, data: 1 << 60, ..Usage::default() }.can_clear(u64::MAX));
+        assert!(Usage { limit: u64::MAX, data: 1 << 60, ..Usage::default() }.can_clear());
     }
 
     #[test]

@@ -63,7 +63,9 @@ impl Reclaim {
         // A damaged file whose lost values are all compacted needs only a rewrite.
         let is_repairable = 0 < files.damaged_files && context.store.lost_values().is_empty();
         let has_garbage = garbage_max < files.reclaimable_bytes || is_repairable;
-        let is_needed = has_garbage || context.has_replaced_files;
+
+        // A read error may end, which only another attempt at the repair reveals.
+        let is_needed = has_garbage || files.has_uncertain_loss || context.has_replaced_files;
 
         let has_changed = self.value_bytes != files.value_bytes;
         let is_stuck = is_needed && self.was_needed && !has_changed;

@@ -114,13 +114,13 @@ fn the_space_for_topics_is_no_part_of_a_request() {
 }
 
 #[test]
-fn topics_get_half_of_the_space_that_live_data_leaves_in_the_smallest_quota() {
+fn topics_get_half_of_the_space_that_live_data_leaves_in_the_quota() {
     let empty = Usage::default().used();
     let usage = Usage { limit: empty + 1000, data: 900, history: 300, ..Usage::default() };
 
-    assert_eq!(usage.topics_usage_max(400, &[]), 400);
-    assert_eq!(usage.topics_usage_max(400, &[empty + 600, u64::MAX]), 200);
-    assert_eq!(usage.topics_usage_max(400, &[1]), 0);
+    assert_eq!(usage.topics_usage_max(400), 400);
+    assert_eq!(Usage { limit: empty + 600, ..usage }.topics_usage_max(400), 200);
+    assert_eq!(Usage { limit: 1, ..usage }.topics_usage_max(400), 0);
 }
 
 #[test]

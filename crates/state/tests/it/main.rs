@@ -8,6 +8,8 @@ mod checkpoint;
 mod fixture;
 mod format;
 mod jobs;
+mod lost_values;
+mod salvage;
 mod schema;
 mod snapshot;
 mod work;

@@ -1,5 +1,6 @@
 //! Tests of snapshots and of the digest.
 
+use quorate_codec::{FrameWriter, Page};
 use quorate_proto::entry::{Publish, RaiseAlarm};
 use quorate_replica::RawStateMachine;
 use quorate_state::ServerState;
@@ -49,11 +50,10 @@ fn a_discarded_state_frees_its_messages_and_refuses_to_show_them() {
 
 #[test]
 fn an_unknown_section_or_version_is_rejected_by_name() {
-    for (name, label) in [("future", b"\x06future\x01\0\0\0"), ("topics", b"\x06topics\x09\0\0\0")]
-    {
-        let mut bytes = written(&ServerState::default());
-        bytes.pop();
-        bytes.extend([&label[..], b"\x04\0data\0\0\0"].concat());
+    for (name, label) in [("future", b"future\x01\0\0\0"), ("topics", b"topics\x09\0\0\0")] {
+        let mut frames = FrameWriter::new(Vec::new());
+        frames.write(label, &Page::default(), true).unwrap();
+        let bytes = frames.into_inner();
         let error = ServerState::default().restore(&mut &bytes[..]).unwrap_err().to_string();
         assert!(error.contains(name) && error.contains("upgrade quorate"), "{error}");
     }
@@ -65,5 +65,5 @@ fn a_store_without_sections_is_rejected() {
     let mut bytes = Vec::new();
     let store = state.store().snapshot();
     state.sessions().followed_by(Box::new(move |out| store.write_to(out)))(&mut bytes).unwrap();
-    assert!(state.restore(&mut &bytes[..]).unwrap_err().to_string().contains("sections"));
+    assert!(state.restore(&mut &bytes[..]).unwrap_err().to_string().contains("frame"));
 }

@@ -1,0 +1,155 @@
+//! The rule on space (`docs/reference/quota.md`). It applies to the memory and to the volume alike.
+//!
+//! Each member publishes its *capacity*, which is the usage that it can hold. The *quota* is the
+//! capacity that a majority of the voters has. Keys, topics, sessions and the history all follow
+//! that quota. A member that cannot hold the data is impaired, and limits no other member.
+
+/// The divisor of a capacity that yields the distance to the quota within which both are similar.
+const SIMILAR_DIVISOR: u64 = 8;
+
+/// The divisor of a published capacity that yields the change which is always worth an entry.
+const CHANGE_DIVISOR: u64 = 16;
+
+/// The change of a nearly used capacity that is worth an entry.
+const CHANGE_BYTES_MIN: u64 = 1 << 20;
+
+/// The knowledge of one voter's capacity.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum VoterCapacity {
+    /// Its last known capacity in bytes. This also holds while the voter is down, so that a restart
+    /// does not shorten the history.
+    Known(u64),
+    /// It has published nothing yet, and is assumed to have enough space.
+    Unknown,
+    /// Its disk is full. It stores no entries, and cannot correct its published capacity.
+    DiskFull,
+}
+
+/// Returns the largest capacity that a majority of the `voters` has.
+#[must_use]
+pub fn majority_capacity(voters: &[VoterCapacity]) -> u64 {
+    let mut capacities = Vec::new();
+    for voter in voters {
+        match *voter {
+            VoterCapacity::Known(bytes) => capacities.push(bytes),
+            VoterCapacity::Unknown => capacities.push(u64::MAX),
+            VoterCapacity::DiskFull => {}
+        }
+    }
+    capacities.sort_unstable();
+
+    // If most disks are full, nothing is committed anyway. A result of 0 would then erase the
+    // history as soon as they recover.
+    let majority = voters.len() / 2 + 1;
+    let position = capacities.len().saturating_sub(majority);
+    capacities.get(position).copied().unwrap_or(u64::MAX)
+}
+
+/// One member's figures for one resource, in bytes.
+#[derive(Clone, Copy, Debug)]
+pub struct Limits {
+    /// The member's own capacity. It is at most `configured`.
+    pub capacity: u64,
+    /// The result of [`majority_capacity`].
+    pub majority: u64,
+    /// The member's `--quota-backend-bytes`, if that is set and limits this resource.
+    pub configured: Option<u64>,
+}
+
+impl Limits {
+    /// Returns the usage above which this member raises the alarm. As in etcd, one member's
+    /// explicit quota is enough for that.
+    #[must_use]
+    pub fn quota(self) -> u64 {
+        self.majority.min(self.configured.unwrap_or(u64::MAX))
+    }
+
+    /// Returns whether a voter cannot hold `used` bytes, which its cluster may store.
+    #[must_use]
+    pub fn impairs_voter(self, used: u64) -> bool {
+        self.capacity < used && self.is_far_below(self.quota())
+    }
+
+    /// Returns whether a member without a vote cannot hold `used` bytes, and so must get none.
+    #[must_use]
+    pub fn impairs_newcomer(self, used: u64) -> bool {
+        // A full cluster must be able to replace a member with a similar one.
+        let is_cluster_full = self.majority < used;
+        self.capacity < used && (!is_cluster_full || self.is_far_below(self.majority))
+    }
+
+    /// Returns whether the peers need a newer capacity than the `published` one.
+    #[must_use]
+    pub fn must_publish(self, published: u64, used: u64) -> bool {
+        // The closer the usage is, the more exact the figure must be to raise the alarm in time.
+        let near_change = CHANGE_BYTES_MIN.max(published.abs_diff(used) / 4);
+        let change_max = near_change.min(published / CHANGE_DIVISOR);
+        change_max < published.abs_diff(self.capacity)
+    }
+
+    /// Returns whether the capacity is not even similar to `quota`. Equal hosts measure slightly
+    /// different capacities, which must not cost a full cluster one of its members.
+    fn is_far_below(self, quota: u64) -> bool {
+        self.capacity.saturating_add(self.capacity / SIMILAR_DIVISOR) < quota
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::VoterCapacity::{DiskFull, Known, Unknown};
+    use super::*;
+
+    fn limits(capacity: u64) -> Limits {
+        Limits { capacity, majority: 100, configured: None }
+    }
+
+    #[test]
+    fn a_minority_neither_lowers_nor_raises_the_quota() {
+        for count in 1..=7 {
+            for large in 0..=count {
+                let mut voters = vec![Known(9); large];
+                voters.resize(count, Known(1));
+
+                let expected = if count < 2 * large { 9 } else { 1 };
+                assert_eq!(majority_capacity(&voters), expected, "{voters:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_majority_includes_unknown_voters_but_no_full_ones() {
+        assert_eq!(majority_capacity(&[Known(1), Known(9), Unknown]), 9);
+        assert_eq!(majority_capacity(&[Known(1), Known(9), DiskFull]), 1);
+        assert_eq!(majority_capacity(&[DiskFull, Known(9), DiskFull]), 9);
+        assert_eq!(majority_capacity(&[]), u64::MAX);
+    }
+
+    #[test]
+    fn a_small_member_is_impaired_only_while_the_data_exceeds_its_capacity() {
+        for impairs in [Limits::impairs_voter, Limits::impairs_newcomer] {
+            assert!(!impairs(limits(50), 50));
+            assert!(impairs(limits(50), 51));
+            assert!(impairs(limits(50), 101));
+            assert!(!impairs(limits(95), 101), "the cluster itself is full");
+        }
+
+        assert!(!limits(95).impairs_voter(96));
+        assert!(limits(95).impairs_newcomer(96), "as a second voter, it would stop the writes");
+    }
+
+    #[test]
+    fn an_explicit_quota_raises_the_alarm_of_a_voter_and_keeps_a_newcomer_out() {
+        let limits = Limits { configured: Some(50), ..limits(50) };
+        assert_eq!(limits.quota(), 50);
+        assert!(!limits.impairs_voter(51));
+        assert!(limits.impairs_newcomer(51));
+    }
+
+    #[test]
+    fn a_small_change_is_published_only_near_the_usage() {
+        let limits = limits(99 << 30);
+        assert!(!limits.must_publish(100 << 30, 50 << 30));
+        assert!(limits.must_publish(100 << 30, 98 << 30));
+        assert!(limits.must_publish(110 << 30, 0));
+    }
+}
