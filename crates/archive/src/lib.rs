@@ -11,9 +11,11 @@
 //! - A leader writes only into folders that have the id of its own term, so two logs cannot mix.
 //! - A cluster leaves an archive in which another log has written, and deletes nothing more there.
 //! - A name is used only if its tag is authentic, and the size of each download is known before.
-//! - An object is deleted only after the checkpoint that replaces it was read and authenticated.
+//! - Absence is no proof: no error, missing object or foreign name causes a deletion.
+//! - An upload deletes only its own parts. `upload/retention.rs` has all other deletions.
 //! - No wall clock alone makes an object expire.
 
+mod bypass;
 mod catalog;
 mod health;
 mod objects;
@@ -21,6 +23,7 @@ mod restore;
 mod target;
 mod upload;
 
+pub use bypass::Bypass;
 pub use catalog::archive_names;
 pub use health::{Observations, Problem, probe};
 pub use objects::names::is_archive_name;

@@ -22,13 +22,15 @@ impl Error {
 pub struct Entry {
     /// The last part of its path.
     pub name: String,
-    /// The size of an object in bytes, or `None` for a folder.
+    /// The size of an object in bytes, or `None` for a folder. Outside of the folders within an
+    /// archive, it is also `None` if the size is unreadable.
     pub bytes: Option<u64>,
 }
 
 /// A directory or a bucket. Paths are relative to its URL, and `/` separates their parts.
 ///
 /// Nothing that it returns is trusted. A call that fails or is dropped may still take effect.
+/// A failure is always an error, and never a missing object or a shorter listing.
 pub trait Target {
     /// Returns the URL, for messages.
     fn url(&self) -> &str;
@@ -42,8 +44,7 @@ pub trait Target {
     /// folder of an archive is missing, a target with folders fails, because it may be unmounted.
     fn list(&self, folder: &str) -> impl Future<Output = Result<Vec<Entry>, Error>>;
 
-    /// Returns an object, or `None` if it is missing, unreadable for good, or larger than
-    /// `bytes_max`.
+    /// Returns an object, or `None` if it is missing or larger than `bytes_max`.
     fn get(
         &self,
         path: &str,

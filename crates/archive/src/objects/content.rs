@@ -11,7 +11,7 @@ use super::names::{Folder, Kind, LogObject};
 use crate::View;
 
 /// The largest part of a checkpoint that a reader accepts.
-const PART_BYTES_MAX: u64 = 16 << 20;
+pub(super) const PART_BYTES_MAX: u64 = 16 << 20;
 
 /// The description of a folder. A checkpoint is complete once it has its manifest.
 #[derive(Debug)]
@@ -56,6 +56,8 @@ pub(crate) struct StoredValues {
     pub(crate) through: i64,
     /// The length of its values.
     pub(crate) value_bytes: u64,
+    /// The number of values that it omits, because the leader's disk had lost them.
+    pub(crate) lost_values: u64,
 }
 
 /// A folder with numbered parts.
@@ -96,6 +98,7 @@ impl StoredValues {
         put(out, [stem.len() as u64]);
         out.extend(stem.bytes());
         put(out, [size.bytes, size.part_bytes, self.through.cast_unsigned(), self.value_bytes]);
+        put(out, [self.lost_values]);
     }
 
     fn decode(bytes: &mut &[u8]) -> Option<Self> {
@@ -105,6 +108,7 @@ impl StoredValues {
             content: Content { folder, size: Size::decode(bytes)? },
             through: take_varint(bytes)?.try_into().ok()?,
             value_bytes: take_varint(bytes)?,
+            lost_values: take_varint(bytes)?,
         })
     }
 }

@@ -7,13 +7,13 @@ pub(crate) mod content;
 pub(crate) mod coverage;
 pub(crate) mod names;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use futures_util::future::join_all;
 use quorate_replica::Version;
 
-use self::content::{Checkpoint, Content, Log, Manifest};
+use self::content::{Checkpoint, Content, Log, Manifest, PART_BYTES_MAX, Size};
 use self::names::{Folder, Kind, LogObject, MANIFEST};
 use crate::{Error, Key, Target};
 
@@ -155,6 +155,21 @@ impl<'a, T: Target> Archive<'a, T> {
         }))
     }
 
+    /// Derives the size of a folder from its listing, because the manifest with that size is lost.
+    pub(crate) async fn measure(&self, folder: Folder) -> Result<Content, Error> {
+        let mut parts = BTreeMap::new();
+        for entry in self.target.list(&self.folder_path(folder)).await? {
+            if let (Ok(number), Some(bytes)) = (entry.name.parse::<u16>(), entry.bytes) {
+                let bytes = bytes.saturating_sub(self.key.overhead()).clamp(1, PART_BYTES_MAX);
+                parts.insert(u64::from(number), bytes);
+            }
+        }
+
+        let part_bytes = parts.values().copied().max().unwrap_or(1);
+        let bytes = parts.pop_last().map_or(0, |(number, bytes)| number * part_bytes + bytes);
+        Ok(Content { folder, size: Size { bytes, part_bytes } })
+    }
+
     pub(crate) async fn get_manifest(&self, folder: Folder) -> Result<Option<Manifest>, Error> {
         let content = self.get(&self.manifest_path(folder), MANIFEST_BYTES_MAX).await?;
         Ok(content.and_then(|content| Manifest::decode(&content)))
@@ -243,7 +258,11 @@ impl<'a, T: Target> Archive<'a, T> {
         let objects = entries.iter().filter(|entry| entry.bytes.is_some());
         let paths = Vec::from_iter(objects.map(|entry| format!("{path}/{}", entry.name)));
         self.delete_all(&paths).await?;
-        self.target.delete(&path).await
+        self.delete_if_empty(folder).await
+    }
+
+    pub(crate) async fn delete_if_empty(&self, folder: Folder) -> Result<(), Error> {
+        self.target.delete(&self.folder_path(folder)).await
     }
 
     /// Returns the path of a folder. It begins with the name of the archive.

@@ -307,7 +307,10 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
     }
 
     /// Lists all objects of an archive, and reads the ancestors of each term from its manifests.
-    fn read_tree(&self, archive: &Archive<'a, T>, listing: Listing) -> Result<Tree, Error> {
+    fn read_tree(&self, archive: &Archive<'a, T>, mut listing: Listing) -> Result<Tree, Error> {
+        if self.is_tolerant && listing.checkpoints.is_empty() {
+            listing.checkpoints = std::mem::take(&mut listing.incomplete);
+        }
         let logs = self.list_logs(archive, &listing.segments)?;
 
         let mut checkpoints = Vec::new();
@@ -323,6 +326,12 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
             let earlier =
                 lineage.spans().iter().filter(|span| span.id != id && ids.contains(&span.id));
             term.ancestors = earlier.map(|span| (span.id, span.last.value())).collect();
+
+            // Without its lineage, a term would be a branch without a checkpoint. The digests in
+            // its log show whether it really continues the earlier terms.
+            if self.is_tolerant && lineage.spans().is_empty() {
+                term.ancestors = earlier_terms(&listing, id).map(|id| (id, u64::MAX)).collect();
+            }
         }
         Ok(Tree { listing, checkpoints, logs, terms })
     }
@@ -333,15 +342,27 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
         segments: &[Folder],
     ) -> Result<Vec<LogObject>, Error> {
         let mut logs = Vec::new();
+        let mut unreadable = Vec::new();
         for batch in segments.chunks(DOWNLOADS_MAX) {
             let lists = join_all(batch.iter().map(|segment| list_settled(archive, *segment)));
-            for objects in self.executor.block_on(lists) {
-                logs.extend(objects?);
+            for (&segment, listed) in batch.iter().zip(self.executor.block_on(lists)) {
+                match listed {
+                    Ok(objects) => logs.extend(objects),
+                    Err(error) => unreadable.push((segment, error)),
+                }
             }
 
             if LOG_OBJECTS_MAX < logs.len() {
                 let url = archive.url();
                 return Err(Error::new(format!("{url} has over {LOG_OBJECTS_MAX} log objects")));
+            }
+        }
+
+        // A replay notices a gap within the log. Without the last segment, however, the archive
+        // would only seem to end earlier.
+        for (segment, error) in unreadable {
+            if !logs.iter().any(|log| continues(*log, segment)) {
+                return Err(error);
             }
         }
 
@@ -386,6 +407,12 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
     }
 }
 
+/// Returns the terms that have created a folder before the first one of `term`.
+fn earlier_terms(listing: &Listing, term: u64) -> impl Iterator<Item = u64> {
+    let first = listing.folders().filter(|folder| folder.term == term).min();
+    listing.folders().filter(move |folder| Some(*folder) < first).map(|folder| folder.term)
+}
+
 /// Returns the terms that have uploaded these objects, without their ancestors.
 fn find_terms(checkpoints: &[Folder], logs: &[LogObject]) -> BTreeMap<u64, TermInfo> {
     let mut terms = BTreeMap::<u64, TermInfo>::new();
@@ -398,6 +425,18 @@ fn find_terms(checkpoints: &[Folder], logs: &[LogObject]) -> BTreeMap<u64, TermI
         term.last = term.last.max(log.last);
     }
     terms
+}
+
+/// Returns true if `log` is in a later segment, and does not only replace earlier entries.
+fn continues(log: LogObject, segment: Folder) -> bool {
+    // An election can set the uptime back.
+    let other = log.segment;
+    let is_later = if other.term == segment.term {
+        (segment.uptime_ms, segment.index) < (other.uptime_ms, other.index)
+    } else {
+        (segment.revision, segment.index) <= (other.revision, other.index)
+    };
+    is_later && segment.index <= log.last
 }
 
 /// Lists a segment, to which its leader may be adding objects.

@@ -1,10 +1,12 @@
 //! Reading an archive: a checkpoint is loaded, and the later entries are applied to it.
 //!
-//! **Invariant:** a restore returns exactly the state of the requested point, or an error.
+//! **Invariant:** a restore returns exactly the state of the requested point, or an error. Only a
+//! salvage returns less, and lists the difference.
 
 mod branch;
 mod download;
 mod replay;
+mod salvage;
 mod time;
 mod verify;
 
@@ -13,11 +15,15 @@ use std::fmt;
 use std::time::{Duration, UNIX_EPOCH};
 
 use quorate_state::ServerState;
+use quorate_state::salvage::Loss;
 
 use self::branch::Branch;
 use self::replay::{Fault, Goal, Replay, ReplayError};
 pub use self::verify::Verified;
 use crate::{Error, Key, Target};
+
+/// The advice after damage.
+const PARTIAL_RESTORE: &str = "'snapshot restore --allow-partial' skips the damage";
 
 /// The part of a target that a user has named.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -75,6 +81,8 @@ pub struct Restored {
     pub point: Point,
     /// The faults that the restore has bypassed, and the limits of its result.
     pub warnings: Vec<String>,
+    /// The parts that the state lacks. Only [`Reader::salvage`] accepts any.
+    pub missing: Vec<Loss>,
 }
 
 /// A way to wait for the target, because a state is loaded from a blocking reader.
@@ -93,6 +101,8 @@ pub struct Reader<'a, T, E> {
     /// The bytes that were downloaded, and the most that will be.
     done: Cell<u64>,
     total: Cell<u64>,
+    /// True during a salvage, which also uses folders whose manifests are lost.
+    is_tolerant: bool,
 }
 
 impl<T: Target, E> fmt::Debug for Reader<'_, T, E> {
@@ -110,7 +120,16 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
         new_state: &'a dyn Fn() -> ServerState,
     ) -> Self {
         let on_progress = &|_, _| {};
-        Self { target, executor, key, new_state, on_progress, done: 0.into(), total: 0.into() }
+        Self {
+            target,
+            executor,
+            key,
+            new_state,
+            on_progress,
+            done: 0.into(),
+            total: 0.into(),
+            is_tolerant: false,
+        }
     }
 
     /// Sets the function that receives the bytes that were downloaded, and the most that will be.
@@ -181,8 +200,11 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
         let Some(mut replay) = self.load_newest(branch, goal, &mut faults)? else {
             let alternative = match branch.checkpoint_after(goal) {
                 Some(later) => too_early(later.point()),
-                None => "no point can be restored".to_owned(),
+                None => "no point can be restored in full".to_owned(),
             };
+            if !faults.is_empty() {
+                faults.push(PARTIAL_RESTORE.to_owned());
+            }
             faults.push(alternative);
             return Err(Error::new(faults.join("; ")));
         };
@@ -194,7 +216,7 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
             }
             // An older checkpoint would need the same part of the log, so none is tried.
             Err(ReplayError::Fault(fault)) => {
-                faults.push(fault.to_string());
+                faults.extend([fault.to_string(), PARTIAL_RESTORE.to_owned()]);
                 Err(unreachable_point(&faults.join("; "), replay.last_good_point(&fault)))
             }
             Err(ReplayError::Failed(error)) => Err(error),
@@ -225,7 +247,12 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
         let point = replay.point();
         let mut warnings = std::mem::take(&mut replay.warnings);
         let Some(index) = replay.unconfirmed_until() else {
-            return Ok(Restored { state: replay.into_state(), point, warnings });
+            return Ok(Restored {
+                state: replay.into_state(),
+                point,
+                warnings,
+                missing: Vec::new(),
+            });
         };
 
         // Only a later state has a digest, so the wanted one is saved meanwhile.
@@ -245,7 +272,7 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
         // Two loaded states may not fit into the memory.
         drop(replay);
         let state = saved.load((self.new_state)())?;
-        Ok(Restored { state, point, warnings })
+        Ok(Restored { state, point, warnings, missing: Vec::new() })
     }
 
     fn expect_downloads(&self, bytes: u64) {

@@ -135,9 +135,12 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
         let mut files: Vec<ValueFile> = Vec::new();
 
         for stored in &checkpoint.values {
+            // The manifest has only the end of each range, because the files leave no gaps.
+            let after = files.last().map_or(0, |file| file.through);
+
             let mut parts = Parts::new(self, &branch.archive, stored.content);
-            let body = match spool.copy(&mut parts) {
-                Ok(body) => body,
+            match spool.copy(after, stored.through.cast_unsigned(), &mut parts) {
+                Ok(file) => files.push(file),
                 Err(error) if parts.is_damaged => {
                     let path = branch.archive.folder_path(stored.content.folder);
                     return Err(Fault::Unusable { path, cause: error.to_string() }.into());
@@ -147,11 +150,7 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
                     let cause = parts.failure.unwrap_or_else(|| Error::new(error));
                     return Err(cause.into());
                 }
-            };
-
-            // The manifest has only the end of each range, because the files leave no gaps.
-            let after = files.last().map_or(0, |file| file.through);
-            files.push(ValueFile { after, through: stored.through.cast_unsigned(), body });
+            }
         }
 
         Ok(files)

@@ -61,6 +61,16 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
         Ok(latest)
     }
 
+    /// Returns the indexes between which the state at `time` lies.
+    pub(super) fn bounds_of(
+        &self,
+        branch: &Branch<'a, T>,
+        time: u64,
+    ) -> Result<Bounds<u64>, Error> {
+        let Some(first) = branch.checkpoints.first() else { return Ok(Bounds::new(time)) };
+        Ok(self.scan(branch, first, time)?.bounds)
+    }
+
     /// Reads the times of all entries that can decide the bounds of `time`.
     fn scan(
         &self,

@@ -91,7 +91,8 @@ struct ReadingPass {
     parts: Option<Parts>,
     /// The value files that this pass has taken on. Many checkpoints share them.
     values: BTreeSet<Folder>,
-    next_pass_at: Duration,
+    /// The start of the last pass. A deadline would not follow a change of the retention.
+    begun_at: Option<Duration>,
 }
 
 /// The unread parts of a checkpoint and of its value files.
@@ -140,8 +141,10 @@ impl Audit {
     pub(super) fn on_interrupt(&mut self) {
         self.listing_pass = None;
         self.previous = Seen::default();
-        self.reading.logs.clear();
-        self.reading.parts = None;
+
+        // The rest of the current folder may have further damage, so this pass must still read it.
+        let unfinished = self.reading.parts.take();
+        self.reading.folders.extend(unfinished.map(|parts| parts.checkpoint));
         self.reading.values.clear();
     }
 }
@@ -175,8 +178,22 @@ impl<M: Member, T: Target> Uploader<'_, M, T> {
         period: Option<RestorablePeriod>,
     ) -> Result<(), Interrupt> {
         self.check_first_checkpoint(listing)?;
-        self.check_open_segment().await?;
 
+        // An unreadable object in the open segment must not keep the rest from being checked.
+        let open_segment = self.check_open_segment().await;
+        if let Ok(()) | Err(Interrupt::Failed(_)) = open_segment {
+            self.check_period(audit, listing, period).await?;
+        }
+        open_segment
+    }
+
+    /// Advances both passes.
+    async fn check_period(
+        &self,
+        audit: &mut Audit,
+        listing: &Listing,
+        period: Option<RestorablePeriod>,
+    ) -> Result<(), Interrupt> {
         // Until a period is reported as restorable, no other object is required to exist.
         let Some(period) = period else { return Ok(()) };
 
@@ -336,6 +353,11 @@ impl<M: Member, T: Target> Uploader<'_, M, T> {
         pass: &mut ReadingPass,
         listing: &Listing,
     ) -> Result<bool, Interrupt> {
+        // The leader may have left the archive that has these objects.
+        if pass.logs.last().is_some_and(|object| !listing.segments.contains(&object.segment)) {
+            pass.logs.clear();
+        }
+
         if let Some(&object) = pass.logs.last() {
             let is_intact = self.read_log(object).await?;
             pass.logs.pop();
@@ -359,11 +381,12 @@ impl<M: Member, T: Target> Uploader<'_, M, T> {
     fn begin_reading_pass(&self, pass: &mut ReadingPass, listing: &Listing) -> bool {
         let now = self.member.now();
         let Some(period) = self.period() else { return false };
-        if now < pass.next_pass_at {
+        let interval = self.retention() / READING_PASSES_MAX;
+        if pass.begun_at.is_some_and(|begun_at| now - begun_at < interval) {
             return false;
         }
 
-        pass.next_pass_at = now.saturating_add(self.retention() / READING_PASSES_MAX);
+        pass.begun_at = Some(now);
         pass.folders = promised_folders(listing, &period);
         pass.values.clear();
 

@@ -1,4 +1,7 @@
 //! The upload of a checkpoint: its new value files, its parts, and then its manifest.
+//!
+//! Before the manifest, the leader *announces* the checkpoint in the record. The log thus orders
+//! all checkpoints, and a former leader cannot add one of which its successor knows nothing.
 
 use std::io::Read;
 use std::time::Duration;
@@ -7,7 +10,7 @@ use super::log::Volume;
 use super::member::{Member, Notice};
 use super::retention::age;
 use super::{Interrupt, Uploader};
-use crate::objects::content::{Checkpoint, Content, Manifest, Size, Summary};
+use crate::objects::content::{Checkpoint, Content, Manifest, Size, StoredValues, Summary};
 use crate::objects::names::{Folder, Kind};
 use crate::{Error, Target};
 
@@ -24,20 +27,29 @@ pub(super) struct Newest {
     pub(super) folder: Folder,
     bytes: u64,
     digest: u64,
+    /// The number of values that its files omit.
+    lost_values: u64,
 }
 
 impl Newest {
     pub(super) fn new(folder: Folder, checkpoint: &Checkpoint) -> Self {
-        Self { folder, bytes: checkpoint.bytes(), digest: checkpoint.state.digest }
+        let omitted = checkpoint.values.iter().map(|file| file.lost_values);
+        let lost_values = omitted.fold(0, u64::saturating_add);
+        Self { folder, bytes: checkpoint.bytes(), digest: checkpoint.state.digest, lost_values }
     }
 }
 
 impl<M: Member, T: Target> Uploader<'_, M, T> {
-    /// Returns true if no period has begun, or if the log after the newest checkpoint is too long.
+    /// Returns true if no period has begun, or if the newest checkpoint is outdated.
     pub(super) fn needs_checkpoint(&self) -> bool {
         let age_max = AGE_MAX.min(self.retention() / 4);
         let state = self.state.borrow();
         let (Some(_), Some(newest)) = (state.record.period, state.newest) else { return true };
+
+        // After a repair or an election, the member has values that the archive lacks.
+        if state.lost_values < newest.lost_values {
+            return true;
+        }
 
         let Volume { bytes, objects } = state.log.since_checkpoint;
         let bytes_max = self.settings.limits.log_bytes_min.max(newest.bytes.saturating_mul(2));
@@ -47,31 +59,8 @@ impl<M: Member, T: Target> Uploader<'_, M, T> {
         is_long || (has_changed && age_max <= age(&state.record, newest.folder))
     }
 
-    pub(super) async fn add_checkpoint(&self) -> Result<(), Interrupt> {
-        self.delete_incomplete().await?;
-        let uploaded = self.upload_checkpoint().await;
-
-        // On a full target, the parts would leave no room for the log.
-        if let Err(Interrupt::Failed(_)) = uploaded {
-            self.delete_incomplete().await.ok();
-        }
-        uploaded
-    }
-
-    /// Deletes the parts of uploads that a failure or an election has interrupted.
-    async fn delete_incomplete(&self) -> Result<(), Interrupt> {
-        let listing = self.list().await?;
-
-        // A target that forbids deletions must still receive checkpoints.
-        for &folder in &listing.incomplete {
-            self.archive().delete_folder(folder).await.ok();
-        }
-        self.delete_unused_values(&listing).await.ok();
-        Ok(())
-    }
-
     /// Uploads the current state, and records it as the newest checkpoint.
-    async fn upload_checkpoint(&self) -> Result<(), Interrupt> {
+    pub(super) async fn add_checkpoint(&self) -> Result<(), Interrupt> {
         let values = self.upload_values().await?;
         let values_end = values.last().map_or(0, |file| file.through);
 
@@ -80,6 +69,12 @@ impl<M: Member, T: Target> Uploader<'_, M, T> {
         let (view, snapshot) = self.member.capture(values_end).await?;
         let folder = self.new_folder(Kind::Checkpoint, view.index(), &view)?;
         let content = self.upload_parts(folder, snapshot).await?;
+
+        let announced = self.announce(content, &values).await;
+        if let Err(Interrupt::Failed(_)) = announced {
+            self.discard(folder).await;
+        }
+        announced?;
 
         // A restore may select any checkpoint with a manifest, so the manifest comes last.
         let checkpoint = Checkpoint {
@@ -91,10 +86,9 @@ impl<M: Member, T: Target> Uploader<'_, M, T> {
         };
         let newest = Newest::new(folder, &checkpoint);
         let manifest = Manifest { lineage: view.lineage, checkpoint: Some(checkpoint) };
-        self.archive().put_manifest(folder, &manifest).await?;
 
-        // The upload may have taken hours, in which the target was replaced or got another writer.
-        self.confirm_upload(folder).await?;
+        // Even a failed request may store the manifest, so the parts stay in any case.
+        self.archive().put_manifest(folder, &manifest).await?;
 
         self.on_uploaded(newest, covered_log);
         self.publish();
@@ -102,37 +96,42 @@ impl<M: Member, T: Target> Uploader<'_, M, T> {
         Ok(())
     }
 
-    /// Fails if the archive has another writer. Withdraws a checkpoint that has lost parts.
-    async fn confirm_upload(&self, folder: Folder) -> Result<(), Interrupt> {
+    /// Commits a checkpoint to the record, unless it has lost parts.
+    async fn announce(&self, own: Content, values: &[StoredValues]) -> Result<(), Interrupt> {
+        // The upload may have taken hours, in which the target was replaced or got another writer.
         self.list().await?;
-        if self.is_complete(folder).await? {
-            return Ok(());
-        }
-
-        self.archive().delete_manifest(folder).await?;
-        let text = "a checkpoint lost parts during its upload; check who changes the target";
-        Err(Error::new(text).into())
-    }
-
-    /// Returns true if a checkpoint and its value files have their manifests and all their parts.
-    async fn is_complete(&self, folder: Folder) -> Result<bool, Error> {
-        let archive = self.archive();
-        let Some(checkpoint) = archive.get_checkpoint(folder).await? else { return Ok(false) };
-
-        for content in checkpoint.contents(folder) {
-            if !archive.has_all_parts(content).await? {
-                return Ok(false);
+        for content in values.iter().map(|file| file.content).chain([own]) {
+            if !self.archive().has_all_parts(content).await? {
+                let text = "a checkpoint lost parts during its upload";
+                return Err(Error::new(format!("{text}; check who changes the target")).into());
             }
         }
-        Ok(true)
+
+        self.state.borrow_mut().values.on_announced(values);
+        self.state.borrow_mut().record.announced = Some(own.folder.index);
+        Ok(self.record().await?)
     }
 
-    /// Uploads a snapshot or a value file, one part at a time.
+    /// Deletes a folder of a failed attempt. On a full target, it would leave no room for the log.
+    async fn discard(&self, folder: Folder) {
+        // If that fails too, the retention deletes it.
+        self.archive().delete_folder(folder).await.ok();
+    }
+
+    /// Uploads a snapshot or a value file into a new folder. Discards that after a failure.
     pub(super) async fn upload_parts(
         &self,
         folder: Folder,
-        mut content: impl Read,
+        content: impl Read,
     ) -> Result<Content, Error> {
+        let uploaded = self.put_parts(folder, content).await;
+        if uploaded.is_err() {
+            self.discard(folder).await;
+        }
+        uploaded
+    }
+
+    async fn put_parts(&self, folder: Folder, mut content: impl Read) -> Result<Content, Error> {
         let part_bytes = self.settings.limits.part_bytes;
         let unreadable = |error| Error::new(format!("cannot read the checkpoint: {error}"));
 
@@ -154,7 +153,6 @@ impl<M: Member, T: Target> Uploader<'_, M, T> {
     fn on_uploaded(&self, newest: Newest, covered: Volume) {
         let mut state = self.state.borrow_mut();
         state.newest = Some(newest);
-        state.values.on_checkpoint();
         state.log.since_checkpoint.bytes -= covered.bytes;
         state.log.since_checkpoint.objects -= covered.objects;
 
@@ -163,5 +161,8 @@ impl<M: Member, T: Target> Uploader<'_, M, T> {
             state.begin_period_at(newest.folder);
         }
         self.member.notice(Notice::UploadedCheckpoint(newest.folder.revision));
+        if 0 < newest.lost_values {
+            self.member.notice(Notice::OmittedValues(newest.lost_values));
+        }
     }
 }

@@ -10,6 +10,7 @@ use quorate_proto::entry::{ArchiveRecord, RestorablePeriod};
 use quorate_raft::Index;
 use quorate_replica::{RawStateMachine, Version};
 use quorate_state::{Backups, Lineage, ServerState};
+use quorate_store::LostValue;
 
 use crate::{Error, Gap, Values};
 
@@ -108,6 +109,8 @@ pub struct View {
     pub(crate) digest: u64,
     pub(crate) time: Option<u64>,
     pub(crate) last_regression: u64,
+    /// The values that this member's disk is known to have lost.
+    pub(crate) lost_values: Vec<LostValue>,
 }
 
 impl View {
@@ -122,6 +125,7 @@ impl View {
             digest: state.digest(),
             time: state.times().current(),
             last_regression: state.times().last_regression(),
+            lost_values: state.store().reader().lost_values(),
         }
     }
 
@@ -185,6 +189,8 @@ pub enum Notice {
     Opened(String),
     /// A checkpoint with this revision is complete.
     UploadedCheckpoint(i64),
+    /// That checkpoint lacks this number of values, which the member's disk has lost.
+    OmittedValues(u64),
     /// The objects before the checkpoint with this revision were deleted.
     Expired(i64),
     /// An object is missing or damaged. The text describes it.

@@ -11,6 +11,7 @@ mod log;
 pub(crate) mod member;
 mod open;
 mod retention;
+mod unreadable;
 pub(crate) mod values;
 
 use std::cell::RefCell;
@@ -24,7 +25,8 @@ use quorate_proto::entry::{ArchiveRecord, RestorablePeriod};
 
 use self::audit::Audit;
 use self::member::{Member, Notice, Progress, Settings, Task, View};
-use self::retention::Uptime;
+use self::retention::{Expiry, Uptime};
+use self::unreadable::LimitedAttempts;
 use crate::objects::Archive;
 use crate::objects::names::{Folder, Kind, LogObject, archive_name};
 use crate::{Error, Key, Target};
@@ -35,6 +37,9 @@ const UPLOAD_INTERVAL: Duration = Duration::from_secs(1);
 /// The longest pause before a leader tries again to open the archive.
 const OPEN_PAUSE_MAX: Duration = Duration::from_secs(10);
 
+/// The pause of a loop that waits for the other one's record.
+const RECORD_PAUSE: Duration = Duration::from_millis(10);
+
 /// Maintains the archive of the cluster in `target`. The runner drops the future after the term.
 pub async fn lead(
     member: &impl Member,
@@ -44,6 +49,7 @@ pub async fn lead(
 ) -> Infallible {
     let mut state = State::default();
     state.progress.started_at = member.now();
+    let target = &LimitedAttempts::new(target);
     let uploader = Uploader { member, target, key, settings, state: RefCell::new(state) };
     uploader.publish();
 
@@ -104,8 +110,13 @@ struct State {
     uptime: Option<Uptime>,
     /// The last time at which the record was committed. It is absent if the next step needs that.
     recorded_at: Option<Duration>,
+    /// True while a loop commits the record.
+    is_recording: bool,
+    expiry: Expiry,
     log: log::Position,
     newest: Option<checkpoint::Newest>,
+    /// The number of values that the member lacked in its last view.
+    lost_values: u64,
     /// The objects that were found damaged. Listings still show them.
     damaged_logs: BTreeSet<LogObject>,
     damaged_checkpoints: BTreeSet<Folder>,
@@ -174,12 +185,11 @@ impl<'a, M: Member, T: Target> Uploader<'a, M, T> {
     async fn maintain(&self, audit: &mut Audit) -> Result<Infallible, Interrupt> {
         let mut check = Schedule::default();
         let mut checkpoint = Schedule::default();
-        let mut expired_before = None;
 
         loop {
             // Deletions come first, because a full target needs them to accept anything.
             if check.is_due(self.member.now()) {
-                self.check_and_expire(audit, &mut check, &mut expired_before).await?;
+                self.check_and_expire(audit, &mut check).await?;
             }
 
             if !self.needs_checkpoint() {
@@ -210,12 +220,10 @@ impl<'a, M: Member, T: Target> Uploader<'a, M, T> {
     }
 
     /// Checks the archive, deletes its expired objects, and schedules the next check.
-    /// See [`Self::expire`] for `expired_before`.
     async fn check_and_expire(
         &self,
         audit: &mut Audit,
         schedule: &mut Schedule,
-        expired_before: &mut Option<Folder>,
     ) -> Result<(), Interrupt> {
         // The log grows during the listing, so a later period could need unlisted objects.
         let period = self.period();
@@ -239,7 +247,7 @@ impl<'a, M: Member, T: Target> Uploader<'a, M, T> {
         self.settle(Task::Check, checked)?;
 
         // An object that cannot be checked must not stop the deletions, or the target would fill.
-        let expired = self.expire(&listing, expired_before).await;
+        let expired = self.expire(&listing).await;
         self.settle(Task::Retention, expired)?;
 
         let interval = self.check_interval(Some(&listing));
@@ -279,6 +287,7 @@ impl<'a, M: Member, T: Target> Uploader<'a, M, T> {
         // Both loops have ended. The status must show neither their promise nor a pending listing.
         state.log.complete_at = None;
         state.progress.listing_since = None;
+        state.is_recording = false;
 
         // A new entry gives this term a new segment, even if the target has lost all of them.
         if !matches!(interrupt, Interrupt::Failed(_)) {
@@ -328,9 +337,17 @@ impl<'a, M: Member, T: Target> Uploader<'a, M, T> {
 
     /// Commits the record. Its success proves that this member was still the leader.
     async fn record(&self) -> Result<(), Error> {
+        // An earlier record of the other loop could otherwise be committed later, and undo this.
+        while self.state.borrow().is_recording {
+            self.member.sleep(RECORD_PAUSE).await;
+        }
+
         self.advance_uptime();
         let record = self.state.borrow().record;
-        self.member.record(record).await?;
+        self.state.borrow_mut().is_recording = true;
+        let committed = self.member.record(record).await;
+        self.state.borrow_mut().is_recording = false;
+        committed?;
         self.view().await?;
 
         // The other loop may have changed the retention meanwhile, which needs another record.
@@ -345,6 +362,7 @@ impl<'a, M: Member, T: Target> Uploader<'a, M, T> {
     async fn view(&self) -> Result<View, Error> {
         let view = self.member.view().await?;
         self.term_id(&view)?;
+        self.state.borrow_mut().lost_values = view.lost_values.len() as u64;
         Ok(view)
     }
 

@@ -13,9 +13,9 @@ use super::log::{Position, Volume};
 use super::member::{Member, Notice, Task, View};
 use super::retention::{RETENTION_DEFAULT, Uptime};
 use super::{Interrupt, Uploader};
-use crate::objects::Listing;
 use crate::objects::coverage::Coverage;
 use crate::objects::names::{Folder, LogObject};
+use crate::objects::{Listed, Listing};
 use crate::{Error, Target};
 
 impl<M: Member, T: Target> Uploader<'_, M, T> {
@@ -43,7 +43,7 @@ impl<M: Member, T: Target> Uploader<'_, M, T> {
         // The record may be minutes old, and objects may be lost, so the listing decides.
         let (listing, view) = self.list_with_view().await?;
         self.check_first_checkpoint(&listing)?;
-        let newest = self.find_newest(&listing).await?;
+        let newest = self.find_newest(&listing).await;
         let log = self.find_position(&listing, &view).await?;
 
         let mut state = self.state.borrow_mut();
@@ -86,7 +86,12 @@ impl<M: Member, T: Target> Uploader<'_, M, T> {
         // With an earlier view, this leader's own new folders would seem to be foreign.
         let listing = self.archive().list().await?;
         let view = self.view().await?;
-        if listing.folders().all(|folder| has_entry(&view.lineage, folder.term, folder.index)) {
+        let is_own = |folder: Folder| has_entry(&view.lineage, folder.term, folder.index);
+
+        // A copy that was made during an upload has the checkpoint's entry, but not its record.
+        let newest = listing.checkpoints.last().map(|folder| folder.index);
+        let is_announced = newest <= self.state.borrow().record.announced;
+        if is_announced && listing.folders().all(is_own) {
             return Ok((listing, view));
         }
 
@@ -96,14 +101,20 @@ impl<M: Member, T: Target> Uploader<'_, M, T> {
         Err(Interrupt::Forked)
     }
 
-    /// Lists the objects of a segment that are not known to be damaged. Fails if the segment has
-    /// entries that this log lacks, because its leader has continued in another copy.
-    pub(super) async fn list_segment(&self, segment: Folder) -> Result<Vec<LogObject>, Interrupt> {
+    /// Lists the objects of a segment. Fails if it has entries that this log lacks, because its
+    /// leader has continued in another copy.
+    pub(super) async fn list_all_logs(&self, segment: Folder) -> Result<Vec<Listed>, Interrupt> {
         let listed = self.archive().list_segment(segment).await?;
         let view = self.view().await?;
         if !listed.iter().all(|entry| has_entry(&view.lineage, segment.term, entry.object.last)) {
             return Err(Interrupt::Forked);
         }
+        Ok(listed)
+    }
+
+    /// Works like [`Self::list_all_logs`], but omits the objects that are known to be damaged.
+    pub(super) async fn list_segment(&self, segment: Folder) -> Result<Vec<LogObject>, Interrupt> {
+        let listed = self.list_all_logs(segment).await?;
 
         let damaged = &self.state.borrow().damaged_logs;
         let usable =
@@ -124,14 +135,15 @@ impl<M: Member, T: Target> Uploader<'_, M, T> {
     }
 
     /// Reads the description of the newest checkpoint. Returns `None` if a new one is needed.
-    async fn find_newest(&self, listing: &Listing) -> Result<Option<Newest>, Error> {
-        let Some(&folder) = listing.checkpoints.last() else { return Ok(None) };
+    async fn find_newest(&self, listing: &Listing) -> Option<Newest> {
+        let folder = *listing.checkpoints.last()?;
         if self.state.borrow().damaged_checkpoints.contains(&folder) {
-            return Ok(None);
+            return None;
         }
 
-        let checkpoint = self.archive().get_checkpoint(folder).await?;
-        Ok(checkpoint.map(|checkpoint| Newest::new(folder, &checkpoint)))
+        // An unreadable manifest must not delay the uploads of the log.
+        let checkpoint = self.archive().get_checkpoint(folder).await.ok()??;
+        Some(Newest::new(folder, &checkpoint))
     }
 
     /// Finds the end of the archive's log.

@@ -4,18 +4,22 @@
 //! state. The files are therefore uploaded first, each from a short-lived view. The checkpoint is
 //! captured last, and has only the values after them.
 //!
-//! A file is replaced if half of its values are compacted. It is also replaced if any value is, and
-//! it is older than the retention. A compacted value thus leaves the archive after two retentions.
+//! A file omits the values that the member has lost, and is replaced once it has them again.
+//!
+//! A file is replaced if a third of its values are compacted. It is also replaced if any value is,
+//! and it is older than the retention. A compacted value thus leaves after two retentions.
+//!
+//! **Invariant:** a checkpoint lists only new files, and those of the last announced checkpoint.
+//! Once a checkpoint omits a file, no later one needs it. The retention depends on that.
 
 use std::collections::BTreeSet;
 use std::io::Read;
 
-use quorate_store::Snapshot;
+use quorate_store::{LostValue, Snapshot};
 
 use super::member::Member;
 use super::retention::age;
 use super::{Interrupt, Uploader};
-use crate::objects::Listing;
 use crate::objects::content::StoredValues;
 use crate::objects::names::{Folder, Kind};
 use crate::{Error, Target};
@@ -39,6 +43,8 @@ pub struct Values<R> {
     pub through: i64,
     /// The length of its values.
     pub value_bytes: u64,
+    /// The number of lost values that it omits.
+    pub lost_values: u64,
     /// The content.
     pub body: R,
 }
@@ -50,26 +56,41 @@ impl Gap {
     pub fn first_values(self, store: &Snapshot) -> Option<Values<Box<dyn Read + Send>>> {
         let last = self.through.unwrap_or(store.view().revision());
         let mut files = store.value_files_through(self.after, last);
-        let first = files.next();
+        let mut first = files.next();
+        let lost = store.view().lost_values();
 
         // The last file of a gap must reach the next one, even if it has no values.
         let through = match (&first, files.next()) {
             (Some(first), Some(_)) => first.through.cast_signed(),
+            // Only a file can omit values, so a checkpoint would fail at a lost one.
+            (Some(_), None) if 0 < count_in(&lost, self.after, last) => last,
             (Some(_) | None, _) => self.through?,
         };
 
+        // Unknown damage must fail the attempt, or the incomplete file would never be replaced.
+        let lost_values = count_in(&lost, self.after, through);
+        if 0 < lost_values {
+            let partial = store.clone().omitting_lost_values();
+            first = partial.value_files_through(self.after, through).next();
+        }
+
         let file = first.unwrap_or_else(|| store.empty_value_file(self.after, through));
         let value_bytes = store.view().large_bytes_by_range(&[self.after, through])[1];
-        Some(Values { through, value_bytes, body: file.body })
+        Some(Values { through, value_bytes, lost_values, body: file.body })
     }
+}
+
+/// Returns the number of `lost` values after the revision `after`, up to `through`.
+fn count_in(lost: &[LostValue], after: i64, through: i64) -> u64 {
+    lost.iter().filter(|value| after < value.revision && value.revision <= through).count() as u64
 }
 
 /// A leader's knowledge of the value files.
 #[derive(Debug, Default)]
 pub(super) struct Known {
-    /// The files of an unfinished checkpoint, and of its predecessor after them. The next attempt
-    /// continues with them, because a large store needs hours.
-    pending: Option<Vec<StoredValues>>,
+    /// The files of this leader's last checkpoint. If that is unfinished, those of its predecessor
+    /// follow. The next attempt continues with them, because a large store needs hours.
+    current: Option<Vec<StoredValues>>,
     /// The files that were downloaded and authenticated.
     read: BTreeSet<Folder>,
     damaged: BTreeSet<Folder>,
@@ -91,13 +112,18 @@ impl Known {
         self.damaged.insert(folder);
     }
 
-    fn on_deletion(&mut self, folder: Folder) {
+    pub(super) fn on_deletion(&mut self, folder: Folder) {
         self.read.remove(&folder);
         self.damaged.remove(&folder);
     }
 
-    pub(super) fn on_checkpoint(&mut self) {
-        self.pending = None;
+    pub(super) fn on_announced(&mut self, files: &[StoredValues]) {
+        self.current = Some(files.to_vec());
+    }
+
+    /// Returns true if this leader's next checkpoint may reuse a folder.
+    pub(super) fn is_current(&self, folder: Folder) -> bool {
+        self.current.iter().flatten().any(|file| file.content.folder == folder)
     }
 }
 
@@ -109,14 +135,17 @@ struct Candidate {
     after: i64,
     /// The length of its values that are not compacted.
     live_bytes: u64,
-    /// False if it is damaged, or if its compacted values must leave the archive.
+    /// False if it is damaged, lacks a repaired value, or has compacted values that must leave.
     is_usable: bool,
+    /// True if it has a value that the member has lost, which a replacement would lack.
+    is_irreplaceable: bool,
 }
 
 impl Candidate {
     fn needs_replacement(&self) -> bool {
-        let is_sparse = self.live_bytes < self.stored.value_bytes.div_ceil(2);
-        !self.is_usable || is_sparse
+        // A restore downloads whole files, and a member's volume has space for a third of garbage.
+        let is_sparse = self.live_bytes < self.stored.value_bytes - self.stored.value_bytes / 3;
+        !self.is_irreplaceable && (!self.is_usable || is_sparse)
     }
 }
 
@@ -157,16 +186,21 @@ impl<M: Member, T: Target> Uploader<'_, M, T> {
         }
     }
 
-    /// Returns the files of the last attempt, or else those of the newest checkpoint.
+    /// Returns the files of the last attempt, or else those of the last announced checkpoint.
     async fn previous_values(&self) -> Result<Vec<StoredValues>, Interrupt> {
-        if let Some(pending) = self.state.borrow().values.pending.clone() {
-            return Ok(pending);
+        // During an outage, the attempt ends here, before it captures anything.
+        let listing = self.list().await?;
+        if let Some(current) = self.state.borrow().values.current.clone() {
+            return Ok(current);
         }
 
+        // If that checkpoint is missing, an earlier one may list files that it has dropped.
+        let announced = self.state.borrow().record.announced;
+        let found = listing.checkpoints.iter().rfind(|folder| Some(folder.index) == announced);
+        let Some(&folder) = found else { return Ok(Vec::new()) };
+
         // Even a damaged checkpoint may have many intact files.
-        let listing = self.list().await?;
-        let Some(&newest) = listing.checkpoints.last() else { return Ok(Vec::new()) };
-        let checkpoint = self.archive().get_checkpoint(newest).await?;
+        let checkpoint = self.archive().get_checkpoint(folder).await?;
         Ok(checkpoint.map(|checkpoint| checkpoint.values).unwrap_or_default())
     }
 
@@ -178,6 +212,7 @@ impl<M: Member, T: Target> Uploader<'_, M, T> {
 
         let ends = files.iter().map(|file| file.through).collect();
         let live = self.member.large_bytes(ends).await?;
+        let lost = self.view().await?.lost_values;
 
         let mut candidates: Vec<Candidate> = Vec::new();
         for (&stored, live_bytes) in files.iter().zip(live) {
@@ -185,11 +220,13 @@ impl<M: Member, T: Target> Uploader<'_, M, T> {
             let is_old = self.retention() < age(&self.state.borrow().record, folder);
             let is_expired = is_old && live_bytes < stored.value_bytes;
             let is_damaged = self.state.borrow().values.damaged.contains(&folder);
+            let is_intact = !is_damaged && self.archive().has_all_parts(stored.content).await?;
 
-            let is_usable =
-                !is_expired && !is_damaged && self.archive().has_all_parts(stored.content).await?;
             let after = candidates.last().map_or(0, |previous| previous.stored.through);
-            candidates.push(Candidate { stored, after, live_bytes, is_usable });
+            let lost_values = count_in(&lost, after, stored.through);
+            let is_usable = is_intact && !is_expired && stored.lost_values <= lost_values;
+            let is_irreplaceable = is_intact && stored.lost_values < lost_values;
+            candidates.push(Candidate { stored, after, live_bytes, is_usable, is_irreplaceable });
         }
         Ok(candidates)
     }
@@ -197,11 +234,11 @@ impl<M: Member, T: Target> Uploader<'_, M, T> {
     /// Uploads the first file of a gap, unless the checkpoint takes its values.
     async fn upload_gap(&self, gap: Gap) -> Result<Option<StoredValues>, Error> {
         let Some((view, values)) = self.member.capture_values(gap).await? else { return Ok(None) };
-        let Values { through, value_bytes, body } = values;
+        let Values { through, value_bytes, lost_values, body } = values;
 
         let folder = self.new_folder(Kind::Values, view.index(), &view)?;
         let content = self.upload_parts(folder, body).await?;
-        Ok(Some(StoredValues { content, through, value_bytes }))
+        Ok(Some(StoredValues { content, through, value_bytes, lost_values }))
     }
 
     /// Records the progress: the new `files`, and the `previous` ones that follow them.
@@ -210,7 +247,7 @@ impl<M: Member, T: Target> Uploader<'_, M, T> {
         let later = previous.iter().filter(|file| covered < file.through);
 
         // The first later file may begin before `covered`. It also serves the rest of its range.
-        self.state.borrow_mut().values.pending = Some(files.iter().chain(later).copied().collect());
+        self.state.borrow_mut().values.current = Some(files.iter().chain(later).copied().collect());
     }
 
     /// Records a damaged folder of `checkpoint`. A value file ruins each checkpoint that lists it.
@@ -235,42 +272,13 @@ impl<M: Member, T: Target> Uploader<'_, M, T> {
         }
         Ok(())
     }
-
-    /// Deletes the value files that neither a checkpoint nor the unfinished upload uses.
-    pub(super) async fn delete_unused_values(&self, listing: &Listing) -> Result<(), Error> {
-        for folder in self.find_unused_values(listing).await? {
-            self.archive().delete_folder(folder).await?;
-            self.state.borrow_mut().values.on_deletion(folder);
-        }
-        Ok(())
-    }
-
-    async fn find_unused_values(&self, listing: &Listing) -> Result<BTreeSet<Folder>, Error> {
-        let mut unused: BTreeSet<_> = listing.values.iter().copied().collect();
-        for file in self.state.borrow().values.pending.iter().flatten() {
-            unused.remove(&file.content.folder);
-        }
-
-        for &folder in listing.checkpoints.iter().rev() {
-            if unused.is_empty() {
-                break;
-            }
-
-            // A checkpoint with a damaged manifest cannot be restored, so it needs no files.
-            let checkpoint = self.archive().get_checkpoint(folder).await?;
-            for file in checkpoint.iter().flat_map(|checkpoint| &checkpoint.values) {
-                unused.remove(&file.content.folder);
-            }
-        }
-
-        Ok(unused)
-    }
 }
 
 /// Returns the files that the next checkpoint reuses. The others leave gaps, which new files fill.
 fn worth_keeping(files: &[Candidate]) -> Vec<Candidate> {
     let largest = files.iter().map(|file| file.stored.value_bytes).max().unwrap_or(0);
-    let is_small = |file: &Candidate| file.live_bytes <= largest / SMALL_DIVISOR;
+    let is_small =
+        |file: &Candidate| !file.is_irreplaceable && file.live_bytes <= largest / SMALL_DIVISOR;
     let is_partner = |file: &Candidate| is_small(file) || file.needs_replacement();
 
     let mut kept = Vec::new();

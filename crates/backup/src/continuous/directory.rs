@@ -3,8 +3,8 @@
 //! **Invariants**
 //! - Only a new archive creates its folder. If the share is not mounted later, no member mistakes
 //!   its own disk for an empty target.
-//! - No symbolic link within an archive is followed. Otherwise, anyone who can write to the share
-//!   could make the retention delete the member's own files.
+//! - No symbolic link below the URL is followed. Otherwise, anyone who can write to the share could
+//!   make the leader write into its data directory, or delete its own files.
 
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind, Read, Write};
@@ -68,6 +68,7 @@ impl Directory {
 
     /// Lists a folder. Fails if it has more than [`LISTING_MAX`] entries.
     pub(super) fn list(&self, folder: &str) -> io::Result<Vec<Entry>> {
+        let needs_sizes = folder.contains('/');
         let Some(folder) = self.open_folder(folder)? else { return Ok(Vec::new()) };
 
         let mut entries = Vec::new();
@@ -87,18 +88,21 @@ impl Directory {
                 continue;
             }
 
-            // The retention may delete a file during the listing.
-            let Some(status) = found(statat(&folder, name, AtFlags::SYMLINK_NOFOLLOW))? else {
-                continue;
+            let bytes = match statat(&folder, name, AtFlags::SYMLINK_NOFOLLOW) {
+                Ok(status) if FileType::from_raw_mode(status.st_mode).is_dir() => None,
+                Ok(status) => Some(status.st_size.unsigned_abs()),
+                // The retention may delete a file during the listing.
+                Err(Errno::NOENT) => continue,
+                Err(error) if needs_sizes => return Err(error.into()),
+                // One unreadable entry must not make a whole archive unusable.
+                Err(_) => None,
             };
-            let is_folder = FileType::from_raw_mode(status.st_mode).is_dir();
-            let bytes = if is_folder { None } else { Some(status.st_size.unsigned_abs()) };
             entries.push(Entry { name: name.to_owned(), bytes });
         }
         Ok(entries)
     }
 
-    /// Returns an object, or `None` if it is missing, damaged, or larger than `bytes_max`.
+    /// Returns an object, or `None` if it is missing, no regular file, or larger than `bytes_max`.
     pub(super) fn get(&self, path: &str, bytes_max: u64) -> io::Result<Option<Vec<u8>>> {
         let (parent, name) = split(path);
         let Some(folder) = self.open_folder(parent)? else { return Ok(None) };
@@ -115,14 +119,10 @@ impl Directory {
             return Ok(None);
         }
 
-        // The file may grow meanwhile, so the read ends at the size that was checked.
+        // The file may grow meanwhile, so the read has a limit too.
         let mut content = Vec::with_capacity(usize::try_from(metadata.len()).unwrap_or(0));
-        match file.take(metadata.len()).read_to_end(&mut content) {
-            Ok(_) => Ok(Some(content)),
-            // A bad sector is damage, which another object can replace.
-            Err(error) if Errno::from_io_error(&error) == Some(Errno::IO) => Ok(None),
-            Err(error) => Err(error),
-        }
+        file.take(bytes_max).read_to_end(&mut content)?;
+        Ok(Some(content))
     }
 
     /// Stores an object atomically and durably.
@@ -171,7 +171,6 @@ impl Directory {
             return Ok(Some(archive));
         }
 
-        // Within an archive, no link is followed.
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC | OFlags::NOFOLLOW;
         let folder = found(openat(&archive, inner, flags, Mode::empty()))?;
         Ok(folder.map(File::from))
@@ -180,13 +179,19 @@ impl Directory {
     /// Opens an archive, or the target itself if `name` is empty.
     fn open_archive(&self, name: &str) -> io::Result<File> {
         let path = self.path.join(name);
-        let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
+        let mut flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
+
+        // The URL itself may be a link, because the operator has chosen it.
+        flags.set(OFlags::NOFOLLOW, !name.is_empty());
 
         match rustix::fs::open(&path, flags, Mode::empty()) {
             Ok(folder) => Ok(folder.into()),
             Err(Errno::NOENT) if name.is_empty() => {
                 Err(io::Error::other("it does not exist; check the path, and the mount"))
             }
+            Err(Errno::LOOP | Errno::NOTDIR) if !name.is_empty() => Err(io::Error::other(
+                "a file or a link has replaced the archive's folder; put that folder back",
+            )),
             Err(Errno::NOENT) => Err(io::Error::other(format!(
                 "the archive is missing. Mount the share that has it. If it is lost, the leader \
                  fills it again after 'mkdir -p {}'",
@@ -248,11 +253,11 @@ fn split(path: &str) -> (&str, &str) {
     path.rsplit_once('/').unwrap_or(("", path))
 }
 
-/// Turns a missing file, a link, a socket, or a file instead of a folder into `None`.
+/// Turns a missing file, a link, or a file instead of a folder into `None`.
 fn found<T>(result: rustix::io::Result<T>) -> io::Result<Option<T>> {
     match result {
         Ok(value) => Ok(Some(value)),
-        Err(Errno::NOENT | Errno::LOOP | Errno::NXIO | Errno::NOTDIR) => Ok(None),
+        Err(Errno::NOENT | Errno::LOOP | Errno::NOTDIR) => Ok(None),
         Err(error) => Err(error.into()),
     }
 }

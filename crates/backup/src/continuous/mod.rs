@@ -6,6 +6,8 @@
 //! **Invariant:** the target is untrusted. Each answer has a bound on its size, and no error
 //! contains a part of an answer or a secret.
 
+#[cfg(test)]
+mod absence_tests;
 mod directory;
 mod key;
 mod s3;
@@ -15,14 +17,15 @@ use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
+use quorate_archive::{Bypass, Entry, Error, Executor, Reader, Source, Target, is_archive_name};
 pub use quorate_archive::{End, Moment, Point, Verified, format_time};
-use quorate_archive::{Entry, Error, Executor, Reader, Source, Target, is_archive_name};
+use quorate_state::salvage::remove_lost_values;
 use tokio::runtime::{Builder, Runtime};
 
 use self::directory::Directory;
 pub use self::key::Key;
 use self::s3::Bucket;
-use super::{Backup, Scratch};
+use super::{Backup, Consent, Scratch};
 
 /// The number of hexadecimal digits in the name of a branch, which is its term.
 const TERM_DIGITS: usize = 16;
@@ -181,6 +184,15 @@ impl Target for Location {
     }
 }
 
+/// The state that [`restore`] reproduces.
+#[derive(Clone, Copy, Debug)]
+pub struct Request {
+    /// The moment. The default is the end of the archive.
+    pub at: Option<Moment>,
+    /// The decision about a state with missing data.
+    pub consent: Consent,
+}
+
 /// The result of [`restore`].
 #[derive(Debug)]
 pub struct Restored {
@@ -201,19 +213,33 @@ pub type Progress<'a> = &'a dyn Fn(u64, u64);
 pub fn restore(
     url: &str,
     key: &Key,
-    at: Option<Moment>,
+    request: Request,
     scratch: &Scratch,
     progress: Progress<'_>,
 ) -> Result<Restored, ArchiveError> {
     read(url, key, scratch, progress, |reader, source| {
-        let quorate_archive::Restored { state, point, mut warnings } =
-            reader.restore(source, at)?;
+        let quorate_archive::Restored { state, point, mut warnings, mut missing } =
+            match request.consent {
+                Consent::CompleteOnly => reader.restore(source, request.at)?,
+                Consent::AllowPartial => reader.salvage(source, request.at)?,
+            };
         let revision_max = reader.revision_max(&mut warnings);
 
         let version = state.cluster_version();
-        let (store, topics, auth) = state.into_data();
-        let backup =
-            Backup { version, warnings, revision_max, store, topics, auth, ..Backup::default() };
+        let (mut store, topics, auth) = state.into_data();
+
+        // The leader may have uploaded its checkpoint without a value that it had lost.
+        remove_lost_values(&mut store, &mut missing);
+        let backup = Backup {
+            version,
+            warnings,
+            missing,
+            revision_max,
+            store,
+            topics,
+            auth,
+            ..Backup::default()
+        };
         Ok(Restored { backup, point })
     })
 }
@@ -234,17 +260,18 @@ fn read<T>(
     key: &Key,
     scratch: &Scratch,
     progress: Progress<'_>,
-    work: impl FnOnce(&Reader<'_, Location, Blocking>, &Source) -> Result<T, Error>,
+    work: impl FnOnce(&Reader<'_, Bypass<'_, Location>, Blocking>, &Source) -> Result<T, Error>,
 ) -> Result<T, Error> {
     let SplitUrl { parent, source } = split_source(url);
     let location = Location::parse(parent)?;
+    let target = Bypass::new(&location);
 
     let runtime = Builder::new_current_thread().enable_all().build().map_err(Error::new)?;
     let executor = Blocking { runtime };
 
     let new_state = || scratch.state();
-    let reader = Reader::new(&location, &executor, key, &new_state).with_progress(progress);
-    work(&reader, &source)
+    let reader = Reader::new(&target, &executor, key, &new_state).with_progress(progress);
+    target.conclude(work(&reader, &source))
 }
 
 /// Returns whether a path or a URL names an archive, and not a backup file.

@@ -11,12 +11,16 @@ use super::transport::{Attempt, innermost_cause};
 /// The number of characters that remain of a foreign text.
 const CHARS_MAX: usize = 300;
 
+/// The explanation for a successful answer that was rejected.
+const INVALID: &str =
+    "the answer is incomplete, too large or not that of S3; check the server and the link";
+
 /// Returns the cause of an error, and what to do. `attempt` is `None` if it is unknown.
 pub(super) fn explain(error: &object_store::Error, attempt: Option<Attempt>) -> String {
     match attempt {
         Some(Attempt::TlsFailed(error)) => tls_failure(&error),
         Some(Attempt::Unanswered(cause)) => unanswered(&cause),
-        Some(Attempt::Answered { status, .. }) if status.is_success() => invalid(error).to_owned(),
+        Some(Attempt::Answered { status, .. }) if status.is_success() => INVALID.to_owned(),
         Some(Attempt::Answered { status, code }) => {
             let answer = format!("{status} {code}");
             format!("the server answers {}; {}", answer.trim_end(), remedy(status, &code))
@@ -57,18 +61,11 @@ fn unanswered(cause: &str) -> String {
     format!("the server does not answer ({}); check it, and AWS_ENDPOINT_URL", printable(cause))
 }
 
-/// Explains why the library has rejected a successful answer.
-fn invalid(error: &object_store::Error) -> &'static str {
-    if matches!(error, object_store::Error::InvalidPath { .. }) {
-        return "an object there has a control character or an empty part in its name; delete it";
-    }
-    "the answer is incomplete, too large or not that of S3; check the server and the link"
-}
-
 /// Returns the remedy for an error of the server. `code` is S3's name for it, and may be empty.
 fn remedy(status: StatusCode, code: &str) -> &'static str {
     match (status.as_u16(), code) {
         (_, "NoSuchBucket") => "create the bucket",
+        (_, "InvalidObjectState") => "move the object to a storage class that can be read at once",
         (_, "RequestTimeTooSkewed") => "correct this host's clock",
         (301 | 307, _) | (_, "AuthorizationHeaderMalformed") => "check AWS_REGION",
         (_, "AccessDenied") => "allow these credentials to list, get, put and delete objects",

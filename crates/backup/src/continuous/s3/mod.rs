@@ -5,9 +5,10 @@
 
 mod credentials;
 mod explain;
+mod page;
 mod settings;
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;
 mod transport;
 
 use std::fmt;
@@ -25,7 +26,7 @@ use quorate_archive::{Entry, Error, LISTING_MAX};
 use self::explain::explain;
 pub(super) use self::settings::variables;
 use self::settings::{Settings, Variables};
-use self::transport::{Attempt, BytesMax, LastAttempt};
+use self::transport::{Attempt, BytesMax, ExpectsPage, LastAttempt};
 
 /// A listing may have this many pages, and one more for each [`ENTRIES_PER_PAGE_MIN`] entries. A
 /// server may return short or empty pages, but not for ever.
@@ -133,13 +134,14 @@ impl Bucket {
         let last = LastAttempt::default();
         let delimiter = Some("/".into());
         let mut options = PaginatedListOptions { delimiter, page_token, ..Default::default() };
+        options.extensions.insert(ExpectsPage);
         options.extensions.insert(last.clone());
 
         let page = self.plain.list_paginated(Some(prefix), options).await;
         page.map_err(|error| self.failed("list", folder, &error, &last))
     }
 
-    /// Returns an object, or `None` if it is missing, in cold storage, or larger than `bytes_max`.
+    /// Returns an object, or `None` if it is missing or larger than `bytes_max`.
     pub(super) async fn get(&self, path: &str, bytes_max: u64) -> Result<Option<Vec<u8>>, Error> {
         let path = self.path(path)?;
         let last = LastAttempt::default();
@@ -149,15 +151,15 @@ impl Bucket {
 
         let object = match self.plain.get_opts(&path, options).await {
             Ok(object) => object,
-            Err(object_store::Error::NotFound { .. }) => return Ok(None),
-            Err(_) if is_in_cold_storage(&last) => return Ok(None),
+            Err(_) if is_missing(&last) => return Ok(None),
             Err(error) => return Err(self.failed("get", &path, &error, &last)),
         };
         if bytes_max < object.meta.size {
             return Ok(None);
         }
 
-        download(object).await.map_err(|error| self.failed("get", &path, &error, &last))
+        let content = download(object).await;
+        content.map(Some).map_err(|error| self.failed("get", &path, &error, &last))
     }
 
     /// Stores an object, and remembers whether the server wants a checksum.
@@ -203,7 +205,8 @@ impl Bucket {
         let last = LastAttempt::default();
 
         match last.record_deletion(self.plain.delete(&path)).await {
-            Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(()),
+            Ok(()) => Ok(()),
+            Err(_) if is_missing(&last) => Ok(()),
             Err(error) => Err(self.failed("delete", &path, &error, &last)),
         }
     }
@@ -242,24 +245,25 @@ fn entry_below(prefix: &str, path: &Path, bytes: Option<u64>) -> Option<Entry> {
     Some(Entry { name: name.to_owned(), bytes })
 }
 
-/// Reads the content of an object. Returns `None` if the server sends more than it has announced.
-async fn download(object: GetResult) -> object_store::Result<Option<Vec<u8>>> {
+/// Reads the content of an object. Fails if the server sends more than it has announced.
+async fn download(object: GetResult) -> object_store::Result<Vec<u8>> {
     let announced_bytes = object.meta.size;
     let mut content = Vec::with_capacity(usize::try_from(announced_bytes).unwrap_or(0));
 
     let mut chunks = object.into_stream();
     while let Some(chunk) = chunks.try_next().await? {
         if announced_bytes < (content.len() + chunk.len()) as u64 {
-            return Ok(None);
+            let source = "the object exceeds its announced size".into();
+            return Err(object_store::Error::Generic { store: "S3", source });
         }
         content.extend_from_slice(&chunk);
     }
-    Ok(Some(content))
+    Ok(content)
 }
 
-/// Returns true if a rule of the bucket has moved an object to a class that cannot be read.
-fn is_in_cold_storage(last: &LastAttempt) -> bool {
-    matches!(last.get(), Some(Attempt::Answered { code, .. }) if code == "InvalidObjectState")
+/// Returns true if S3 lacks the object. A missing bucket, or a proxy, has the status 404 too.
+fn is_missing(last: &LastAttempt) -> bool {
+    matches!(last.get(), Some(Attempt::Answered { code, .. }) if code == "NoSuchKey")
 }
 
 /// Returns true if the server may have refused an upload because it had or lacked a checksum.

@@ -71,6 +71,11 @@ fn respond(stream: &mut TcpStream, status: u16, body: &str) {
     write!(stream, "HTTP/1.1 {status} X\r\n{headers}\r\n\r\n{body}").ok();
 }
 
+/// Returns a bucket whose server gives the same answer to each request.
+pub(in crate::continuous) fn answering(status: u16, body: &'static str) -> Bucket {
+    Server::start(move |_, stream| respond(stream, status, body)).bucket(&KEYS)
+}
+
 #[test]
 fn a_malformed_variable_is_refused_by_its_name() {
     let endpoints = ["s3.test", "127.0.0.1:9000", "", "\"http://s3\"", "http://s3 ", "http://s3?a"];
@@ -186,7 +191,7 @@ async fn each_request_uses_the_current_credentials_file() {
 
 #[tokio::test]
 async fn an_object_is_read_only_up_to_its_expected_size() {
-    const BYTES: usize = 5 << 20;
+    const BYTES: usize = 9 << 20;
     let server = Server::start(|_, stream| respond(stream, 200, &"x".repeat(BYTES)));
     let bucket = server.bucket(&KEYS);
 
@@ -206,17 +211,20 @@ async fn an_endless_answer_ends_with_an_error() {
 }
 
 #[tokio::test]
-async fn a_listing_follows_its_pages_and_ignores_other_folders() {
+async fn a_listing_follows_its_pages_and_ignores_foreign_names() {
     let server = Server::start(|head, stream| {
         let object = |key| {
             let time = "<LastModified>2027-01-01T00:00:00Z</LastModified>";
             format!("<Contents><Key>{key}</Key><Size>7</Size>{time}</Contents>")
         };
         let page = if head.contains("continuation-token=next") {
-            "<CommonPrefixes><Prefix>root/a/folder/</Prefix></CommonPrefixes>".to_owned()
+            let folder =
+                |name| format!("<CommonPrefixes><Prefix>root/a/{name}/</Prefix></CommonPrefixes>");
+            ["", "folder", ".", "&#9;"].map(folder).concat()
         } else {
             let objects = ["root/a/", "root/a/object", "elsewhere"].map(object).concat();
-            objects + "<NextContinuationToken>next</NextContinuationToken>"
+            let unusual = ["root/a/..", "root/a/.. ", "root/a/\u{1}", "root/a/&#x0;"].map(object);
+            unusual.concat() + &objects + "<NextContinuationToken>next</NextContinuationToken>"
         };
         respond(stream, 200, &format!("<ListBucketResult>{page}</ListBucketResult>"));
     });
@@ -229,7 +237,7 @@ async fn a_listing_follows_its_pages_and_ignores_other_folders() {
 #[tokio::test]
 async fn an_invalid_listing_is_not_quoted_and_an_endless_one_ends() {
     let pages = [
-        "<CommonPrefixes><Prefix>root//SESSION-TOKEN/</Prefix></CommonPrefixes>",
+        "<Contents><Key>root/a/b</Key><Size>SESSION-TOKEN</Size></Contents>",
         "<NextContinuationToken>again</NextContinuationToken>",
     ];
     for page in pages {
@@ -237,15 +245,6 @@ async fn an_invalid_listing_is_not_quoted_and_an_endless_one_ends() {
         let server = Server::start(move |_, stream| respond(stream, 200, &body));
         let error = server.bucket(&KEYS).list("a").await.unwrap_err().to_string();
         assert!(!error.contains("SESSION-TOKEN"), "{error}");
-    }
-}
-
-#[tokio::test]
-async fn an_object_in_cold_storage_counts_as_missing_but_a_denied_one_does_not() {
-    for (code, is_missing) in [("InvalidObjectState", true), ("AccessDenied", false)] {
-        let server =
-            Server::start(move |_, stream| respond(stream, 403, &format!("<Code>{code}</Code>")));
-        assert_eq!(server.bucket(&KEYS).get("a", 1).await == Ok(None), is_missing, "{code}");
     }
 }
 

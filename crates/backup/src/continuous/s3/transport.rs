@@ -23,14 +23,16 @@ use quorate_tls::Tls;
 use reqwest::redirect::Policy;
 use reqwest::{Body, Client, Request};
 
+use super::page;
+
 /// The time for a request without its transfer.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The slowest transfer that succeeds, in bytes per second. It is 128 kbit/s.
 const RATE_MIN: u64 = 16 << 10;
 
-/// The largest response that is no object. A page of a listing has a few hundred kilobytes.
-const RESPONSE_BYTES_MAX: u64 = 4 << 20;
+/// The largest response that is no object. A page with 1,000 of the longest names needs 7 MB.
+const RESPONSE_BYTES_MAX: u64 = 8 << 20;
 
 /// The size that sets the deadline of such a response.
 const RESPONSE_BYTES_USUAL: u64 = 256 << 10;
@@ -41,6 +43,10 @@ const CODE_BYTES_MAX: usize = 39;
 /// The extension of a request for an object, with the largest size that it may have.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct BytesMax(pub(super) u64);
+
+/// The extension of a request for one page of a listing.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ExpectsPage;
 
 /// The extension of a request that receives the outcome of its last attempt.
 #[derive(Clone, Debug, Default)]
@@ -170,6 +176,7 @@ impl HttpService for Transport {
     /// outcome in the request's [`LastAttempt`], if it has one.
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let object_bytes = request.extensions().get().map(|BytesMax(bytes)| *bytes);
+        let expects_page = request.extensions().get::<ExpectsPage>().is_some();
         let last_attempt = LastAttempt::of(&request).unwrap_or_default();
         let client = self.client(request.uri().host().unwrap_or_default()).map_err(http_error)?;
 
@@ -190,8 +197,22 @@ impl HttpService for Transport {
 
         // Even the request for a small object may receive a longer error.
         let bytes_max = object_bytes.unwrap_or(0).max(RESPONSE_BYTES_MAX);
-        Ok(restrict(response.into(), bytes_max, &last_attempt).await)
+        let response = restrict(response.into(), bytes_max, &last_attempt).await;
+        if expects_page && response.status().is_success() {
+            return clean_page(response).await;
+        }
+        Ok(response)
     }
+}
+
+/// Applies [`page::clean`] to a response.
+async fn clean_page(response: HttpResponse) -> Result<HttpResponse, HttpError> {
+    let invalid = || HttpError::new(HttpErrorKind::Decode, io::Error::other("the page is invalid"));
+    let (head, body) = response.into_parts();
+
+    let body = body.bytes().await.ok();
+    let cleaned = body.and_then(|body| page::clean(&String::from_utf8_lossy(&body)));
+    Ok(Response::from_parts(head, cleaned.ok_or_else(invalid)?.into()))
 }
 
 /// Limits the body of a response to `bytes_max` bytes, and reduces that of an error to its code.
