@@ -6,7 +6,7 @@ use std::sync::Arc;
 use quorate_node::Storage;
 use quorate_replica::{Deltas, Version};
 use quorate_state::ServerState;
-use quorate_state::snapshot::{Contents, Head, Keys};
+use quorate_state::snapshot::{Contents, Head, Keys, delta_pages};
 use quorate_store::Delta;
 
 /// A consistent snapshot of the store, the topics and the users.
@@ -22,6 +22,8 @@ pub struct Content {
     pub auth: Arc<quorate_auth::View>,
     /// The store's deltas in an earlier checkpoint. The messages are always written from memory.
     pub deltas: Option<Deltas<Storage>>,
+    /// One line for each loss, if the state was salvaged. A restore then needs consent.
+    pub missing: Vec<String>,
 }
 
 impl Content {
@@ -36,6 +38,7 @@ impl Content {
             topics,
             auth: state.auth().view(),
             deltas: None,
+            missing: Vec::new(),
         }
     }
 
@@ -52,6 +55,8 @@ impl Content {
 
         // The empty parts belong to the old cluster.
         Head {
+            sessions: None,
+            missing: self.missing.clone(),
             members: Default::default(),
             alarms: Default::default(),
             times: Default::default(),
@@ -76,7 +81,8 @@ impl Content {
         // A delta from before the last compaction may still hold the versions that it removed.
         let compacted = self.store.view().status().compacted;
         for reader in deltas.readers() {
-            let is_current = Delta::open(reader).is_ok_and(|delta| delta.compacted() == compacted);
+            let delta = Delta::open(delta_pages(reader));
+            let is_current = delta.is_ok_and(|delta| delta.compacted() == compacted);
             if !is_current {
                 return false;
             }

@@ -149,7 +149,7 @@ impl DataDir<'_> {
 
     /// Removes the files of a restore that has failed. Until etcd's database is renamed, etcd may
     /// write to it, so even a complete restore is obsolete.
-    pub(crate) fn discard_restore(self) -> io::Result<()> {
+    pub fn discard_restore(self) -> io::Result<()> {
         if self.has(PARTIAL)? {
             self.platform.remove_dir(&self.partial())?;
         }

@@ -26,7 +26,7 @@ impl BackupError {
 pub(crate) enum Problem {
     #[error("cannot be read ({0}); check the path and its permissions")]
     Read(io::Error),
-    /// The temporary file for the large values has no space. The error has the remedy.
+    /// The volume for the large values has no space. The error has the remedy.
     #[error("cannot be loaded, because {0}")]
     NoSpace(io::Error),
     #[error("is not a backup; use a file from `snapshot save` of quorate or etcdctl")]

@@ -1,7 +1,7 @@
 //! Backups: all keys of a cluster with their history, and all topics, as one file
 //! (`docs/reference/backup-formats.md`).
 //!
-//! [`write()`] creates a backup, and [`Backup::load`] reads and verifies one. [`restore_member`]
+//! [`write()`] creates a backup, and [`Backup::load`] reads and verifies one. [`Restore`]
 //! turns a backup into a data directory for a new cluster. [`data_dir`] has the layout of that
 //! directory, and [`initial_cluster`] has the ids of its members.
 //!
@@ -9,11 +9,13 @@
 //!
 //! Invariants:
 //! - Writing uses little memory and never blocks the state machine.
-//! - Loading needs the memory of a member. The large values wait in a temporary file.
+//! - Loading needs the memory of a member. A restore writes the large values straight into the
+//!   data directory. For other commands, they wait in a temporary file.
 //! - The whole file is verified before its content is used or restored.
 //! - A restored store never reuses a revision that the old cluster may have assigned to other data.
 
 mod checksum;
+mod consent;
 mod content;
 pub mod continuous;
 pub mod data_dir;
@@ -26,17 +28,19 @@ mod restore;
 pub mod restored;
 mod salvage;
 mod scratch;
+mod staging;
 #[cfg(test)]
 mod tests;
 mod write;
 
+pub use consent::{Consent, Incomplete};
 pub use content::Content;
 pub use error::BackupError;
 pub use etcd::{ImportError, hash_kv};
 pub use load::{Backup, HashCheck};
 pub use parallel::load_store;
 pub use quorate_store::Estimate;
-pub use restore::{RestoreError, RestoreOptions, restore_founder, restore_member};
+pub use restore::{Restore, RestoreError, RestoreOptions, restore_member};
 pub use salvage::{Salvage, SalvageError};
 pub use scratch::Scratch;
 pub use write::{BackupInfo, write};

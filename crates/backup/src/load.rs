@@ -13,6 +13,7 @@ use quorate_log::SnapshotSource;
 use quorate_proto::backup::Backup as Meta;
 use quorate_queue::Topics;
 use quorate_replica::Version;
+use quorate_state::salvage::{Loss, remove_lost_values};
 use quorate_state::snapshot::{self, Files};
 use quorate_state::tasks::Usage;
 use quorate_store::{Estimate, Store};
@@ -22,7 +23,7 @@ use super::error::{BackupError, Problem};
 use super::etcd::Keys;
 use super::{
     BUFFER_BYTES, BackupInfo, LENGTH_BYTES, SECTOR_BYTES, SHA_BYTES, SUPPORTED, Scratch, etcd,
-    load_store, padding,
+    load_store, padding, salvage,
 };
 
 /// The first bytes of a snapshot file.
@@ -44,6 +45,8 @@ pub struct Backup {
     pub version: Version,
     /// The differences between the file and the loaded state, as one line each.
     pub warnings: Vec<String>,
+    /// The data that the backup has lost. A restore needs consent unless this is empty.
+    pub missing: Vec<Loss>,
     /// The highest revision that any archive at the same URL has. A file has none.
     pub revision_max: Option<i64>,
     /// The store.
@@ -130,15 +133,19 @@ impl Backup {
     ) -> Result<Self, Problem> {
         let mut head = Vec::new();
         file.rewind()?;
-        file.by_ref().take(HEAD_BYTES).read_to_end(&mut head)?;
-
-        if head.starts_with(MAGIC) {
-            Self::read_native(file, scratch)
-        } else if etcd::is_database(&head) {
-            etcd::read(file, check, Keys::Load(scratch))
-        } else {
-            Err(Problem::NotABackup)
+        let head_read = file.by_ref().take(HEAD_BYTES).read_to_end(&mut head);
+        if etcd::is_database(&head) {
+            return etcd::read(file, check, Keys::Load(scratch));
         }
+
+        // If the start of a native backup is damaged, its trailer still identifies it.
+        if !head.starts_with(MAGIC) && Lengths::read(&mut file).is_err() {
+            head_read?;
+            return Err(Problem::NotABackup);
+        }
+
+        let intact = Self::read_native(&mut file, scratch);
+        intact.or_else(|problem| salvage::file::read(file, problem, scratch))
     }
 
     /// Reads a backup in quorate's own format, and verifies its version, metadata and checksum.
@@ -179,7 +186,12 @@ impl Backup {
         let unread = padding(snapshot_bytes) + LENGTH_BYTES;
         source.into_inner().verify(unread, backup_bytes - SHA_BYTES)?;
 
+        // The member that wrote the backup may have lacked some values.
+        let mut missing = Vec::from_iter(loaded.missing.into_iter().map(Loss::Recorded));
+        remove_lost_values(&mut store, &mut missing);
+
         Ok(Self {
+            missing,
             bytes: backup_bytes,
             source: Some(info),
             written_by: meta.written_by,
@@ -194,7 +206,7 @@ impl Backup {
 }
 
 /// Returns the cluster version of a backup. Fails if this program does not support it.
-fn supported_version(meta: &Meta) -> Result<Version, Problem> {
+pub(super) fn supported_version(meta: &Meta) -> Result<Version, Problem> {
     let version = Version::from_number(meta.cluster_version);
     if !version.covers(Version::FIRST) {
         return Err(Problem::EarlierRelease);
@@ -222,16 +234,16 @@ fn check_metadata(meta: &Meta, store: &Store, topics: &Topics) -> Result<(), Pro
 }
 
 /// The lengths of a native backup.
-struct Lengths {
+pub(super) struct Lengths {
     /// The length of the whole file.
     backup_bytes: u64,
     /// The length of the snapshot file, with which the backup begins.
-    snapshot_bytes: u64,
+    pub(super) snapshot_bytes: u64,
 }
 
 impl Lengths {
     /// Reads the trailer, and rewinds the file. Fails if the trailer does not fit the file.
-    fn read(file: &mut (impl Read + Seek)) -> Result<Self, Problem> {
+    pub(super) fn read(file: &mut (impl Read + Seek)) -> Result<Self, Problem> {
         /// The size of the fields after the padding.
         const FIELDS_BYTES: u64 = LENGTH_BYTES + SHA_BYTES;
 

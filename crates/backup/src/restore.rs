@@ -4,11 +4,11 @@
 //! their stores are identical. The names and URLs of the new members replace those of the old ones,
 //! so a restored member needs no `--initial-cluster`.
 //!
-//! The files are written to a staging directory, which is renamed once they are durable. The data
-//! directory itself is never renamed, so it may be a mount point, and its parent may be read-only.
+//! A restore begins before its backup is loaded, so that the large values go straight into the
+//! data directory (`staging.rs`).
 
 use std::collections::BTreeMap;
-use std::fs::{self, File, TryLockError};
+use std::fs::{File, TryLockError};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, RwLock};
@@ -20,18 +20,19 @@ use quorate_proto::entry::Publish;
 use quorate_raft::{EntryId, Index, NodeId, Term};
 use quorate_replica::start::{self, FirstStart};
 use quorate_replica::{
-    Checkpoint, Members, OpenError, RawStateMachine, Version, bootstrap_checkpoint,
+    FirstCheckpoint, Members, OpenError, RawStateMachine, Version, bootstrap_checkpoint,
 };
 use quorate_state::{Attributes, ServerState};
 use quorate_store::{AdvanceError, Status, Store};
 
-use super::Backup;
 use super::restored::Restored;
+use super::staging::Staging;
+use super::{Backup, Consent, Incomplete, Scratch};
 use crate::data_dir::{DataDir, files};
 use crate::initial_cluster::{Cluster, ClusterError};
 
 /// The log position of the restored snapshot. The new cluster's log starts after it.
-const POINT: EntryId = EntryId::new(Term::new(1), Index::new(1));
+pub(super) const POINT: EntryId = EntryId::new(Term::new(1), Index::new(1));
 
 /// The settings of a restore.
 #[derive(Clone, Debug)]
@@ -49,6 +50,8 @@ pub struct RestoreOptions {
     pub revision_bump: Option<i64>,
     /// The file system of the data directory.
     pub platform: Platform,
+    /// The decision about a backup with missing data.
+    pub consent: Consent,
 }
 
 /// The source of a restore's member list.
@@ -81,13 +84,15 @@ pub enum RestoreError {
     /// Another process has opened etcd's database in the data directory.
     #[error("{0} is in use by another process; stop etcd first")]
     InUse(PathBuf),
+    /// The backup lacks some data, and the user has not allowed that.
+    #[error(transparent)]
+    Incomplete(Incomplete),
     /// The revision bump is invalid.
     #[error("--bump-revision: {0}")]
     Bump(#[from] AdvanceError),
     /// The volume is too small.
     #[error(
-        "{path} has no space for about {} of data; unless TMPDIR names another volume, a restore \
-         also needs a temporary copy of the large values there",
+        "{path} has no space for about {} of data; use a larger volume",
         ByteSize(*bytes).display().si()
     )]
     NoSpace {
@@ -122,23 +127,175 @@ impl RestoreOptions {
     }
 }
 
-/// Restores a backup into the data directory of a member of a new cluster. Returns the status of
-/// the restored store.
+/// A restore that waits for its backup. Dropping it removes the files that it has written.
+#[derive(Debug)]
+pub struct Restore {
+    options: RestoreOptions,
+    source: Source,
+    target: Target,
+    /// The lock of etcd's database, if the restore replaces one.
+    _database: Option<File>,
+}
+
+#[derive(Debug)]
+enum Target {
+    /// The directory has no data.
+    Empty(Staging),
+    /// The directory has an unused restore. Only its repetition succeeds, and writes nothing.
+    Restored(Storage),
+}
+
+impl Restore {
+    /// Prepares the data directory of a member of a new cluster.
+    ///
+    /// # Errors
+    /// See [`RestoreError`].
+    pub fn begin(options: &RestoreOptions) -> Result<Self, RestoreError> {
+        let database = lock_database(&options.data_dir)?;
+        Ok(Self { _database: database, ..Self::new(options, Source::Command)? })
+    }
+
+    /// Works like [`Self::begin`], for `--initial-restore`. A later start may discard the result,
+    /// if the member's cluster turns out to exist.
+    ///
+    /// # Errors
+    /// See [`RestoreError`].
+    pub fn begin_at_start(options: &RestoreOptions) -> Result<Self, RestoreError> {
+        Self::new(options, Source::Start)
+    }
+
+    /// Returns the scratch space with which to load the backup. With any other one, the large
+    /// values need their space twice.
+    #[must_use]
+    pub fn scratch(&self) -> Scratch {
+        match &self.target {
+            Target::Empty(staging) => staging.scratch(),
+            Target::Restored(_) => Scratch::near(&self.options.data_dir),
+        }
+    }
+
+    /// Makes `backup` the member's data, and returns the status of the restored store.
+    ///
+    /// # Errors
+    /// See [`RestoreError`].
+    pub fn finish(self, backup: Backup) -> Result<Status, RestoreError> {
+        self.finish_with(backup, bootstrap)
+    }
+
+    pub(super) fn new(options: &RestoreOptions, source: Source) -> Result<Self, RestoreError> {
+        let RestoreOptions { name, cluster, data_dir: path, platform, .. } = options;
+        cluster.require(name)?;
+
+        // An earlier restore may be complete but not yet installed. The check must see its files.
+        let data_dir = DataDir { platform, path };
+        let failed = |error| RestoreError::Write { path: path.clone(), error };
+        data_dir.resume().map_err(failed)?;
+
+        let existing = data_dir.open_files().map_err(failed)?;
+        let target = match existing.filter(|disk| !start::is_empty(disk)) {
+            None => Target::Empty(Staging::begin(data_dir, cluster.id).map_err(failed)?),
+            Some(disk) => {
+                // A start may discard the result of `--initial-restore`, but never a command's.
+                let earlier = Restored::read(&disk).map_err(failed)?;
+                let is_initial = earlier.is_some_and(|file| file.is_initial);
+                if is_initial || start::unused_restore(&disk).is_none() {
+                    return Err(RestoreError::NotEmpty { path: path.clone() });
+                }
+                Target::Restored(disk)
+            }
+        };
+
+        Ok(Self { options: options.clone(), source, target, _database: None })
+    }
+
+    /// Works like [`Self::finish`]. `bootstrap` writes the log and the first checkpoint.
+    pub(super) fn finish_with(
+        self,
+        mut backup: Backup,
+        bootstrap: impl FnOnce(
+            &Storage,
+            Identity,
+            Members,
+            FirstCheckpoint<Storage>,
+        ) -> Result<(), OpenError>,
+    ) -> Result<Status, RestoreError> {
+        self.check_consent(&backup).map_err(RestoreError::Incomplete)?;
+        let RestoreOptions { name, cluster, data_dir: path, .. } = &self.options;
+        let member = cluster.require(name)?;
+
+        bump_revision(&mut backup.store, self.options.revision_bump)?;
+        let status = backup.store.status();
+        let bytes = status.bytes.unsigned_abs() + backup.topics.usage();
+        let failed = |error| RestoreError::of_write(error, path, bytes);
+
+        let values = match &self.target {
+            Target::Empty(staging) => staging.collect(&mut backup.store).map_err(failed)?,
+            Target::Restored(_) => Vec::new(),
+        };
+
+        // Only a cluster that chooses its own revision needs to know those of other archives.
+        let awaits_bump = self.options.defers_bump();
+        let restored = Restored {
+            name: member.name.clone(),
+            id: member.id,
+            cluster: cluster.clone(),
+            is_initial: self.source == Source::Start,
+            revision_max: if awaits_bump { backup.revision_max } else { None },
+        };
+
+        // Without the fingerprint, members that have restored different files could form a cluster.
+        let version = backup.version;
+        let mut machine = state_machine(backup, cluster, awaits_bump);
+        let fingerprint = [machine.digest(), status.revision.cast_unsigned()];
+        let members = founders(cluster, version).restored(fingerprint);
+        let identity =
+            Identity { cluster: cluster.id, member: member.id, directory: new_directory_id() };
+
+        let staging = match self.target {
+            Target::Empty(staging) => staging,
+            Target::Restored(disk) if start::has_restore(&disk, identity, &members) => {
+                return disk.sync_dir().map(|()| status).map_err(failed);
+            }
+            Target::Restored(_) => return Err(RestoreError::NotEmpty { path: path.clone() }),
+        };
+
+        // The directory already has all large values, so the checkpoint must not copy them.
+        let mut checkpoint = machine.checkpoint(&[]);
+        checkpoint.values = Some(Box::new(std::iter::empty()));
+        let state = FirstCheckpoint { last_included: POINT, checkpoint, values };
+
+        let first_start = FirstStart { name: name.clone(), contacts: Vec::new() };
+        let write_files = |disk: &Storage| {
+            start::restore(disk, &first_start, || {
+                if self.source != Source::Etcd {
+                    restored.write(disk)?;
+                }
+                bootstrap(disk, identity, members, state)
+            })
+        };
+        staging.install(|disk| write_files(disk).map_err(into_io)).map_err(failed)?;
+
+        Ok(status)
+    }
+
+    fn check_consent(&self, backup: &Backup) -> Result<(), Incomplete> {
+        if self.options.consent == Consent::AllowPartial {
+            return Ok(());
+        }
+
+        match self.source {
+            Source::Start => backup.check_complete().map_err(Incomplete::at_start),
+            Source::Command | Source::Etcd => backup.check_complete(),
+        }
+    }
+}
+
+/// Restores a backup that is already loaded. Unlike a [`Restore`], this copies its large values.
 ///
 /// # Errors
 /// See [`RestoreError`].
 pub fn restore_member(backup: Backup, options: &RestoreOptions) -> Result<Status, RestoreError> {
-    let _lock = lock_database(&options.data_dir)?;
-    write_member(backup, options, Source::Command, bootstrap)
-}
-
-/// Works like [`restore_member`], for `--initial-restore`. A later start may discard the result, if
-/// the member's cluster turns out to exist.
-///
-/// # Errors
-/// See [`RestoreError`].
-pub fn restore_founder(backup: Backup, options: &RestoreOptions) -> Result<Status, RestoreError> {
-    write_member(backup, options, Source::Start, bootstrap)
+    Restore::begin(options)?.finish(backup)
 }
 
 /// Opens etcd's database if the data directory has one, and locks it as etcd does.
@@ -157,70 +314,6 @@ pub(super) fn lock_database(data_dir: &Path) -> Result<Option<File>, RestoreErro
         Err(TryLockError::WouldBlock) => Err(RestoreError::InUse(path)),
         Err(TryLockError::Error(error)) => Err(failed(error)),
     }
-}
-
-/// Writes a member's files. `bootstrap` writes the replica's identity, membership and state into an
-/// empty directory.
-pub(super) fn write_member(
-    mut backup: Backup,
-    options: &RestoreOptions,
-    source: Source,
-    bootstrap: impl FnOnce(&Storage, Identity, Members, Checkpoint) -> Result<(), OpenError>,
-) -> Result<Status, RestoreError> {
-    let RestoreOptions { name, cluster, data_dir: path, platform, .. } = options;
-    let member = cluster.require(name)?;
-
-    bump_revision(&mut backup.store, options.revision_bump)?;
-    let status = backup.store.status();
-    let bytes = status.bytes.unsigned_abs() + backup.topics.usage();
-
-    // Only a cluster that chooses its own revision needs to know the revisions of other archives.
-    let awaits_bump = options.defers_bump();
-    let restored = Restored {
-        name: member.name.clone(),
-        id: member.id,
-        cluster: cluster.clone(),
-        is_initial: source == Source::Start,
-        revision_max: if awaits_bump { backup.revision_max } else { None },
-    };
-
-    // Without the fingerprint, members that have restored different files could found one cluster.
-    let version = backup.version;
-    let mut machine = state_machine(backup, cluster, awaits_bump);
-    let fingerprint = [machine.digest(), status.revision.cast_unsigned()];
-    let members = founders(cluster, version).restored(fingerprint);
-
-    let state = machine.checkpoint(&[]);
-    let identity =
-        Identity { cluster: cluster.id, member: member.id, directory: new_directory_id() };
-
-    // An earlier restore may be complete but not yet installed. The check must see its files.
-    let data_dir = DataDir { platform, path };
-    let failed = |error| RestoreError::of_write(error, path, bytes);
-    data_dir.resume().map_err(failed)?;
-
-    if let Some(disk) = data_dir.open_files().map_err(failed)?.filter(|disk| !start::is_empty(disk))
-    {
-        // A start may discard the result of `--initial-restore`, but never that of a command.
-        let is_initial = Restored::read(&disk).map_err(failed)?.is_some_and(|file| file.is_initial);
-        if is_initial || !start::has_restore(&disk, identity, &members) {
-            return Err(RestoreError::NotEmpty { path: path.clone() });
-        }
-        return disk.sync_dir().map(|()| status).map_err(failed);
-    }
-
-    let first_start = FirstStart { name: name.clone(), contacts: Vec::new() };
-    let write_files = |disk: &Storage| {
-        start::restore(disk, &first_start, || {
-            if source != Source::Etcd {
-                restored.write(disk)?;
-            }
-            bootstrap(disk, identity, members, state)
-        })
-    };
-    install_or_clean_up(data_dir, |disk| write_files(disk).map_err(into_io)).map_err(failed)?;
-
-    Ok(status)
 }
 
 /// Applies [`RestoreOptions::revision_bump`]. Any bump except 0 also compacts the history.
@@ -269,56 +362,18 @@ fn founders(cluster: &Cluster, version: Version) -> Members {
     Members { version, ..Peer::voters(peers) }
 }
 
-/// Runs [`install`]. If that fails, removes the files and the directories that it has created.
-fn install_or_clean_up(
-    data_dir: DataDir<'_>,
-    write_files: impl FnOnce(&Storage) -> io::Result<()>,
-) -> io::Result<()> {
-    let new_directories: Vec<_> =
-        data_dir.directories().into_iter().filter(|path| !path.exists()).collect();
-
-    let result = install(data_dir, write_files);
-    if result.is_err() {
-        // Report the original error. If the cleanup fails, the next attempt repeats it.
-        data_dir.discard_restore().ok();
-        for directory in new_directories.iter().rev() {
-            fs::remove_dir(directory).ok();
-        }
-    }
-    result
-}
-
-/// Lets `write_files` fill a directory, and makes its files the member's data.
-fn install(
-    data_dir: DataDir<'_>,
-    write_files: impl FnOnce(&Storage) -> io::Result<()>,
-) -> io::Result<()> {
-    data_dir.create()?;
-
-    // An interrupted attempt may have left its files in the staging directory.
-    data_dir.discard_restore()?;
-
-    // A directory without data may have other files, such as a quarantined log, so it must stay.
-    if let Some(existing) = data_dir.open_files()? {
-        return write_files(&existing);
-    }
-
-    write_files(&data_dir.platform.create_dir(&data_dir.partial())?)?;
-    data_dir.install()
-}
-
 /// Writes the log and the first checkpoint of a replica.
 pub(super) fn bootstrap(
     disk: &Storage,
     identity: Identity,
     members: Members,
-    state: Checkpoint,
+    state: FirstCheckpoint<Storage>,
 ) -> Result<(), OpenError> {
-    bootstrap_checkpoint(disk, identity, Options::default(), members, (POINT, state))
+    bootstrap_checkpoint(disk, identity, Options::default(), members, state)
 }
 
 /// Keeps the kind of the error, by which the caller recognizes a full disk.
-fn into_io(error: OpenError) -> io::Error {
+pub(super) fn into_io(error: OpenError) -> io::Error {
     if let OpenError::Snapshots(cause) | OpenError::Mark { error: cause, .. } = error {
         return cause;
     }

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use parking_lot::Mutex;
 use quorate_auth::Auth;
 use quorate_queue::Topics;
-use quorate_replica::ValueFileBody;
+use quorate_replica::{ValueFile, ValueFileBody};
 use quorate_state::{Attributes, ServerState};
 use quorate_store::{MemorySpool, Spool, Store, ValueLimits};
 
@@ -30,6 +30,8 @@ pub(super) const LIMITS: ValueLimits =
 #[derive(Clone, Debug)]
 pub struct Scratch {
     directories: Vec<PathBuf>,
+    /// The spool of a restore, which needs no temporary file.
+    spool: Option<Arc<dyn Spool>>,
 }
 
 impl Default for Scratch {
@@ -50,10 +52,14 @@ impl Scratch {
         let chosen = env::var_os("TMPDIR").filter(|path| !path.is_empty()).map(PathBuf::from);
         let usual = ["/var/tmp", "/tmp"].map(PathBuf::from);
         let directories = chosen.into_iter().chain(directory.map(Path::to_owned)).chain(usual);
-        Self { directories: directories.collect() }
+        Self { directories: directories.collect(), spool: None }
     }
 
-    /// Returns an empty store whose large values use a new temporary file.
+    pub(super) fn with_spool(self, spool: Arc<dyn Spool>) -> Self {
+        Self { spool: Some(spool), ..self }
+    }
+
+    /// Returns an empty store whose large values leave the memory.
     pub(super) fn store(&self) -> Store {
         Store::with_value_limits(LIMITS).with_spool(self.spool())
     }
@@ -66,7 +72,10 @@ impl Scratch {
     }
 
     pub(super) fn spool(&self) -> Arc<dyn Spool> {
-        Arc::new(FileSpool { scratch: self.clone(), state: Mutex::default() })
+        match &self.spool {
+            Some(spool) => spool.clone(),
+            None => Arc::new(FileSpool { scratch: self.clone(), state: Mutex::default() }),
+        }
     }
 
     /// Creates a file without a name.
@@ -122,7 +131,7 @@ impl State {
 }
 
 impl Spool for FileSpool {
-    fn copy(&self, body: &mut dyn Read) -> io::Result<Arc<dyn ValueFileBody>> {
+    fn copy(&self, after: u64, through: u64, body: &mut dyn Read) -> io::Result<ValueFile> {
         let mut state = self.state.lock();
 
         // The length is unknown in advance. One further byte shows that the body does not fit.
@@ -131,7 +140,7 @@ impl Spool for FileSpool {
         body.take(bytes_left + 1).read_to_end(&mut head)?;
         if head.len() as u64 <= bytes_left {
             state.memory_bytes += head.len() as u64;
-            return MemorySpool.copy(&mut &head[..]);
+            return MemorySpool.copy(after, through, &mut &head[..]);
         }
 
         // The lock is held until the end, so that two bodies cannot interleave in the file.
@@ -139,7 +148,8 @@ impl Spool for FileSpool {
         let start = (&temporary.file).stream_position()?;
         let bytes = temporary.append(head.chain(body)).map_err(|error| temporary.explain(error))?;
 
-        Ok(Arc::new(Part { temporary, start, bytes, is_damaged: AtomicBool::new(false) }))
+        let body = Arc::new(Part { temporary, start, bytes, is_damaged: AtomicBool::new(false) });
+        Ok(ValueFile { after, through, body })
     }
 }
 
@@ -174,6 +184,17 @@ struct Part {
     start: u64,
     bytes: u64,
     is_damaged: AtomicBool,
+}
+
+#[cfg(target_os = "linux")]
+impl Drop for Part {
+    fn drop(&mut self) {
+        use rustix::fs::{FallocateFlags, fallocate};
+
+        // A file system without holes frees this space only with the whole file.
+        let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+        fallocate(&self.temporary.file, flags, self.start, self.bytes).ok();
+    }
 }
 
 impl ValueFileBody for Part {

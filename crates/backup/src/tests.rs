@@ -4,25 +4,26 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use quorate_log::SnapshotSource;
+use quorate_log::{Identity, SnapshotSource};
+use quorate_node::Storage;
 use quorate_proto::entry::RaiseAlarm;
 use quorate_proto::etcdserverpb::{LeaseGrantRequest, Member, PutRequest};
 use quorate_proto::v1::{AppendRequest, CreateTopicRequest};
 use quorate_queue::{Proposal, Topics};
 use quorate_raft::{EntryId, Index, Membership, NodeId, Term};
 use quorate_replica::{
-    Checkpoint, Command, OpenError, RawStateMachine, Release, Version, WriteSnapshot,
+    Command, FirstCheckpoint, Members, OpenError, RawStateMachine, Release, Version, WriteSnapshot,
 };
 use quorate_state::{Entry, ServerState, snapshot};
-use quorate_store::{ReplyMode, Store};
+use quorate_store::{ReplyMode, Status, Store};
 use tempfile::TempDir;
 
 use super::error::Problem;
-use super::restore::{Source, write_member};
 use super::{
-    Backup, BackupError, BackupInfo, Content, HashCheck, RestoreError, RestoreOptions, write,
+    Backup, BackupError, BackupInfo, Consent, Content, HashCheck, Restore, RestoreError,
+    RestoreOptions, write,
 };
-use crate::data_dir::{SNAP, files, is_empty};
+use crate::data_dir::{files, is_empty};
 use crate::initial_cluster::Cluster;
 
 const CLUSTER: u64 = 0xc1;
@@ -59,6 +60,7 @@ pub(super) fn content(store: &Store, topics: &Topics) -> Content {
         topics: topics.snapshot(),
         auth: Default::default(),
         deltas: None,
+        missing: Vec::new(),
     }
 }
 
@@ -186,47 +188,34 @@ fn every_damaged_byte_is_noticed() {
     for at in 0..valid.len() {
         let mut bytes = valid.clone();
         bytes[at] ^= 0x10;
-        let error = load(&bytes).unwrap_err();
+        assert!(is_noticed(&bytes, "a part of the file"), "byte {at}");
+    }
+}
 
-        let is_right = match &error.problem {
-            Problem::NotABackup => at < 8,
-            Problem::Truncated { .. } => (valid.len() - 40..valid.len() - 32).contains(&at),
-            // Only the final checksum detects damage in the padding.
-            Problem::Damaged { offset, .. } => {
-                let sum = valid.len() - 32;
-                [at, sum].iter().any(|at| *offset <= u64::try_from(*at).unwrap())
-            }
-            Problem::Read(_)
-            | Problem::NoSpace(_)
-            | Problem::NoChecksum
-            | Problem::Unsupported(_)
-            | Problem::Incompatible { .. }
-            | Problem::LaterRelease(_)
-            | Problem::EarlierRelease
-            | Problem::Content(_) => false,
-        };
-        assert!(is_right, "byte {at}: {error}");
+/// Returns whether a file is rejected or needs consent, for a reason that contains `text`.
+fn is_noticed(bytes: &[u8], text: &str) -> bool {
+    match load(bytes) {
+        Ok(backup) => backup.missing.first().is_some_and(|loss| loss.to_string().contains(text)),
+        Err(error) => error.to_string().contains(text),
     }
 }
 
 #[test]
-fn a_truncated_or_extended_file_is_rejected() {
+fn a_truncated_or_extended_file_is_noticed() {
     let valid = bytes(&store(3));
     for length in 8..valid.len() {
-        let error = load(&valid[..length]).unwrap_err();
-        assert!(matches!(error.problem, Problem::Truncated { .. }), "{length} bytes: {error}");
+        assert!(is_noticed(&valid[..length], "is truncated"), "{length} bytes");
     }
 
     for more in [1, 480, 512, 1024] {
         let bytes = [&valid[..], &vec![0; more]].concat();
-        let error = load(&bytes).unwrap_err();
-        assert!(matches!(error.problem, Problem::Truncated { .. }), "{more} more: {error}");
+        assert!(is_noticed(&bytes, "is truncated"), "{more} more");
     }
 
     // Remove a whole sector from the middle, so that the file length is still plausible.
     let large = bytes(&store(2_000));
     let holed = [&large[..1024], &large[1024 + 512..]].concat();
-    assert!(matches!(load(&holed).unwrap_err().problem, Problem::Truncated { .. }));
+    assert!(is_noticed(&holed, "is truncated"));
 }
 
 #[test]
@@ -270,7 +259,7 @@ fn a_restored_cluster_begins_with_the_version_of_its_backup() {
         let backup = Backup { version, ..load_valid(&path) };
 
         let mut founders = None;
-        write_member(backup, &options(&directory, "new"), Source::Command, |_, _, members, _| {
+        write_member(backup, &options(&directory, "new"), |_, _, members, _| {
             assert_eq!(members.version, version);
             founders = members.backup;
             Ok(())
@@ -289,7 +278,21 @@ fn options(directory: &TempDir, token: &str) -> RestoreOptions {
         data_dir: directory.path().join("data"),
         revision_bump: Some(quorate_state::REVISION_BUMP),
         platform: quorate_node::Platform::Real,
+        consent: Consent::CompleteOnly,
     }
+}
+
+fn write_member(
+    backup: Backup,
+    options: &RestoreOptions,
+    bootstrap: impl FnOnce(
+        &Storage,
+        Identity,
+        Members,
+        FirstCheckpoint<Storage>,
+    ) -> Result<(), OpenError>,
+) -> Result<Status, RestoreError> {
+    Restore::begin(options)?.finish_with(backup, bootstrap)
 }
 
 /// Returns a function that writes the state to `path`.
@@ -314,23 +317,18 @@ fn a_restore_bumps_the_revision_and_stores_the_members() {
         let staging = options.data_dir.join(PARTIAL);
         let mut chains = Vec::new();
 
-        let status = write_member(
-            load_valid(&path),
-            &options,
-            Source::Command,
-            |_, identity, members, body| {
-                for history in body.chains.into_iter().flatten() {
-                    chains.push(vec![(history.encode)(Vec::new(), 0)?]);
-                }
+        let status = write_member(load_valid(&path), &options, |_, identity, members, body| {
+            for history in body.checkpoint.chains.into_iter().flatten() {
+                chains.push(vec![(history.encode)(Vec::new(), 0)?]);
+            }
 
-                assert_eq!((identity.cluster, identity.member), (options.cluster.id, member));
-                let ids = options.cluster.members.iter().map(|member| NodeId::new(member.id));
-                assert_eq!(members.membership, Membership::of_voters(ids));
-                assert_eq!(members.contexts.len(), 2, "each member has its URLs");
-                assert!(is_empty(&options.data_dir), "incomplete files are not visible");
-                bootstrap(staging.join("state"))(body.head)
-            },
-        );
+            assert_eq!((identity.cluster, identity.member), (options.cluster.id, member));
+            let ids = options.cluster.members.iter().map(|member| NodeId::new(member.id));
+            assert_eq!(members.membership, Membership::of_voters(ids));
+            assert_eq!(members.contexts.len(), 2, "each member has its URLs");
+            assert!(is_empty(&options.data_dir), "incomplete files are not visible");
+            bootstrap(staging.join("state"))(body.checkpoint.head)
+        });
 
         let status = status.unwrap();
         assert_eq!((status.revision, status.keys), (1_000_001_501, 1_000));
@@ -358,9 +356,10 @@ fn a_directory_that_exists_stays_the_same_one() {
     let inode = fs::metadata(&options.data_dir).unwrap().ino();
 
     let data_dir = options.data_dir.clone();
-    let write =
-        |_: &_, _, _, body: Checkpoint| bootstrap(data_dir.join(PARTIAL).join("state"))(body.head);
-    write_member(load_valid(&path), &options, Source::Command, write).unwrap();
+    let write = |_: &_, _, _, body: FirstCheckpoint<_>| {
+        bootstrap(data_dir.join(PARTIAL).join("state"))(body.checkpoint.head)
+    };
+    write_member(load_valid(&path), &options, write).unwrap();
 
     assert_eq!(fs::metadata(&options.data_dir).unwrap().ino(), inode);
     assert!(files(&options.data_dir).join("state").exists());
@@ -370,8 +369,7 @@ fn a_directory_that_exists_stays_the_same_one() {
 fn a_restore_without_a_bump_keeps_the_history() {
     let (directory, path) = file(&bytes(&store(1_500)));
     let options = RestoreOptions { revision_bump: Some(0), ..options(&directory, "new") };
-    let status =
-        write_member(load_valid(&path), &options, Source::Command, |_, _, _, _| Ok(())).unwrap();
+    let status = write_member(load_valid(&path), &options, |_, _, _, _| Ok(())).unwrap();
     assert_eq!((status.revision, status.compacted, status.versions), (1_501, -1, 1_500));
 }
 
@@ -381,9 +379,7 @@ fn a_rejected_restore_changes_nothing() {
     let rejected = |options: &RestoreOptions| {
         let before = fs::read_dir(directory.path()).unwrap().count();
         let backup = load_valid(&path);
-        let error =
-            write_member(backup, options, Source::Command, |_, _, _, _| panic!("not rejected"))
-                .unwrap_err();
+        let error = write_member(backup, options, |_, _, _, _| panic!("not rejected")).unwrap_err();
         assert_eq!(fs::read_dir(directory.path()).unwrap().count(), before);
         error
     };
@@ -414,27 +410,34 @@ fn a_disk_that_fails_leaves_nothing_behind_and_may_be_tried_again() {
     let (directory, path) = file(&bytes(&store(3)));
     let options = options(&directory, "new");
 
-    // These are the leftovers of an interrupted attempt.
+    // These are the leftovers of an interrupted attempt. Only their directory must stay.
     fs::create_dir_all(options.data_dir.join(PARTIAL).join("part")).unwrap();
     let full = |_: &_, _, _, _| Err(OpenError::Snapshots(io::ErrorKind::StorageFull.into()));
-    let error = write_member(load_valid(&path), &options, Source::Command, full).unwrap_err();
+    let error = write_member(load_valid(&path), &options, full).unwrap_err();
     assert!(matches!(error, RestoreError::NoSpace { .. }), "{error}");
-    assert_eq!(fs::read_dir(options.data_dir.join(SNAP)).unwrap().count(), 0, "something is left");
+    assert_eq!(
+        fs::read_dir(options.data_dir.join(PARTIAL)).unwrap().count(),
+        0,
+        "something is left"
+    );
 
     fs::remove_dir_all(&options.data_dir).unwrap();
-    write_member(load_valid(&path), &options, Source::Command, full).unwrap_err();
+    write_member(load_valid(&path), &options, full).unwrap_err();
     assert!(!options.data_dir.exists(), "a directory is left");
 
     // An existing empty directory is accepted.
     fs::create_dir(&options.data_dir).unwrap();
-    write_member(load_valid(&path), &options, Source::Command, |_, _, _, _| Ok(())).unwrap();
+    write_member(load_valid(&path), &options, |_, _, _, _| Ok(())).unwrap();
     assert!(options.data_dir.is_dir());
 }
 
 #[test]
 fn a_section_with_an_unknown_version_is_refused() {
+    let mut frames = quorate_codec::FrameWriter::new(Vec::new());
+    frames.write(b"keys\x01\0\0\0", &Default::default(), true).unwrap();
+
     let error = snapshot::read(
-        &mut &b"quorsec\n\x04keys\x01\0\0\0"[..],
+        &mut &frames.into_inner()[..],
         Default::default(),
         &Store::new(),
         super::load_store,

@@ -22,8 +22,8 @@ use super::{bucket, decode_number, field};
 use crate::data_dir::{DataDir, SNAP, files, wal_files};
 use crate::error::Problem;
 use crate::initial_cluster::{Cluster, InitialMember};
-use crate::restore::{Source, bootstrap, lock_database, write_member};
-use crate::{Backup, BackupError, HashCheck, RestoreError, RestoreOptions, Scratch};
+use crate::restore::{Source, bootstrap, lock_database};
+use crate::{Backup, BackupError, Consent, HashCheck, Restore, RestoreError, RestoreOptions};
 
 /// The cluster that `etcdutl` restores without `--initial-cluster`.
 const DEFAULT_CLUSTER: &str = "default=http://localhost:2380";
@@ -91,12 +91,6 @@ pub fn import_directory(directory: DataDir<'_>, wal_dir: &Path) -> Result<Cluste
         Metadata::read(&file, &wal).map_err(|problem| BackupError::new(&database_path, problem))?;
     let name = check_importable(data_dir, &wal, &metadata)?.name.clone();
 
-    // The database in a data directory has no checksum.
-    let backup = Backup::read(&database_path, &file, HashCheck::Skip, &Scratch::near(data_dir))?;
-    for warning in &backup.warnings {
-        tracing::warn!("{warning}");
-    }
-
     // etcd stores only the ids that it has derived from the token, so the token is unknown.
     let cluster = Cluster { id: wal.cluster, token: 0, members: metadata.members };
 
@@ -112,8 +106,17 @@ pub fn import_directory(directory: DataDir<'_>, wal_dir: &Path) -> Result<Cluste
         data_dir: data_dir.to_owned(),
         revision_bump: Some(0),
         platform: directory.platform.clone(),
+        consent: Consent::CompleteOnly,
     };
-    let status = write_member(backup, &options, source, |disk, identity, members, state| {
+    let restore = Restore::new(&options, source)?;
+
+    // The database in a data directory has no checksum.
+    let backup = Backup::read(&database_path, &file, HashCheck::Skip, &restore.scratch())?;
+    for warning in &backup.warnings {
+        tracing::warn!("{warning}");
+    }
+
+    let status = restore.finish_with(backup, |disk, identity, members, state| {
         // The cluster of a member that has run may have grown since, and then takes precedence.
         let members = if wal.has_run() { members.continued(&metadata.removed) } else { members };
         bootstrap(disk, identity, members, state)

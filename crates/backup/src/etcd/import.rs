@@ -63,6 +63,7 @@ pub(crate) fn read(
         written_by: author.program,
         version: SUPPORTED,
         warnings: database.warnings,
+        missing: Vec::new(),
         revision_max: None,
         store,
         topics,

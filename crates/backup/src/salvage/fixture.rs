@@ -1,0 +1,466 @@
+//! One small store as a stopped member's directory, as a backup and as an archive.
+
+use std::cell::{Ref, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, Read};
+use std::ops::Range;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::FutureExt;
+use quorate_archive::{
+    Error, Executor, Gap, Limits, Member, Notice, Progress, Settings, Target, Values, View, lead,
+};
+use quorate_log::{Block, Disk, DiskFile, Identity, MemDisk, Options};
+use quorate_proto::entry::{ArchiveRecord, BackupProgress};
+use quorate_proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
+use quorate_proto::etcdserverpb::request_op::Request;
+use quorate_proto::etcdserverpb::{
+    CompactionRequest, Compare, DeleteRangeRequest, LeaseGrantRequest, PutRequest, RangeRequest,
+    RequestOp, TxnRequest,
+};
+use quorate_proto::v1::{AppendRequest, CreateTopicRequest, TakeRequest};
+use quorate_queue::Topics;
+use quorate_raft::{Config, Index, Instant, Membership, NodeId};
+use quorate_replica::{Replica, Setup, SnapshotPolicy};
+use quorate_state::{Entry, Operation, Principal, ServerState};
+use quorate_store::{Status, Store, ValueLimits};
+use tokio::time;
+
+use crate::continuous::Key;
+use crate::{BackupInfo, Content};
+
+pub(super) const TOPIC: &str = "jobs";
+const LEASE: i64 = 7;
+
+/// The data of a state that a user can see.
+#[derive(Debug, PartialEq)]
+pub(super) struct Data {
+    pub(super) keys: BTreeMap<Bytes, Bytes>,
+    /// The ID of the message with each body.
+    pub(super) messages: BTreeMap<Bytes, u64>,
+    pub(super) users: u64,
+    /// The hashes of the store, of its history and of the topics.
+    pub(super) hashes: [u64; 3],
+}
+
+impl Data {
+    pub(super) fn of(store: &Store, topics: &Topics, users: &quorate_auth::View) -> Self {
+        let all = RangeRequest { key: "\0".into(), range_end: "\0".into(), ..Default::default() };
+        let pairs = store.reader().range(&all).expect("each value is readable").kvs;
+        let messages = topics.reader().list(TOPIC, 0, 1000).unwrap_or_default();
+        let history = store.reader().view().content_hash(0).expect("the history is readable");
+
+        Self {
+            keys: pairs.into_iter().map(|pair| (pair.key, pair.value)).collect(),
+            messages: messages.into_iter().map(|message| (message.body, message.id)).collect(),
+            users: users.state_hash(),
+            hashes: [store.state_hash(), history.into(), topics.state_hash()],
+        }
+    }
+
+    pub(super) fn of_state(state: &ServerState) -> Self {
+        Self::of(state.store(), state.topics(), &state.auth().view())
+    }
+}
+
+/// The last write of a key, or the send of a message.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Change {
+    pub(super) index: Index,
+    pub(super) revision: i64,
+    /// True if the key did not exist before.
+    pub(super) creates: bool,
+}
+
+pub(super) struct Fixture {
+    pub(super) data: Data,
+    /// The changes by key, or by the body of the message.
+    pub(super) changes: BTreeMap<Bytes, Change>,
+    pub(super) directory: MemDisk,
+    /// The last entry of the directory's newest checkpoint.
+    pub(super) checkpoint: Index,
+    pub(super) backup: Vec<u8>,
+    pub(super) archive: MemDisk,
+}
+
+impl Fixture {
+    #[tokio::main(flavor = "current_thread", start_paused = true)]
+    pub(super) async fn new() -> Self {
+        let directory = MemDisk::unrecorded();
+        let archive = Bucket(MemDisk::unrecorded());
+        let mut workload =
+            Workload { random: fastrand::Rng::with_seed(1), changes: BTreeMap::new() };
+
+        let leader = Leader::start(&directory, 1);
+        workload.begin(&leader);
+        leader.upload_during(&archive, workload.write_slowly(&leader)).await;
+        leader.take_checkpoint();
+        leader.stop();
+
+        // The second term has only a log in the archive.
+        let leader = Leader::start(&directory, 2);
+        let rest = async {
+            workload.write_slowly(&leader).await;
+            leader.take_checkpoint();
+            workload.write_slowly(&leader).await;
+        };
+        leader.upload_during(&archive, rest).await;
+
+        let data = Data::of_state(&leader.state());
+        let last_included = leader.replica.borrow().last_included();
+        let info = BackupInfo { cluster: 1, member: 1, members: Vec::new(), last_included };
+        let backup = crate::write(&Content::of(&leader.state()), info, Vec::new()).unwrap();
+        leader.stop();
+
+        let checkpoint = last_included.index;
+        Self { data, changes: workload.changes, directory, checkpoint, backup, archive: archive.0 }
+    }
+}
+
+/// Restarts the member of a directory for a while, with a backup to a second target.
+#[tokio::main(flavor = "current_thread", start_paused = true)]
+pub(super) async fn upload(directory: &MemDisk, bucket: &Bucket, incarnation: u64) {
+    let mut leader = Leader { target: 2, ..Leader::start(directory, incarnation) };
+
+    // The replica needs some time to verify its files, and to attempt a repair.
+    for _ in 0..100 {
+        leader.now = leader.replica.get_mut().deadline().max(leader.now);
+        leader.replica.get_mut().timeout(leader.now);
+        leader.settle();
+    }
+
+    leader.upload_during(bucket, time::sleep(Duration::from_mins(2))).await;
+    leader.stop();
+}
+
+/// Writes of each kind, with values that do not compress.
+struct Workload {
+    random: fastrand::Rng,
+    changes: BTreeMap<Bytes, Change>,
+}
+
+impl Workload {
+    fn begin(&mut self, leader: &Leader) {
+        let password_hash = quorate_auth::PasswordHash::from_bcrypt(b"hash");
+        leader.commit(Operation::Auth(quorate_auth::Command::Bootstrap { password_hash }.into()));
+        leader.commit(Operation::LeaseGrant(LeaseGrantRequest { id: LEASE, ttl: 60 }));
+
+        let topic = CreateTopicRequest { topic: TOPIC.to_owned(), settings: None };
+        leader.commit(Operation::CreateTopic(topic));
+
+        for _ in 0..800 {
+            self.write(leader);
+        }
+        leader.commit(Operation::Compact(CompactionRequest { revision: 300, physical: false }));
+        leader.take_checkpoint();
+    }
+
+    async fn write_slowly(&mut self, leader: &Leader) {
+        for _ in 0..80 {
+            time::sleep(Duration::from_millis(50)).await;
+            self.write(leader);
+        }
+    }
+
+    fn write(&mut self, leader: &Leader) {
+        let topic = TOPIC.to_owned();
+        let kind = self.random.u8(..20);
+        let key =
+            Bytes::from(format!("k{:04}", self.random.u32(..if kind < 4 { 12 } else { 2000 })));
+        let mut value = vec![0; if kind == 4 { 3000 } else { 500 }];
+        self.random.fill(&mut value);
+
+        let mut subject = key.clone();
+        let put = PutRequest { key: key.clone(), value: value.into(), ..Default::default() };
+        let operation = match kind {
+            0..=2 => Operation::Txn(update_by_revision(&leader.state(), put)),
+            3 => Operation::DeleteRange(DeleteRangeRequest { key, ..Default::default() }),
+            5 => Operation::Put(PutRequest { lease: LEASE, ..put }),
+            6..=8 => {
+                subject = put.value.clone();
+                Operation::Append(AppendRequest { topic, messages: vec![put.value], delay_ms: 0 })
+            }
+            9 => {
+                return leader.commit(Operation::Take(TakeRequest {
+                    topic,
+                    max: 1,
+                    ack_within_ms: 0,
+                }));
+            }
+            _ => Operation::Put(put),
+        };
+
+        let before = leader.state().store().status();
+        leader.commit(operation);
+
+        let index = leader.replica.borrow().applied().index;
+        let Status { revision, keys, .. } = leader.state().store().status();
+        if before.revision < revision || !self.changes.contains_key(&subject) {
+            self.changes.insert(subject, Change { index, revision, creates: before.keys < keys });
+        }
+    }
+}
+
+/// Returns the transaction with which Kubernetes writes.
+fn update_by_revision(state: &ServerState, put: PutRequest) -> TxnRequest {
+    let get = RangeRequest { key: put.key.clone(), ..Default::default() };
+    let current = state.store().reader().range(&get).unwrap().kvs.pop().unwrap_or_default();
+
+    let compare = Compare {
+        key: put.key.clone(),
+        target: CompareTarget::Mod.into(),
+        target_union: Some(TargetUnion::ModRevision(current.mod_revision)),
+        ..Default::default()
+    };
+    let success = vec![RequestOp { request: Some(Request::RequestPut(put)) }];
+    TxnRequest { compare: vec![compare], success, failure: Vec::new() }
+}
+
+/// A single member, which completes all its work within each call.
+struct Leader {
+    replica: RefCell<Replica<MemDisk, ServerState>>,
+    now: Instant,
+    started: time::Instant,
+    /// The hash of the backup's target.
+    target: u64,
+    random: RefCell<fastrand::Rng>,
+}
+
+impl Leader {
+    fn start(disk: &MemDisk, incarnation: u64) -> Self {
+        let state = ServerState::default();
+        let limits = ValueLimits { block_bytes: 4096, file_bytes: 70_000, ..ValueLimits::STANDARD };
+        state.store().reader().set_value_limits(limits);
+
+        let start = Instant::new(Duration::ZERO);
+        let (mut replica, _) =
+            Replica::open(setup(incarnation), disk.clone(), state, start).unwrap();
+        let now = replica.deadline();
+        replica.timeout(now);
+
+        let random = fastrand::Rng::with_seed(incarnation).into();
+        let leader =
+            Self { replica: replica.into(), now, started: time::Instant::now(), target: 1, random };
+        leader.settle();
+        leader
+    }
+
+    fn stop(self) {
+        self.replica.into_inner().into_log().close().unwrap();
+    }
+
+    fn state(&self) -> Ref<'_, ServerState> {
+        Ref::map(self.replica.borrow(), |replica| replica.machine().unwrap())
+    }
+
+    fn term(&self) -> u64 {
+        self.replica.borrow().applied().term.value()
+    }
+
+    fn commit(&self, operation: Operation) {
+        let entry = Entry { principal: Principal::System, ..operation.into() };
+        self.replica.borrow_mut().enqueue(self.now, [entry.encode()]).unwrap();
+        self.settle();
+    }
+
+    fn take_checkpoint(&self) {
+        self.replica.borrow_mut().take_snapshot();
+        self.settle();
+    }
+
+    fn settle(&self) {
+        let mut replica = self.replica.borrow_mut();
+        loop {
+            let effects = replica.poll_blocking(self.now).unwrap();
+            if !effects.more && effects.job.is_none() && effects.snapshot_jobs.is_empty() {
+                return;
+            }
+
+            if let Some(job) = effects.job {
+                replica.synced(self.now, job.run().unwrap());
+            }
+            for job in effects.snapshot_jobs {
+                replica.snapshot_done(self.now, job.run());
+            }
+        }
+    }
+
+    async fn upload_during(&self, archive: &Bucket, work: impl Future<Output = ()>) {
+        let limits = Limits { part_bytes: 20_000, ..Limits::STANDARD };
+        let check_interval = Duration::from_mins(1);
+        let settings = Settings {
+            term: self.term(),
+            target: self.target,
+            retention: None,
+            check_interval,
+            limits,
+        };
+        let key = Key::load(None).unwrap();
+
+        tokio::select! {
+            biased;
+            never = lead(self, archive, &key, settings) => match never {},
+            () = work.then(|()| time::sleep(Duration::from_secs(5))) => {}
+        }
+    }
+}
+
+fn setup(incarnation: u64) -> Setup {
+    let id = NodeId::new(1);
+    let raft = Config {
+        id,
+        election_timeout_min: Duration::from_secs(1),
+        election_timeout_max: Duration::from_secs(2),
+        heartbeat_interval: Duration::from_millis(100),
+        append_bytes_max: 1 << 20,
+        append_entries_max: 1024,
+        linger: Duration::ZERO,
+        inflight_appends_max: 16,
+        inflight_bytes_max: 8 << 20,
+        lease: None,
+        seed: 7,
+    };
+
+    Setup {
+        identity: Identity { cluster: 1, member: id.value(), directory: 0 },
+        raft,
+        log: Options {
+            segment_bytes: 24 << 10,
+            ahead_bytes: 8192,
+            reserve_bytes: 2048,
+            cache_bytes: 0,
+        },
+        snapshots: SnapshotPolicy { trailing_bytes: 0, ..SnapshotPolicy::default() },
+        checks: Default::default(),
+        upgrades: Default::default(),
+        leader_priority: 0,
+        founders: Default::default(),
+        bootstrap: Membership::of_voters([id]).into(),
+        force_new_cluster: false,
+        incarnation,
+        proposals_max: 1024,
+        proposal_bytes_max: 64 << 20,
+        authenticates_peers: true,
+        limits: Default::default(),
+    }
+}
+
+impl Member for Leader {
+    fn now(&self) -> Duration {
+        self.started.elapsed()
+    }
+
+    fn wall(&self) -> Duration {
+        self.started.elapsed()
+    }
+
+    fn random(&self) -> u64 {
+        self.random.borrow_mut().u64(..)
+    }
+
+    async fn sleep(&self, duration: Duration) {
+        time::sleep(duration).await;
+    }
+
+    async fn await_next_upload(&self, duration: Duration) {
+        time::sleep(duration).await;
+    }
+
+    async fn linearize(&self) -> Result<(), Error> {
+        Ok(())
+    }
+
+    async fn view(&self) -> Result<View, Error> {
+        Ok(View::of(&self.state()))
+    }
+
+    async fn capture(&self, covered: i64) -> Result<(View, impl Read), Error> {
+        let mut bytes = Vec::new();
+        self.state().snapshot_after(covered)(&mut bytes).unwrap();
+        Ok((View::of(&self.state()), io::Cursor::new(bytes)))
+    }
+
+    async fn capture_values(&self, gap: Gap) -> Result<Option<(View, Values<impl Read>)>, Error> {
+        let values = gap.first_values(&self.state().store().snapshot());
+        Ok(values.map(|values| (View::of(&self.state()), values)))
+    }
+
+    async fn large_bytes(&self, ends: Vec<i64>) -> Result<Vec<u64>, Error> {
+        Ok(self.state().store().reader().view().large_bytes_by_range(&ends))
+    }
+
+    async fn read_log(&self, range: Range<Index>) -> Result<Option<Vec<Block>>, Error> {
+        let job = self.replica.borrow().read_applied(range).ok();
+        Ok(job.map(|job| job.run().unwrap()))
+    }
+
+    async fn record(&self, archive: ArchiveRecord) -> Result<(), Error> {
+        let progress = BackupProgress { term: self.term(), archive, members: vec![1] };
+        self.commit(Operation::BackupProgress(progress));
+        Ok(())
+    }
+
+    fn report(&self, progress: &Progress) {
+        assert!(progress.errors.is_empty(), "{progress:?}");
+    }
+
+    fn notice(&self, _: Notice) {}
+}
+
+/// A target whose objects are the files of a disk, with a `|` for each `/`.
+pub(super) struct Bucket(pub(super) MemDisk);
+
+impl Target for Bucket {
+    fn url(&self) -> &'static str {
+        "bucket"
+    }
+
+    async fn create(&self, _: &str) -> Result<(), Error> {
+        Ok(())
+    }
+
+    async fn list(&self, folder: &str) -> Result<Vec<quorate_archive::Entry>, Error> {
+        let prefix = if folder.is_empty() { String::new() } else { file_name(folder) + "|" };
+
+        let mut entries = BTreeSet::new();
+        for (name, bytes) in self.0.files() {
+            let Some(rest) = name.strip_prefix(&prefix) else { continue };
+            entries.insert(match rest.split_once('|') {
+                Some((subfolder, _)) => (subfolder.to_owned(), None),
+                None => (rest.to_owned(), Some(bytes)),
+            });
+        }
+        Ok(entries
+            .into_iter()
+            .map(|(name, bytes)| quorate_archive::Entry { name, bytes })
+            .collect())
+    }
+
+    async fn get(&self, path: &str, _: u64) -> Result<Option<Vec<u8>>, Error> {
+        let Ok(file) = self.0.open(&file_name(path)) else { return Ok(None) };
+        let mut bytes = vec![0; file.length().unwrap().try_into().unwrap()];
+        file.read_at(&mut bytes, 0).map_err(Error::new)?;
+        Ok(Some(bytes))
+    }
+
+    async fn put(&self, path: &str, content: Bytes) -> Result<(), Error> {
+        self.0.set_content(&file_name(path), content.into());
+        Ok(())
+    }
+
+    async fn delete(&self, path: &str) -> Result<(), Error> {
+        self.0.remove(&file_name(path)).ok();
+        Ok(())
+    }
+}
+
+impl Executor for Bucket {
+    fn block_on<F: Future>(&self, future: F) -> F::Output {
+        future.now_or_never().expect("the bucket answers at once")
+    }
+}
+
+fn file_name(path: &str) -> String {
+    path.replace('/', "|")
+}

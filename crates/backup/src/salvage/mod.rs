@@ -1,0 +1,223 @@
+//! A backup of the data directory of a stopped member, even if that directory is damaged.
+
+pub(crate) mod file;
+#[cfg(test)]
+mod fixture;
+#[cfg(test)]
+mod tests;
+
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+
+use quorate_log::{Disk, EntryKind, Identity, RealDisk};
+use quorate_proto::etcdserverpb::Member;
+use quorate_raft::{EntryId, NodeId};
+use quorate_replica::{Members, OpenError, StoppedMember};
+use quorate_state::ServerState;
+use quorate_state::salvage::{self, Loss, Remains, Salvaged};
+use quorate_store::Status;
+
+use super::{BackupInfo, Content, SUPPORTED, Scratch, write};
+use crate::data_dir::files;
+
+/// The reason why a directory yields no backup.
+#[derive(Debug, thiserror::Error)]
+pub enum SalvageError {
+    /// The directory holds no files of quorate.
+    #[error(
+        "{0} has no folder member/snap/db; pass the directory that the member had as --data-dir"
+    )]
+    NoData(PathBuf),
+    /// The directory cannot be opened.
+    #[error("cannot open {0}: {1}; check its permissions, or use a copy of the directory")]
+    Directory(PathBuf, io::Error),
+    /// The member still runs.
+    #[error(
+        "the member of {0} is running. Use 'quorate snapshot save' instead, because its memory may \
+         have data that its disk has lost"
+    )]
+    Running(PathBuf),
+    /// The directory has no data, or is from another version.
+    #[error(transparent)]
+    Open(#[from] OpenError),
+    /// The intact parts are invalid, or no directory has space for the large values of the log.
+    #[error("cannot combine the intact data: {0}")]
+    Load(#[from] io::Error),
+}
+
+/// The state that a stopped member's directory still has.
+#[derive(Debug)]
+pub struct Salvage {
+    content: Content,
+    missing: Vec<Loss>,
+    /// One line for each damaged file that was noticed.
+    damage: Vec<String>,
+    identity: Identity,
+    /// The last entry that was applied, and the members at that entry.
+    last: EntryId,
+    members: Members,
+}
+
+impl Salvage {
+    /// Loads whatever is readable. This needs as much memory as the member, and up to twice as much
+    /// if both checkpoints are damaged. No data in the directory is changed.
+    ///
+    /// # Errors
+    /// See [`SalvageError`].
+    pub fn load(data_dir: &Path) -> Result<Self, SalvageError> {
+        let path = files(data_dir);
+        if !path.is_dir() {
+            return Err(SalvageError::NoData(data_dir.to_owned()));
+        }
+
+        let disk =
+            RealDisk::read_only(&path).map_err(|error| SalvageError::Directory(path, error))?;
+        match Self::read(disk, Scratch::default().state()) {
+            Err(SalvageError::Open(OpenError::Log(quorate_log::OpenError::Locked { .. }))) => {
+                Err(SalvageError::Running(data_dir.to_owned()))
+            }
+            result => result,
+        }
+    }
+
+    /// Loads the files on `disk` into an `empty` state.
+    pub(crate) fn read(disk: impl Disk, mut empty: ServerState) -> Result<Self, SalvageError> {
+        let mut member = StoppedMember::open(disk, SUPPORTED)?;
+        let intact = member.restore(&mut empty);
+        let checkpoint = intact.unwrap_or_else(|| member.best_damaged_checkpoint());
+        let mut salvage = match intact {
+            Some(_) => salvage::Salvage::new(empty, checkpoint.index),
+            None => load_remains(&member, checkpoint, empty)?,
+        };
+
+        let mut members = member.members(checkpoint.index);
+        if let Some(members) = &members {
+            salvage.set_version(members.version)?;
+        }
+        recover_values(&member, salvage.state())?;
+
+        let mut last = checkpoint;
+        for entry in member.entries_after(checkpoint) {
+            if entry.kind == EntryKind::Membership {
+                members = Members::decode(&entry.body);
+            }
+            last = entry.id;
+            salvage.apply(entry)?;
+        }
+
+        salvage.skip_through(member.last_index());
+        if member.may_lack_end() {
+            salvage.skip_rest();
+        }
+
+        // Nobody replaces the entries of an only voter.
+        if members.as_ref().is_none_or(|members| 1 < members.membership.incoming.len()) {
+            for index in member.unconfirmed().iter().filter(|index| checkpoint.index < **index) {
+                let text = format!("the proof that the log entries up to {index} were committed");
+                salvage.add_loss(Loss::Recorded(text));
+            }
+        }
+
+        let Salvaged { state, missing } = salvage.finish();
+        let lines = missing.iter().map(Loss::to_string).collect();
+        Ok(Self {
+            content: Content { missing: lines, ..Content::of(&state) },
+            missing,
+            damage: member.damage,
+            identity: member.identity,
+            last,
+            members: members.unwrap_or_default(),
+        })
+    }
+
+    /// Returns the revision and the size of the store.
+    #[must_use]
+    pub fn status(&self) -> Status {
+        self.content.store.view().status()
+    }
+
+    /// Returns the parts that the directory has lost.
+    #[must_use]
+    pub fn missing(&self) -> &[Loss] {
+        &self.missing
+    }
+
+    /// Returns the further findings that an operator must know before a restore.
+    #[must_use]
+    pub fn warnings(&self) -> Vec<String> {
+        let mut warnings = self.damage.clone();
+
+        // A lost entry may have revoked an access, which a restore would silently grant again.
+        if self.missing.iter().any(|loss| matches!(loss, Loss::Entries { .. } | Loss::Users)) {
+            let state = if self.content.auth.is_enabled() { "enabled" } else { "DISABLED" };
+            warnings.push(format!(
+                "changes of users, roles and passwords may be lost too; access control is \
+                 {state} in this backup"
+            ));
+        }
+
+        let has_other_voters = 1 < self.members.membership.incoming.len();
+        if has_other_voters {
+            let text = "other voters may have later writes, and the last entries may be \
+                        uncommitted; salvage each directory, and compare the terms and indexes";
+            warnings.push(text.to_owned());
+        }
+
+        warnings
+    }
+
+    /// Returns the metadata of the backup.
+    #[must_use]
+    pub fn info(&self) -> BackupInfo {
+        let Self { identity, last, members, .. } = self;
+        let membership = &members.membership;
+        let describe = |id: NodeId| Member {
+            id: id.value(),
+            is_learner: !membership.is_voter(id),
+            ..Member::default()
+        };
+
+        BackupInfo {
+            cluster: members.cluster(identity.cluster),
+            member: identity.member,
+            members: membership.members().map(describe).collect(),
+            last_included: *last,
+        }
+    }
+
+    /// Streams the backup to `out`, and returns `out` without flushing it.
+    ///
+    /// # Errors
+    /// Fails if a write fails.
+    pub fn write<W: Write>(&self, out: W) -> io::Result<W> {
+        write(&self.content, self.info(), out)
+    }
+}
+
+/// Combines the intact parts of a checkpoint and of the earlier ones.
+fn load_remains(
+    member: &StoppedMember<impl Disk>,
+    checkpoint: EntryId,
+    empty: ServerState,
+) -> Result<salvage::Salvage, SalvageError> {
+    let mut remains = Remains::new(empty);
+    for file in member.value_files(checkpoint.index)? {
+        remains.add_value_file(file);
+    }
+    for mut body in member.bodies(checkpoint) {
+        remains.read(&mut body).map_err(io::Error::from)?;
+    }
+
+    Ok(remains.finish(checkpoint.index).map_err(io::Error::from)?)
+}
+
+/// Takes each unreadable value from another value file or from the log, if one of them has it.
+fn recover_values(
+    member: &StoppedMember<impl Disk>,
+    state: &mut ServerState,
+) -> Result<(), SalvageError> {
+    let spares = member.value_files(member.last_index())?;
+    let entries = member.entries_after(EntryId::ZERO);
+    let commands = entries.filter(|entry| entry.kind == EntryKind::Command);
+    Ok(state.recover_values(spares, &mut commands.map(|entry| entry.body))?)
+}
