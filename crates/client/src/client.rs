@@ -256,6 +256,7 @@ impl Client {
     ) -> Result<SnapshotStream, Error> {
         let format = match format {
             SnapshotFormat::Native => "native",
+            SnapshotFormat::NativePartial => "native-partial",
             SnapshotFormat::Etcd => "etcd",
         };
         let ask = |channel| async move {
@@ -543,6 +544,9 @@ impl SnapshotStream {
 pub enum SnapshotFormat {
     /// quorate's format, which is smaller and faster to write.
     Native,
+    /// quorate's format, without the values that the member's disk has lost. The other formats
+    /// fail at such a value.
+    NativePartial,
     /// etcd's format, which both etcd and quorate can restore.
     Etcd,
 }

@@ -87,6 +87,12 @@ pub struct Settings {
     #[arg(long, value_name = "TIME|REVISION", env = "QUORATE_INITIAL_RESTORE_AT")]
     pub initial_restore_at: Option<String>,
 
+    /// Let --initial-restore restore the rest of a damaged backup. A gap can bring back an old
+    /// value or a deleted key
+    #[arg(long, value_name = "BOOL", env = "QUORATE_INITIAL_RESTORE_ALLOW_PARTIAL",
+          num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub initial_restore_allow_partial: Option<bool>,
+
     /// If the cluster has removed this member, keep its data and wait. Once its peer URL has been
     /// added again, delete the data and join
     #[arg(long, value_name = "BOOL", env = "QUORATE_WAIT_IF_REMOVED", num_args = 0..=1,

@@ -99,6 +99,8 @@ startFromSnapshot:
   url: ""
   # Its point: a revision, a time such as 2027-01-15T08:00:00Z, or `end` if no cluster writes to it.
   at: ""
+  # Restores the rest of a damaged backup. A gap can bring back an old value or a deleted key.
+  allowPartial: false
 
 # The account of the members, for example with the cloud's role for the backup.
 serviceAccount:

@@ -129,11 +129,16 @@ fn with_scheme(item: &str, scheme: &str) -> String {
     if has_scheme || item.is_empty() { item.to_owned() } else { format!("{scheme}://{item}") }
 }
 
-/// Rejects a point of a backup without the backup.
+/// Rejects the options of a restore without its backup.
 pub(super) fn check_restore(settings: &Settings) -> Result<(), Problem> {
     if settings.initial_restore_at.is_some() && settings.initial_restore.is_none() {
         let cause = "--initial-restore-at has no effect";
         return Err(Problem::new("initial-restore-at", cause, "set --initial-restore too"));
+    }
+    if settings.initial_restore_allow_partial == Some(true) && settings.initial_restore.is_none() {
+        let cause = "--initial-restore-allow-partial has no effect";
+        let fix = "set --initial-restore too";
+        return Err(Problem::new("initial-restore-allow-partial", cause, fix));
     }
     Ok(())
 }

@@ -174,6 +174,7 @@ fn a_join_contradicts_a_founding() {
         ("--join ftp://a:1", "--join: 'ftp://a:1' is not a URL"),
         ("--join http://a:1 --initial-cluster-state new", "starts a new one"),
         ("--join http://a:1 --initial-restore file", "starts a new one"),
+        ("--initial-restore-allow-partial", "set --initial-restore too"),
         ("--initial-restore-at 7", "set --initial-restore too"),
         ("--bump-revision 7", "accepts only 0"),
         ("--bump-revision 0 --initial-restore file", "no effect on --initial-restore"),

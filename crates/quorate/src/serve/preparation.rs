@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use anyhow::Result;
 use futures_util::future::BoxFuture;
+use quorate_backup::Consent;
 use quorate_backup::data_dir::files;
 use quorate_backup::initial_cluster::Cluster;
 use quorate_config::{Settings, address_of};
@@ -64,7 +65,8 @@ impl Preparation {
         let at = at.map_err(|fix| Refusal(format!("--initial-restore-at is invalid; {fix}")))?;
 
         let key_file = self.settings.backup_key_file.clone();
-        Ok(Some(InitialRestore { source, at: at.map(Moment::in_archive), key_file }))
+        let consent = Consent::of_flag(self.settings.initial_restore_allow_partial == Some(true));
+        Ok(Some(InitialRestore { source, at: at.map(Moment::in_archive), key_file, consent }))
     }
 }
 

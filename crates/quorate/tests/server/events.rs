@@ -95,6 +95,35 @@ async fn an_alarm_is_an_event_even_after_the_warning_about_its_quota() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_nearly_full_volume_is_an_event_and_a_finding_while_writes_still_work() {
+    let mut cluster = Cluster::start(3).await;
+    cluster.members[2].volume.free_bytes = 500_000_000;
+    cluster.members[2].resize();
+
+    let other = &cluster.members[0];
+    event(other, "n3 has only 500.0 MB free").await;
+    assert_eq!(verdict(other, "degraded").await["findings"][0]["member"], "n3");
+    cluster.members[2].client(WAIT_MAX).put("k", "", PutOptions::new()).await.unwrap();
+
+    let page = cluster.members[2].metrics().await;
+    assert!(page.value("quorate_volume_free_bytes") < page.value("quorate_volume_free_min_bytes"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_full_topic_is_an_event_until_it_has_space_again() {
+    let cluster = Cluster::start_with(1, &["--quota-backend-bytes=1000000"]).await;
+    let member = &cluster.members[0];
+    let client = member.client(WAIT_MAX);
+
+    client.create_topic("jobs").await.unwrap();
+    client.append("jobs", [vec![0; 300_000]]).await.unwrap();
+    event(member, "A topic is full").await;
+
+    client.delete_topic("jobs").await.unwrap();
+    event(member, "Until then: A topic is full").await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_change_of_the_members_appears_once() {
     let cluster = Cluster::start_with(3, &["--strict-reconfig-check=false"]).await;
     let member = &cluster.members[0];

@@ -72,10 +72,10 @@ pub(crate) enum Error {
     SnapshotAborted,
     /// Go's client would retry a stream with the store's own error for ever.
     #[error(
-        "quorate: snapshot download aborted: a value is unreadable on this member's disk; use \
-         another member. If there is none, the member's log names the lost keys"
+        "quorate: snapshot download aborted: a value is unreadable on this member's disk \
+         ({0}); use another member, or save the rest with 'quorate snapshot save --allow-partial'"
     )]
-    SnapshotUnreadable,
+    SnapshotUnreadable(String),
     #[error("the reply type does not match the request; please report this bug")]
     Mismatch,
 
@@ -113,6 +113,8 @@ impl Error {
         use quorate_state::Error as Rejection;
 
         match rejection {
+            // The write was applied, and only its reply is lost. It must not look rejected.
+            Rejection::Store(error @ quorate_store::Error::Unreadable) => error.into(),
             Rejection::Store(error) => Self::Store(error).saved_in(session),
             Rejection::Queue(error) => Self::Queue(error).saved_in(session),
             Rejection::NoSpace => Self::QuotaExceeded.saved_in(session),

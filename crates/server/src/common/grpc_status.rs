@@ -54,7 +54,7 @@ impl From<Error> for Status {
             Error::Invalid(_) => status(Code::InvalidArgument),
             Error::Exhausted(_) => status(Code::ResourceExhausted),
             Error::TooSlow { .. } => status(Code::DeadlineExceeded),
-            Error::SnapshotAborted | Error::SnapshotUnreadable => status(Code::Aborted),
+            Error::SnapshotAborted | Error::SnapshotUnreadable(_) => status(Code::Aborted),
             Error::NotFound(_) => status(Code::NotFound),
             Error::Conflict(_) => status(Code::FailedPrecondition),
             Error::Unsupported(_) => status(Code::Unimplemented),

@@ -158,7 +158,8 @@ fn snapshot_format(metadata: &MetadataMap) -> Result<Format, Error> {
     match get(FORMAT) {
         None => Ok(Format::Etcd { is_requested: false, storage_version }),
         Some(b"etcd") => Ok(Format::Etcd { is_requested: true, storage_version }),
-        Some(b"native") => Ok(Format::Native),
+        Some(b"native") => Ok(Format::Native { allows_partial: false }),
+        Some(b"native-partial") => Ok(Format::Native { allows_partial: true }),
         Some(_) => Err(Error::Invalid(format!("{FORMAT} is invalid; use etcd or native"))),
     }
 }

@@ -8,8 +8,11 @@ use std::{fs, io};
 
 use quorate_log::RealDisk;
 
+/// The size of one segment of the log.
+const SEGMENT_BYTES: u64 = 32 << 20;
+
 /// The space for the log's segments, however short the interval between checkpoints is.
-const SEGMENTS_BYTES: u64 = 96 << 20;
+const SEGMENTS_BYTES: u64 = 3 * SEGMENT_BYTES;
 
 /// The most space for two intervals of the log, and for the new files of two checkpoints.
 const CHECKPOINTS_BYTES_MAX: u64 = 640 << 20;
@@ -22,6 +25,20 @@ const FILE_DIVISOR: u64 = 32;
 
 /// The divisor of a volume's size that yields the quota if the reserves would leave less.
 const QUOTA_MIN_DIVISOR: u64 = 16;
+
+/// The divisor of a volume's size that yields the free space which never causes a warning.
+const WARNING_DIVISOR: u64 = 10;
+
+/// The data that a member keeps on its volume.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Contents {
+    /// The usage of the stored data.
+    pub(crate) stored_bytes: u64,
+    /// The part of it that is not in value files.
+    pub(crate) memory_bytes: u64,
+    /// The size of all files, including the log and the garbage.
+    pub(crate) file_bytes: u64,
+}
 
 /// One member's part of a volume, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -77,6 +94,45 @@ impl Volume {
         quota_for(self.bytes, 0)
     }
 
+    /// Returns the stored data that this volume can hold beside the files of other programs.
+    pub(crate) fn capacity(self, contents: Contents) -> u64 {
+        let Contents { stored_bytes, memory_bytes, file_bytes } = contents;
+
+        // This amount fits even with the most garbage. It does not depend on the present garbage,
+        // so a delete ends an alarm before any file is freed.
+        let certain = quota_for(self.free_bytes + file_bytes, memory_bytes);
+
+        // Most data has far less garbage, and may grow for as long as the working space is free.
+        let working_bytes = self.working_bytes(memory_bytes);
+        let observed = match self.free_bytes.checked_sub(working_bytes) {
+            Some(spare_bytes) => stored_bytes + values_in(spare_bytes),
+            None => stored_bytes.saturating_sub(working_bytes - self.free_bytes),
+        };
+
+        certain.max(observed).min(quota_for(self.bytes, memory_bytes))
+    }
+
+    /// Returns the free space with which this volume holds `contents`, unless it is too small.
+    pub(crate) fn free_bytes_for(self, contents: Contents) -> Option<u64> {
+        let Contents { stored_bytes, memory_bytes, file_bytes } = contents;
+        if quota_for(self.bytes, memory_bytes) < stored_bytes {
+            return None;
+        }
+
+        let certain = Self::bytes_for(stored_bytes, memory_bytes).saturating_sub(file_bytes);
+        Some(certain.min(self.working_bytes(memory_bytes)))
+    }
+
+    /// Returns the free space below which an operator is warned.
+    pub(crate) fn free_bytes_min(self, memory_bytes: u64) -> u64 {
+        (2 * self.working_bytes(memory_bytes)).min(self.bytes / WARNING_DIVISOR)
+    }
+
+    /// Returns the free space that a member needs to log a delete, and to rewrite its files.
+    fn working_bytes(self, memory_bytes: u64) -> u64 {
+        SEGMENT_BYTES + checkpoints_bytes(self.bytes) + deltas_bytes(memory_bytes)
+    }
+
     /// Returns the size of a value file, and of the entries between two checkpoints, that suits
     /// this volume. Only a small volume needs less than the standard size.
     pub(crate) fn file_bytes_max(self) -> u64 {
@@ -85,13 +141,18 @@ impl Volume {
 }
 
 /// Returns the stored data that fits into `space`, if `memory_bytes` of it are not in value files.
-pub(crate) fn quota_for(space: u64, memory_bytes: u64) -> u64 {
-    let checkpoints_bytes = CHECKPOINTS_BYTES_MAX.min(space / CHECKPOINTS_DIVISOR);
-    let rest =
-        space.saturating_sub(SEGMENTS_BYTES + checkpoints_bytes + deltas_bytes(memory_bytes));
+fn quota_for(space: u64, memory_bytes: u64) -> u64 {
+    let reserved = SEGMENTS_BYTES + checkpoints_bytes(space) + deltas_bytes(memory_bytes);
+    values_in(space.saturating_sub(reserved)).max(space / QUOTA_MIN_DIVISOR)
+}
 
-    // The value files need one and a half times their live values, and a margin.
-    (rest / 8 * 5).max(space / QUOTA_MIN_DIVISOR)
+/// Returns the values that fit into `space`. Their files need half as much again, and a margin.
+fn values_in(space: u64) -> u64 {
+    space / 8 * 5
+}
+
+fn checkpoints_bytes(space: u64) -> u64 {
+    CHECKPOINTS_BYTES_MAX.min(space / CHECKPOINTS_DIVISOR)
 }
 
 /// Returns how much more space the data needs in deltas than it would need in value files.
@@ -109,13 +170,6 @@ pub(crate) fn directory_bytes(directory: &Path) -> io::Result<u64> {
 
     let files = entries.filter_map(|entry| entry.ok()?.metadata().ok());
     Ok(files.map(|file| file.len()).sum())
-}
-
-/// Returns the largest of the voters' `quotas` that a majority of them has.
-pub(crate) fn quota_of_majority(mut quotas: Vec<u64>) -> Option<u64> {
-    quotas.sort_unstable();
-    let minority = quotas.len().checked_sub(1)? / 2;
-    Some(quotas[minority])
 }
 
 #[cfg(test)]
@@ -148,13 +202,34 @@ mod tests {
         }
     }
 
+    fn without_garbage(stored_bytes: u64) -> Contents {
+        Contents { stored_bytes, memory_bytes: stored_bytes / 1000, file_bytes: stored_bytes }
+    }
+
     #[test]
-    fn a_minority_with_little_space_does_not_limit_the_cluster() {
-        assert_eq!(quota_of_majority(vec![]), None);
-        assert_eq!(quota_of_majority(vec![5]), Some(5));
-        assert_eq!(quota_of_majority(vec![9, 5]), Some(5));
-        assert_eq!(quota_of_majority(vec![9, 1, 5]), Some(5));
-        assert_eq!(quota_of_majority(vec![9, 1, 5, 7]), Some(5));
-        assert_eq!(quota_of_majority(vec![9, 1, 5, 7, 2]), Some(5));
+    fn other_files_reject_data_only_once_they_take_the_working_space() {
+        for (size, stored, free) in [(450, 115, 214), (65_536, 20_000, 1000)] {
+            let contents = without_garbage(stored * MIB);
+            let volume = Volume { bytes: size * MIB, free_bytes: free * MIB };
+            assert!(contents.stored_bytes < volume.capacity(contents));
+
+            let crowded = Volume { free_bytes: 40 * MIB, ..volume };
+            assert!(crowded.capacity(contents) < contents.stored_bytes);
+            assert!(crowded.free_bytes < crowded.free_bytes_min(contents.memory_bytes));
+
+            let deleted = Contents { stored_bytes: MIB, ..contents };
+            assert!(2 * MIB < crowded.capacity(deleted), "a delete helps at once");
+        }
+    }
+
+    #[test]
+    fn the_free_space_that_a_member_asks_for_is_enough() {
+        let full = Volume { bytes: 8192 * MIB, free_bytes: 0 };
+        for stored in [1, 100, 4000] {
+            let contents = without_garbage(stored * MIB);
+            let freed = Volume { free_bytes: full.free_bytes_for(contents).unwrap(), ..full };
+            assert!(contents.stored_bytes <= freed.capacity(contents), "{stored}");
+        }
+        assert_eq!(full.free_bytes_for(without_garbage(5000 * MIB)), None);
     }
 }

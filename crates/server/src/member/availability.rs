@@ -59,7 +59,13 @@ impl LocalMember {
             None => return None,
         };
 
-        Some(format!("the member cannot serve, because {impairment}"))
+        let problem = format!("the member cannot serve, because {impairment}");
+        match self.describe_need() {
+            Some(need) if impairment == Impairment::LacksSpace => {
+                Some(format!("{problem}: {need}"))
+            }
+            Some(_) | None => Some(problem),
+        }
     }
 
     /// Returns the reason why a probe fails without trying a read.
@@ -161,7 +167,10 @@ impl LocalMember {
         self.interruption_unless(headers, move |impairment| {
             let is_disk = matches!(
                 impairment,
-                Impairment::DiskFull | Impairment::DiskSlow | Impairment::CatchingUp
+                Impairment::DiskFull
+                    | Impairment::LacksSpace
+                    | Impairment::DiskSlow
+                    | Impairment::CatchingUp
             );
             is_disk && has_caught_up && !auth.is_enabled()
         })

@@ -3,13 +3,13 @@
 
 use std::io::{self, Read};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::thread;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use bytes::Bytes;
 use quorate_replica::{
-    Checkpoint, Command, DeltaReader, Failure, RawStateMachine, ValueFile, Version, WriteSnapshot,
+    Checkpoint, Command, DeltaReader, Failure, LocalCopies, RawStateMachine, ValueFile, Version,
+    WriteSnapshot,
 };
 use quorate_state::{Backups, Changes, Entry, Principal, Reply, ServerState, forced_bump_at};
 use tokio::sync::{Notify, watch};
@@ -143,6 +143,14 @@ impl RawStateMachine for MeasuredState {
         self.state.adopt(files, spares);
     }
 
+    fn set_sole_member(&mut self, is_sole_member: bool) {
+        self.state.set_sole_member(is_sole_member);
+    }
+
+    fn search_copies(&mut self, copies: LocalCopies<'_>) {
+        self.state.search_copies(copies);
+    }
+
     fn load_values(&self, command: &Bytes) -> io::Result<()> {
         self.state.load_values(command)
     }
@@ -200,6 +208,6 @@ impl RawStateMachine for MeasuredState {
     }
 
     fn is_full(&self) -> bool {
-        self.quota.is_exceeded() && !self.quota.is_excess_harmless.load(Ordering::Relaxed)
+        self.quota.lacking_resource().is_some()
     }
 }

@@ -5,6 +5,7 @@ pub(crate) mod auth;
 pub(crate) mod availability;
 pub(crate) mod backup_status;
 mod call;
+mod capacity;
 pub(crate) mod clock;
 pub(crate) mod hashes;
 pub(crate) mod machine;

@@ -1,9 +1,9 @@
 //! A member's quotas, and the admission of writes under them (`docs/reference/quota.md`).
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
+use quorate_state::space::Limits;
 use quorate_state::tasks::{PAUSE, Resource, Usage};
 use quorate_state::throttle::{self, WriteSize};
 use quorate_state::{Alarms, Entry, ServerState};
@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep};
 use super::{Call, LocalMember};
 use crate::common::Error;
 use crate::limits::memory::Memory;
-use crate::limits::volume::Volume;
+use crate::limits::volume::{Contents, Volume};
 
 /// The time between two checks by the first of the writes that wait for memory.
 const WAIT_STEP: Duration = Duration::from_millis(5);
@@ -31,13 +31,15 @@ pub(crate) struct Quota {
     /// The value of `--quota-backend-bytes`.
     configured: Option<u64>,
     /// The memory and the volume, which may change while the member runs.
-    capacity: parking_lot::Mutex<Capacity>,
+    host: parking_lot::Mutex<HostResources>,
     memory: Meter,
     disk: Meter,
     /// True from the discard of the state until a peer's snapshot is loaded.
     pub(crate) is_loading: watch::Sender<bool>,
-    /// True if this member may get a vote despite an exceeded quota, because a voter is as small.
-    pub(crate) is_excess_harmless: AtomicBool,
+    /// The ids of the voters, as of the last measurement.
+    pub(super) voters: parking_lot::Mutex<Vec<u64>>,
+    /// True if this member's vote counted at that time.
+    pub(super) has_vote: AtomicBool,
     /// The topics' part of the data. It is written later and read earlier, so the deletion of a
     /// topic never makes its messages look like other data.
     topics_bytes: AtomicU64,
@@ -80,22 +82,25 @@ impl Delays {
 
 /// The resources of a member's host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Capacity {
+pub(crate) struct HostResources {
     pub(crate) memory: Memory,
     pub(crate) volume: Volume,
+    /// The size of the member's files, or 0 if the volume has ample free space.
+    pub(crate) own_bytes: u64,
 }
 
 /// The quota and the usage of one resource.
 #[derive(Debug)]
 pub(crate) struct Meter {
+    /// The usage that the settings and the size of the host allow.
     limit: AtomicU64,
-    /// The usage that the resident memory or the volume allows, which may be below the quota.
+    /// The usage that the resident memory or the volume allows, which may be below `limit`.
     pub(crate) ceiling: AtomicU64,
     data_bytes: AtomicU64,
     session_bytes: AtomicU64,
     history_bytes: AtomicU64,
-    /// The published quotas of the current voters.
-    pub(crate) published: watch::Sender<Arc<[u64]>>,
+    /// The capacity that a majority of the voters has.
+    pub(super) majority: AtomicU64,
     /// The signal that an alarm or a trim of the sessions is due.
     pub(crate) exceeded: Notify,
 }
@@ -108,7 +113,7 @@ impl Meter {
             data_bytes: AtomicU64::new(0),
             session_bytes: AtomicU64::new(0),
             history_bytes: AtomicU64::new(0),
-            published: watch::Sender::default(),
+            majority: AtomicU64::new(u64::MAX),
             exceeded: Notify::new(),
         }
     }
@@ -121,14 +126,15 @@ impl Meter {
 }
 
 impl Quota {
-    pub(crate) fn new(configured: Option<u64>, capacity: Capacity) -> Self {
+    pub(crate) fn new(configured: Option<u64>, host: HostResources) -> Self {
         let quota = Self {
             configured,
-            capacity: parking_lot::Mutex::new(capacity),
+            host: parking_lot::Mutex::new(host),
             memory: Meter::unlimited(),
             disk: Meter::unlimited(),
             is_loading: watch::Sender::default(),
-            is_excess_harmless: AtomicBool::new(false),
+            voters: parking_lot::Mutex::default(),
+            has_vote: AtomicBool::new(false),
             topics_bytes: AtomicU64::new(0),
             freed: AtomicI64::new(-1),
             delays: parking_lot::Mutex::default(),
@@ -138,22 +144,31 @@ impl Quota {
             alarms: watch::Sender::default(),
         };
 
-        quota.set_capacity(capacity);
+        quota.set_host(host);
         quota
     }
 
-    pub(crate) fn capacity(&self) -> Capacity {
-        *self.capacity.lock()
+    pub(crate) fn host(&self) -> HostResources {
+        *self.host.lock()
     }
 
-    /// Derives both quotas from the resources of the host.
-    pub(crate) fn set_capacity(&self, capacity: Capacity) {
-        *self.capacity.lock() = capacity;
+    /// Derives this member's capacities from a new measurement of its host.
+    pub(crate) fn set_host(&self, host: HostResources) {
+        *self.host.lock() = host;
 
-        let memory_quota = capacity.memory.quota(self.configured);
-        let disk_quota = self.configured.unwrap_or(capacity.volume.default_quota());
+        let memory_quota = host.memory.quota(self.configured);
+        let disk_quota = self.configured.unwrap_or(host.volume.default_quota());
         self.memory.limit.store(memory_quota, Ordering::Relaxed);
         self.disk.limit.store(disk_quota, Ordering::Relaxed);
+
+        let ceiling = host.volume.capacity(self.contents(host));
+        self.disk.ceiling.store(ceiling, Ordering::Relaxed);
+    }
+
+    /// Returns the sizes of the data that this member keeps on its volume.
+    pub(crate) fn contents(&self, host: HostResources) -> Contents {
+        let [memory_bytes, stored_bytes] = self.usages().map(Usage::used);
+        Contents { stored_bytes, memory_bytes, file_bytes: host.own_bytes }
     }
 
     pub(crate) fn meter(&self, resource: Resource) -> &Meter {
@@ -163,13 +178,39 @@ impl Quota {
         }
     }
 
-    /// Returns the last recorded usage. Its limit is the lower one of the quota and the ceiling.
+    /// Returns the figures from which the rule on space decides.
+    pub(crate) fn limits(&self, resource: Resource) -> Limits {
+        let meter = self.meter(resource);
+        Limits {
+            capacity: self.limit_of(resource).min(meter.ceiling.load(Ordering::Relaxed)),
+            majority: meter.majority.load(Ordering::Relaxed),
+            configured: self.configured.filter(|_| resource == Resource::Disk),
+        }
+    }
+
+    /// Returns the resource of which this member has too little for its cluster's data.
+    pub(crate) fn lacking_resource(&self) -> Option<Resource> {
+        let has_vote = self.has_vote.load(Ordering::Relaxed);
+        RESOURCES.into_iter().find(|&resource| {
+            let limits = self.limits(resource);
+            let used = self.usage_of(resource).used();
+            if has_vote { limits.impairs_voter(used) } else { limits.impairs_newcomer(used) }
+        })
+    }
+
+    /// Returns the last recorded usage, with this member's capacity as its limit. It must decide
+    /// nothing that affects another member.
+    pub(crate) fn own_usage(&self, resource: Resource) -> Usage {
+        Usage { limit: self.limits(resource).capacity, ..self.usage_of(resource) }
+    }
+
+    /// Returns the last recorded usage, with the quota as its limit.
     pub(crate) fn usage_of(&self, resource: Resource) -> Usage {
         let meter = self.meter(resource);
         Usage {
             resource,
             freed: self.freed.load(Ordering::Acquire),
-            limit: self.limit_of(resource).min(meter.ceiling.load(Ordering::Relaxed)),
+            limit: self.limits(resource).quota(),
             data: meter.data_bytes.load(Ordering::Relaxed),
             sessions: meter.session_bytes.load(Ordering::Relaxed),
             history: meter.history_bytes.load(Ordering::Relaxed),
@@ -187,14 +228,18 @@ impl Quota {
         self.usage_of(Resource::Memory).fuller(self.usage_of(Resource::Disk))
     }
 
-    /// Returns a quota in bytes, without its ceiling.
+    /// Returns this member's capacity in bytes, without its ceiling.
     pub(crate) fn limit_of(&self, resource: Resource) -> u64 {
         self.meter(resource).limit.load(Ordering::Relaxed)
     }
 
     /// Returns the usage and the quota that etcd's API reports as the size of its database.
     pub(crate) fn database(&self) -> Usage {
-        Usage { limit: self.limit_of(Resource::Disk), ..self.usage_of(Resource::Disk) }
+        let Limits { capacity, majority, configured } = self.limits(Resource::Disk);
+
+        // The capacity of the majority is unknown until the voters have published theirs.
+        let default = if majority == u64::MAX { capacity } else { majority };
+        Usage { limit: configured.unwrap_or(default), ..self.usage_of(Resource::Disk) }
     }
 
     /// Returns whether either quota is exceeded.
@@ -269,13 +314,14 @@ impl Quota {
     /// Returns the size of the largest write that the quotas and the checkpoints allow now.
     fn write_size_max(&self) -> WriteSize {
         let [memory, disk] = self.usages();
+        let own_memory = self.own_usage(Resource::Memory);
         let mut delays = self.delays.lock();
 
         let of_memory = throttle::growth_max(memory, delays.compacted);
         let of_disk = throttle::growth_max(disk, delays.compacted);
         WriteSize {
             growth: delays.growth_max().min(of_memory).min(of_disk),
-            large_values: throttle::large_values_max(delays.backlog, memory),
+            large_values: throttle::large_values_max(delays.backlog, own_memory),
         }
     }
 }
@@ -285,11 +331,7 @@ impl LocalMember {
     pub(crate) fn topics_usage_max(&self) -> u64 {
         let quota = &self.data.quota;
         let topics_usage = quota.topics_bytes.load(Ordering::Acquire);
-        let usage_max = |usage: Usage| {
-            let voter_quotas = quota.meter(usage.resource).published.borrow().clone();
-            usage.topics_usage_max(topics_usage, &voter_quotas)
-        };
-        let [of_memory, of_disk] = quota.usages().map(usage_max);
+        let [of_memory, of_disk] = quota.usages().map(|usage| usage.topics_usage_max(topics_usage));
         of_memory.min(of_disk)
     }
 }

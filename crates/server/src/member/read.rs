@@ -403,7 +403,7 @@ impl LocalMember {
     /// Returns the size of the compacted values that are still in memory, and their limit. They
     /// may use their share, and the unused part of the quota.
     pub(super) fn retained(&self) -> Retained {
-        let usage = self.data.quota.usage_of(Resource::Memory);
+        let usage = self.data.quota.own_usage(Resource::Memory);
         let unused = usage.limit.saturating_sub(usage.used());
         let bytes_max = unused.saturating_add(self.resources.retained_share as u64);
         Retained { bytes: self.data.reader.retained_bytes(), bytes_max }

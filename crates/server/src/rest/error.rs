@@ -168,7 +168,7 @@ impl From<Error> for ApiError {
             | Error::CannotServe(_)
             | Error::Draining(_)
             | Error::SnapshotAborted
-            | Error::SnapshotUnreadable
+            | Error::SnapshotUnreadable(_)
             | Error::Unavailable(_) => Self::unavailable(error.to_string()),
             Error::TooSlow { .. } => Self::new(StatusCode::REQUEST_TIMEOUT, error.to_string()),
             Error::Invalid(_) => Self::bad_request(error.to_string()),

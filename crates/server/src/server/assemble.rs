@@ -31,7 +31,7 @@ use crate::member::clock::SharedClock;
 use crate::member::hashes::RecentHashes;
 use crate::member::machine::MeasuredState;
 use crate::member::parts::{Lifecycle, LocalData, MemberIdentity, Resources, Settings, Telemetry};
-use crate::member::quota::{Capacity, Quota};
+use crate::member::quota::{HostResources, Quota};
 use crate::member::timers::LeaseTimers;
 use crate::member::waiters::Waiters;
 use crate::member::{LocalMember, watches};
@@ -45,10 +45,11 @@ pub(super) async fn start_member(
     tasks: &mut JoinSet<()>,
 ) -> Result<Arc<LocalMember>, ServerError> {
     let memory = host.memory;
-    let capacity = host.measure(&config.data_dir, Capacity { memory, volume: Volume::UNLIMITED });
+    let unknown = HostResources { memory, volume: Volume::UNLIMITED, own_bytes: 0 };
+    let resources = host.measure(&config.data_dir, unknown);
 
     // Two intervals of the log must leave most of a small volume to the data.
-    let log_bytes_max = capacity.volume.file_bytes_max();
+    let log_bytes_max = resources.volume.file_bytes_max();
     node_config.snapshots.log_bytes = config.snapshots.log_bytes.min(log_bytes_max);
 
     // The node may close its peer port, which a second handle would keep open.
@@ -56,13 +57,13 @@ pub(super) async fn start_member(
     config.peer_listeners.clear();
     config.peer_tls_listeners.clear();
 
-    let store = Store::with_value_limits(memory.value_limits(capacity.volume));
+    let store = Store::with_value_limits(memory.value_limits(resources.volume));
     let store = store.with_watch_limits(memory.watch_limits());
     let lessor = store.lessor(config.timing.election_timeout);
     let lessor = lessor.with_checkpoints(config.enable_lease_checkpoints);
 
     // The node owns the state machine, so all handles to it are created first.
-    let EmptyState { machine, data, access } = EmptyState::new(config, capacity, store, audit_log);
+    let EmptyState { machine, data, access } = EmptyState::new(config, resources, store, audit_log);
     let compaction_metrics = machine.compaction.metrics.clone();
     let backup = BackupState::new(config.backup.clone(), machine.backups.subscribe());
     let applied = machine.applied.clone();
@@ -116,12 +117,12 @@ impl EmptyState {
     /// Builds the state machine around `store`, with the handles through which requests read it.
     fn new(
         config: &ServerConfig,
-        capacity: Capacity,
+        resources: HostResources,
         store: Store,
         audit_log: Option<AuditLog>,
     ) -> Self {
         let reader = store.reader().with_read_bytes_max(ServerConfig::RANGE_BYTES_MAX);
-        let reader = reader.with_read_pairs_max(capacity.memory.pairs_max());
+        let reader = reader.with_read_pairs_max(resources.memory.pairs_max());
 
         // Apply wakes the waiting takes and updates the tokens through these observers.
         let waiters = Arc::new(Waiters::default());
@@ -134,7 +135,7 @@ impl EmptyState {
         let attributes = Attributes::default();
         let state =
             ServerState::new(store, topics, auth, attributes.clone()).with_loader(load_store);
-        let quota = Quota::new(config.quota_bytes, capacity);
+        let quota = Quota::new(config.quota_bytes, resources);
         let machine = MeasuredState::new(state, quota, config.keeps_revision);
 
         let data = LocalData {

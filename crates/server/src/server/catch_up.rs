@@ -8,12 +8,11 @@ use quorate_proto::entry::Publish;
 use quorate_state::Entry;
 use tokio::time::sleep;
 
-use super::first_start::{self, FirstStart};
+use super::first_start::{self, AfterRestore};
 use crate::Password;
 use crate::common::Error;
 use crate::member::auth::login;
 use crate::member::{Call, LocalMember};
-use crate::tasks::capacity;
 
 /// The pause before retrying to publish this member's attributes.
 const PUBLISH_RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -23,13 +22,9 @@ const PUBLISH_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) async fn run(
     member: Arc<LocalMember>,
     root_password: Option<Password>,
-    first_start: Option<FirstStart>,
+    first_start: Option<AfterRestore>,
 ) {
     let Ok(()) = open_to_clients(&member, root_password, first_start).await else { return };
-
-    // The cluster version is known now, so the first entry can have both quotas.
-    let earlier_disk_quota = member.data.own_attributes.borrow().disk_quota;
-    capacity::update_own_quotas(&member, earlier_disk_quota);
 
     let mut changes = member.data.own_attributes.subscribe();
     let Ok(()) = publish(&member).await else { return };
@@ -43,7 +38,7 @@ pub(super) async fn run(
 async fn open_to_clients(
     member: &Arc<LocalMember>,
     root_password: Option<Password>,
-    first_start: Option<FirstStart>,
+    first_start: Option<AfterRestore>,
 ) -> Result<(), Error> {
     // The following steps read the local state, which must therefore be current. Clients that are
     // already waiting may fill the queue of reads, which must not end the start.
@@ -52,7 +47,7 @@ async fn open_to_clients(
     // A write needs the cluster's time. After a restore, a read too needs a revision that no client
     // has seen.
     member.compare_clocks().await;
-    let revision_max = first_start.as_ref().and_then(FirstStart::revision_max);
+    let revision_max = first_start.as_ref().and_then(AfterRestore::revision_max);
     first_start::bump_revision(member, revision_max).await?;
     member.lifecycle.has_time_and_revision.set(()).ok();
 
@@ -70,6 +65,10 @@ async fn open_to_clients(
     if let Some(password) = root_password {
         login::bootstrap(&Call::of_member(member), password).await?;
     }
+
+    // Figures from the replay of the log are old, and could shorten the history or change an alarm.
+    let members = LocalMember::until_accepted(|| member.node.members()).await?;
+    member.update_quotas(member.data.quota.host(), &members);
     member.lifecycle.caught_up.set(()).ok();
 
     Ok(())

@@ -91,16 +91,16 @@ pub enum FirstStartError {
     },
 }
 
-/// The remaining work of a first start.
+/// The remaining work of the first start after a restore.
 #[derive(Debug)]
-pub(crate) struct FirstStart {
+pub(crate) struct AfterRestore {
     disk: Storage,
     /// The peer URLs that replace those of the restore.
     adopted_urls: Option<Vec<String>>,
     revision_max: Option<i64>,
 }
 
-impl FirstStart {
+impl AfterRestore {
     /// Warns of the settings that differ from those of the restore on `disk`.
     pub(super) fn new(config: &ServerConfig, disk: Storage, restored: &Restored) -> Self {
         // Only a single member can change its URLs by itself. Several must first reach each other.

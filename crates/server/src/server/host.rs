@@ -5,6 +5,7 @@ use std::path::Path;
 #[cfg(feature = "testing")]
 use std::sync::Arc;
 
+use quorate_backup::data_dir::files;
 use quorate_http::connections::ConnectionTables;
 use quorate_node::Platform;
 #[cfg(feature = "testing")]
@@ -14,8 +15,12 @@ use rustix::process::{Resource, getrlimit};
 use super::ServerError;
 use super::probes::ProbeThread;
 use crate::limits::memory::Memory;
-use crate::limits::volume::Volume;
-use crate::member::quota::Capacity;
+use crate::limits::volume::{Volume, directory_bytes};
+use crate::member::quota::HostResources;
+
+/// The free space, beside that for a copy of the memory, above which a member's own files hardly
+/// change its capacity.
+const AMPLE_FREE_BYTES: u64 = 8 << 30;
 
 /// The memory, the file descriptors, the disk and the peer network on which servers run.
 ///
@@ -33,7 +38,7 @@ enum Kind {
     /// A process of the operating system, with this number of members.
     Process { members: u64 },
     #[cfg(feature = "testing")]
-    InMemory { host: MemoryHost, capacity: Arc<parking_lot::Mutex<Capacity>> },
+    InMemory { host: MemoryHost, resources: Arc<parking_lot::Mutex<HostResources>> },
 }
 
 impl Host {
@@ -61,36 +66,46 @@ impl Host {
     #[cfg(feature = "testing")]
     #[must_use]
     pub fn in_memory(host: MemoryHost, memory: Memory, descriptors: usize) -> Self {
-        let capacity = Arc::new(Capacity { memory, volume: Volume::UNLIMITED }.into());
+        let resources =
+            Arc::new(HostResources { memory, volume: Volume::UNLIMITED, own_bytes: 0 }.into());
         Self {
             memory,
             connections: ConnectionTables::new(memory.connections_max(), descriptors),
-            kind: Kind::InMemory { host, capacity },
+            kind: Kind::InMemory { host, resources },
         }
     }
 
     /// Changes the memory limit and the volume that the member of an in-memory host measures.
     #[cfg(feature = "testing")]
     pub fn resize(&self, memory: Memory, volume: Volume) {
-        if let Kind::InMemory { capacity, .. } = &self.kind {
-            *capacity.lock() = Capacity { memory, volume };
+        if let Kind::InMemory { resources, .. } = &self.kind {
+            *resources.lock() = HostResources { memory, volume, own_bytes: 0 };
         }
     }
 
-    /// Returns one member's share of the memory limit, and of the volume that has `directory`. A
+    /// Returns one member's share of the memory limit, and of the volume that has `data_dir`. A
     /// resource that cannot be measured keeps its `last` value. This may block.
-    pub(crate) fn measure(&self, directory: &Path, last: Capacity) -> Capacity {
+    pub(crate) fn measure(&self, data_dir: &Path, last: HostResources) -> HostResources {
         match &self.kind {
             Kind::Process { members } => {
                 let memory = Memory::detect_change().map(|memory| memory.divided_by(*members));
-                let volume = Volume::of(directory).map(|volume| volume.divided_by(*members));
-                Capacity {
-                    memory: memory.unwrap_or(last.memory),
-                    volume: volume.unwrap_or(last.volume),
-                }
+                let memory = memory.unwrap_or(last.memory);
+
+                // At a first start, the directory of the files may not exist yet.
+                let directory = files(data_dir);
+                let volume = Volume::of(&directory).or_else(|_| Volume::of(data_dir));
+                let volume = volume.map_or(last.volume, |volume| volume.divided_by(*members));
+
+                // A large directory is costly to list.
+                let own_bytes = if AMPLE_FREE_BYTES + memory.limit() < volume.free_bytes {
+                    0
+                } else {
+                    directory_bytes(&directory).unwrap_or(last.own_bytes)
+                };
+                HostResources { memory, volume, own_bytes }
             }
             #[cfg(feature = "testing")]
-            Kind::InMemory { capacity, .. } => *capacity.lock(),
+            Kind::InMemory { resources, .. } => *resources.lock(),
         }
     }
 

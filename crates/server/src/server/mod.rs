@@ -12,7 +12,7 @@ mod watchdog;
 
 use std::io;
 use std::net::IpAddr;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,14 +29,14 @@ use quorate_node::{
 use quorate_proto::entry::Publish;
 use quorate_raft::{NodeId, TransferError};
 use quorate_replica::start::Action;
-use quorate_state::tasks::{AutoCompaction, Resource};
+use quorate_state::tasks::AutoCompaction;
 use quorate_tls::Tls;
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 use tokio::time::error::Elapsed;
 use tokio::time::timeout;
 
-use self::first_start::{FirstStart, FirstStartError};
+use self::first_start::{AfterRestore, FirstStartError};
 use self::host::Host;
 use self::probes::ProbeThread;
 use self::start::{InitialRestore, JoinClient, Prepared, ProvisionalRestore};
@@ -254,7 +254,11 @@ impl Server {
         let Prepared { node, first_start, provisional_restore, rule } =
             start::prepare(&mut config, host.platform()).await?;
         let is_empty = rule.action != Action::Resume;
-        let start = recorder::Start { is_empty, forces_new_cluster: config.force_new_cluster };
+        let start = recorder::Start {
+            is_empty,
+            is_restored: first_start.is_some(),
+            forces_new_cluster: config.force_new_cluster,
+        };
 
         let mut tasks = JoinSet::new();
         let member =
@@ -268,20 +272,20 @@ impl Server {
         server.tasks.spawn(recorder::run(server.member.clone(), start));
         server.start_catching_up(&mut config, first_start);
         server.start_tasks(&config)?;
-        let directory = files(&config.data_dir);
+        let data_dir = config.data_dir.clone();
         server.start_listeners(config, &host)?;
-        server.start_monitors(host, directory);
+        server.start_monitors(host, data_dir);
         Ok(server)
     }
 
     /// Starts the task after which the member serves clients.
-    fn start_catching_up(&mut self, config: &mut ServerConfig, first_start: Option<FirstStart>) {
-        // The task that follows the host's capacity adds the quota of stored data.
+    fn start_catching_up(&mut self, config: &mut ServerConfig, first_start: Option<AfterRestore>) {
+        // The first measurement of the host adds the capacities.
         self.member.data.own_attributes.send_replace(Publish {
             id: self.member.identity.id,
             name: config.name.clone(),
             client_urls: config.advertise_client_urls.clone(),
-            quota: Some(self.member.data.quota.limit_of(Resource::Memory)),
+            quota: None,
             disk_quota: None,
         });
 
@@ -359,13 +363,13 @@ impl Server {
         Ok(())
     }
 
-    /// Starts the tasks that watch the memory, the volume of `directory`, and the certificates.
-    fn start_monitors(&mut self, host: Host, directory: PathBuf) {
+    /// Starts the tasks that watch the memory, the volume of `data_dir`, and the certificates.
+    fn start_monitors(&mut self, host: Host, data_dir: PathBuf) {
         let measured = host.clone();
-        let measure = move |directory: &Path, last| measured.measure(directory, last);
+        let measure = move |last| measured.measure(&data_dir, last);
         let limited = host.clone();
         let reserve = move |value_files| limited.reserve_descriptors(value_files);
-        self.tasks.spawn(tasks::capacity::run(self.member.clone(), directory, measure, reserve));
+        self.tasks.spawn(tasks::capacity::run(self.member.clone(), measure, reserve));
 
         let resident_bytes = move || host.resident_bytes();
         self.tasks.spawn(tasks::memory::run(self.member.clone(), resident_bytes));

@@ -12,12 +12,15 @@ use quorate_state::Cause;
 use quorate_state::tasks::Resource;
 use tokio::time::timeout;
 
-use super::model::{Alarm, Entry, Peer, Quota, Quotas, Role, Status, Syncs, Timer, Topic};
+use super::model::{
+    Alarm, Capacity, Entry, Peer, Quota, Quotas, Role, Status, Syncs, Timer, Topic,
+};
 use super::topics::{Survey, Warning};
 use super::verdict::{Severity, findings_of};
 use super::{log_entries, redaction};
 use crate::API_VERSION;
 use crate::common::{Error, hex_id};
+use crate::limits::volume::Volume;
 use crate::member::LocalMember;
 use crate::metrics::events::millis;
 use crate::metrics::syncs::SyncCounts;
@@ -108,6 +111,8 @@ pub(super) fn health(member: &LocalMember) -> Status {
         rejects_writes: node.rejects_writes || member.data.quota.has_alarm(),
         alarms: if availability.is_draining() { Vec::new() } else { alarms(member) },
         quotas: is_current.then(|| quotas(member)),
+        capacity: Some(capacity(member)),
+        shortage: member.describe_need(),
         syncs: Syncs { all, slow },
         lost_values: member.data.reader.lost_values().len() as u64,
         backup: member.backup.status(name, node.role == RoleName::Leader),
@@ -166,6 +171,19 @@ fn quotas(member: &LocalMember) -> Quotas {
     };
 
     Quotas { memory: quota(Resource::Memory), disk: quota(Resource::Disk) }
+}
+
+pub(super) fn capacity(member: &LocalMember) -> Capacity {
+    let quota = &member.data.quota;
+    let volume = quota.host().volume;
+    let memory = quota.own_usage(Resource::Memory);
+
+    Capacity {
+        memory: memory.limit,
+        disk: quota.limits(Resource::Disk).capacity,
+        free_bytes: (volume != Volume::UNLIMITED).then_some(volume.free_bytes),
+        free_bytes_min: volume.free_bytes_min(memory.used()),
+    }
 }
 
 fn disconnected(member: &LocalMember) -> Vec<String> {

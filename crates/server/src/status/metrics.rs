@@ -267,9 +267,25 @@ fn add_alarms(page: &mut Page, member: &LocalMember) {
     );
     page.gauge(
         "quorate_quota_effective_bytes",
-        "The quota, or the lower size that the member's volume or memory allows.",
-        quota.usage_of(quota.database().resource).limit,
+        "The stored data that the cluster accepts now.",
+        quota.usage_of(Resource::Disk).limit,
     );
+
+    add_capacity(page, member);
+}
+
+/// Adds the space of this member itself.
+fn add_capacity(page: &mut Page, member: &LocalMember) {
+    let capacity = super::collect::capacity(member);
+    let help = "The state that this member's memory can hold.";
+    page.gauge("quorate_memory_capacity_bytes", help, capacity.memory);
+    let help = "The stored data that this member can hold.";
+    page.gauge("quorate_disk_capacity_bytes", help, capacity.disk);
+
+    let help = "The free space of this member's volume.";
+    page.gauge("quorate_volume_free_bytes", help, member.data.quota.host().volume.free_bytes);
+    let help = "The free space below which this member warns.";
+    page.gauge("quorate_volume_free_min_bytes", help, capacity.free_bytes_min);
 }
 
 /// Adds the figures of the value files and of their cache.

@@ -140,6 +140,10 @@ pub struct Status {
     pub alarms: Vec<Alarm>,
     /// The quotas, once the member has caught up.
     pub quotas: Option<Quotas>,
+    /// The data that this member can hold, and its volume.
+    pub capacity: Option<Capacity>,
+    /// The space that the member has and needs, if it cannot hold the data.
+    pub shortage: Option<String>,
     /// The syncs of the log in the last minute.
     pub syncs: Syncs,
     /// The number of values that a damaged file has lost, and that no peer has replaced yet.
@@ -245,7 +249,20 @@ pub struct Alarm {
     pub cause: String,
 }
 
-/// The quotas of a member, as far as its host allows them.
+/// The usage that one member can hold, and the space on its volume.
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+pub struct Capacity {
+    /// The capacity of its memory.
+    pub memory: u64,
+    /// The capacity for stored data.
+    pub disk: u64,
+    /// The free space of its volume, if the file system reports it.
+    pub free_bytes: Option<u64>,
+    /// The free space below which the member warns.
+    pub free_bytes_min: u64,
+}
+
+/// The quotas that are in effect. They follow from the capacities of a majority.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 pub struct Quotas {
     /// The quota of memory.
@@ -282,8 +299,9 @@ pub struct Leader<'a> {
 }
 
 /// The impairments with their names in a status.
-const IMPAIRMENTS: [(Impairment, &str); 9] = [
+const IMPAIRMENTS: [(Impairment, &str); 10] = [
     (Impairment::DiskFull, "disk_full"),
+    (Impairment::LacksSpace, "lacks_space"),
     (Impairment::DiskSlow, "disk_slow"),
     (Impairment::CatchingUp, "catching_up"),
     (Impairment::Stalled, "stalled"),

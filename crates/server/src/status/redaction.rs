@@ -28,7 +28,7 @@ const STATUS: Shape = Shape::Object {
         "commit_index", "applied_index", "durable_index", "last_index", "snapshot_index",
         "watchers", "slow_watchers", "watch_revisions_behind", "leases", "revision",
         "auth_revision", "version", "cluster_version", "upgrade", "etcd_version",
-        "rejects_writes", "topics_fill_quota", "has_full_topic",
+        "rejects_writes", "topics_fill_quota", "has_full_topic", "shortage",
         "history", "uptime_ms", "election_timeout_ms", "impairment", "lost_values",
     ],
     nested: &[
@@ -42,6 +42,7 @@ const STATUS: Shape = Shape::Object {
         ("founders_missing", TEXTS),
         ("alarms", Shape::List(&Shape::Object { scalars: &["member", "cause"], nested: &[] })),
         ("quotas", Shape::Object { scalars: &[], nested: &[("memory", QUOTA), ("disk", QUOTA)] }),
+        ("capacity", CAPACITY),
         ("syncs", Shape::Object { scalars: &["all", "slow"], nested: &[] }),
         ("exposures", TEXTS),
         ("client_certificates", Shape::List(&Shape::Private)),
@@ -51,6 +52,9 @@ const STATUS: Shape = Shape::Object {
 };
 
 const QUOTA: Shape = Shape::Object { scalars: &["used", "limit"], nested: &[] };
+
+const CAPACITY: Shape =
+    Shape::Object { scalars: &["memory", "disk", "free_bytes", "free_bytes_min"], nested: &[] };
 
 const PEER: Shape = Shape::Object {
     scalars: &["id", "name", "state", "match_index", "next_index", "silent_ms"],

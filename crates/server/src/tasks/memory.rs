@@ -25,10 +25,10 @@ const IDLE_CHANGE_BYTES: u64 = 1 << 20;
 const WARNING_INTERVAL: Duration = Duration::from_mins(1);
 
 /// Samples the memory until the task is aborted. If memory is short, defragments the state, limits
-/// large responses, lowers the quota, and warns. `resident_bytes` measures this member's memory.
+/// large responses, lowers the capacity, and warns. `resident_bytes` measures the used memory.
 pub(crate) async fn run(member: Arc<LocalMember>, resident_bytes: impl Fn() -> Option<u64>) {
     let start = Instant::now();
-    let mut check = MemoryCheck::new(member.data.quota.capacity().memory.limit());
+    let mut check = MemoryCheck::new(member.data.quota.host().memory.limit());
     let mut warn_at = start;
     let mut pace = Pace::default();
     let mut is_idle = false;
@@ -50,7 +50,7 @@ pub(crate) async fn run(member: Arc<LocalMember>, resident_bytes: impl Fn() -> O
             }
         }
 
-        let memory = member.data.quota.capacity().memory;
+        let memory = member.data.quota.host().memory;
         check.set_limit(memory.limit());
 
         // The check skips a round in which the memory or the size of the state is unknown.
@@ -65,7 +65,7 @@ pub(crate) async fn run(member: Arc<LocalMember>, resident_bytes: impl Fn() -> O
             defragmentation.set(defragment(&member).fuse());
         }
 
-        limit_quota(&member, &check);
+        limit_capacity(&member, &check);
         if warn_at <= Instant::now() && warn_if_short(&member, memory, sample) {
             warn_at = Instant::now() + WARNING_INTERVAL;
         }
@@ -108,11 +108,11 @@ fn take_sample(member: &LocalMember, resident: u64) -> Option<MemorySample> {
     })
 }
 
-/// Warns if the state nearly fills a lowered quota, or does not fit the limit. Returns whether so.
+/// Warns if the state nearly fills a lowered capacity, or exceeds the limit. Returns whether so.
 fn warn_if_short(member: &LocalMember, memory: Memory, sample: MemorySample) -> bool {
-    let quota = member.data.quota.usage_of(Resource::Memory).limit;
-    let is_lowered = quota < member.data.quota.limit_of(Resource::Memory);
-    let is_nearly_full = quota / 4 * 3 < sample.used;
+    let capacity = member.data.quota.limits(Resource::Memory).capacity;
+    let is_lowered = capacity < member.data.quota.limit_of(Resource::Memory);
+    let is_nearly_full = capacity / 4 * 3 < sample.used;
     let needed = ByteSize(Memory::for_usage(sample.used).limit());
 
     if is_lowered && is_nearly_full {
@@ -120,8 +120,8 @@ fn warn_if_short(member: &LocalMember, memory: Memory, sample: MemorySample) -> 
             resident = sample.resident,
             memory_limit = memory.limit(),
             used = sample.used,
-            quota,
-            "memory is short, so this member has lowered its quota; give it {needed}, or \
+            capacity,
+            "memory is short, so this member has lowered its capacity; give it {needed}, or \
              delete data"
         );
     } else if !memory.can_hold(sample.used) {
@@ -149,7 +149,8 @@ fn limit_responses(member: &LocalMember, check: &MemoryCheck) {
     member.resources.budgets.responses.limit_exemption(response_max);
 }
 
-/// Limits the quota as `check` demands.
-fn limit_quota(member: &LocalMember, check: &MemoryCheck) {
+/// Limits the capacity as `check` demands.
+fn limit_capacity(member: &LocalMember, check: &MemoryCheck) {
     member.data.quota.meter(Resource::Memory).ceiling.store(check.ceiling(), Ordering::Relaxed);
+    member.exchange_capacities(Resource::Memory);
 }

@@ -60,12 +60,17 @@ async fn run(member: &LocalMember, task: impl Task, wake: &Notify) {
     run_for(member, Resource::Memory, task, wake).await;
 }
 
-/// Works like [`run`], for a task that sees the usage and the quotas of this resource.
+/// Works like [`run`], for a task that sees the usage and the quota of this resource.
 async fn run_for(member: &LocalMember, resource: Resource, mut task: impl Task, wake: &Notify) {
     let mut leadership = member.node.leadership();
     let mut event = Event::Woken;
 
     loop {
+        // A member that has lagged would otherwise act on the old capacities of its peers.
+        if event == Event::Linearized {
+            member.exchange_capacities(resource);
+        }
+
         let leader_term = leadership.borrow_and_update().leader_term();
         let step = next_step(member, resource, &mut task, event, leader_term);
 
@@ -98,7 +103,6 @@ fn next_step(
 ) -> Step {
     let timers = &member.lease_timers;
     let clock = || timers.now();
-    let quotas = member.data.quota.meter(resource).published.borrow().clone();
     let alarms = member.data.quota.alarms();
     let status = member.node.status();
 
@@ -110,7 +114,6 @@ fn next_step(
         lessor: &timers.lessor,
         alarms: &alarms,
         usage: member.data.quota.usage_of(resource),
-        quotas: &quotas,
         is_learner: status.member_kind != MemberKind::Voter,
         has_replaced_files: status.has_replaced_files,
     };

@@ -387,10 +387,12 @@ impl quorate_archive::Member for Leader<'_> {
 
         // The search visits all keys.
         let found = spawn_blocking(move || gap.first_values(&store)).await.map_err(Error::new)?;
-        let Some(Values { through, value_bytes, mut body }) = found else { return Ok(None) };
+        let Some(Values { through, value_bytes, lost_values, mut body }) = found else {
+            return Ok(None);
+        };
 
         let body = self.spill(Box::new(move |out| io::copy(&mut body, out).map(drop))).await?;
-        Ok(Some((view, Values { through, value_bytes, body })))
+        Ok(Some((view, Values { through, value_bytes, lost_values, body })))
     }
 
     async fn large_bytes(&self, ends: Vec<i64>) -> Result<Vec<u64>, Error> {
@@ -440,6 +442,11 @@ impl quorate_archive::Member for Leader<'_> {
             Notice::UploadedCheckpoint(revision) => {
                 tracing::info!(revision, "uploaded a checkpoint")
             }
+            Notice::OmittedValues(count) => tracing::error!(
+                count,
+                "the continuous backup lacks the values that this member has lost, until they \
+                 are repaired. See docs/recovering/lost-values.md"
+            ),
             Notice::Expired(revision) => {
                 tracing::info!(revision, "deleted the part of the backup before a checkpoint");
             }

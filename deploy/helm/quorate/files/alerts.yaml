@@ -35,6 +35,20 @@ groups:
         annotations:
           summary: "The disk of the member is full."
           runbook_url: docs/recovering/full-disk.md
+      - alert: QuorateVolumeNearlyFull
+        expr: quorate_volume_free_bytes{job="quorate"} < quorate_volume_free_min_bytes{job="quorate"}
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The volume of {{ $labels.instance }} has only {{ $value | humanize }}B free."
+          runbook_url: docs/recovering/full-disk.md
+      - alert: QuorateMemberNearlyFull
+        expr: etcd_mvcc_db_total_size_in_bytes{job="quorate"} / quorate_disk_capacity_bytes{job="quorate"} > 0.9 or quorate_memory_used_bytes{job="quorate"} / quorate_memory_capacity_bytes{job="quorate"} > 0.9
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The data uses more than 90% of what the member can hold."
+          runbook_url: docs/recovering/full-cluster.md
       - alert: QuorateDiskSlow
         expr: histogram_quantile(0.99, rate(etcd_disk_wal_fsync_duration_seconds_bucket{job="quorate"}[5m])) > 0.1
         for: 10m

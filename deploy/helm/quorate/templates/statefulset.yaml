@@ -34,6 +34,7 @@
 {{- $at := $restore.at | toJson | trimAll "\"" }}
 {{- $settings = merge $settings (dict
   "INITIAL_RESTORE" ($restore.url | default (print "/init-snapshot/" $restore.snapshotFilename))
+  "INITIAL_RESTORE_ALLOW_PARTIAL" ($restore.allowPartial | default false | ternary "true" "")
   "INITIAL_RESTORE_AT" (ternary "" $at (eq $at "end"))) }}
 {{- end }}
 {{- if $backup.existingKeySecret }}

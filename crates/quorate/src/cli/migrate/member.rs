@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::SystemTime;
 
 use quorate_backup::initial_cluster::Cluster;
-use quorate_backup::{Backup, RestoreOptions, restore_member};
+use quorate_backup::{Backup, Consent, RestoreOptions, restore_member};
 use quorate_config::{Configuration, Problem, Settings};
 use quorate_net::{Url, is_tls_url};
 use quorate_server::ServerConfig;
@@ -96,6 +96,7 @@ fn restore_without_data(
                 data_dir,
                 revision_bump: Some(0),
                 platform: quorate_node::Platform::Real,
+                consent: Consent::CompleteOnly,
             };
             restore_member(Backup::default(), &options).map_err(Problem::from_error)?;
         }

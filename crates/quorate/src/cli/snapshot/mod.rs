@@ -101,12 +101,21 @@ impl ReadOptions {
     }
 }
 
-/// Reads and verifies a backup, and shows the progress.
+/// Reads and verifies a backup, and shows the progress. Fails if any of its data is missing.
 pub(super) fn load_file(
     path: &Path,
     check: HashCheck,
     scratch: &Scratch,
 ) -> Result<Backup, Failure> {
+    let backup = load_remains(path, check, scratch)?;
+    backup
+        .check_complete()
+        .map_err(|error| Failure::new(format!("{}: {error}", path.display())))?;
+    Ok(backup)
+}
+
+/// Works like [`load_file`], but the result may be incomplete.
+fn load_remains(path: &Path, check: HashCheck, scratch: &Scratch) -> Result<Backup, Failure> {
     let bar = progress_bar();
     let loaded = Backup::load_with(path, check, scratch, |file, bytes| {
         bar.set_length(bytes);

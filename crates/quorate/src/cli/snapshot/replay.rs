@@ -4,8 +4,10 @@ use std::path::PathBuf;
 use std::time::{Duration, UNIX_EPOCH};
 
 use clap::Args;
-use quorate_backup::Scratch;
-use quorate_backup::continuous::{self, ArchiveError, Key, Point, Progress, Restored, Verified};
+use quorate_backup::continuous::{
+    self, ArchiveError, Key, Point, Progress, Request, Restored, Verified,
+};
+use quorate_backup::{Consent, Scratch};
 use tokio::task::spawn_blocking;
 
 use super::progress_bar;
@@ -23,16 +25,28 @@ pub(in crate::cli) struct KeyFile {
 }
 
 impl KeyFile {
-    /// Replays the archive at `url` up to a moment, or to its end.
+    /// Replays the archive at `url` up to a moment, or to its end. Fails if any data is missing.
     pub(in crate::cli) async fn restore(
         &self,
         url: &str,
         at: Option<Moment>,
         scratch: Scratch,
     ) -> Result<Restored, Failure> {
-        let at = at.map(Moment::in_archive);
+        let request = Request { at: at.map(Moment::in_archive), consent: Consent::CompleteOnly };
+        let restored = self.replay(url, request, scratch).await?;
+        restored.backup.check_complete().map_err(Failure::new)?;
+        Ok(restored)
+    }
+
+    /// Works like [`Self::restore`], but the result may be incomplete.
+    pub(super) async fn replay(
+        &self,
+        url: &str,
+        request: Request,
+        scratch: Scratch,
+    ) -> Result<Restored, Failure> {
         self.read(url, move |url, key, progress| {
-            continuous::restore(url, key, at, &scratch, progress)
+            continuous::restore(url, key, request, &scratch, progress)
         })
         .await
     }

@@ -5,14 +5,14 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 
 use clap::Args;
-use quorate_backup::continuous::Point;
+use quorate_backup::continuous::{Point, Request};
 use quorate_backup::initial_cluster::Cluster;
-use quorate_backup::{Backup, RestoreOptions, Scratch};
+use quorate_backup::{Backup, Consent, RestoreOptions, Scratch};
 use quorate_config::Configuration;
 use quorate_node::Platform;
 use quorate_server::ServerConfig;
 
-use super::{BACKUP_HELP, ReadOptions, Source, load_file, with_spinner};
+use super::{BACKUP_HELP, ReadOptions, Source, load_remains, with_spinner};
 use crate::cli::failure::Failure;
 use crate::cli::kv::moment::{DatedRevision, Moment};
 use crate::cli::output::Outcome;
@@ -39,7 +39,7 @@ Examples:
 
 Then start `quorate serve` on all hosts, with the same name and directory. The result is a new
 cluster, which rejects members of the old one. It raises its revision when it starts, and the
-earlier history is compacted, so no revision is reused. If the file is damaged, nothing is written.
+earlier history is compacted, so no revision is reused. A damaged backup needs --allow-partial.
 Use --bump-revision 0 only if the old cluster accepted no write after the backup.
 
 If the members will use TLS, --initial-cluster must already have their https URLs.";
@@ -59,6 +59,11 @@ pub(crate) struct Restore {
     /// the same on all members [default: the end]
     #[arg(long, value_name = "TIME|REVISION")]
     at: Option<Moment>,
+
+    /// Restore the rest of a damaged backup, and list what is missing. A gap can bring back an old
+    /// value or a deleted key
+    #[arg(long)]
+    allow_partial: bool,
 
     #[command(flatten)]
     read: ReadOptions,
@@ -125,14 +130,17 @@ impl Restore {
             if self.config.is_some() { self.read_config(certs)? } else { self.read_flags()? };
         self.check_peer_urls(&options)?;
 
-        let loaded = self.load(Scratch::near(&options.data_dir)).await?;
+        // All value files stay open. If the limit cannot be raised, it may still suffice.
+        quorate_os::raise_open_files_limit().ok();
+
+        let restore = quorate_backup::Restore::begin(&options).map_err(Failure::new)?;
+        let loaded = self.load(restore.scratch(), options.consent).await?;
         let warnings = self.warnings(&loaded);
         let Loaded { backup, point } = loaded;
+        let missing = backup.missing.iter().map(ToString::to_string).collect();
 
         let defers_bump = options.defers_bump();
-        let status = with_spinner("writing the data directory", || {
-            quorate_backup::restore_member(backup, &options)
-        });
+        let status = with_spinner("writing the data directory", || restore.finish(backup));
         let status = status.map_err(Failure::new)?;
 
         let summary = Summary {
@@ -143,6 +151,7 @@ impl Restore {
             defers_bump,
             point,
             warnings,
+            missing,
         };
         Ok(summary.into_outcome())
     }
@@ -161,6 +170,7 @@ impl Restore {
             data_dir,
             revision_bump: self.bump_revision,
             platform: Platform::Real,
+            consent: Consent::of_flag(self.allow_partial),
         })
     }
 
@@ -184,7 +194,7 @@ impl Restore {
         }
 
         let plan = configuration.plan().map_err(Failure::new)?;
-        Ok(options_of(&plan.config, self.bump_revision))
+        Ok(options_of(&plan.config, self.bump_revision, Consent::of_flag(self.allow_partial)))
     }
 
     /// Fails if `--initial-advertise-peer-urls` is set and contradicts `--initial-cluster`.
@@ -208,16 +218,17 @@ impl Restore {
     }
 
     /// Reads the file, or replays the archive.
-    async fn load(&self, scratch: Scratch) -> Result<Loaded, Failure> {
+    async fn load(&self, scratch: Scratch, consent: Consent) -> Result<Loaded, Failure> {
         let location = self.backup.as_ref().or(self.from.as_ref()).expect("clap requires one");
         let archive_flag = self.at.map(|_| "--at");
 
         match self.read.source(location, archive_flag)? {
             Source::File { path, check } => {
-                Ok(Loaded { backup: load_file(path, check, &scratch)?, point: None })
+                Ok(Loaded { backup: load_remains(path, check, &scratch)?, point: None })
             }
             Source::Archive { url } => {
-                let restored = self.read.key.restore(url, self.at, scratch).await?;
+                let request = Request { at: self.at.map(Moment::in_archive), consent };
+                let restored = self.read.key.replay(url, request, scratch).await?;
                 Ok(Loaded { backup: restored.backup, point: Some(restored.point) })
             }
         }
@@ -228,7 +239,7 @@ impl Restore {
         let mut warnings = backup.warnings.clone();
 
         // etcdutl keeps the revision and the history by default, so its users may expect that.
-        let is_etcd = backup.source.is_none() && point.is_none();
+        let is_etcd = backup.source.is_none() && point.is_none() && backup.missing.is_empty();
         let compacts_unrequested =
             self.bump_revision != Some(0) && self.mark_compacted != Some(true);
         if is_etcd && compacts_unrequested {
@@ -249,13 +260,18 @@ impl Restore {
 }
 
 /// Returns the settings for restoring the member that `config` starts.
-fn options_of(config: &ServerConfig, revision_bump: Option<i64>) -> RestoreOptions {
+fn options_of(
+    config: &ServerConfig,
+    revision_bump: Option<i64>,
+    consent: Consent,
+) -> RestoreOptions {
     RestoreOptions {
         name: config.name.clone(),
         cluster: config.cluster.clone(),
         data_dir: config.data_dir.clone(),
         revision_bump,
         platform: Platform::Real,
+        consent,
     }
 }
 
@@ -277,19 +293,22 @@ struct Summary {
     /// The state's point in its archive. A file has none.
     point: Option<Point>,
     warnings: Vec<String>,
+    /// The losses that `--allow-partial` has accepted.
+    missing: Vec<String>,
 }
 
 impl Summary {
     /// Describes the restore, both as lines of text and as JSON fields.
     fn into_outcome(self) -> Outcome {
-        let Self { data_dir, cluster_id, keys, revision, defers_bump, point, warnings } = self;
+        let Self { data_dir, cluster_id, keys, revision, defers_bump, point, warnings, missing } =
+            self;
         let data_dir = data_dir.display().to_string();
         let cluster = format!("{cluster_id:x}");
         let noun = if keys == 1 { "key" } else { "keys" };
 
         let mut lines = vec![
             format!("Snapshot restored to {data_dir}"),
-            format!("{keys} {noun}, revision {revision}, new cluster {cluster}"),
+            format!("{keys} {noun}, revision {revision}, cluster id {cluster}"),
         ];
         if defers_bump {
             lines.push("The cluster raises the revision further when it starts".to_owned());
@@ -298,6 +317,7 @@ impl Summary {
             lines.push(format!("The state is that of {point} in the archive"));
         }
         lines.extend(warnings.iter().map(|warning| format!("Warning: {warning}")));
+        lines.extend(missing.iter().map(|loss| format!("Missing: {loss}")));
 
         Outcome::new(None, lines)
             .field("dataDir", data_dir)
@@ -307,5 +327,6 @@ impl Summary {
             .field("totalKey", keys)
             .optional("point", point.map(DatedRevision::from))
             .field("warnings", warnings)
+            .field("missing", missing)
     }
 }

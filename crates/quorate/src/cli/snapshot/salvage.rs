@@ -14,13 +14,13 @@ Examples:
   quorate snapshot salvage rescued.snap --data-dir /var/lib/quorate
   quorate snapshot restore rescued.snap --data-dir new
 
-Use this if a member no longer starts, and no other member or backup has its data. The backup has
-the newest usable checkpoint, and the log's entries up to the first damage after it. The directory's
-data is not changed. The command needs as much memory as the member.
+Use this if a member no longer starts, and no other member or backup has its data. The command skips
+each damaged block, and lists what is missing. The restore of such a backup needs --allow-partial.
+The directory's data is not changed. The command needs up to twice as much memory as the member.
 
-Exit status: 0 if nothing is missing, 3 if the backup lacks writes, 1 if there is no backup.";
+Exit status: 0 if nothing is missing, 3 if the backup lacks data, 1 if there is no backup.";
 
-/// The exit status for a backup that lacks writes.
+/// The exit status for a backup that lacks data.
 const INCOMPLETE: u8 = 3;
 
 /// The folders with a member's own files. Each of them may be a link to another disk.
@@ -54,9 +54,8 @@ impl Salvage {
         written.map_err(|error| part.failure(&error))?;
         part.finish()?;
 
-        let missing = salvage.missing();
-        printer.print(&outcome(&self.file, &salvage, missing.as_deref()))?;
-        if missing.is_none() { Ok(()) } else { Err(Failure::silent(INCOMPLETE)) }
+        printer.print(&outcome(&self.file, &salvage))?;
+        if salvage.missing().is_empty() { Ok(()) } else { Err(Failure::silent(INCOMPLETE)) }
     }
 
     /// Rejects a file that a mistyped command would name. It must never replace the member's data.
@@ -92,9 +91,10 @@ fn canonical_folder(file: &Path) -> Option<PathBuf> {
     file.parent()?.canonicalize().ok()
 }
 
-/// Describes the backup in `file`. `missing` describes the writes that it lacks.
-fn outcome(file: &Path, salvage: &quorate_backup::Salvage, missing: Option<&str>) -> Outcome {
+/// Describes the backup in `file`.
+fn outcome(file: &Path, salvage: &quorate_backup::Salvage) -> Outcome {
     let file = file.display().to_string();
+    let missing = Vec::from_iter(salvage.missing().iter().map(ToString::to_string));
     let warnings = salvage.warnings();
 
     let status = salvage.status();
@@ -109,9 +109,13 @@ fn outcome(file: &Path, salvage: &quorate_backup::Salvage, missing: Option<&str>
     let mut lines = vec![
         format!("Snapshot saved at {file}"),
         format!("{keys} {noun}, revision {revision}, log term {term}, log index {index}"),
-        format!("Missing: {}", missing.unwrap_or("nothing that this directory held")),
     ];
+    if missing.is_empty() {
+        lines.push("Missing: nothing that this directory held".to_owned());
+    }
+    lines.extend(missing.iter().map(|loss| format!("Missing: {loss}")));
     lines.extend(warnings.iter().map(|warning| format!("Warning: {warning}")));
+    lines.push("To restore it, see docs/recovering/salvage.md".to_owned());
 
     Outcome::new(None, lines)
         .field("file", file)
@@ -119,6 +123,6 @@ fn outcome(file: &Path, salvage: &quorate_backup::Salvage, missing: Option<&str>
         .field("totalKey", keys)
         .field("term", term)
         .field("index", index)
-        .optional("missing", missing)
+        .field("missing", missing)
         .field("warnings", warnings)
 }

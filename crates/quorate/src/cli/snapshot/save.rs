@@ -43,6 +43,10 @@ pub(crate) struct Save {
     #[arg(long)]
     allow_stale: bool,
 
+    /// If the member's disk has lost values, save all other data instead of failing
+    #[arg(long)]
+    allow_partial: bool,
+
     /// Format of the file
     #[arg(long = "format", value_name = "FORMAT", value_enum, default_value = "native")]
     file_format: Format,
@@ -59,7 +63,13 @@ enum Format {
 impl Save {
     pub(super) async fn run(self, session: &Session) -> Result<(), Failure> {
         let format = match self.file_format {
+            Format::Native if self.allow_partial => SnapshotFormat::NativePartial,
             Format::Native => SnapshotFormat::Native,
+            Format::Etcd if self.allow_partial => {
+                return Err(Failure::new(
+                    "etcd's format cannot mark a value as lost; omit --format or --allow-partial",
+                ));
+            }
             Format::Etcd => SnapshotFormat::Etcd,
         };
         let request = Request { session, format, allow_stale: self.allow_stale };
@@ -122,6 +132,10 @@ impl Request<'_> {
     /// Chooses a member, and requests the backup from it.
     async fn send(&self) -> Result<SnapshotStream, Failure> {
         let endpoint = choose_endpoint(self.session, self.allow_stale).await?;
+        if self.format == SnapshotFormat::NativePartial {
+            note("Warning: the backup omits any lost values; its restore names their keys");
+        }
+
         Ok(self.session.client.snapshot(&endpoint, self.format).await?)
     }
 }

@@ -105,7 +105,7 @@ impl Member {
     }
 
     /// Returns the directory of the log and the checkpoints.
-    fn disk(&self) -> MemDisk {
+    pub(crate) fn disk(&self) -> MemDisk {
         self.platform.open_dir(&files(&self.data_dir)).unwrap()
     }
 

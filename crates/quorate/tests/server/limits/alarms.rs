@@ -9,13 +9,12 @@ use quorate_cluster::process::WAIT_MAX;
 use quorate_cluster::quota::{RETAIN, delete_and_compact, fill, is_no_space, put, wait_for_alarm};
 use quorate_cluster::wait_for;
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
-use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
-use quorate_proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType, PutRequest};
+use quorate_proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType};
 use tokio::time::timeout;
 
 use super::wait_until_published;
-use crate::cluster::{Cluster, logs};
+use crate::cluster::Cluster;
 
 const QUOTA: i64 = 30_000;
 
@@ -144,21 +143,15 @@ async fn saved_replies_are_trimmed_and_sustain_no_alarm() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_stopped_member_with_a_smaller_quota_shortens_the_retention() {
-    let mut cluster = Cluster::new(3);
-    cluster.members[0].flags.push("--quota-backend-bytes=200000".into());
+async fn the_explicit_quota_of_one_member_stops_all_writes_while_that_member_runs() {
+    let mut cluster = Cluster::new(3).with_flags(&[RETAIN]);
+    cluster.members[0].flags.push(format!("--quota-backend-bytes={QUOTA}"));
     cluster.start_all().await;
-    wait_until_published(&cluster).await;
+
+    let client = cluster.members[1].client(WAIT_MAX);
+    fill(async |_| put(&client).await).await;
+
     cluster.members[0].stop().await;
-
-    let leader = &cluster.members[cluster.leader().await];
-    let mut client = KvClient::new(leader.channel());
-    let put = PutRequest { key: "k".into(), value: vec![7; 10_000].into(), ..Default::default() };
-    for _ in 0..100 {
-        client.put(put.clone()).await.unwrap();
-    }
-
-    assert!(logs::wait_for("retention_seconds=").await.contains("early"));
-    let size = "etcd_mvcc_db_total_size_in_bytes";
-    leader.metrics_where("the history has shrunk", |page| page.value(size) < 200_000.0).await;
+    wait_for_alarm(&cluster.members[1].client_url(), false).await;
+    put(&client).await.unwrap();
 }

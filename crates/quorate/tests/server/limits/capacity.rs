@@ -1,19 +1,26 @@
 //! Quotas that follow the memory limit and the volume of a running member.
 
+use std::time::Duration;
+
 use quorate_client::{Client, DeleteOptions, Error, PutOptions};
+use quorate_cluster::clients::http::Request;
 use quorate_cluster::process::WAIT_MAX;
 use quorate_cluster::quota::{fill, is_no_space, wait_for_alarm};
 use quorate_cluster::wait_for;
+use quorate_log::MemDisk;
+use quorate_node::Impairment;
 use quorate_server::Volume;
+use quorate_server::report::Status;
+use tokio::time::sleep;
 
-use crate::cluster::{Cluster, Member};
+use crate::cluster::{Cluster, Member, logs};
 use crate::values::value;
 
 /// A volume with a quota of 4 MiB.
-const SMALL: Volume = Volume { bytes: 64 << 20, free_bytes: 64 << 20 };
+pub(super) const SMALL: Volume = Volume { bytes: 64 << 20, free_bytes: 64 << 20 };
 
 /// A large volume that other programs have nearly filled. It has space for 2 MiB of data.
-const CROWDED: Volume = Volume { free_bytes: 32 << 20, ..Volume::UNLIMITED };
+pub(super) const CROWDED: Volume = Volume { free_bytes: 32 << 20, ..Volume::UNLIMITED };
 
 async fn start_on(volumes: &[Volume]) -> (Cluster, Client) {
     let mut cluster = Cluster::new(volumes.len());
@@ -28,6 +35,15 @@ async fn start_on(volumes: &[Volume]) -> (Cluster, Client) {
 
 async fn put(client: &Client, number: u32) -> Result<(), Error> {
     client.put(format!("k{number}"), value(0), PutOptions::new()).await.map(drop)
+}
+
+pub(super) async fn status(member: &Member) -> Status {
+    serde_json::from_value(member.send(&Request::new("GET", "/status")).await.json()).unwrap()
+}
+
+pub(super) async fn wait_for_impairment(member: &Member, expected: Option<Impairment>) -> Status {
+    let look = async || Some(status(member).await).filter(|status| status.impairment() == expected);
+    wait_for(&format!("the impairment {expected:?}"), look).await
 }
 
 async fn wait_for_quota(member: &Member, metric: &str, holds: impl Fn(f64) -> bool) {
@@ -61,22 +77,65 @@ async fn the_history_gives_way_before_the_volume_is_full() {
         put(&client, 0).await.unwrap();
     }
     assert!(cluster.members[0].status().await.unwrap().db_size < 5 << 20);
+    assert!(logs::wait_for("retention_seconds=").await.contains("early"));
 }
 
 #[tokio::test(start_paused = true)]
-async fn other_programs_stop_the_writes_only_on_a_majority_of_the_volumes() {
-    let (mut cluster, client) = start_on(&[CROWDED, Volume::UNLIMITED, Volume::UNLIMITED]).await;
+async fn new_data_is_rejected_once_no_majority_has_space_and_a_delete_frees_it() {
+    for voters in [1, 2, 3, 5] {
+        let minority = (voters - 1) / 2;
+        let mut volumes = vec![Volume::UNLIMITED; voters - minority];
+        volumes.resize(voters, CROWDED);
+        let (mut cluster, client) = start_on(&volumes).await;
+        for number in 0..30 {
+            put(&client, number).await.unwrap();
+        }
+
+        // The members have measured and published several times by now.
+        sleep(Duration::from_secs(5)).await;
+        put(&client, 0).await.unwrap();
+
+        let last_of_majority = &mut cluster.members[voters - minority - 1];
+        last_of_majority.volume = CROWDED;
+        last_of_majority.resize();
+        for member in &cluster.members {
+            let is_lowered = |quota| quota == f64::from(2 << 20);
+            wait_for_quota(member, "quorate_quota_effective_bytes", is_lowered).await;
+        }
+        assert!(is_no_space(&put(&client, 0).await), "{voters}");
+
+        cluster.restart_all().await;
+        assert!(is_no_space(&put(&client, 0).await), "{voters}");
+
+        client.delete("k", DeleteOptions::new().prefix()).await.unwrap();
+        wait_for_alarm(&cluster.members[0].client_url(), false).await;
+        put(&client, 0).await.unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_disk_gets_its_vote_only_once_it_can_hold_the_data() {
+    let (mut cluster, client) = start_on(&[Volume::UNLIMITED; 3]).await;
     for number in 0..30 {
         put(&client, number).await.unwrap();
     }
 
-    // The members have measured and published several times by now.
-    tokio::time::sleep(std::time::Duration::from_secs(10)).await;
+    let member = &mut cluster.members[2];
+    member.stop().await;
+    member.platform.root = MemDisk::unrecorded();
+    member.volume = CROWDED;
+    member.start().await;
+    wait_for_impairment(member, Some(Impairment::LacksSpace)).await;
     put(&client, 0).await.unwrap();
 
-    cluster.members[1].volume = CROWDED;
-    cluster.members[1].resize();
-    wait_for("a rejection", async || is_no_space(&put(&client, 0).await).then_some(())).await;
+    sleep(Duration::from_secs(10)).await;
+    assert!(status(member).await.is_learner);
+    logs::wait_for("has 33.6 MB free, and needs").await;
+
+    // No write follows, so the member must notice the space by itself.
+    member.volume = Volume::UNLIMITED;
+    member.resize();
+    assert!(!wait_for_impairment(member, None).await.is_learner);
 }
 
 #[tokio::test(start_paused = true)]

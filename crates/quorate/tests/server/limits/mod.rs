@@ -4,6 +4,7 @@ mod admission;
 mod alarms;
 mod background;
 mod capacity;
+mod minority;
 mod responses;
 mod streams;
 mod watchers;

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::{env, fs};
 
 use quorate_backup::data_dir::{WAL, files};
-use quorate_backup::{Backup, HashCheck, RestoreOptions, restore_member};
+use quorate_backup::{Backup, Consent, HashCheck, Restore, RestoreOptions};
 use quorate_client::{
     CompactOptions, DeleteOptions, MemberListOptions, PutOptions, RangeOptions, SnapshotFormat,
 };
@@ -240,7 +240,8 @@ fn backup_path(member: &Member) -> PathBuf {
 
 fn set_initial_restore(config: &mut ServerConfig) {
     let source = config.data_dir.with_file_name(BACKUP_FILE).display().to_string();
-    config.initial_restore = Some(InitialRestore { source, at: None, key_file: None });
+    let consent = Consent::CompleteOnly;
+    config.initial_restore = Some(InitialRestore { source, at: None, key_file: None, consent });
 }
 
 fn restore(member: &Member) -> Result<(), String> {
@@ -250,9 +251,14 @@ fn restore(member: &Member) -> Result<(), String> {
         data_dir: member.data_dir.clone(),
         revision_bump: None,
         platform: Platform::Memory(member.platform.clone()),
+        consent: Consent::CompleteOnly,
     };
-    let backup = Backup::load(&backup_path(member), HashCheck::Verify).unwrap();
-    restore_member(backup, &options).map(drop).map_err(|error| error.to_string())
+    let restore = Restore::begin(&options).map_err(|error| error.to_string())?;
+
+    let path = backup_path(member);
+    let loaded = Backup::load_with(&path, HashCheck::Verify, &restore.scratch(), |file, _| file);
+    let backup = loaded.map_err(|error| error.to_string())?;
+    restore.finish(backup).map(drop).map_err(|error| error.to_string())
 }
 
 async fn halt_all(cluster: &mut Cluster) {

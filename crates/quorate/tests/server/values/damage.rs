@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use quorate_client::{
-    CompactOptions, Condition, DeleteOptions, Error, Operand, Operation, PutOptions, RangeOptions,
-    Relation, Txn, WatchOptions,
+    Client, CompactOptions, Condition, DeleteOptions, Error, Operand, Operation, PutOptions,
+    RangeOptions, Relation, SnapshotFormat, Txn, WatchOptions,
 };
 use quorate_cluster::process::WAIT_MAX;
 use quorate_cluster::wait_for;
+use quorate_log::{Disk, DiskFile};
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_proto::etcdserverpb::{PutRequest, RangeRequest, SnapshotRequest};
@@ -33,18 +34,38 @@ fn rot_file(member: &Member, position: usize) -> u64 {
     files[..position].iter().map(|(_, bytes)| bytes / VALUE_BYTES as u64).sum()
 }
 
-/// Damages a file so that it cannot be opened.
-fn rot_header(member: &Member, name: &str) {
-    member.rot(name, 0);
-}
-
-/// Starts a sole member that has all keys up to [`LAST_KEY`], and a compacted log.
-async fn start_compacted() -> Cluster {
-    let (cluster, client) = start_filled(1).await;
+/// Starts members that have all keys up to [`LAST_KEY`]. Their logs lack the first values.
+async fn start_compacted(size: usize) -> (Cluster, Client) {
+    let (cluster, client) = start_filled(size).await;
     for number in KEYS..=LAST_KEY {
         client.put(key(number), value(number), PutOptions::new()).await.unwrap();
     }
-    cluster
+    (cluster, client)
+}
+
+/// Commits a write at a sole member, and restarts it with damage in the first value.
+async fn replay_over_damage(cluster: &mut Cluster, write: Txn) {
+    // A stop after many writes takes a checkpoint, so the next one has no reason for it.
+    cluster.restart_all().await;
+
+    let member = &mut cluster.members[0];
+    assert!(member.client(WAIT_MAX).txn(write).await.unwrap().succeeded);
+    member.stop().await;
+    rot_value(member, 0);
+    member.start().await;
+}
+
+/// Returns a write that needs the first value itself, and not only its checksum.
+fn order_first_value() -> Txn {
+    let is_greater = Condition::new(key(0), Relation::Greater, Operand::Value("".into()));
+    Txn::new().when([is_greater]).and_then([Operation::put("done", "", PutOptions::new())])
+}
+
+async fn wait_for_repair(member: &Member, number: u64) {
+    wait_for("a repair", async || get(member, number).await.ok()).await;
+    member
+        .metrics_where("no damage", |page| page.value("quorate_value_files_damaged") == 0.0)
+        .await;
 }
 
 /// Reads a key at one member, without a retry.
@@ -57,7 +78,7 @@ async fn get(member: &Member, number: u64) -> Result<(), Status> {
 
 #[tokio::test(start_paused = true)]
 async fn members_with_damage_in_different_files_heal_each_other() {
-    let (cluster, _) = start_filled(3).await;
+    let (cluster, _) = start_compacted(3).await;
     let members = cluster.members.iter().enumerate();
     let lost: Vec<_> = members.map(|(file, member)| (member, rot_file(member, file))).collect();
 
@@ -67,16 +88,13 @@ async fn members_with_damage_in_different_files_heal_each_other() {
     }
 
     for (member, number) in lost {
-        wait_for("a repair", async || get(member, number).await.ok()).await;
-        member
-            .metrics_where("no damage", |page| page.value("quorate_value_files_damaged") == 0.0)
-            .await;
+        wait_for_repair(member, number).await;
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn members_that_have_lost_different_values_of_the_same_file_heal_each_other() {
-    let (cluster, _) = start_filled(3).await;
+    let (cluster, _) = start_compacted(3).await;
 
     for (number, member) in (0..).step_by(2).zip(&cluster.members) {
         rot_value(member, number);
@@ -90,7 +108,7 @@ async fn members_that_have_lost_different_values_of_the_same_file_heal_each_othe
 
 #[tokio::test(start_paused = true)]
 async fn a_value_that_all_members_have_lost_is_fetched_ever_more_rarely() {
-    let (cluster, _) = start_filled(2).await;
+    let (cluster, _) = start_compacted(2).await;
     for member in &cluster.members {
         rot_value(member, 1);
         get(member, 1).await.unwrap_err();
@@ -106,10 +124,12 @@ async fn a_value_that_all_members_have_lost_is_fetched_ever_more_rarely() {
 
 #[tokio::test(start_paused = true)]
 async fn a_member_that_cannot_apply_an_entry_continues_with_the_help_of_a_peer() {
-    let (cluster, client) = start_filled(3).await;
+    let (cluster, client) = start_compacted(3).await;
     rot_value(&cluster.members[1], 0);
 
-    let swap = Txn::new().when([Condition::value_is(key(0), value(0))]);
+    // The operand of an equality would itself be a copy of the value.
+    let differs = Condition::new(key(0), Relation::NotEqual, Operand::Value("x".into()));
+    let swap = Txn::new().when([differs]);
     let swap = swap.and_then([Operation::put("swapped", "yes", PutOptions::new())]);
     assert!(client.txn(swap).await.unwrap().succeeded);
     logs::wait_for("cannot apply entry").await;
@@ -121,7 +141,7 @@ async fn a_member_that_cannot_apply_an_entry_continues_with_the_help_of_a_peer()
 
 #[tokio::test(start_paused = true)]
 async fn members_that_each_lack_another_value_of_a_committed_entry_heal_each_other() {
-    let (mut cluster, client) = start_filled(3).await;
+    let (mut cluster, client) = start_compacted(3).await;
 
     // A stop after many writes takes a checkpoint, so the next one has no reason for it.
     for member in &mut cluster.members {
@@ -149,28 +169,49 @@ async fn members_that_each_lack_another_value_of_a_committed_entry_heal_each_oth
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_sole_member_stops_at_a_committed_entry_that_needs_a_lost_value() {
-    let (mut cluster, client) = start_filled(1).await;
+async fn a_sole_member_replays_a_swap_whose_old_value_is_lost() {
+    let (mut cluster, _) = start_compacted(1).await;
+    let swap = Txn::new().when([Condition::value_is(key(0), value(0))]);
+    let swap = swap.and_then([Operation::put(key(0), "new", PutOptions::new().prev_kv())]);
+    replay_over_damage(&mut cluster, swap).await;
 
-    // A stop after many writes takes a checkpoint, so the next one has no reason for it.
-    cluster.members[0].stop().await;
-    cluster.start_all().await;
+    let found = cluster.client(0).get(key(0), RangeOptions::new()).await.unwrap();
+    assert_eq!(found.kvs[0].value, "new");
+    assert!(!logs::text().contains("cannot apply"));
+}
 
-    let differs = Condition::new(key(0), Relation::NotEqual, Operand::Value("x".into()));
-    let write = Txn::new().when([differs]);
-    let write = write.and_then([Operation::put("done", "", PutOptions::new())]);
-    assert!(client.txn(write).await.unwrap().succeeded);
+#[tokio::test(start_paused = true)]
+async fn a_sole_member_survives_a_deletion_whose_reply_meets_unknown_damage() {
+    let (cluster, client) = start_compacted(1).await;
 
-    let member = &mut cluster.members[0];
-    member.stop().await;
-    rot_value(member, 0);
-    member.start().await;
+    // The values that are loaded before the proposal end before this one.
+    rot_value(&cluster.members[0], 50);
+    let options = DeleteOptions::new().prefix().prev_kv();
+    client.delete("k0", options).await.unwrap_err();
+
+    assert_eq!(client.get("k0", RangeOptions::new().prefix()).await.unwrap().count, 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_entry_of_a_sole_member_waits_for_the_copy_in_the_log() {
+    let (mut cluster, _) = start_filled(1).await;
+    replay_over_damage(&mut cluster, order_first_value()).await;
+
+    logs::wait_for("cannot apply entry").await;
+    wait_for_repair(&cluster.members[0], 0).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_sole_member_stops_at_a_committed_entry_that_needs_the_order_of_a_lost_value() {
+    let (mut cluster, _) = start_compacted(1).await;
+    replay_over_damage(&mut cluster, order_first_value()).await;
+
     assert!(logs::wait_for("cannot apply the committed entry").await.contains("snapshot salvage"));
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_sole_member_ends_a_watcher_that_needs_a_lost_value() {
-    let (cluster, client) = start_filled(1).await;
+    let (cluster, client) = start_compacted(1).await;
     rot_value(&cluster.members[0], 1);
 
     let mut watcher = client.watch(key(1), WatchOptions::new().prev_kv()).await.unwrap();
@@ -179,70 +220,63 @@ async fn a_sole_member_ends_a_watcher_that_needs_a_lost_value() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_sole_member_rebuilds_a_value_file_while_its_log_has_all_entries() {
+async fn a_sole_member_takes_lost_values_from_its_log() {
     let (mut cluster, _) = start_filled(1).await;
+    let member = &mut cluster.members[0];
+    rot_value(member, 1);
+    wait_for_repair(member, 1).await;
+
+    member.stop().await;
+    for (name, _) in member.value_files() {
+        member.disk().remove(&name).unwrap();
+    }
+    cluster.start_all().await;
+
+    for number in 0..KEYS {
+        wait_for_repair(&cluster.members[0], number).await;
+    }
+    assert!(!logs::text().contains("has lost the values"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn damage_in_the_header_the_footer_or_the_table_of_a_file_loses_no_value() {
+    let (mut cluster, _) = start_compacted(1).await;
     let member = &mut cluster.members[0];
     member.stop().await;
 
-    rot_header(member, &member.value_files()[0].0);
+    let files = member.value_files();
+    member.rot(&files[0].0, 0);
+    member.rot(&files[1].0, files[1].1 - 1);
+    member.rot(&files[2].0, files[2].1 - 100);
     cluster.start_all().await;
 
     for number in 0..KEYS {
         get(&cluster.members[0], number).await.unwrap();
     }
+    wait_for_repair(&cluster.members[0], 0).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn after_a_compaction_of_the_log_only_the_newest_value_file_is_rebuilt() {
-    let mut cluster = start_compacted().await;
-    let member = &mut cluster.members[0];
-    member.stop().await;
-    rot_header(member, &member.value_files().pop().unwrap().0);
-    cluster.start_all().await;
-
-    let member = &mut cluster.members[0];
-    for number in LAST_KEY - KEYS..=LAST_KEY {
-        get(member, number).await.unwrap();
-    }
-    assert!(logs::text().contains("a snapshot is unusable: a value file of"));
-
-    // Both checkpoints list the oldest file. The member starts, and serves the other values.
-    member.stop().await;
-    rot_header(member, &member.value_files()[0].0);
-    cluster.start_all().await;
-
+async fn an_idle_member_notices_the_end_of_a_read_error() {
+    let (cluster, _) = start_compacted(1).await;
     let member = &cluster.members[0];
-    assert_eq!(get(member, 0).await.unwrap_err().code(), Code::Unavailable);
-    get(member, LAST_KEY).await.unwrap();
-}
+    let (name, _) = &member.value_files()[0];
+    let file = member.disk().open(name).unwrap();
+    let mut sector = [0; 512];
+    file.read_at(&mut sector, 512).unwrap();
 
-#[tokio::test(start_paused = true)]
-async fn a_value_file_that_two_checkpoints_list_is_rebuilt_from_a_third() {
-    let mut cluster = start_compacted().await;
-    cluster.members[0].stop().await;
+    member.disk().break_sector(name, 1);
+    get(member, 0).await.unwrap_err();
+    logs::wait_for("has lost the values").await;
 
-    // Each stop adds a checkpoint with a value file. Only the next start deletes the third one.
-    let mut added_files = Vec::new();
-    for number in [LAST_KEY + 1, LAST_KEY + 2] {
-        cluster.start_all().await;
-        let member = &mut cluster.members[0];
-        member.client(WAIT_MAX).put(key(number), value(number), PutOptions::new()).await.unwrap();
-        member.stop().await;
-        added_files.push(member.value_files().pop().unwrap().0);
-    }
-
-    rot_header(&cluster.members[0], &added_files[0]);
-    cluster.start_all().await;
-
-    assert_eq!(logs::text().matches("a snapshot is unusable: a value file of").count(), 2);
-    for number in LAST_KEY..=LAST_KEY + 2 {
-        get(&cluster.members[0], number).await.unwrap();
-    }
+    file.write_at(&sector, 512).unwrap();
+    logs::wait_for("no value is lost any more").await;
+    wait_for_repair(member, 0).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_start_finds_damage_that_no_read_reaches() {
-    let (mut cluster, _) = start_filled(1).await;
+    let (mut cluster, _) = start_compacted(1).await;
     cluster.members[0].stop().await;
     rot_value(&cluster.members[0], 1);
 
@@ -254,7 +288,7 @@ async fn a_start_finds_damage_that_no_read_reaches() {
 
 #[tokio::test(start_paused = true)]
 async fn a_sole_member_names_its_lost_key_and_serves_the_rest() {
-    let (cluster, client) = start_filled(1).await;
+    let (cluster, client) = start_compacted(1).await;
     let member = &cluster.members[0];
     rot_value(member, 1);
 
@@ -272,7 +306,11 @@ async fn a_sole_member_names_its_lost_key_and_serves_the_rest() {
     let mut backups = MaintenanceClient::new(member.channel());
     let mut chunks = backups.snapshot(SnapshotRequest {}).await.unwrap().into_inner();
     let failure = chunks.message().await.unwrap_err();
-    assert!(failure.code() == Code::Aborted && failure.message().contains("unreadable"));
+    assert_eq!(failure.code(), Code::Aborted);
+    assert!(failure.message().contains("k001@3") && failure.message().contains("--allow-partial"));
+
+    let partial = member.backup(SnapshotFormat::NativePartial).await;
+    assert!(LAST_KEY <= (partial.len() / VALUE_BYTES) as u64);
 
     let deleted = client.delete(key(1), DeleteOptions::new()).await.unwrap();
     client.compact(deleted.header.unwrap().revision, CompactOptions::new()).await.unwrap();

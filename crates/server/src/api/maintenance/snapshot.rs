@@ -20,7 +20,7 @@ use quorate_http::budget::Charge;
 use quorate_http::slow_clients::{self, Delay, Holder};
 use quorate_proto::etcdserverpb::{Member as MemberRecord, ResponseHeader, SnapshotResponse};
 use quorate_raft::{EntryId, Index, Term};
-use quorate_store::Reader;
+use quorate_store::{LostValue, Reader};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
@@ -38,6 +38,10 @@ const CHUNKS_MAX: usize = 2;
 /// The longest silence in a stream with heartbeats.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(250);
 
+/// The number of lost values that an error names, and the length of each name.
+const NAMES_MAX: usize = 8;
+const NAME_CHARS_MAX: usize = 200;
+
 /// The file format of a backup.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Format {
@@ -47,7 +51,10 @@ pub(crate) enum Format {
         is_requested: bool,
         storage_version: &'static str,
     },
-    Native,
+    Native {
+        /// True if the backup omits the unreadable values, instead of failing.
+        allows_partial: bool,
+    },
 }
 
 impl Format {
@@ -55,14 +62,14 @@ impl Format {
     fn version(self) -> &'static str {
         match self {
             Self::Etcd { storage_version, .. } => storage_version,
-            Self::Native => quorate_backup::WRITTEN_BY,
+            Self::Native { .. } => quorate_backup::WRITTEN_BY,
         }
     }
 
     fn has_header(self) -> bool {
         match self {
             Self::Etcd { is_requested, .. } => is_requested,
-            Self::Native => true,
+            Self::Native { .. } => true,
         }
     }
 
@@ -134,11 +141,15 @@ async fn capture(member: &LocalMember, format: Format) -> Result<Content, Error>
     // Only the native format can copy the deltas of a checkpoint.
     let deltas = match format {
         Format::Etcd { .. } => None,
-        Format::Native => Some(member.node.deltas().await?),
+        Format::Native { .. } => Some(member.node.deltas().await?),
     };
 
     // Read between two commands, so that the store and the topics reflect the same log index.
-    let content = member.node.stale_read(|machine| Content::of(&machine.state)).await?;
+    let mut content = member.node.stale_read(|machine| Content::of(&machine.state)).await?;
+    if let Format::Native { allows_partial: true } = format {
+        content.store = content.store.omitting_lost_values();
+    }
+
     Ok(Content { deltas, ..content })
 }
 
@@ -183,7 +194,7 @@ fn write(
             export.write_to(&mut writer)?;
             writer.send_chunk(true)
         }
-        Format::Native => {
+        Format::Native { .. } => {
             let writer = ChunkWriter::with_estimate(chunks, content.bytes_estimate());
             let mut writer = quorate_backup::write(content, info, writer)?;
             writer.send_chunk(true)
@@ -201,8 +212,9 @@ fn responses(
     Box::pin(stream::try_unfold(Some((chunks, reader)), move |state| async move {
         let Some((mut chunks, reader)) = state else { return Ok(None) };
 
-        let Chunk { bytes: blob, remaining_bytes, is_last } =
-            chunks.recv().await.ok_or_else(|| cause_of_abort(&reader))?;
+        let Some(Chunk { bytes: blob, remaining_bytes, is_last }) = chunks.recv().await else {
+            return Err(cause_of_abort(reader).await);
+        };
         let response = SnapshotResponse { header, remaining_bytes, blob, version: version.into() };
 
         let rest = if is_last { None } else { Some((chunks, reader)) };
@@ -211,9 +223,29 @@ fn responses(
 }
 
 /// Returns the error for a backup that has ended early. A failed read marks its file as damaged.
-fn cause_of_abort(reader: &Reader) -> Error {
-    let has_damage = 0 < reader.files_status().damaged_files;
-    if has_damage { Error::SnapshotUnreadable } else { Error::SnapshotAborted }
+async fn cause_of_abort(reader: Reader) -> Error {
+    if reader.files_status().damaged_files == 0 {
+        return Error::SnapshotAborted;
+    }
+
+    // The member's own list appears only after an attempt at a repair.
+    let search = tokio::task::spawn_blocking(move || reader.view().find_lost_in_damaged_files());
+    Error::SnapshotUnreadable(describe_lost(&search.await.unwrap_or_default()))
+}
+
+/// Names the first few lost values. The text travels in a header, which clients limit to 8 KiB.
+fn describe_lost(lost: &[LostValue]) -> String {
+    if lost.is_empty() {
+        return "it is readable again, so a retry may succeed".to_owned();
+    }
+
+    let shorten = |value: &LostValue| format!("{:.NAME_CHARS_MAX$}", value.to_string());
+    let names: Vec<_> = lost.iter().take(NAMES_MAX).map(shorten).collect();
+    let listed = names.join(" ");
+    match lost.len() - names.len() {
+        0 => listed,
+        others => format!("{listed}, and {others} more in the member's log"),
+    }
 }
 
 /// The task between the writer and the client. Unlike the response's stream, it also runs while the

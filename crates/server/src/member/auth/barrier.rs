@@ -79,6 +79,7 @@ fn is_stalled(availability: &Availability) -> bool {
         Availability::Serving
         | Availability::Impaired(
             Impairment::CatchingUp
+            | Impairment::LacksSpace
             | Impairment::DiskSlow
             | Impairment::CannotCommit
             | Impairment::Stalled

@@ -5,8 +5,8 @@ use std::error::Error;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use quorate_backup::continuous::{self, Key, Moment, is_archive};
-use quorate_backup::{Backup, HashCheck, RestoreOptions, Scratch, restore_founder};
+use quorate_backup::continuous::{self, Key, Moment, Request, is_archive};
+use quorate_backup::{Backup, Consent, HashCheck, Restore, RestoreOptions, Scratch};
 use quorate_node::start::Contacts;
 use quorate_node::{NodeConfig, Platform};
 use tokio::task::spawn_blocking;
@@ -33,6 +33,8 @@ pub struct InitialRestore {
     pub at: Option<Moment>,
     /// The file with the key of an encrypted archive.
     pub key_file: Option<PathBuf>,
+    /// The decision about a backup with missing data.
+    pub consent: Consent,
 }
 
 impl InitialRestore {
@@ -44,6 +46,7 @@ impl InitialRestore {
             data_dir: config.data_dir.clone(),
             revision_bump: None,
             platform,
+            consent: self.consent,
         };
 
         // The member's thread must stay free for a shutdown signal.
@@ -54,12 +57,20 @@ impl InitialRestore {
 
     fn write(&self, options: &RestoreOptions) -> Result<(), Box<dyn Error>> {
         tracing::info!("restoring {}", self.source);
-        let backup = self.load(&Scratch::near(&options.data_dir))?;
+        let restore = Restore::begin_at_start(options)?;
+        let backup = self.load(&restore.scratch())?;
         for warning in &backup.warnings {
             tracing::warn!("{warning}");
         }
 
-        let status = restore_founder(backup, options)?;
+        // The losses are logged first, so that no interruption leaves the data without that list.
+        if self.consent == Consent::AllowPartial {
+            for loss in &backup.missing {
+                tracing::warn!("the backup is incomplete: {loss}");
+            }
+        }
+
+        let status = restore.finish(backup)?;
         tracing::info!(keys = status.keys, revision = status.revision, "restored the backup");
         Ok(())
     }
@@ -87,7 +98,8 @@ impl InitialRestore {
         };
 
         let key = Key::load(self.key_file.as_deref())?;
-        let restored = continuous::restore(&self.source, &key, self.at, scratch, &report)?;
+        let request = Request { at: self.at, consent: self.consent };
+        let restored = continuous::restore(&self.source, &key, request, scratch, &report)?;
         tracing::info!("restoring {} from the archive", restored.point);
         Ok(restored.backup)
     }

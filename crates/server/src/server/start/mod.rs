@@ -28,7 +28,7 @@ use tokio::time::Instant;
 
 pub use self::initial_restore::InitialRestore;
 pub(super) use self::initial_restore::ProvisionalRestore;
-use super::first_start::{FirstStart, FirstStartError, check_members};
+use super::first_start::{AfterRestore, FirstStartError, check_members};
 use super::node::node_config;
 use super::{ServerConfig, ServerError};
 use crate::member::LocalMember;
@@ -51,7 +51,7 @@ pub trait JoinClient: Debug + Send + Sync {
 /// A member whose log can be opened.
 pub(super) struct Prepared {
     pub(super) node: NodeConfig,
-    pub(super) first_start: Option<FirstStart>,
+    pub(super) first_start: Option<AfterRestore>,
     pub(super) provisional_restore: Option<ProvisionalRestore>,
     /// The last rule that has applied.
     pub(super) rule: Rule,
@@ -289,7 +289,13 @@ impl ServerStart<'_> {
             Action::Found | Action::Resume | Action::Join | Action::Rejoin => {
                 // A refused founder creates no directories, because scripts take them for data.
                 self.data_dir().create().map_err(|error| self.unusable(error))?;
-                return Ok(self.start.execute(action).await?);
+                let progress = self.start.execute(action).await?;
+
+                // The cluster's data needs the space that an interrupted restore may occupy.
+                if matches!(action, Action::Join | Action::Rejoin) {
+                    self.data_dir().discard_restore().map_err(|error| self.unusable(error))?;
+                }
+                return Ok(progress);
             }
         }
         Ok(Progress::Continue)
@@ -341,7 +347,7 @@ impl ServerStart<'_> {
 
         let restored = read_restored(self.data_dir())?;
         let first_start =
-            restored.map(|(disk, restored)| FirstStart::new(self.config, disk, &restored));
+            restored.map(|(disk, restored)| AfterRestore::new(self.config, disk, &restored));
 
         // Only a start by rule 7 discards that restore, so any other would repeat without end.
         let Settings { restores, force, .. } = self.start.facts.settings;

@@ -270,6 +270,7 @@ function usageView() {
 async function quotaUsage() {
   const { quota = {}, topics: largest = [] } = await liveCall("inspect/usage", { prefix: "" });
   const limit = Number(quota.limit ?? 1);
+  const heading = quota.is_disk ? "#Stored data" : "#Memory";
   const cells = (bytes = 0) => [share(Number(bytes), limit), size(bytes)];
 
   const parts = Object.entries(QUOTA_PARTS).map(([part, name]) => [name, ...cells(quota[part])]);
@@ -277,8 +278,8 @@ async function quotaUsage() {
   const used = Object.keys(QUOTA_PARTS).reduce((sum, part) => sum + Number(quota[part] ?? 0), 0);
 
   return [
-    table(["Part", "Share of the quota", "#Memory"], parts),
-    largest.length > 0 && table(["Largest topics", "Share of the quota", "#Memory"], topicRows),
+    table(["Part", "Share of the quota", heading], parts),
+    largest.length > 0 && table(["Largest topics", "Share of the quota", heading], topicRows),
     hint(`In total: ${size(used)} of ${size(limit)}.`),
   ];
 }

@@ -23,7 +23,7 @@ const NO_ANSWER = {
 const SEVERITIES = { failure: "✕ Failure", warning: "▲ Warning", advice: "Advice" };
 
 const MEMBER_HEADINGS =
-  ["Member", "Role", "Address", "Version", "Uptime", "Memory quota", "Disk quota"];
+  ["Member", "Role", "Address", "Version", "Uptime", "Memory quota", "Disk quota", "Free disk"];
 
 /** Shows the verdict. */
 export function drawBanner() {
@@ -65,6 +65,7 @@ export function findingList(findings) {
 
 function memberRow(member) {
   const { id, name, status, is_learner: isLearner, client_urls: urls } = member;
+  const freeBytes = status?.capacity?.free_bytes ?? null;
 
   const roleText = element("span.role", {}, page.model.roleName(member), isLearner && " (learner)");
   const role = element("span", { title: member.error ?? "" }, roleText);
@@ -76,14 +77,19 @@ function memberRow(member) {
     urls.join(" ") || "–",
     status?.version ?? "–",
     status?.uptime_ms === undefined ? "–" : duration(status.uptime_ms),
-    quotaCell(status?.quotas?.memory),
-    quotaCell(status?.quotas?.disk),
+    quotaCell(status?.quotas?.memory, status?.capacity?.memory),
+    quotaCell(status?.quotas?.disk, status?.capacity?.disk),
+    freeBytes === null ? "–" : size(freeBytes),
   ];
 }
 
-function quotaCell(quota) {
+/** Shows the quota in effect, and the member's own capacity if that is much lower. */
+function quotaCell(quota, capacity) {
   if (!quota) return "–";
 
   const { used, limit } = quota;
-  return limit ? [`${size(used)} of ${size(limit)}`, meter(used, limit)] : size(used);
+  if (!limit) return size(used);
+
+  const own = capacity < limit * 0.9 ? `; it can hold ${size(capacity)}` : "";
+  return [`${size(used)} of ${size(limit)}${own}`, meter(used, limit)];
 }

@@ -17,6 +17,7 @@ use self::outages::{Outages, PeerSample};
 use super::collect;
 use super::health::public_reason;
 use super::model::{Role, Status};
+use super::topics::Survey;
 use super::verdict::{Check, Finding, Severity, findings_of};
 use crate::member::LocalMember;
 use crate::member::clock::CLOCK_CALL;
@@ -38,11 +39,16 @@ const CALL_TIMEOUT: Duration = Duration::from_millis(500);
 /// The time for which a stop waits for the file of events.
 const SAVE_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// The number of looks for each survey of the topics, which reads all of them.
+const LOOKS_PER_SURVEY: u64 = 4;
+
 /// The circumstances of a member's start.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Start {
     /// True if the data directory had no data.
     pub(crate) is_empty: bool,
+    /// True at the first start after a restore.
+    pub(crate) is_restored: bool,
     pub(crate) forces_new_cluster: bool,
 }
 
@@ -89,6 +95,7 @@ fn record_start(member: &LocalMember, start: Start) {
     };
 
     let event = match events.iter().rfind(is_lifecycle).map(|event| event.kind) {
+        _ if start.is_restored => started(" on data that was restored from a backup"),
         _ if start.is_empty => {
             started(" on an empty data directory").with(Circumstance::EmptyDirectory)
         }
@@ -224,8 +231,9 @@ impl Composition {
 async fn observe(member: &LocalMember) {
     let mut outages = Outages::new(member.settings.election_timeout);
     let mut problems = Problems::default();
+    let mut has_full_topic = false;
 
-    loop {
+    for look in 0_u64.. {
         let slept_at = Instant::now();
         member.lease_timers.until_idle_check().await;
 
@@ -244,7 +252,10 @@ async fn observe(member: &LocalMember) {
         }
         member.telemetry.recent_syncs.add(&member.node.metrics().syncs);
 
-        let status = collect::health(member);
+        if look.is_multiple_of(LOOKS_PER_SURVEY) && member.lifecycle.has_caught_up() {
+            has_full_topic = Survey::of(member).full_topics() > 0;
+        }
+        let status = Status { has_full_topic, ..collect::health(member) };
         problems.update(member, &status, &outages);
 
         let peers = peer_samples(member, &outages).await;
@@ -330,7 +341,7 @@ fn tolerated_failures(member: &LocalMember, outages: &Outages) -> Option<i8> {
     (!voters.is_empty()).then_some((available - majority).max(-1))
 }
 
-/// The findings about this member that have begun and not ended.
+/// The findings about this member and the topics that have begun and not ended.
 #[derive(Default)]
 struct Problems {
     active: Vec<(Finding, Instant)>,
@@ -354,13 +365,18 @@ impl Problems {
             one.check == other.check && one.severity == other.severity && one.remedy == other.remedy
         };
         let event = |kind, finding: &Finding| {
-            Observation::new(kind, Some(&status.name), finding.cause.clone())
+            Observation::new(kind, finding.member.as_deref(), finding.cause.clone())
         };
 
         let has_ended = |(active, _): &mut (Finding, Instant)| {
             !current.iter().any(|finding| is_same(finding, active))
         };
+        let is_impaired = current.iter().any(|finding| finding.check == Check::Members);
         for (finding, begun_at) in self.active.extract_if(.., has_ended) {
+            // A member whose impairment has only changed its cause has not recovered.
+            if is_impaired && finding.check == Check::Members {
+                continue;
+            }
             member.record(event(EventKind::Recovered, &finding).after(begun_at.elapsed()));
         }
 
@@ -385,6 +401,10 @@ fn reach(member: &LocalMember, outages: &Outages) -> String {
 }
 
 fn is_worth_recording(member: &LocalMember, status: &Status, finding: &Finding) -> bool {
+    if finding.check == Check::Topics {
+        return true;
+    }
+
     // Each member records only its own alarm.
     if finding.member.as_ref() != Some(&status.name) {
         return false;

@@ -4,13 +4,14 @@
 
 use std::time::Duration;
 
-use bytesize::ByteSize;
 use quorate_archive::Problem as BackupProblem;
 use quorate_node::Impairment;
 use quorate_state::time::CLOCK_TOLERANCE;
 
 use super::{Check, Finding, Severity};
-use crate::status::model::{Alarm, Quota, Role, Status, Syncs};
+use crate::limits::volume::Volume;
+use crate::member::shortage::size;
+use crate::status::model::{Alarm, Quota, Quotas, Role, Status, Syncs};
 
 /// The share of a quota that may be used, in percent. The default retention stays below it unless
 /// the live data is large.
@@ -25,6 +26,7 @@ const MEMORY_REMEDY: &str = "Delete keys and run 'quorate compact --all', or giv
     more memory; 'quorate du' shows the largest prefixes.";
 const DISK_REMEDY: &str = "Delete keys and run 'quorate compact --all'; 'quorate du' shows the \
     largest prefixes. Or raise --quota-backend-bytes if it is set, and else enlarge the volumes.";
+const VOLUME_REMEDY: &str = "Remove other files from its volume, or enlarge the volume.";
 
 /// Returns the findings that follow from one status.
 pub(in crate::status) fn findings_of(status: &Status) -> Vec<Finding> {
@@ -33,6 +35,8 @@ pub(in crate::status) fn findings_of(status: &Status) -> Vec<Finding> {
     own.extend(check_lost_values(status));
     own.extend(check_syncs(status));
     own.extend(check_quotas(status));
+    own.extend(check_capacity(status));
+    own.extend(check_free_space(status));
     own.extend(check_security(status));
     own.extend(check_clock(status));
     own.extend(check_backup(status));
@@ -60,7 +64,8 @@ fn check_impairment(status: &Status) -> Option<Finding> {
     };
 
     let remedy = match impairment {
-        Impairment::DiskFull => "Remove other files from its volume, or enlarge the volume.",
+        Impairment::DiskFull => VOLUME_REMEDY,
+        Impairment::LacksSpace => "Give it that space, or delete data; it then recovers by itself.",
         Impairment::DiskSlow => "Check its disk, and the other programs that use it.",
         Impairment::CatchingUp => "If it does not catch up, check its processor and its network.",
         Impairment::Stalled => "Check the network from it to the leader.",
@@ -75,7 +80,12 @@ fn check_impairment(status: &Status) -> Option<Finding> {
     let is_starting = impairment == Impairment::CatchingUp && status.revision.is_none();
     let severity = if is_failure && !is_starting { Severity::Failure } else { Severity::Warning };
 
-    let cause = format!("{name} cannot serve, because {impairment}.");
+    let cause = match &status.shortage {
+        Some(need) if impairment == Impairment::LacksSpace => {
+            format!("{name} cannot serve, because {impairment}: {need}.")
+        }
+        Some(_) | None => format!("{name} cannot serve, because {impairment}."),
+    };
     Some(Finding::new(Check::Members, severity, cause, remedy))
 }
 
@@ -111,16 +121,82 @@ fn check_quotas(status: &Status) -> Option<Finding> {
     let check = |quota: Quota, resource: &str, remedy: &str| {
         let limit = quota.limit.filter(|_| quota.percent() >= QUOTA_PERCENT_MAX)?;
         let cause = format!(
-            "{} uses {} % of its quota of {resource}, which is {}.",
+            "{} uses {} % of its quota of {resource}, which is {}.{}",
             status.name,
             quota.percent(),
-            ByteSize(limit).display().si(),
+            size(limit),
+            describe_free_space(status),
         );
         Some(Finding::new(Check::Quota, Severity::Warning, cause, space_remedy(status, remedy)))
     };
 
     let memory = check(quotas.memory, "memory", MEMORY_REMEDY);
     memory.or_else(|| check(quotas.disk, "disk space", DISK_REMEDY))
+}
+
+/// Reports a member that is smaller than the majority, and will soon be unable to hold the data.
+fn check_capacity(status: &Status) -> Option<Finding> {
+    let quotas = status.quotas?;
+    let capacity = status.capacity.filter(|_| status.shortage.is_none())?;
+
+    let check = |quota: Quota, capacity: u64, resource: &str, remedy: &str| {
+        // A nearly used quota has its own finding.
+        let percent = Quota { limit: Some(capacity), ..quota }.percent();
+        if percent < QUOTA_PERCENT_MAX || QUOTA_PERCENT_MAX <= quota.percent() {
+            return None;
+        }
+
+        let cause = format!(
+            "{} has less {resource} than the majority, and uses {percent} % of the {} that it can \
+             hold.{}",
+            status.name,
+            size(capacity),
+            describe_free_space(status),
+        );
+        Some(Finding::new(Check::Quota, Severity::Warning, cause, remedy))
+    };
+
+    let memory = check(quotas.memory, capacity.memory, "memory", "Give it more memory.");
+    memory.or_else(|| check(quotas.disk, capacity.disk, "disk space", VOLUME_REMEDY))
+}
+
+/// Returns a further sentence for a cause, if the free space of the volume is known.
+fn describe_free_space(status: &Status) -> String {
+    let free_bytes = status.capacity.and_then(|capacity| capacity.free_bytes);
+    free_bytes.map(|bytes| format!(" Its volume has {} free.", size(bytes))).unwrap_or_default()
+}
+
+/// Reports a volume that is nearly full, however little data the member has.
+fn check_free_space(status: &Status) -> Option<Finding> {
+    let capacity = status.capacity?;
+    let free_bytes = capacity.free_bytes.filter(|bytes| *bytes < capacity.free_bytes_min)?;
+
+    let cause = format!(
+        "{} has only {} free on its volume, and should have at least {}.",
+        status.name,
+        size(free_bytes),
+        size(capacity.free_bytes_min),
+    );
+    Some(Finding::new(Check::Disk, Severity::Warning, cause, VOLUME_REMEDY))
+}
+
+/// Reports a member that is behind, and has no space for the data of its `leader`. Its own status
+/// cannot show that, because it does not know the size of that data.
+pub(super) fn check_space_to_catch_up(status: &Status, leader: &Status) -> Option<Finding> {
+    let Quotas { memory, disk } = leader.quotas?;
+    let is_behind = matches!(status.impairment()?, Impairment::CatchingUp | Impairment::DiskFull);
+    let accepted_bytes = disk.used.min(disk.limit?);
+    if !is_behind || accepted_bytes <= status.capacity?.disk {
+        return None;
+    }
+
+    let cause = format!(
+        "{} needs {} of its volume for the cluster's data.{}",
+        status.name,
+        size(Volume::bytes_for(disk.used, memory.used)),
+        describe_free_space(status),
+    );
+    Some(Finding::new(Check::Quota, Severity::Warning, cause, VOLUME_REMEDY).at(&status.name))
 }
 
 fn check_alarm(status: &Status, alarm: &Alarm) -> Finding {

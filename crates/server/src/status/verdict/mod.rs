@@ -80,7 +80,7 @@ pub enum Check {
     Network,
     /// The members that are far behind.
     Lag,
-    /// Slow syncs and lost values.
+    /// Slow syncs, little free space and lost values.
     Disk,
     /// The quotas and their alarms.
     Quota,
@@ -281,7 +281,7 @@ fn supports(voter: &Member, leader: Leader<'_>) -> bool {
     }
 
     match status.impairment() {
-        None | Some(Impairment::CatchingUp | Impairment::Stalled) => true,
+        None | Some(Impairment::CatchingUp | Impairment::Stalled | Impairment::LacksSpace) => true,
         // These members store entries, but they are too few.
         Some(Impairment::CannotCommit) => true,
         Some(
@@ -329,6 +329,7 @@ fn check_member(
 
     if let Some(leader) = leader {
         findings.extend(check_follows(member, status, leader));
+        findings.extend(member::check_space_to_catch_up(status, leader.status));
     }
     findings.extend(check_connections(cluster, member, status));
     findings.extend(check_client_urls(cluster, member));

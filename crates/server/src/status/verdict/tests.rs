@@ -1,5 +1,7 @@
 use super::*;
-use crate::status::model::{Alarm, BackupStatus, Peer, Quota, Quotas, Role, Syncs, TopicWarning};
+use crate::status::model::{
+    Alarm, BackupStatus, Capacity, Peer, Quota, Quotas, Role, Syncs, TopicWarning,
+};
 
 /// Returns three healthy members, as `n1` sees them. `n3` leads.
 fn healthy() -> ClusterStatus {
@@ -227,6 +229,33 @@ fn a_quota_warns_until_its_alarm_replaces_the_warning() {
         causes(&cluster),
         ["Alarm NOSPACE rejects new data, because n2 exceeds its quota: memory is short."]
     );
+}
+
+#[test]
+fn a_member_with_little_space_is_named_with_its_free_bytes() {
+    let quota = Quota { used: 95_000_000, limit: Some(1_000_000_000) };
+    let quotas = Some(Quotas { memory: Quota { used: 0, ..quota }, disk: quota });
+    let ample =
+        Capacity { memory: 1 << 30, disk: 1 << 30, free_bytes: Some(7_000_000), free_bytes_min: 0 };
+
+    let mut cluster = healthy();
+    status(&mut cluster, 3).quotas = quotas;
+    status(&mut cluster, 2).quotas = quotas;
+    status(&mut cluster, 2).capacity = Some(ample);
+    assert_eq!(Verdict::of(&cluster).health, Health::Healthy);
+
+    for (capacity, impairment, expected) in [
+        (Capacity { free_bytes_min: 8_000_000, ..ample }, None, "n2 has only"),
+        (Capacity { disk: 100_000_000, ..ample }, None, "n2 has less disk space"),
+        (Capacity { disk: 1000, ..ample }, Some(Impairment::CatchingUp), "n2 needs 336.9 MB"),
+    ] {
+        status(&mut cluster, 2).capacity = Some(capacity);
+        status(&mut cluster, 2).set_impairment(impairment);
+
+        let causes = causes(&cluster);
+        let cause = causes.iter().find(|cause| cause.starts_with(expected));
+        assert!(cause.is_some_and(|cause| cause.contains("7.0 MB free")), "{causes:?}");
+    }
 }
 
 #[test]
