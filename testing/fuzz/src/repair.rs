@@ -6,12 +6,13 @@
 
 use crc32c::{crc32c, crc32c_append};
 
-/// Repairs the identity file, a segment of the log or a snapshot file.
+/// Repairs the identity file, a segment of the log, a snapshot file or a stream of frames.
 pub(crate) fn file(bytes: &mut [u8]) -> Option<()> {
     match bytes.first_chunk()? {
         b"quorid\r\n" => header(bytes.get_mut(..64)?).map(drop),
         b"quorlg\r\n" => log_segment(bytes),
         b"quorsn\r\n" => snapshot(bytes),
+        [b'q', b'F', b'r', 0xc1, ..] => frames(bytes),
         _ => None,
     }
 }
@@ -52,6 +53,7 @@ fn snapshot(bytes: &mut [u8]) -> Option<()> {
     let head_sum = header(head)?;
     let (chunk, footer) = rest.split_last_chunk_mut::<64>()?;
     let (chunk, body) = chunk.split_at_mut_checked(16)?;
+    frames(body);
     replace(chunk, 8, u32::try_from(body.len()).ok()?.to_le_bytes())?;
     let sum = crc32c_append(crc32c_append(head_sum, &chunk[..12]), body).to_le_bytes();
     replace(chunk, 12, sum)?;
@@ -60,6 +62,22 @@ fn snapshot(bytes: &mut [u8]) -> Option<()> {
     replace(footer, 32, file_bytes.to_le_bytes())?;
     let sum = crc32c_append(head_sum, &footer[12..]);
     replace(footer, 8, sum.to_le_bytes())
+}
+
+/// Repairs consecutive frames, but not those inside a compressed one.
+fn frames(bytes: &mut [u8]) -> Option<()> {
+    let mut offset = 0;
+    while offset < bytes.len() {
+        let (header, rest) = bytes[offset..].split_at_mut_checked(38)?;
+        let length = usize::from(header[21]) + length_at(header, 22)? + length_at(header, 26)?;
+        let content = rest.get(..length)?;
+
+        replace(header, 4, (offset as u64).to_le_bytes())?;
+        replace(header, 30, crc32c(content).to_le_bytes())?;
+        replace(header, 34, crc32c(&header[..34]).to_le_bytes())?;
+        offset += header.len() + length;
+    }
+    Some(())
 }
 
 fn length_at(bytes: &[u8], offset: usize) -> Option<usize> {

@@ -130,6 +130,7 @@ fn settings(members: usize) -> Settings {
         key_bytes: 0,
         one_read: false,
         slow_jobs: 0,
+        checkpoint_errors: 0,
         slow_writes: 0,
         histories: false,
         backups: false,

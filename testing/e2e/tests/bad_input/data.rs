@@ -134,14 +134,14 @@ fn with_a_torn_last_record() {
 
 #[test]
 fn with_a_file_that_ends_early() {
-    // Imitate a crash after the file had grown by only a few bytes.
-    let mut cluster = killed();
+    // The file was durably longer, so no crash explains this, and any records may be lost.
+    let cluster = killed();
     let segment = newest_segment(&cluster.members[0].files());
     let mut bytes = fs::read(&segment).unwrap();
     let tail = records::tail(&bytes);
     bytes.truncate(tail + 10);
     fs::write(&segment, bytes).unwrap();
-    recovers(&mut cluster, "dropped an incomplete write");
+    rejects(&cluster, &[&format!("is damaged at offset {tail}"), "quorate snapshot salvage"]);
 }
 
 #[test]

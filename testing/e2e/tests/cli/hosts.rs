@@ -170,7 +170,7 @@ async fn a_member_with_a_new_disk_is_ready_only_once_the_next_disk_may_fail() {
 }
 
 #[tokio::test]
-async fn a_learner_that_is_too_small_stops_and_harms_nobody() {
+async fn a_learner_that_is_too_small_gets_no_vote_until_the_data_fits() {
     let cluster = Cluster::start(1);
     let voter = &cluster.members[0];
     for number in 0..30 {
@@ -181,9 +181,14 @@ async fn a_learner_that_is_too_small_stops_and_harms_nobody() {
     let mut learner = added_to(voter);
     learner.flags.push("--quota-backend-bytes=2000000".into());
     learner.start();
-    learner.process().stderr.wait_for("this learner cannot hold the cluster's data");
-    assert_eq!(learner.ended().code(), Some(1));
+    learner.process().stderr.wait_for("its --quota-backend-bytes is 2.0 MB, and must exceed");
     put(voter, "key/later", 100_000).await;
+    assert!(!is_ready(&learner));
+
+    let client = voter.client(WAIT_MAX);
+    let deleted = client.delete("key/", DeleteOptions::new().prefix()).await.unwrap();
+    client.compact(deleted.header.unwrap().revision, CompactOptions::new()).await.unwrap();
+    wait_for("/readyz", async || is_ready(&learner).then_some(())).await;
 }
 
 #[tokio::test]
@@ -267,7 +272,7 @@ async fn a_single_member_starts_if_a_checkpoint_covers_the_damage() {
 }
 
 #[tokio::test]
-async fn a_salvage_saves_the_keys_before_the_damage_and_says_that_others_are_missing() {
+async fn a_salvage_saves_the_keys_around_the_damage_and_its_restore_needs_consent() {
     let (mut cluster, segment) = stopped_member().await;
     let member = &mut cluster.members[0];
     let file = member.data_dir.with_extension("snap").display().to_string();
@@ -286,17 +291,19 @@ async fn a_salvage_saves_the_keys_before_the_damage_and_says_that_others_are_mis
     assert!(refused.stderr.contains("quorate snapshot salvage"), "{refused:?}");
     fs::write(member.files().join("identity"), "damaged too").unwrap();
     let partial = salvage();
-    assert!(partial.code == Some(3) && partial.stdout.contains("35 keys"), "{partial:?}");
+    assert!(partial.code == Some(3) && partial.stdout.contains("39 keys"), "{partial:?}");
     assert!(partial.stdout.contains("access control is DISABLED"), "{partial:?}");
 
     member.data_dir.set_extension("restored");
     let identity = member.identity();
     let mut restore = vec!["snapshot", "restore", &file];
     restore.extend(identity.iter().map(String::as_str));
+    assert!(run(&restore).stderr.contains("--allow-partial"));
+    restore.push("--allow-partial");
     assert_eq!(run(&restore).code, Some(0));
     member.start();
     member.wait_until_ready();
-    assert_eq!(count(member).await, 35);
+    assert_eq!(count(member).await, 39);
 }
 
 #[tokio::test]

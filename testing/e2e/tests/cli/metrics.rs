@@ -238,5 +238,8 @@ fn each_alert_links_to_its_page() {
     assert_eq!(alerts_without_page(&rules, &reference), [""; 0]);
 
     let wrong = rules.replace("docs/recovering/full-disk.md", "docs/nowhere.md");
-    assert_eq!(alerts_without_page(&wrong, &reference), ["QuorateDiskFull"]);
+    assert_eq!(
+        alerts_without_page(&wrong, &reference),
+        ["QuorateDiskFull", "QuorateVolumeNearlyFull"]
+    );
 }

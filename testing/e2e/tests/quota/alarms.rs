@@ -91,9 +91,8 @@ async fn the_alarm_of_a_dead_or_removed_member_is_cleared() {
     let id = cluster.members[2].status().await.unwrap().header.unwrap().member_id;
     fill(async |_| put(&client).await).await;
     cluster.members[2].kill();
-    assert!(is_no_space(&put(&client).await));
-    delete_and_compact(&client).await;
     wait_for_alarm(&cluster.members[0].client_url(), false).await;
+    delete_and_compact(&client).await;
 
     cluster.members[2].start();
     cluster.members[2].wait_until_ready();

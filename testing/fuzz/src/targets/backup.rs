@@ -51,6 +51,7 @@ fn content(backup: &Backup) -> Content {
         topics: backup.topics.snapshot(),
         auth: backup.auth.clone().into(),
         deltas: None,
+        missing: Vec::new(),
     }
 }
 

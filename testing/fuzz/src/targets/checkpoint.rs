@@ -17,6 +17,8 @@ const STATE: u8 = b's';
 pub(super) fn run(input: &[u8]) -> bool {
     if let [STATE, bytes @ ..] = input {
         let mut machine = ServerState::default();
+        let mut bytes = bytes.to_vec();
+        repair::file(&mut bytes);
         let result = machine.restore(&mut &*bytes);
         return result.inspect(|()| drop(state::check_snapshot(&machine))).is_ok();
     }

@@ -1,16 +1,17 @@
 //! The checks of restores, of times, and of the promises in the status.
 
-use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
-use quorate_archive::{Error, Moment, Reader, Restored, Source};
+use quorate_archive::{Bypass, Error, Key, Moment, Reader, Restored, Source};
+use quorate_proto::entry::ArchiveRecord;
 use quorate_replica::RawStateMachine;
 use quorate_state::time::{CLOCK_TOLERANCE, Selection};
 
 use super::cluster::{Cluster, Committed, empty_state};
 use super::leader::{CHECK_INTERVAL, Runner};
-use super::target::{Checksum, Immediate, Remote};
+use super::names::{Kind, Name};
+use super::target::{Aim, Checksum, Immediate, Remote};
 use super::{START, Site};
 use crate::checkers::ensure;
 use crate::runner::Mark;
@@ -19,8 +20,8 @@ use crate::world::{SECOND, Time};
 /// The largest error of a recorded time: that of a clock that still agrees, and the rounding.
 const TIME_ERROR_MAX: Duration = CLOCK_TOLERANCE.saturating_add(Duration::from_secs(1));
 
-/// The time that a leader may need to open the archive and to upload a checkpoint.
-const REPAIR_TIME: Duration = Duration::from_secs(15);
+/// The time that a leader may need to give up a bad sector, and to upload a checkpoint.
+const REPAIR_TIME: Duration = Duration::from_secs(25);
 
 /// The listings and downloads of one check, apart from one for each upload.
 const READS_PER_CHECK_MAX: u64 = 7;
@@ -59,49 +60,12 @@ impl Site<'_> {
         }
     }
 
-    /// Checks the checkpoint before which the leader of `term` has just deleted everything.
-    pub(super) fn check_base(&self, term: u64, revision: i64) {
-        let leader = self.leaders().into_iter().find(|runner| runner.leader.term == term);
-        let Some(source) = leader.and_then(|runner| source_of(&runner)) else { return };
-        if self.has_copies || self.world.now.get() < self.disturbed_until {
-            return;
-        }
-
-        let verified =
-            self.read(|reader| reader.verify(&Source { term: None, ..source }, u64::MAX));
-        let first = verified.as_ref().ok().and_then(|it| it.periods.first());
-        let has_base = first.is_some_and(|[from, _]| from.revision <= revision);
-
-        // A term that has lost its manifests looks like another branch, which lacks the checkpoint.
-        let is_branch = verified.as_ref().is_ok_and(|it| 1 < it.url.matches('/').count());
-
-        let faults = match &verified {
-            Ok(verified) => [verified.errors.clone(), verified.warnings.clone()].concat(),
-            Err(error) => vec![error.to_string()],
-        };
-        let has_later_damage = faults.iter().any(|fault| self.may_follow_download(fault));
-
-        ensure!(
-            has_base || is_branch || has_later_damage,
-            Backup,
-            "revision {revision} replaced nothing: {verified:?}"
-        );
-    }
-
-    /// Returns whether an error names a value file that may have been damaged after its download.
-    /// A leader downloads each one only once, and then only checks that it is still there.
-    fn may_follow_download(&self, error: &str) -> bool {
-        let Some((folder, revision)) = value_file_of(error) else { return false };
-        let storage = self.world.storage.borrow();
-        let exists = storage.objects.keys().any(|path| path.starts_with(folder));
-
-        // That download was for the previous base, or for an attempt that the target interrupted.
-        exists && (revision <= self.base_revision || self.has_failed_since_base)
-    }
-
     /// Ends all faults, and checks that each leader recovers.
     pub(super) fn check_recovery(&mut self) {
         self.heal_target();
+        self.world.storage.borrow_mut().blind_spot = None;
+        self.world.storage.borrow_mut().cuts_listings = false;
+        self.world.storage.borrow_mut().aim = Aim::Idle;
         for cluster in &self.clusters {
             cluster.borrow_mut().hosts.iter_mut().for_each(|host| host.skew = 0);
         }
@@ -116,6 +80,11 @@ impl Site<'_> {
             for host in 0..size {
                 cluster.borrow_mut().set_retention(&self.world, host, Some(self.retention));
             }
+        }
+
+        if self.is_lossy {
+            self.run_for(2 * SECOND);
+            self.damage_last_log();
         }
 
         // The guide's bound: a loss just after one reading pass is found by the end of the next.
@@ -146,9 +115,12 @@ impl Site<'_> {
         runners.filter(|runner| runner.is_leader()).cloned().collect()
     }
 
-    pub(super) fn read<T>(&self, work: impl FnOnce(&Reader<'_, Remote, Immediate>) -> T) -> T {
-        let target = Remote { world: self.world.clone(), is_leader: false };
-        work(&Reader::new(&target, &Immediate, &Checksum, &empty_state))
+    pub(super) fn read<T>(
+        &self,
+        work: impl FnOnce(&Reader<'_, Bypass<'_, Remote>, Immediate>) -> T,
+    ) -> T {
+        let target = Remote::new(&self.world, None);
+        work(&Reader::new(&Bypass::new(&target), &Immediate, &Checksum, &empty_state))
     }
 
     /// Restores a point, and checks the result if there is one.
@@ -285,13 +257,30 @@ impl Site<'_> {
         if !is_current || !progress.errors.is_empty() || progress.has_lost_objects {
             return Err(format!("entry {last_write} is the last write: {progress:?}"));
         }
+        if let Some(path) = self.find_foreign_object(runner) {
+            return Err(format!("the leader stays in an archive to which a copy has added {path}"));
+        }
         self.keeps_promise(runner)
+    }
+
+    /// Returns an object in a leader's archive whose term its log lacks.
+    fn find_foreign_object(&self, runner: &Runner) -> Option<String> {
+        let archive = runner.progress.borrow().archive.clone()?;
+        let cluster = runner.cluster.borrow();
+        let spans = cluster.state.lineage().spans();
+        let terms = Vec::from_iter(spans.iter().map(|span| format!("{:016x}", span.id)));
+        let is_foreign =
+            |name: Name<'_>| name.archive == archive && terms.iter().all(|term| term != name.term);
+
+        let storage = self.world.storage.borrow();
+        let mut uploaded = storage.objects.keys().filter(|path| storage.arrived.contains(*path));
+        uploaded.find(|path| is_foreign(Name::of(path))).cloned()
     }
 
     /// Fills the target for longer than the retention. One intact checkpoint must remain.
     fn check_full_target(&mut self) {
-        self.world.storage.borrow_mut().is_full = true;
-        self.run_for((self.retention + REPAIR_TIME).as_secs() * SECOND);
+        self.fill_target();
+        self.run_for((self.retention * 5 / 4 + REPAIR_TIME).as_secs() * SECOND);
 
         let runner = self.leaders().pop().expect("the only cluster has a leader");
         let source = Source { term: None, ..source_of(&runner).expect("it has an archive") };
@@ -299,17 +288,30 @@ impl Site<'_> {
         let has_point = verified.as_ref().is_ok_and(|it| !it.periods.is_empty());
         ensure!(has_point, Backup, "the last point of a full target is gone: {verified:?}");
 
-        // The name of a manifest has the term, the kind, and then the index.
+        self.check_leftovers(&runner);
+    }
+
+    /// Checks that an intact and expired checkpoint has outlived all other uploads, even those that
+    /// were interrupted or are damaged.
+    fn check_leftovers(&self, runner: &Runner) {
         let storage = self.world.storage.borrow();
-        let manifests = storage.objects.iter().filter(|(path, content)| {
-            path.contains("-checkpoint-") && path.ends_with(".manifest") && !content.is_empty()
-        });
-        let indexes = BTreeSet::from_iter(manifests.filter_map(|(path, _)| path.split('-').nth(3)));
-        ensure!(
-            self.is_lossy || indexes.len() <= 1 + self.losses,
-            Backup,
-            "a full target keeps the expired checkpoints {indexes:?}"
-        );
+        let mut readable = storage.objects.clone();
+        if let Some(bad_sector) = &storage.bad_sector {
+            readable.retain(|path, _| !path.starts_with(bad_sector));
+        }
+
+        let record = runner.cluster.borrow().record().expect("it has an archive");
+        let newest = record.announced.expect("it has a checkpoint");
+        let leftovers =
+            self.world.ledger.borrow().leftovers(&archive_of(record), newest, &readable);
+
+        let own_term = runner.progress.borrow().term_id.map(|id| format!("{id:016x}"));
+        for name in leftovers.unwrap_or_default() {
+            // The leader keeps the value files of its next checkpoint.
+            let is_own = own_term.as_deref() == Some(name.term);
+            let is_pending = is_own && name.kind == Kind::Values && newest < name.index;
+            ensure!(is_pending, Backup, "a full target keeps the expired {}", name.folder);
+        }
     }
 
     fn check_idle_requests(&mut self) {
@@ -341,7 +343,7 @@ fn source_of(runner: &Runner) -> Option<Source> {
 }
 
 fn check_restored(cluster: &Cluster, restored: &Restored, at: Option<Moment>) {
-    let Restored { state, point, warnings } = restored;
+    let Restored { state, point, warnings, .. } = restored;
     let digest = cluster.entry(point.index).map(|entry| entry.digest);
     ensure!(
         digest == Some(state.digest()),
@@ -391,15 +393,7 @@ fn precedes(entry: &Committed, time: u64) -> bool {
     entry.time + TIME_ERROR_MAX < Duration::from_secs(time)
 }
 
-/// Returns the folder of the value file that an error names, and the revision at its upload.
-fn value_file_of(error: &str) -> Option<(&str, i64)> {
-    let folder = error.split_once(" is unusable")?.0.rsplit(' ').next()?;
-    Some((folder, value_file_revision(folder)?))
-}
-
-/// Returns the revision at the upload of a value file, if the path belongs to one.
-pub(super) fn value_file_revision(path: &str) -> Option<i64> {
-    // The name continues with `INDEX-REVISION-`.
-    let (_, numbers) = path.split_once("-values-")?;
-    numbers.split('-').nth(1)?.parse().ok()
+/// Returns the name of a record's archive.
+pub(super) fn archive_of(record: ArchiveRecord) -> String {
+    format!("{:016x}-{}", record.id, Checksum.id())
 }

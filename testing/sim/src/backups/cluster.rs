@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_auth::Auth;
 use quorate_log::{Block, BlockBuilder, EntryKind};
-use quorate_proto::entry::BackupSettings;
+use quorate_proto::entry::{ArchiveRecord, BackupSettings};
 use quorate_proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, PutRequest};
 use quorate_proto::v1::{AppendRequest, CreateTopicRequest};
 use quorate_queue::Topics;
@@ -117,6 +117,10 @@ impl Cluster {
         }
     }
 
+    pub(super) fn record(&self) -> Option<ArchiveRecord> {
+        self.state.backups().archive(TARGET)
+    }
+
     pub(super) fn members(&self) -> Vec<u64> {
         (0..self.hosts.len() as u64).collect()
     }
@@ -166,7 +170,7 @@ impl Cluster {
             0 => DeleteRangeRequest { key, ..Default::default() }.into_operation(),
             1 => CreateTopicRequest { topic, settings: None }.into_operation(),
             2 => AppendRequest { topic, messages: vec![value], delay_ms: 0 }.into_operation(),
-            3 if world.one_in(4) => {
+            3 if world.one_in(2) => {
                 let revision = self.state.store().status().revision - world.below(20).cast_signed();
                 CompactionRequest { revision, physical: false }.into_operation()
             }

@@ -4,15 +4,32 @@ use std::cell::RefCell;
 use std::rc::Rc;
 
 use bytes::Bytes;
+use quorate_proto::etcdserverpb::CompactionRequest;
+use quorate_state::Request;
 
 use super::Site;
 use super::cluster::Cluster;
+use super::names::{Kind, MANIFEST, Name};
+use super::target::{Aim, BlindSpot, Phase, Symptom};
 use crate::world::{SECOND, Time};
 
 const CLUSTERS_MAX: usize = 3;
 
 /// The largest error of a clock, in seconds.
 const SKEW_MAX: u64 = 30 * 86_400;
+
+/// The phases at which faults are aimed.
+const PHASES: [Phase; 9] = [
+    Phase::Upload(Kind::Values),
+    Phase::Upload(Kind::Checkpoint),
+    Phase::Listing(Kind::Values),
+    Phase::Manifest(Kind::Checkpoint),
+    Phase::Manifest(Kind::Segment),
+    Phase::Upload(Kind::Segment),
+    Phase::Deletion(Kind::Checkpoint),
+    Phase::Deletion(Kind::Segment),
+    Phase::Deletion(Kind::Values),
+];
 
 impl Site<'_> {
     /// Injects a fault about every third second.
@@ -23,23 +40,143 @@ impl Site<'_> {
         }
 
         let cluster = self.clusters[world.index(self.clusters.len())].clone();
-        match world.below(21) {
+        match world.below(23) {
             0..4 => self.depose(&cluster),
             4..7 => self.set_clock(&mut cluster.borrow_mut()),
-            7 => {
-                let mut cluster = cluster.borrow_mut();
-                cluster.compacted = (cluster.log.len() as u64).saturating_sub(world.below(8));
-                self.note(format_args!("the log is compacted up to {}", cluster.compacted));
-            }
+            7 => self.compact_log(&mut cluster.borrow_mut(), world.below(8)),
             8 => cluster.borrow_mut().is_idle ^= true,
             9 | 10 => self.impair_target(),
             11..14 => self.heal_target(),
             14 => self.forge_object(),
             15 if self.has_copies => self.copy(&cluster),
             16 => self.change_flag(&mut cluster.borrow_mut()),
+            17 | 18 => self.hide_objects(),
+            19 if self.is_lossy && world.one_in(2) => self.break_sector(),
             _ if self.is_lossy => self.lose_objects(),
             _ => self.heal_target(),
         }
+    }
+
+    /// Aims at a phase of the uploads, or injects faults if a leader has reached that phase.
+    pub(super) fn maybe_inject_aimed(&mut self) {
+        let world = self.world.clone();
+        let aim = world.storage.borrow().aim;
+        let Aim::Reached(phase) = aim else {
+            if world.one_in(20) {
+                world.storage.borrow_mut().aim = Aim::At(PHASES[world.index(PHASES.len())]);
+            }
+            return;
+        };
+
+        world.storage.borrow_mut().aim = Aim::Idle;
+        self.note(format_args!("a request stalls in the phase {phase:?}"));
+
+        let cluster = self.clusters[world.index(self.clusters.len())].clone();
+        for _ in 0..=world.below(2) {
+            match world.below(6) {
+                0 | 1 => self.depose(&cluster),
+                2 => self.compact_all(&mut cluster.borrow_mut()),
+                3 => self.impair_target(),
+                _ => self.hide_objects(),
+            }
+        }
+    }
+
+    fn compact_log(&mut self, cluster: &mut Cluster, kept_entries: u64) {
+        cluster.compacted = (cluster.log.len() as u64).saturating_sub(kept_entries);
+        self.note(format_args!("the log is compacted up to {}", cluster.compacted));
+    }
+
+    /// Compacts the whole history, and then the log including that entry.
+    fn compact_all(&mut self, cluster: &mut Cluster) {
+        let revision = cluster.state.store().status().revision;
+        let request = CompactionRequest { revision, physical: false };
+        cluster.propose(&self.world, 0, request.into_operation());
+        self.compact_log(cluster, 0);
+    }
+
+    /// Hides an object, a folder or a kind of objects from the leaders for a while.
+    fn hide_objects(&mut self) {
+        let world = self.world.clone();
+        let Some(path) = self.random_path() else { return };
+        let Some(name) = Name::parse(&path) else { return };
+
+        let newest = self.newest_checkpoint();
+        let patterns = [&*path, name.folder, &newest, MANIFEST, "-values-", "/000000000", "/"];
+        let pattern = patterns[world.index(patterns.len())].to_owned();
+
+        // Only a listing can reveal a copy of the cluster, so none may omit its objects.
+        let symptoms = [Symptom::Unreadable, Symptom::Unlisted, Symptom::Missing];
+        let symptom = symptoms[if self.has_copies { 0 } else { world.index(symptoms.len()) }];
+
+        let until = world.now.get() + world.magnitude(SECOND, 15 * SECOND);
+        let spot = BlindSpot { pattern, symptom, until };
+        self.note(format_args!("target: {spot:?}"));
+        world.storage.borrow_mut().blind_spot = Some(spot);
+    }
+
+    /// Returns a text in the paths of the original cluster's newest checkpoint.
+    fn newest_checkpoint(&self) -> String {
+        let announced = self.clusters[0].borrow().record().and_then(|record| record.announced);
+        format!("-checkpoint-{}-", announced.unwrap_or(0))
+    }
+
+    /// Fills the target, either in the middle of an upload, or while it omits a checkpoint.
+    pub(super) fn fill_target(&mut self) {
+        let world = self.world.clone();
+        if world.one_in(2) {
+            self.interrupt_checkpoint();
+        } else {
+            let pattern = self.newest_checkpoint();
+            let until = world.now.get() + 3 * SECOND;
+            let spot = BlindSpot { pattern, symptom: Symptom::Missing, until };
+            world.storage.borrow_mut().blind_spot = Some(spot);
+        }
+
+        world.storage.borrow_mut().is_full = true;
+        self.note(format_args!("the target stays full"));
+    }
+
+    /// Writes until the leader has uploaded the value files of a checkpoint, and then crashes it.
+    fn interrupt_checkpoint(&mut self) {
+        let world = self.world.clone();
+        let cluster = self.clusters[0].clone();
+        cluster.borrow_mut().is_idle = false;
+
+        let aim = Aim::At(Phase::Upload(Kind::Checkpoint));
+        world.storage.borrow_mut().aim = aim;
+        let deadline = world.monotonic() + self.retention;
+        while world.storage.borrow().aim == aim && world.monotonic() < deadline {
+            (0..3).for_each(|_| self.maybe_write());
+            self.tick();
+        }
+
+        world.storage.borrow_mut().aim = Aim::Idle;
+        self.end_term(&cluster, 0);
+    }
+
+    /// Flips a bit in the last log object. An earlier loss is often hidden by a later gap.
+    pub(super) fn damage_last_log(&mut self) {
+        let world = self.world.clone();
+        let objects = &mut world.storage.borrow_mut().objects;
+        let last_entry = |path: &str| Some(*Name::parse(path)?.entries()?.end());
+
+        let real = objects.iter_mut().filter(|(_, content)| !content.is_empty());
+        let Some((path, content)) = real.max_by_key(|(path, _)| last_entry(path)) else { return };
+        let mut damaged = content.to_vec();
+        damaged[0] ^= 1;
+        *content = damaged.into();
+        self.note(format_args!("{path} has a wrong bit"));
+    }
+
+    /// Makes an object or a folder unreadable for good. That repairs the previous one.
+    fn break_sector(&mut self) {
+        let Some(path) = self.random_path() else { return };
+        let folder = Name::parse(&path).filter(|_| self.world.one_in(4)).map(|name| name.folder);
+        let path = folder.unwrap_or(&path);
+
+        self.note(format_args!("{path} has a bad sector"));
+        self.world.storage.borrow_mut().bad_sector = Some(path.to_owned());
     }
 
     /// Ends the term. The leader either crashes, or continues without a quorum.
@@ -108,6 +245,7 @@ impl Site<'_> {
         let size = original.borrow().hosts.len();
         let lost = if world.one_in(2) { 0 } else { world.index(length - size) };
         let copy = original.borrow().copy(&world, length - lost);
+        world.ledger.borrow_mut().has_copies = true;
         self.clusters.push(Rc::new(copy.into()));
         self.note(format_args!("a copy starts at entry {}, {lost} before the end", length - lost));
 
@@ -195,7 +333,6 @@ impl Site<'_> {
                 "may be gone, because the target is swapped or copied"
             }
         };
-        self.disturbed_until = self.disturbed_until.max(world.now.get() + SECOND);
         self.note(format_args!("{path} {what}"));
     }
 

@@ -11,13 +11,15 @@ use std::time::Duration;
 
 use quorate_archive::{Error, Gap, Limits, Member, Notice, Progress, Settings, Values, View, lead};
 use quorate_log::Block;
-use quorate_proto::entry::{ArchiveRecord, BackupProgress};
+use quorate_proto::entry::{ArchiveRecord, BackupProgress, RestorablePeriod};
 use quorate_raft::Index;
 use quorate_state::{Request, ServerState};
 
+use super::checks::archive_of;
 use super::cluster::{Cluster, Leader, TARGET, replay};
 use super::target::{Checksum, Remote};
 use super::{TICK, World};
+use crate::checkers::ensure;
 use crate::world::{SECOND, Time};
 
 /// The time between two checks of the archive.
@@ -62,7 +64,7 @@ impl Process {
         };
 
         let member = runner.clone();
-        let target = Remote { world: world.clone(), is_leader: true };
+        let target = Remote::new(world, Some(world.next()));
         let uploads = Box::pin(async move { lead(&*member, &target, &Checksum, settings).await });
         Self { runner, uploads, ends_at: Time::MAX }
     }
@@ -80,6 +82,48 @@ impl Runner {
     /// Cuts the member off from all later entries.
     pub(super) fn freeze(&self) {
         self.stale.replace(Some(replay(&self.cluster.borrow().log)));
+    }
+
+    /// Checks the periods in the status and in the replicated record.
+    pub(super) fn check_promises(&self) {
+        self.check_status();
+        self.check_record();
+    }
+
+    fn check_status(&self) {
+        // A former leader cannot know what its successor deletes.
+        let progress = self.progress.borrow();
+        if let Some(archive) = progress.archive.as_ref().filter(|_| self.is_leader()) {
+            self.check_period(archive, progress.promise);
+        }
+    }
+
+    fn check_record(&self) {
+        if let Some(record) = self.cluster.borrow().record() {
+            self.check_period(&archive_of(record), record.period);
+        }
+    }
+
+    fn check_period(&self, archive: &str, period: Option<RestorablePeriod>) {
+        let Some(period) = period else { return };
+        let arrived = &self.world.storage.borrow().arrived;
+        self.world.ledger.borrow().check_period(archive, period, arrived);
+    }
+
+    /// Checks that a record has a gap if it has withdrawn a point within the retention.
+    fn check_gap(&self, before: ArchiveRecord, after: ArchiveRecord) {
+        let start = |record: ArchiveRecord| record.period.map(|period| period.first_index);
+        let has_moved = before.period.is_some() && start(before) != start(after);
+        if after.has_gap || !(has_moved || before.has_gap) {
+            return;
+        }
+
+        let ledger = self.world.ledger.borrow();
+        ensure!(
+            after.period.is_some_and(|period| ledger.covers_retention(&archive_of(after), period)),
+            Backup,
+            "{after:?} follows {before:?}, but reports no gap"
+        );
     }
 
     fn read<T>(&self, read: impl FnOnce(&ServerState) -> T) -> T {
@@ -165,14 +209,24 @@ impl Member for Runner {
         self.reach_quorum().await?;
 
         let mut cluster = self.cluster.borrow_mut();
+        let before = cluster.record().unwrap_or_default();
         let progress =
             BackupProgress { term: self.leader.term, archive, members: cluster.members() };
         cluster.propose(&self.world, self.leader.host, progress.into_operation());
+        let after = cluster.record().unwrap_or_default();
+        drop(cluster);
+
+        self.world.ledger.borrow_mut().announced.extend(after.announced);
+        self.check_gap(before, after);
+        self.check_record();
         Ok(())
     }
 
     fn report(&self, progress: &Progress) {
-        self.progress.borrow_mut().clone_from(progress);
+        let previous = self.progress.replace(progress.clone());
+        if previous.promise != progress.promise {
+            self.check_status();
+        }
     }
 
     fn notice(&self, notice: Notice) {

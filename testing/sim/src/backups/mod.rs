@@ -7,20 +7,24 @@
 //! The target is slow, fails, or is full, and requests take effect after they have failed. In half
 //! of the runs, it also loses and damages objects, and is emptied or swapped. Meanwhile leaders
 //! change, one clock jumps, flags change, logs are compacted, and copies of the cluster share the
-//! target.
+//! target. Intact objects are omitted or unreadable for a while. Some faults wait for a certain
+//! phase of an upload.
 //!
-//! **Checks** (`checks.rs`)
+//! **Checks** (`checks.rs`, `ledger.rs`)
 //! - A restore gives exactly the state of its point, or an error. So does a read at a time.
 //!   Times are compared with the true time, unless a single member has had a wrong clock.
 //! - If the target loses nothing, each promised point can be restored for the whole retention.
 //! - After a loss, the promise is true again within the time that the guide states.
-//! - A deletion leaves an intact checkpoint that replaces the deleted objects.
+//! - A leader deletes only abandoned uploads, and what a verified and expired checkpoint replaces.
+//! - Each promised period was uploaded, and no leader has deleted a part of it.
 //! - A full target loses its expired objects, and an idle leader makes few requests.
 
 mod checks;
 mod cluster;
 mod faults;
 mod leader;
+mod ledger;
+mod names;
 mod target;
 #[cfg(test)]
 mod tests;
@@ -39,6 +43,7 @@ use quorate_archive::{Limits, Notice};
 use self::checks::PromisedPoint;
 use self::cluster::Cluster;
 use self::leader::Process;
+use self::ledger::Ledger;
 use self::target::Storage;
 use crate::runner::{Mark, Marks, Trace};
 use crate::schedule::Random;
@@ -57,6 +62,7 @@ struct World {
     now: Cell<Time>,
     random: RefCell<Random>,
     storage: RefCell<Storage>,
+    ledger: RefCell<Ledger>,
     notices: RefCell<Vec<(u64, Notice)>>,
 }
 
@@ -112,14 +118,8 @@ struct Site<'a> {
     /// The objects of the target that is not mounted.
     swapped: BTreeMap<String, Bytes>,
     promised: Vec<PromisedPoint>,
-    /// The number of objects that leaders have found damaged or missing.
-    losses: usize,
-    /// The time until which a loss may have followed a leader's reading of that object.
-    disturbed_until: Time,
     /// The revision of the last checkpoint before which a leader has deleted everything.
     base_revision: i64,
-    /// True if the target has failed since that deletion, which may have interrupted the next one.
-    has_failed_since_base: bool,
     marks: &'a mut Marks,
     trace: &'a mut Trace,
 }
@@ -127,8 +127,11 @@ struct Site<'a> {
 /// Runs the simulation. Panics if a check fails.
 pub(crate) fn run(seed: u64, marks: &mut Marks, trace: &mut Trace) {
     let mut site = Site::new(seed, marks, trace);
+    site.world.storage.borrow_mut().cuts_listings = !site.has_copies && !site.world.one_in(3);
+
     while site.world.now.get() < FAULT_TIME {
         site.maybe_inject();
+        site.maybe_inject_aimed();
         site.maybe_write();
         site.tick();
         site.maybe_check();
@@ -142,6 +145,7 @@ impl<'a> Site<'a> {
             now: Cell::new(0),
             random: RefCell::new(Random::new(seed, 70)),
             storage: RefCell::default(),
+            ledger: RefCell::default(),
             notices: RefCell::default(),
         });
 
@@ -166,10 +170,7 @@ impl<'a> Site<'a> {
             limits,
             swapped: BTreeMap::new(),
             promised: Vec::new(),
-            losses: 0,
-            disturbed_until: 0,
             base_revision: 0,
-            has_failed_since_base: false,
             marks,
             trace,
         }
@@ -181,10 +182,9 @@ impl<'a> Site<'a> {
         let now = world.now.get() + TICK;
         world.now.set(now);
         world.storage.borrow_mut().apply_late_changes(now);
-        if 0 < world.storage.borrow().delay_max {
-            self.disturbed_until = now + 6 * SECOND;
-        }
-        self.has_failed_since_base |= world.storage.borrow().is_failing();
+        world.storage.borrow_mut().blind_spot.take_if(|spot| spot.until <= now);
+        world.ledger.borrow_mut().now = world.monotonic();
+        world.ledger.borrow_mut().retention = self.retention;
 
         for cluster in self.clusters.clone() {
             cluster.borrow_mut().compare_clocks(&world);
@@ -195,31 +195,30 @@ impl<'a> Site<'a> {
             }
         }
 
+        let deletions = world.storage.borrow().deletions;
         self.processes.retain(|process| now < process.ends_at);
         self.processes.iter_mut().for_each(Process::poll);
 
         for (term, notice) in world.notices.take() {
             self.on_notice(term, &notice);
         }
+        if deletions < world.storage.borrow().deletions {
+            self.processes.iter().for_each(|process| process.runner.check_promises());
+        }
     }
 
     fn on_notice(&mut self, term: u64, notice: &Notice) {
         self.note(format_args!("the leader of term {term}: {notice:?}"));
         if let Notice::Expired(revision) = notice {
-            self.check_base(term, *revision);
             self.base_revision = *revision;
-            self.has_failed_since_base = false;
         }
 
         let is_full = self.world.storage.borrow().is_full;
         self.marks.hit(match notice {
-            Notice::Opened(_) | Notice::UploadedCheckpoint(_) => return,
+            Notice::Opened(_) | Notice::UploadedCheckpoint(_) | Notice::OmittedValues(_) => return,
             Notice::Expired(_) if is_full => Mark::BackupFreedTarget,
             Notice::Expired(_) => Mark::BackupExpired,
-            Notice::Lost(_) => {
-                self.losses += 1;
-                Mark::BackupLost
-            }
+            Notice::Lost(_) => Mark::BackupLost,
             Notice::Gap => Mark::BackupGap,
             Notice::Forked => Mark::BackupForked,
             Notice::UnknownName(_) => Mark::BackupForged,

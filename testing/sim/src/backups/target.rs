@@ -1,5 +1,6 @@
 //! The simulated target, and a key without cryptography.
 
+use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
 use std::rc::Rc;
@@ -8,7 +9,9 @@ use std::task::{Context, Poll, Waker};
 use bytes::Bytes;
 use quorate_archive::{Entry, Error, Executor, Key, Target};
 
-use super::World;
+use super::ledger::Author;
+use super::names::{Kind, Name};
+use super::{TICK, World};
 use crate::schedule::mix;
 use crate::world::{SECOND, Time};
 
@@ -18,6 +21,14 @@ const LATENESS_MAX: Time = 8 * SECOND;
 #[derive(Default)]
 pub(super) struct Storage {
     pub(super) objects: BTreeMap<String, Bytes>,
+    /// The paths of all objects that were ever stored.
+    pub(super) arrived: BTreeSet<String>,
+    pub(super) blind_spot: Option<BlindSpot>,
+    /// The object or the folder whose reads fail for good.
+    pub(super) bad_sector: Option<String>,
+    pub(super) aim: Aim,
+    /// True if the listings between the deletions of a leader may omit their last names.
+    pub(super) cuts_listings: bool,
     pub(super) is_full: bool,
     /// The longest time for each half of a request.
     pub(super) delay_max: Time,
@@ -25,18 +36,57 @@ pub(super) struct Storage {
     pub(super) failures: u64,
     /// The requests that have failed or lost their caller, and will still take effect.
     late: Vec<(Time, Change)>,
-    /// The number of listings and downloads of the leaders, and that of their uploads.
+    /// The number of listings and downloads of the leaders, and those of their changes.
     pub(super) reads: u64,
     pub(super) uploads: u64,
+    pub(super) deletions: u64,
+}
+
+/// Intact objects that the leaders cannot see for a while.
+#[derive(Debug)]
+pub(super) struct BlindSpot {
+    /// A text that their paths contain.
+    pub(super) pattern: String,
+    pub(super) symptom: Symptom,
+    pub(super) until: Time,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Symptom {
+    /// Listings omit them.
+    Unlisted,
+    /// Downloads miss them too.
+    Missing,
+    /// Their downloads fail.
+    Unreadable,
+}
+
+/// The state of a fault that waits for a certain request.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum Aim {
+    #[default]
+    Idle,
+    At(Phase),
+    /// The request has begun, and stalls so that the fault overtakes it.
+    Reached(Phase),
+}
+
+/// A kind of request of an upload, or of the retention.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Phase {
+    Upload(Kind),
+    Manifest(Kind),
+    Listing(Kind),
+    Deletion(Kind),
 }
 
 /// A path, and its new content or `None`.
 struct Change(String, Option<Bytes>);
 
 impl Storage {
-    /// Returns whether some requests fail.
-    pub(super) fn is_failing(&self) -> bool {
-        self.is_full || 0 < self.failures
+    fn symptom_of(&self, path: &str) -> Option<Symptom> {
+        let spot = self.blind_spot.as_ref()?;
+        path.contains(&spot.pattern).then_some(spot.symptom)
     }
 
     pub(super) fn apply_late_changes(&mut self, now: Time) {
@@ -53,17 +103,42 @@ impl Storage {
     fn apply(&mut self, Change(path, content): Change) -> Result<(), Error> {
         match content {
             Some(_) if self.is_full => return Err(Error::new("the target is full")),
-            Some(content) => self.objects.insert(path, content),
+            Some(content) => {
+                self.arrived.insert(path.clone());
+                self.objects.insert(path, content)
+            }
             None => self.objects.remove(&path),
         };
         Ok(())
     }
 
-    fn list(&self, folder: &str) -> Vec<Entry> {
+    fn check_sector(&self, path: &str) -> Result<(), Error> {
+        if self.bad_sector.as_deref() == Some(path) {
+            return Err(Error::new(format!("{path} has a bad sector")));
+        }
+        Ok(())
+    }
+
+    fn get(&self, path: &str, is_leader: bool) -> Result<Option<Bytes>, Error> {
+        self.check_sector(path)?;
+        match self.symptom_of(path).filter(|_| is_leader) {
+            Some(Symptom::Missing) => Ok(None),
+            Some(Symptom::Unreadable) => Err(Error::new(format!("{path} is unreadable"))),
+            Some(Symptom::Unlisted) | None => Ok(self.objects.get(path).cloned()),
+        }
+    }
+
+    fn list(&self, folder: &str, is_leader: bool) -> Result<Vec<Entry>, Error> {
+        self.check_sector(folder)?;
+
         let prefix = if folder.is_empty() { String::new() } else { format!("{folder}/") };
         let mut entries = BTreeSet::new();
         for (path, content) in self.objects.range(prefix.clone()..) {
             let Some(rest) = path.strip_prefix(&prefix) else { break };
+            if is_leader && let Some(Symptom::Unlisted | Symptom::Missing) = self.symptom_of(path) {
+                continue;
+            }
+
             entries.insert(match rest.split_once('/') {
                 Some((folder, _)) => (folder, None),
                 None => (rest, Some(content.len() as u64)),
@@ -72,15 +147,17 @@ impl Storage {
 
         // The order of a listing is arbitrary.
         let entry = |(name, bytes): (&str, _)| Entry { name: name.to_owned(), bytes };
-        entries.into_iter().rev().map(entry).collect()
+        Ok(entries.into_iter().rev().map(entry).collect())
     }
 }
 
 /// A client of the target.
 pub(super) struct Remote {
-    pub(super) world: Rc<World>,
-    /// False for a restore, whose requests take no time and never fail.
-    pub(super) is_leader: bool,
+    world: Rc<World>,
+    /// `None` for a restore, whose requests take no time, and fail only at a bad sector.
+    leader: Option<Author>,
+    /// True from a deletion until the next listing of the archive.
+    is_deleting: Cell<bool>,
 }
 
 /// A change on its way. If its caller is gone, it may still arrive.
@@ -99,9 +176,13 @@ impl Drop for InFlight<'_> {
 }
 
 impl Remote {
+    pub(super) fn new(world: &Rc<World>, leader: Option<Author>) -> Self {
+        Self { world: world.clone(), leader, is_deleting: Cell::new(false) }
+    }
+
     /// Simulates the way to the target, or back.
     async fn travel(&self) -> Result<(), Error> {
-        if !self.is_leader {
+        if self.leader.is_none() {
             return Ok(());
         }
 
@@ -116,15 +197,24 @@ impl Remote {
         }
     }
 
-    async fn read<T>(&self, read: impl FnOnce(&Storage) -> T) -> Result<T, Error> {
-        self.travel().await?;
-        self.world.storage.borrow_mut().reads += u64::from(self.is_leader);
-        let result = read(&self.world.storage.borrow());
-        self.travel().await.map(|()| result)
+    /// Stalls a request if a fault is aimed at its phase.
+    async fn enter(&self, phase: Phase) {
+        if self.leader.is_some() && self.world.storage.borrow().aim == Aim::At(phase) {
+            self.world.storage.borrow_mut().aim = Aim::Reached(phase);
+            self.world.sleep(self.world.magnitude(TICK, LATENESS_MAX)).await;
+        }
     }
 
-    async fn write(&self, change: Change) -> Result<(), Error> {
+    async fn read<T>(&self, read: impl FnOnce(&Storage) -> Result<T, Error>) -> Result<T, Error> {
+        self.travel().await?;
+        self.world.storage.borrow_mut().reads += u64::from(self.leader.is_some());
+        let result = read(&self.world.storage.borrow());
+        self.travel().await.and(result)
+    }
+
+    async fn write(&self, phase: Phase, change: Change) -> Result<(), Error> {
         let mut request = InFlight { world: &self.world, change: Some(change) };
+        self.enter(phase).await;
         self.travel().await?;
 
         let change = request.change.take().expect("it was set above");
@@ -143,21 +233,48 @@ impl Target for Remote {
     }
 
     async fn list(&self, folder: &str) -> Result<Vec<Entry>, Error> {
-        self.read(|storage| storage.list(folder)).await
+        match Name::parse(folder) {
+            Some(name) => self.enter(Phase::Listing(name.kind)).await,
+            None => self.is_deleting.set(false),
+        }
+
+        let mut entries = self.read(|storage| storage.list(folder, self.leader.is_some())).await?;
+        let may_cut = self.is_deleting.get() && self.world.storage.borrow().cuts_listings;
+        if may_cut && self.world.one_in(2) {
+            entries.drain(..entries.len() - self.world.index(entries.len()));
+        }
+
+        if let Some(leader) = self.leader {
+            self.world.ledger.borrow_mut().on_listing(leader, folder, &entries);
+        }
+        Ok(entries)
     }
 
     async fn get(&self, path: &str, bytes_max: u64) -> Result<Option<Vec<u8>>, Error> {
-        let content = self.read(|storage| storage.objects.get(path).cloned()).await?;
-        Ok(content.filter(|it| it.len() as u64 <= bytes_max).map(Vec::from))
+        let content = self.read(|storage| storage.get(path, self.leader.is_some())).await?;
+        if let Some(leader) = self.leader {
+            self.world.ledger.borrow_mut().on_download(leader, path, content.as_ref());
+        }
+        Ok(content.filter(|content| content.len() as u64 <= bytes_max).map(Vec::from))
     }
 
     async fn put(&self, path: &str, content: Bytes) -> Result<(), Error> {
+        let leader = self.leader.expect("a restore uploads nothing");
+        self.world.ledger.borrow_mut().on_put(leader, path, &content);
         self.world.storage.borrow_mut().uploads += 1;
-        self.write(Change(path.to_owned(), Some(content))).await
+
+        let Name { kind, is_manifest, .. } = Name::of(path);
+        let phase = if is_manifest { Phase::Manifest(kind) } else { Phase::Upload(kind) };
+        self.write(phase, Change(path.to_owned(), Some(content))).await
     }
 
     async fn delete(&self, path: &str) -> Result<(), Error> {
-        self.write(Change(path.to_owned(), None)).await
+        let leader = self.leader.expect("a restore deletes nothing");
+        self.world.ledger.borrow_mut().on_delete(leader, path);
+        self.world.storage.borrow_mut().deletions += 1;
+        self.is_deleting.set(true);
+
+        self.write(Phase::Deletion(Name::of(path).kind), Change(path.to_owned(), None)).await
     }
 }
 

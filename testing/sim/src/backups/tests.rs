@@ -3,12 +3,11 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use quorate_archive::{Moment, Source};
+use quorate_archive::{Limits, Moment, Source};
 use quorate_proto::etcdserverpb::PutRequest;
 use quorate_state::Request;
 use quorate_state::time::Selection;
 
-use super::checks::value_file_revision;
 use super::cluster::Cluster;
 use super::{FAULT_TIME, START, Site, TICK};
 use crate::runner::{Marks, Trace};
@@ -59,6 +58,13 @@ fn run_until(site: &mut Site<'_>, time: Time) {
     }
 }
 
+/// Returns the revision at the upload of a value file, if the path belongs to one.
+fn value_file_revision(path: &str) -> Option<i64> {
+    // The name continues with `INDEX-REVISION-`.
+    let (_, numbers) = path.split_once("-values-")?;
+    numbers.split('-').nth(1)?.parse().ok()
+}
+
 /// Runs without faults until a deletion keeps a value file that an earlier one has downloaded.
 fn find_deletion(site: &mut Site<'_>) -> Option<Deletion> {
     while site.world.now.get() < FAULT_TIME {
@@ -95,6 +101,30 @@ fn a_value_file_that_loses_a_part_after_its_download_prevents_a_deletion() {
             assert_ne!(site.base_revision, deletion.base_revision, "seed {seed}");
         });
     }
+}
+
+#[test]
+fn a_shorter_retention_begins_a_reading_pass_that_finds_all_damage_in_a_segment() {
+    let mut marks = Marks::default();
+    let mut trace = Trace::new(None, 1);
+    let mut site = Site::new(0, &mut marks, &mut trace);
+    site.limits = Limits::STANDARD;
+    let cluster = site.clusters[0].clone();
+    cluster.replace(Cluster::found(&site.world, 1, Duration::from_hours(24)));
+
+    // Without the flag, the leader follows the retention that the members announce.
+    cluster.borrow_mut().hosts[0].retention = None;
+    for second in [20, 30] {
+        run_until(&mut site, second * SECOND);
+        site.damage_last_log();
+    }
+
+    // The next pass now begins after 60 seconds, and the one after it is too late.
+    cluster.borrow_mut().set_retention(&site.world, 0, Some(Duration::from_mins(7)));
+    run_until(&mut site, 115 * SECOND);
+
+    let verified = site.read(|reader| reader.verify(&Source::default(), u64::MAX)).unwrap();
+    assert!(verified.errors.is_empty() && verified.warnings.len() == 2, "{verified:?}");
 }
 
 #[test]

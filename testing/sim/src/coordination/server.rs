@@ -146,7 +146,7 @@ impl Server {
             stalled_until: 0,
         };
 
-        // The quotas of the members differ a little.
+        // The quotas of the members differ a little, as their views of the capacities do.
         let limit = cluster.quota.map_or(u64::MAX, |quota| quota + cluster.random.below(quota / 4));
         let state = State {
             store: state.store().reader(),
@@ -269,7 +269,6 @@ impl Tasks<'_> {
             let clock = &|| self.clock;
             let leader_term = self.process.leader_term;
             let usage = *usage;
-            let quotas = &[];
             let context = Context {
                 is_learner: false,
                 has_replaced_files: self.process.has_replaced_files,
@@ -280,7 +279,6 @@ impl Tasks<'_> {
                 lessor,
                 alarms,
                 usage,
-                quotas,
             };
 
             let step = runner.task.step(event, &context);

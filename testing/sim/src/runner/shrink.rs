@@ -305,6 +305,7 @@ const SETTINGS: &[fn(&mut Schedule)] = &[
     |schedule| schedule.settings.key_bytes = 0,
     |schedule| schedule.settings.one_read = false,
     |schedule| schedule.settings.slow_jobs = 0,
+    |schedule| schedule.settings.checkpoint_errors = 0,
     |schedule| schedule.settings.slow_writes = 0,
     |schedule| schedule.settings.priorities.clear(),
     |schedule| schedule.settings.lease = 0,

@@ -94,6 +94,7 @@ pub(crate) fn generate(profile: &Profile, seed: u64, duration: Option<Time>) -> 
     draw_limits(&mut generator.settings, &mut Random::new(seed, 28));
     draw_requests(&mut generator.settings, &mut Random::new(seed, 29));
     generator.draw_slow_work(&mut Random::new(seed, 30));
+    generator.draw_checkpoint_errors(profile, &mut Random::new(seed, 32));
     if matches!(profile, Profile::Standard | Profile::Mixed | Profile::Values) {
         draw_clients(&mut generator.settings, &mut Random::new(seed, 52));
     }
@@ -189,6 +190,7 @@ fn settings(profile: &Profile, random: &mut Random) -> Settings {
         key_bytes: 0,
         one_read: false,
         slow_jobs: 0,
+        checkpoint_errors: 0,
         slow_writes: 0,
         histories: matches!(profile, Profile::Standard | Profile::Mixed),
         backups: matches!(profile, Profile::Standard | Profile::Backup),
@@ -324,6 +326,14 @@ struct Generator {
 impl Generator {
     fn intensity(&self, kind: Kind) -> Intensity {
         self.intensities[kind.position()]
+    }
+
+    /// Lets checkpoints fail in half of the runs that are about disk errors or value files.
+    fn draw_checkpoint_errors(&mut self, profile: &Profile, random: &mut Random) {
+        let is_relevant = self.intensity(Kind::SyncError) > 0 || *profile == Profile::Values;
+        if is_relevant && random.below(2) == 0 {
+            self.settings.checkpoint_errors = random.magnitude(2, 30);
+        }
     }
 
     /// Slows down the snapshot jobs and the healed disks in some of the runs with such faults.

@@ -159,6 +159,8 @@ pub struct Settings {
     pub one_read: bool,
     /// The percentage of snapshot jobs that may outlast an election.
     pub slow_jobs: u64,
+    /// The percentage of the steps of checkpoints in which one disk operation may fail.
+    pub checkpoint_errors: u64,
     /// The extra duration of a log write on most disks after the healing.
     pub slow_writes: Time,
     /// If true, a small simulation with directories of several histories runs first.
@@ -367,6 +369,7 @@ impl Schedule {
         in_range("clock_fastest", settings.clock_fastest, NORMAL_RATE, 10 * NORMAL_RATE)?;
         in_range("key_bytes", wide(settings.key_bytes), 0, 1 << 16)?;
         in_range("slow_jobs", settings.slow_jobs, 0, 100)?;
+        in_range("checkpoint_errors", settings.checkpoint_errors, 0, 100)?;
         in_range("slow_writes", settings.slow_writes, 0, HOUR)?;
         in_range("upgrade_delay", settings.upgrade_delay, 0, 30 * SECOND)?;
         if let Some(quota) = settings.quota {

@@ -223,8 +223,13 @@ impl<W: Workload> World<W> {
                 self.marks.hit(Mark::OpenFull);
                 self.start_later(member, RETRY);
             }
-            OpenError::Io { .. } if here.health == Health::Healthy => self.on_open_failed(member),
+            OpenError::Io { .. } | OpenError::Unreadable { .. }
+                if here.health == Health::Healthy =>
+            {
+                self.on_open_failed(member)
+            }
             OpenError::Io { .. }
+            | OpenError::Unreadable { .. }
             | OpenError::Damaged { .. }
             | OpenError::Foreign { .. }
             | OpenError::EarlierRelease { .. }

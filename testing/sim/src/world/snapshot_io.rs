@@ -5,7 +5,7 @@ use std::io::ErrorKind;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use quorate_log::{Disk, Identity, MemDisk, SnapshotError, SnapshotFile, snapshots};
+use quorate_log::{Disk, Fault, Identity, MemDisk, SnapshotError, SnapshotFile, snapshots};
 use quorate_raft::{EntryId, Index};
 use quorate_replica::{Fetched, Notice, SnapshotDone, SnapshotJob, StoredCheckpoint};
 
@@ -16,6 +16,9 @@ use crate::world::{Event, Health, Observation, PendingSnapshotJob, Time, World, 
 
 /// The maximum time for one step of a checkpoint, in multiples of one log write.
 const WRITE_FACTOR: u64 = 8;
+
+/// The number of disk operations at the start of a step that an error can hit. A file needs seven.
+const STEP_OPERATIONS_MAX: u64 = 8;
 
 impl<W: Workload> World<W> {
     /// Starts a snapshot job on a member's disk.
@@ -104,7 +107,7 @@ impl<W: Workload> World<W> {
         let is_first_file = matches!(job, SnapshotJob::Finish { .. });
         let is_prune = matches!(job, SnapshotJob::Prune { .. });
         let before = is_prune.then(|| self.members[member].disk.fork());
-        let done = match job.step() {
+        let done = match self.step_snapshot_job(member, job) {
             ControlFlow::Break(done) => done,
             ControlFlow::Continue(_) if self.dies(member) => return,
             ControlFlow::Continue(rest) => {
@@ -149,6 +152,25 @@ impl<W: Workload> World<W> {
         let job = ControlFlow::Break(done);
         self.members[member].snapshot_jobs.push(PendingSnapshotJob { job, is_long, number });
         self.queue.push(self.now + delay, Event::SnapshotDone { member, number });
+    }
+
+    /// Runs one step of a job. In a checkpoint, one of its disk operations may fail.
+    fn step_snapshot_job(
+        &mut self,
+        member: usize,
+        job: SnapshotJob<MemDisk>,
+    ) -> ControlFlow<SnapshotDone<MemDisk>, SnapshotJob<MemDisk>> {
+        let percent = self.schedule.settings.checkpoint_errors;
+        let is_checkpoint = matches!(job, SnapshotJob::Write(_) | SnapshotJob::Prune { .. });
+        let may_fail = is_checkpoint && 0 < percent && self.healing.is_none();
+        if !may_fail || percent <= self.job_random.below(100) {
+            return job.step();
+        }
+
+        // The error must not wait for a write of the log, because that would stop the member.
+        let skip = self.job_random.below(STEP_OPERATIONS_MAX);
+        let fault = [Fault::Io, Fault::Full][self.job_random.index(2)];
+        self.members[member].disk.fail_during(skip, fault, || job.step())
     }
 
     fn deliver_snapshot_result(&mut self, member: usize, done: SnapshotDone<MemDisk>) {
@@ -220,6 +242,7 @@ impl<W: Workload> World<W> {
             Notice::Taken { last_included, bytes, written } => {
                 self.on_snapshot_taken(member, *last_included);
                 self.on_log_shortened(member, false);
+                self.check_checkpoint(member, *last_included);
                 self.check_values(member);
                 if written < bytes {
                     self.marks.hit(Mark::CheckpointIncremental);
@@ -227,31 +250,7 @@ impl<W: Workload> World<W> {
                 self.maybe_reconnect_lagging();
                 Mark::SnapshotTaken
             }
-            Notice::Installed { last_included } => {
-                let here = &mut self.members[member];
-                here.on_installed();
-                if here.snapshot_jobs.iter().any(|job| job.is_long) {
-                    self.marks.hit(Mark::SnapshotOverlapped);
-                }
-
-                if here
-                    .replica
-                    .as_ref()
-                    .is_some_and(|it| it.raft().base().index < last_included.index)
-                {
-                    self.marks.hit(Mark::SnapshotOvertaken);
-                }
-
-                self.maybe_rehearse(member, Moment::Reset);
-                let leader = self.leader().and_then(|at| self.members[at].replica.as_ref());
-                if leader.is_some_and(|leader| *last_included < leader.last_included()) {
-                    self.marks.hit(Mark::SnapshotSuperseded);
-                }
-                if let Some(coordination) = &mut self.coordination {
-                    coordination.on_installed(member);
-                }
-                Mark::SnapshotInstalled
-            }
+            Notice::Installed { last_included } => self.on_installed(member, *last_included),
             Notice::ValuesDamaged { .. } | Notice::StateFailed(_) => {
                 self.on_lost_values(member, note)
             }
@@ -314,6 +313,29 @@ impl<W: Workload> World<W> {
         };
 
         self.marks.hit(mark);
+    }
+
+    /// Records the circumstances of an installed snapshot, and returns the mark for it.
+    fn on_installed(&mut self, member: usize, last_included: EntryId) -> Mark {
+        let here = &mut self.members[member];
+        here.on_installed();
+        if here.snapshot_jobs.iter().any(|job| job.is_long) {
+            self.marks.hit(Mark::SnapshotOverlapped);
+        }
+
+        if here.replica.as_ref().is_some_and(|it| it.raft().base().index < last_included.index) {
+            self.marks.hit(Mark::SnapshotOvertaken);
+        }
+
+        self.maybe_rehearse(member, Moment::Reset);
+        let leader = self.leader().and_then(|at| self.members[at].replica.as_ref());
+        if leader.is_some_and(|leader| last_included < leader.last_included()) {
+            self.marks.hit(Mark::SnapshotSuperseded);
+        }
+        if let Some(coordination) = &mut self.coordination {
+            coordination.on_installed(member);
+        }
+        Mark::SnapshotInstalled
     }
 
     /// Checks that a fault explains why a member lacks a value, and returns the mark for that.

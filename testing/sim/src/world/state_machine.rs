@@ -16,8 +16,8 @@ use std::rc::Rc;
 use bytes::{BufMut, Bytes, BytesMut};
 use quorate_replica::sessions::{Limits, RequestHeader, SessionError, Sessions, plain};
 use quorate_replica::{
-    Checkpoint, Command, DeltaReader, Failure, RawStateMachine, Release, ReplyMode, ValueFile,
-    Version, WriteSnapshot,
+    Checkpoint, Command, DeltaReader, Failure, LocalCopies, RawStateMachine, Release, ReplyMode,
+    ValueFile, Version, WriteSnapshot,
 };
 
 use crate::checkers::{AppliedLog, ApplyReport, ensure};
@@ -261,6 +261,14 @@ impl<M: Tested> RawStateMachine for Machine<M> {
         self.sessions.adopt(files, spares);
     }
 
+    fn set_sole_member(&mut self, is_sole_member: bool) {
+        self.sessions.set_sole_member(is_sole_member);
+    }
+
+    fn search_copies(&mut self, copies: LocalCopies<'_>) {
+        self.sessions.search_copies(copies);
+    }
+
     fn load_values(&self, command: &Bytes) -> io::Result<()> {
         self.sessions.load_values(command)
     }
@@ -393,6 +401,15 @@ impl<M: Tested> RawStateMachine for Inner<M> {
 
     fn adopt(&mut self, files: Vec<ValueFile>, spares: Vec<ValueFile>) {
         self.machine.adopt(files, spares);
+    }
+
+    fn set_sole_member(&mut self, is_sole_member: bool) {
+        self.machine.set_sole_member(is_sole_member);
+    }
+
+    fn search_copies(&mut self, copies: LocalCopies<'_>) {
+        let commands = &mut copies.commands.map(|command| split_command(&command).0);
+        self.machine.search_copies(LocalCopies { files: copies.files, commands });
     }
 
     fn load_values(&self, command: &Bytes) -> io::Result<()> {

@@ -8,7 +8,7 @@ use std::net::TcpStream;
 use std::path::Path;
 
 use futures_util::stream::{self, StreamExt};
-use quorate_client::{Client, CompactOptions, DeleteOptions, Options, PutOptions, RangeOptions};
+use quorate_client::{Client, Options, PutOptions, RangeOptions};
 use quorate_cluster::clients::http::{Answer, Request, connect};
 use quorate_cluster::process::{WAIT_MAX, run};
 use quorate_cluster::programs::require_user_namespaces;
@@ -17,9 +17,11 @@ use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::lease_client::LeaseClient;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
+use quorate_proto::etcdserverpb::request_op::Request::RequestPut;
 use quorate_proto::etcdserverpb::watch_client::WatchClient;
 use quorate_proto::etcdserverpb::{
     AlarmMember, AlarmRequest, AlarmType, LeaseGrantRequest, LeaseKeepAliveRequest, PutRequest,
+    RequestOp, TxnRequest,
 };
 use quorate_proto::v3lockpb::LockRequest;
 use quorate_proto::v3lockpb::lock_client::LockClient;
@@ -50,11 +52,14 @@ async fn alarms(member: &Member, action: AlarmAction) -> Vec<AlarmMember> {
     client.alarm(request).await.unwrap().into_inner().alarms
 }
 
-/// Writes one megabyte, and returns true if the cluster accepted it.
+/// Writes one megabyte to the log, and returns true if the cluster accepted it. The state does not
+/// grow, because the member would then lack space for it before its disk is full.
 async fn put(member: &Member) -> bool {
     let value = vec![b'x'; 1_000_000].into();
     let put = PutRequest { key: "key".into(), value, ..PutRequest::default() };
-    KvClient::new(member.channel()).put(put).await.is_ok()
+    let failure = vec![RequestOp { request: Some(RequestPut(put)) }];
+    let txn = TxnRequest { failure, ..TxnRequest::default() };
+    KvClient::new(member.channel()).txn(txn).await.is_ok()
 }
 
 #[test]
@@ -76,14 +81,6 @@ fn a_member_with_a_full_disk_does_not_sustain_its_quota_alarm() {
                 get(full, "/readyz").body.contains("[-]space failed").then_some(())
             })
             .await;
-            assert!(!put(other).await);
-            let delete = async || client.delete("key", DeleteOptions::new()).await.ok()?.header;
-            let revision = wait_for("the key is deleted", delete).await.revision;
-
-            // A member above its quota also compacts by itself, and may be first.
-            if let Err(error) = client.compact(revision, CompactOptions::new()).await {
-                assert_eq!(error.kind(), Some(quorate_client::ErrorKind::Compacted), "{error}");
-            }
 
             let write = async || client.put("key", "", PutOptions::new()).await.ok();
             wait_for("the alarm is cleared", write).await;

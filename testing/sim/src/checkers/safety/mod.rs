@@ -3,6 +3,7 @@
 //! The checker observes each member directly and never trusts one member's view of another. Its
 //! state is indexed by term and by log index, so each event costs only a few comparisons.
 
+mod checkpoints;
 pub(super) mod recovery;
 
 use std::collections::BTreeMap;

@@ -11,7 +11,8 @@ use quorate_auth::Auth;
 use quorate_queue::Topics;
 use quorate_replica::sessions::SavedReply;
 use quorate_replica::{
-    Checkpoint, Command, DeltaReader, Failure, RawStateMachine, ValueFile, Version, WriteSnapshot,
+    Checkpoint, Command, DeltaReader, Failure, LocalCopies, RawStateMachine, ValueFile, Version,
+    WriteSnapshot,
 };
 use quorate_state::{Attributes, Error, Reply, Saved, ServerState};
 use quorate_store::{Status, Store, ValueFiles};
@@ -154,6 +155,14 @@ impl RawStateMachine for CheckedState {
 
     fn adopt(&mut self, files: Vec<ValueFile>, spares: Vec<ValueFile>) {
         self.state.adopt(files, spares);
+    }
+
+    fn set_sole_member(&mut self, is_sole_member: bool) {
+        self.state.set_sole_member(is_sole_member);
+    }
+
+    fn search_copies(&mut self, copies: LocalCopies<'_>) {
+        self.state.search_copies(copies);
     }
 
     fn load_values(&self, command: &Bytes) -> io::Result<()> {
