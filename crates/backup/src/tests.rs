@@ -14,6 +14,7 @@ use quorate_raft::{EntryId, Index, Membership, NodeId, Term};
 use quorate_replica::{
     Command, FirstCheckpoint, Members, OpenError, RawStateMachine, Release, Version, WriteSnapshot,
 };
+use quorate_state::salvage::Loss;
 use quorate_state::{Entry, ServerState, snapshot};
 use quorate_store::{ReplyMode, Status, Store};
 use tempfile::TempDir;
@@ -188,15 +189,19 @@ fn every_damaged_byte_is_noticed() {
     for at in 0..valid.len() {
         let mut bytes = valid.clone();
         bytes[at] ^= 0x10;
-        assert!(is_noticed(&bytes, "a part of the file"), "byte {at}");
+        let backup = load(&bytes).unwrap();
+        assert!(backup.check_complete().is_err(), "byte {at}");
+        assert!(backup.missing[0].to_string().starts_with("a part of the file"), "byte {at}");
     }
 }
 
-/// Returns whether a file is rejected or needs consent, for a reason that contains `text`.
-fn is_noticed(bytes: &[u8], text: &str) -> bool {
+/// Returns whether a file is rejected as truncated, or needs consent for that reason.
+fn is_truncated(bytes: &[u8]) -> bool {
+    let line = format!("a part of the file, which is truncated after {} bytes", bytes.len());
+
     match load(bytes) {
-        Ok(backup) => backup.missing.first().is_some_and(|loss| loss.to_string().contains(text)),
-        Err(error) => error.to_string().contains(text),
+        Ok(backup) => backup.missing.first() == Some(&Loss::Recorded(line)),
+        Err(error) => matches!(error.problem, Problem::Truncated { .. }),
     }
 }
 
@@ -204,18 +209,18 @@ fn is_noticed(bytes: &[u8], text: &str) -> bool {
 fn a_truncated_or_extended_file_is_noticed() {
     let valid = bytes(&store(3));
     for length in 8..valid.len() {
-        assert!(is_noticed(&valid[..length], "is truncated"), "{length} bytes");
+        assert!(is_truncated(&valid[..length]), "{length} bytes");
     }
 
     for more in [1, 480, 512, 1024] {
         let bytes = [&valid[..], &vec![0; more]].concat();
-        assert!(is_noticed(&bytes, "is truncated"), "{more} more");
+        assert!(is_truncated(&bytes), "{more} more");
     }
 
     // Remove a whole sector from the middle, so that the file length is still plausible.
     let large = bytes(&store(2_000));
     let holed = [&large[..1024], &large[1024 + 512..]].concat();
-    assert!(is_noticed(&holed, "is truncated"));
+    assert!(is_truncated(&holed));
 }
 
 #[test]
