@@ -9,7 +9,7 @@ use crate::{Entry, Error, Target};
 /// The maximum number of consecutive objects that are bypassed. The next error ends the command.
 const UNREADABLE_MAX: u32 = 100;
 
-/// A target in which an unreadable object counts as damaged, so that a [`crate::Reader`] uses the
+/// A target in which an unreadable object is treated as damaged, so a [`crate::Reader`] uses the
 /// other objects. An outage remains an error.
 #[derive(Debug)]
 pub struct Bypass<'a, T> {

@@ -33,7 +33,7 @@ pub struct Frame {
 pub struct FrameWriter<W> {
     out: W,
     offset: u64,
-    /// The length of the data that the current section has so far.
+    /// The length of the data in the written frames of the current section.
     section_bytes: u64,
 }
 

@@ -11,13 +11,13 @@ use bytes::Bytes;
 
 use crate::{Entry, Error, Target};
 
-/// The number of consecutive failures after which a path counts as lost.
+/// The number of consecutive failures after which a path is treated as lost.
 const ATTEMPTS_MAX: u32 = 10;
 
 /// The number of failing paths that a leader remembers.
 const PATHS_MAX: usize = 10_000;
 
-/// A target in which a path counts as lost if it keeps failing while others can be read.
+/// A target in which a path is treated as lost if it keeps failing while others can be read.
 pub(super) struct LimitedAttempts<'a, T> {
     target: &'a T,
     /// Each kind of request has its own count, because a policy may deny only one of them.

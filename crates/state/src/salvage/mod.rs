@@ -4,7 +4,7 @@
 //! [`Remains`] builds a state from the intact frames of its files. [`Salvage`] applies the
 //! readable entries to such a state, or to an intact one. No member runs this code on its own data.
 //!
-//! **Invariant.** The result equals the cluster's state, except where a [`Loss`] says otherwise.
+//! **Invariant.** The result equals the cluster's state, except for what a [`Loss`] names.
 
 mod inexact;
 mod loss;
@@ -50,7 +50,7 @@ impl Salvage {
         Self { state, index, losses: Vec::new(), inexact: Inexact::default() }
     }
 
-    /// Returns the state so far.
+    /// Returns the current state.
     pub fn state(&mut self) -> &mut ServerState {
         &mut self.state
     }
@@ -65,7 +65,7 @@ impl Salvage {
         (!self.inexact.doubts_keys()).then(|| self.revision())
     }
 
-    /// Returns whether nothing is known to be lost so far.
+    /// Returns whether no loss has been found yet.
     pub fn is_complete(&self) -> bool {
         self.losses.is_empty() && !self.inexact.has_doubts()
     }
