@@ -308,8 +308,10 @@ async fn refuse_member_of_larger_etcd(release: &Release) {
     let mut cluster = Cluster::new(2);
     cluster.members.iter().for_each(|member| release.restore(&file, &member.identity()));
     release.start(&mut cluster.members, &[]).await;
+
+    // A running peer could still commit, and its heartbeat would then crash the forced etcd.
+    cluster.members.iter_mut().for_each(Member::kill);
     let member = &mut cluster.members[0];
-    member.kill();
     member.initial_cluster = format!("n1={}", member.peer_url());
     member.flags.push("--force-new-cluster".into());
     assert_refused(member, "'etcdctl snapshot save FILE'");
