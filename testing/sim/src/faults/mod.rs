@@ -199,6 +199,7 @@ impl<W: Workload> World<W> {
         let here = &mut self.members[member];
         let mut random = Random::new(u64::from(salt), 5);
         fail(&here.disk, 8, &mut random);
+        here.had_device_error = true;
         here.fails_next = (random.below(3) == 0).then_some(salt);
     }
 

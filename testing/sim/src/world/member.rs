@@ -44,6 +44,8 @@ pub(crate) struct Member<M: Tested> {
     pub(crate) damages: u32,
     /// True if any disk of this member was ever damaged. A quarantine keeps the value files.
     pub(crate) was_damaged: bool,
+    /// True if a fault has ever made its log's device fail. Only then may such an error stop it.
+    pub(crate) had_device_error: bool,
     /// True if the only damage is a lost file, or concerns value files.
     pub(crate) lacks_only_a_file: bool,
     /// True if no fault has damaged the disk, but the member has removed its own checkpoints. It is
@@ -182,6 +184,7 @@ impl<M: Tested> Member<M> {
             health: Health::Healthy,
             damages: 0,
             was_damaged: false,
+            had_device_error: false,
             lacks_only_a_file: false,
             has_only_given_way: false,
             broken_checkpoints: Vec::new(),

@@ -352,9 +352,12 @@ impl<W: Workload> World<W> {
         let reason = fatal.to_string();
         // A damaged disk cannot cause this error.
         assert!(!matches!(fatal, Fatal::UnexpectedProposal { .. }), "{reason}");
-        let health = self.members[member].health;
+
+        // The single errors in checkpoints have the same text, but must not stop a member.
+        let here = &self.members[member];
+        let is_device_error = here.had_device_error && reason.contains("input/output");
         ensure!(
-            health != Health::Healthy || reason.contains("input/output"),
+            here.health != Health::Healthy || is_device_error,
             Durability,
             "member {} stopped, though its disk is undamaged: {reason}",
             member + 1
