@@ -54,6 +54,10 @@ enum Command {
     /// A start of a cluster without data.
     Found,
     Start,
+    /// A start on a directory of etcd.
+    Import,
+    /// A start with `--force-new-cluster`.
+    Force,
     /// `quorate snapshot restore`. Only after its success does the member start.
     Restore,
     /// The removal of the running member, its addition, and the restart by its supervisor.
@@ -153,7 +157,7 @@ async fn importing_from_etcd() {
     fs::write(wal_dir.join("0.wal"), ETCD_LOG).unwrap();
     member.platform.create_dir(snap).unwrap().set_content("db", Vec::new());
 
-    sweep(cluster, Command::Start).await;
+    sweep(cluster, Command::Import).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -162,7 +166,7 @@ async fn forcing_a_new_cluster() {
     halt_all(&mut cluster).await;
     cluster.members.truncate(1);
     cluster.members[0].configure = |config| config.force_new_cluster = true;
-    sweep(cluster, Command::Start).await;
+    sweep(cluster, Command::Force).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -365,13 +369,19 @@ async fn repeat(member: &mut Member, command: Command) {
     let keys = if command == Command::Found { 0 } else { KEYS };
     assert!(pairs.into_iter().map(|pair| pair.value).eq((0..keys).map(value)));
 
-    client.put("later", "", PutOptions::new()).await.unwrap();
+    let put = client.put("later", "", PutOptions::new()).await.unwrap();
+    if command == Command::Force {
+        assert!(1_000_000_000 < put.header.unwrap().revision, "the revision is raised");
+    }
+
     let members = client.member_list(MemberListOptions::new()).await.unwrap().members;
     assert!(members.iter().all(|member| !member.is_learner), "{members:?}");
 
     // After an import, the few files that a server opens by their paths still meet etcd's database.
+    let is_expected = |line: &str| command == Command::Import && line.contains("Not a directory");
+
     let log = logs::text().split_off(earlier_lines);
-    for line in log.lines().filter(|line| !line.contains("Not a directory")) {
+    for line in log.lines().filter(|line| !is_expected(line)) {
         assert!(!["damage", "unusable", "ERROR"].iter().any(|word| line.contains(word)), "{line}");
     }
 }
