@@ -1,7 +1,8 @@
 //! A member's quota, and the task that raises and clears alarms (`docs/reference/quota.md`).
 //!
 //! `space.rs` decides the quota of each [`Resource`], and a member runs a task for each.
-//! It has at most one alarm, which only the task that raised it clears.
+//! It has at most one alarm. Any voter clears that alarm once the data fits, because its owner may
+//! be too slow to do so.
 //!
 //! A member that exceeds its quota raises the alarm only if it can free nothing. Until then, it
 //! compacts the history if the retention allows that, and delays its large writes (`throttle.rs`).
@@ -340,6 +341,9 @@ impl QuotaCheck {
         if let Some(step) = self.check_own_alarm(context) {
             return Some(step);
         }
+        if let Some(member) = self.obsolete_alarm(context) {
+            return Some(clear_alarm(member));
+        }
 
         // Only the leader knows whether the other members can still clear their own alarms.
         let has_other_alarms = self.alarms_of_others(context).next().is_some();
@@ -421,6 +425,21 @@ impl QuotaCheck {
         } else {
             Some(raise_alarm(self.member, usage))
         }
+    }
+
+    /// Returns another member with an alarm, although the data fits that alarm's quota again.
+    /// A slow checkpoint there may retain the deleted data for a long time.
+    fn obsolete_alarm(&self, context: &Context<'_>) -> Option<u64> {
+        let usage = context.usage;
+
+        for (member, cause) in context.alarms.iter() {
+            let Some(quota) = cause.quota_of(usage.resource) else { continue };
+            let stricter = Usage { limit: quota.min(usage.limit), ..usage };
+            if member != self.member && stricter.can_clear() {
+                return Some(member);
+            }
+        }
+        None
     }
 
     /// Clears the alarm of a removed member, or that of a silent member if the data fits again.
@@ -816,6 +835,17 @@ mod tests {
     }
 
     #[test]
+    fn any_voter_clears_an_alarm_once_the_data_fits_its_quota() {
+        for (used, expected) in [(90_000, clear_alarm(2)), (90_001, sleep_until(100))] {
+            let (mut member, mut task) = member_using(used);
+            member.leader_term = None;
+            member.apply(raise(2));
+
+            assert_eq!(check(&member, &mut task), expected);
+        }
+    }
+
+    #[test]
     fn the_leader_clears_the_alarm_of_a_member_that_cannot_do_so() {
         let healthy = MemberHealth { id: 2, silence: 2 * SECOND, has_disk_space: true };
         let silent = MemberHealth { silence: 3 * SECOND, ..healthy };
@@ -827,7 +857,8 @@ mod tests {
             (90_001, MemberHealth { id: 3, ..healthy }, true),
         ] {
             let (mut member, mut task) = member_using(used);
-            member.apply(raise(2));
+            let alarm = RaiseAlarm { member: 2, quota: QUOTA / 2, is_disk: false };
+            member.apply(Operation::RaiseAlarm(alarm));
 
             assert_eq!(check(&member, &mut task), Step::ListMembers);
             let step = member.step(&mut task, Event::Members(vec![other]));

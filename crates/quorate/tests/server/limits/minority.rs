@@ -9,6 +9,7 @@ use quorate_client::{
     Txn,
 };
 use quorate_cluster::process::WAIT_MAX;
+use quorate_cluster::quota::{RETAIN, delete_and_compact, fill, put, wait_for_alarm};
 use quorate_cluster::wait_for;
 use quorate_node::Impairment;
 use quorate_proto::etcdserverpb::HashKvRequest;
@@ -248,4 +249,33 @@ async fn a_damaged_file_limits_no_other_member() {
 #[tokio::test(start_paused = true)]
 async fn a_dead_member_limits_no_other_member() {
     assert_harmless(Fault::Dead).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_member_sustains_no_alarm_after_a_delete() {
+    for offset in [0, 1] {
+        let flags = ["--quota-backend-bytes=30000", "--snapshot-log-bytes=2000000", RETAIN];
+        let cluster = Cluster::start_with(3, &flags).await;
+        let slow = (cluster.leader().await + offset) % 3;
+        let other = &cluster.members[(slow + 1) % 3];
+        let client = other.client(WAIT_MAX);
+
+        fill(async |_| put(&client).await).await;
+        sleep(REACTION_TIME).await;
+
+        // The checkpoint retains all of that data. These deletes only lengthen the log.
+        cluster.checkpoints()[slow].hang_next();
+        while !cluster.checkpoints()[slow].is_hanging() {
+            client.delete(vec![b'x'; 500_000], DeleteOptions::new()).await.unwrap();
+            sleep(Duration::from_millis(100)).await;
+        }
+
+        delete_and_compact(&client).await;
+        wait_for_alarm(&other.client_url(), false).await;
+        put(&client).await.unwrap();
+
+        sleep(REACTION_TIME).await;
+        put(&client).await.unwrap();
+        cluster.checkpoints()[slow].resume();
+    }
 }
