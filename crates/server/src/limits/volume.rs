@@ -26,8 +26,8 @@ const FILE_DIVISOR: u64 = 32;
 /// The divisor of a volume's size that yields the quota if the reserves would leave less.
 const QUOTA_MIN_DIVISOR: u64 = 16;
 
-/// The divisor of a volume's size that yields the free space which never causes a warning.
-const WARNING_DIVISOR: u64 = 10;
+/// The divisor of a small volume's size that yields the margin of the warning about free space.
+const WARNING_DIVISOR: u64 = 16;
 
 /// The data that a member keeps on its volume.
 #[derive(Clone, Copy, Debug)]
@@ -114,18 +114,26 @@ impl Volume {
 
     /// Returns the free space with which this volume holds `contents`, unless it is too small.
     pub(crate) fn free_bytes_for(self, contents: Contents) -> Option<u64> {
-        let Contents { stored_bytes, memory_bytes, file_bytes } = contents;
-        if quota_for(self.bytes, memory_bytes) < stored_bytes {
-            return None;
-        }
-
-        let certain = Self::bytes_for(stored_bytes, memory_bytes).saturating_sub(file_bytes);
-        Some(certain.min(self.working_bytes(memory_bytes)))
+        let is_large_enough = contents.stored_bytes <= quota_for(self.bytes, contents.memory_bytes);
+        is_large_enough.then(|| self.needed_free_bytes(contents))
     }
 
-    /// Returns the free space below which an operator is warned.
-    pub(crate) fn free_bytes_min(self, memory_bytes: u64) -> u64 {
-        (2 * self.working_bytes(memory_bytes)).min(self.bytes / WARNING_DIVISOR)
+    /// Returns the free space below which an operator is warned. It exceeds the need by a margin,
+    /// so that the warning always comes before the writes fail.
+    pub(crate) fn free_bytes_min(self, contents: Contents) -> u64 {
+        let margin = self.working_bytes(contents.memory_bytes).min(self.bytes / WARNING_DIVISOR);
+
+        // The member's own data alone must not cause this warning, because the quota has its own.
+        let own_bytes = Self::bytes_for(contents.stored_bytes, contents.memory_bytes);
+        let margin_max = self.bytes.saturating_sub(own_bytes) / 2;
+        self.needed_free_bytes(contents) + margin.min(margin_max)
+    }
+
+    /// Returns the free space above which other files do not lower the capacity below `contents`.
+    fn needed_free_bytes(self, contents: Contents) -> u64 {
+        let Contents { stored_bytes, memory_bytes, file_bytes } = contents;
+        let certain = Self::bytes_for(stored_bytes, memory_bytes).saturating_sub(file_bytes);
+        certain.min(self.working_bytes(memory_bytes))
     }
 
     /// Returns the free space that a member needs to log a delete, and to rewrite its files.
@@ -215,10 +223,29 @@ mod tests {
 
             let crowded = Volume { free_bytes: 40 * MIB, ..volume };
             assert!(crowded.capacity(contents) < contents.stored_bytes);
-            assert!(crowded.free_bytes < crowded.free_bytes_min(contents.memory_bytes));
 
             let deleted = Contents { stored_bytes: MIB, ..contents };
             assert!(2 * MIB < crowded.capacity(deleted), "a delete helps at once");
+        }
+    }
+
+    #[test]
+    fn the_warning_about_free_space_comes_before_the_data_is_rejected() {
+        for size in [256, 450, 1024, 8192, 65_536] {
+            let empty = Volume { bytes: size * MIB, free_bytes: size * MIB };
+
+            for percent in [0, 10, 50, 80, 95] {
+                let contents = without_garbage(empty.default_quota() * percent / 100);
+                let warning_bytes = empty.free_bytes_min(contents);
+
+                let later = Volume { free_bytes: warning_bytes - 2 * MIB, ..empty };
+                assert!(contents.stored_bytes <= later.capacity(contents), "{size}, {percent}");
+
+                // No other file exists, but the log and the garbage have their largest size.
+                let file_bytes = Volume::bytes_for(contents.stored_bytes, contents.memory_bytes);
+                let warning_bytes = empty.free_bytes_min(Contents { file_bytes, ..contents });
+                assert!(warning_bytes < empty.bytes - file_bytes, "{size}, {percent}");
+            }
         }
     }
 

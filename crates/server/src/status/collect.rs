@@ -175,14 +175,14 @@ fn quotas(member: &LocalMember) -> Quotas {
 
 pub(super) fn capacity(member: &LocalMember) -> Capacity {
     let quota = &member.data.quota;
-    let volume = quota.host().volume;
-    let memory = quota.own_usage(Resource::Memory);
+    let host = quota.host();
+    let volume = host.volume;
 
     Capacity {
-        memory: memory.limit,
+        memory: quota.limits(Resource::Memory).capacity,
         disk: quota.limits(Resource::Disk).capacity,
         free_bytes: (volume != Volume::UNLIMITED).then_some(volume.free_bytes),
-        free_bytes_min: volume.free_bytes_min(memory.used()),
+        free_bytes_min: volume.free_bytes_min(quota.contents(host)),
     }
 }
 

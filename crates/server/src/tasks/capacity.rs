@@ -113,9 +113,9 @@ fn report_losses(member: &LocalMember, reported: &mut Vec<LostValue>) {
         let keys = some.iter().map(LostValue::to_string).collect::<Vec<_>>().join(" ");
         tracing::error!(
             keys,
-            "a damaged file has lost the values of these keys at these revisions. A peer repairs \
-             them. Without one, put or delete each key whose current value is lost, and then \
-             run 'quorate compact --all'. See docs/recovering/lost-values.md"
+            "a damaged file has lost the values of these keys at these revisions. The member \
+             looks for copies in its log and at its peers. Act only if 'quorate doctor' still \
+             reports the loss after a minute, and then follow docs/recovering/lost-values.md"
         );
     }
 
