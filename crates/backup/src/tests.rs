@@ -191,7 +191,13 @@ fn every_damaged_byte_is_noticed() {
         bytes[at] ^= 0x10;
         let backup = load(&bytes).unwrap();
         assert!(backup.check_complete().is_err(), "byte {at}");
-        assert!(backup.missing[0].to_string().starts_with("a part of the file"), "byte {at}");
+        let line = backup.missing[0].to_string();
+        assert!(line.starts_with("a part of the file"), "byte {at}");
+
+        // Only the final checksum detects damage in the padding.
+        let Some((_, rest)) = line.split_once("at offset ") else { continue };
+        let offset: usize = rest.split(' ').next().unwrap().parse().unwrap();
+        assert!(offset <= at || offset == valid.len() - 32, "byte {at}: {line}");
     }
 }
 

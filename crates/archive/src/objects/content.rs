@@ -46,6 +46,12 @@ impl Checkpoint {
         let values = self.values.iter().map(|values| values.content.size.bytes);
         values.fold(self.size.bytes, u64::saturating_add)
     }
+
+    /// Returns the number of values that its files omit, because the leader's disk had lost them.
+    pub(crate) fn lost_values(&self) -> u64 {
+        let omitted = self.values.iter().map(|file| file.lost_values);
+        omitted.fold(0, u64::saturating_add)
+    }
 }
 
 /// A value file in the archive. It begins after the previous one of its checkpoint.

@@ -13,7 +13,7 @@ use quorate_state::Lineage;
 
 use super::download::DOWNLOADS_MAX;
 use super::replay::Goal;
-use super::{End, Executor, Point, Reader, Source};
+use super::{End, Executor, PARTIAL_RESTORE, Point, Reader, Source};
 use crate::catalog::last_revision;
 use crate::objects::content::{Checkpoint, Summary};
 use crate::objects::names::{Folder, LogObject, key_of};
@@ -30,10 +30,14 @@ pub(super) struct Branch<'a, T> {
     pub(super) url: String,
     /// The complete checkpoints, oldest first.
     pub(super) checkpoints: Vec<StoredCheckpoint>,
+    /// The checkpoints without a manifest, oldest first. Most are interrupted uploads.
+    pub(super) incomplete: Vec<Folder>,
     /// The log objects, in the order of their first entries.
     pub(super) logs: Vec<LogObject>,
     /// The latest state that an intact object describes.
     pub(super) end: Summary,
+    /// True if a segment that cannot be listed may have later entries. Only a salvage accepts that.
+    pub(super) may_lack_end: bool,
     pub(super) unknown: Vec<String>,
 }
 
@@ -56,6 +60,10 @@ impl StoredCheckpoint {
 
     pub(super) fn bytes(&self) -> u64 {
         self.manifest.as_ref().map_or(0, Checkpoint::bytes)
+    }
+
+    pub(super) fn lost_values(&self) -> u64 {
+        self.manifest.as_ref().map_or(0, Checkpoint::lost_values)
     }
 }
 
@@ -112,8 +120,15 @@ pub(super) struct Found<'a, T> {
 struct Tree {
     listing: Listing,
     checkpoints: Vec<StoredCheckpoint>,
-    logs: Vec<LogObject>,
+    logs: ListedLogs,
     terms: BTreeMap<u64, TermInfo>,
+}
+
+/// The log objects of all segments that can be listed.
+struct ListedLogs {
+    /// The objects, in the order of their first entries.
+    objects: Vec<LogObject>,
+    may_lack_end: bool,
 }
 
 /// A term that has uploaded a log object or a checkpoint.
@@ -162,11 +177,22 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
         let is_one_archive = notes.is_empty() && branches.iter().all(is_in_first);
         let what = if is_one_archive { "branches" } else { "archives" };
 
+        // The intact branch would silently lack the writes of a log whose manifest is lost.
+        let detached = branches.iter().find(|branch| branch.checkpoints.is_empty());
+        let advice = match detached.filter(|_| is_one_archive) {
+            Some(Branch { end, .. }) => format!(
+                "A manifest seems to be lost, because a log up to revision {} has no checkpoint; \
+                 {PARTIAL_RESTORE}. Otherwise pass",
+                end.revision
+            ),
+            None => "Pass".to_owned(),
+        };
+
         let choices = branches.iter().map(Branch::describe).chain(notes);
         let choices = (1..).zip(choices).map(|(number, choice)| format!("({number}) {choice}"));
         Err(Error::new(format!(
-            "{} has several {what}: {}. Pass the URL of one; a running leader names its own in \
-             GET /status",
+            "{} has several {what}: {}. {advice} the URL of one; a running leader names its own \
+             in GET /status",
             self.target.url(),
             Vec::from_iter(choices).join("; ")
         )))
@@ -284,7 +310,9 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
             let is_on_branch = |term, index| term == tip || info.inherits(term, index);
             let mut checkpoints = tree.checkpoints.clone();
             checkpoints.retain(|stored| is_on_branch(stored.folder.term, stored.folder.index));
-            let mut logs = tree.logs.clone();
+            let mut incomplete = tree.listing.incomplete.clone();
+            incomplete.retain(|folder| is_on_branch(folder.term, folder.index));
+            let mut logs = tree.logs.objects.clone();
             logs.retain(|log| is_on_branch(log.segment.term, log.last));
 
             let end = self.read_end(archive, &checkpoints, &logs)?;
@@ -298,8 +326,10 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
                 archive: archive.clone(),
                 url,
                 checkpoints,
+                incomplete,
                 logs,
                 end,
+                may_lack_end: tree.logs.may_lack_end,
                 unknown,
             });
         }
@@ -319,7 +349,7 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
             checkpoints.push(StoredCheckpoint { folder, manifest });
         }
 
-        let mut terms = find_terms(&listing.checkpoints, &logs);
+        let mut terms = find_terms(&listing.checkpoints, &logs.objects);
         let ids = BTreeSet::from_iter(terms.keys().copied());
         for (&id, term) in &mut terms {
             let lineage = self.read_lineage(archive, &listing, id)?;
@@ -340,7 +370,7 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
         &self,
         archive: &Archive<'a, T>,
         segments: &[Folder],
-    ) -> Result<Vec<LogObject>, Error> {
+    ) -> Result<ListedLogs, Error> {
         let mut logs = Vec::new();
         let mut unreadable = Vec::new();
         for batch in segments.chunks(DOWNLOADS_MAX) {
@@ -360,14 +390,16 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
 
         // A replay notices a gap within the log. Without the last segment, however, the archive
         // would only seem to end earlier.
-        for (segment, error) in unreadable {
-            if !logs.iter().any(|log| continues(*log, segment)) {
-                return Err(error);
-            }
+        unreadable.retain(|(segment, _)| !logs.iter().any(|log| continues(*log, *segment)));
+        if let Some((_, error)) = unreadable.first()
+            && !self.is_tolerant
+        {
+            let consequence = "the end of the archive is unknown without that folder";
+            return Err(Error::new(format!("{error}; {consequence}; {PARTIAL_RESTORE}")));
         }
 
         logs.sort();
-        Ok(logs)
+        Ok(ListedLogs { objects: logs, may_lack_end: !unreadable.is_empty() })
     }
 
     /// Returns the lineage of a term. It is empty if all manifests of that term are damaged.

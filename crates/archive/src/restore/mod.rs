@@ -17,13 +17,14 @@ use std::time::{Duration, UNIX_EPOCH};
 use quorate_state::ServerState;
 use quorate_state::salvage::Loss;
 
-use self::branch::Branch;
+use self::branch::{Branch, StoredCheckpoint};
 use self::replay::{Fault, Goal, Replay, ReplayError};
 pub use self::verify::Verified;
 use crate::{Error, Key, Target};
 
 /// The advice after damage.
-const PARTIAL_RESTORE: &str = "'snapshot restore --allow-partial' skips the damage";
+const PARTIAL_RESTORE: &str =
+    "'snapshot restore --allow-partial' or --initial-restore-allow-partial skips the damage";
 
 /// The part of a target that a user has named.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -194,15 +195,37 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
         Ok(Some(replay))
     }
 
-    /// Loads the newest intact checkpoint before `goal`, and applies the log up to there.
+    /// Loads a checkpoint before `goal`, and applies the log up to there.
     fn replay(&self, branch: &Branch<'a, T>, goal: Goal) -> Result<Replay, Error> {
+        let earlier = branch.checkpoints.iter().filter(|stored| goal.follows(stored.folder));
+        let candidates = Vec::from_iter(earlier);
+
+        // An older checkpoint and its log may have the values that the leader has lost since.
+        if candidates.last().is_some_and(|newest| 0 < newest.lost_values()) {
+            let mut complete = candidates.clone();
+            complete.retain(|stored| stored.lost_values() == 0);
+            if let Ok(replay) = self.replay_newest(branch, &complete, goal) {
+                return Ok(replay);
+            }
+        }
+        self.replay_newest(branch, &candidates, goal)
+    }
+
+    /// Loads the last intact one of the `candidates`, and applies the log up to `goal`.
+    fn replay_newest(
+        &self,
+        branch: &Branch<'a, T>,
+        candidates: &[&StoredCheckpoint],
+        goal: Goal,
+    ) -> Result<Replay, Error> {
         let mut faults = Vec::new();
-        let Some(mut replay) = self.load_newest(branch, goal, &mut faults)? else {
+        let Some(mut replay) = self.load_newest(branch, candidates, goal, &mut faults)? else {
             let alternative = match branch.checkpoint_after(goal) {
                 Some(later) => too_early(later.point()),
                 None => "no point can be restored in full".to_owned(),
             };
-            if !faults.is_empty() {
+            let has_lost_manifests = branch.checkpoints.is_empty() && !branch.incomplete.is_empty();
+            if !faults.is_empty() || has_lost_manifests {
                 faults.push(PARTIAL_RESTORE.to_owned());
             }
             faults.push(alternative);
@@ -223,15 +246,15 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
         }
     }
 
-    /// Loads the newest intact checkpoint before `goal`. Describes each skipped one in `faults`.
+    /// Loads the last intact one of the `candidates`. Describes each skipped one in `faults`.
     fn load_newest(
         &self,
         branch: &Branch<'a, T>,
+        candidates: &[&StoredCheckpoint],
         goal: Goal,
         faults: &mut Vec<String>,
     ) -> Result<Option<Replay>, Error> {
-        let candidates = branch.checkpoints.iter().filter(|stored| goal.follows(stored.folder));
-        for checkpoint in candidates.rev() {
+        for checkpoint in candidates.iter().rev() {
             self.expect_downloads(branch.bytes_between(checkpoint, goal));
             match self.load(branch, checkpoint) {
                 Ok(replay) => return Ok(Some(replay)),

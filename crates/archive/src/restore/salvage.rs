@@ -50,7 +50,7 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
         at: Option<Moment>,
     ) -> Result<Restored, Error> {
         let (goal, is_certain) = match at {
-            None => (Goal::Index(branch.last_index()), true),
+            None => (Goal::Index(branch.last_index()), !branch.may_lack_end),
             Some(Moment::Revision(revision)) => (Goal::Revision(revision), true),
             Some(Moment::Time(time)) => {
                 let bounds = self.bounds_of(branch, time)?;
@@ -58,15 +58,10 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
             }
         };
 
-        // An older checkpoint and its log may replace a damaged one without any loss.
         let checkpoint = last_checkpoint(branch, goal)?;
-        let index = checkpoint.folder.index;
-        let intact = self.replay(branch, Goal::Index(index));
-
-        self.expect_downloads(branch.bytes_between(checkpoint, goal));
-        let mut salvage = match intact {
-            Ok(replay) => Salvage::new(replay.into_state(), Index::new(index)),
-            Err(_) => self.load_remains(branch, checkpoint)?,
+        let mut salvage = match self.load_after_gap(branch, checkpoint.folder, goal) {
+            Some(salvage) => salvage,
+            None => self.load_or_replace(branch, checkpoint, goal)?,
         };
 
         let is_at_checkpoint =
@@ -83,6 +78,47 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
         let revision = state.store().status().revision;
         let point = Point { index, revision, time: state.times().current() };
         Ok(Restored { state, point, warnings: Vec::new(), missing })
+    }
+
+    /// Loads a checkpoint that has lost only its manifest, if the log from `last_complete` does not
+    /// lead there. An interrupted upload could cost more than that gap, so it is never used.
+    fn load_after_gap(
+        &self,
+        branch: &Branch<'a, T>,
+        last_complete: Folder,
+        goal: Goal,
+    ) -> Option<Salvage> {
+        let later = branch.incomplete.iter().filter(|folder| last_complete.index < folder.index);
+
+        for &folder in later.filter(|folder| goal.follows(**folder)).rev() {
+            if self.replay(branch, Goal::Index(folder.index)).is_ok() {
+                return None;
+            }
+
+            let loaded = self.load_remains(branch, &StoredCheckpoint { folder, manifest: None });
+            if let Some(salvage) = loaded.ok().filter(Salvage::is_complete) {
+                return Some(salvage);
+            }
+        }
+        None
+    }
+
+    /// Returns as much of a checkpoint's state as the archive has.
+    fn load_or_replace(
+        &self,
+        branch: &Branch<'a, T>,
+        checkpoint: &StoredCheckpoint,
+        goal: Goal,
+    ) -> Result<Salvage, Error> {
+        // An older checkpoint and its log may replace a damaged one without any loss.
+        let index = checkpoint.folder.index;
+        let intact = self.replay(branch, Goal::Index(index));
+
+        self.expect_downloads(branch.bytes_between(checkpoint, goal));
+        match intact {
+            Ok(replay) => Ok(Salvage::new(replay.into_state(), Index::new(index))),
+            Err(_) => self.load_remains(branch, checkpoint),
+        }
     }
 
     /// Loads the intact parts of a checkpoint.
@@ -192,7 +228,7 @@ fn follows_intact_end<T>(branch: &Branch<'_, T>, at: Moment) -> bool {
         Moment::Revision(revision) => branch.end.revision < revision,
         Moment::Time(time) => branch.end.time < Some(time),
     };
-    follows_end && branch.last_index() <= branch.end.index
+    follows_end && branch.last_index() <= branch.end.index && !branch.may_lack_end
 }
 
 /// Returns the newest checkpoint that does not follow `goal`.

@@ -175,6 +175,14 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
             Err(ReplayError::Failed(error)) => return Err(error),
         };
 
+        let lost_values = checkpoint.lost_values();
+        if 0 < lost_values {
+            let path = branch.archive.folder_path(checkpoint.folder);
+            let text =
+                format!("{path} omits {lost_values} of its values, which the leader had lost");
+            verification.result.warnings.push(text);
+        }
+
         let Some(Period { first, replay }) = verification.take_period() else {
             verification.current = Some(Period { first: loaded.point(), replay: loaded });
             return Ok(());

@@ -33,8 +33,7 @@ pub(super) struct Newest {
 
 impl Newest {
     pub(super) fn new(folder: Folder, checkpoint: &Checkpoint) -> Self {
-        let omitted = checkpoint.values.iter().map(|file| file.lost_values);
-        let lost_values = omitted.fold(0, u64::saturating_add);
+        let lost_values = checkpoint.lost_values();
         Self { folder, bytes: checkpoint.bytes(), digest: checkpoint.state.digest, lost_values }
     }
 }

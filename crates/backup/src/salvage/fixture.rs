@@ -33,6 +33,9 @@ use crate::{BackupInfo, Content};
 pub(super) const TOPIC: &str = "jobs";
 const LEASE: i64 = 7;
 
+/// The name of an object that makes the listing of its folder fail.
+pub(super) const UNLISTABLE: &str = "unlistable";
+
 /// The data of a state that a user can see.
 #[derive(Debug, PartialEq)]
 pub(super) struct Data {
@@ -122,15 +125,26 @@ impl Fixture {
 #[tokio::main(flavor = "current_thread", start_paused = true)]
 pub(super) async fn upload(directory: &MemDisk, bucket: &Bucket, incarnation: u64) {
     let mut leader = Leader { target: 2, ..Leader::start(directory, incarnation) };
-
-    // The replica needs some time to verify its files, and to attempt a repair.
-    for _ in 0..100 {
-        leader.now = leader.replica.get_mut().deadline().max(leader.now);
-        leader.replica.get_mut().timeout(leader.now);
-        leader.settle();
-    }
+    leader.verify_files();
 
     leader.upload_during(bucket, time::sleep(Duration::from_mins(2))).await;
+    leader.stop();
+}
+
+/// Restarts the member of a [`Fixture`] until its archive has a second checkpoint. A log object
+/// follows, which changes no key.
+#[tokio::main(flavor = "current_thread", start_paused = true)]
+pub(super) async fn add_checkpoint(directory: &MemDisk, bucket: &Bucket) {
+    let mut leader = Leader::start(directory, 3);
+    leader.verify_files();
+
+    let work = async {
+        while bucket.checkpoints().len() < 2 {
+            time::sleep(Duration::from_mins(1)).await;
+        }
+        leader.commit(Operation::LeaseGrant(LeaseGrantRequest { id: LEASE + 1, ttl: 60 }));
+    };
+    leader.upload_during(bucket, work).await;
     leader.stop();
 }
 
@@ -244,6 +258,15 @@ impl Leader {
             Self { replica: replica.into(), now, started: time::Instant::now(), target: 1, random };
         leader.settle();
         leader
+    }
+
+    /// Gives the replica the time to verify its files, and to attempt a repair.
+    fn verify_files(&mut self) {
+        for _ in 0..100 {
+            self.now = self.replica.get_mut().deadline().max(self.now);
+            self.replica.get_mut().timeout(self.now);
+            self.settle();
+        }
     }
 
     fn stop(self) {
@@ -411,6 +434,20 @@ impl Member for Leader {
 /// A target whose objects are the files of a disk, with a `|` for each `/`.
 pub(super) struct Bucket(pub(super) MemDisk);
 
+impl Bucket {
+    /// Returns the folders of the complete checkpoints, oldest first.
+    pub(super) fn checkpoints(&self) -> Vec<String> {
+        let mut folders = Vec::new();
+        for (name, _) in self.0.files() {
+            let folder = name.strip_suffix(".manifest").filter(|_| name.contains("-checkpoint-"));
+            folders.extend(folder.map(str::to_owned));
+        }
+
+        folders.sort_by_key(|name| name.split("-checkpoint-").last().map(str::to_owned));
+        folders
+    }
+}
+
 impl Target for Bucket {
     fn url(&self) -> &'static str {
         "bucket"
@@ -422,6 +459,9 @@ impl Target for Bucket {
 
     async fn list(&self, folder: &str) -> Result<Vec<quorate_archive::Entry>, Error> {
         let prefix = if folder.is_empty() { String::new() } else { file_name(folder) + "|" };
+        if self.0.open(&format!("{prefix}{UNLISTABLE}")).is_ok() {
+            return Err(Error::new("the listing has failed"));
+        }
 
         let mut entries = BTreeSet::new();
         for (name, bytes) in self.0.files() {

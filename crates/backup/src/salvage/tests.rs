@@ -14,7 +14,7 @@ use quorate_state::ServerState;
 use quorate_state::salvage::Loss;
 
 use super::Salvage;
-use super::fixture::{Bucket, Data, Fixture, upload};
+use super::fixture::{Bucket, Data, Fixture, UNLISTABLE, add_checkpoint, upload};
 use crate::continuous::Key;
 use crate::{Backup, BackupError, HashCheck, Scratch};
 
@@ -332,6 +332,105 @@ fn an_archive_omits_a_lost_value_until_the_member_has_it_again() {
         let state = reader.restore(&Source::default(), None).unwrap().state;
         assert_eq!(state.store().reader().view().find_lost_values().len(), lost_values);
     }
+}
+
+#[test]
+fn the_log_of_an_archive_has_a_value_that_its_newest_checkpoint_omits() {
+    let Fixture { directory, archive, data, .. } = Fixture::new();
+    let bucket = Bucket(archive);
+    let key = Key::load(None).unwrap();
+
+    // The member's own log has the values of the last file, but not those of the one before it.
+    let mut files = directory.files();
+    files.retain(|(name, _)| name.starts_with("values"));
+    assert!(directory.rot(&files[files.len() - 2].0, 1000, 1));
+    add_checkpoint(&directory, &bucket);
+
+    let reader = Reader::new(&bucket, &bucket, &key, &ServerState::default);
+    let warnings = reader.verify(&Source::default(), 0).unwrap().warnings;
+    assert!(warnings.iter().any(|warning| warning.contains("the leader had lost")), "{warnings:?}");
+
+    let state = reader.restore(&Source::default(), None).unwrap().state;
+    assert_eq!(state.store().reader().view().find_lost_values(), []);
+    assert!(Data::of_state(&state).keys == data.keys);
+}
+
+#[test]
+fn an_older_checkpoint_replaces_a_damaged_one_although_the_later_log_has_a_gap() {
+    let Fixture { directory, archive, data, .. } = Fixture::new();
+    let bucket = Bucket(archive);
+    add_checkpoint(&directory, &bucket);
+
+    bucket.0.remove(&format!("{}|000001", bucket.checkpoints()[1])).unwrap();
+    let last_object = lost_log_objects(&bucket.0).pop().unwrap();
+    let case = Case { damage: Damage::Bit { offset: 0 }, ..last_object };
+
+    let restored = restore(&bucket.0, &case, None);
+    assert!(matches!(restored.missing[..], [Loss::Entries { .. }]), "{:?}", restored.missing);
+    assert!(Data::of_state(&restored.state).keys == data.keys);
+}
+
+#[test]
+fn a_checkpoint_without_its_manifest_bridges_a_gap_unless_it_is_unfinished() {
+    let Fixture { directory, archive, data, .. } = Fixture::new();
+    let gap = lost_log_objects(&archive).remove(1);
+    let bucket = Bucket(archive);
+    add_checkpoint(&directory, &bucket);
+
+    let checkpoint = bucket.checkpoints().remove(1);
+    bucket.0.remove(&format!("{checkpoint}.manifest")).unwrap();
+    let restored = restore(&bucket.0, &gap, None);
+    assert_eq!(restored.missing, []);
+    assert!(Data::of_state(&restored.state).keys == data.keys);
+
+    let parts = bucket.0.files().into_iter().filter(|(name, _)| name.starts_with(&checkpoint));
+    let (last_part, _) = parts.max().unwrap();
+    bucket.0.remove(&last_part).unwrap();
+    let missing = restore(&bucket.0, &gap, None).missing;
+    assert!(matches!(missing[0], Loss::Entries { .. }), "{missing:?}");
+}
+
+/// Otherwise the user would select the branch before that log, and lose its writes.
+#[test]
+fn a_restore_that_lacks_any_one_manifest_is_complete_or_names_the_salvage() {
+    let fixture = Fixture::new();
+    let key = Key::load(None).unwrap();
+
+    for (name, _) in fixture.archive.files().iter().filter(|file| file.0.ends_with(".manifest")) {
+        let bucket = Bucket(fixture.archive.fork());
+        bucket.0.remove(name).unwrap();
+
+        let reader = Reader::new(&bucket, &bucket, &key, &ServerState::default);
+        match reader.restore(&Source::default(), None) {
+            Ok(restored) => assert!(Data::of_state(&restored.state) == fixture.data, "{name}"),
+            Err(error) => assert!(error.to_string().contains("--allow-partial"), "{name}: {error}"),
+        }
+    }
+}
+
+#[test]
+fn a_last_segment_that_cannot_be_listed_costs_only_the_end() {
+    let fixture = Fixture::new();
+    let last_object = lost_log_objects(&fixture.archive).pop().unwrap();
+    let (segment, _) = last_object.file.rsplit_once('|').unwrap();
+
+    let bucket = Bucket(fixture.archive.fork());
+    bucket.0.set_content(&format!("{segment}|{UNLISTABLE}"), Vec::new());
+    let key = Key::load(None).unwrap();
+    let reader = Reader::new(&bucket, &bucket, &key, &ServerState::default);
+
+    let error = reader.restore(&Source::default(), None).unwrap_err();
+    assert!(error.to_string().contains("--allow-partial"), "{error}");
+
+    let last = fixture.changes.values().map(|change| change.revision).max().unwrap();
+    for at in [None, Some(Moment::Revision(last))] {
+        let missing = reader.salvage(&Source::default(), at).unwrap().missing;
+        assert!(matches!(missing[..], [Loss::Entries { last: None, .. }]), "{missing:?}");
+    }
+
+    let earlier = reader.salvage(&Source::default(), Some(Moment::Revision(630))).unwrap();
+    assert_eq!(earlier.point.revision, 630);
+    assert_eq!(earlier.missing, []);
 }
 
 /// A file of the disk in memory, as the standard library would open it.
