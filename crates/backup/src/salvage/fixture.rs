@@ -95,14 +95,14 @@ impl Fixture {
         let mut workload =
             Workload { random: fastrand::Rng::with_seed(1), changes: BTreeMap::new() };
 
-        let leader = Leader::start(&directory, 1);
+        let leader = Leader::start(&directory, setup(1));
         workload.begin(&leader);
         leader.upload_during(&archive, workload.write_slowly(&leader)).await;
         leader.take_checkpoint();
         leader.stop();
 
         // The second term has only a log in the archive.
-        let leader = Leader::start(&directory, 2);
+        let leader = Leader::start(&directory, setup(2));
         let rest = async {
             workload.write_slowly(&leader).await;
             leader.take_checkpoint();
@@ -123,10 +123,8 @@ impl Fixture {
 
 /// Restarts the member of a directory for a while, with a backup to a second target.
 #[tokio::main(flavor = "current_thread", start_paused = true)]
-pub(super) async fn upload(directory: &MemDisk, bucket: &Bucket, incarnation: u64) {
-    let mut leader = Leader { target: 2, ..Leader::start(directory, incarnation) };
-    leader.verify_files();
-
+pub(super) async fn upload(directory: &MemDisk, bucket: &Bucket, run: u64) {
+    let leader = Leader { target: 2, ..Leader::start(directory, setup(run)) };
     leader.upload_during(bucket, time::sleep(Duration::from_mins(2))).await;
     leader.stop();
 }
@@ -135,9 +133,9 @@ pub(super) async fn upload(directory: &MemDisk, bucket: &Bucket, incarnation: u6
 /// follows, which changes no key.
 #[tokio::main(flavor = "current_thread", start_paused = true)]
 pub(super) async fn add_checkpoint(directory: &MemDisk, bucket: &Bucket) {
-    let mut leader = Leader::start(directory, 3);
-    leader.verify_files();
-
+    // The attempt to repair a file must not compact entries that the archive lacks.
+    let snapshots = SnapshotPolicy::default();
+    let leader = Leader::start(directory, Setup { snapshots, ..setup(3) });
     let work = async {
         while bucket.checkpoints().len() < 2 {
             time::sleep(Duration::from_mins(1)).await;
@@ -242,31 +240,25 @@ struct Leader {
 }
 
 impl Leader {
-    fn start(disk: &MemDisk, incarnation: u64) -> Self {
+    fn start(disk: &MemDisk, setup: Setup) -> Self {
+        let random = fastrand::Rng::with_seed(setup.incarnation).into();
         let state = ServerState::default();
         let limits = ValueLimits { block_bytes: 4096, file_bytes: 70_000, ..ValueLimits::STANDARD };
         state.store().reader().set_value_limits(limits);
 
-        let start = Instant::new(Duration::ZERO);
-        let (mut replica, _) =
-            Replica::open(setup(incarnation), disk.clone(), state, start).unwrap();
-        let now = replica.deadline();
-        replica.timeout(now);
+        let now = Instant::new(Duration::ZERO);
+        let (replica, _) = Replica::open(setup, disk.clone(), state, now).unwrap();
 
-        let random = fastrand::Rng::with_seed(incarnation).into();
-        let leader =
+        let mut leader =
             Self { replica: replica.into(), now, started: time::Instant::now(), target: 1, random };
-        leader.settle();
-        leader
-    }
 
-    /// Gives the replica the time to verify its files, and to attempt a repair.
-    fn verify_files(&mut self) {
+        // The replica needs some time to win its election, to verify its files, and to repair them.
         for _ in 0..100 {
-            self.now = self.replica.get_mut().deadline().max(self.now);
-            self.replica.get_mut().timeout(self.now);
-            self.settle();
+            leader.now = leader.replica.get_mut().deadline().max(leader.now);
+            leader.replica.get_mut().timeout(leader.now);
+            leader.settle();
         }
+        leader
     }
 
     fn stop(self) {
@@ -283,8 +275,11 @@ impl Leader {
 
     fn commit(&self, operation: Operation) {
         let entry = Entry { principal: Principal::System, ..operation.into() };
+        let before = self.replica.borrow().applied().index;
         self.replica.borrow_mut().enqueue(self.now, [entry.encode()]).unwrap();
+
         self.settle();
+        assert!(before < self.replica.borrow().applied().index, "the member does not lead");
     }
 
     fn take_checkpoint(&self) {
@@ -329,7 +324,7 @@ impl Leader {
     }
 }
 
-fn setup(incarnation: u64) -> Setup {
+fn setup(run: u64) -> Setup {
     let id = NodeId::new(1);
     let raft = Config {
         id,
@@ -361,7 +356,8 @@ fn setup(incarnation: u64) -> Setup {
         founders: Default::default(),
         bootstrap: Membership::of_voters([id]).into(),
         force_new_cluster: false,
-        incarnation,
+        // Each term needs its own id in the archive, which a small number would not yield.
+        incarnation: fastrand::Rng::with_seed(run).u64(..),
         proposals_max: 1024,
         proposal_bytes_max: 64 << 20,
         authenticates_peers: true,
@@ -443,7 +439,8 @@ impl Bucket {
             folders.extend(folder.map(str::to_owned));
         }
 
-        folders.sort_by_key(|name| name.split("-checkpoint-").last().map(str::to_owned));
+        // A name is `ARCHIVE-KEY|TERM-checkpoint-INDEX-…`.
+        folders.sort_by_key(|name| name.split('-').nth(3).unwrap().parse::<u64>().unwrap());
         folders
     }
 }

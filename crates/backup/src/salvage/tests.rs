@@ -324,9 +324,9 @@ fn an_archive_omits_a_lost_value_until_the_member_has_it_again() {
     let key = Key::load(None).unwrap();
 
     // A block has two values. The second flip restores the bit.
-    for (incarnation, lost_values) in [(3, 2), (4, 0)] {
+    for (run, lost_values) in [(3, 2), (4, 0)] {
         assert!(directory.rot(&file, 1000, 1));
-        upload(&directory, &bucket, incarnation);
+        upload(&directory, &bucket, run);
 
         let reader = Reader::new(&bucket, &bucket, &key, &ServerState::default);
         let state = reader.restore(&Source::default(), None).unwrap().state;
@@ -383,9 +383,11 @@ fn a_checkpoint_without_its_manifest_bridges_a_gap_unless_it_is_unfinished() {
     assert_eq!(restored.missing, []);
     assert!(Data::of_state(&restored.state).keys == data.keys);
 
-    let parts = bucket.0.files().into_iter().filter(|(name, _)| name.starts_with(&checkpoint));
-    let (last_part, _) = parts.max().unwrap();
-    bucket.0.remove(&last_part).unwrap();
+    let mut parts = bucket.0.files();
+    parts.retain(|(name, _)| name.starts_with(&checkpoint));
+    for (name, _) in &parts[parts.len() / 2..] {
+        bucket.0.remove(name).unwrap();
+    }
     let missing = restore(&bucket.0, &gap, None).missing;
     assert!(matches!(missing[0], Loss::Entries { .. }), "{missing:?}");
 }
@@ -428,8 +430,8 @@ fn a_last_segment_that_cannot_be_listed_costs_only_the_end() {
         assert!(matches!(missing[..], [Loss::Entries { last: None, .. }]), "{missing:?}");
     }
 
-    let earlier = reader.salvage(&Source::default(), Some(Moment::Revision(630))).unwrap();
-    assert_eq!(earlier.point.revision, 630);
+    let earlier = reader.salvage(&Source::default(), Some(Moment::Revision(660))).unwrap();
+    assert_eq!(earlier.point.revision, 660);
     assert_eq!(earlier.missing, []);
 }
 
