@@ -15,6 +15,9 @@ use crate::{Error, Target};
 /// cluster shows that it is alive.
 const RECORD_INTERVAL_MAX: Duration = Duration::from_mins(5);
 
+/// The number of consecutive failed uploads after which the log continues in a new segment.
+const SEGMENT_FAILURES_MAX: u32 = 10;
+
 /// The end of the archive's log.
 #[derive(Debug, Default)]
 pub(super) struct Position {
@@ -39,6 +42,16 @@ pub(super) struct OpenSegment {
     pub(super) objects: u64,
     /// The last entry in it, or 0.
     pub(super) last: u64,
+    /// The number of uploads that have failed since its last object.
+    failures: u32,
+}
+
+impl OpenSegment {
+    /// Returns true if only this folder may refuse objects, for example because of its permissions.
+    /// An empty segment stays, or else a full target would receive ever more of them.
+    fn is_unwritable(self) -> bool {
+        0 < self.objects && SEGMENT_FAILURES_MAX <= self.failures
+    }
 }
 
 /// The size of a part of the log.
@@ -53,10 +66,17 @@ impl Position {
     fn on_upload(&mut self, segment: OpenSegment, object: LogObject) {
         // A checkpoint may have moved the position past this object during its upload.
         self.uploaded = self.uploaded.max(object.last);
-        self.segment =
-            Some(OpenSegment { objects: segment.objects + 1, last: object.last, ..segment });
+
+        let objects = segment.objects + 1;
+        self.segment = Some(OpenSegment { objects, last: object.last, failures: 0, ..segment });
         self.since_checkpoint.add(object);
         self.unchecked += 1;
+    }
+
+    fn on_failed_upload(&mut self) {
+        if let Some(segment) = &mut self.segment {
+            segment.failures += 1;
+        }
     }
 }
 
@@ -108,7 +128,8 @@ impl<M: Member, T: Target> Uploader<'_, M, T> {
 
             let segment = self.open_segment(first, &view).await?;
             let log = Log { state: Summary::of(&view), blocks };
-            let object = self.archive().put_log(segment.folder, &log).await?;
+            let stored = self.archive().put_log(segment.folder, &log).await;
+            let object = stored.inspect_err(|_| self.state.borrow_mut().log.on_failed_upload())?;
             self.state.borrow_mut().log.on_upload(segment, object);
         }
 
@@ -161,6 +182,7 @@ impl<M: Member, T: Target> Uploader<'_, M, T> {
         let objects_max = self.settings.limits.segment_objects;
         if let Some(segment) = self.state.borrow().log.segment
             && segment.objects < objects_max
+            && !segment.is_unwritable()
         {
             return Ok(segment);
         }
@@ -169,7 +191,7 @@ impl<M: Member, T: Target> Uploader<'_, M, T> {
         let manifest = Manifest { lineage: view.lineage.clone(), checkpoint: None };
         self.archive().put_manifest(folder, &manifest).await?;
 
-        let segment = OpenSegment { folder, objects: 0, last: 0 };
+        let segment = OpenSegment { folder, objects: 0, last: 0, failures: 0 };
         self.state.borrow_mut().log.segment = Some(segment);
         Ok(segment)
     }

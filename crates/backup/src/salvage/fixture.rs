@@ -36,6 +36,9 @@ const LEASE: i64 = 7;
 /// The name of an object that makes the listing of its folder fail.
 pub(super) const UNLISTABLE: &str = "unlistable";
 
+/// The name of an object that makes each upload into its folder fail.
+const UNWRITABLE: &str = "unwritable";
+
 /// The data of a state that a user can see.
 #[derive(Debug, PartialEq)]
 pub(super) struct Data {
@@ -144,6 +147,32 @@ pub(super) async fn add_checkpoint(directory: &MemDisk, bucket: &Bucket) {
     };
     leader.upload_during(bucket, work).await;
     leader.stop();
+}
+
+/// Restarts the member of a [`Fixture`], and lets its segment refuse all objects after the first
+/// ones. Returns the revision that the member then reaches.
+#[tokio::main(flavor = "current_thread", start_paused = true)]
+pub(super) async fn write_to_unwritable_segment(directory: &MemDisk, bucket: &Bucket) -> i64 {
+    let leader = Leader::start(directory, setup(3));
+    let mut workload = Workload { random: fastrand::Rng::with_seed(2), changes: BTreeMap::new() };
+
+    let work = async {
+        workload.write_slowly(&leader).await;
+        for (name, _) in bucket.0.files() {
+            let segment = name.strip_suffix(".manifest").filter(|_| name.contains("-log-"));
+            if let Some(segment) = segment {
+                bucket.0.set_content(&format!("{segment}|{UNWRITABLE}"), Vec::new());
+            }
+        }
+
+        workload.write_slowly(&leader).await;
+        time::sleep(Duration::from_mins(1)).await;
+    };
+    leader.upload_during(bucket, work).await;
+
+    let revision = leader.state().store().status().revision;
+    leader.stop();
+    revision
 }
 
 /// Writes of each kind, with values that do not compress.
@@ -421,7 +450,8 @@ impl Member for Leader {
     }
 
     fn report(&self, progress: &Progress) {
-        assert!(progress.errors.is_empty(), "{progress:?}");
+        let is_planned = format!("{:?}", progress.errors).contains(UNWRITABLE);
+        assert!(progress.errors.is_empty() || is_planned, "{progress:?}");
     }
 
     fn notice(&self, _: Notice) {}
@@ -482,6 +512,11 @@ impl Target for Bucket {
     }
 
     async fn put(&self, path: &str, content: Bytes) -> Result<(), Error> {
+        let (folder, _) = path.rsplit_once('/').unwrap_or_default();
+        if self.0.open(&file_name(&format!("{folder}/{UNWRITABLE}"))).is_ok() {
+            return Err(Error::new(UNWRITABLE));
+        }
+
         self.0.set_content(&file_name(path), content.into());
         Ok(())
     }

@@ -14,7 +14,9 @@ use quorate_state::ServerState;
 use quorate_state::salvage::Loss;
 
 use super::Salvage;
-use super::fixture::{Bucket, Data, Fixture, UNLISTABLE, add_checkpoint, upload};
+use super::fixture::{
+    Bucket, Data, Fixture, UNLISTABLE, add_checkpoint, upload, write_to_unwritable_segment,
+};
 use crate::continuous::Key;
 use crate::{Backup, BackupError, HashCheck, Scratch};
 
@@ -433,6 +435,17 @@ fn a_last_segment_that_cannot_be_listed_costs_only_the_end() {
     let earlier = reader.salvage(&Source::default(), Some(Moment::Revision(660))).unwrap();
     assert_eq!(earlier.point.revision, 660);
     assert_eq!(earlier.missing, []);
+}
+
+#[test]
+fn a_segment_that_refuses_objects_stops_no_upload() {
+    let Fixture { directory, archive, .. } = Fixture::new();
+    let bucket = Bucket(archive);
+    let revision = write_to_unwritable_segment(&directory, &bucket);
+
+    let key = Key::load(None).unwrap();
+    let reader = Reader::new(&bucket, &bucket, &key, &ServerState::default);
+    assert_eq!(reader.restore(&Source::default(), None).unwrap().point.revision, revision);
 }
 
 /// A file of the disk in memory, as the standard library would open it.
