@@ -57,15 +57,8 @@ pub enum Access<'a> {
     /// Read and write permission for the [key of a topic](TOPIC_PREFIX). A take returns messages,
     /// and removes them.
     TakeFromTopic(&'a str),
-    /// The rights to take from one topic, and to write to another. Naming a dead-letter topic needs
-    /// them, or a producer could read messages by moving them to its own topic.
-    MoveMessages {
-        /// The topic that loses the messages.
-        source: &'a str,
-        /// The topic that receives them.
-        target: &'a str,
-    },
-    /// The rights for the operations on keys, and write permission for each topic.
+    /// The rights for the operations on keys, to take from each topic with an acknowledgement, and
+    /// to write each topic with an append.
     Transact(&'a TransactRequest),
     /// The identity of this user.
     UserGet(&'a str),
@@ -210,11 +203,8 @@ impl Rights<'_> {
             Access::TakeFromTopic(topic) => {
                 self.has_topic(Mode::Read, topic) && self.has_topic(Mode::Write, topic)
             }
-            Access::MoveMessages { source, target } => {
-                self.has(Access::TakeFromTopic(source)) && self.has_topic(Mode::Write, target)
-            }
             Access::Transact(TransactRequest { txn, acks, appends }) => {
-                acks.iter().all(|ack| self.has_topic(Mode::Write, &ack.topic))
+                acks.iter().all(|ack| self.has(Access::TakeFromTopic(&ack.topic)))
                     && appends.iter().all(|append| self.has_topic(Mode::Write, &append.topic))
                     && txn.as_ref().is_none_or(|txn| self.has(Access::Txn(txn)))
             }
@@ -309,21 +299,15 @@ impl<'a> Access<'a> {
         }
     }
 
-    /// Returns the rights to create or change a topic with these settings.
+    /// Returns the rights to create a topic with these settings.
     #[must_use]
-    pub fn of_settings(topic: &'a str, settings: Option<&'a TopicSettings>) -> Self {
-        let Some(settings) = settings else { return Access::WriteTopic(topic) };
+    pub fn of_new_topic(topic: &'a str, settings: Option<TopicSettings>) -> Self {
+        let settings = settings.unwrap_or_default();
 
-        // These limits move messages to the existing dead-letter topic, where the user may read.
-        let removes_messages = settings.max_age_ms.is_some_and(|max| max > 0)
-            || settings.max_deliveries.is_some_and(|max| max > 0);
-
-        // An empty name only removes the dead-letter topic.
-        match settings.dead_letter_topic.as_deref() {
-            None | Some("") if removes_messages => Access::TakeFromTopic(topic),
-            None | Some("") => Access::WriteTopic(topic),
-            Some(target) => Access::MoveMessages { source: topic, target },
-        }
+        // Like a take, these settings keep the messages of other producers from their consumers.
+        let removes_messages =
+            settings.max_age_ms() > 0 || settings.max_deliveries() > 0 || settings.discard_dead();
+        if removes_messages { Access::TakeFromTopic(topic) } else { Access::WriteTopic(topic) }
     }
 }
 
@@ -337,8 +321,9 @@ mod tests {
     fn a_limit_that_removes_messages_needs_the_right_to_take_them() {
         let aging = TopicSettings { max_age_ms: Some(1000), ..TopicSettings::default() };
         let counting = TopicSettings { max_deliveries: Some(1), ..TopicSettings::default() };
-        for settings in [aging, counting] {
-            let access = Access::of_settings("t", Some(&settings));
+        let discarding = TopicSettings { discard_dead: Some(true), ..TopicSettings::default() };
+        for settings in [aging, counting, discarding] {
+            let access = Access::of_new_topic("t", Some(settings));
             assert!(matches!(access, Access::TakeFromTopic("t")), "{settings:?}");
         }
     }

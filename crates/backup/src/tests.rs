@@ -73,7 +73,12 @@ fn bytes_with(store: &Store, topics: &Topics) -> Vec<u8> {
 pub(super) fn topics() -> Topics {
     let mut topics = Topics::new();
     for topic in ["b", "a"] {
-        topics.create(&CreateTopicRequest { topic: topic.into(), ..Default::default() }).unwrap();
+        topics
+            .create(
+                &CreateTopicRequest { topic: topic.into(), ..Default::default() },
+                quorate_queue::Caller::Anyone,
+            )
+            .unwrap();
     }
 
     let messages = vec!["one".into(), "two".into()];

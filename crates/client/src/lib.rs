@@ -98,8 +98,8 @@ pub use coordination::{Election, KeepAlive, Leadership, Lock, LockGuard, Observe
 pub use endpoint::{Endpoint, EndpointError};
 pub use error::{Attempt, Error, Loss};
 pub use leader::{LeaderMove, LeaderMoved};
-pub use queue::job::{Job, JobError};
-pub use queue::options::TopicOptions;
+pub use queue::job::{Job, JobError, PermanentFailure};
+pub use queue::options::{NackOptions, PurgeOptions, TopicOptions};
 pub use queue::txn::{QueueTxn, QueueTxnResponse};
 pub use queue::worker::{Tally, Worker};
 pub use quorate_proto::ErrorKind;
@@ -129,9 +129,8 @@ pub mod message {
     };
     pub use quorate_proto::mvccpb::event::EventType;
     pub use quorate_proto::mvccpb::{Event, KeyValue};
-    pub use quorate_proto::v1::dead_letter::Reason as DeadLetterReason;
     pub use quorate_proto::v1::{
-        Claim, DeadLetter, FinalizeResponse, ListTopicsResponse, Load, Lock as LockStatus,
+        Claim, DeadReason, FinalizeResponse, ListTopicsResponse, Load, Lock as LockStatus,
         LocksResponse, Message, MessageState, PrefixUsage, QuotaUsage, RedriveResponse,
         SlowWatcher, TimesResponse, TopResponse, Topic, TopicSettings, TopicUsage, UsageResponse,
     };

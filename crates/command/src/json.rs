@@ -1,16 +1,13 @@
 //! Conversion between JSON and stored bytes.
 //!
-//! **Values of keys** are also read by etcd clients, so the stored bytes cannot include a type
-//! marker. A JSON string is stored without its quotes, and any other value as its unchanged JSON
-//! text ([`stored`]). On reading ([`shown`]), the bytes are returned as JSON if they are a number,
-//! boolean, null, array or object. Any other text is returned as a string.
+//! One rule reads both values and messages ([`shown`]): valid JSON is returned unchanged, and any
+//! other text as a string. The Python package has the same rule. Every JSON value survives a round
+//! trip.
 //!
-//! So `7`, `[1, 2.50]` and `"blue"` survive a round trip. But `"7"` and `7` are stored as the same
-//! bytes, and both are returned as `7`. To receive the string `"7"`, an HTTP client reads with
-//! `?encoding=text`.
+//! **Values of keys** are also read by etcd clients, which expect plain text. A string is therefore
+//! stored without its quotes, unless it would then be read as JSON, like `"7"` ([`stored`]).
 //!
-//! **Messages** are not part of etcd's API. Their JSON text is stored and returned byte for byte,
-//! including quotes. A message that is not JSON, such as one appended over gRPC, is shown as text.
+//! **Messages** always keep their JSON text, so that a consumer can use any JSON parser.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -68,16 +65,19 @@ pub fn count_pairs(json: &[u8]) -> Result<usize, JsonError> {
     Ok(serde_json::from_slice::<Object<IgnoredAny, IgnoredAny>>(json)?.0.len())
 }
 
-/// Returns the text to store: the content of a string, or the JSON text of any other value.
+/// Returns the text to store in a key: the JSON text, or the content of a string that is not JSON.
 ///
 /// # Errors
 /// Fails if a string contains an unpaired surrogate.
 pub fn stored(raw: &RawValue) -> Result<String, JsonError> {
     let text = raw.get();
-    match text.starts_with('"') {
-        true => Ok(serde_json::from_str(text)?),
-        false => Ok(text.to_owned()),
+    if !text.starts_with('"') {
+        return Ok(text.to_owned());
     }
+
+    // Transactions compare bytes, so the client's choice of escapes must not matter.
+    let content: String = serde_json::from_str(text)?;
+    if parse(&content).is_some() { Ok(serde_json::to_string(&content)?) } else { Ok(content) }
 }
 
 /// The JSON representation of stored bytes.
@@ -91,21 +91,11 @@ pub enum Shown<'a> {
     Binary,
 }
 
-/// Returns the JSON representation of a key's value.
+/// Returns the JSON representation of a value or a message. Valid JSON is returned unchanged.
 #[must_use]
 pub fn shown(bytes: &[u8]) -> Shown<'_> {
     let Ok(text) = std::str::from_utf8(bytes) else { return Shown::Binary };
-    match parse_exact(text) {
-        Some(raw) if !text.starts_with('"') => Shown::Value(raw),
-        Some(_) | None => Shown::Text(text),
-    }
-}
-
-/// Returns the JSON representation of a message. Valid JSON is returned unchanged.
-#[must_use]
-pub fn shown_message(bytes: &[u8]) -> Shown<'_> {
-    let Ok(text) = std::str::from_utf8(bytes) else { return Shown::Binary };
-    parse_exact(text).map_or(Shown::Text(text), Shown::Value)
+    parse(text).map_or(Shown::Text(text), Shown::Value)
 }
 
 /// Encodes text as a message that holds a JSON string.
@@ -126,10 +116,9 @@ pub fn text_of_message(message: &[u8]) -> String {
     }
 }
 
-/// Parses `text` if it is exactly one JSON value, without surrounding whitespace.
-fn parse_exact(text: &str) -> Option<&RawValue> {
-    let raw: &RawValue = serde_json::from_str(text).ok()?;
-    (raw.get().len() == text.len()).then_some(raw)
+/// Parses `text` if it is one JSON value. Whitespace may surround it, as at the end of a file.
+fn parse(text: &str) -> Option<&RawValue> {
+    serde_json::from_str(text).ok()
 }
 
 /// A JSON object that preserves key order, duplicate keys and the raw text of values.
@@ -231,21 +220,21 @@ mod tests {
         }
     }
 
-    /// The string `"7"` is read back as the number `7`. Only such strings change in a round trip.
     #[test]
-    fn a_string_that_reads_like_a_value_comes_back_as_the_value() {
-        for (value, back) in [("\"7\"", "7"), ("\"null\"", "null"), ("\"[1]\"", "[1]")] {
-            assert_eq!(json(shown(stored(&raw(value)).unwrap().as_bytes())), back);
+    fn a_string_keeps_its_quotes_only_if_its_content_is_json() {
+        for value in [r#""7""#, r#""null""#, r#""[1]\n""#, r#""\"a\"""#] {
+            assert_eq!(stored(&raw(value)).unwrap(), value);
         }
+        assert_eq!(stored(&raw(r#""\u0037""#)).unwrap(), r#""7""#);
+        assert_eq!(stored(&raw(r#""NaN""#)).unwrap(), "NaN");
     }
 
     #[test]
-    fn non_json_bytes_are_shown_as_text_or_binary() {
-        assert_eq!(json(shown(b"\"quoted\"")), r#""\"quoted\"""#);
+    fn only_non_json_bytes_are_shown_as_text_or_binary() {
+        assert_eq!(json(shown(b"plain text")), "\"plain text\"");
+        assert_eq!(json(shown(b"\"quoted\"")), "\"quoted\"");
+        assert_eq!(json(shown(b"{}\n")), "{}");
         assert_eq!(json(shown(b"\xff")), "binary");
-        assert_eq!(json(shown_message(b"plain text")), "\"plain text\"");
-        assert_eq!(json(shown_message(b"\"quoted\"")), "\"quoted\"");
-        assert_eq!(json(shown_message(b"\xff")), "binary");
     }
 
     #[test]
@@ -272,10 +261,9 @@ mod tests {
 
         #[test]
         fn any_bytes_are_shown(bytes: Vec<u8>) {
-            let value = json(shown(&bytes));
-            let message = json(shown_message(&bytes));
-            for json in [value, message].iter().filter(|json| *json != "binary") {
-                prop_assert!(serde_json::from_str::<&RawValue>(json).is_ok(), "{}", json);
+            let json = json(shown(&bytes));
+            if json != "binary" {
+                prop_assert!(serde_json::from_str::<&RawValue>(&json).is_ok(), "{}", json);
             }
         }
     }

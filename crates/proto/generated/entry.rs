@@ -5,8 +5,8 @@ pub struct Entry {
     /// The session, if the operation must be applied at most once across retries.
     #[prost(message, optional, tag = "3")]
     pub session: ::core::option::Option<Session>,
-    /// The usage that all topics together may reach by this entry's appends. It follows from the
-    /// proposer's quota.
+    /// The usage that all topics together may reach by this entry. It follows from the proposer's
+    /// quota.
     #[prost(uint64, optional, tag = "13")]
     pub topics_usage_max: ::core::option::Option<u64>,
     /// The steps that the proposer has reserved for a transaction. If the transaction needs more, it
@@ -17,12 +17,16 @@ pub struct Entry {
     /// not know that time.
     #[prost(uint64, optional, tag = "15")]
     pub time: ::core::option::Option<u64>,
+    /// That time in milliseconds, if the operation needs it for delays or ages. If the proposer does
+    /// not know the time, this is the earliest clock that it has read.
+    #[prost(uint64, optional, tag = "16")]
+    pub topics_time_ms: ::core::option::Option<u64>,
     /// The caller. It is absent for a client without credentials.
     #[prost(oneof = "entry::Caller", tags = "1, 2")]
     pub caller: ::core::option::Option<entry::Caller>,
     #[prost(
         oneof = "entry::Operation",
-        tags = "4, 5, 6, 7, 8, 9, 10, 11, 12, 20, 21, 22, 23, 24, 25, 26, 30, 40, 41, 42, 43, 44, 45, 46, 48, 49, 50, 51, 52, 53, 54, 55, 56"
+        tags = "4, 5, 6, 7, 8, 9, 10, 11, 12, 20, 21, 22, 23, 24, 25, 26, 30, 40, 41, 42, 43, 44, 45, 46, 48, 49, 50, 51, 52, 53, 54, 55, 56, 57"
     )]
     pub operation: ::core::option::Option<entry::Operation>,
 }
@@ -107,6 +111,8 @@ pub mod entry {
         Transact(super::super::quorate::v1::TransactRequest),
         #[prost(message, tag = "56")]
         Tick(super::super::quorate::v1::Tick),
+        #[prost(message, tag = "57")]
+        Purge(super::super::quorate::v1::PurgeRequest),
     }
 }
 /// The result of an entry, as a session saves it. It has either a response or a failure.
@@ -114,7 +120,7 @@ pub mod entry {
 pub struct Reply {
     #[prost(
         oneof = "reply::Response",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 25"
     )]
     pub response: ::core::option::Option<reply::Response>,
     /// A number is a position in the list `Error::ALL` of the crate that rejected the operation.
@@ -164,6 +170,8 @@ pub mod reply {
         Redrive(super::super::quorate::v1::RedriveResponse),
         #[prost(message, tag = "19")]
         Transact(super::super::quorate::v1::TransactResponse),
+        #[prost(message, tag = "25")]
+        Purge(super::super::quorate::v1::PurgeResponse),
     }
     /// A number is a position in the list `Error::ALL` of the crate that rejected the operation.
     #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]

@@ -2,7 +2,7 @@
 /// A message of a topic.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Message {
-    /// Its id. The ids in a topic are consecutive and start at 1.
+    /// Its id, which never changes. The ids in a topic are consecutive.
     #[prost(uint64, tag = "1")]
     pub id: u64,
     /// The payload.
@@ -11,96 +11,41 @@ pub struct Message {
     /// The number to pass to Ack. Each delivery has a new one. Only set with `ack_within_ms`.
     #[prost(uint64, tag = "3")]
     pub delivery: u64,
-    /// The number of deliveries of this message, including this one. Only set with `ack_within_ms`.
+    /// The number of its deliveries since it was sent or redriven, including this one.
     #[prost(uint32, tag = "4")]
     pub delivery_count: u32,
-    /// The cluster's time when it was first sent, in seconds since 1970, or 0 if that is unknown.
+    /// The cluster's time when it was sent, in seconds since 1970, or 0 if that is unknown.
     #[prost(uint64, tag = "5")]
     pub sent_at: u64,
-    /// Its earlier life, if it is a dead letter.
-    #[prost(message, optional, tag = "6")]
-    pub dead_letter: ::core::option::Option<DeadLetter>,
-    /// Its state. Only a Peek with `all_states` sets it, together with `delivery_count`.
+    /// The text of its last failure, or empty. It survives a redrive.
+    #[prost(string, tag = "6")]
+    pub last_error: ::prost::alloc::string::String,
+    /// Its state. Only Peek sets it.
     #[prost(enumeration = "MessageState", tag = "7")]
     pub state: i32,
+    /// The reason why it is dead.
+    #[prost(enumeration = "DeadReason", tag = "8")]
+    pub dead_reason: i32,
+    /// True if the job may have killed its last consumer. Only a take with `is_shared` sets it.
+    #[prost(bool, tag = "9")]
+    pub must_run_alone: bool,
 }
-/// The origin of a message in a dead-letter topic.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct DeadLetter {
-    /// The topic that it came from. The name is empty if that topic was deleted.
-    #[prost(string, tag = "1")]
-    pub topic: ::prost::alloc::string::String,
-    /// Its id in that topic.
-    #[prost(uint64, tag = "2")]
-    pub id: u64,
-    /// The number of its deliveries in that topic.
-    #[prost(uint32, tag = "3")]
-    pub delivery_count: u32,
-    /// The reason for the move.
-    #[prost(enumeration = "dead_letter::Reason", tag = "4")]
-    pub reason: i32,
-}
-/// Nested message and enum types in `DeadLetter`.
-pub mod dead_letter {
-    /// The reason for the move.
-    #[derive(
-        Clone,
-        Copy,
-        Debug,
-        PartialEq,
-        Eq,
-        Hash,
-        PartialOrd,
-        Ord,
-        ::prost::Enumeration
-    )]
-    #[repr(i32)]
-    pub enum Reason {
-        /// Its last allowed delivery has failed or expired.
-        MaxDeliveries = 0,
-        /// It has exceeded the topic's maximum age.
-        MaxAge = 1,
-    }
-    impl Reason {
-        /// String value of the enum field names used in the ProtoBuf definition.
-        ///
-        /// The values are not transformed in any way and thus are considered stable
-        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
-        pub fn as_str_name(&self) -> &'static str {
-            match self {
-                Self::MaxDeliveries => "MAX_DELIVERIES",
-                Self::MaxAge => "MAX_AGE",
-            }
-        }
-        /// Creates an enum from field names used in the ProtoBuf definition.
-        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
-            match value {
-                "MAX_DELIVERIES" => Some(Self::MaxDeliveries),
-                "MAX_AGE" => Some(Self::MaxAge),
-                _ => None,
-            }
-        }
-    }
-}
-/// The settings of a topic. An absent field is unchanged, and 0 or "" restores the default.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+/// The settings of a topic. An absent field is unchanged, and 0 or false restores the default.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TopicSettings {
-    /// The number of deliveries after which a message moves to `dead_letter_topic`, which must be set.
-    /// By default, there is no limit.
+    /// The number of failed deliveries after which a message is dead. By default, there is no limit.
     #[prost(uint32, optional, tag = "1")]
     pub max_deliveries: ::core::option::Option<u32>,
-    /// The topic that receives the dead letters. It is created if it does not exist. It accepts them
-    /// even if it is full, and cannot be deleted while a topic names it.
-    #[prost(string, optional, tag = "2")]
-    pub dead_letter_topic: ::core::option::Option<::prost::alloc::string::String>,
-    /// The total size of the messages above which appends fail. By default, a topic may use most of
-    /// the space that all topics share.
+    /// The total size of the messages above which appends fail. Only root may raise or remove it. With
+    /// or without it, a topic may use only its part of the space that all topics share.
     #[prost(uint64, optional, tag = "3")]
     pub max_bytes: ::core::option::Option<u64>,
-    /// The age in milliseconds at which a message moves to `dead_letter_topic`. Without that topic,
-    /// the message is discarded. By default, messages never expire.
+    /// The age in milliseconds at which a message is dead. By default, there is no limit.
     #[prost(uint64, optional, tag = "4")]
     pub max_age_ms: ::core::option::Option<u64>,
+    /// True to remove each message at the moment when it would become dead.
+    #[prost(bool, optional, tag = "5")]
+    pub discard_dead: ::core::option::Option<bool>,
 }
 /// A topic.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -123,28 +68,33 @@ pub struct Topic {
     /// The number of delayed messages. `length` and `bytes` exclude them.
     #[prost(uint64, tag = "6")]
     pub delayed: u64,
-    /// The number of this topic's dead letters that wait in a dead-letter topic.
+    /// The number of dead messages. `length` and `bytes` exclude them.
     #[prost(uint64, tag = "7")]
     pub dead: u64,
-    /// The total size of the waiting, delayed and running messages, which `max_bytes` limits.
+    /// The total size of the messages in all states, which `max_bytes` limits.
     #[prost(uint64, tag = "8")]
     pub total_bytes: u64,
     /// The part of the quota that the topic uses, including the overhead of its messages.
     #[prost(uint64, tag = "9")]
     pub usage: u64,
-    /// The `sent_at` of the oldest message in any state, or 0.
+    /// The time of the send or the redrive of the oldest message that is not dead, or 0.
     #[prost(uint64, tag = "10")]
     pub oldest_sent_at: u64,
-    /// The `sent_at` of the message that the next take returns, or 0.
+    /// That time for the message that the next take returns, or 0.
     #[prost(uint64, tag = "11")]
     pub next_sent_at: u64,
     /// The settings that differ from their defaults. It is absent if none does.
     #[prost(message, optional, tag = "12")]
     pub settings: ::core::option::Option<TopicSettings>,
-    /// The usage of this topic's dead letters. They reduce its part of the space for topics, although
-    /// they are in the `usage` of another topic.
+    /// The part of `usage` that the dead messages have.
     #[prost(uint64, tag = "13")]
     pub dead_usage: u64,
+    /// The id of the message whose current delivery has run for the longest time, or 0.
+    #[prost(uint64, tag = "14")]
+    pub longest_running_id: u64,
+    /// The cluster's time at which that delivery began, in seconds since 1970, or 0.
+    #[prost(uint64, tag = "15")]
+    pub longest_running_since: u64,
 }
 /// Asks for a new topic.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -174,7 +124,7 @@ pub struct UpdateTopicRequest {
     pub settings: ::core::option::Option<TopicSettings>,
 }
 /// The settings were changed.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct UpdateTopicResponse {
     /// All settings that now differ from their defaults.
     #[prost(message, optional, tag = "1")]
@@ -210,7 +160,7 @@ pub struct DeleteTopicRequest {
 /// The topic was deleted.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DeleteTopicResponse {
-    /// The number of deleted messages, including delayed ones and those in flight.
+    /// The number of deleted messages, in all states.
     #[prost(uint64, tag = "1")]
     pub deleted: u64,
 }
@@ -247,6 +197,11 @@ pub struct TakeRequest {
     /// acknowledged in time is redelivered. With 0, the take removes the messages permanently.
     #[prost(uint64, tag = "3")]
     pub ack_within_ms: u64,
+    /// True if the consumer runs several jobs in one process, so that one job can kill the others. The
+    /// expiry of such a delivery never uses up `max_deliveries`. In return, the consumer must obey
+    /// `must_run_alone`: it lets its other jobs finish, extends with `is_alone`, and then runs the job.
+    #[prost(bool, tag = "4")]
+    pub is_shared: bool,
 }
 /// A request for messages that waits while the topic is empty.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -267,6 +222,9 @@ pub struct TakeWaitRequest {
     /// writes nothing to the log while the topic is empty. A retry must not set it.
     #[prost(bool, tag = "5")]
     pub is_first_attempt: bool,
+    /// As in TakeRequest.
+    #[prost(bool, tag = "6")]
+    pub is_shared: bool,
 }
 /// Messages that were taken.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -288,8 +246,8 @@ pub struct AckRequest {
 /// The result of an acknowledgement.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AckResponse {
-    /// The requested deliveries that were not valid in this topic. All others were acknowledged. An
-    /// expired delivery stays valid until another consumer takes its message.
+    /// The requested deliveries that have acknowledged nothing, because they were returned, or because
+    /// their messages were redriven or are gone.
     #[prost(uint64, repeated, tag = "1")]
     pub unknown: ::prost::alloc::vec::Vec<u64>,
 }
@@ -305,11 +263,14 @@ pub struct ExtendRequest {
     /// The new time for the acknowledgement, from now on, in milliseconds: 1 ms to 24 hours.
     #[prost(uint64, tag = "3")]
     pub ack_within_ms: u64,
+    /// True if the consumer runs no other job from now on. That cancels the take's `is_shared`.
+    #[prost(bool, tag = "4")]
+    pub is_alone: bool,
 }
 /// The result of an extension.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ExtendResponse {
-    /// The requested deliveries that were not valid in this topic. All others were extended.
+    /// The requested deliveries that have ended or are not the newest. All others were extended.
     #[prost(uint64, repeated, tag = "1")]
     pub unknown: ::prost::alloc::vec::Vec<u64>,
 }
@@ -326,36 +287,77 @@ pub struct NackRequest {
     #[prost(uint64, tag = "3")]
     pub delay_ms: u64,
     /// True if the consumer has not begun the work. Each message then keeps its place, and this
-    /// delivery does not count. It excludes a delay.
+    /// delivery does not count. It excludes the other options.
     #[prost(bool, tag = "4")]
     pub is_unprocessed: bool,
+    /// The text of the failure. Each message keeps its first 512 bytes as `last_error`.
+    #[prost(string, tag = "5")]
+    pub error: ::prost::alloc::string::String,
+    /// True if a retry cannot help, so that the messages are dead at once. It excludes a delay.
+    #[prost(bool, tag = "6")]
+    pub is_permanent: bool,
 }
 /// The result of giving messages back.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct NackResponse {
-    /// The requested deliveries that were not valid in this topic. All others were given back.
+    /// The requested deliveries that have ended or are not the newest. All others were given back.
     #[prost(uint64, repeated, tag = "1")]
     pub unknown: ::prost::alloc::vec::Vec<u64>,
 }
-/// A request to return dead letters.
+/// A request to let dead messages wait again.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RedriveRequest {
-    /// The topic that the dead letters came from.
+    /// The topic.
     #[prost(string, tag = "1")]
     pub topic: ::prost::alloc::string::String,
     /// The maximum number of messages. 0 means 10,000, which is also the limit.
     #[prost(uint32, tag = "2")]
     pub max: u32,
+    /// The ids of up to 10,000 messages, of which only the dead ones are affected. An empty list
+    /// selects the dead messages with the lowest ids.
+    #[prost(uint64, repeated, tag = "3")]
+    pub ids: ::prost::alloc::vec::Vec<u64>,
+    /// The id after which the selection begins. To redrive all messages once, pass each response's
+    /// `last_id` to the next request. Otherwise jobs that fail again would be in every batch.
+    #[prost(uint64, tag = "4")]
+    pub after_id: u64,
 }
-/// The dead letters are in their topic again, with new ids and without deliveries.
+/// The messages wait again. They keep their ids, but their ages and deliveries count from 0.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RedriveResponse {
-    /// The number of returned messages.
+    /// The number of redriven messages.
     #[prost(uint64, tag = "1")]
     pub moved: u64,
-    /// The number of the topic's dead letters that are left.
+    /// The number of dead messages that are left.
     #[prost(uint64, tag = "2")]
     pub remaining: u64,
+    /// The highest id among the redriven messages, or 0.
+    #[prost(uint64, tag = "3")]
+    pub last_id: u64,
+}
+/// A request to remove messages. It has either `all`, or at least one of `state` and `ids`. An empty
+/// list of ids therefore cannot empty a topic by accident.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PurgeRequest {
+    /// The topic.
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+    /// True to remove the messages in all states.
+    #[prost(bool, tag = "2")]
+    pub all: bool,
+    /// The state that a message must have.
+    #[prost(enumeration = "MessageState", optional, tag = "3")]
+    pub state: ::core::option::Option<i32>,
+    /// The ids of up to 10,000 messages. An id without a message is no error.
+    #[prost(uint64, repeated, tag = "4")]
+    pub ids: ::prost::alloc::vec::Vec<u64>,
+}
+/// The messages are gone.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PurgeResponse {
+    /// The number of removed messages.
+    #[prost(uint64, tag = "1")]
+    pub purged: u64,
 }
 /// A transaction over keys and topics.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -381,26 +383,14 @@ pub struct TransactResponse {
     #[prost(message, repeated, tag = "2")]
     pub appends: ::prost::alloc::vec::Vec<AppendResponse>,
 }
-/// The leader's command to advance the clock of delays and ages. Clients cannot send it.
+/// The leader's command to end the delays and the ages that are over at the time of its log entry.
+/// Clients cannot send it.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct Tick {
-    /// The clock that the leader has seen, in milliseconds. With another one, the tick has no effect.
-    #[prost(uint64, tag = "1")]
-    pub previous: u64,
-    /// The new clock, which is higher.
-    #[prost(uint64, tag = "2")]
-    pub clock: u64,
-    /// The revision of the topics that the leader saw before it read its own clock.
-    #[prost(uint64, tag = "3")]
-    pub revision: u64,
-    /// The leader's term, by which it recognises its own ticks.
-    #[prost(uint64, tag = "4")]
-    pub term: u64,
-}
+pub struct Tick {}
 /// The leader's command to return unacknowledged messages to their topics. Clients cannot send it.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Redelivery {
-    /// The numbers of the expired timers. Until an extension, a timer has the number of its delivery.
+    /// The numbers of the expired timers.
     #[prost(uint64, repeated, tag = "1")]
     pub deliveries: ::prost::alloc::vec::Vec<u64>,
 }
@@ -419,9 +409,12 @@ pub struct PeekRequest {
     /// True to list the messages in all states by their ids, instead of those that a take returns.
     #[prost(bool, tag = "4")]
     pub all_states: bool,
-    /// With `all_states`, the id after which the list begins.
+    /// The id after which a list by ids begins.
     #[prost(uint64, tag = "5")]
     pub after_id: u64,
+    /// A state other than WAITING, to list its messages by their ids. It excludes `all_states`.
+    #[prost(enumeration = "MessageState", tag = "6")]
+    pub state: i32,
 }
 /// The front of a topic.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -457,6 +450,8 @@ pub enum MessageState {
     Delayed = 1,
     /// A consumer has the message, and has not acknowledged it.
     Running = 2,
+    /// No take returns the message. It stays until a redrive or a purge.
+    Dead = 3,
 }
 impl MessageState {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -468,6 +463,7 @@ impl MessageState {
             Self::Waiting => "WAITING",
             Self::Delayed => "DELAYED",
             Self::Running => "RUNNING",
+            Self::Dead => "DEAD",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -476,6 +472,44 @@ impl MessageState {
             "WAITING" => Some(Self::Waiting),
             "DELAYED" => Some(Self::Delayed),
             "RUNNING" => Some(Self::Running),
+            "DEAD" => Some(Self::Dead),
+            _ => None,
+        }
+    }
+}
+/// The reason why a message is dead.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum DeadReason {
+    /// The message is in another state.
+    NotDead = 0,
+    /// Its last allowed delivery has failed or expired.
+    MaxDeliveries = 1,
+    /// It has exceeded the topic's maximum age.
+    MaxAge = 2,
+    /// Its consumer has declared that a retry cannot help.
+    PermanentFailure = 3,
+}
+impl DeadReason {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::NotDead => "NOT_DEAD",
+            Self::MaxDeliveries => "MAX_DELIVERIES",
+            Self::MaxAge => "MAX_AGE",
+            Self::PermanentFailure => "PERMANENT_FAILURE",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "NOT_DEAD" => Some(Self::NotDead),
+            "MAX_DELIVERIES" => Some(Self::MaxDeliveries),
+            "MAX_AGE" => Some(Self::MaxAge),
+            "PERMANENT_FAILURE" => Some(Self::PermanentFailure),
             _ => None,
         }
     }
@@ -724,7 +758,8 @@ pub mod queue_client {
             self.inner.unary(req, path, codec).await
         }
         /// Acknowledges messages that were taken with `ack_within_ms`, so that they are not redelivered.
-        /// Fails with NOT_FOUND if the topic does not exist.
+        /// An expired delivery is valid too, even if another consumer has the message by now. Fails with
+        /// NOT_FOUND if the topic does not exist.
         pub async fn ack(
             &mut self,
             request: impl tonic::IntoRequest<super::AckRequest>,
@@ -781,7 +816,7 @@ pub mod queue_client {
             req.extensions_mut().insert(GrpcMethod::new("quorate.v1.Queue", "Nack"));
             self.inner.unary(req, path, codec).await
         }
-        /// Returns the dead letters of a topic from its dead-letter topic.
+        /// Lets dead messages wait again.
         pub async fn redrive(
             &mut self,
             request: impl tonic::IntoRequest<super::RedriveRequest>,
@@ -803,8 +838,27 @@ pub mod queue_client {
             req.extensions_mut().insert(GrpcMethod::new("quorate.v1.Queue", "Redrive"));
             self.inner.unary(req, path, codec).await
         }
+        /// Removes messages without delivering them. The topic and its settings stay.
+        pub async fn purge(
+            &mut self,
+            request: impl tonic::IntoRequest<super::PurgeRequest>,
+        ) -> std::result::Result<tonic::Response<super::PurgeResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/quorate.v1.Queue/Purge");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("quorate.v1.Queue", "Purge"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Changes keys, acknowledges deliveries and appends messages: all of that, or nothing. Fails with
-        /// FAILED_PRECONDITION if a delivery is no longer valid.
+        /// FAILED_PRECONDITION if a delivery has ended, or is not the newest one of its message.
         pub async fn transact(
             &mut self,
             request: impl tonic::IntoRequest<super::TransactRequest>,

@@ -115,29 +115,30 @@ error_kinds! {
         "quorate: the time for the acknowledgement is out of range; use 1 ms to 24 hours";
     InvalidAckCount: InvalidArgument,
         "quorate: invalid number of deliveries; acknowledge 1 to {} per request";
-    TooManyInFlight: ResourceExhausted,
-        "quorate: {} messages are already in flight; acknowledge some first";
+    TooManyIds: InvalidArgument, "quorate: too many message ids in one request; list at most {}";
     InvalidDelay: InvalidArgument,
-        "quorate: the delay is invalid; use at most 365 days, less than the topic's maximum age, \
-         and none for an unprocessed message";
+        "quorate: the delay is invalid; use at most 365 days, and less than the topic's maximum \
+         age";
     InvalidMaxAge: InvalidArgument,
         "quorate: the maximum age is out of range; use 1 second to 365 days, or 0 for no limit";
-    NoDeadLetterTopic: InvalidArgument,
-        "quorate: a limit on deliveries needs a dead-letter topic; name one, or remove the limit";
-    OwnDeadLetterTopic: InvalidArgument,
-        "quorate: a topic cannot be its own dead-letter topic; name another one";
-    DeadLetterTopicInUse: FailedPrecondition,
-        "quorate: the topic receives the dead letters of another one; change or delete that topic \
-         first";
+    InvalidNack: InvalidArgument,
+        "quorate: the options of the nack contradict each other; a permanent failure has no \
+         delay, and an unprocessed message has neither a delay nor a failure";
+    InvalidPurge: InvalidArgument,
+        "quorate: the purge has no valid selection, so nothing was removed; either ask for all \
+         messages, or name a state or ids";
+    SizeLimitNeedsRoot: PermissionDenied,
+        "quorate: only root may raise or remove a topic's size limit, or delete a topic that root \
+         has limited; ask an administrator, or purge the topic";
     TopicFull: ResourceExhausted,
-        "quorate: the topic is full, so nothing was sent; let its consumers catch up, or raise its \
-         maximum size";
+        "quorate: the topic is full, so nothing was sent; let its consumers catch up, purge its \
+         dead messages, or raise its maximum size";
     TopicsFull: ResourceExhausted,
         "quorate: the topic has used its part of the space for topics, so nothing was sent; let \
-         the consumers catch up, or raise the quota";
+         the consumers catch up, purge dead messages, or raise the quota";
     DeliveryLost: FailedPrecondition,
         "quorate: a delivery is no longer valid, so nothing was changed; its message has been \
-         acknowledged, given back or delivered again, so abandon this attempt";
+         acknowledged, purged, given back or delivered again, so abandon this attempt";
     TooManyTopicOps: InvalidArgument,
         "quorate: the transaction has too many operations on topics; use at most {} appends and \
          acknowledgements each";

@@ -4,8 +4,8 @@
 //! therefore part of the state machine, and are equal on all members.
 
 use quorate_proto::v1::{
-    AckRequest, AppendRequest, ExtendRequest, NackRequest, TakeRequest, TopicSettings,
-    TransactRequest,
+    AckRequest, AppendRequest, ExtendRequest, MessageState, NackRequest, PurgeRequest,
+    RedriveRequest, TakeRequest, TopicSettings, TransactRequest,
 };
 
 use crate::Error;
@@ -13,7 +13,7 @@ use crate::Error;
 /// The maximum length of a topic name, in bytes.
 pub const NAME_BYTES_MAX: usize = 255;
 
-/// The maximum number of topics.
+/// The number of topics from which only root can create another one.
 pub const TOPICS_MAX: usize = 10_000;
 
 /// The maximum size of a message, in bytes. A message must fit into a reply that sessions cache.
@@ -28,22 +28,12 @@ pub const MESSAGES_MAX: usize = 10_000;
 /// a client that retried would lose the messages already removed for it.
 pub const REPLY_BYTES_MAX: usize = (1 << 20) - 16;
 
-/// The maximum protobuf overhead of a message in a reply, in bytes. It covers three tags, the
-/// message length, the ID and the body length.
-pub const MESSAGE_OVERHEAD: usize = 1 + 4 + 1 + 10 + 1 + 4;
+/// An upper bound on the protobuf overhead of a message in a reply, in bytes. It covers all fields,
+/// apart from the bytes of the body and of the last error.
+pub const MESSAGE_OVERHEAD: usize = 56;
 
-/// The additional overhead of a message that needs an acknowledgement, in bytes. It covers two
-/// tags, the delivery number and the number of deliveries.
-pub const DELIVERY_OVERHEAD: usize = 1 + 10 + 1 + 5;
-
-/// The additional overhead of a message with a time, in bytes.
-pub const TIME_OVERHEAD: usize = 1 + 10;
-
-/// The additional overhead of a dead letter, in bytes. It covers the longest name of its origin.
-pub const DEAD_LETTER_OVERHEAD: usize = (1 + 2) + (1 + 2 + NAME_BYTES_MAX) + (1 + 10) + (1 + 5) + 2;
-
-/// The maximum number of messages in flight, over all topics.
-pub const IN_FLIGHT_MAX: usize = 100_000;
+/// The number of bytes that a message keeps of the text of its last failure.
+pub const ERROR_BYTES_MAX: usize = 512;
 
 /// The maximum time for an acknowledgement, in milliseconds: 24 hours.
 pub const ACK_WITHIN_MS_MAX: u64 = 24 * 60 * 60 * 1000;
@@ -124,31 +114,47 @@ pub fn extend(request: &ExtendRequest) -> Result<(), Error> {
 /// Checks a negative acknowledgement.
 ///
 /// # Errors
-/// Fails like [`ack`], or if the delay is invalid.
+/// Fails like [`ack`], if the delay is too long, or if the options contradict each other.
 pub fn nack(request: &NackRequest) -> Result<(), Error> {
     deliveries(&request.topic, &request.deliveries)?;
 
-    // An unprocessed message keeps its position, which a delay would give up.
-    let delay_ms_max = if request.is_unprocessed { 0 } else { DELAY_MS_MAX };
-    if request.delay_ms > delay_ms_max { Err(Error::Delay) } else { Ok(()) }
+    let has_delay = request.delay_ms > 0;
+    let is_failure = has_delay || request.is_permanent || !request.error.is_empty();
+    if (request.is_unprocessed && is_failure) || (request.is_permanent && has_delay) {
+        return Err(Error::InvalidNack);
+    }
+
+    if request.delay_ms > DELAY_MS_MAX { Err(Error::Delay) } else { Ok(()) }
+}
+
+/// Checks a redrive.
+///
+/// # Errors
+/// Fails if the name is invalid, or the list of IDs is too long.
+pub fn redrive(request: &RedriveRequest) -> Result<(), Error> {
+    ids(&request.topic, &request.ids)
+}
+
+/// Checks a purge.
+///
+/// # Errors
+/// Fails like [`redrive`], or unless it selects either all messages, or some by state or ID.
+pub fn purge(request: &PurgeRequest) -> Result<(), Error> {
+    ids(&request.topic, &request.ids)?;
+
+    // Protobuf would read an unknown state as the first one, and so select the waiting messages.
+    let is_state_known = request.state.is_none_or(|state| MessageState::try_from(state).is_ok());
+    let selects_some = request.state.is_some() || !request.ids.is_empty();
+    if is_state_known && request.all != selects_some { Ok(()) } else { Err(Error::InvalidPurge) }
 }
 
 /// Checks the name of a topic, and the changes to its settings.
 ///
 /// # Errors
-/// Fails if a name or the age is invalid, or if the topic would be its own dead-letter topic.
+/// Fails if the name or the age is invalid.
 pub fn settings(topic: &str, changes: Option<&TopicSettings>) -> Result<(), Error> {
     name(topic)?;
     let Some(changes) = changes else { return Ok(()) };
-
-    // An empty name removes the dead-letter topic.
-    let dead_letter_topic = changes.dead_letter_topic();
-    if dead_letter_topic == topic {
-        return Err(Error::OwnDeadLetterTopic);
-    }
-    if !dead_letter_topic.is_empty() {
-        name(dead_letter_topic)?;
-    }
 
     match changes.max_age_ms() {
         0 | AGE_MS_MIN..=DELAY_MS_MAX => Ok(()),
@@ -184,42 +190,41 @@ fn deliveries(topic: &str, deliveries: &[u64]) -> Result<(), Error> {
     if is_valid { Ok(()) } else { Err(Error::AckCount) }
 }
 
+fn ids(topic: &str, ids: &[u64]) -> Result<(), Error> {
+    name(topic)?;
+    if ids.len() > MESSAGES_MAX { Err(Error::TooManyIds) } else { Ok(()) }
+}
+
 /// The remaining capacity of a reply.
 #[derive(Debug)]
 pub(crate) struct ReplyBudget {
     messages_left: usize,
     bytes_left: usize,
-    /// The bytes that each message needs in addition to its body.
-    overhead: usize,
 }
 
 impl ReplyBudget {
     /// Creates a budget for at most `max` messages. A `max` of 0 means 1.
     pub(crate) fn new(max: u32) -> Self {
         let max = usize::try_from(max).unwrap_or(usize::MAX);
-        Self {
-            messages_left: max.clamp(1, MESSAGES_MAX),
-            bytes_left: REPLY_BYTES_MAX,
-            overhead: MESSAGE_OVERHEAD,
-        }
+        Self { messages_left: max.clamp(1, MESSAGES_MAX), bytes_left: REPLY_BYTES_MAX }
     }
 
-    /// Creates a budget for messages that have delivery numbers.
-    pub(crate) fn for_deliveries(max: u32) -> Self {
-        Self { overhead: MESSAGE_OVERHEAD + DELIVERY_OVERHEAD, ..Self::new(max) }
+    /// Returns whether the reply has its maximum number of messages.
+    pub(crate) fn is_exhausted(&self) -> bool {
+        self.messages_left == 0
     }
 
-    /// Reserves space for a message whose body and details need `bytes`. Returns false if the
+    /// Reserves space for a message whose body and last error need `bytes`. Returns false if the
     /// message does not fit.
     pub(crate) fn try_reserve(&mut self, bytes: usize) -> bool {
-        let bytes_left = self.bytes_left.checked_sub(bytes + self.overhead);
+        let bytes_left = self.bytes_left.checked_sub(bytes + MESSAGE_OVERHEAD);
         let (Some(messages_left), Some(bytes_left)) =
             (self.messages_left.checked_sub(1), bytes_left)
         else {
             return false;
         };
 
-        *self = Self { messages_left, bytes_left, ..*self };
+        *self = Self { messages_left, bytes_left };
         true
     }
 }
@@ -260,7 +265,7 @@ mod tests {
 
     #[test]
     fn the_largest_message_fits_into_a_reply() {
-        assert!(ReplyBudget::new(0).try_reserve(MESSAGE_BYTES_MAX));
+        assert!(ReplyBudget::new(0).try_reserve(MESSAGE_BYTES_MAX + ERROR_BYTES_MAX));
 
         let mut two = ReplyBudget::new(2);
         assert!(two.try_reserve(0) && two.try_reserve(0) && !two.try_reserve(0));
@@ -273,12 +278,19 @@ mod tests {
     #[test]
     fn message_overhead_is_an_upper_bound() {
         use prost::Message as _;
-        let body = vec![7; REPLY_BYTES_MAX - MESSAGE_OVERHEAD];
-        let messages = vec![Message { id: u64::MAX, body: body.into(), ..Message::default() }];
-        assert!(quorate_proto::v1::TakeResponse { messages }.encoded_len() <= REPLY_BYTES_MAX);
+        let message = Message {
+            id: u64::MAX,
+            body: vec![7; MESSAGE_BYTES_MAX].into(),
+            delivery: u64::MAX,
+            delivery_count: u32::MAX,
+            sent_at: u64::MAX,
+            last_error: "e".repeat(ERROR_BYTES_MAX),
+            state: 1,
+            dead_reason: 1,
+            must_run_alone: true,
+        };
 
-        let message =
-            Message { delivery: u64::MAX, delivery_count: u32::MAX, ..Message::default() };
-        assert_eq!(message.encoded_len(), DELIVERY_OVERHEAD);
+        let bytes = quorate_proto::v1::TakeResponse { messages: vec![message] }.encoded_len();
+        assert_eq!(bytes, MESSAGE_BYTES_MAX + ERROR_BYTES_MAX + MESSAGE_OVERHEAD);
     }
 }

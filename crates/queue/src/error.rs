@@ -2,9 +2,7 @@
 
 use quorate_proto::{Code, ErrorKind};
 
-use crate::check::{
-    IN_FLIGHT_MAX, MESSAGE_BYTES_MAX, MESSAGES_MAX, NAME_BYTES_MAX, TOPIC_OPS_MAX, TOPICS_MAX,
-};
+use crate::check::{MESSAGE_BYTES_MAX, MESSAGES_MAX, NAME_BYTES_MAX, TOPIC_OPS_MAX, TOPICS_MAX};
 
 /// The reason for rejecting a request. A rejected request changes nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -36,24 +34,24 @@ pub enum Error {
     /// An acknowledgement lists no deliveries, or more than [`MESSAGES_MAX`].
     #[error("{}", self.kind().text_with(&[MESSAGES_MAX]))]
     AckCount,
-    /// The number of messages in flight has reached [`IN_FLIGHT_MAX`].
-    #[error("{}", self.kind().text_with(&[IN_FLIGHT_MAX]))]
-    TooManyInFlight,
-    /// A delay is too long, also for its topic's maximum age, or is that of an unprocessed message.
+    /// A purge or a redrive lists more than [`MESSAGES_MAX`] IDs.
+    #[error("{}", self.kind().text_with(&[MESSAGES_MAX]))]
+    TooManyIds,
+    /// A delay is too long, also for its topic's maximum age.
     Delay,
     /// The maximum age of a topic is out of range.
     MaxAge,
-    /// A topic would limit its deliveries, but have no dead-letter topic.
-    NoDeadLetterTopic,
-    /// A topic would be its own dead-letter topic.
-    OwnDeadLetterTopic,
-    /// The topic to delete is the dead-letter topic of another one.
-    DeadLetterTopicInUse,
+    /// The options of a negative acknowledgement contradict each other.
+    InvalidNack,
+    /// A purge does not select its messages in exactly one way.
+    InvalidPurge,
+    /// A user other than root would raise or remove a limit on the size.
+    SizeLimitNeedsRoot,
     /// The messages would exceed the topic's own limit.
     TopicFull,
     /// The messages would exceed the topic's part of the space that all topics share.
     TopicsFull,
-    /// A transaction acknowledges a delivery that is not valid.
+    /// A transaction acknowledges a delivery that has ended, or is not the newest.
     DeliveryLost,
     /// A transaction exceeds [`TOPIC_OPS_MAX`].
     #[error("{}", self.kind().text_with(&[TOPIC_OPS_MAX]))]
@@ -75,12 +73,12 @@ impl Error {
         Self::TooManyTopics,
         Self::AckTime,
         Self::AckCount,
-        Self::TooManyInFlight,
+        Self::TooManyIds,
         Self::Delay,
         Self::MaxAge,
-        Self::NoDeadLetterTopic,
-        Self::OwnDeadLetterTopic,
-        Self::DeadLetterTopicInUse,
+        Self::InvalidNack,
+        Self::InvalidPurge,
+        Self::SizeLimitNeedsRoot,
         Self::TopicFull,
         Self::TopicsFull,
         Self::DeliveryLost,
@@ -100,12 +98,12 @@ impl Error {
             Self::TooManyTopics => ErrorKind::TooManyTopics,
             Self::AckTime => ErrorKind::InvalidAckTime,
             Self::AckCount => ErrorKind::InvalidAckCount,
-            Self::TooManyInFlight => ErrorKind::TooManyInFlight,
+            Self::TooManyIds => ErrorKind::TooManyIds,
             Self::Delay => ErrorKind::InvalidDelay,
             Self::MaxAge => ErrorKind::InvalidMaxAge,
-            Self::NoDeadLetterTopic => ErrorKind::NoDeadLetterTopic,
-            Self::OwnDeadLetterTopic => ErrorKind::OwnDeadLetterTopic,
-            Self::DeadLetterTopicInUse => ErrorKind::DeadLetterTopicInUse,
+            Self::InvalidNack => ErrorKind::InvalidNack,
+            Self::InvalidPurge => ErrorKind::InvalidPurge,
+            Self::SizeLimitNeedsRoot => ErrorKind::SizeLimitNeedsRoot,
             Self::TopicFull => ErrorKind::TopicFull,
             Self::TopicsFull => ErrorKind::TopicsFull,
             Self::DeliveryLost => ErrorKind::DeliveryLost,

@@ -6,6 +6,9 @@
 
 use quorate_codec::{SEEDS, fold, hash_bytes};
 
+use crate::messages::Key;
+use crate::progress::Progress;
+
 /// The hash of all applied changes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct StateHash(u64);
@@ -46,20 +49,23 @@ impl StateHash {
         self.message(KIND_TAKE, created, id, message);
     }
 
-    /// Hashes the delivery of a consumed message that needs an acknowledgement.
-    pub(crate) fn deliver(&mut self, delivery: u64, count: u32, ack_within_ms: u64) {
-        self.numbers(KIND_DELIVER, delivery);
-        self.numbers(count.into(), ack_within_ms);
+    /// Hashes the new progress of a message.
+    pub(crate) fn progress(&mut self, key: Key, progress: &Progress) {
+        self.change(Change::Stage, &[key.topic, key.id]);
+        self.change(Change::Stage, &progress.to_numbers());
+
+        let Some(attempts) = &progress.attempts else { return };
+        self.change(Change::Stage, &attempts.to_numbers());
+        self.bytes(progress.reported_error().as_bytes());
+        if let Some(superseded) = attempts.superseded {
+            self.change(Change::Stage, &superseded.to_numbers());
+        }
     }
 
     /// Hashes an acknowledgement.
-    pub(crate) fn ack(&mut self, delivery: u64) {
-        self.numbers(KIND_ACK, delivery);
-    }
-
-    /// Hashes the return of a message to its topic.
-    pub(crate) fn redeliver(&mut self, delivery: u64) {
-        self.numbers(KIND_REDELIVER, delivery);
+    pub(crate) fn ack(&mut self, created: u64, id: u64) {
+        self.numbers(KIND_ACK, created);
+        self.numbers(id, 0);
     }
 
     /// Hashes delivery numbers that are left out.
@@ -93,9 +99,7 @@ const KIND_CREATE: u64 = 1;
 const KIND_DELETE: u64 = 2;
 const KIND_APPEND: u64 = 3;
 const KIND_TAKE: u64 = 4;
-const KIND_DELIVER: u64 = 5;
 const KIND_ACK: u64 = 6;
-const KIND_REDELIVER: u64 = 7;
 const KIND_SKIP: u64 = 8;
 
 /// The further kinds of changes. Their numbers are a part of the hash.
@@ -108,8 +112,8 @@ pub(crate) enum Change {
     /// A message has left its topic without a consumer.
     Removal = 11,
     Settings = 12,
-    Tick = 13,
-    AgeMark = 14,
+    /// A topic has lost all its messages.
+    Purge = 13,
     /// A topic has left out some message IDs.
     SkippedIds = 15,
 }
@@ -158,14 +162,9 @@ mod tests {
             after(|hash| hash.append(1, 1, b"")),
             after(|hash| hash.take(1, 1, b"m")),
             after(|hash| hash.take(1, 1, b"n")),
-            after(|hash| hash.deliver(1, 1, 1)),
-            after(|hash| hash.deliver(2, 1, 1)),
-            after(|hash| hash.deliver(1, 2, 1)),
-            after(|hash| hash.deliver(1, 1, 2)),
-            after(|hash| hash.ack(1)),
-            after(|hash| hash.ack(2)),
-            after(|hash| hash.redeliver(1)),
-            after(|hash| hash.redeliver(2)),
+            after(|hash| hash.ack(1, 1)),
+            after(|hash| hash.ack(2, 1)),
+            after(|hash| hash.ack(1, 2)),
         ];
         assert_eq!(BTreeSet::from(hashes).len(), hashes.len());
     }

@@ -12,25 +12,27 @@
 //!  append ──► delayed ──tick──► waiting ──take──► in flight ──ack──► gone
 //!                ▲               │   ▲               │
 //!                └───────────────│───┴───────────────┤ nack, or an expired timer
-//!                        max age ▼                   ▼ max deliveries
-//!                              the dead-letter topic ──redrive──► waiting
+//!                        max age ▼                   ▼ max deliveries, or a permanent failure
+//!                                └─────► dead ◄──────┘
+//!                                         └──redrive──► waiting
 //! ```
 //!
 //! # Design
 //!
 //! - Topics are ordered by their creation number, which is never reused.
-//! - Each topic numbers its messages from 1, and keeps all of them in one table by that ID. A
-//!   message records its own stage. The queues of waiting, delayed and running messages are only
+//! - Each topic numbers its messages, and keeps all of them in one table by that ID. A message
+//!   records its own stage. The queues of waiting, delayed, running and dead messages are only
 //!   indexes of that table.
 //! - A [`Snapshot`] shares the pages of the tables, and copies neither messages nor indexes.
 //! - A message's body never changes. A checkpoint therefore writes it once, into a delta.
 //!
 //! # Invariants
 //!
-//! - The result of a command depends only on earlier commands. It never depends on clocks,
+//! - The result of a command depends only on itself and earlier commands, and not on local clocks,
 //!   randomness, hash map order, member settings or readers.
 //! - Commands are atomic: a batch of messages is appended completely or not at all.
-//! - Only a consumer, the deletion of its topic, or an explicit maximum age removes a message.
+//! - A message never changes its topic or its ID.
+//! - Only a consumer, a purge, a deletion or the setting `discard_dead` removes a message.
 //! - The reply to a take request always fits into the session cache ([`check::REPLY_BYTES_MAX`]),
 //!   so a retry receives the same messages.
 //! - No command and no invalid snapshot causes a panic.
@@ -46,15 +48,19 @@ mod commands;
 mod error;
 mod hash;
 mod messages;
+mod progress;
 mod reader;
 mod snapshot;
 mod state;
+mod superseded;
 mod topic;
 mod topics;
 
-pub use commands::appends::{FREE_SPACE_FACTOR, Proposal};
-pub use commands::clock::{Clock, Schedule};
+pub use commands::Proposal;
+pub use commands::appends::FREE_SPACE_FACTOR;
+pub use commands::settings::Caller;
 pub use error::Error;
+pub use progress::{EXPIRED_TEXT, OMITTED_TEXT};
 pub use quorate_codec::ReplyMode;
 pub use reader::Reader;
 pub use snapshot::{

@@ -5,9 +5,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use quorate_proto::v1::dead_letter::Reason;
+use bytes::Bytes;
+use quorate_proto::v1;
 
-use crate::check::{DEAD_LETTER_OVERHEAD, TIME_OVERHEAD};
+use crate::progress::Progress;
 
 /// The number of consecutive IDs in one page.
 const PAGE_IDS: u64 = 64;
@@ -20,58 +21,14 @@ pub(crate) struct Message {
     pub(crate) progress: Progress,
 }
 
-/// The part of a message that never changes while it is in one topic.
+/// The part of a message that never changes.
 #[derive(Clone, Debug)]
 pub(crate) struct Content {
     /// The revision of the topics at its arrival. It never decreases from one ID to the next.
     pub(crate) revision: u64,
-    /// The cluster's time when it was first sent, in seconds since 1970, or 0.
-    pub(crate) sent_at: u64,
-    /// The origin of a dead letter.
-    pub(crate) origin: Option<Arc<Origin>>,
+    /// The cluster's time when it was sent, in milliseconds since 1970.
+    pub(crate) sent_ms: u64,
     pub(crate) body: Arc<[u8]>,
-}
-
-/// The earlier life of a dead letter.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Origin {
-    pub(crate) key: Key,
-    /// The topic that is charged for its space. It differs from `key.topic` after a second move.
-    pub(crate) first_topic: u64,
-    pub(crate) delivery_count: u32,
-    pub(crate) reason: Reason,
-}
-
-/// The part of a message that changes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Progress {
-    pub(crate) stage: Stage,
-    /// Its rank among the waiting messages, which it keeps while in flight. It is 0 during a delay.
-    pub(crate) position: u64,
-    /// The number of its deliveries in this topic.
-    pub(crate) delivery_count: u32,
-    /// The number of its valid delivery, or 0. That delivery may have expired.
-    pub(crate) delivery: u64,
-}
-
-/// The stage in the life of a message.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Stage {
-    /// The message's delay begins with the first tick that has seen `revision`.
-    Unstarted {
-        revision: u64,
-        delay_ms: u64,
-    },
-    /// The message begins to wait once the clock reaches `due`.
-    Delayed {
-        due: u64,
-    },
-    Waiting,
-    /// A consumer has the message, until the leader reports that the timer has expired.
-    InFlight {
-        timer: u64,
-        ack_within_ms: u64,
-    },
 }
 
 /// The address of a message among all topics.
@@ -82,43 +39,28 @@ pub(crate) struct Key {
     pub(crate) id: u64,
 }
 
-impl Content {
-    /// Returns the bytes that a reply needs for the body and the details.
+impl Message {
+    /// Returns the time of its send or its last redrive, in milliseconds since 1970.
+    pub(crate) fn age_start_ms(&self) -> u64 {
+        let redriven_ms = self.progress.attempts.as_ref().and_then(|attempts| attempts.redriven_ms);
+        redriven_ms.unwrap_or(self.content.sent_ms)
+    }
+
+    /// Returns the bytes that a reply needs for the body and the last error.
     pub(crate) fn reply_bytes(&self) -> usize {
-        let time_bytes = if self.sent_at == 0 { 0 } else { TIME_OVERHEAD };
-        let origin_bytes = if self.origin.is_some() { DEAD_LETTER_OVERHEAD } else { 0 };
-        self.body.len() + time_bytes + origin_bytes
-    }
-}
-
-impl Progress {
-    /// Returns the progress of a waiting message that was never delivered.
-    pub(crate) fn waiting_at(position: u64) -> Self {
-        Self { stage: Stage::Waiting, position, delivery_count: 0, delivery: 0 }
+        self.content.body.len() + self.progress.last_error().len()
     }
 
-    /// Returns the numbers that a snapshot stores, and that the state hash covers.
-    pub(crate) fn to_numbers(self) -> [u64; 6] {
-        let [kind, first, second] = match self.stage {
-            Stage::Waiting => [0, 0, 0],
-            Stage::Unstarted { revision, delay_ms } => [1, revision, delay_ms],
-            Stage::Delayed { due } => [2, due, 0],
-            Stage::InFlight { timer, ack_within_ms } => [3, timer, ack_within_ms],
-        };
-        [kind, first, second, self.position, self.delivery_count.into(), self.delivery]
-    }
-
-    /// Reverses [`Self::to_numbers`]. Returns `None` for numbers that it never returns.
-    pub(crate) fn from_numbers(numbers: [u64; 6]) -> Option<Self> {
-        let [kind, first, second, position, delivery_count, delivery] = numbers;
-        let stage = match [kind, first, second] {
-            [0, 0, 0] => Stage::Waiting,
-            [1, revision, delay_ms] => Stage::Unstarted { revision, delay_ms },
-            [2, due, 0] => Stage::Delayed { due },
-            [3, timer, ack_within_ms] => Stage::InFlight { timer, ack_within_ms },
-            _ => return None,
-        };
-        Some(Self { stage, position, delivery_count: delivery_count.try_into().ok()?, delivery })
+    /// Converts the message for a reply, without its state and its deliveries. The reply shares
+    /// the body.
+    pub(crate) fn to_proto(&self) -> v1::Message {
+        v1::Message {
+            id: self.id,
+            body: Bytes::from_owner(self.content.body.clone()),
+            sent_at: self.content.sent_ms / 1000,
+            last_error: self.progress.last_error().to_owned(),
+            ..v1::Message::default()
+        }
     }
 }
 
@@ -194,13 +136,14 @@ pub(crate) fn number(length: usize) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::progress::Stage;
 
     /// Returns a table in which each message has its ID as its revision.
     fn table(count: u64) -> Messages {
         let mut messages = Messages::default();
         for id in 1..=count {
-            let content = Content { revision: id, sent_at: 0, origin: None, body: Arc::default() };
-            messages.push(Message { id, content, progress: Progress::waiting_at(id) });
+            let content = Content { revision: id, sent_ms: 0, body: Arc::default() };
+            messages.push(Message { id, content, progress: Progress::new(Stage::Waiting, id) });
         }
         messages
     }

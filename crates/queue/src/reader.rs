@@ -4,13 +4,14 @@ use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_proto::v1::{self, MessageState};
+use quorate_proto::v1::{self, DeadReason, MessageState};
 
 use crate::check::{self, ReplyBudget};
-use crate::messages::{Message, Stage, number};
+use crate::messages::{Message, number};
+use crate::progress::Stage;
 use crate::state::{Shared, State, Status};
 use crate::topic::{Settings, Topic};
-use crate::{Error, Schedule, Snapshot};
+use crate::{Error, Snapshot};
 
 /// A handle that reads topics from any thread while commands are applied. Each call sees a
 /// consistent state.
@@ -28,7 +29,7 @@ impl Reader {
     #[must_use]
     pub fn topics(&self) -> Vec<v1::Topic> {
         let state = self.shared.read();
-        state.topics().map(|topic| describe(&state, topic)).collect()
+        state.topics().map(describe).collect()
     }
 
     /// Returns one topic.
@@ -37,7 +38,7 @@ impl Reader {
     /// Fails if the topic does not exist.
     pub fn topic(&self, name: &str) -> Result<v1::Topic, Error> {
         let state = self.shared.read();
-        Ok(describe(&state, state.topic_named(name)?))
+        Ok(describe(state.topic_named(name)?))
     }
 
     /// Returns the number of waiting messages in a topic.
@@ -54,50 +55,38 @@ impl Reader {
     /// # Errors
     /// Fails if the topic does not exist, or if the messages were discarded.
     pub fn peek(&self, topic: &str, max: u32) -> Result<Vec<v1::Message>, Error> {
-        let state = self.shared.read();
-        let topic = readable_topic(&state, topic)?;
-
-        let mut budget = ReplyBudget::new(max);
-        let fits = |message: &&Message| budget.try_reserve(message.content.reply_bytes());
-        let shown = topic.waiting_messages().take_while(fits);
-        Ok(shown.map(|message| state.to_proto(message)).collect())
+        self.list(topic, Some(MessageState::Waiting), 0, max)
     }
 
-    /// Returns the messages in all states whose IDs follow `after_id`, as many as a take with this
-    /// `max` could return. Each has its state and its number of deliveries.
+    /// Returns the messages in one state, or in all states, as many as a take with this `max` could
+    /// return. Their IDs ascend, and follow `after_id`. For the state `Waiting`, this call equals
+    /// [`Self::peek`] instead.
     ///
     /// # Errors
     /// Fails if the topic does not exist, or if the messages were discarded.
-    pub fn list(&self, topic: &str, after_id: u64, max: u32) -> Result<Vec<v1::Message>, Error> {
+    pub fn list(
+        &self,
+        topic: &str,
+        message_state: Option<MessageState>,
+        after_id: u64,
+        max: u32,
+    ) -> Result<Vec<v1::Message>, Error> {
         let state = self.shared.read();
         let topic = readable_topic(&state, topic)?;
+        let ids = topic.ids_in(message_state, after_id.saturating_add(1));
 
-        // The state needs fewer bytes than the delivery number, which only its consumer may know.
-        let mut budget = ReplyBudget::for_deliveries(max);
-        let fits = |message: &&Message| budget.try_reserve(message.content.reply_bytes());
-        let shown = topic.data.messages.iter_from(after_id.saturating_add(1)).take_while(fits);
-
-        let with_state = |message: &Message| v1::Message {
-            state: state_of(message.progress.stage).into(),
-            delivery_count: message.progress.delivery_count,
-            ..state.to_proto(message)
-        };
+        let mut budget = ReplyBudget::new(max);
+        let fits = |message: &&Message| budget.try_reserve(message.reply_bytes());
+        let shown = ids.map(|id| topic.message(id)).take_while(fits);
         Ok(shown.map(with_state).collect())
     }
 
-    /// Returns the rest of a message's delay as of the last tick, which is an upper bound. Returns
-    /// `None` if the message is not delayed, or does not exist.
+    /// Returns the number of waiting messages that a take might find too old, and make dead.
     #[must_use]
-    pub fn remaining_delay(&self, topic: &str, id: u64) -> Option<Duration> {
+    pub fn aging_length(&self, topic: &str) -> u64 {
         let state = self.shared.read();
-        let message = state.topic_named(topic).ok()?.data.messages.get(id)?;
-
-        let remaining_ms = match message.progress.stage {
-            Stage::Unstarted { delay_ms, .. } => delay_ms,
-            Stage::Delayed { due } => due.saturating_sub(state.counters.clock.ms),
-            Stage::Waiting | Stage::InFlight { .. } => return None,
-        };
-        Some(Duration::from_millis(remaining_ms.min(check::DELAY_MS_MAX)))
+        let Ok(topic) = state.topic_named(topic) else { return 0 };
+        if topic.data.settings.max_age_ms > 0 { topic.totals.waiting.messages } else { 0 }
     }
 
     /// Returns upper bounds on the number and the total size of the messages that a take with this
@@ -109,7 +98,8 @@ impl Reader {
 
         let count = u64::from(max).clamp(1, number(check::MESSAGES_MAX));
         let count = count.min(totals.waiting.messages);
-        let bytes = totals.waiting.bytes.min(count * totals.largest);
+        let error_bytes_max = count * number(check::ERROR_BYTES_MAX);
+        let bytes = (totals.waiting.bytes + error_bytes_max).min(count * totals.largest);
         (count, bytes.min(number(check::REPLY_BYTES_MAX)))
     }
 
@@ -134,10 +124,10 @@ impl Reader {
         self.shared.read().timers.contains_key(&timer)
     }
 
-    /// Returns the clock of delays and ages, and the time of its next tick.
+    /// Returns the time at which the next delay or age ends, in milliseconds since 1970.
     #[must_use]
-    pub fn schedule(&self) -> Schedule {
-        self.shared.read().schedule()
+    pub fn next_tick_ms(&self) -> Option<u64> {
+        self.shared.read().next_tick_ms()
     }
 
     /// Returns a snapshot of the current state, without copying messages.
@@ -163,10 +153,16 @@ fn readable_topic<'s>(state: &'s State, name: &str) -> Result<&'s Topic, Error> 
     if state.is_discarded { Err(Error::Discarded) } else { state.topic_named(name) }
 }
 
-fn describe(state: &State, topic: &Topic) -> v1::Topic {
+fn describe(topic: &Topic) -> v1::Topic {
     let Topic { data, totals, .. } = topic;
-    let sent_at = |message: Option<&Message>| message.map_or(0, |found| found.content.sent_at);
     let has_settings = data.settings != Settings::default();
+    let not_delayed = totals.waiting.messages + totals.in_flight + totals.dead.messages;
+
+    let oldest_queued_ms = topic.ages.first().map(|oldest| oldest.since_ms);
+    let oldest_running_ms = topic.running.first().map(|id| topic.message(*id).age_start_ms());
+    let oldest_ms = oldest_queued_ms.into_iter().chain(oldest_running_ms).min();
+    let next_ms = topic.waiting_messages().next().map(Message::age_start_ms);
+    let longest_running = topic.run_times.first();
 
     v1::Topic {
         name: data.name.to_string(),
@@ -174,21 +170,28 @@ fn describe(state: &State, topic: &Topic) -> v1::Topic {
         length: totals.waiting.messages,
         bytes: totals.waiting.bytes,
         in_flight: totals.in_flight,
-        delayed: totals.all.messages - totals.waiting.messages - totals.in_flight,
-        dead: number(topic.dead_letters.len()),
+        delayed: totals.all.messages - not_delayed,
+        dead: totals.dead.messages,
         total_bytes: totals.all.bytes,
         usage: topic.usage(),
-        oldest_sent_at: sent_at(data.messages.iter().next()),
-        next_sent_at: sent_at(topic.waiting_messages().next()),
-        settings: has_settings.then(|| state.settings_to_proto(data.settings)),
+        oldest_sent_at: oldest_ms.unwrap_or(0) / 1000,
+        next_sent_at: next_ms.unwrap_or(0) / 1000,
+        settings: has_settings.then(|| data.settings.to_proto()),
         dead_usage: totals.dead.usage(),
+        longest_running_id: longest_running.map_or(0, |running| running.id),
+        longest_running_since: longest_running.map_or(0, |running| running.since_ms / 1000),
     }
 }
 
-fn state_of(stage: Stage) -> MessageState {
-    match stage {
-        Stage::Unstarted { .. } | Stage::Delayed { .. } => MessageState::Delayed,
-        Stage::Waiting => MessageState::Waiting,
-        Stage::InFlight { .. } => MessageState::Running,
+/// Converts a message for a list. It has no delivery number, which only its consumer needs.
+fn with_state(message: &Message) -> v1::Message {
+    let stage = message.progress.stage;
+    let dead_reason = if let Stage::Dead(reason) = stage { reason } else { DeadReason::NotDead };
+
+    v1::Message {
+        state: stage.state().into(),
+        dead_reason: dead_reason.into(),
+        delivery_count: message.progress.delivery_count,
+        ..message.to_proto()
     }
 }

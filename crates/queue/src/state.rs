@@ -3,13 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet, btree_map};
 use std::sync::{Arc, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
-use bytes::Bytes;
-use quorate_proto::v1::{self, DeadLetter};
-
+use crate::Error;
 use crate::hash::{Change, StateHash};
-use crate::messages::{Key, Message, Messages, Progress, Stage, number};
-use crate::topic::{Amount, INDEXED, Position, TOPIC_BYTES, Topic, TopicData};
-use crate::{Clock, Error};
+use crate::messages::{Key, Message, Messages, number};
+use crate::progress::{Progress, Stage};
+use crate::superseded::WINDOW_DELIVERIES;
+use crate::topic::{Amount, Dated, INDEXED, Position, TOPIC_BYTES, Topic, TopicData};
 
 /// The revision of the topics before their first message.
 pub(crate) const FIRST_REVISION: u64 = 1;
@@ -28,7 +27,7 @@ impl Shared {
     }
 }
 
-/// The totals over all topics, without the delayed messages and those in flight.
+/// The totals over all topics. Only the waiting messages count.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Status {
     /// The number of topics.
@@ -42,7 +41,7 @@ pub struct Status {
 /// All topics. The files in `commands` have the methods for each kind of command.
 ///
 /// **Invariant:** the indexes and totals describe exactly the messages in the topics' tables. Only
-/// [`Self::insert`], [`Self::remove`] and [`Self::set_progress`] change a table.
+/// [`Self::insert`], [`Self::remove`] and [`Self::advance`] change a table.
 #[derive(Debug, Default)]
 pub(crate) struct State {
     pub(crate) counters: Counters,
@@ -54,12 +53,12 @@ pub(crate) struct State {
     pub(crate) aging_topics: BTreeSet<u64>,
     /// The messages in flight, by the numbers of their timers.
     pub(crate) timers: BTreeMap<u64, Key>,
-    /// The messages that have a valid delivery, by its number.
+    /// The messages by the number of their newest delivery, unless that was returned.
     pub(crate) deliveries: BTreeMap<u64, Key>,
-    /// The messages whose delay has not begun, by the revision that a tick must have seen.
-    pub(crate) unstarted: BTreeSet<Scheduled>,
-    /// The other delayed messages, by the end of their delay.
-    pub(crate) delayed: BTreeSet<Scheduled>,
+    /// The messages that have superseded deliveries, by the first number of each of their windows.
+    pub(crate) windows: BTreeMap<u64, Key>,
+    /// The delayed messages, by the end of their delay.
+    pub(crate) delays: BTreeSet<Delay>,
     /// The messages of all topics, in all stages.
     pub(crate) all: Amount,
     waiting: Amount,
@@ -75,18 +74,19 @@ pub(crate) struct Counters {
     pub(crate) hash: StateHash,
     /// The creation number of the next topic.
     pub(crate) next_topic: u64,
-    /// The number of the latest delivery or timer, or 0 if acknowledgements were never used.
+    /// The highest number that a delivery, a timer or a window has, or 0.
     pub(crate) last_delivery: u64,
-    /// A number that rises with each arrival and each delay.
+    /// A number that rises with each append.
     pub(crate) revision: u64,
-    pub(crate) clock: Clock,
+    /// The highest message ID that any deleted topic has had, or 0.
+    pub(crate) last_deleted_id: u64,
 }
 
-/// A message that waits for a tick.
+/// The delay of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Scheduled {
-    /// The revision or the clock that the tick must reach.
-    pub(crate) at: u64,
+pub(crate) struct Delay {
+    /// Its end, in milliseconds since 1970.
+    pub(crate) due_ms: u64,
     pub(crate) key: Key,
 }
 
@@ -96,7 +96,7 @@ pub(crate) struct Notices {
     /// The number of messages that have begun to wait, by topic.
     pub(crate) available: BTreeMap<u64, usize>,
     pub(crate) has_new_timers: bool,
-    /// True if the next tick may be due earlier, or the clock has changed.
+    /// True if the next tick may be due earlier.
     pub(crate) has_new_schedule: bool,
 }
 
@@ -104,12 +104,13 @@ pub(crate) struct Notices {
 #[derive(Clone, Copy)]
 struct Indexed {
     key: Key,
-    bytes: u64,
-    /// The topic from which a dead letter came.
-    origin: Option<u64>,
-    /// The other topic that is charged for a dead letter.
-    charged: Option<u64>,
-    progress: Progress,
+    amount: Amount,
+    reply_bytes: u64,
+    stage: Stage,
+    position: Position,
+    age: Dated,
+    delivery: u64,
+    window_starts: Option<[u64; 2]>,
 }
 
 impl Default for Counters {
@@ -119,7 +120,7 @@ impl Default for Counters {
             next_topic: 1,
             last_delivery: 0,
             revision: FIRST_REVISION,
-            clock: Clock::default(),
+            last_deleted_id: 0,
         }
     }
 }
@@ -135,6 +136,13 @@ impl Counters {
     pub(crate) fn new_delivery(&mut self) -> u64 {
         self.last_delivery += 1;
         self.last_delivery
+    }
+
+    /// Reserves a window of delivery numbers for one message, and returns the first.
+    pub(crate) fn new_window(&mut self) -> u64 {
+        let first = self.last_delivery + 1;
+        self.last_delivery += WINDOW_DELIVERIES;
+        first
     }
 }
 
@@ -156,7 +164,7 @@ impl State {
     }
 
     pub(crate) fn status(&self) -> Status {
-        let Amount { messages, bytes } = self.waiting;
+        let Amount { messages, bytes, .. } = self.waiting;
         Status { topics: number(self.topics.len()), messages, bytes }
     }
 
@@ -200,6 +208,11 @@ impl State {
             data.next_id += count_after(data.next_id - 1);
             self.counters.hash.change(Change::SkippedIds, &[data.created, data.next_id]);
         }
+
+        // A topic that was created after the backup is as good as deleted.
+        let counters = &mut self.counters;
+        counters.last_deleted_id += count_after(counters.last_deleted_id);
+        counters.hash.change(Change::SkippedIds, &[counters.last_deleted_id]);
     }
 
     /// Adds a topic without messages. Its name and creation number must be unused.
@@ -218,8 +231,8 @@ impl State {
         self.names.remove(&topic.data.name);
         self.aging_topics.remove(&created);
 
-        self.all.subtract_all(topic.totals.all);
-        self.waiting.subtract_all(topic.totals.waiting);
+        self.all.subtract(topic.totals.all);
+        self.waiting.subtract(topic.totals.waiting);
         for message in topic.data.messages.iter() {
             self.unindex_shared(Indexed::of(created, message));
         }
@@ -228,7 +241,12 @@ impl State {
 
     /// Returns a message that an index names.
     pub(crate) fn message(&self, key: Key) -> &Message {
-        self.topic(key.topic).data.messages.get(key.id).expect(INDEXED)
+        self.topic(key.topic).message(key.id)
+    }
+
+    /// Returns a copy of a message's progress, which the caller can change and [`Self::advance`].
+    pub(crate) fn progress(&self, key: Key) -> Progress {
+        self.message(key).progress.clone()
     }
 
     /// Adds a message whose ID is higher than all others in its topic.
@@ -244,153 +262,131 @@ impl State {
         message
     }
 
-    /// Replaces the progress of a message that an index names.
-    pub(crate) fn set_progress(&mut self, key: Key, progress: Progress) {
+    /// Replaces the progress of a message that an index names, and hashes that change.
+    pub(crate) fn advance(&mut self, key: Key, progress: Progress) {
+        self.counters.hash.progress(key, &progress);
+
         let message = self.data_mut(key.topic).messages.get_mut(key.id).expect(INDEXED);
         let before = Indexed::of(key.topic, message);
         message.progress = progress;
+        let after = Indexed::of(key.topic, message);
 
         self.unindex(before);
-        self.index(Indexed { progress, ..before });
+        self.index(after);
     }
 
-    /// Like [`Self::set_progress`], but also hashes the change.
-    pub(crate) fn advance(&mut self, key: Key, progress: Progress) {
-        self.hash_progress(key, progress);
-        self.set_progress(key, progress);
-    }
-
-    pub(crate) fn hash_progress(&mut self, key: Key, progress: Progress) {
-        self.counters.hash.change(Change::Stage, &[key.topic, key.id]);
-        self.counters.hash.change(Change::Stage, &progress.to_numbers());
-    }
-
-    /// Converts a message for a reply. The reply shares its body.
-    pub(crate) fn to_proto(&self, message: &Message) -> v1::Message {
-        let dead_letter = message.content.origin.as_ref().map(|origin| DeadLetter {
-            topic: self.name_of(origin.key.topic),
-            id: origin.key.id,
-            delivery_count: origin.delivery_count,
-            reason: origin.reason.into(),
-        });
-
-        v1::Message {
-            id: message.id,
-            body: Bytes::from_owner(message.content.body.clone()),
-            sent_at: message.content.sent_at,
-            dead_letter,
-            ..v1::Message::default()
-        }
-    }
-
-    /// Returns the name of a topic, which is empty if the topic does not exist.
-    pub(crate) fn name_of(&self, created: u64) -> String {
-        self.get_topic(created).map_or_else(String::new, |topic| topic.data.name.to_string())
-    }
-
-    fn index(&mut self, Indexed { key, bytes, origin, charged, progress }: Indexed) {
+    fn index(&mut self, indexed: Indexed) {
+        let Indexed { key, amount, position, age, .. } = indexed;
         let topic = self.topics.get_mut(&key.topic).expect(EXISTS);
-        let totals = &mut topic.totals;
-        totals.largest = if totals.all.messages == 0 { bytes } else { totals.largest.max(bytes) };
-        totals.all.add(bytes);
-        self.all.add(bytes);
 
-        if progress.delivery != 0 {
-            self.deliveries.insert(progress.delivery, key);
+        let totals = &mut topic.totals;
+        let largest_other = if totals.all.messages == 0 { 0 } else { totals.largest };
+        totals.largest = largest_other.max(indexed.reply_bytes);
+        totals.all.add(amount);
+        self.all.add(amount);
+
+        if indexed.delivery != 0 {
+            self.deliveries.insert(indexed.delivery, key);
+        }
+        for start in indexed.window_starts.into_iter().flatten() {
+            self.windows.insert(start, key);
         }
 
-        match progress.stage {
-            Stage::Unstarted { revision, .. } => {
-                self.unstarted.insert(Scheduled { at: revision, key });
+        match indexed.stage {
+            Stage::Delayed { due_ms } => {
+                topic.delayed.insert(key.id);
+                topic.ages.insert(age);
+                self.delays.insert(Delay { due_ms, key });
                 self.notices.has_new_schedule = true;
             }
-            Stage::Delayed { due } => {
-                self.delayed.insert(Scheduled { at: due, key });
-            }
-            Stage::InFlight { timer, .. } => {
-                totals.in_flight += 1;
-                self.timers.insert(timer, key);
-                self.notices.has_new_timers = true;
-            }
             Stage::Waiting => {
-                totals.waiting.add(bytes);
-                self.waiting.add(bytes);
-                topic.waiting.insert(Position { position: progress.position, id: key.id });
+                totals.waiting.add(amount);
+                self.waiting.add(amount);
+                topic.waiting.insert(position);
+                topic.ages.insert(age);
 
                 *self.notices.available.entry(key.topic).or_default() += 1;
                 self.notices.has_new_schedule |= topic.data.settings.max_age_ms > 0;
-
-                if let Some(source) = origin.and_then(|origin| self.topics.get_mut(&origin)) {
-                    source.dead_letters.insert(key);
-                }
             }
-        }
-
-        if let Some(first) = charged.and_then(|charged| self.topics.get_mut(&charged)) {
-            first.totals.dead.add(bytes);
+            Stage::InFlight { timer, since_ms, .. } => {
+                totals.in_flight += 1;
+                topic.running.insert(key.id);
+                topic.run_times.insert(Dated { since_ms, id: key.id });
+                self.timers.insert(timer, key);
+                self.notices.has_new_timers = true;
+            }
+            Stage::Dead(_) => {
+                totals.dead.add(amount);
+                topic.dead.insert(key.id);
+            }
         }
     }
 
     fn unindex(&mut self, indexed: Indexed) {
-        let Indexed { key, bytes, progress, .. } = indexed;
+        let Indexed { key, amount, position, age, .. } = indexed;
         let topic = self.topics.get_mut(&key.topic).expect(EXISTS);
-        topic.totals.all.subtract(bytes);
-        self.all.subtract(bytes);
+        topic.totals.all.subtract(amount);
+        self.all.subtract(amount);
 
-        match progress.stage {
-            Stage::Unstarted { .. } | Stage::Delayed { .. } => {}
-            Stage::InFlight { .. } => topic.totals.in_flight -= 1,
+        match indexed.stage {
+            Stage::Delayed { .. } => {
+                topic.delayed.remove(&key.id);
+                topic.ages.remove(&age);
+            }
             Stage::Waiting => {
-                topic.totals.waiting.subtract(bytes);
-                self.waiting.subtract(bytes);
-                topic.waiting.remove(&Position { position: progress.position, id: key.id });
+                topic.totals.waiting.subtract(amount);
+                self.waiting.subtract(amount);
+                topic.waiting.remove(&position);
+                topic.ages.remove(&age);
+            }
+            Stage::InFlight { since_ms, .. } => {
+                topic.totals.in_flight -= 1;
+                topic.running.remove(&key.id);
+                topic.run_times.remove(&Dated { since_ms, id: key.id });
+            }
+            Stage::Dead(_) => {
+                topic.totals.dead.subtract(amount);
+                topic.dead.remove(&key.id);
             }
         }
         self.unindex_shared(indexed);
     }
 
     /// Removes a message from the indexes outside its own topic.
-    fn unindex_shared(&mut self, Indexed { key, bytes, origin, charged, progress }: Indexed) {
-        if progress.delivery != 0 {
-            self.deliveries.remove(&progress.delivery);
+    fn unindex_shared(&mut self, Indexed { key, stage, delivery, window_starts, .. }: Indexed) {
+        if delivery != 0 {
+            self.deliveries.remove(&delivery);
+        }
+        for start in window_starts.into_iter().flatten() {
+            self.windows.remove(&start);
         }
 
-        match progress.stage {
-            Stage::Unstarted { revision, .. } => {
-                self.unstarted.remove(&Scheduled { at: revision, key });
-            }
-            Stage::Delayed { due } => {
-                self.delayed.remove(&Scheduled { at: due, key });
+        match stage {
+            Stage::Delayed { due_ms } => {
+                self.delays.remove(&Delay { due_ms, key });
             }
             Stage::InFlight { timer, .. } => {
                 self.timers.remove(&timer);
             }
-            Stage::Waiting => {
-                if let Some(source) = origin.and_then(|origin| self.topics.get_mut(&origin)) {
-                    source.dead_letters.remove(&key);
-                }
-            }
-        }
-
-        if let Some(first) = charged.and_then(|charged| self.topics.get_mut(&charged)) {
-            first.totals.dead.subtract(bytes);
+            Stage::Waiting | Stage::Dead(_) => {}
         }
     }
 }
 
 impl Indexed {
     fn of(topic: u64, message: &Message) -> Self {
-        let origin = message.content.origin.as_deref();
-
-        // Dead-letter topics may form a cycle, in which a message returns to its first topic.
-        let charged = origin.map(|origin| origin.first_topic).filter(|first| *first != topic);
+        let id = message.id;
+        let progress = &message.progress;
 
         Self {
-            key: Key { topic, id: message.id },
-            bytes: number(message.content.body.len()),
-            origin: origin.map(|origin| origin.key.topic),
-            charged,
-            progress: message.progress,
+            key: Key { topic, id },
+            amount: Amount::of(message),
+            reply_bytes: number(message.reply_bytes()),
+            stage: progress.stage,
+            position: Position { position: progress.position, id },
+            age: Dated { since_ms: message.age_start_ms(), id },
+            delivery: progress.delivery,
+            window_starts: progress.superseded().map(|superseded| superseded.window_starts()),
         }
     }
 }

@@ -1,18 +1,22 @@
 //! One topic: its replicated data, and the indexes that follow from it.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use crate::messages::{Key, Message, Messages};
+use quorate_proto::v1::{MessageState, TopicSettings};
+
+use crate::check::DELAY_MS_MAX;
+use crate::messages::{Message, Messages, number};
 
 /// The usage of an empty topic with the longest name.
 ///
 /// Apply compares usages with a limit, so both constants belong to the cluster version.
 pub(crate) const TOPIC_BYTES: u64 = 1024;
 
-/// The usage of a message without its body. It is the same in all stages, because a full member
-/// still accepts takes.
-pub(crate) const MESSAGE_BYTES: u64 = 192;
+/// The usage of a message without its body and its last error. It includes the memory of a
+/// delivery, because a full member still accepts takes. It omits the traces of earlier attempts,
+/// which few messages have.
+pub(crate) const MESSAGE_BYTES: u64 = 320;
 
 /// A topic with its indexes.
 #[derive(Debug)]
@@ -20,8 +24,14 @@ pub(crate) struct Topic {
     pub(crate) data: TopicData,
     /// The waiting messages, in the order of their delivery.
     pub(crate) waiting: BTreeSet<Position>,
-    /// The waiting messages in other topics that are dead letters of this one.
-    pub(crate) dead_letters: BTreeSet<Key>,
+    /// The IDs of the messages in each of the other states.
+    pub(crate) delayed: BTreeSet<u64>,
+    pub(crate) running: BTreeSet<u64>,
+    pub(crate) dead: BTreeSet<u64>,
+    /// The waiting and the delayed messages, by the start of their age.
+    pub(crate) ages: BTreeSet<Dated>,
+    /// The running messages, by the start of their delivery.
+    pub(crate) run_times: BTreeSet<Dated>,
     pub(crate) totals: Totals,
 }
 
@@ -35,38 +45,25 @@ pub(crate) struct TopicData {
     /// The position behind all waiting messages.
     pub(crate) next_position: u64,
     pub(crate) settings: Settings,
-    pub(crate) ages: Ages,
     pub(crate) messages: Messages,
 }
 
-/// The settings of a topic. Each is 0 by default, which means that the topic has none.
-///
-/// **Invariant:** the dead-letter topic exists, and is another one. A limit on deliveries has one.
+/// The settings of a topic. Each limit is 0 by default, which means that the topic has none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Settings {
     pub(crate) max_deliveries: u32,
-    /// The creation number of the dead-letter topic.
-    pub(crate) dead_letter_topic: u64,
     pub(crate) max_bytes: u64,
     pub(crate) max_age_ms: u64,
+    pub(crate) discards_dead: bool,
+    /// True if an operator has chosen `max_bytes`, or a higher value that a user has lowered.
+    pub(crate) is_limited_by_root: bool,
 }
 
-/// The ages of the messages, if the topic limits them.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Ages {
-    /// The marks whose messages are not too old yet, oldest first.
-    pub(crate) marks: VecDeque<AgeMark>,
-    /// The ID below which all messages are too old.
-    pub(crate) expired_end: u64,
-    /// The ID below which those messages are gone, unless they are in flight.
-    pub(crate) swept_end: u64,
-}
-
-/// The fact that all messages below an ID had arrived at a reading of the clock.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct AgeMark {
-    pub(crate) id_end: u64,
-    pub(crate) clock: u64,
+/// A message, and a time in milliseconds since 1970.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Dated {
+    pub(crate) since_ms: u64,
+    pub(crate) id: u64,
 }
 
 /// The position of a waiting message.
@@ -83,17 +80,19 @@ pub(crate) struct Totals {
     pub(crate) all: Amount,
     pub(crate) waiting: Amount,
     pub(crate) in_flight: u64,
-    /// The messages in other topics that were first sent to this one, in all stages.
     pub(crate) dead: Amount,
-    /// An upper bound on the size of each message. It can differ between members.
+    /// An upper bound on each message's body and last error. It can differ between members.
     pub(crate) largest: u64,
 }
 
-/// A number of messages, and the total size of their bodies.
+/// A number of messages, and their total sizes.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Amount {
     pub(crate) messages: u64,
+    /// The size of the bodies.
     pub(crate) bytes: u64,
+    /// The size of the texts of the failures.
+    pub(crate) error_bytes: u64,
 }
 
 impl Topic {
@@ -102,7 +101,11 @@ impl Topic {
         Self {
             data,
             waiting: BTreeSet::new(),
-            dead_letters: BTreeSet::new(),
+            delayed: BTreeSet::new(),
+            running: BTreeSet::new(),
+            dead: BTreeSet::new(),
+            ages: BTreeSet::new(),
+            run_times: BTreeSet::new(),
             totals: Totals::default(),
         }
     }
@@ -114,7 +117,77 @@ impl Topic {
 
     /// Returns the waiting messages, in the order of their delivery.
     pub(crate) fn waiting_messages(&self) -> impl Iterator<Item = &Message> {
-        self.waiting.iter().map(|position| self.data.messages.get(position.id).expect(INDEXED))
+        self.waiting.iter().map(|position| self.message(position.id))
+    }
+
+    /// Returns a message that an index names.
+    pub(crate) fn message(&self, id: u64) -> &Message {
+        self.data.messages.get(id).expect(INDEXED)
+    }
+
+    /// Returns the IDs of the messages in a state, or in all states, from the ID `first` on. The
+    /// waiting messages are an exception: all of them come in the order of their delivery.
+    pub(crate) fn ids_in(&self, state: Option<MessageState>, first: u64) -> Ids<'_> {
+        match state {
+            None => Box::new(self.data.messages.iter_from(first).map(|message| message.id)),
+            Some(MessageState::Waiting) => Box::new(self.waiting.iter().map(|waiting| waiting.id)),
+            Some(MessageState::Delayed) => Box::new(self.delayed.range(first..).copied()),
+            Some(MessageState::Running) => Box::new(self.running.range(first..).copied()),
+            Some(MessageState::Dead) => Box::new(self.dead.range(first..).copied()),
+        }
+    }
+
+    /// Returns the IDs of the messages that have this state and one of these IDs. An absent state
+    /// or an empty list matches every message. `first` works as in [`Self::ids_in`].
+    pub(crate) fn select(&self, state: Option<MessageState>, ids: &[u64], first: u64) -> Ids<'_> {
+        if ids.is_empty() {
+            return self.ids_in(state, first);
+        }
+
+        let distinct: BTreeSet<u64> = ids.iter().copied().filter(|id| first <= *id).collect();
+        Box::new(distinct.into_iter().filter(move |id| {
+            let Some(message) = self.data.messages.get(*id) else { return false };
+            state.is_none_or(|state| state == message.progress.stage.state())
+        }))
+    }
+}
+
+/// The IDs of some messages of a topic.
+type Ids<'t> = Box<dyn Iterator<Item = u64> + 't>;
+
+impl Settings {
+    /// Returns the settings that differ from their defaults.
+    pub(crate) fn to_proto(self) -> TopicSettings {
+        let Self { max_deliveries, max_bytes, max_age_ms, discards_dead, .. } = self;
+        TopicSettings {
+            max_deliveries: (max_deliveries > 0).then_some(max_deliveries),
+            max_bytes: (max_bytes > 0).then_some(max_bytes),
+            max_age_ms: (max_age_ms > 0).then_some(max_age_ms),
+            discard_dead: discards_dead.then_some(true),
+        }
+    }
+
+    /// Returns the numbers that a snapshot stores, and that the state hash covers.
+    pub(crate) fn to_numbers(self) -> [u64; 5] {
+        [
+            self.max_deliveries.into(),
+            self.max_bytes,
+            self.max_age_ms,
+            self.discards_dead.into(),
+            self.is_limited_by_root.into(),
+        ]
+    }
+
+    /// Reverses [`Self::to_numbers`]. Returns `None` for numbers that it never returns.
+    pub(crate) fn from_numbers(numbers: [u64; 5]) -> Option<Self> {
+        let [max_deliveries, max_bytes, max_age_ms, discards_dead, is_limited_by_root] = numbers;
+        Some(Self {
+            max_deliveries: max_deliveries.try_into().ok()?,
+            max_bytes,
+            max_age_ms: (max_age_ms <= DELAY_MS_MAX).then_some(max_age_ms)?,
+            discards_dead: discards_dead.try_into().ok()?,
+            is_limited_by_root: is_limited_by_root.try_into().ok()?,
+        })
     }
 }
 
@@ -126,7 +199,6 @@ impl TopicData {
             next_id: 1,
             next_position: 1,
             settings: Settings::default(),
-            ages: Ages::default(),
             messages: Messages::default(),
         }
     }
@@ -145,25 +217,31 @@ impl TopicData {
 }
 
 impl Amount {
-    /// Adds a message whose body has `bytes`.
-    pub(crate) fn add(&mut self, bytes: u64) {
-        self.messages += 1;
-        self.bytes += bytes;
+    /// Returns the amount of one new message.
+    pub(crate) fn of_body(body: &[u8]) -> Self {
+        Self { messages: 1, bytes: number(body.len()), error_bytes: 0 }
     }
 
-    pub(crate) fn subtract(&mut self, bytes: u64) {
-        self.messages -= 1;
-        self.bytes -= bytes;
+    pub(crate) fn of(message: &Message) -> Self {
+        let error_bytes = number(message.progress.reported_error().len());
+        Self { error_bytes, ..Self::of_body(&message.content.body) }
     }
 
-    pub(crate) fn subtract_all(&mut self, other: Self) {
+    pub(crate) fn add(&mut self, other: Self) {
+        self.messages += other.messages;
+        self.bytes += other.bytes;
+        self.error_bytes += other.error_bytes;
+    }
+
+    pub(crate) fn subtract(&mut self, other: Self) {
         self.messages -= other.messages;
         self.bytes -= other.bytes;
+        self.error_bytes -= other.error_bytes;
     }
 
     /// Returns the estimated memory of the messages.
     pub(crate) fn usage(self) -> u64 {
-        self.messages * MESSAGE_BYTES + self.bytes
+        self.messages * MESSAGE_BYTES + self.bytes + self.error_bytes
     }
 }
 

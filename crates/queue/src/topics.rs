@@ -5,13 +5,13 @@ use std::sync::Arc;
 use quorate_proto::v1::{
     AckRequest, AckResponse, AppendRequest, AppendResponse, CreateTopicRequest,
     CreateTopicResponse, DeleteTopicRequest, DeleteTopicResponse, ExtendRequest, ExtendResponse,
-    NackRequest, NackResponse, RedriveRequest, RedriveResponse, TakeRequest, TakeResponse, Tick,
-    TransactRequest, UpdateTopicRequest, UpdateTopicResponse,
+    NackRequest, NackResponse, PurgeRequest, PurgeResponse, RedriveRequest, RedriveResponse,
+    TakeRequest, TakeResponse, TransactRequest, UpdateTopicRequest, UpdateTopicResponse,
 };
 
 use crate::snapshot::Loaded;
 use crate::state::{Notices, Shared, State, Status};
-use crate::{Error, Proposal, Reader, ReplyMode, Snapshot};
+use crate::{Caller, Error, Proposal, Reader, ReplyMode, Snapshot};
 
 /// Callbacks for waking waiting consumers and tasks. They run on the thread that applies commands,
 /// and must not block.
@@ -22,7 +22,7 @@ pub trait Observer: std::fmt::Debug + Send + Sync {
     /// Reports that deliveries have new timers.
     fn delivered(&self);
 
-    /// Reports that [`Reader::schedule`] may have a new clock, or an earlier time.
+    /// Reports that [`Reader::next_tick_ms`] may be earlier.
     fn scheduled(&self);
 
     /// Reports that a topic was deleted.
@@ -53,31 +53,43 @@ impl Topics {
         Self { observer: Some(observer), ..self }
     }
 
-    /// Creates a topic, and its dead-letter topic if that is missing.
+    /// Creates a topic.
     ///
     /// # Errors
     /// Fails if the name is invalid or in use, if the settings are invalid, or if there are too
     /// many topics.
-    pub fn create(&mut self, request: &CreateTopicRequest) -> Result<CreateTopicResponse, Error> {
-        self.change(|state| state.create(request))
+    pub fn create(
+        &mut self,
+        request: &CreateTopicRequest,
+        caller: Caller,
+    ) -> Result<CreateTopicResponse, Error> {
+        self.change(|state| state.create(request, caller))
     }
 
-    /// Changes the settings of a topic, and creates its dead-letter topic if that is missing.
+    /// Changes the settings of a topic.
     ///
     /// # Errors
-    /// Fails if the topic does not exist, if the settings are invalid, or if there are too many
-    /// topics.
-    pub fn update(&mut self, request: &UpdateTopicRequest) -> Result<UpdateTopicResponse, Error> {
-        self.change(|state| state.update(request))
+    /// Fails if the topic does not exist, if the settings are invalid, or if a user other than
+    /// root would raise the limit on the size.
+    pub fn update(
+        &mut self,
+        request: &UpdateTopicRequest,
+        caller: Caller,
+    ) -> Result<UpdateTopicResponse, Error> {
+        self.change(|state| state.update(request, caller))
     }
 
     /// Deletes a topic with its messages.
     ///
     /// # Errors
-    /// Fails if the topic does not exist, or if it is the dead-letter topic of another one.
-    pub fn delete(&mut self, request: &DeleteTopicRequest) -> Result<DeleteTopicResponse, Error> {
+    /// Fails if the topic does not exist, or if a user would escape root's limit on its size.
+    pub fn delete(
+        &mut self,
+        request: &DeleteTopicRequest,
+        caller: Caller,
+    ) -> Result<DeleteTopicResponse, Error> {
         // The messages are freed outside the lock, because a backlog would block the readers.
-        let topic = self.change(|state| state.delete(request))?;
+        let topic = self.change(|state| state.delete(request, caller))?;
 
         if let Some(observer) = &self.observer {
             observer.deleted(&request.topic);
@@ -104,16 +116,13 @@ impl Topics {
     pub fn take(
         &mut self,
         request: &TakeRequest,
+        proposal: Proposal,
         reply_mode: ReplyMode,
     ) -> Result<TakeResponse, Error> {
-        if request.ack_within_ms > 0 {
-            self.change(|state| state.deliver(request))
-        } else {
-            self.change(|state| state.take(request, reply_mode))
-        }
+        self.change(|state| state.take(request, proposal, reply_mode))
     }
 
-    /// Removes the messages of valid deliveries.
+    /// Removes the messages of finished jobs. A superseded delivery is valid too.
     ///
     /// # Errors
     /// Fails if the topic does not exist, or if the number of deliveries is out of range.
@@ -121,28 +130,54 @@ impl Topics {
         self.change(|state| state.ack(request))
     }
 
-    /// Gives valid deliveries a new time for their acknowledgement.
+    /// Gives the newest deliveries a new time for their acknowledgement.
     ///
     /// # Errors
     /// Fails if the topic does not exist, or if the request exceeds a limit.
-    pub fn extend(&mut self, request: &ExtendRequest) -> Result<ExtendResponse, Error> {
-        self.change(|state| state.extend(request))
+    pub fn extend(
+        &mut self,
+        request: &ExtendRequest,
+        proposal: Proposal,
+    ) -> Result<ExtendResponse, Error> {
+        self.change(|state| state.extend(request, proposal))
     }
 
-    /// Ends valid deliveries, and returns their messages to the topic.
+    /// Ends the newest deliveries, and returns their messages to the topic.
     ///
     /// # Errors
     /// Fails if the topic does not exist, or if the request exceeds a limit.
-    pub fn nack(&mut self, request: &NackRequest) -> Result<NackResponse, Error> {
-        self.change(|state| state.nack(request))
+    pub fn nack(
+        &mut self,
+        request: &NackRequest,
+        proposal: Proposal,
+    ) -> Result<NackResponse, Error> {
+        self.change(|state| state.nack(request, proposal))
     }
 
-    /// Returns dead letters to the topic that they came from.
+    /// Lets dead messages wait again.
     ///
     /// # Errors
-    /// Fails if the topic does not exist.
-    pub fn redrive(&mut self, request: &RedriveRequest) -> Result<RedriveResponse, Error> {
-        self.change(|state| state.redrive(request))
+    /// Fails if the topic does not exist, or if the request exceeds a limit.
+    pub fn redrive(
+        &mut self,
+        request: &RedriveRequest,
+        proposal: Proposal,
+    ) -> Result<RedriveResponse, Error> {
+        self.change(|state| state.redrive(request, proposal))
+    }
+
+    /// Removes all messages of a topic, or those with a state or with given IDs.
+    ///
+    /// # Errors
+    /// Fails if the topic does not exist, or if the selection is invalid.
+    pub fn purge(&mut self, request: &PurgeRequest) -> Result<PurgeResponse, Error> {
+        let purged = if request.all {
+            // As for a deletion, the messages are freed outside the lock.
+            self.change(|state| state.purge_all(request))?.totals.all.messages
+        } else {
+            self.change(|state| state.purge_selected(request))?
+        };
+        Ok(PurgeResponse { purged })
     }
 
     /// Applies a transaction. Once its operations on topics are known to succeed, `change_keys`
@@ -150,7 +185,7 @@ impl Topics {
     /// Returns the result of each append.
     ///
     /// # Errors
-    /// Fails like [`Self::append`], if a delivery is not valid, or if `change_keys` fails.
+    /// Fails like [`Self::append`], if a delivery is not the newest, or if `change_keys` fails.
     pub fn transact<E: From<Error>>(
         &mut self,
         request: &TransactRequest,
@@ -174,16 +209,16 @@ impl Topics {
     }
 
     /// Returns the messages of expired timers to their topics. Unknown timers are ignored.
-    pub fn redeliver(&mut self, timers: &[u64]) {
-        self.change(|state| state.redeliver(timers));
+    pub fn redeliver(&mut self, timers: &[u64], proposal: Proposal) {
+        self.change(|state| state.redeliver(timers, proposal));
     }
 
-    /// Advances the clock of delays and ages. A tick that has missed an earlier one is ignored.
-    pub fn tick(&mut self, tick: Tick) {
-        self.change(|state| state.tick(tick));
+    /// Ends the delays and the ages that are over at the proposal's time, up to 10,000 of each.
+    pub fn tick(&mut self, proposal: Proposal) {
+        self.change(|state| state.tick(proposal));
     }
 
-    /// Returns the number of the latest delivery or timer, or 0.
+    /// Returns the highest number that is used or reserved for a delivery or a timer, or 0.
     #[must_use]
     pub fn last_delivery(&self) -> u64 {
         self.shared.read().counters.last_delivery
@@ -192,9 +227,7 @@ impl Topics {
     /// Leaves out `count` delivery numbers. Use this after a restore, because a consumer may still
     /// acknowledge a delivery that the backup lacks.
     pub fn skip_deliveries(&mut self, count: u64) {
-        let counters = &mut self.shared.write().counters;
-        counters.last_delivery += count;
-        counters.hash.skip_deliveries(count);
+        self.change(|state| state.skip_deliveries(count));
     }
 
     /// Leaves out message IDs in each topic. `count_after` receives the topic's last ID, and

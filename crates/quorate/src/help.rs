@@ -149,13 +149,13 @@ fn advice_for(command: &str) -> Option<&'static str> {
         "peek" => Some("use 'quorate peek TOPIC'"),
         "len" => Some("use 'quorate topic list -w table'"),
         "redrive" => Some("use 'quorate topic redrive TOPIC'"),
+        "purge" => Some("use 'quorate topic purge TOPIC'"),
         "worker" => Some("use 'quorate take TOPIC --exec -- PROGRAM'"),
-        "undo" => Some("use 'quorate revert' for keys, or 'quorate topic restore' for a topic"),
+        "undo" => Some("use 'quorate revert'"),
         "backup" => Some("use 'quorate snapshot save', or 'quorate serve --backup-url'"),
-        "restore" => Some(
-            "use 'quorate snapshot restore' for a cluster, 'quorate revert' for keys, or \
-             'quorate topic restore' for a topic",
-        ),
+        "restore" => {
+            Some("use 'quorate snapshot restore' for a cluster, or 'quorate revert' for keys")
+        }
         _ => None,
     }
 }

@@ -7,6 +7,7 @@ use quorate_proto::entry::LeasedTxn;
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::{PutRequest, RequestOp, TxnRequest};
 use quorate_proto::v1::AppendRequest;
+use quorate_queue::check::MESSAGES_MAX;
 use quorate_store::{Cost, Reader, WorkLimit, Write, is_short_txn};
 
 use crate::tasks::Usage;
@@ -16,8 +17,11 @@ use crate::{Entry, Operation};
 /// The default limit on the size of a request, as in etcd.
 pub const REQUEST_BYTES_MAX: usize = 3 << 19;
 
-/// The overhead of a version or a message.
-const ITEM_BYTES: usize = 200;
+/// The overhead of a version.
+const VERSION_BYTES: usize = 200;
+
+/// The overhead of a message.
+const MESSAGE_BYTES: usize = 320;
 
 /// The memory of a lease or a topic.
 const CONTAINER_BYTES: usize = 1024;
@@ -30,8 +34,8 @@ const RANGE_STEPS: u64 = 1024;
 /// the transaction is applied. The waiters of a lock arrive like that.
 const RANGE_COUNTED_STEPS: u64 = 4096;
 
-/// The steps that equal the extension of one delivery.
-const EXTENSION_STEPS: u64 = 16;
+/// The steps that equal one change of a message's state.
+const MESSAGE_STEPS: u64 = 16;
 
 /// The number of comparisons and operations whose estimate takes about a millisecond.
 const SHORT_ESTIMATE_OPS_MAX: usize = 512;
@@ -53,12 +57,13 @@ impl Entry {
                 of_keys.saturating_add(request.appends.iter().map(append_growth).sum())
             }
 
-            // Consumers must be able to drain the topics during an alarm. An update may create a
-            // dead-letter topic, but the number of topics is limited.
+            // Consumers must be able to drain the topics during an alarm. The space for topics
+            // limits the texts of their failures.
             Operation::UpdateTopic(_)
             | Operation::Extend(_)
             | Operation::Nack(_)
             | Operation::Redrive(_)
+            | Operation::Purge(_)
             | Operation::Tick(_) => 0,
 
             // Operators must be able to log in and revoke rights during an alarm.
@@ -117,10 +122,15 @@ impl Entry {
                 store.cost_of_delete_range(delete)
             }
             Operation::LeaseRevoke(revoke) => store.cost_of_revoke(revoke.id),
-            // Unlike an acknowledgement, an extension has the same work each time it is repeated.
-            Operation::Extend(extend) => {
-                let steps = EXTENSION_STEPS * extend.deliveries.len() as u64;
-                Cost { steps, ..Cost::default() }
+
+            // A send has paid for a message's first take and its removal. These requests can be
+            // repeated without end, and a return or a redrive also enables another take.
+            Operation::Extend(extend) => cost_of_messages(extend.deliveries.len()),
+            Operation::Purge(purge) => cost_of_messages(purge.ids.len()),
+            Operation::Nack(nack) => cost_of_messages(2 * nack.deliveries.len()),
+            Operation::Redrive(redrive) => {
+                let count = if redrive.ids.is_empty() { MESSAGES_MAX } else { redrive.ids.len() };
+                cost_of_messages(2 * count)
             }
             _ => self.cost_of_single_key(store),
         }
@@ -217,8 +227,12 @@ pub fn can_grant(usage: Usage, empty_bytes: u64) -> bool {
     empty_bytes <= free_after_compaction
 }
 
+fn cost_of_messages(count: usize) -> Cost {
+    Cost { steps: MESSAGE_STEPS * count as u64, ..Cost::default() }
+}
+
 fn append_growth(append: &AppendRequest) -> usize {
-    append.messages.iter().map(|body| ITEM_BYTES + body.len()).sum()
+    append.messages.iter().map(|body| MESSAGE_BYTES + body.len()).sum()
 }
 
 fn value_bytes(put: &PutRequest) -> usize {
@@ -230,7 +244,7 @@ fn put_growth(put: &PutRequest) -> usize {
     // The version, the leaf, a fence and a lease can each hold the key.
     let key_bytes = 4 * put.key.len();
 
-    ITEM_BYTES + key_bytes + value_bytes(put)
+    VERSION_BYTES + key_bytes + value_bytes(put)
 }
 
 fn txn_growth(txn: &TxnRequest) -> usize {

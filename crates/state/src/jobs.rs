@@ -1,7 +1,9 @@
-//! The rules of apply for *jobs*: messages with delays, limits, dead letters and transactions.
+//! The rules of apply for *jobs*: messages with delays, limits and transactions.
+
+use std::time::Duration;
 
 use quorate_proto::v1::{TakeRequest, TransactRequest};
-use quorate_queue::Topics;
+use quorate_queue::{Proposal, Topics};
 use quorate_store::is_short_txn;
 
 use crate::{Entry, Operation};
@@ -12,14 +14,42 @@ pub(crate) const SHORT_MESSAGES_MAX: usize = 8;
 /// The total size of the messages that a short take may return. Apply hashes and saves them.
 const SHORT_TAKE_BYTES_MAX: u64 = 16 * 1024;
 
+/// The number of messages that a short take may find too old.
+const SHORT_TAKE_AGING_MAX: u64 = 1024;
+
 impl Entry {
-    /// Returns whether the entry appends messages, and so needs [`Self::topics_usage_max`].
+    /// Returns whether the entry adds data to a topic, and so needs [`Self::topics_usage_max`].
     #[must_use]
-    pub fn has_appends(&self) -> bool {
-        if let Operation::Transact(request) = &self.operation {
-            return !request.appends.is_empty();
+    #[expect(clippy::wildcard_enum_match_arm, reason = "no other operation adds to a topic")]
+    pub fn grows_topics(&self) -> bool {
+        match &self.operation {
+            Operation::Append(_) => true,
+            Operation::Transact(request) => !request.appends.is_empty(),
+            Operation::Nack(nack) => !nack.error.is_empty(),
+            _ => false,
         }
-        matches!(self.operation, Operation::Append(_))
+    }
+
+    /// Sets [`Self::topics_time_ms`] to the `time` since 1970, if the operation needs it.
+    pub fn set_topics_time(&mut self, time: impl FnOnce() -> Duration) {
+        let needs_time = matches!(
+            self.operation,
+            Operation::Append(_)
+                | Operation::Take(_)
+                | Operation::TakeWait(_)
+                | Operation::Extend(_)
+                | Operation::Nack(_)
+                | Operation::Redrive(_)
+                | Operation::Transact(_)
+                | Operation::Redeliver(_)
+                | Operation::Tick(_)
+        );
+        self.topics_time_ms = needs_time.then(|| time().as_millis().try_into().unwrap_or(u64::MAX));
+    }
+
+    /// Returns the facts that the proposer has added for the topics.
+    pub(crate) fn proposal(&self) -> Proposal {
+        Proposal { time_ms: self.topics_time_ms.unwrap_or(0), usage_max: self.topics_usage_max }
     }
 
     /// Returns whether the entry creates a topic that already exists. An alarm does not hide that
@@ -37,8 +67,11 @@ impl Entry {
 /// to a topic, and the size of the batch bounds those that they append.
 pub(crate) fn is_short_take(take: &TakeRequest, topics: &Topics) -> bool {
     let has_few_messages = usize::try_from(take.max).is_ok_and(|max| max <= SHORT_MESSAGES_MAX);
-    let (_, bytes) = topics.reader().take_size_max(&take.topic, take.max);
-    has_few_messages && bytes <= SHORT_TAKE_BYTES_MAX
+    let topics = topics.reader();
+    let (_, bytes) = topics.take_size_max(&take.topic, take.max);
+
+    let skips_few_messages = topics.aging_length(&take.topic) <= SHORT_TAKE_AGING_MAX;
+    has_few_messages && skips_few_messages && bytes <= SHORT_TAKE_BYTES_MAX
 }
 
 /// Returns whether a transaction accesses only a few keys and messages.

@@ -25,7 +25,8 @@ use crate::recovery::apply_bump;
 use crate::snapshot::{self, Contents, Files, Head, Keys, LoadStore, Loaded};
 use crate::throttle::is_backlog_full;
 use crate::{
-    Alarms, Backups, Cause, Entry, Error, Lineage, Operation, Reply, Response, Times, entry,
+    Alarms, Backups, Cause, Entry, Error, Lineage, Operation, Principal, Reply, Response, Times,
+    entry,
 };
 
 /// The response to an operation that returns no data.
@@ -360,7 +361,7 @@ impl ServerState {
             pairs_max: if is_reply_wanted { usize::MAX } else { 0 },
             is_saved: session.is_some(),
             work_limit: entry.work_limit(),
-            proposal: Proposal { time: entry.time, usage_max: entry.topics_usage_max },
+            proposal: entry.proposal(),
         };
         let Some(header) = session else {
             let reply = data.run(entry, denial, execution).into_reply();
@@ -514,7 +515,7 @@ impl Data {
             return Err(if exists { quorate_queue::Error::Exists.into() } else { Error::NoSpace });
         }
 
-        let reply = self.execute(entry.operation, execution);
+        let reply = self.execute(entry.operation, &entry.principal, execution);
         self.changes.grant |= matches!(reply, Ok(Response::LeaseGrant(_) | Response::LeasedTxn(_)));
 
         // Each user's leases without keys are limited, so the store must know their user.
@@ -527,9 +528,15 @@ impl Data {
     }
 
     /// Passes an operation to the part of the state that it changes.
-    fn execute(&mut self, operation: Operation, execution: Execution) -> Reply {
+    fn execute(
+        &mut self,
+        operation: Operation,
+        principal: &Principal,
+        execution: Execution,
+    ) -> Reply {
         let Execution { term, reply_mode, pairs_max, work_limit, proposal, .. } = execution;
-        let Self { store, topics, .. } = self;
+        let Self { store, topics, auth, .. } = self;
+        let caller = || principal.topic_caller(&auth.view());
 
         let response = match operation {
             Operation::Put(put) => Response::Put(store.put(&put, reply_mode)?),
@@ -550,19 +557,28 @@ impl Data {
                 DONE
             }
 
-            Operation::CreateTopic(create) => Response::CreateTopic(topics.create(&create)?),
-            Operation::UpdateTopic(update) => Response::UpdateTopic(topics.update(&update)?),
-            Operation::DeleteTopic(delete) => Response::DeleteTopic(topics.delete(&delete)?),
+            Operation::CreateTopic(create) => {
+                Response::CreateTopic(topics.create(&create, caller())?)
+            }
+            Operation::UpdateTopic(update) => {
+                Response::UpdateTopic(topics.update(&update, caller())?)
+            }
+            Operation::DeleteTopic(delete) => {
+                Response::DeleteTopic(topics.delete(&delete, caller())?)
+            }
             Operation::Append(append) => Response::Append(topics.append(&append, proposal)?),
-            Operation::Take(take) => Response::Take(topics.take(&take, reply_mode)?),
-            Operation::TakeWait(take) => Response::TakeWait(topics.take(&take, reply_mode)?),
+            Operation::Take(take) => Response::Take(topics.take(&take, proposal, reply_mode)?),
+            Operation::TakeWait(take) => {
+                Response::TakeWait(topics.take(&take, proposal, reply_mode)?)
+            }
             Operation::Ack(ack) => Response::Ack(topics.ack(&ack)?),
-            Operation::Extend(extend) => Response::Extend(topics.extend(&extend)?),
-            Operation::Nack(nack) => Response::Nack(topics.nack(&nack)?),
-            Operation::Redrive(redrive) => Response::Redrive(topics.redrive(&redrive)?),
+            Operation::Extend(extend) => Response::Extend(topics.extend(&extend, proposal)?),
+            Operation::Nack(nack) => Response::Nack(topics.nack(&nack, proposal)?),
+            Operation::Redrive(redrive) => Response::Redrive(topics.redrive(&redrive, proposal)?),
+            Operation::Purge(purge) => Response::Purge(topics.purge(&purge)?),
             Operation::Transact(request) => Response::Transact(self.transact(request, execution)?),
-            Operation::Redeliver(due) => done(|| topics.redeliver(&due.deliveries)),
-            Operation::Tick(tick) => done(|| topics.tick(tick)),
+            Operation::Redeliver(due) => done(|| topics.redeliver(&due.deliveries, proposal)),
+            Operation::Tick(_) => done(|| topics.tick(proposal)),
 
             Operation::Auth(command) => {
                 self.change_users(&command).map_err(Error::Auth)?;

@@ -14,8 +14,8 @@ use quorate_proto::etcdserverpb::{
     PutRequest, RangeRequest, RequestOp, TxnRequest, WatchCreateRequest,
 };
 use quorate_proto::v1::{
-    AckRequest, AppendRequest, CreateTopicRequest, ExtendRequest, NackRequest, Redelivery,
-    RedriveRequest, TakeRequest, Tick, TopicSettings, TransactRequest,
+    AckRequest, AppendRequest, CreateTopicRequest, ExtendRequest, NackRequest, PurgeRequest,
+    Redelivery, RedriveRequest, TakeRequest, Tick, TopicSettings, TransactRequest,
 };
 use quorate_raft::{Index, Term};
 use quorate_replica::sessions::{ClientId, RequestHeader};
@@ -104,7 +104,12 @@ pub(crate) fn commands() -> Vec<Bytes> {
         Entry::new(AppendRequest { topic: topic(), messages: vec!["m".into(); 3], delay_ms: 0 }),
         Entry {
             session,
-            ..Entry::new(TakeRequest { topic: topic(), max: 2, ack_within_ms: 1000 })
+            ..Entry::new(TakeRequest {
+                topic: topic(),
+                max: 2,
+                ack_within_ms: 1000,
+                is_shared: false,
+            })
         },
         Entry::new(AckRequest { topic: topic(), deliveries: vec![1] }),
         Entry { session: Some(RequestHeader::of_key(client)), ..Entry::new(put("e", 0)) },
@@ -122,27 +127,43 @@ pub(crate) fn commands() -> Vec<Bytes> {
 pub(crate) fn job_commands() -> Vec<Bytes> {
     let topic = || "t".to_owned();
     let settings = Some(TopicSettings {
-        max_deliveries: Some(1),
-        dead_letter_topic: Some("d".into()),
+        max_deliveries: Some(2),
+        discard_dead: None,
         max_bytes: Some(99),
         max_age_ms: Some(1000),
     });
     let append =
         |delay_ms| AppendRequest { topic: topic(), messages: vec!["m".into(); 4], delay_ms };
     let acks = vec![AckRequest { topic: topic(), deliveries: vec![1] }];
+    let take = |max| TakeRequest { topic: topic(), max, ack_within_ms: 1000, is_shared: true };
+    let fail = NackRequest {
+        topic: topic(),
+        deliveries: vec![2, 3],
+        error: "e".into(),
+        is_permanent: true,
+        ..NackRequest::default()
+    };
+    let at = |ms, entry| Entry { topics_time_ms: Some(ms), ..entry };
 
     let entries = [
         Entry::new(LeaseGrantRequest { id: LEASE, ttl: 60 }),
         Entry::new(CreateTopicRequest { topic: topic(), settings }),
-        Entry { topics_usage_max: Some(1 << 20), time: Some(7), ..Entry::new(append(0)) },
-        Entry::new(TakeRequest { topic: topic(), max: 4, ack_within_ms: 1000 }),
+        Entry { topics_usage_max: Some(1 << 20), time: Some(7), ..at(7, Entry::new(append(0))) },
+        Entry::new(take(4)),
         Entry::new(TransactRequest { txn: Some(txn()), acks, appends: vec![append(5)] }),
-        Entry::new(Tick { previous: 0, clock: 1, revision: 9, term: 1 }),
-        Entry::new(ExtendRequest { topic: topic(), deliveries: vec![2], ack_within_ms: 9 }),
-        Entry::new(NackRequest { topic: topic(), deliveries: vec![3], ..NackRequest::default() }),
+        Entry::new(ExtendRequest {
+            topic: topic(),
+            deliveries: vec![2],
+            ack_within_ms: 9,
+            is_alone: true,
+        }),
+        Entry::new(fail),
         Entry::new(Redelivery { deliveries: vec![4] }),
-        Entry::new(RedriveRequest { topic: topic(), max: 1 }),
-        Entry::new(Tick { previous: 1, clock: 2000, revision: 9, term: 1 }),
+        Entry::new(take(1)),
+        at(1500, Entry::new(RedriveRequest { topic: topic(), max: 1, ids: vec![3], after_id: 0 })),
+        at(2000, Entry::new(Tick {})),
+        at(2000, Entry::new(append(5))),
+        Entry::new(PurgeRequest { topic: topic(), ids: vec![5, 9], ..PurgeRequest::default() }),
     ];
     entries.iter().map(Entry::encode).collect()
 }

@@ -417,7 +417,9 @@ fn request(words: &[String]) -> Request<Command, Query> {
         "del" => Operation::DeleteRange(DeleteRangeRequest { key, ..Default::default() }),
         "create" => Operation::CreateTopic(CreateTopicRequest { topic, settings: None }),
         "send" => Operation::Append(AppendRequest { topic, messages: vec![value], delay_ms: 0 }),
-        "take" => Operation::Take(TakeRequest { topic, max: 1, ack_within_ms: 0 }),
+        "take" => {
+            Operation::Take(TakeRequest { topic, max: 1, ack_within_ms: 0, is_shared: false })
+        }
         _ => return Request::Query(range(RangeRequest { key, ..Default::default() })),
     };
     Request::Command(Command::from(Entry::from(operation)))

@@ -54,7 +54,7 @@ const fn about(profile: Profile) -> &'static str {
         Profile::Leases => "lease reads, with clock drift up to the configured limit",
         Profile::LeaseDrift => "lease reads, with drift above the limit; causes stale reads",
         Profile::Coordination => "like standard, but every run has watchers, leases and locks",
-        Profile::Jobs => "like coordination, with delays, dead letters and transactions of topics",
+        Profile::Jobs => "like coordination, with all operations on topics and a wrong wall clock",
         Profile::Backup => "only the continuous backup: its target, its clocks and its restores",
         Profile::Values => "like standard, with values in tiny files that are often damaged",
         Profile::Priorities => "like standard, with three to five members and leader priorities",

@@ -54,7 +54,7 @@ impl Data {
     pub(super) fn of(store: &Store, topics: &Topics, users: &quorate_auth::View) -> Self {
         let all = RangeRequest { key: "\0".into(), range_end: "\0".into(), ..Default::default() };
         let pairs = store.reader().range(&all).expect("each value is readable").kvs;
-        let messages = topics.reader().list(TOPIC, 0, 1000).unwrap_or_default();
+        let messages = topics.reader().list(TOPIC, None, 0, 1000).unwrap_or_default();
         let history = store.reader().view().content_hash(0).expect("the history is readable");
 
         Self {
@@ -227,6 +227,7 @@ impl Workload {
                     topic,
                     max: 1,
                     ack_within_ms: 0,
+                    is_shared: false,
                 }));
             }
             _ => Operation::Put(put),

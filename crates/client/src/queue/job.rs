@@ -1,8 +1,10 @@
 //! The job that a worker passes to its handler.
 
-use std::sync::{Arc, OnceLock};
+use std::iter::successors;
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 
 use super::txn::{QueueTxn, QueueTxnResponse};
 use crate::client::Client;
@@ -12,23 +14,57 @@ use crate::message::Message;
 /// The reason why a job has failed. The operator `?` converts any error to it.
 pub type JobError = Box<dyn std::error::Error + Send + Sync>;
 
+/// The error of a job that no retry can help. Its message is dead at once.
+///
+/// A handler returns it directly, or as the source of another error.
+///
+/// ```
+/// use quorate_client::{Job, JobError, PermanentFailure};
+///
+/// async fn greet(job: Job) -> Result<(), JobError> {
+///     let name = str::from_utf8(job.body()).map_err(PermanentFailure::new)?;
+///     println!("Hello, {name}");
+///     Ok(())
+/// }
+/// ```
+#[derive(Debug, thiserror::Error)]
+#[error(transparent)]
+pub struct PermanentFailure(JobError);
+
+impl PermanentFailure {
+    /// Wraps an error or a text.
+    pub fn new(cause: impl Into<JobError>) -> Self {
+        Self(cause.into())
+    }
+}
+
 /// One delivery of a message, which a [`Worker`](crate::Worker) passes to its handler.
 #[derive(Debug)]
 pub struct Job {
     pub(super) client: Client,
     pub(super) topic: String,
     pub(super) message: Message,
-    /// The outcome that overrides the handler's result. The worker reads it afterwards.
-    pub(super) outcome: Arc<OnceLock<Outcome>>,
+    pub(super) record: Arc<Mutex<Record>>,
+}
+
+/// The effects of the handler's calls on its job. The worker reads them afterwards.
+#[derive(Debug, Default)]
+pub(super) struct Record {
+    /// The outcome that overrides the handler's result.
+    declared: Option<Outcome>,
+    /// The reason why the last transaction has no result.
+    txn_error: Option<String>,
 }
 
 /// The end of a job, which determines the worker's reply to the cluster.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Outcome {
     Succeeded,
     /// A transaction has already acknowledged the job.
     Acknowledged,
-    Failed,
+    /// The job may be retried. The text describes its failure.
+    Failed(String),
+    FailedPermanently(String),
     Unprocessed,
 }
 
@@ -38,7 +74,7 @@ impl Job {
         &self.message.body
     }
 
-    /// Returns the whole message, with its id and its number of deliveries.
+    /// Returns the whole message, with its id, its number of deliveries and its last error.
     pub fn message(&self) -> &Message {
         &self.message
     }
@@ -68,16 +104,22 @@ impl Job {
     ///
     /// # Errors
     ///
-    /// As for [`Client::transact`]. It is always safe to return the error from the handler.
+    /// As for [`Client::transact`]. It is always safe to return the error from the handler. If
+    /// the last transaction has failed or was cancelled, the job fails even if it returns `Ok`.
     pub async fn transact(&self, txn: impl Into<QueueTxn>) -> Result<QueueTxnResponse, Error> {
         let txn: QueueTxn = txn.into();
         let txn = txn.ack(self.topic.clone(), [self.message.delivery]);
 
-        let response = self.client.transact(txn).await?;
-        if response.txn.succeeded {
-            self.outcome.get_or_init(|| Outcome::Acknowledged);
+        // This text remains if the handler cancels the call.
+        self.record.lock().txn_error = Some("its outcome is unknown".to_owned());
+        let result = self.client.transact(txn).await;
+
+        let mut record = self.record.lock();
+        record.txn_error = result.as_ref().err().map(Error::to_string);
+        if result.as_ref().is_ok_and(|response| response.txn.succeeded) {
+            record.declared = Some(Outcome::Acknowledged);
         }
-        Ok(response)
+        result
     }
 
     /// Declares that the work has not begun. Once the handler returns, the message regains its
@@ -85,6 +127,47 @@ impl Job {
     ///
     /// Also stop the worker, because it would take the message again at once.
     pub fn release(self) {
-        self.outcome.get_or_init(|| Outcome::Unprocessed);
+        self.record.lock().declared.get_or_insert(Outcome::Unprocessed);
+    }
+}
+
+impl Record {
+    /// Returns the outcome of a job whose handler has ended with `returned`.
+    pub(super) fn outcome(&self, returned: Outcome) -> Outcome {
+        if let Some(declared) = &self.declared {
+            return declared.clone();
+        }
+
+        // An acknowledgement would remove the message, although its result may not be stored.
+        if returned == Outcome::Succeeded
+            && let Some(error) = &self.txn_error
+        {
+            return Outcome::Failed(format!("the job ignored a failed transaction: {error}"));
+        }
+
+        returned
+    }
+}
+
+impl Outcome {
+    /// Converts the result of a handler.
+    pub(super) fn of(result: Result<(), JobError>) -> Self {
+        let Err(error) = result else { return Self::Succeeded };
+        let error: &(dyn std::error::Error + 'static) = &*error;
+
+        let mut causes = successors(Some(error), |cause| cause.source());
+        if causes.any(<dyn std::error::Error>::is::<PermanentFailure>) {
+            Self::FailedPermanently(error.to_string())
+        } else {
+            Self::Failed(error.to_string())
+        }
+    }
+
+    /// Returns the text of a failure.
+    pub(super) fn error(&self) -> Option<&str> {
+        match self {
+            Self::Failed(error) | Self::FailedPermanently(error) => Some(error),
+            Self::Succeeded | Self::Acknowledged | Self::Unprocessed => None,
+        }
     }
 }

@@ -2,6 +2,7 @@
 
 pub(crate) mod job;
 pub(crate) mod options;
+mod run;
 pub(crate) mod txn;
 pub(crate) mod worker;
 
@@ -9,7 +10,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_proto::ErrorKind;
 use quorate_proto::v1::queue_client::QueueClient;
 use quorate_proto::v1::{
     AckRequest, AppendRequest, CreateTopicRequest, DeleteTopicRequest, ExtendRequest, LenRequest,
@@ -18,11 +18,13 @@ use quorate_proto::v1::{
 };
 use tokio::time::Instant;
 
-use self::options::TopicOptions;
+use self::options::{NackOptions, PurgeOptions, TopicOptions};
 use crate::auth::login::Channel;
 use crate::client::{Client, RESPONSE_BYTES_MAX};
 use crate::error::Error;
-use crate::message::{ListTopicsResponse, Message, RedriveResponse, Topic, TopicSettings};
+use crate::message::{
+    ListTopicsResponse, Message, MessageState, RedriveResponse, Topic, TopicSettings,
+};
 
 /// The longest time that one call waits for a message. A longer wait uses several calls, so that
 /// the client notices an unresponsive member.
@@ -50,10 +52,7 @@ impl Client {
         topic: impl Into<String>,
         options: TopicOptions,
     ) -> Result<u64, Error> {
-        let topic = topic.into();
-        let settings = options.with_default_dead_letter_topic(&topic).into_settings();
-        let request = CreateTopicRequest { topic, settings };
-
+        let request = CreateTopicRequest { topic: topic.into(), settings: options.into_settings() };
         let call = |channel| async { queue(channel).create_topic(request.clone()).await };
         Ok(self.pool.write(call).await?.created)
     }
@@ -69,27 +68,7 @@ impl Client {
         topic: impl Into<String>,
         options: TopicOptions,
     ) -> Result<TopicSettings, Error> {
-        let topic = topic.into();
-
-        // The default name must not replace an existing dead-letter topic, so it is the second try.
-        let with_default = options.clone().with_default_dead_letter_topic(&topic);
-        let has_default = with_default != options;
-        match self.send_update(&topic, options).await {
-            Err(error) if has_default && error.kind() == Some(ErrorKind::NoDeadLetterTopic) => {
-                self.send_update(&topic, with_default).await
-            }
-            result => result,
-        }
-    }
-
-    async fn send_update(
-        &self,
-        topic: &str,
-        options: TopicOptions,
-    ) -> Result<TopicSettings, Error> {
-        let settings = options.into_settings();
-        let request = UpdateTopicRequest { topic: topic.to_owned(), settings };
-
+        let request = UpdateTopicRequest { topic: topic.into(), settings: options.into_settings() };
         let call = |channel| async { queue(channel).update_topic(request.clone()).await };
         Ok(self.pool.write(call).await?.settings.unwrap_or_default())
     }
@@ -170,7 +149,7 @@ impl Client {
     /// See [`Error`]. If the [outcome is unknown](Error::is_outcome_unknown), messages may have
     /// been removed without being delivered.
     pub async fn take(&self, topic: impl Into<String>, max: u32) -> Result<Vec<Message>, Error> {
-        let request = TakeRequest { topic: topic.into(), max, ack_within_ms: 0 };
+        let request = TakeRequest { topic: topic.into(), max, ..TakeRequest::default() };
         let call = |channel| async { queue(channel).take(request.clone()).await };
         Ok(self.pool.write(call).await?.messages)
     }
@@ -187,8 +166,8 @@ impl Client {
         max: u32,
         wait: Option<Duration>,
     ) -> Result<Vec<Message>, Error> {
-        self.wait_for_messages(&TakeRequest { topic: topic.into(), max, ack_within_ms: 0 }, wait)
-            .await
+        let request = TakeRequest { topic: topic.into(), max, ..TakeRequest::default() };
+        self.wait_for_messages(&request, wait).await
     }
 
     /// Takes messages like [`Self::take_wait`], but each needs an [`ack`](Self::ack) within
@@ -208,11 +187,15 @@ impl Client {
     ) -> Result<Vec<Message>, Error> {
         // The value 0 would mean a plain take.
         let ack_within_ms = millis(ack_within).max(1);
-        self.wait_for_messages(&TakeRequest { topic: topic.into(), max, ack_within_ms }, wait).await
+        let request = TakeRequest { topic: topic.into(), max, ack_within_ms, is_shared: false };
+        self.wait_for_messages(&request, wait).await
     }
 
-    /// Acknowledges messages by their [`delivery`](Message::delivery) numbers. Returns the numbers
-    /// that were not valid in this topic, for example because another consumer has the message.
+    /// Acknowledges messages by their [`delivery`](Message::delivery) numbers. An expired delivery
+    /// is valid too, even if another consumer has the message by now.
+    ///
+    /// Returns the deliveries that acknowledged nothing, because they were returned, or because
+    /// their messages were redriven or are gone.
     ///
     /// # Errors
     ///
@@ -228,8 +211,8 @@ impl Client {
         Ok(self.pool.write(call).await?.unknown)
     }
 
-    /// Gives deliveries `ack_within` from now on for their acknowledgement. Returns the numbers
-    /// that were not valid, like [`Self::ack`].
+    /// Gives deliveries `ack_within` from now on for their acknowledgement. Returns those that have
+    /// ended, or are not the newest deliveries of their messages.
     ///
     /// # Errors
     ///
@@ -245,14 +228,18 @@ impl Client {
             topic: topic.into(),
             deliveries: Vec::from_iter(deliveries),
             ack_within_ms: millis(ack_within),
+            is_alone: false,
         };
+        self.send_extend(request).await
+    }
 
+    async fn send_extend(&self, request: ExtendRequest) -> Result<Vec<u64>, Error> {
         let call = |channel| async { queue(channel).extend(request.clone()).await };
         Ok(self.pool.write(call).await?.unknown)
     }
 
     /// Gives failed deliveries back. After `delay`, their messages wait behind all others. Returns
-    /// the numbers that were not valid, like [`Self::ack`].
+    /// the numbers that were not valid, like [`Self::extend`].
     ///
     /// # Errors
     ///
@@ -264,17 +251,25 @@ impl Client {
         deliveries: impl IntoIterator<Item = u64>,
         delay: Duration,
     ) -> Result<Vec<u64>, Error> {
-        let request = NackRequest {
-            topic: topic.into(),
-            deliveries: Vec::from_iter(deliveries),
-            delay_ms: millis(delay),
-            is_unprocessed: false,
-        };
-        self.send_nack(request).await
+        self.nack_with(topic, deliveries, NackOptions::new().delay(delay)).await
+    }
+
+    /// Like [`Self::nack`], but can also record the failure's text, or declare it permanent.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Self::nack`].
+    pub async fn nack_with(
+        &self,
+        topic: impl Into<String>,
+        deliveries: impl IntoIterator<Item = u64>,
+        options: NackOptions,
+    ) -> Result<Vec<u64>, Error> {
+        self.send_nack(options.into_request(topic.into(), Vec::from_iter(deliveries))).await
     }
 
     /// Gives back deliveries whose work has not begun. Each message keeps its position, and
-    /// this delivery does not count. Returns the numbers that were not valid, like [`Self::ack`].
+    /// this delivery does not count. Returns the invalid numbers, like [`Self::extend`].
     ///
     /// # Errors
     ///
@@ -287,8 +282,8 @@ impl Client {
         let request = NackRequest {
             topic: topic.into(),
             deliveries: Vec::from_iter(deliveries),
-            delay_ms: 0,
             is_unprocessed: true,
+            ..NackRequest::default()
         };
         self.send_nack(request).await
     }
@@ -298,21 +293,66 @@ impl Client {
         Ok(self.pool.write(call).await?.unknown)
     }
 
-    /// Returns up to `max` dead letters to `topic`, from which they came. One call moves at most
+    /// Lets up to `max` dead messages wait again, under the same ids. One call redrives at most
     /// 10,000, which is also the meaning of 0.
+    ///
+    /// The call selects the lowest ids above `after_id`. Begin with 0, and continue with the
+    /// response's `last_id`, so that jobs which fail again are not selected twice.
     ///
     /// # Errors
     ///
     /// See [`Error`]. If the [outcome is unknown](Error::is_outcome_unknown), the messages may have
-    /// been moved.
+    /// been redriven.
     pub async fn redrive(
         &self,
         topic: impl Into<String>,
+        after_id: u64,
         max: u32,
     ) -> Result<RedriveResponse, Error> {
-        let request = RedriveRequest { topic: topic.into(), max };
+        let request = RedriveRequest { topic: topic.into(), max, ids: Vec::new(), after_id };
+        self.send_redrive(request).await
+    }
+
+    /// Like [`Self::redrive`], for the dead messages among up to 10,000 ids. An empty list selects
+    /// nothing.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Self::redrive`].
+    pub async fn redrive_ids(
+        &self,
+        topic: impl Into<String>,
+        ids: impl IntoIterator<Item = u64>,
+    ) -> Result<RedriveResponse, Error> {
+        // In a request, an empty list would select all dead messages. No message has the id 0.
+        let mut ids = Vec::from_iter(ids);
+        if ids.is_empty() {
+            ids.push(0);
+        }
+
+        self.send_redrive(RedriveRequest { topic: topic.into(), max: 0, ids, after_id: 0 }).await
+    }
+
+    async fn send_redrive(&self, request: RedriveRequest) -> Result<RedriveResponse, Error> {
         let call = |channel| async { queue(channel).redrive(request.clone()).await };
         self.pool.write(call).await
+    }
+
+    /// Removes messages without delivering them, and returns their number. The topic, its settings
+    /// and its consumers stay.
+    ///
+    /// # Errors
+    ///
+    /// See [`Error`]. If the [outcome is unknown](Error::is_outcome_unknown), the messages may have
+    /// been removed.
+    pub async fn purge(
+        &self,
+        topic: impl Into<String>,
+        options: PurgeOptions,
+    ) -> Result<u64, Error> {
+        let Some(request) = options.into_request(topic.into()) else { return Ok(0) };
+        let call = |channel| async { queue(channel).purge(request.clone()).await };
+        Ok(self.pool.write(call).await?.purged)
     }
 
     /// Repeats a take until it returns messages or `wait` has passed.
@@ -345,8 +385,9 @@ impl Client {
             // A retry must reach the log, which may have the reply to an earlier attempt.
             let is_first_attempt = is_unsent.swap(false, Ordering::Relaxed);
 
-            let TakeRequest { topic, max, ack_within_ms } = take.clone();
-            let request = TakeWaitRequest { topic, max, wait_ms, ack_within_ms, is_first_attempt };
+            let TakeRequest { topic, max, ack_within_ms, is_shared } = take.clone();
+            let request =
+                TakeWaitRequest { topic, max, wait_ms, ack_within_ms, is_first_attempt, is_shared };
             queue(channel).take_wait(request).await
         };
 
@@ -362,8 +403,8 @@ impl Client {
         self.send_peek(PeekRequest { topic: topic.into(), max, ..PeekRequest::default() }).await
     }
 
-    /// Returns up to `max` waiting, delayed and running messages whose ids follow `after_id`, with
-    /// their states. It returns fewer if they are large, so only an empty list marks the end.
+    /// Returns up to `max` messages in any state whose ids follow `after_id`, with their states.
+    /// It returns fewer if they are large, so only an empty list marks the end.
     ///
     /// # Errors
     ///
@@ -375,8 +416,27 @@ impl Client {
         max: u32,
     ) -> Result<Vec<Message>, Error> {
         let topic = topic.into();
-        let request = PeekRequest { topic, max, serializable: false, all_states: true, after_id };
+        let request =
+            PeekRequest { topic, max, all_states: true, after_id, ..PeekRequest::default() };
         self.send_peek(request).await
+    }
+
+    /// Like [`Self::list_messages`], for the messages in one state. Waiting messages are listed as
+    /// by [`Self::peek`], so their `after_id` must be 0.
+    ///
+    /// # Errors
+    ///
+    /// See [`Error`].
+    pub async fn peek_state(
+        &self,
+        topic: impl Into<String>,
+        state: MessageState,
+        after_id: u64,
+        max: u32,
+    ) -> Result<Vec<Message>, Error> {
+        let topic = topic.into();
+        let state = i32::from(state);
+        self.send_peek(PeekRequest { topic, max, after_id, state, ..PeekRequest::default() }).await
     }
 
     async fn send_peek(&self, request: PeekRequest) -> Result<Vec<Message>, Error> {

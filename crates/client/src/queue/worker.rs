@@ -5,36 +5,30 @@
 
 use std::future::pending;
 use std::pin::pin;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use parking_lot::Mutex;
-use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, sleep_until};
-use tonic::Code;
 
 use super::job::{Job, JobError, Outcome};
+use super::run::Run;
 use crate::client::Client;
 use crate::error::Error;
-use crate::message::Message;
-use crate::retry::BACKOFF_MAX;
 
 /// The longest wait of one take. A stop lets the take finish, because a cancelled one may already
 /// have received a message. An idle worker therefore stops within this time.
 const TAKE_WAIT: Duration = Duration::from_secs(1);
 
-/// The number of extensions within the time for the acknowledgement. One of them may fail.
-const EXTENSIONS_PER_PERIOD: u32 = 3;
-
-/// The status codes of requests that fail again until a person intervenes.
-const PERMANENT: [Code; 3] = [Code::NotFound, Code::InvalidArgument, Code::Unimplemented];
-
 /// A consumer that runs a handler for each message of a topic.
 ///
 /// The worker extends a delivery while its handler runs. It acknowledges a success, and returns a
 /// failure to the topic with a growing delay. It outlasts outages, and logs through `tracing`.
+///
+/// A job fails if its handler returns an error, panics, or exceeds its
+/// [time limit](Self::job_timeout). The message keeps the text of that failure. After a
+/// [`PermanentFailure`](crate::PermanentFailure), the message is dead at once.
+///
+/// The worker installs no signal handlers. To finish the running jobs before an exit, pass the
+/// signal to [`Self::run_until`].
 ///
 /// ```no_run
 /// use quorate_client::{Client, Job, JobError, Options, Worker};
@@ -56,12 +50,13 @@ const PERMANENT: [Code; 3] = [Code::NotFound, Code::InvalidArgument, Code::Unimp
 /// exactly once, use [`Job::transact`].
 #[derive(Clone, Debug)]
 pub struct Worker {
-    client: Client,
-    topic: String,
-    concurrency: usize,
-    ack_within: Duration,
-    backoff_min: Duration,
-    backoff_max: Duration,
+    pub(super) client: Client,
+    pub(super) topic: String,
+    pub(super) concurrency: usize,
+    pub(super) ack_within: Duration,
+    pub(super) job_timeout: Option<Duration>,
+    pub(super) backoff_min: Duration,
+    pub(super) backoff_max: Duration,
     stops_when_empty: bool,
 }
 
@@ -78,6 +73,9 @@ impl Worker {
     /// The default of [`Self::ack_within`].
     pub const ACK_WITHIN_DEFAULT: Duration = Duration::from_secs(30);
 
+    /// The default of [`Self::job_timeout`].
+    pub const JOB_TIMEOUT_DEFAULT: Duration = Duration::from_mins(30);
+
     /// The default delay after the first failure of a job.
     pub const BACKOFF_MIN_DEFAULT: Duration = Duration::from_secs(1);
 
@@ -91,6 +89,7 @@ impl Worker {
             topic: topic.into(),
             concurrency: 1,
             ack_within: Self::ACK_WITHIN_DEFAULT,
+            job_timeout: Some(Self::JOB_TIMEOUT_DEFAULT),
             backoff_min: Self::BACKOFF_MIN_DEFAULT,
             backoff_max: Self::BACKOFF_MAX_DEFAULT,
             stops_when_empty: false,
@@ -101,6 +100,9 @@ impl Worker {
     ///
     /// All handlers share the task that calls [`Self::run`]. A handler should therefore pass long
     /// computations to `spawn_blocking`.
+    ///
+    /// If a job may have killed its previous workers, it runs alone. A crash therefore makes only
+    /// the message that caused it dead.
     #[must_use]
     pub fn concurrency(self, jobs: usize) -> Self {
         Self { concurrency: jobs.max(1), ..self }
@@ -111,6 +113,16 @@ impl Worker {
     #[must_use]
     pub fn ack_within(self, ack_within: Duration) -> Self {
         Self { ack_within: ack_within.max(Duration::from_millis(1)), ..self }
+    }
+
+    /// Sets the time after which a handler is cancelled, and its attempt fails. `None` or zero
+    /// removes the limit.
+    ///
+    /// A handler that blocks its thread cannot be cancelled. Once it has blocked for this time, the
+    /// worker's deliveries are left to expire. If the job then succeeds, it is still acknowledged.
+    #[must_use]
+    pub fn job_timeout(self, limit: impl Into<Option<Duration>>) -> Self {
+        Self { job_timeout: limit.into().filter(|limit| !limit.is_zero()), ..self }
     }
 
     /// Sets the delay after a failure. It begins at `min`, and doubles with each delivery up to
@@ -143,8 +155,8 @@ impl Worker {
     /// Runs jobs until `stop` completes. It then finishes the running jobs, and releases any that
     /// it has not begun.
     ///
-    /// Dropping the future cancels the handlers, and so does a panic in one of them. No message is
-    /// lost: each returns to the topic after [`Self::ack_within`].
+    /// Dropping the future cancels the handlers. No message is lost: each returns to the topic
+    /// after [`Self::ack_within`].
     ///
     /// # Errors
     ///
@@ -159,18 +171,21 @@ impl Worker {
         H: Fn(Job) -> F,
         F: Future<Output = Result<(), JobError>>,
     {
-        let run = Run { worker: self, is_stopping: AtomicBool::new(false) };
+        let run = Run::new(self);
         let mut stop = pin!(stop);
         let mut jobs = FuturesUnordered::new();
         // At most one take is pending, and asks for all free slots.
         let mut takes = FuturesUnordered::new();
         let mut is_last_take = false;
+        // While the worker has a job that must run alone, it takes no other.
+        let mut is_draining = false;
         let mut tally = Tally::default();
         let mut failure = None;
 
         loop {
+            is_draining &= !jobs.is_empty();
             let free_slots = self.concurrency.saturating_sub(jobs.len());
-            if free_slots > 0 && takes.is_empty() && !run.is_stopping() {
+            if free_slots > 0 && takes.is_empty() && !is_draining && !run.is_stopping() {
                 // A running job may still append a message, so the topic is not finally empty.
                 is_last_take = self.stops_when_empty && jobs.is_empty();
                 let wait = if is_last_take { Duration::ZERO } else { TAKE_WAIT };
@@ -185,12 +200,16 @@ impl Worker {
                 biased;
                 () = &mut stop, if !run.is_stopping() => run.stop(),
                 Some(taken) = takes.next() => match taken {
-                    Ok(messages) => {
+                    Ok(mut messages) => {
                         if is_last_take && messages.is_empty() {
                             run.stop();
                         }
+
+                        // The harmless jobs finish before one that may kill the process begins.
+                        messages.sort_by_key(|message| message.must_run_alone);
                         for message in messages {
-                            jobs.push(run.process(&handler, message));
+                            is_draining |= message.must_run_alone;
+                            jobs.push(run.process(&handler, run.hold(message)));
                         }
                     }
                     Err(error) => {
@@ -198,218 +217,18 @@ impl Worker {
                         run.stop();
                     }
                 },
-                Some(outcome) = jobs.next() => tally.add(outcome),
-            }
-        }
-    }
-
-    /// Extends a delivery until it is no longer valid, and records each extension in `renewed_at`.
-    async fn keep_extending(self, delivery: u64, renewed_at: Arc<Mutex<Instant>>) {
-        let interval = self.ack_within / EXTENSIONS_PER_PERIOD;
-        let mut sent_at = Instant::now();
-
-        loop {
-            sleep_until(sent_at + interval).await;
-            sent_at = Instant::now();
-
-            match self.client.extend(self.topic.clone(), [delivery], self.ack_within).await {
-                Ok(unknown) if unknown.is_empty() => *renewed_at.lock() = sent_at,
-                Ok(_) => return,
-                Err(error) => {
-                    tracing::warn!(%error, "cannot extend a job of '{}'; retrying", self.topic);
-                }
+                Some(outcome) = jobs.next() => tally.add(&outcome),
             }
         }
     }
 }
 
 impl Tally {
-    fn add(&mut self, outcome: Outcome) {
+    fn add(&mut self, outcome: &Outcome) {
         match outcome {
             Outcome::Succeeded | Outcome::Acknowledged => self.succeeded += 1,
-            Outcome::Failed => self.failed += 1,
+            Outcome::Failed(_) | Outcome::FailedPermanently(_) => self.failed += 1,
             Outcome::Unprocessed => {}
-        }
-    }
-}
-
-/// The state that the take and the jobs of one run share.
-struct Run<'a> {
-    worker: &'a Worker,
-    is_stopping: AtomicBool,
-}
-
-impl Run<'_> {
-    fn is_stopping(&self) -> bool {
-        self.is_stopping.load(Ordering::Relaxed)
-    }
-
-    fn stop(&self) {
-        self.is_stopping.store(true, Ordering::Relaxed);
-    }
-
-    /// Takes up to `max` messages. During an outage, it retries until the worker stops.
-    async fn take(&self, max: usize, wait: Duration) -> Result<Vec<Message>, Error> {
-        let Worker { client, topic, ack_within, .. } = self.worker;
-        let max = u32::try_from(max).unwrap_or(u32::MAX);
-
-        let mut has_warned = false;
-        while !self.is_stopping() {
-            match client.take_with_ack(topic.clone(), max, *ack_within, Some(wait)).await {
-                Err(error) if !is_permanent(&error) => {
-                    if !has_warned {
-                        tracing::warn!(%error, "cannot take a job of '{topic}'; retrying");
-                    }
-                    has_warned = true;
-                }
-                result => return result,
-            }
-
-            sleep(BACKOFF_MAX).await;
-        }
-
-        Ok(Vec::new())
-    }
-
-    /// Runs the handler for one message, and reports the outcome to the cluster.
-    async fn process<H, F>(&self, handler: &H, message: Message) -> Outcome
-    where
-        H: Fn(Job) -> F,
-        F: Future<Output = Result<(), JobError>>,
-    {
-        let Worker { topic, ack_within, .. } = self.worker;
-        if self.is_stopping() {
-            self.settle(&message, Outcome::Unprocessed).await;
-            return Outcome::Unprocessed;
-        }
-
-        // The extensions have their own task, so that a busy handler does not delay them. Dropping
-        // the set ends that task, also if this future is cancelled.
-        let renewed_at = Arc::new(Mutex::new(Instant::now()));
-        let mut extensions = JoinSet::new();
-        let worker = Worker::clone(self.worker);
-        extensions.spawn(worker.keep_extending(message.delivery, Arc::clone(&renewed_at)));
-
-        let outcome = self.handle(handler, message.clone()).await;
-        drop(extensions);
-
-        // Without a lapse, an invalid delivery means that the handler has acknowledged it itself.
-        let has_lapsed = renewed_at.lock().elapsed() >= *ack_within;
-        let is_invalid = self.settle(&message, outcome).await;
-        if is_invalid && has_lapsed {
-            let id = message.id;
-            tracing::warn!("job {id} of '{topic}' was not extended in time, and may run twice");
-        }
-
-        outcome
-    }
-
-    /// Calls the handler, and logs its failure.
-    async fn handle<H, F>(&self, handler: &H, message: Message) -> Outcome
-    where
-        H: Fn(Job) -> F,
-        F: Future<Output = Result<(), JobError>>,
-    {
-        let Worker { client, topic, .. } = self.worker;
-        let Message { id, delivery_count, .. } = message;
-
-        let declared = Arc::new(OnceLock::new());
-        let outcome = Arc::clone(&declared);
-        let job = Job { client: client.clone(), topic: topic.clone(), message, outcome };
-
-        let returned = match handler(job).await {
-            Ok(()) => Outcome::Succeeded,
-            Err(error) => {
-                tracing::warn!(%error, "job {id} of '{topic}' failed in delivery {delivery_count}");
-                Outcome::Failed
-            }
-        };
-        declared.get().copied().unwrap_or(returned)
-    }
-
-    /// Reports an outcome to the cluster. Returns true if the delivery was no longer valid.
-    async fn settle(&self, message: &Message, outcome: Outcome) -> bool {
-        let Worker { client, topic, backoff_min, backoff_max, .. } = self.worker;
-        let Message { id, delivery, delivery_count, .. } = *message;
-
-        // Only an acknowledgement needs retries. The other messages also return by themselves.
-        let result = match outcome {
-            Outcome::Acknowledged => return false,
-            Outcome::Succeeded => self.ack(delivery).await,
-            Outcome::Failed => {
-                let delay = with_jitter(backoff(*backoff_min, *backoff_max, delivery_count));
-                client.nack(topic.clone(), [delivery], delay).await
-            }
-            Outcome::Unprocessed => client.release(topic.clone(), [delivery]).await,
-        };
-
-        match result {
-            Ok(unknown) => !unknown.is_empty(),
-            Err(error) => {
-                tracing::warn!(%error, "cannot end job {id} of '{topic}', which may run again");
-                false
-            }
-        }
-    }
-
-    /// Acknowledges a delivery. A late acknowledgement may still count, so it retries during an
-    /// outage. If the worker is stopping, it gives up after the time for the acknowledgement.
-    async fn ack(&self, delivery: u64) -> Result<Vec<u64>, Error> {
-        let Worker { client, topic, ack_within, .. } = self.worker;
-        let begun = Instant::now();
-
-        loop {
-            let result = client.ack(topic.clone(), [delivery]).await;
-
-            let is_outage = result.as_ref().is_err_and(|error| !is_permanent(error));
-            let has_time = !self.is_stopping() || begun.elapsed() < *ack_within;
-            if !is_outage || !has_time {
-                return result;
-            }
-            sleep(BACKOFF_MAX).await;
-        }
-    }
-}
-
-/// Returns whether a retry cannot help.
-fn is_permanent(error: &Error) -> bool {
-    let is_refused = matches!(error, Error::Rejected { code, .. } if PERMANENT.contains(code));
-    is_refused || error.is_access_denied()
-}
-
-/// Returns the longest delay after the failure of a delivery.
-fn backoff(min: Duration, max: Duration, delivery_count: u32) -> Duration {
-    let factor = 2_u32.saturating_pow(delivery_count.saturating_sub(1));
-    min.saturating_mul(factor).min(max)
-}
-
-/// Subtracts up to one half of a delay, so that jobs which failed together return at different
-/// times.
-fn with_jitter(delay: Duration) -> Duration {
-    // Without random bytes, the full delay is still correct.
-    let random = getrandom::u32().unwrap_or(0);
-    let fraction = f64::from(random) / f64::from(u32::MAX);
-
-    delay.saturating_sub(delay.mul_f64(fraction / 2.0))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_backoff_doubles_up_to_its_limit() {
-        for (delivery_count, seconds) in [(1, 1), (2, 2), (4, 8), (7, 60), (u32::MAX, 60)] {
-            let delay = backoff(Duration::from_secs(1), Duration::from_mins(1), delivery_count);
-            assert_eq!(delay.as_secs(), seconds, "{delivery_count}");
-        }
-    }
-
-    #[test]
-    fn the_jitter_keeps_at_least_half_of_the_delay() {
-        for _ in 0..100 {
-            let millis = with_jitter(Duration::from_secs(2)).as_millis();
-            assert!((1000..=2000).contains(&millis), "{millis}");
         }
     }
 }

@@ -1,10 +1,9 @@
 //! Appending messages, and the limits on the space that topics use.
 //!
 //! A topic may have its own limit. All topics together also share the space that the proposer
-//! names. One without its own limit may grow only while it leaves a part of that space free, so a
-//! backlog does not stop the producers of other topics (Choudhury and Hahne, "Dynamic queue length
-//! thresholds for shared-memory packet switches"). That rule always applies to the dead letters of
-//! a topic, because no limit of a topic stops them.
+//! names. Each may grow only while it leaves a part of that space free, so a backlog does not stop
+//! the producers of other topics (Choudhury and Hahne, "Dynamic queue length thresholds for
+//! shared-memory packet switches").
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::slice;
@@ -12,23 +11,19 @@ use std::slice;
 use quorate_proto::v1::{AppendRequest, AppendResponse, TransactRequest};
 
 use crate::hash::Change;
-use crate::messages::{Content, Key, Message, Progress, Stage, number};
+use crate::messages::{Content, Key, Message, number};
+use crate::progress::{Progress, Stage};
 use crate::state::State;
 use crate::topic::Amount;
-use crate::{Error, check};
+use crate::{Error, Proposal, check};
 
-/// The factor by which a topic without its own limit may exceed the free space. A sole topic can
-/// therefore use seven eighths of the shared space.
+/// The factor by which a topic may exceed the free space. A sole topic can therefore use seven
+/// eighths of the shared space.
 pub const FREE_SPACE_FACTOR: u64 = 7;
 
-/// The facts that the proposer has added to the entry of an append.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Proposal {
-    /// The cluster's time, in seconds since 1970. It is stored, but decides nothing.
-    pub time: Option<u64>,
-    /// The usage that all topics together may reach.
-    pub usage_max: Option<u64>,
-}
+/// That factor for the texts of failures. They may use half of the last eighth, because failing
+/// jobs are often the reason why a topic is full.
+const ERRORS_FREE_SPACE_FACTOR: u64 = 15;
 
 /// The messages that one command adds to a topic, and those that it removes.
 #[derive(Clone, Copy, Default)]
@@ -61,7 +56,7 @@ impl State {
         for ack in &request.acks {
             let topic = self.find(&ack.topic)?;
             for delivery in &ack.deliveries {
-                let key = self.find_delivery(topic, *delivery).ok_or(Error::DeliveryLost)?;
+                let key = self.find_newest(topic, *delivery).ok_or(Error::DeliveryLost)?;
                 acknowledged.insert(key);
             }
         }
@@ -79,29 +74,42 @@ impl State {
     ) -> AppendResponse {
         let topic = self.find(&request.topic).expect("the request was checked");
         let first_id = self.topic(topic).data.next_id;
-        let sent_at = proposal.time.unwrap_or(0);
+        let sent_ms = proposal.now_ms();
         let delay_ms = request.delay_ms;
 
         let revision = self.counters.new_revision();
-        self.counters.hash.change(Change::Arrival, &[revision, sent_at, delay_ms]);
+        self.counters.hash.change(Change::Arrival, &[revision, sent_ms, delay_ms]);
 
         for body in &request.messages {
             let data = self.data_mut(topic);
             let id = data.new_id();
             let progress = if delay_ms == 0 {
-                Progress::waiting_at(data.new_position())
+                Progress::new(Stage::Waiting, data.new_position())
             } else {
-                let stage = Stage::Unstarted { revision, delay_ms };
-                Progress { stage, position: 0, delivery_count: 0, delivery: 0 }
+                Progress::new(Stage::Delayed { due_ms: sent_ms + delay_ms }, 0)
             };
 
             // The copy lets the memory of the log entry go.
-            let content = Content { revision, sent_at, origin: None, body: body[..].into() };
+            let content = Content { revision, sent_ms, body: body[..].into() };
             self.counters.hash.append(topic, id, body);
             self.insert(topic, Message { id, content, progress });
         }
 
         AppendResponse { first_id }
+    }
+
+    /// Returns whether the texts of a topic's failures may grow by `bytes`.
+    pub(crate) fn has_space_for_errors(
+        &self,
+        topic: u64,
+        bytes: usize,
+        proposal: Proposal,
+    ) -> bool {
+        let Some(usage_max) = proposal.usage_max else { return true };
+
+        let free = usage_max.saturating_sub(self.usage() + number(bytes));
+        let topic_usage = self.topic(topic).usage() + number(bytes);
+        bytes == 0 || topic_usage <= free.saturating_mul(ERRORS_FREE_SPACE_FACTOR)
     }
 
     /// Fails unless all topics of `appends` exist, and each delay ends before its messages expire.
@@ -125,11 +133,11 @@ impl State {
         let mut turnovers = BTreeMap::<u64, Turnover>::new();
         for append in appends {
             let turnover = turnovers.entry(self.find(&append.topic)?).or_default();
-            append.messages.iter().for_each(|body| turnover.added.add(number(body.len())));
+            append.messages.iter().for_each(|body| turnover.added.add(Amount::of_body(body)));
         }
         for key in acknowledged {
-            let bytes = number(self.message(*key).content.body.len());
-            turnovers.entry(key.topic).or_default().removed.add(bytes);
+            let amount = Amount::of(self.message(*key));
+            turnovers.entry(key.topic).or_default().removed.add(amount);
         }
 
         for (created, Turnover { added, removed }) in &turnovers {
@@ -165,14 +173,8 @@ impl State {
         for (created, Turnover { added, removed }) in turnovers {
             let topic = self.topic(*created);
             let topic_usage = topic.usage() - removed.usage() + added.usage();
-            if topic_usage <= topic.usage() {
-                continue;
-            }
-
-            let has_own_limit = topic.data.settings.max_bytes > 0;
-            let unlimited_usage = if has_own_limit { 0 } else { topic_usage };
-            let charged = unlimited_usage + topic.totals.dead.usage();
-            if free.saturating_mul(FREE_SPACE_FACTOR) < charged {
+            let grows = topic.usage() < topic_usage;
+            if grows && free.saturating_mul(FREE_SPACE_FACTOR) < topic_usage {
                 return Err(Error::TopicsFull);
             }
         }

@@ -1,29 +1,38 @@
 //! Takes, and the deliveries that need an acknowledgement.
 //!
 //! A take with `ack_within_ms` puts each message *in flight* under a new delivery number, and with
-//! a timer of the same number. An extension replaces that timer with a new one.
+//! a timer. An extension replaces that timer with a new one.
 //!
-//! A delivery stays *valid* after its timer has expired, until another consumer takes its message.
+//! | delivery | acknowledgement | transaction, extension or return |
+//! |---|---|---|
+//! | the newest one, also after its timer has expired | yes | yes |
+//! | one that has expired, and that a newer one has superseded | yes | no |
+//! | one that was returned, or that precedes a redrive | no | no |
 //!
 //! **Invariant:** the number of a delivery or a timer is never reused, not even in another topic. A
 //! late or repeated command therefore cannot affect another delivery, or an extended one.
 
 use std::collections::BTreeSet;
 
-use quorate_proto::v1::dead_letter::Reason;
 use quorate_proto::v1::{
-    AckRequest, AckResponse, ExtendRequest, ExtendResponse, NackRequest, NackResponse, TakeRequest,
-    TakeResponse,
+    self, AckRequest, AckResponse, DeadReason, ExtendRequest, ExtendResponse, NackRequest,
+    NackResponse, TakeRequest, TakeResponse,
 };
 
-use crate::check::{self, IN_FLIGHT_MAX, ReplyBudget};
-use crate::messages::{Key, Progress, Stage};
+use crate::check::{self, ERROR_BYTES_MAX, MESSAGES_MAX, ReplyBudget};
+use crate::messages::Key;
+use crate::progress::{Failure, Progress, Stage};
 use crate::state::State;
-use crate::{Error, ReplyMode};
+use crate::superseded::Superseded;
+use crate::{Error, Proposal, ReplyMode};
 
 /// The number of deliveries after which an expired message goes behind the waiting ones. The first
 /// expiries are usually the fault of a worker. Later ones would let one job starve all others.
 const FRONT_DELIVERIES_MAX: u32 = 3;
+
+/// The number of deliveries after which an expired job runs alone. Most crashes are not the fault
+/// of a job, so a single one must not make a worker run its hundred jobs one by one.
+const SHARED_DELIVERIES_MAX: u32 = 2;
 
 /// The deliveries of a request.
 struct Found {
@@ -33,177 +42,297 @@ struct Found {
 }
 
 impl State {
-    /// Removes and returns the first messages of a topic.
+    /// Returns the first messages of a topic, and removes them or puts them in flight.
     pub(crate) fn take(
         &mut self,
         request: &TakeRequest,
+        proposal: Proposal,
         reply_mode: ReplyMode,
     ) -> Result<TakeResponse, Error> {
+        check::take(request)?;
         let topic = self.find(&request.topic)?;
-        let mut budget = ReplyBudget::new(request.max);
+        let now_ms = proposal.now_ms();
 
+        let mut budget = ReplyBudget::new(request.max);
+        let mut too_old_max = MESSAGES_MAX;
         let mut messages = Vec::new();
-        while let Some(key) = self.reserve_front(topic, &mut budget) {
-            let message = self.remove(key);
-            if reply_mode == ReplyMode::Reply {
-                messages.push(self.to_proto(&message));
+        while !budget.is_exhausted()
+            && let Some(key) = self.skip_too_old(topic, now_ms, &mut too_old_max)
+        {
+            let message = self.message(key);
+            let fits = budget.try_reserve(message.reply_bytes());
+            if !fits {
+                break;
+            }
+
+            let mut hash = self.counters.hash;
+            hash.take(topic, key.id, &message.content.body);
+            self.counters.hash = hash;
+
+            if request.ack_within_ms > 0 {
+                messages.push(self.deliver(key, request, now_ms));
+            } else if reply_mode == ReplyMode::Reply {
+                messages.push(self.remove(key).to_proto());
+            } else {
+                self.remove(key);
             }
         }
         Ok(TakeResponse { messages })
     }
 
-    /// Puts the first messages of a topic in flight, and returns them.
-    pub(crate) fn deliver(&mut self, request: &TakeRequest) -> Result<TakeResponse, Error> {
-        check::take(request)?;
-        let topic = self.find(&request.topic)?;
-        if self.timers.len() >= IN_FLIGHT_MAX && !self.topic(topic).waiting.is_empty() {
-            return Err(Error::TooManyInFlight);
+    /// Returns the first waiting message that is not too old, and makes those before it dead. After
+    /// an outage, a take may precede the first tick. Each dead message reduces `too_old_max`.
+    fn skip_too_old(&mut self, topic: u64, now_ms: u64, too_old_max: &mut usize) -> Option<Key> {
+        loop {
+            let waiting = &self.topic(topic).waiting;
+            let key = Key { topic, id: waiting.first()?.id };
+            if !self.is_too_old(key, now_ms) {
+                return Some(key);
+            }
+
+            // Younger messages may follow, so the waiting consumers must try again.
+            if *too_old_max == 0 {
+                let count = waiting.len();
+                self.notices.available.insert(topic, count);
+                return None;
+            }
+
+            *too_old_max -= 1;
+            self.make_dead(key, self.progress(key), DeadReason::MaxAge);
         }
-
-        let ack_within_ms = request.ack_within_ms;
-        let mut budget = ReplyBudget::for_deliveries(request.max);
-        let mut messages = Vec::new();
-        while self.timers.len() < IN_FLIGHT_MAX
-            && let Some(key) = self.reserve_front(topic, &mut budget)
-        {
-            let delivery = self.counters.new_delivery();
-            let message = self.message(key);
-            let position = message.progress.position;
-            let delivery_count = message.progress.delivery_count.saturating_add(1);
-
-            let mut delivered = self.to_proto(message);
-            delivered.delivery = delivery;
-            delivered.delivery_count = delivery_count;
-            messages.push(delivered);
-
-            let stage = Stage::InFlight { timer: delivery, ack_within_ms };
-            self.counters.hash.deliver(delivery, delivery_count, ack_within_ms);
-            self.set_progress(key, Progress { stage, position, delivery_count, delivery });
-        }
-
-        Ok(TakeResponse { messages })
     }
 
-    /// Removes the messages of the valid deliveries, also from a dead-letter topic.
+    /// Puts a waiting message in flight, and returns it.
+    fn deliver(&mut self, key: Key, request: &TakeRequest, now_ms: u64) -> v1::Message {
+        let TakeRequest { ack_within_ms, is_shared, .. } = *request;
+        let timer = self.counters.new_delivery();
+
+        let mut progress = self.progress(key);
+        progress.delivery = self.supersede(&mut progress).unwrap_or(timer);
+        progress.stage = Stage::InFlight { timer, ack_within_ms, since_ms: now_ms };
+        progress.delivery_count = progress.delivery_count.saturating_add(1);
+        progress.is_shared = is_shared;
+
+        // Only a run without neighbours shows whether this job has killed its last consumer.
+        let has_expired = progress.failure() == Some(&Failure::Expired);
+        let needs_verdict = SHARED_DELIVERIES_MAX < progress.delivery_count
+            || self.is_last_delivery(key, &progress);
+
+        let delivered = v1::Message {
+            delivery: progress.delivery,
+            delivery_count: progress.delivery_count,
+            must_run_alone: is_shared && has_expired && needs_verdict,
+            ..self.message(key).to_proto()
+        };
+        self.advance(key, progress);
+        delivered
+    }
+
+    /// Remembers the newest delivery of a message, unless that was returned. If the message has
+    /// superseded deliveries, returns the number that its next one must have.
+    fn supersede(&mut self, progress: &mut Progress) -> Option<u64> {
+        let newest = progress.delivery;
+        if newest == 0 && progress.superseded().is_none() {
+            return None;
+        }
+
+        let superseded = progress.attempts_mut().superseded.get_or_insert(Superseded::new(newest));
+        if newest != 0 {
+            superseded.insert(newest);
+        }
+        Some(superseded.issue(|| self.counters.new_window()))
+    }
+
+    /// Removes the messages whose jobs have finished, in whatever stage they are by now.
     pub(crate) fn ack(&mut self, request: &AckRequest) -> Result<AckResponse, Error> {
         check::ack(request)?;
         let topic = self.find(&request.topic)?;
 
-        let Found { keys, unknown } =
-            Found::among(&request.deliveries, |delivery| self.find_delivery(topic, delivery));
+        // A job that blocks its worker loses each delivery before it finishes. If only the newest
+        // one counted, two workers would repeat that job for ever.
+        let Found { keys, unknown } = Found::among(&request.deliveries, |delivery| {
+            self.find_newest(topic, delivery).or_else(|| self.find_superseded(topic, delivery))
+        });
+
         keys.into_iter().for_each(|key| self.acknowledge(key));
         Ok(AckResponse { unknown })
     }
 
-    /// Removes a message that has a valid delivery.
+    /// Removes a message whose job has finished.
     pub(crate) fn acknowledge(&mut self, key: Key) {
-        let message = self.remove(key);
-        self.counters.hash.ack(message.progress.delivery);
+        self.counters.hash.ack(key.topic, key.id);
+        self.remove(key);
     }
 
-    /// Gives the valid deliveries new timers. An expired one is in flight again afterwards.
-    pub(crate) fn extend(&mut self, request: &ExtendRequest) -> Result<ExtendResponse, Error> {
+    /// Gives the newest deliveries new timers. An expired one is in flight again afterwards, even
+    /// if its message was dead, because its consumer has proved to be alive.
+    pub(crate) fn extend(
+        &mut self,
+        request: &ExtendRequest,
+        proposal: Proposal,
+    ) -> Result<ExtendResponse, Error> {
         check::extend(request)?;
-        let Found { keys, unknown } = self.find_in_topic(&request.topic, &request.deliveries)?;
+        let topic = self.find(&request.topic)?;
+        let Found { keys, unknown } =
+            Found::among(&request.deliveries, |delivery| self.find_newest(topic, delivery));
 
-        let is_expired = |key: &&Key| self.message(**key).progress.stage == Stage::Waiting;
-        if self.timers.len() + keys.iter().filter(is_expired).count() > IN_FLIGHT_MAX {
-            return Err(Error::TooManyInFlight);
-        }
-
+        let ack_within_ms = request.ack_within_ms;
         for key in keys {
+            let mut progress = self.progress(key);
+            let since_ms = match progress.stage {
+                Stage::InFlight { since_ms, .. } => since_ms,
+                Stage::Delayed { .. } | Stage::Waiting | Stage::Dead(_) => proposal.now_ms(),
+            };
+
             let timer = self.counters.new_delivery();
-            let stage = Stage::InFlight { timer, ack_within_ms: request.ack_within_ms };
-            self.advance(key, Progress { stage, ..self.message(key).progress });
+            progress.stage = Stage::InFlight { timer, ack_within_ms, since_ms };
+            progress.is_shared &= !request.is_alone;
+            self.advance(key, progress);
         }
         Ok(ExtendResponse { unknown })
     }
 
-    /// Ends the valid deliveries, and returns their messages to the topic.
-    pub(crate) fn nack(&mut self, request: &NackRequest) -> Result<NackResponse, Error> {
+    /// Ends the newest deliveries, and returns their messages to the topic.
+    pub(crate) fn nack(
+        &mut self,
+        request: &NackRequest,
+        proposal: Proposal,
+    ) -> Result<NackResponse, Error> {
         check::nack(request)?;
-        let Found { keys, unknown } = self.find_in_topic(&request.topic, &request.deliveries)?;
+        let topic = self.find(&request.topic)?;
+        let Found { keys, unknown } =
+            Found::among(&request.deliveries, |delivery| self.find_newest(topic, delivery));
 
+        let failure = self.failure_of(request, topic, &keys, proposal);
         for key in keys {
-            let mut progress =
-                Progress { stage: Stage::Waiting, delivery: 0, ..self.message(key).progress };
+            let mut progress = self.progress(key);
+            progress.stage = Stage::Waiting;
+            progress.delivery = 0;
+            progress.is_shared = false;
 
             if request.is_unprocessed {
                 progress.delivery_count = progress.delivery_count.saturating_sub(1);
-            } else if request.delay_ms > 0 {
-                let revision = self.counters.new_revision();
-                progress.stage = Stage::Unstarted { revision, delay_ms: request.delay_ms };
-                progress.position = 0;
+                self.requeue(key, progress, proposal);
             } else {
-                // At the front, the same consumer would take the failed job again at once.
-                progress.position = self.data_mut(key.topic).new_position();
+                progress.attempts_mut().failure.clone_from(&failure);
+                self.on_failure(key, progress, request, proposal);
             }
-            self.give_back(key, progress);
         }
         Ok(NackResponse { unknown })
     }
 
+    /// Returns the failure that the messages of a return keep.
+    fn failure_of(
+        &self,
+        request: &NackRequest,
+        topic: u64,
+        keys: &[Key],
+        proposal: Proposal,
+    ) -> Option<Failure> {
+        let text = &request.error[..request.error.floor_char_boundary(ERROR_BYTES_MAX)];
+        if text.is_empty() {
+            return None;
+        }
+
+        let old_texts = keys.iter().map(|key| self.message(*key).progress.reported_error());
+        let old_bytes: usize = old_texts.map(str::len).sum();
+        let growth = (keys.len() * text.len()).saturating_sub(old_bytes);
+
+        // A return is never refused, because consumers must be able to work on a full topic.
+        if self.has_space_for_errors(topic, growth, proposal) {
+            Some(Failure::Reported(text.into()))
+        } else {
+            Some(Failure::Omitted)
+        }
+    }
+
+    /// Retries a failed job, or makes it dead.
+    fn on_failure(
+        &mut self,
+        key: Key,
+        mut progress: Progress,
+        request: &NackRequest,
+        proposal: Proposal,
+    ) {
+        if request.is_permanent {
+            return self.make_dead(key, progress, DeadReason::PermanentFailure);
+        }
+        if self.is_last_delivery(key, &progress) {
+            return self.make_dead(key, progress, DeadReason::MaxDeliveries);
+        }
+
+        if request.delay_ms > 0 {
+            progress.stage = Stage::Delayed { due_ms: proposal.now_ms() + request.delay_ms };
+            progress.position = 0;
+        } else {
+            // At the front, the same consumer would take the failed job again at once.
+            progress.position = self.data_mut(key.topic).new_position();
+        }
+        self.requeue(key, progress, proposal);
+    }
+
     /// Returns the messages of the expired timers to their topics.
-    pub(crate) fn redeliver(&mut self, timers: &[u64]) {
+    pub(crate) fn redeliver(&mut self, timers: &[u64], proposal: Proposal) {
         for timer in timers {
             let Some(&key) = self.timers.get(timer) else { continue };
-            let mut progress = Progress { stage: Stage::Waiting, ..self.message(key).progress };
-            self.counters.hash.redeliver(*timer);
+            let mut progress = self.progress(key);
+            progress.stage = Stage::Waiting;
+            progress.attempts_mut().failure = Some(Failure::Expired);
+
+            // Any job of a shared process may have killed it, so this one gets a run of its own.
+            if !progress.is_shared && self.is_last_delivery(key, &progress) {
+                self.make_dead(key, progress, DeadReason::MaxDeliveries);
+                continue;
+            }
 
             if FRONT_DELIVERIES_MAX < progress.delivery_count {
                 progress.position = self.data_mut(key.topic).new_position();
             }
-            self.give_back(key, progress);
+            self.requeue(key, progress, proposal);
         }
     }
 
-    /// Returns the message of a valid delivery that `topic` has made. The message may have moved to
-    /// a dead-letter topic since.
-    pub(crate) fn find_delivery(&self, topic: u64, delivery: u64) -> Option<Key> {
+    /// Implements [`crate::Topics::skip_deliveries`].
+    pub(crate) fn skip_deliveries(&mut self, count: u64) {
+        self.counters.last_delivery += count;
+        self.counters.hash.skip_deliveries(count);
+
+        // The old cluster may also have issued the numbers that a message has reserved.
+        let keys: BTreeSet<Key> = self.windows.values().copied().collect();
+        for key in keys {
+            let mut progress = self.progress(key);
+            if let Some(superseded) = &mut progress.attempts_mut().superseded {
+                superseded.skip_reserved();
+            }
+            self.advance(key, progress);
+        }
+    }
+
+    /// Returns the message in `topic` whose newest delivery has this number.
+    pub(crate) fn find_newest(&self, topic: u64, delivery: u64) -> Option<Key> {
         let key = *self.deliveries.get(&delivery)?;
-        let message = self.message(key);
-
-        let delivered_by = match &message.content.origin {
-            Some(origin) if message.progress.delivery_count == 0 => origin.key.topic,
-            Some(_) | None => key.topic,
-        };
-        (delivered_by == topic).then_some(key)
+        (key.topic == topic).then_some(key)
     }
 
-    /// Finds the valid deliveries whose messages have never left the topic since.
-    fn find_in_topic(&self, name: &str, deliveries: &[u64]) -> Result<Found, Error> {
-        let topic = self.find(name)?;
-        let has_stayed = |key: &Key| self.message(*key).progress.delivery_count > 0;
-        let find = |delivery| self.find_delivery(topic, delivery).filter(has_stayed);
-        Ok(Found::among(deliveries, find))
+    /// Returns the message in `topic` that has a superseded delivery with this number.
+    fn find_superseded(&self, topic: u64, delivery: u64) -> Option<Key> {
+        let (_, &key) = self.windows.range(..=delivery).next_back()?;
+        let superseded = self.message(key).progress.superseded()?;
+        (key.topic == topic && superseded.contains(delivery)).then_some(key)
     }
 
-    /// Gives an unacknowledged message its next stage, unless it has reached a limit of its topic.
-    fn give_back(&mut self, key: Key, progress: Progress) {
-        let data = &self.topic(key.topic).data;
-        let is_exhausted = (1..=progress.delivery_count).contains(&data.settings.max_deliveries);
-        let is_too_old = key.id < data.ages.expired_end;
+    fn is_last_delivery(&self, key: Key, progress: &Progress) -> bool {
+        let max_deliveries = self.topic(key.topic).data.settings.max_deliveries;
+        max_deliveries > 0 && max_deliveries <= progress.delivery_count
+    }
 
-        self.advance(key, progress);
-        if is_exhausted {
-            self.dead_letter(key, Reason::MaxDeliveries);
-        } else if is_too_old {
-            self.dead_letter(key, Reason::MaxAge);
+    /// Gives an unacknowledged message its next stage, unless it has become too old meanwhile.
+    fn requeue(&mut self, key: Key, progress: Progress, proposal: Proposal) {
+        if self.is_too_old(key, proposal.now_ms()) {
+            self.make_dead(key, progress, DeadReason::MaxAge);
+        } else {
+            self.advance(key, progress);
         }
-    }
-
-    /// Returns the next message of a topic, if it fits into the reply. Hashes its consumption.
-    fn reserve_front(&mut self, topic: u64, budget: &mut ReplyBudget) -> Option<Key> {
-        let message = self.topic(topic).waiting_messages().next()?;
-        if !budget.try_reserve(message.content.reply_bytes()) {
-            return None;
-        }
-
-        let key = Key { topic, id: message.id };
-        let mut hash = self.counters.hash;
-        hash.take(topic, message.id, &message.content.body);
-        self.counters.hash = hash;
-        Some(key)
     }
 }
 
@@ -211,7 +340,7 @@ impl Found {
     fn among(deliveries: &[u64], find: impl Fn(u64) -> Option<Key>) -> Self {
         let mut found = Self { keys: Vec::new(), unknown: Vec::new() };
 
-        // The request may list a delivery twice.
+        // The request may list a delivery twice, or two deliveries of one message.
         let mut seen = BTreeSet::new();
         for &delivery in deliveries {
             let Some(key) = find(delivery) else {
@@ -219,7 +348,7 @@ impl Found {
                 continue;
             };
 
-            let is_new = seen.insert(delivery);
+            let is_new = seen.insert(key);
             if is_new {
                 found.keys.push(key);
             }

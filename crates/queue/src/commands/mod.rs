@@ -1,7 +1,26 @@
 //! The commands, as methods of the state. Each checks everything before its first change.
 
 pub(crate) mod appends;
-pub(crate) mod clock;
-mod dead_letters;
+mod dead;
 mod deliveries;
-mod settings;
+mod purge;
+pub(crate) mod settings;
+mod time;
+
+use crate::snapshot::NUMBER_MAX;
+
+/// The facts that the proposer has added to an entry, because apply cannot measure them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Proposal {
+    /// The cluster's time, in milliseconds since 1970. A later entry may have an earlier time.
+    pub time_ms: u64,
+    /// The usage that all topics together may reach.
+    pub usage_max: Option<u64>,
+}
+
+impl Proposal {
+    /// Returns the time, limited so that a snapshot can store its sum with any delay.
+    fn now_ms(self) -> u64 {
+        self.time_ms.min(NUMBER_MAX / 2)
+    }
+}

@@ -9,28 +9,46 @@ use crate::Error;
 use crate::check::{self, TOPICS_MAX};
 use crate::hash::Change;
 use crate::state::State;
-use crate::topic::{Ages, Settings, Topic, TopicData};
+use crate::topic::{Topic, TopicData};
+
+/// The caller of a command that manages a topic. Its permissions were already checked, but some
+/// rules also depend on the state of the topics.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Caller {
+    /// Any caller, while access control is disabled.
+    Anyone,
+    /// A user with the role `root`.
+    Root,
+    /// Another user.
+    User,
+}
 
 impl State {
     pub(crate) fn create(
         &mut self,
         request: &CreateTopicRequest,
+        caller: Caller,
     ) -> Result<CreateTopicResponse, Error> {
-        let changes = request.settings.as_ref();
-        check::settings(&request.topic, changes)?;
+        check::settings(&request.topic, request.settings.as_ref())?;
         if self.find(&request.topic).is_ok() {
             return Err(Error::Exists);
         }
 
-        let new_topics = match changes {
-            Some(changes) => 1 + self.check_changes(Settings::default(), changes)?,
-            None => 1,
-        };
-        self.check_topic_count(new_topics)?;
+        // Otherwise one user's topics could prevent the operator from creating any other.
+        if caller != Caller::Root && TOPICS_MAX <= self.topics().len() {
+            return Err(Error::TooManyTopics);
+        }
 
-        let created = self.create_named(&request.topic);
-        if let Some(changes) = changes {
-            self.change_settings(created, changes);
+        let created = self.counters.next_topic;
+        self.counters.next_topic += 1;
+        self.counters.hash.create(created, &request.topic);
+
+        // A deleted topic may have had this name, and its results may be stored under its IDs.
+        let next_id = self.counters.last_deleted_id + 1;
+        self.add_topic(TopicData { next_id, ..TopicData::new(created, &request.topic) });
+
+        if let Some(changes) = request.settings {
+            self.change_settings(created, changes, caller);
         }
         Ok(CreateTopicResponse { created })
     }
@@ -38,106 +56,64 @@ impl State {
     pub(crate) fn update(
         &mut self,
         request: &UpdateTopicRequest,
+        caller: Caller,
     ) -> Result<UpdateTopicResponse, Error> {
         check::settings(&request.topic, request.settings.as_ref())?;
         let created = self.find(&request.topic)?;
+        let changes = request.settings.unwrap_or_default();
 
-        if let Some(changes) = &request.settings {
-            let new_topics = self.check_changes(self.topic(created).data.settings, changes)?;
-            self.check_topic_count(new_topics)?;
-            self.change_settings(created, changes);
+        let limit = self.topic(created).data.settings.max_bytes;
+        let is_higher = |new_limit| limit > 0 && (new_limit == 0 || limit < new_limit);
+        if caller == Caller::User && changes.max_bytes.is_some_and(is_higher) {
+            return Err(Error::SizeLimitNeedsRoot);
         }
 
-        let settings = self.settings_to_proto(self.topic(created).data.settings);
-        Ok(UpdateTopicResponse { settings: Some(settings) })
+        self.change_settings(created, changes, caller);
+        Ok(UpdateTopicResponse { settings: Some(self.topic(created).data.settings.to_proto()) })
     }
 
     /// Removes a topic, and returns it.
-    pub(crate) fn delete(&mut self, request: &DeleteTopicRequest) -> Result<Topic, Error> {
+    pub(crate) fn delete(
+        &mut self,
+        request: &DeleteTopicRequest,
+        caller: Caller,
+    ) -> Result<Topic, Error> {
         let created = self.find(&request.topic)?;
 
-        // The other topic's dead letters would have nowhere to go.
-        if self.topics().any(|other| other.data.settings.dead_letter_topic == created) {
-            return Err(Error::DeadLetterTopicInUse);
+        // The user could create the topic again, without root's limit.
+        if caller == Caller::User && self.topic(created).data.settings.is_limited_by_root {
+            return Err(Error::SizeLimitNeedsRoot);
         }
 
         let topic = self.remove_topic(created);
+        let last_id = topic.data.next_id - 1;
+        self.counters.last_deleted_id = self.counters.last_deleted_id.max(last_id);
         self.counters.hash.delete(created, topic.totals.all.messages);
         Ok(topic)
     }
 
-    /// Returns the settings that differ from their defaults.
-    pub(crate) fn settings_to_proto(&self, settings: Settings) -> TopicSettings {
-        let Settings { max_deliveries, dead_letter_topic, max_bytes, max_age_ms } = settings;
-        TopicSettings {
-            max_deliveries: (max_deliveries > 0).then_some(max_deliveries),
-            dead_letter_topic: (dead_letter_topic > 0).then(|| self.name_of(dead_letter_topic)),
-            max_bytes: (max_bytes > 0).then_some(max_bytes),
-            max_age_ms: (max_age_ms > 0).then_some(max_age_ms),
+    /// Applies checked changes.
+    fn change_settings(&mut self, created: u64, changes: TopicSettings, caller: Caller) {
+        let mut settings = self.topic(created).data.settings;
+        settings.max_deliveries = changes.max_deliveries.unwrap_or(settings.max_deliveries);
+        settings.max_bytes = changes.max_bytes.unwrap_or(settings.max_bytes);
+        settings.max_age_ms = changes.max_age_ms.unwrap_or(settings.max_age_ms);
+        settings.discards_dead = changes.discard_dead.unwrap_or(settings.discards_dead);
+
+        // Operators often set their limits before they enable access control.
+        if changes.max_bytes.is_some() && caller != Caller::User {
+            settings.is_limited_by_root = settings.max_bytes > 0;
         }
-    }
+        self.data_mut(created).settings = settings;
 
-    /// Checks the settings that result from `changes`. Returns the number of topics that they add.
-    fn check_changes(&self, current: Settings, changes: &TopicSettings) -> Result<usize, Error> {
-        let named = changes.dead_letter_topic.as_deref();
-        let has_dead_letter_topic = match named {
-            Some(name) => !name.is_empty(),
-            None => current.dead_letter_topic > 0,
-        };
-
-        let max_deliveries = changes.max_deliveries.unwrap_or(current.max_deliveries);
-        if max_deliveries > 0 && !has_dead_letter_topic {
-            return Err(Error::NoDeadLetterTopic);
-        }
-
-        let is_missing = named.is_some_and(|name| !name.is_empty() && self.find(name).is_err());
-        Ok(usize::from(is_missing))
-    }
-
-    fn check_topic_count(&self, new_topics: usize) -> Result<(), Error> {
-        let fits = self.topics().len() + new_topics <= TOPICS_MAX;
-        if fits { Ok(()) } else { Err(Error::TooManyTopics) }
-    }
-
-    fn create_named(&mut self, name: &str) -> u64 {
-        let created = self.counters.next_topic;
-        self.counters.next_topic += 1;
-        self.counters.hash.create(created, name);
-
-        self.add_topic(TopicData::new(created, name));
-        created
-    }
-
-    /// Applies checked changes, and creates a missing dead-letter topic.
-    fn change_settings(&mut self, created: u64, changes: &TopicSettings) {
-        let current = self.topic(created).data.settings;
-        let dead_letter_topic = match changes.dead_letter_topic.as_deref() {
-            None => current.dead_letter_topic,
-            Some("") => 0,
-            Some(name) => self.find(name).unwrap_or_else(|_| self.create_named(name)),
-        };
-
-        let max_deliveries = changes.max_deliveries.unwrap_or(current.max_deliveries);
-        let max_bytes = changes.max_bytes.unwrap_or(current.max_bytes);
-        let max_age_ms = changes.max_age_ms.unwrap_or(current.max_age_ms);
-
-        let data = self.data_mut(created);
-        data.settings = Settings { max_deliveries, dead_letter_topic, max_bytes, max_age_ms };
-
-        // The marks stay true under any limit, but the verdicts of a lower one do not.
-        if max_age_ms == 0 {
-            data.ages = Ages::default();
+        if settings.max_age_ms == 0 {
             self.aging_topics.remove(&created);
         } else {
-            if current.max_age_ms < max_age_ms {
-                data.ages.expired_end = 0;
-                data.ages.swept_end = 0;
-            }
             self.aging_topics.insert(created);
+            self.notices.has_new_schedule = true;
         }
-        self.notices.has_new_schedule = true;
 
-        let numbers = [created, max_deliveries.into(), dead_letter_topic, max_bytes, max_age_ms];
-        self.counters.hash.change(Change::Settings, &numbers);
+        self.counters.hash.change(Change::Settings, &[created]);
+        self.counters.hash.change(Change::Settings, &settings.to_numbers());
     }
 }

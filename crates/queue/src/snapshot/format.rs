@@ -7,18 +7,17 @@ use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, Read};
 use std::sync::Arc;
 
-use quorate_proto::v1::dead_letter::Reason;
-
-use super::stream::{Input, Output, check_topic_count, write_name};
+use super::stream::{Input, Output, write_name};
 use super::{RestoreError, Snapshot, damaged};
-use crate::Clock;
-use crate::check::{ACK_WITHIN_MS_MAX, DELAY_MS_MAX, IN_FLIGHT_MAX};
+use crate::check::ACK_WITHIN_MS_MAX;
 use crate::hash::StateHash;
-use crate::messages::{Content, Key, Message, Origin, Progress, Stage, number};
+use crate::messages::{Content, Key, Message, number};
+use crate::progress::{Attempts, Progress, Stage};
 use crate::state::{Counters, FIRST_REVISION, State};
-use crate::topic::{AgeMark, Settings, TopicData};
+use crate::superseded::Superseded;
+use crate::topic::{Settings, TopicData};
 
-pub(super) const VERSION: u32 = 5;
+pub(super) const VERSION: u32 = 6;
 
 /// The number that ends a list. No element begins with it.
 const LIST_END: u64 = 0;
@@ -41,7 +40,6 @@ pub(super) struct Position {
 
 /// Messages with consecutive IDs and the same progress. Their positions are consecutive too, unless
 /// they are delayed.
-#[derive(Clone, Copy)]
 pub(super) struct Run {
     pub(super) length: u64,
     pub(super) first_id: u64,
@@ -50,12 +48,12 @@ pub(super) struct Run {
 
 impl Run {
     /// Returns the progress of the message that has `offset` predecessors in the run.
-    pub(super) fn progress_at(self, offset: u64) -> Progress {
+    pub(super) fn progress_at(&self, offset: u64) -> Progress {
         let position = if self.first.position == 0 { 0 } else { self.first.position + offset };
-        Progress { position, ..self.first }
+        Progress { position, ..self.first.clone() }
     }
 
-    fn is_continued_by(self, message: &Message) -> bool {
+    fn is_continued_by(&self, message: &Message) -> bool {
         let is_next = message.id == self.first_id + self.length;
         is_next && message.progress == self.progress_at(self.length)
     }
@@ -73,23 +71,17 @@ pub(super) fn write_whole(snapshot: &Snapshot, out: &mut Output<'_>) -> io::Resu
 }
 
 fn write_topics(snapshot: &Snapshot, out: &mut Output<'_>) -> io::Result<()> {
-    let Counters { hash, next_topic, last_delivery, revision, clock } = snapshot.counters;
+    let Counters { hash, next_topic, last_delivery, revision, last_deleted_id } = snapshot.counters;
     out.fixed(hash.value())?;
-    out.fixed(clock.term)?;
-    out.varints(&[next_topic, last_delivery, revision, clock.ms, number(snapshot.topics.len())])?;
+    out.varints(&[next_topic, last_delivery, revision, last_deleted_id])?;
+    out.varints(&[number(snapshot.topics.len())])?;
 
     for topic in &snapshot.topics {
         out.varints(&[topic.created])?;
         write_name(out, &topic.name)?;
 
-        let Settings { max_deliveries, dead_letter_topic, max_bytes, max_age_ms } = topic.settings;
         out.varints(&[topic.next_id, topic.next_position])?;
-        out.varints(&[max_deliveries.into(), dead_letter_topic, max_age_ms, max_bytes])?;
-
-        let ages = &topic.ages;
-        out.varints(&[ages.expired_end, ages.swept_end, number(ages.marks.len())])?;
-        ages.marks.iter().try_for_each(|mark| out.varints(&[mark.id_end, mark.clock]))?;
-
+        out.varints(&topic.settings.to_numbers())?;
         write_runs(topic, out)?;
     }
     Ok(())
@@ -100,16 +92,31 @@ fn write_runs(topic: &TopicData, out: &mut Output<'_>) -> io::Result<()> {
     let mut previous_end = 0;
 
     while let Some(first) = messages.next() {
-        let mut run = Run { length: 1, first_id: first.id, first: first.progress };
+        let mut run = Run { length: 1, first_id: first.id, first: first.progress.clone() };
         while messages.next_if(|message| run.is_continued_by(message)).is_some() {
             run.length += 1;
         }
 
         out.varints(&[run.length, run.first_id - previous_end])?;
-        out.varints(&run.first.to_numbers())?;
+        write_progress(&run.first, out)?;
         previous_end = run.first_id + run.length;
     }
     out.varints(&[LIST_END])
+}
+
+fn write_progress(progress: &Progress, out: &mut Output<'_>) -> io::Result<()> {
+    out.varints(&progress.to_numbers())?;
+    out.varints(&[progress.attempts.is_some().into()])?;
+    let Some(attempts) = &progress.attempts else { return Ok(()) };
+
+    out.varints(&attempts.to_numbers())?;
+    if let Some(superseded) = attempts.superseded {
+        out.varints(&superseded.to_numbers())?;
+    }
+
+    let text = progress.reported_error();
+    out.varints(&[number(text.len())])?;
+    out.bytes(text.as_bytes())
 }
 
 /// Writes the contents of the messages that arrived after a revision.
@@ -156,17 +163,7 @@ pub(super) fn write_part(
 }
 
 fn write_content(Message { id, content, .. }: &Message, out: &mut Output<'_>) -> io::Result<()> {
-    out.varints(&[*id, content.revision, content.sent_at])?;
-    match content.origin.as_deref() {
-        None => out.varints(&[0])?,
-        Some(&Origin { key, first_topic, delivery_count, reason }) => {
-            let is_too_old = reason == Reason::MaxAge;
-            out.varints(&[key.topic, key.id, delivery_count.into(), is_too_old.into()])?;
-            out.varints(&[first_topic])?;
-        }
-    }
-
-    out.varints(&[number(content.body.len())])?;
+    out.varints(&[*id, content.revision, content.sent_ms, number(content.body.len())])?;
     out.bytes(&content.body)
 }
 
@@ -201,39 +198,21 @@ pub(super) fn read(input: &mut Input<'_>, deltas: Vec<impl Read>) -> Result<Stat
 impl Loader {
     pub(super) fn read_topics(input: &mut Input<'_>) -> Result<Self, RestoreError> {
         let hash = StateHash::from_value(input.fixed()?);
-        let term = input.fixed()?;
-        let [next_topic, last_delivery, revision, ms, count] = input.varints()?;
-        check_topic_count(count)?;
+        let [next_topic, last_delivery, revision, last_deleted_id, count] = input.varints()?;
         if revision < FIRST_REVISION {
             return Err(damaged("the revision is out of range"));
         }
 
-        let clock = Clock { ms, term };
-        let state = State::new(Counters { hash, next_topic, last_delivery, revision, clock });
+        let state =
+            State::new(Counters { hash, next_topic, last_delivery, revision, last_deleted_id });
         let mut loader = Self { state, missing: BTreeMap::new() };
 
         for _ in 0..count {
             let data = read_topic(input, &loader.state)?;
-            loader.missing.insert(data.created, read_runs(input, data.next_id)?);
+            loader.missing.insert(data.created, read_runs(input, data.next_id, last_delivery)?);
             loader.state.add_topic(data);
         }
-
-        loader.check_dead_letter_topics()?;
         Ok(loader)
-    }
-
-    fn check_dead_letter_topics(&self) -> Result<(), RestoreError> {
-        for topic in self.state.topics() {
-            let Settings { max_deliveries, dead_letter_topic, .. } = topic.data.settings;
-            let is_valid = match dead_letter_topic {
-                0 => max_deliveries == 0,
-                other => other != topic.data.created && self.state.get_topic(other).is_some(),
-            };
-            if !is_valid {
-                return Err(damaged("a dead-letter topic is missing"));
-            }
-        }
-        Ok(())
     }
 
     /// Adds the missing messages whose contents are in `input`, and skips the other contents.
@@ -272,7 +251,7 @@ impl Loader {
 
     /// Rejects a message that would break the indexes, or that no command could have left.
     fn check_message(&self, topic: u64, message: &Message) -> Result<(), RestoreError> {
-        let State { counters, timers, deliveries, .. } = &self.state;
+        let State { counters, timers, deliveries, windows, .. } = &self.state;
         let Progress { stage, delivery, delivery_count, .. } = message.progress;
 
         let previous = self.state.topic(topic).data.messages.iter().next_back();
@@ -281,21 +260,22 @@ impl Loader {
             return Err(damaged("the revisions of the messages are out of order"));
         }
 
-        if counters.last_delivery < delivery || deliveries.contains_key(&delivery) {
+        let superseded = message.progress.superseded();
+        let mut window_starts = superseded.iter().flat_map(Superseded::window_starts);
+        let is_duplicated = deliveries.contains_key(&delivery)
+            || window_starts.any(|start| windows.contains_key(&start));
+        if counters.last_delivery < delivery || is_duplicated {
             return Err(damaged("a delivery number is out of range or duplicated"));
         }
 
         let is_valid = match stage {
-            Stage::Waiting => true,
+            Stage::Waiting | Stage::Dead(_) => true,
             Stage::Delayed { .. } => delivery == 0,
-            Stage::Unstarted { revision, delay_ms } => {
-                delivery == 0 && revision <= counters.revision && delay_ms <= DELAY_MS_MAX
-            }
-            Stage::InFlight { timer, ack_within_ms } => {
+            Stage::InFlight { timer, ack_within_ms, .. } => {
                 let was_delivered = delivery != 0 && delivery_count != 0;
                 let is_new_timer = timer <= counters.last_delivery && !timers.contains_key(&timer);
                 let has_valid_time = (1..=ACK_WITHIN_MS_MAX).contains(&ack_within_ms);
-                was_delivered && is_new_timer && has_valid_time && timers.len() < IN_FLIGHT_MAX
+                was_delivered && is_new_timer && has_valid_time
             }
         };
         if is_valid { Ok(()) } else { Err(damaged("the stage of a message is invalid")) }
@@ -313,39 +293,30 @@ fn read_topic(input: &mut Input<'_>, state: &State) -> Result<TopicData, Restore
     let [created] = input.varints()?;
     let mut data = input.topic(state, created)?;
 
-    let [next_id, next_position, max_deliveries, dead_letter_topic, max_age_ms] =
-        input.varints()?;
-    let max_bytes = input.any_varint()?;
-    let Ok(max_deliveries) = u32::try_from(max_deliveries) else {
-        return Err(damaged("a limit on deliveries is out of range"));
-    };
+    let [next_id, next_position] = input.varints()?;
     if next_id == 0 || next_position == 0 {
         return Err(damaged("a message ID is out of range"));
     }
 
     data.next_id = next_id;
     data.next_position = next_position;
-    data.settings = Settings { max_deliveries, dead_letter_topic, max_bytes, max_age_ms };
 
-    let [expired_end, swept_end, marks] = input.varints()?;
-    data.ages.expired_end = expired_end;
-    data.ages.swept_end = swept_end;
-    for _ in 0..marks {
-        let [id_end, clock] = input.varints()?;
-        data.ages.marks.push_back(AgeMark { id_end, clock });
-    }
+    let settings = Settings::from_numbers(input.any_varints()?);
+    data.settings = settings.ok_or_else(|| damaged("a setting of a topic is out of range"))?;
     Ok(data)
 }
 
-fn read_runs(input: &mut Input<'_>, next_id: u64) -> Result<VecDeque<Run>, RestoreError> {
+fn read_runs(
+    input: &mut Input<'_>,
+    next_id: u64,
+    last_delivery: u64,
+) -> Result<VecDeque<Run>, RestoreError> {
     let mut runs = VecDeque::new();
     let mut previous_end = 0;
 
     while let Some(length) = next_element(input)? {
         let [gap] = input.varints()?;
-        let Some(first) = Progress::from_numbers(input.varints()?) else {
-            return Err(damaged("the stage of a message is invalid"));
-        };
+        let first = read_progress(input, last_delivery)?;
 
         let first_id = previous_end + gap;
         previous_end = first_id + length;
@@ -357,28 +328,35 @@ fn read_runs(input: &mut Input<'_>, next_id: u64) -> Result<VecDeque<Run>, Resto
     Ok(runs)
 }
 
-pub(super) fn read_content(input: &mut Input<'_>) -> Result<Content, RestoreError> {
-    let [revision] = input.varints()?;
-    let sent_at = input.any_varint()?;
+fn read_progress(input: &mut Input<'_>, last_delivery: u64) -> Result<Progress, RestoreError> {
+    let invalid = || damaged("the stage of a message is invalid");
+    let mut progress = Progress::from_numbers(input.varints()?).ok_or_else(invalid)?;
 
-    let origin = match input.varints()? {
-        [0] => None,
-        [topic] => Some(Arc::new(read_origin(input, topic)?)),
-    };
-
-    let [length] = input.varints()?;
-    Ok(Content { revision, sent_at, origin, body: input.body(length)?.into() })
+    match input.varints()? {
+        [0] => {}
+        [1] => progress.attempts = Some(Arc::new(read_attempts(input, last_delivery)?)),
+        [_] => return Err(invalid()),
+    }
+    Ok(progress)
 }
 
-fn read_origin(input: &mut Input<'_>, topic: u64) -> Result<Origin, RestoreError> {
-    let invalid = || damaged("the origin of a dead letter is invalid");
-    let [id, delivery_count, is_too_old, first_topic] = input.varints()?;
+fn read_attempts(input: &mut Input<'_>, last_delivery: u64) -> Result<Attempts, RestoreError> {
+    let invalid = || damaged("the earlier attempts of a message are invalid");
 
-    let reason = match is_too_old {
-        0 => Reason::MaxDeliveries,
-        1 => Reason::MaxAge,
-        _ => return Err(invalid()),
+    let numbers: [u64; 3] = input.varints()?;
+    let superseded = match numbers {
+        [.., 0] => None,
+        [.., 1] => {
+            let superseded = Superseded::from_numbers(input.any_varints()?, last_delivery);
+            Some(superseded.ok_or_else(invalid)?)
+        }
+        [..] => return Err(invalid()),
     };
-    let delivery_count = u32::try_from(delivery_count).map_err(|_| invalid())?;
-    Ok(Origin { key: Key { topic, id }, first_topic, delivery_count, reason })
+
+    Attempts::from_numbers(numbers, superseded, input.error_text()?).ok_or_else(invalid)
+}
+
+pub(super) fn read_content(input: &mut Input<'_>) -> Result<Content, RestoreError> {
+    let [revision, sent_ms, length] = input.varints()?;
+    Ok(Content { revision, sent_ms, body: input.body(length)?.into() })
 }

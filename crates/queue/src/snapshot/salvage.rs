@@ -6,9 +6,10 @@ use std::ops::RangeInclusive;
 use quorate_codec::Page;
 
 use super::format::{Loader, Run, next_element, read_content};
-use super::stream::{Input, check_topic_count};
+use super::stream::Input;
 use super::{Loaded, RestoreError, damaged, open};
-use crate::messages::{Content, Key, Message, Progress, Stage, number};
+use crate::messages::{Content, Key, Message};
+use crate::progress::{Progress, Stage};
 use crate::state::State;
 use crate::topic::TopicData;
 
@@ -79,7 +80,7 @@ impl Remains {
         let mut loader = Loader::read_topics(&mut open(&mut head)?)?;
         for (topic, runs) in std::mem::take(&mut loader.missing) {
             for run in runs {
-                for ids in self.insert_run(&mut loader, topic, run)? {
+                for ids in self.insert_run(&mut loader, topic, &run)? {
                     // Members that have lost different messages must not found one cluster.
                     loader.state.counters.hash.take(topic, *ids.start(), &ids.end().to_le_bytes());
 
@@ -96,7 +97,7 @@ impl Remains {
         &self,
         loader: &mut Loader,
         topic: u64,
-        run: Run,
+        run: &Run,
     ) -> Result<Vec<RangeInclusive<u64>>, RestoreError> {
         let end = run.first_id + run.length;
         let keys = Key { topic, id: run.first_id }..Key { topic, id: end };
@@ -125,7 +126,6 @@ impl Remains {
     /// # Errors
     /// Fails if the pages contradict each other.
     pub fn without_head(self) -> Result<Loaded, RestoreError> {
-        check_topic_count(number(self.topics.len()))?;
         let mut loader = Loader { state: State::default(), missing: BTreeMap::new() };
 
         for (name, &topic) in &self.topics {
@@ -160,8 +160,7 @@ impl Remains {
             counters.revision = counters.revision.max(content.revision);
             counters.hash.append(topic, id, &content.body);
 
-            let progress =
-                Progress { stage: Stage::Waiting, position: id, delivery_count: 0, delivery: 0 };
+            let progress = Progress::new(Stage::Waiting, id);
             loader.insert(topic, Message { id, content: content.clone(), progress })?;
         }
         Ok(())

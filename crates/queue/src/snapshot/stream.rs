@@ -5,7 +5,7 @@ use std::io::{self, BufRead, BufReader, ErrorKind, Read, Take, Write};
 use quorate_codec::{PAGE_BYTES, decode_varint, encode_varint};
 
 use super::{NUMBER_MAX, RestoreError, damaged};
-use crate::check::{self, MESSAGE_BYTES_MAX, TOPICS_MAX};
+use crate::check::{self, ERROR_BYTES_MAX, MESSAGE_BYTES_MAX};
 use crate::messages::number;
 use crate::state::State;
 use crate::topic::TopicData;
@@ -89,22 +89,34 @@ impl<'r> Input<'r> {
         self.array().map(u64::from_le_bytes)
     }
 
-    /// Reads a varint that may have any value.
-    pub(super) fn any_varint(&mut self) -> Result<u64, RestoreError> {
-        let decoded = decode_varint(|| self.array().map(|[byte]| byte))?;
-        decoded.map_err(|_| damaged("a number is malformed"))
+    /// Reads varints that may have any value.
+    pub(super) fn any_varints<const N: usize>(&mut self) -> Result<[u64; N], RestoreError> {
+        let mut values = [0; N];
+        for value in &mut values {
+            let decoded = decode_varint(|| self.array().map(|[byte]| byte))?;
+            *value = decoded.map_err(|_| damaged("a number is malformed"))?;
+        }
+        Ok(values)
     }
 
     /// Reads varints that are counters.
     pub(super) fn varints<const N: usize>(&mut self) -> Result<[u64; N], RestoreError> {
-        let mut values = [0; N];
-        for value in &mut values {
-            *value = self.any_varint()?;
-            if NUMBER_MAX < *value {
-                return Err(damaged("a number is out of range"));
-            }
+        let values = self.any_varints()?;
+        if values.iter().any(|value| NUMBER_MAX < *value) {
+            return Err(damaged("a number is out of range"));
         }
         Ok(values)
+    }
+
+    /// Reads the text of a failure, with its length.
+    pub(super) fn error_text(&mut self) -> Result<&str, RestoreError> {
+        let [length] = self.varints()?;
+        if length > number(ERROR_BYTES_MAX) {
+            return Err(damaged("the text of a failure is too long"));
+        }
+
+        let text = self.slice(length)?;
+        str::from_utf8(text).map_err(|_| damaged("the text of a failure is not UTF-8"))
     }
 
     /// Reads the body of a message.
@@ -169,10 +181,6 @@ pub(super) fn write_name(out: &mut Output<'_>, name: &str) -> io::Result<()> {
     let length = u16::try_from(name.len()).expect("names are short");
     out.bytes(&length.to_le_bytes())?;
     out.bytes(name.as_bytes())
-}
-
-pub(super) fn check_topic_count(count: u64) -> Result<(), RestoreError> {
-    if count > number(TOPICS_MAX) { Err(damaged("there are too many topics")) } else { Ok(()) }
 }
 
 /// Reads the next `N` bytes.

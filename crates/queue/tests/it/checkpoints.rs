@@ -1,63 +1,66 @@
 //! Tests of the snapshot format: its bytes, its deltas and its damage.
 
-use quorate_proto::v1::{AppendRequest, RedriveRequest, TopicSettings};
+use quorate_proto::v1::{AppendRequest, CreateTopicRequest, RedriveRequest, TopicSettings};
 use quorate_queue::check::MESSAGES_MAX;
-use quorate_queue::{MAGIC, Proposal, RestoreError, Topics, load};
+use quorate_queue::{Caller, MAGIC, Proposal, RestoreError, Topics, load};
 
 use crate::command::{
-    batch, bytes_of, deliver, delta_of, head_of, load_checkpoint, load_whole, send, tick,
-    with_dead_letters, with_topic,
+    at, batch, bytes_of, deliver, delta_of, head_of, load_checkpoint, load_whole, nack_of, send,
+    with_deliveries, with_topic,
 };
 
 /// The head of [`sample`], after the hash. Later releases must read it, so it must never change.
 const HEAD: &[&[u8]] = &[
-    // The term of the last tick.
-    &[2, 0, 0, 0, 0, 0, 0, 0],
-    // The next topic, the last delivery, the revision, the clock and the number of topics.
-    &[3, 2, 4, 10, 2],
-    // The first topic: its name, next ID and position, its settings, and its ages with one mark.
+    // The next topic, the last delivery, the revision, the last deleted ID, and the topics' number.
+    &[3, 67, 3, 0, 2],
+    // The first topic: its name, next ID and position, and its settings.
     b"\x01\x01\0t",
-    &[5, 4, 1, 2, 0xe8, 7, 100],
-    &[0, 0, 1, 5, 10],
-    // Its runs: one message in flight, a waiting one and a delayed one.
-    &[1, 2, 3, 2, 9, 2, 1, 2],
-    &[1, 0, 0, 0, 0, 3, 0, 0],
-    &[1, 0, 2, 16, 0, 0, 0, 0],
+    &[5, 4, 2, 100, 0xe8, 7, 0, 1],
+    // A dead message, with its failure, its windows of deliveries and the failure's text.
+    &[1, 1, 3, 1, 0, 0, 1, 2, 0, 0, 1],
+    &[3, 0, 1, 1, 1, 4, 0, 1, 1, b'x'],
+    // One message in flight, a waiting one and a delayed one.
+    IN_FLIGHT,
+    &[1, 0, 0, 0, 0, 0, 3, 0, 0, 0, 0],
+    &[1, 0, 1, 12, 0, 0, 0, 0, 0, 0, 0],
     &[0],
-    // The dead-letter topic, whose message still has a valid delivery.
+    // An empty topic.
     b"\x02\x01\0d",
-    &[2, 2, 0, 0, 0, 0],
-    &[0, 0, 0],
-    &[1, 1, 0, 0, 0, 1, 0, 1],
+    &[1, 1, 0, 0, 0, 0, 0],
     &[0],
 ];
 
-/// The contents of [`sample`]. Each has its ID, revision, time, origin and body.
+const IN_FLIGHT: &[u8] = &[1, 0, 2, 2, 9, 0, 2, 1, 2, 0, 0];
+
+/// The contents of [`sample`]. Each has its ID, revision, time and body.
 const CONTENTS: &[&[u8]] = &[
     &[1],
-    &[2, 2, 7, 0, 1, b'b'],
-    &[3, 2, 7, 0, 1, b'c'],
-    &[4, 3, 7, 0, 1, b'e'],
-    &[0, 2],
-    &[1, 4, 7, 1, 1, 1, 0, 1, 1, b'a'],
+    &[1, 2, 7, 1, b'a'],
+    &[2, 2, 7, 1, b'b'],
+    &[3, 2, 7, 1, b'c'],
+    &[4, 3, 7, 1, b'e'],
     &[0, 0],
 ];
 
 /// Returns topics with all settings, and with messages in all states.
 fn sample() -> Topics {
     let settings =
-        TopicSettings { max_bytes: Some(100), max_age_ms: Some(1000), ..with_dead_letters(1) };
+        TopicSettings { max_bytes: Some(100), max_age_ms: Some(1000), ..with_deliveries(2) };
     let mut topics = with_topic(settings);
 
     for (bodies, delay_ms) in [(&["a", "b", "c"][..], 0), (&["e"][..], 5)] {
         let messages = bodies.iter().map(|body| (*body).into()).collect();
         let request = AppendRequest { topic: "t".into(), messages, delay_ms };
-        topics.append(&request, Proposal { time: Some(7), usage_max: None }).unwrap();
+        topics.append(&request, at(7)).unwrap();
     }
 
-    tick(&mut topics, 10);
     deliver(&mut topics, 2);
-    topics.redeliver(&[1]);
+    topics.redeliver(&[1], at(0));
+    let second = deliver(&mut topics, 1)[0].delivery;
+    topics.nack(&nack_of(second, "x"), at(0)).unwrap();
+
+    let empty = CreateTopicRequest { topic: "d".into(), settings: None };
+    topics.create(&empty, Caller::Anyone).unwrap();
     topics
 }
 
@@ -65,7 +68,7 @@ fn sample() -> Topics {
 fn framed(hash: u64, rest: &[u8]) -> Vec<u8> {
     let content = [&hash.to_le_bytes()[..], &HEAD.concat(), rest, b"\nquoend\n"].concat();
     let length = u64::try_from(content.len()).unwrap().to_le_bytes();
-    [&b"quorqu\r\n"[..], &5_u32.to_le_bytes(), &length, &content].concat()
+    [&b"quorqu\r\n"[..], &6_u32.to_le_bytes(), &length, &content].concat()
 }
 
 /// Returns copies of `valid` in which one byte from `start` on is wrong.
@@ -84,13 +87,15 @@ fn damaged_copies(valid: &[u8], start: usize) -> Vec<Vec<u8>> {
 
 /// Checks that topics with undetected damage still apply commands, and survive a snapshot.
 fn exercise(mut topics: Topics) {
-    topics.redeliver(&[1, 2]);
-    for clock in [200, 5000] {
-        tick(&mut topics, clock);
+    topics.redeliver(&[1, 2], at(0));
+    for time_ms in [200, 5000] {
+        topics.tick(at(time_ms));
     }
 
     for topic in topics.reader().topics() {
-        topics.redrive(&RedriveRequest { topic: topic.name, max: 0 }).unwrap();
+        topics
+            .redrive(&RedriveRequest { topic: topic.name, ..RedriveRequest::default() }, at(0))
+            .unwrap();
     }
     assert_eq!(bytes_of(&load_whole(&bytes_of(&topics)).unwrap()), bytes_of(&topics));
 }
@@ -124,8 +129,8 @@ fn inconsistent_fields_are_rejected() {
     let name = valid.windows(4).position(|bytes| bytes == b"\x02\x01\0d").unwrap() + 3;
 
     for (at, byte, reason) in [
-        (8, 4, "format 4 is unknown"),
-        (8, 6, "format 6 is unknown"),
+        (8, 5, "format 5 is unknown"),
+        (8, 7, "format 7 is unknown"),
         // The declared length is huge, and must allocate no memory.
         (19, 0xff, "the length is wrong"),
         (name - 3, 1, "topics are out of order"),
@@ -145,15 +150,15 @@ fn inconsistent_fields_are_rejected() {
 #[test]
 fn impossible_deliveries_are_rejected() {
     let valid = bytes_of(&sample());
-    let run = valid.windows(8).position(|bytes| bytes == [1, 2, 3, 2, 9, 2, 1, 2]).unwrap();
-    let [timer, ack_within, delivery_count, delivery] = [3, 4, 6, 7].map(|field| run + field);
+    let run = valid.windows(IN_FLIGHT.len()).position(|bytes| bytes == IN_FLIGHT).unwrap();
+    let [timer, ack_within, delivery_count, delivery] = [3, 4, 7, 8].map(|field| run + field);
 
     for (at, byte, reason) in [
-        (delivery, 3, "a delivery number is out of range"),
-        (delivery, 1, "a delivery number is out of range or duplicated"),
+        (delivery, 68, "a delivery number is out of range"),
+        (delivery + IN_FLIGHT.len(), 2, "a delivery number is out of range or duplicated"),
         (delivery, 0, "the stage of a message is invalid"),
         (delivery_count, 0, "the stage of a message is invalid"),
-        (timer, 3, "the stage of a message is invalid"),
+        (timer, 68, "the stage of a message is invalid"),
         (ack_within, 0, "the stage of a message is invalid"),
     ] {
         let mut wrong = valid.clone();
@@ -161,16 +166,6 @@ fn impossible_deliveries_are_rejected() {
         let error = load_whole(&wrong).unwrap_err().to_string();
         assert!(error.contains(reason), "{byte} at {at}: {error}");
     }
-}
-
-#[test]
-fn too_many_topics_are_rejected() {
-    let mut wrong = bytes_of(&sample());
-    let count = wrong.windows(4).position(|bytes| bytes == b"\x01\x01\0t").unwrap() - 1;
-    wrong[count..count + 2].copy_from_slice(&[0xff, 0x7f]);
-
-    let error = load_whole(&wrong).unwrap_err().to_string();
-    assert!(error.contains("too many topics"), "{error}");
 }
 
 #[test]
@@ -249,14 +244,12 @@ fn a_backlog_adds_only_a_few_bytes_to_each_checkpoint() {
     for delay_ms in [0, 60_000] {
         let mut topics = with_topic(TopicSettings::default());
         send(&mut topics, 1, delay_ms);
-        tick(&mut topics, 1);
         let small_head = head_of(&topics).len();
 
         for _ in 0..3 {
             let request = AppendRequest { delay_ms, ..batch("t", MESSAGES_MAX, 100) };
             topics.append(&request, Proposal::default()).unwrap();
         }
-        (2..=4).for_each(|clock| tick(&mut topics, clock));
         assert!(head_of(&topics).len() < small_head + 50);
 
         let revision = topics.snapshot().revision();

@@ -7,11 +7,12 @@ use prost::Message;
 use quorate_proto::v1::{
     self, AckRequest, AckResponse, AppendRequest, AppendResponse, CreateTopicRequest,
     CreateTopicResponse, DeleteTopicRequest, DeleteTopicResponse, ExtendRequest, ExtendResponse,
-    NackRequest, NackResponse, Redelivery, RedriveRequest, RedriveResponse, TakeRequest,
-    TakeResponse, Tick, TopicSettings, TransactRequest, UpdateTopicRequest, UpdateTopicResponse,
+    NackRequest, NackResponse, PurgeRequest, PurgeResponse, Redelivery, RedriveRequest,
+    RedriveResponse, TakeRequest, TakeResponse, TopicSettings, TransactRequest, UpdateTopicRequest,
+    UpdateTopicResponse,
 };
 use quorate_queue::{
-    Error, MAGIC, Proposal, ReplyMode, RestoreError, Schedule, Snapshot, Topics, load,
+    Caller, Error, MAGIC, Proposal, ReplyMode, RestoreError, Snapshot, Topics, load,
 };
 
 use crate::model::Model;
@@ -21,15 +22,16 @@ pub(crate) enum Command {
     CreateTopic(CreateTopicRequest),
     UpdateTopic(UpdateTopicRequest),
     DeleteTopic(DeleteTopicRequest),
-    Append(AppendRequest, Proposal),
+    Append(AppendRequest),
     Take(TakeRequest),
     Ack(AckRequest),
     Extend(ExtendRequest),
     Nack(NackRequest),
     Redrive(RedriveRequest),
-    Transact { request: TransactRequest, proposal: Proposal, has_succeeded: bool },
+    Purge(PurgeRequest),
+    Transact { request: TransactRequest, has_succeeded: bool },
     Redeliver(Redelivery),
-    Tick(Tick),
+    Tick,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -43,37 +45,45 @@ pub(crate) enum Reply {
     Extend(Result<ExtendResponse, Error>),
     Nack(Result<NackResponse, Error>),
     Redrive(Result<RedriveResponse, Error>),
+    Purge(Result<PurgeResponse, Error>),
     Transact { appends: Result<Vec<AppendResponse>, Error>, has_reached_keys: bool },
     Done,
 }
 
 impl Command {
     /// Applies the command as a server does. Returns the reply if the caller requested it.
-    pub(crate) fn apply(&self, topics: &mut Topics, reply_mode: ReplyMode) -> Option<Reply> {
+    pub(crate) fn apply(
+        &self,
+        topics: &mut Topics,
+        proposal: Proposal,
+        reply_mode: ReplyMode,
+    ) -> Option<Reply> {
+        let caller = Caller::Anyone;
         let reply = match self {
-            Self::CreateTopic(request) => Reply::CreateTopic(topics.create(request)),
-            Self::UpdateTopic(request) => Reply::UpdateTopic(topics.update(request)),
-            Self::DeleteTopic(request) => Reply::DeleteTopic(topics.delete(request)),
-            Self::Append(request, proposal) => Reply::Append(topics.append(request, *proposal)),
-            Self::Take(request) => Reply::Take(topics.take(request, reply_mode)),
+            Self::CreateTopic(request) => Reply::CreateTopic(topics.create(request, caller)),
+            Self::UpdateTopic(request) => Reply::UpdateTopic(topics.update(request, caller)),
+            Self::DeleteTopic(request) => Reply::DeleteTopic(topics.delete(request, caller)),
+            Self::Append(request) => Reply::Append(topics.append(request, proposal)),
+            Self::Take(request) => Reply::Take(topics.take(request, proposal, reply_mode)),
             Self::Ack(request) => Reply::Ack(topics.ack(request)),
-            Self::Extend(request) => Reply::Extend(topics.extend(request)),
-            Self::Nack(request) => Reply::Nack(topics.nack(request)),
-            Self::Redrive(request) => Reply::Redrive(topics.redrive(request)),
-            Self::Transact { request, proposal, has_succeeded } => {
+            Self::Extend(request) => Reply::Extend(topics.extend(request, proposal)),
+            Self::Nack(request) => Reply::Nack(topics.nack(request, proposal)),
+            Self::Redrive(request) => Reply::Redrive(topics.redrive(request, proposal)),
+            Self::Purge(request) => Reply::Purge(topics.purge(request)),
+            Self::Transact { request, has_succeeded } => {
                 let mut has_reached_keys = false;
-                let appends = topics.transact(request, *proposal, || {
+                let appends = topics.transact(request, proposal, || {
                     has_reached_keys = true;
                     Ok(*has_succeeded)
                 });
                 Reply::Transact { appends, has_reached_keys }
             }
             Self::Redeliver(request) => {
-                topics.redeliver(&request.deliveries);
+                topics.redeliver(&request.deliveries, proposal);
                 Reply::Done
             }
-            Self::Tick(tick) => {
-                topics.tick(*tick);
+            Self::Tick => {
+                topics.tick(proposal);
                 Reply::Done
             }
         };
@@ -81,22 +91,20 @@ impl Command {
     }
 
     /// Applies the command to the model, and returns the expected reply.
-    pub(crate) fn predict(&self, model: &mut Model) -> Reply {
+    pub(crate) fn predict(&self, model: &mut Model, proposal: Proposal) -> Reply {
+        model.proposal = proposal;
         match self {
             Self::CreateTopic(request) => Reply::CreateTopic(model.create(request)),
             Self::UpdateTopic(request) => Reply::UpdateTopic(model.update(request)),
             Self::DeleteTopic(request) => Reply::DeleteTopic(model.delete(&request.topic)),
-            Self::Append(request, proposal) => {
-                model.proposal = *proposal;
-                Reply::Append(model.append(request))
-            }
+            Self::Append(request) => Reply::Append(model.append(request)),
             Self::Take(request) => Reply::Take(model.take(request)),
             Self::Ack(request) => Reply::Ack(model.ack(request)),
             Self::Extend(request) => Reply::Extend(model.extend(request)),
             Self::Nack(request) => Reply::Nack(model.nack(request)),
             Self::Redrive(request) => Reply::Redrive(model.redrive(request)),
-            Self::Transact { request, proposal, has_succeeded } => {
-                model.proposal = *proposal;
+            Self::Purge(request) => Reply::Purge(model.purge(request)),
+            Self::Transact { request, has_succeeded } => {
                 let has_reached_keys = model.can_transact(request);
                 let appends = model.transact(request, *has_succeeded);
                 Reply::Transact { appends, has_reached_keys }
@@ -105,8 +113,8 @@ impl Command {
                 model.redeliver(&request.deliveries);
                 Reply::Done
             }
-            Self::Tick(tick) => {
-                model.tick(*tick);
+            Self::Tick => {
+                model.tick();
                 Reply::Done
             }
         }
@@ -125,19 +133,18 @@ impl Command {
             Self::CreateTopic(request) => Self::CreateTopic(damaged(request, bit)?),
             Self::UpdateTopic(request) => Self::UpdateTopic(damaged(request, bit)?),
             Self::DeleteTopic(request) => Self::DeleteTopic(damaged(request, bit)?),
-            Self::Append(request, proposal) => Self::Append(damaged(request, bit)?, *proposal),
+            Self::Append(request) => Self::Append(damaged(request, bit)?),
             Self::Take(request) => Self::Take(damaged(request, bit)?),
             Self::Ack(request) => Self::Ack(damaged(request, bit)?),
             Self::Extend(request) => Self::Extend(damaged(request, bit)?),
             Self::Nack(request) => Self::Nack(damaged(request, bit)?),
             Self::Redrive(request) => Self::Redrive(damaged(request, bit)?),
-            Self::Transact { request, proposal, has_succeeded } => Self::Transact {
-                request: damaged(request, bit)?,
-                proposal: *proposal,
-                has_succeeded: *has_succeeded,
-            },
+            Self::Purge(request) => Self::Purge(damaged(request, bit)?),
+            Self::Transact { request, has_succeeded } => {
+                Self::Transact { request: damaged(request, bit)?, has_succeeded: *has_succeeded }
+            }
             Self::Redeliver(request) => Self::Redeliver(damaged(request, bit)?),
-            Self::Tick(tick) => Self::Tick(damaged(tick, bit)?),
+            Self::Tick => Self::Tick,
         })
     }
 }
@@ -145,17 +152,18 @@ impl Command {
 /// Returns a state machine with the topic `t`.
 pub(crate) fn with_topic(settings: TopicSettings) -> Topics {
     let mut topics = Topics::new();
-    topics.create(&CreateTopicRequest { topic: "t".into(), settings: Some(settings) }).unwrap();
+    let request = CreateTopicRequest { topic: "t".into(), settings: Some(settings) };
+    topics.create(&request, Caller::Anyone).unwrap();
     topics
 }
 
-/// Returns settings with the dead-letter topic `d`.
-pub(crate) fn with_dead_letters(max_deliveries: u32) -> TopicSettings {
-    TopicSettings {
-        max_deliveries: Some(max_deliveries),
-        dead_letter_topic: Some("d".into()),
-        ..TopicSettings::default()
-    }
+pub(crate) fn with_deliveries(max_deliveries: u32) -> TopicSettings {
+    TopicSettings { max_deliveries: Some(max_deliveries), ..TopicSettings::default() }
+}
+
+/// Returns a proposal with a time, and with unlimited space.
+pub(crate) const fn at(time_ms: u64) -> Proposal {
+    Proposal { time_ms, usage_max: None }
 }
 
 /// Returns a request that appends `count` messages of `bytes` each.
@@ -170,16 +178,24 @@ pub(crate) fn send(topics: &mut Topics, count: usize, delay_ms: u64) {
     topics.append(&request, Proposal::default()).unwrap();
 }
 
-/// Takes messages from the topic `t` for an acknowledgement within 9 ms.
-pub(crate) fn deliver(topics: &mut Topics, max: u32) -> Vec<v1::Message> {
-    let take = TakeRequest { topic: "t".into(), max, ack_within_ms: 9 };
-    topics.take(&take, ReplyMode::Reply).unwrap().messages
+/// Returns a take from the topic `t`, for an acknowledgement within 9 ms.
+pub(crate) fn take_of(max: u32) -> TakeRequest {
+    TakeRequest { topic: "t".into(), max, ack_within_ms: 9, is_shared: false }
 }
 
-/// Advances the clock to `clock`, as a leader of term 2 that has seen all commands.
-pub(crate) fn tick(topics: &mut Topics, clock: u64) {
-    let Schedule { clock: previous, revision, .. } = topics.reader().schedule();
-    topics.tick(Tick { previous: previous.ms, clock, revision, term: 2 });
+pub(crate) fn nack_of(delivery: u64, error: &str) -> NackRequest {
+    let deliveries = vec![delivery];
+    NackRequest { topic: "t".into(), deliveries, error: error.into(), ..NackRequest::default() }
+}
+
+pub(crate) fn deliver(topics: &mut Topics, max: u32) -> Vec<v1::Message> {
+    topics.take(&take_of(max), at(0), ReplyMode::Reply).unwrap().messages
+}
+
+/// Lets all deliveries expire.
+pub(crate) fn expire(topics: &mut Topics) {
+    let timers = topics.reader().timers_after(0);
+    topics.redeliver(&Vec::from_iter(timers.iter().map(|(timer, _)| *timer)), at(0));
 }
 
 pub(crate) fn written(snapshot: &Snapshot) -> Vec<u8> {

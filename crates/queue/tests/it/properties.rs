@@ -6,12 +6,14 @@ use proptest::prelude::*;
 use proptest::sample::select;
 use quorate_proto::v1::{
     AckRequest, AppendRequest, CreateTopicRequest, DeleteTopicRequest, ExtendRequest, NackRequest,
-    Redelivery, RedriveRequest, TakeRequest, Tick, Topic, TopicSettings, TransactRequest,
+    PurgeRequest, Redelivery, RedriveRequest, TakeRequest, Topic, TopicSettings, TransactRequest,
     UpdateTopicRequest,
 };
 use quorate_queue::{Proposal, ReplyMode, Snapshot, Status, Topics};
 
-use crate::command::{Command, bytes_of, delta_of, head_of, load_checkpoint, load_whole, written};
+use crate::command::{
+    Command, Reply, bytes_of, delta_of, head_of, load_checkpoint, load_whole, written,
+};
 use crate::model::{Model, all_messages};
 
 /// Two members with the same log, their common deltas, and the model.
@@ -20,6 +22,10 @@ struct Cluster {
     /// Only the first one builds replies.
     members: [Topics; 2],
     model: Model,
+    /// The cluster's time.
+    time_ms: u64,
+    /// The numbers of all deliveries so far.
+    deliveries: Vec<u64>,
     deltas: Vec<Vec<u8>>,
     /// The revision at which each delta ends.
     delta_ends: Vec<u64>,
@@ -42,9 +48,13 @@ enum Interlude {
 }
 
 impl Cluster {
-    fn run(&mut self, steps: Vec<(Command, Interlude)>) {
-        for (command, interlude) in steps {
-            self.apply(&self.resolve(command));
+    fn run(&mut self, steps: Vec<(Command, Proposal, Interlude)>) {
+        for (command, mut proposal, interlude) in steps {
+            // The generated time is a step. The shortest one goes back.
+            self.time_ms = (self.time_ms + proposal.time_ms).saturating_sub(1);
+            proposal.time_ms = self.time_ms;
+
+            self.apply(&self.resolve(command), proposal);
             self.interrupt(interlude);
         }
         self.check_state();
@@ -52,54 +62,55 @@ impl Cluster {
 
     /// Replaces the distances in a generated command with numbers that fit the state.
     fn resolve(&self, mut command: Command) -> Command {
-        let last = self.members[0].last_delivery();
-        let count_back = |deliveries: &mut Vec<u64>| {
-            for delivery in deliveries {
-                *delivery = last.saturating_sub(*delivery);
-            }
-        };
-
+        let reader = self.members[0].reader();
         match &mut command {
             Command::Ack(AckRequest { deliveries, .. })
             | Command::Extend(ExtendRequest { deliveries, .. })
-            | Command::Nack(NackRequest { deliveries, .. })
-            | Command::Redeliver(Redelivery { deliveries }) => count_back(deliveries),
-            Command::Transact { request, .. } => {
-                request.acks.iter_mut().for_each(|ack| count_back(&mut ack.deliveries));
+            | Command::Nack(NackRequest { deliveries, .. }) => {
+                count_back(deliveries, &self.deliveries)
             }
-            Command::Tick(tick) => {
-                let schedule = self.members[0].reader().schedule();
-                tick.previous = schedule.clock.ms.saturating_sub(tick.previous);
-                tick.clock += schedule.clock.ms;
-                tick.revision = schedule.revision.saturating_sub(tick.revision);
+            Command::Transact { request, .. } => {
+                for ack in &mut request.acks {
+                    count_back(&mut ack.deliveries, &self.deliveries);
+                }
+            }
+            Command::Redeliver(Redelivery { deliveries }) => {
+                let timers = reader.timers_after(0).into_iter().map(|(timer, _)| timer);
+                count_back(deliveries, &Vec::from_iter(timers));
+            }
+            Command::Redrive(RedriveRequest { topic, ids, .. })
+            | Command::Purge(PurgeRequest { topic, ids, .. }) => {
+                let messages = reader.list(topic, None, 0, 4).unwrap_or_default();
+                count_back(ids, &Vec::from_iter(messages.iter().map(|message| message.id)));
             }
             Command::CreateTopic(_)
             | Command::UpdateTopic(_)
             | Command::DeleteTopic(_)
-            | Command::Append(..)
+            | Command::Append(_)
             | Command::Take(_)
-            | Command::Redrive(_) => {}
+            | Command::Tick => {}
         }
         command
     }
 
-    fn apply(&mut self, command: &Command) {
+    fn apply(&mut self, command: &Command, proposal: Proposal) {
         let [leader, follower] = &mut self.members;
-        let due_ms = leader.reader().schedule().due_ms;
+        let is_due = leader.reader().next_tick_ms().is_some_and(|due_ms| due_ms <= self.time_ms);
         let before = leader.reader().topics();
 
-        let reply = command.apply(leader, ReplyMode::Reply);
-        assert_eq!(reply, Some(command.predict(&mut self.model)), "{command:?}");
+        let reply = command.apply(leader, proposal, ReplyMode::Reply);
+        assert_eq!(reply, Some(command.predict(&mut self.model, proposal)), "{command:?}");
         assert_eq!(leader.reader().topics(), self.model.topics(), "{command:?}");
 
-        assert_eq!(command.apply(follower, ReplyMode::NoReply), None);
+        assert_eq!(command.apply(follower, proposal, ReplyMode::NoReply), None);
         assert_eq!(leader.state_hash(), follower.state_hash());
-        assert_eq!(leader.reader().schedule(), follower.reader().schedule());
+        assert_eq!(leader.reader().next_tick_ms(), follower.reader().next_tick_ms());
 
-        if let Command::Tick(tick) = command
-            && due_ms.is_none_or(|due_ms| tick.clock < due_ms)
-        {
-            assert_eq!(leader.reader().topics(), before, "the schedule omitted {tick:?}");
+        if *command == Command::Tick {
+            assert_eq!(leader.reader().topics() != before, is_due, "only a due tick has an effect");
+        }
+        if let Some(Reply::Take(Ok(taken))) = reply {
+            self.deliveries.extend(taken.messages.iter().map(|message| message.delivery));
         }
     }
 
@@ -157,6 +168,14 @@ impl Cluster {
     }
 }
 
+/// Replaces each distance from the end of `numbers` with the number there, if there is one.
+fn count_back(distances: &mut [u64], numbers: &[u64]) {
+    for distance in distances {
+        let number = numbers.iter().nth_back(usize::try_from(*distance).unwrap());
+        *distance = number.copied().unwrap_or(*distance);
+    }
+}
+
 fn name() -> impl Strategy<Value = String> {
     // One name is frequent, so that its messages are delivered several times.
     prop_oneof![3 => Just("a"), 1 => select(vec!["", "b", "b", "ä"])].prop_map(str::to_owned)
@@ -190,44 +209,61 @@ fn append() -> impl Strategy<Value = AppendRequest> {
 }
 
 fn proposal() -> impl Strategy<Value = Proposal> {
-    (option::of(1_u64..9), option::of(1000_u64..20_000))
-        .prop_map(|(time, usage_max)| Proposal { time, usage_max })
+    let step_ms = select(vec![0_u64, 1, 1, 1, 1, 1, 1, 2, 20, 500, 501]);
+    let usage_max = option::weighted(0.3, 1000_u64..20_000);
+    (step_ms, usage_max).prop_map(|(time_ms, usage_max)| Proposal { time_ms, usage_max })
 }
 
 fn settings() -> impl Strategy<Value = Option<TopicSettings>> {
     let fields = (
         option::of(0_u32..6),
-        option::of(select(vec!["", "a", "b", "b", "b", "ä"]).prop_map(str::to_owned)),
+        option::of(prop::bool::weighted(0.3)),
         option::of(select(vec![0_u64, 0, 60, u64::MAX])),
         option::of(select(vec![0_u64, 1000, 2000])),
     );
-    let build = |(max_deliveries, dead_letter_topic, max_bytes, max_age_ms)| TopicSettings {
+    let build = |(max_deliveries, discard_dead, max_bytes, max_age_ms)| TopicSettings {
         max_deliveries,
-        dead_letter_topic,
+        discard_dead,
         max_bytes,
         max_age_ms,
     };
     option::weighted(0.9, fields.prop_map(build))
 }
 
-/// Returns a tick whose numbers are distances from the schedule. Some ticks are outdated.
-fn tick() -> impl Strategy<Value = Tick> {
-    let lag = || select(vec![0_u64, 0, 0, 0, 1, 2]);
-    (lag(), select(vec![0_u64, 1, 2, 20, 500, 501, 1000, 1001]), lag())
-        .prop_map(|(previous, clock, revision)| Tick { previous, clock, revision, term: 1 })
+fn ids() -> impl Strategy<Value = Vec<u64>> {
+    prop::collection::vec(0_u64..5, 0..3)
 }
 
-/// Returns a command without settings, delays and times.
+fn nack() -> impl Strategy<Value = NackRequest> {
+    let rarely = || prop::bool::weighted(0.25);
+    let fields = (ack(), delay_ms(), rarely(), select(vec![0, 0, 3, 200]), rarely());
+
+    fields.prop_map(|(ack, delay_ms, is_unprocessed, length, is_permanent)| NackRequest {
+        topic: ack.topic,
+        deliveries: ack.deliveries,
+        delay_ms,
+        is_unprocessed,
+        error: "€".repeat(length),
+        is_permanent,
+    })
+}
+
+/// Returns a command without settings and delays.
 fn plain_command() -> impl Strategy<Value = Command> {
-    let take = (name(), prop_oneof![4 => 0_u32..4, 1 => Just(u32::MAX)], 0_u64..5)
-        .prop_map(|(topic, max, ack_within_ms)| TakeRequest { topic, max, ack_within_ms });
+    let take = (name(), prop_oneof![4 => 0_u32..4, 1 => Just(u32::MAX)], 0_u64..5, any::<bool>())
+        .prop_map(|(topic, max, ack_within_ms, is_shared)| TakeRequest {
+            topic,
+            max,
+            ack_within_ms,
+            is_shared,
+        });
     let plain = |request: AppendRequest| AppendRequest { delay_ms: 0, ..request };
     let create = |topic| CreateTopicRequest { topic, settings: None };
 
     prop_oneof![
         6 => name().prop_map(create).prop_map(Command::CreateTopic),
         1 => name().prop_map(|topic| Command::DeleteTopic(DeleteTopicRequest { topic })),
-        8 => append().prop_map(plain).prop_map(|plain| Command::Append(plain, Proposal::default())),
+        8 => append().prop_map(plain).prop_map(Command::Append),
         16 => take.prop_map(Command::Take),
         4 => ack().prop_map(Command::Ack),
         10 => deliveries().prop_map(|deliveries| Command::Redeliver(Redelivery { deliveries })),
@@ -240,33 +276,34 @@ fn command() -> impl Strategy<Value = Command> {
         (name(), settings()).prop_map(|(topic, settings)| CreateTopicRequest { topic, settings });
     let update =
         (name(), settings()).prop_map(|(topic, settings)| UpdateTopicRequest { topic, settings });
-    let redrive = (name(), 0_u32..3).prop_map(|(topic, max)| RedriveRequest { topic, max });
+    let redrive = (name(), 0_u32..3, ids(), 0_u64..3)
+        .prop_map(|(topic, max, ids, after_id)| RedriveRequest { topic, max, ids, after_id });
+    let purge = (name(), prop::bool::weighted(0.3), option::of(0..4), ids())
+        .prop_map(|(topic, all, state, ids)| PurgeRequest { topic, all, state, ids });
 
-    let extend = ack().prop_map(|AckRequest { topic, deliveries }| ExtendRequest {
-        topic,
-        deliveries,
+    let extend = (ack(), any::<bool>()).prop_map(|(ack, is_alone)| ExtendRequest {
+        topic: ack.topic,
+        deliveries: ack.deliveries,
         ack_within_ms: 7,
-    });
-    let nack = (ack(), delay_ms(), any::<bool>()).prop_map(|(ack, delay_ms, is_unprocessed)| {
-        NackRequest { topic: ack.topic, deliveries: ack.deliveries, delay_ms, is_unprocessed }
+        is_alone,
     });
 
     let parts = (prop::collection::vec(ack(), 0..2), prop::collection::vec(append(), 0..3));
     let request = parts.prop_map(|(acks, appends)| TransactRequest { txn: None, acks, appends });
-    let transact = (request, proposal(), prop::bool::weighted(0.8)).prop_map(
-        |(request, proposal, has_succeeded)| Command::Transact { request, proposal, has_succeeded },
-    );
+    let transact = (request, prop::bool::weighted(0.8))
+        .prop_map(|(request, has_succeeded)| Command::Transact { request, has_succeeded });
 
     prop_oneof![
         16 => plain_command(),
         1 => create.prop_map(Command::CreateTopic),
         3 => update.prop_map(Command::UpdateTopic),
-        4 => (append(), proposal()).prop_map(|(batch, proposal)| Command::Append(batch, proposal)),
+        4 => append().prop_map(Command::Append),
         2 => extend.prop_map(Command::Extend),
-        4 => nack.prop_map(Command::Nack),
+        4 => nack().prop_map(Command::Nack),
         1 => redrive.prop_map(Command::Redrive),
         3 => transact,
-        8 => tick().prop_map(Command::Tick),
+        2 => purge.prop_map(Command::Purge),
+        4 => Just(Command::Tick),
     ]
 }
 
@@ -293,7 +330,7 @@ proptest! {
     /// the same state.
     #[test]
     fn replies_match_the_model(
-        steps in prop::collection::vec((command(), interlude()), 0..170),
+        steps in prop::collection::vec((command(), proposal(), interlude()), 0..170),
     ) {
         Cluster::default().run(steps);
     }
@@ -301,17 +338,17 @@ proptest! {
     /// Commands with one flipped bit never cause a panic, and have the same effect on every member.
     #[test]
     fn damaged_commands_are_applied_alike(
-        commands in prop::collection::vec((command(), any::<usize>()), 1..20),
+        commands in prop::collection::vec((command(), proposal(), any::<usize>()), 1..20),
     ) {
         let mut cluster = Cluster::default();
 
-        for (command, bit) in commands {
+        for (command, proposal, bit) in commands {
             let command = cluster.resolve(command);
             let command = command.damaged(bit).unwrap_or(command);
 
             let [one, other] = &mut cluster.members;
-            let reply = command.apply(one, ReplyMode::Reply);
-            prop_assert_eq!(reply, command.apply(other, ReplyMode::Reply));
+            let reply = command.apply(one, proposal, ReplyMode::Reply);
+            prop_assert_eq!(reply, command.apply(other, proposal, ReplyMode::Reply));
             prop_assert_eq!(one.state_hash(), other.state_hash());
         }
     }

@@ -27,10 +27,10 @@ use quorate_auth::Access;
 use quorate_proto::v1::{
     AckRequest, AckResponse, AppendRequest, AppendResponse, CreateTopicRequest,
     CreateTopicResponse, DeleteTopicRequest, DeleteTopicResponse, ExtendRequest, ExtendResponse,
-    LenRequest, LenResponse, ListTopicsRequest, ListTopicsResponse, NackRequest, NackResponse,
-    PeekRequest, PeekResponse, RedriveRequest, RedriveResponse, TakeRequest, TakeResponse,
-    TakeWaitRequest, Topic, TransactRequest, TransactResponse, UpdateTopicRequest,
-    UpdateTopicResponse,
+    LenRequest, LenResponse, ListTopicsRequest, ListTopicsResponse, MessageState, NackRequest,
+    NackResponse, PeekRequest, PeekResponse, PurgeRequest, PurgeResponse, RedriveRequest,
+    RedriveResponse, TakeRequest, TakeResponse, TakeWaitRequest, Topic, TransactRequest,
+    TransactResponse, UpdateTopicRequest, UpdateTopicResponse,
 };
 use quorate_queue::check;
 use quorate_replica::sessions::{RequestHeader, SessionError};
@@ -52,8 +52,12 @@ const WAIT_MAX: Duration = Duration::from_hours(1);
 const TAKE_GRACE: Duration = Duration::from_millis(250);
 
 /// The error for a peek that would ignore its `after_id`.
-const AFTER_ID_NEEDS_ALL_STATES: &str =
-    "quorate: after_id applies only to a list of all states; set all_states, or omit after_id";
+const AFTER_ID_NEEDS_IDS: &str = "quorate: the waiting messages are not listed by id; set \
+                                  all_states or another state, or omit after_id";
+
+/// The error for a peek that would ignore its `state`.
+const INVALID_STATE: &str =
+    "quorate: the state is unknown, or contradicts all_states; ask for one state or for all";
 
 /// One topic, and the time from which the ages of its messages follow.
 #[derive(Debug)]
@@ -117,9 +121,11 @@ pub(crate) async fn take(
 pub(crate) async fn take_wait(
     call: &Call,
     session: Option<RequestHeader>,
-    TakeWaitRequest { topic, max, wait_ms, ack_within_ms, is_first_attempt }: TakeWaitRequest,
+    request: TakeWaitRequest,
 ) -> Result<TakeResponse, Error> {
-    let request = TakeRequest { topic, max, ack_within_ms };
+    let TakeWaitRequest { topic, max, wait_ms, ack_within_ms, is_first_attempt, is_shared } =
+        request;
+    let request = TakeRequest { topic, max, ack_within_ms, is_shared };
     check::take(&request)?;
     let deadline = Instant::now() + Duration::from_millis(wait_ms).min(WAIT_MAX);
 
@@ -267,7 +273,7 @@ async fn close(
     }
 }
 
-/// Acknowledges messages that are in flight.
+/// Removes the messages of finished jobs.
 pub(crate) async fn ack(
     call: &Call,
     session: Option<RequestHeader>,
@@ -297,13 +303,23 @@ pub(crate) async fn nack(
     call.propose(session, request).await
 }
 
-/// Returns the dead letters of a topic to it.
+/// Lets dead messages wait again.
 pub(crate) async fn redrive(
     call: &Call,
     session: Option<RequestHeader>,
     request: RedriveRequest,
 ) -> Result<RedriveResponse, Error> {
-    check::name(&request.topic)?;
+    check::redrive(&request)?;
+    call.propose(session, request).await
+}
+
+/// Removes messages without delivering them.
+pub(crate) async fn purge(
+    call: &Call,
+    session: Option<RequestHeader>,
+    request: PurgeRequest,
+) -> Result<PurgeResponse, Error> {
+    check::purge(&request)?;
     call.propose(session, request).await
 }
 
@@ -347,7 +363,7 @@ pub(crate) async fn show_topic(call: &Call, name: &str) -> Result<ShownTopic, Er
 
 /// Returns the cluster's time in seconds since 1970, or 0 if it is unknown.
 fn now(call: &Call) -> u64 {
-    call.member.clock.now().map_or(0, |time| time.as_secs())
+    call.member.clock.estimate().map_or(0, |time| time.as_secs())
 }
 
 /// Returns the topics that the caller may read, in creation order.
@@ -381,21 +397,15 @@ pub(crate) async fn list_topics(
     Ok(list)
 }
 
-/// Returns the next messages of a topic, or those in all states, without removing them.
+/// Returns the next messages of a topic, or those in other states, without removing them.
 pub(crate) async fn peek(call: &Call, request: PeekRequest) -> Result<PeekResponse, Error> {
     check::name(&request.topic)?;
-    if request.after_id > 0 && !request.all_states {
-        return Err(Error::Invalid(AFTER_ID_NEEDS_ALL_STATES.into()));
-    }
+    let state = peeked_state(&request)?;
     call.await_read(None, request.serializable).await?;
 
     let read = || {
         let topics = &call.member.data.topics;
-        let messages = if request.all_states {
-            topics.list(&request.topic, request.after_id, request.max)
-        } else {
-            topics.peek(&request.topic, request.max)
-        };
+        let messages = topics.list(&request.topic, state, request.after_id, request.max);
         ready(messages.map(|messages| PeekResponse { messages }))
     };
     let bytes = |peeked: &PeekResponse| bytes_of_copies(peeked, peeked.messages.len());
@@ -404,6 +414,18 @@ pub(crate) async fn peek(call: &Call, request: PeekRequest) -> Result<PeekRespon
     // A denial precedes the error of the read, which would reveal whether the topic exists.
     call.authorize_read(Access::ReadTopic(&request.topic)).await?;
     Ok(response?)
+}
+
+/// Returns the state whose messages a peek lists, or `None` for all states.
+fn peeked_state(request: &PeekRequest) -> Result<Option<MessageState>, Error> {
+    match MessageState::try_from(request.state) {
+        Ok(MessageState::Waiting) if request.all_states => Ok(None),
+        Ok(MessageState::Waiting) if request.after_id > 0 => {
+            Err(Error::Invalid(AFTER_ID_NEEDS_IDS.into()))
+        }
+        Ok(state) if !request.all_states => Ok(Some(state)),
+        Ok(_) | Err(_) => Err(Error::Invalid(INVALID_STATE.into())),
+    }
 }
 
 /// Returns the number of messages in a topic.

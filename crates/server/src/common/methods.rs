@@ -106,6 +106,7 @@ const TABLE: &[(&str, &[Columns])] = &[
         ("Extend",      User, Data, Plain,   &[]),
         ("Nack",        User, Data, Plain,   &[]),
         ("Redrive",     User, Data, Plain,   &[]),
+        ("Purge",       User, Data, Plain,   &[]),
         ("Transact",    User, Data, Plain,   &[]),
         ("Peek",        User, Data, Plain,   &[]),
         ("Len",         User, Data, Plain,   &[]),

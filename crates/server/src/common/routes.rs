@@ -30,6 +30,7 @@ pub(crate) const TABLE: &[Row] = &[
     Row::new("POST /extend", User),
     Row::new("POST /nack", User),
     Row::new("POST /redrive", User),
+    Row::new("POST /purge", User),
     Row::new("GET /lease", User),
     Row::new("POST /lease", User),
     Row::new("GET /lease/{id}", User),

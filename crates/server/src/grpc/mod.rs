@@ -56,7 +56,8 @@ const ADAPTERS: &[(&str, Adapter)] = &[
     ("/quorate.v1.Queue/Ack", |raw| raw.counting(Lists::Ack).write(queue::ack)),
     ("/quorate.v1.Queue/Extend", |raw| raw.counting(Lists::Ack).write(queue::extend)),
     ("/quorate.v1.Queue/Nack", |raw| raw.counting(Lists::Ack).write(queue::nack)),
-    ("/quorate.v1.Queue/Redrive", |raw| raw.write(queue::redrive)),
+    ("/quorate.v1.Queue/Redrive", |raw| raw.counting(Lists::Redrive).write(queue::redrive)),
+    ("/quorate.v1.Queue/Purge", |raw| raw.counting(Lists::Purge).write(queue::purge)),
     (TRANSACT, |raw| {
         let lists = Lists::Transact(raw.call.member.settings.limits);
         raw.counting(lists).write(queue::transact)

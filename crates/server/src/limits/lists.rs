@@ -38,6 +38,10 @@ const MESSAGES: u32 = 2;
 /// The number of the list in `AckRequest`, `ExtendRequest` and `NackRequest`.
 const DELIVERIES: u32 = 2;
 
+// The numbers of the lists of IDs in `RedriveRequest` and `PurgeRequest`.
+const REDRIVE_IDS: u32 = 3;
+const PURGE_IDS: u32 = 4;
+
 // The numbers of the fields in `TransactRequest`.
 const TXN: u32 = 1;
 const ACKS: u32 = 2;
@@ -53,6 +57,8 @@ pub(crate) enum Lists {
     Append,
     /// Any request with a list of deliveries.
     Ack,
+    Redrive,
+    Purge,
     Transact(Limits),
 }
 
@@ -64,6 +70,8 @@ impl Lists {
             Self::Txn(limits) => txn_bytes(count_txn(message, 1)?, limits),
             Self::Append => append_bytes(count_messages(message)?),
             Self::Ack => ack_bytes(count_deliveries(message)?),
+            Self::Redrive => ids_bytes(message, REDRIVE_IDS),
+            Self::Purge => ids_bytes(message, PURGE_IDS),
             Self::Transact(limits) => transact_bytes(message, limits),
         }
     }
@@ -145,6 +153,15 @@ fn append_bytes(count: usize) -> Result<usize, Status> {
 fn ack_bytes(count: usize) -> Result<usize, Status> {
     if count > MESSAGES_MAX {
         return Err(Error::Queue(quorate_queue::Error::AckCount).into());
+    }
+    Ok(count * size_of::<u64>())
+}
+
+/// Returns the memory for the list of message IDs in the field with this `number`.
+fn ids_bytes(message: &[u8], number: u32) -> Result<usize, Status> {
+    let count = sum_in(message, number, |ids| Ok(count_varints(ids)))?;
+    if count > MESSAGES_MAX {
+        return Err(Error::Queue(quorate_queue::Error::TooManyIds).into());
     }
     Ok(count * size_of::<u64>())
 }
@@ -233,7 +250,7 @@ mod tests {
     use prost::Message;
     use quorate_proto::etcdserverpb::request_op::Request::RequestTxn;
     use quorate_proto::etcdserverpb::{Compare, TxnRequest};
-    use quorate_proto::v1::TransactRequest;
+    use quorate_proto::v1::{PurgeRequest, RedriveRequest, TransactRequest};
 
     use super::*;
 
@@ -261,6 +278,11 @@ mod tests {
             let ack = AckRequest { topic: "t".into(), deliveries: vec![u64::MAX; count] };
             assert_eq!(accepts(Lists::Append, &append), is_valid);
             assert_eq!(accepts(Lists::Ack, &ack), is_valid);
+
+            let redrive = RedriveRequest { ids: vec![1; count], ..Default::default() };
+            let purge = PurgeRequest { ids: vec![1; count], ..Default::default() };
+            assert_eq!(accepts(Lists::Redrive, &redrive), is_valid);
+            assert_eq!(accepts(Lists::Purge, &purge), is_valid);
         }
     }
 

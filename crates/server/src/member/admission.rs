@@ -319,7 +319,7 @@ pub(super) async fn admit(call: &Call, entry: &mut Entry) -> Result<Option<Charg
 
     // Apply must not depend on a local quota, so the entry carries this member's verdict.
     entry.is_over_quota = is_over_quota;
-    entry.topics_usage_max = entry.has_appends().then(|| member.topics_usage_max());
+    entry.topics_usage_max = entry.grows_topics().then(|| member.topics_usage_max());
     entry.steps_reserved = charges.steps_reserved;
     Ok(Some(charges))
 }

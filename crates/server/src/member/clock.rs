@@ -20,8 +20,11 @@ pub(crate) const CLOCK_CALL: Bytes = Bytes::from_static(b"\0clock");
 const INTERVAL: Duration = Duration::from_secs(5);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The longest round trip of a reading. The reading is wrong by at most half of it.
+/// The longest round trip of a reading. The reading is wrong by at most that much.
 const ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
+
+/// The unit to which a peer rounds its clocks down.
+const RESOLUTION: Duration = Duration::from_millis(1);
 
 /// The monotonic clock that also runs while the host sleeps. With `Instant`, the first writes
 /// after a laptop wakes up would have the time at which it fell asleep.
@@ -31,18 +34,37 @@ const MONOTONIC_CLOCK: ClockId = ClockId::Boottime;
 const MONOTONIC_CLOCK: ClockId = ClockId::Monotonic;
 
 /// The cluster's time, as this member knows it. It begins unknown.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct SharedClock {
     clock: RwLock<Clock>,
+    host: HostClock,
+}
+
+/// The source of a member's wall clock and monotonic clock.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum HostClock {
+    System,
+    /// The clock of the runtime, which a test can pause.
+    #[cfg(feature = "testing")]
+    Runtime,
 }
 
 impl SharedClock {
-    /// Returns the time since 1970, if this member knows it.
-    pub(crate) fn now(&self) -> Option<Duration> {
-        self.clock.read().now(uptime())
+    pub(crate) fn new(host: HostClock) -> Self {
+        Self { clock: RwLock::default(), host }
     }
 
-    /// Returns the cluster's time, or else that of this host. Use it only for display.
+    /// Returns the time since 1970, if this member knows it.
+    pub(crate) fn now(&self) -> Option<Duration> {
+        self.clock.read().now(self.host.uptime())
+    }
+
+    /// Returns the time for the delays and the ages of messages. See [`Clock::estimate`].
+    pub(crate) fn estimate(&self) -> Option<Duration> {
+        self.clock.read().estimate(self.host.uptime())
+    }
+
+    /// Returns the cluster's time, or else that of this host. It never selects a past state.
     pub(crate) fn best_time(&self) -> Duration {
         let Reading { wall, shared, .. } = self.read();
         shared.unwrap_or(wall)
@@ -87,15 +109,15 @@ impl SharedClock {
 
     /// Reads this host's clocks, and the cluster's time.
     fn read(&self) -> Reading {
-        let wall = UNIX_EPOCH.elapsed().unwrap_or_default();
-        Reading { at: uptime(), wall, shared: self.now() }
+        let wall = self.host.wall();
+        Reading { at: self.host.uptime(), wall, shared: self.now() }
     }
 
     /// Returns true if these readings would give a time to a member that has none.
     fn can_know_time(&self, peers: &[Reading], members: usize) -> bool {
         let mut trial = Clock::default();
         trial.compare(self.read(), peers, members);
-        trial.now(uptime()).is_some()
+        trial.now(self.host.uptime()).is_some()
     }
 
     /// Updates the cluster's time from the readings of `peers`.
@@ -152,12 +174,12 @@ impl LocalMember {
 
     /// Requests a peer's clocks. Returns `None` unless a valid answer arrives in time.
     async fn read_clock(&self, peer: u64) -> Option<Reading> {
-        let sent_at = uptime();
+        let sent = self.clock.read();
         let call = self.node.call(peer, CLOCK_CALL);
         let Ok(Ok(mut answer)) = timeout(ROUND_TRIP_MAX, call).await else { return None };
 
         // A pause of this process can delay the answer without a timeout.
-        let round_trip = uptime() - sent_at;
+        let round_trip = self.clock.host.uptime() - sent.at;
         if round_trip > ROUND_TRIP_MAX {
             return None;
         }
@@ -165,13 +187,52 @@ impl LocalMember {
         let wall = Duration::from_millis(answer.try_get_u64().ok()?);
         let shared = Duration::from_millis(answer.try_get_u64().ok()?);
         let shared = if shared.is_zero() { None } else { Some(shared) };
-        Some(Reading { at: sent_at + round_trip / 2, wall, shared })
+
+        // If the own clock has shown the same time during the round trip, no difference can be
+        // measured. Assuming the middle would let a slow answer shift the time of equal clocks.
+        let until_equal = (wall + RESOLUTION).checked_sub(sent.wall);
+        let until_equal = until_equal.filter(|elapsed| *elapsed <= round_trip + RESOLUTION);
+        let at = match until_equal {
+            Some(elapsed) => (sent.at + elapsed).saturating_sub(RESOLUTION),
+            None => sent.at + round_trip / 2,
+        };
+        Some(Reading { at, wall, shared })
     }
 }
 
-/// Returns the time since the host has booted.
-fn uptime() -> Duration {
-    Duration::try_from(clock_gettime(MONOTONIC_CLOCK)).unwrap_or_default()
+impl HostClock {
+    /// Returns the time since 1970.
+    fn wall(self) -> Duration {
+        match self {
+            Self::System => UNIX_EPOCH.elapsed().unwrap_or_default(),
+            #[cfg(feature = "testing")]
+            Self::Runtime => runtime_wall(),
+        }
+    }
+
+    /// Returns the time since the host has booted.
+    fn uptime(self) -> Duration {
+        match self {
+            Self::System => Duration::try_from(clock_gettime(MONOTONIC_CLOCK)).unwrap_or_default(),
+            #[cfg(feature = "testing")]
+            Self::Runtime => runtime_wall(),
+        }
+    }
+}
+
+/// Returns the time since 1970 that corresponds to the clock of the current runtime.
+#[cfg(feature = "testing")]
+fn runtime_wall() -> Duration {
+    use std::sync::LazyLock;
+    use std::time::Instant;
+
+    static ORIGIN: LazyLock<(Instant, Duration)> =
+        LazyLock::new(|| (Instant::now(), HostClock::System.wall()));
+    let (origin, origin_wall) = *ORIGIN;
+
+    // A runtime may have been paused before the origin. One of the two differences is zero.
+    let now = tokio::time::Instant::now().into_std();
+    (origin_wall + now.duration_since(origin)).saturating_sub(origin.duration_since(now))
 }
 
 /// Encodes a time for the answer to [`CLOCK_CALL`].

@@ -155,6 +155,7 @@ impl LocalMember {
         }
 
         entry.time = self.clock.now().map(|time| time.as_secs());
+        entry.set_topics_time(|| self.clock.estimate().unwrap_or_else(|| self.clock.best_time()));
 
         // The node consumes the body, so each attempt encodes the entry again.
         let entry = &*entry;
@@ -209,6 +210,7 @@ fn record_keys(measurements: &Measurements, operation: &Operation) {
         Operation::Extend(extend) => measurements.record_topic(&extend.topic),
         Operation::Nack(nack) => measurements.record_topic(&nack.topic),
         Operation::Redrive(redrive) => measurements.record_topic(&redrive.topic),
+        Operation::Purge(purge) => measurements.record_topic(&purge.topic),
         Operation::Transact(request) => measurements.record_transact(request),
         _ => {}
     }

@@ -24,7 +24,7 @@ pub(crate) struct Waiters {
     registry: Mutex<Registry>,
     /// The signal to the redelivery task that new messages may be in flight.
     pub(crate) deliveries: Notify,
-    /// The signal to the ticker that the clock of the topics has changed, or that a tick is due.
+    /// The signal to the ticker that the time of the next tick may have changed.
     pub(crate) schedule: Notify,
 }
 

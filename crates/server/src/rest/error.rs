@@ -8,6 +8,7 @@ use serde::Serialize;
 
 use super::response::{exact, with_status};
 use crate::common::{ERROR_KIND, Error, session};
+use crate::member::Call;
 
 /// The length of the start and of the end that remain of a long message.
 const KEPT_BYTES: usize = 500;
@@ -52,6 +53,15 @@ impl ApiError {
 
     pub(crate) fn too_large(error: impl Into<String>) -> Self {
         Self::new(StatusCode::PAYLOAD_TOO_LARGE, error)
+    }
+
+    /// Returns the error for a missing permission, with its cause if that is known.
+    fn denied(cause: Option<&str>) -> Self {
+        let kind = ErrorKind::PermissionDenied;
+        let problem = cause.map_or_else(|| kind.to_string(), |cause| format!("{kind}: {cause}"));
+        let fix =
+            "ask an administrator for a role that allows this request (docs/operating/users.md)";
+        Self::new(StatusCode::FORBIDDEN, format!("{problem}; {fix}")).with_kind(kind)
     }
 
     /// Returns a 405 error. The router adds the `Allow` header.
@@ -99,6 +109,15 @@ impl ApiError {
         let close = (header::CONNECTION, HeaderValue::from_static("close"));
         Self { header: Some(close), ..self }
     }
+}
+
+/// Adds the user and the missing permission to a denial. Any other response is unchanged.
+pub(crate) fn with_denial_cause(response: Response, call: &Call) -> Response {
+    let Some(cause) = call.caller.denial_cause() else { return response };
+
+    let kind = response.headers().get(ERROR_KIND);
+    let is_denial = kind.is_some_and(|kind| kind == ErrorKind::PermissionDenied.name());
+    if is_denial { ApiError::denied(Some(cause)).into_response() } else { response }
 }
 
 /// Removes the middle of a message that quotes a long input.
@@ -232,9 +251,7 @@ impl From<quorate_auth::Error> for ApiError {
         };
 
         if error == PermissionDenied {
-            let fix = "ask an administrator for a role that allows this request \
-                       (docs/operating/users.md)";
-            return Self::new(StatusCode::FORBIDDEN, format!("{error}; {fix}"));
+            return Self::denied(None);
         }
 
         let credential_errors = [AuthFailed, InvalidToken, NoPasswordUser, OldRevision, UserEmpty];
@@ -274,14 +291,9 @@ impl From<quorate_queue::Error> for ApiError {
         let status = match (error, error.code()) {
             (Error::MessageTooLarge, _) => StatusCode::PAYLOAD_TOO_LARGE,
             (Error::TopicFull | Error::TopicsFull, _) => StatusCode::INSUFFICIENT_STORAGE,
-            (_, Code::InvalidArgument) => StatusCode::BAD_REQUEST,
-            (_, Code::Unavailable) => StatusCode::SERVICE_UNAVAILABLE,
-            (_, Code::NotFound) => StatusCode::NOT_FOUND,
-            (_, Code::AlreadyExists | Code::FailedPrecondition) => StatusCode::CONFLICT,
-            // A limit is reached. The status is not 429, because retrying does not help
-            // until a topic is deleted or a delivery ends.
+            // The status is not 429, because retrying does not help until a topic is deleted.
             (_, Code::ResourceExhausted) => StatusCode::FORBIDDEN,
-            _ => StatusCode::INTERNAL_SERVER_ERROR,
+            (_, code) => http_status(code),
         };
 
         Self::new(status, error.to_string()).with_kind(error.kind())
@@ -323,7 +335,7 @@ mod tests {
     #[test]
     fn a_saved_error_has_the_status_of_its_cause() {
         for (cause, status) in [
-            (quorate_queue::Error::TooManyInFlight.into(), StatusCode::FORBIDDEN),
+            (quorate_queue::Error::TooManyTopics.into(), StatusCode::FORBIDDEN),
             (quorate_store::Error::ReplyTooLarge.into(), StatusCode::PAYLOAD_TOO_LARGE),
             (Error::QuotaExceeded, StatusCode::INSUFFICIENT_STORAGE),
         ] {

@@ -22,6 +22,7 @@ const EXAMPLE: &str = r#"{"command":"SET x 1"}; {"command":"HELP"} lists the com
 
 /// The body of `POST /executeCommand`.
 #[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
 struct Line {
     command: String,
 }
@@ -111,7 +112,7 @@ impl Target for LocalTarget<'_> {
     }
 
     async fn pop(&self, topic: &str) -> Result<Option<Bytes>, ApiError> {
-        let request = TakeRequest { topic: topic.to_owned(), max: 1, ack_within_ms: 0 };
+        let request = TakeRequest { topic: topic.to_owned(), max: 1, ..TakeRequest::default() };
         let taken = api::queue::take(self.call, self.session, request).await;
 
         let Some(taken) = unless(NotFound, taken)? else { return Ok(None) };

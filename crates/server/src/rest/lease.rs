@@ -73,6 +73,7 @@ impl TryFrom<i64> for Ttl {
 
 /// The body of `POST /lease`.
 #[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
 struct NewLease {
     ttl: Ttl,
 }

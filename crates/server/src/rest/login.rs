@@ -21,6 +21,7 @@ const EXAMPLE: &str = r#"{"name":"root","password":"…"}"#;
 
 /// The body of `POST /login`.
 #[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
 struct Login {
     name: String,
     password: String,
@@ -41,8 +42,9 @@ pub(crate) async fn log_in(call: Call, request: Request) -> Reply {
     let body = request::read(call.account(), request, LOGIN_BYTES_MAX).await?;
 
     // The parser's own error may quote the password.
-    let Login { name, password } = request::json(&body, EXAMPLE)
-        .map_err(|_| request::bad_json(&"expected a name and a password as strings", EXAMPLE))?;
+    let problem = "expected a name and a password as strings, and no unknown field";
+    let Login { name, password } =
+        request::json(&body, EXAMPLE).map_err(|_| request::bad_json(&problem, EXAMPLE))?;
 
     let request = AuthenticateRequest { name, password };
     let token = users::authenticate(&call, request).await.map_err(login_error)?.token;

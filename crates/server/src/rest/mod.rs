@@ -9,7 +9,7 @@
 //! - A rejected request changes nothing.
 //! - Request bodies have a size limit, and share the memory budget with gRPC
 //!   ([`quorate_http::upload`]).
-//! - A request with an unknown or repeated query parameter is rejected, unless it is a probe.
+//! - An unknown or repeated field or query parameter is rejected, unless the request is a probe.
 //! - Third-party pages cannot use a member through a browser (`router::cors`).
 //! - A retry with the same `Idempotency-Key` is applied at most once ([`idempotency`]).
 //! - The OpenAPI document lists exactly the [`routes`] and those of the status.
@@ -37,7 +37,7 @@ use quorate_replica::sessions::RequestHeader;
 
 use self::error::ApiError;
 use self::kv::{listing, txn, watch};
-use self::queue::{deliveries, messages, topics};
+use self::queue::{cleanup, deliveries, messages, topics};
 use self::request::encoding::Encoding;
 use self::request::idempotency;
 use self::response::Reply;
@@ -66,7 +66,8 @@ pub(crate) fn routes() -> Vec<(&'static str, MethodRouter)> {
         ("/ack", post(deliveries::ack)),
         ("/extend", post(deliveries::extend)),
         ("/nack", post(deliveries::nack)),
-        ("/redrive", post(deliveries::redrive)),
+        ("/redrive", post(cleanup::redrive)),
+        ("/purge", post(cleanup::purge)),
         ("/txn", post(txn::run)),
         ("/kv", get(listing::list).put(kv::put_all).delete(listing::remove)),
         ("/kv/{*key}", get(kv::read).put(kv::write).delete(kv::delete)),

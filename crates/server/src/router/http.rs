@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use axum::extract::{Request, State};
-use axum::http::{Uri, Version};
+use axum::http::Version;
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use hyper::body::Body as _;
@@ -18,8 +18,8 @@ use crate::limits::sizes;
 use crate::member::measurements::Measurements;
 use crate::member::{Arrival, Call, LocalMember};
 use crate::rest;
-use crate::rest::error::ApiError;
-use crate::rest::request::{is_long_poll, parameters};
+use crate::rest::error::{ApiError, with_denial_cause};
+use crate::rest::request::{check_unused_body, is_long_poll, parameters};
 use crate::status::{self, MayListTopics, dashboard};
 
 /// The size of a body that fits one frame of HTTP/2.
@@ -94,8 +94,8 @@ async fn run(member: &Arc<LocalMember>, mut request: Request, next: Next) -> Res
     let row = routes::find(request.method(), request.uri().path());
     let call = Call::begin(member, arrival, row, request.headers(), measurements);
 
-    if let Err(error) = admit(&call, row, request.uri()).await {
-        let response = error.into_response();
+    if let Err(error) = admit(&call, row, &mut request).await {
+        let response = with_denial_cause(error.into_response(), &call);
         authenticate::audit(&call, &response);
         skip_body(member, request).await;
         return response;
@@ -106,19 +106,19 @@ async fn run(member: &Arc<LocalMember>, mut request: Request, next: Next) -> Res
         request.extensions_mut().insert(call.clone());
     }
 
-    let response = next.run(request).await;
+    let response = with_denial_cause(next.run(request).await, &call);
     authenticate::audit(&call, &response);
     response
 }
 
-/// Checks the caller and the parameters of a call, and charges the call to that caller.
-async fn admit(call: &Call, row: Row, uri: &Uri) -> Result<(), ApiError> {
+/// Checks the caller and the inputs of a call, and charges the call to that caller.
+async fn admit(call: &Call, row: Row, request: &mut Request) -> Result<(), ApiError> {
     authenticate::check(call).await.map_err(ApiError::with_grpc_text)?;
-    parameters::check(row.name, uri)?;
+    parameters::check(row.name, request.uri())?;
 
     // The wait of a `POST` is in its body, whose charge already depends on the lifetime.
     let may_wait = matches!(row.name, "GET /watch" | "POST /take" | "POST /wait");
-    let is_lasting = may_wait || is_long_poll(uri);
+    let is_lasting = may_wait || is_long_poll(request.uri());
     let lifetime = if is_lasting { Lifetime::Lasting } else { Lifetime::Short };
 
     // A public route identifies nobody, so the presumed owner stays.
@@ -128,6 +128,10 @@ async fn admit(call: &Call, row: Row, uri: &Uri) -> Result<(), ApiError> {
     if account.settle(owner, lifetime).is_err() {
         call.member.telemetry.metrics.refused_calls.increment();
         return Err(ApiError::too_many_requests());
+    }
+
+    if row.rule != Rule::Public {
+        check_unused_body(call, row.name, request).await?;
     }
     Ok(())
 }

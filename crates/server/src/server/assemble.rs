@@ -99,7 +99,7 @@ pub(super) async fn start_member(
         lifecycle: Lifecycle::default(),
         lease_timers,
         backup,
-        clock: SharedClock::default(),
+        clock: SharedClock::new(host.clock()),
     });
 
     tasks.spawn(member.clone().supervise_responses());

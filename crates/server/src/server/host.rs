@@ -16,6 +16,7 @@ use super::ServerError;
 use super::probes::ProbeThread;
 use crate::limits::memory::Memory;
 use crate::limits::volume::{Volume, directory_bytes};
+use crate::member::clock::HostClock;
 use crate::member::quota::HostResources;
 
 /// The free space, beside that for a copy of the memory, above which a member's own files hardly
@@ -136,6 +137,15 @@ impl Host {
             // Another runtime would not follow the paused clock of a test.
             #[cfg(feature = "testing")]
             Kind::InMemory { .. } => Ok(None),
+        }
+    }
+
+    /// Returns the clock from which the cluster's time is derived.
+    pub(super) const fn clock(&self) -> HostClock {
+        match &self.kind {
+            Kind::Process { .. } => HostClock::System,
+            #[cfg(feature = "testing")]
+            Kind::InMemory { .. } => HostClock::Runtime,
         }
     }
 

@@ -10,6 +10,7 @@ use quorate_node::NodeId;
 use quorate_proto::etcdserverpb::Member as MemberRecord;
 use serde::Serialize;
 
+use super::collect::Extent;
 use super::model::{ClusterStatus, Member};
 use super::verdict::Verdict;
 use super::{Shared, collect, gather, redaction};
@@ -45,7 +46,7 @@ pub(crate) async fn show(
 
 /// Answers [`STATUS_CALL`] with this member's unredacted status.
 pub(crate) async fn answer(member: &LocalMember) -> Option<Bytes> {
-    let status = collect::status(member).await.ok()?;
+    let status = collect::status(member, Extent::Bounded).await.ok()?;
     Some(response::line_of(&status).into())
 }
 
@@ -71,7 +72,7 @@ async fn collect_all(member: &LocalMember) -> Result<Bytes, ApiError> {
 /// Requests the status of one member, which may be this one.
 async fn row(member: &LocalMember, record: MemberRecord) -> Member {
     let status = if record.id == member.identity.id {
-        collect::status(member).await.map_err(ApiError::text)
+        collect::status(member, Extent::Bounded).await.map_err(ApiError::text)
     } else {
         gather::ask(member, record.id, STATUS_CALL).await
     };

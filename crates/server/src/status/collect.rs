@@ -33,8 +33,17 @@ const ENTRIES_MAX: u64 = 10;
 /// of its loop.
 const DRIVER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Returns the whole status. Fails if the member has stopped, or its driver does not respond.
-pub(crate) async fn status(member: &LocalMember) -> Result<Status, ApiError> {
+/// The extent of a status.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Extent {
+    /// The status lists all topics.
+    WithTopics,
+    /// The size does not depend on the number of topics, so the status fits into a peer's response.
+    Bounded,
+}
+
+/// Returns the status. Fails if the member has stopped, or its driver does not respond.
+pub(super) async fn status(member: &LocalMember, extent: Extent) -> Result<Status, ApiError> {
     let detail = node_detail(member).await?;
     let watches = member.data.reader.watch_status();
 
@@ -64,7 +73,7 @@ pub(crate) async fn status(member: &LocalMember) -> Result<Status, ApiError> {
         topic_warnings: survey.warnings().into_iter().map(Warning::into).collect(),
         has_full_topic: survey.full_topics() > 0,
         topics_fill_quota: survey.fills_quota,
-        topics: topic_lengths(survey),
+        topics: (extent == Extent::WithTopics).then(|| topic_lengths(survey)),
         watchers: watches.watchers,
         slow_watchers: watches.slow_watchers,
         watch_revisions_behind: watches.revisions_behind,

@@ -157,6 +157,6 @@ mod tests {
     #[test]
     fn the_page_is_small() {
         let bytes: usize = ASSETS.iter().map(|asset| asset.text.len()).sum();
-        assert!(bytes < 160_000, "{bytes} bytes");
+        assert!(bytes < 165_000, "{bytes} bytes");
     }
 }

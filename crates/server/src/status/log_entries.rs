@@ -69,9 +69,10 @@ fn describe_command(body: &Bytes) -> Option<String> {
             format!("nack {} in {}", nack.deliveries.len(), quote(&nack.topic))
         }
         Operation::Redrive(redrive) => format!("redrive {}", quote(&redrive.topic)),
+        Operation::Purge(purge) => format!("purge {}", quote(&purge.topic)),
         Operation::Transact(transact) => describe_transact(transact),
         Operation::Redeliver(due) => format!("redeliver {}", due.deliveries.len()),
-        Operation::Tick(_) => "advance the clock of the topics".into(),
+        Operation::Tick(_) => "update the delayed and old messages".into(),
 
         Operation::Auth(encoded) => {
             let command: quorate_auth::Command = encoded.try_into().ok()?;
@@ -201,8 +202,8 @@ mod tests {
     };
     use quorate_proto::lessor::ExpiredLease;
     use quorate_proto::v1::{
-        AckRequest, CreateTopicRequest, ExtendRequest, NackRequest, RedriveRequest, TakeRequest,
-        Tick, UpdateTopicRequest,
+        AckRequest, CreateTopicRequest, ExtendRequest, NackRequest, PurgeRequest, RedriveRequest,
+        TakeRequest, Tick, UpdateTopicRequest,
     };
     use quorate_replica::sessions::{ClientId, RequestHeader};
     use quorate_state::{Entry, Principal};
@@ -251,7 +252,7 @@ mod tests {
         append.messages.push("n".into());
         assert_eq!(render(Operation::Append(append)), "append 2 to \"t\"");
 
-        let take = TakeRequest { topic: "t".into(), max: 1, ack_within_ms: 0 };
+        let take = TakeRequest { topic: "t".into(), ..TakeRequest::default() };
         assert_eq!(render(Operation::Take(take.clone())), "take from \"t\"");
         assert_eq!(render(Operation::TakeWait(take)), "take from \"t\"");
 
@@ -263,7 +264,10 @@ mod tests {
     fn the_life_of_a_job_is_summarized() {
         let topic = || "t".to_owned();
         let update = UpdateTopicRequest { topic: topic(), settings: None };
-        let extend = ExtendRequest { topic: topic(), deliveries: vec![7, 8], ack_within_ms: 1 };
+        let extend =
+            ExtendRequest { topic: topic(), deliveries: vec![7, 8], ..ExtendRequest::default() };
+        let redrive = RedriveRequest { topic: topic(), ..RedriveRequest::default() };
+        let purge = PurgeRequest { topic: topic(), ..PurgeRequest::default() };
         let nack = NackRequest { topic: topic(), deliveries: vec![7], ..NackRequest::default() };
 
         let store = RequestOp { request: Some(Request::RequestPut(put("a"))) };
@@ -277,9 +281,10 @@ mod tests {
             (Operation::UpdateTopic(update), "update topic \"t\""),
             (Operation::Extend(extend), "extend 2 in \"t\""),
             (Operation::Nack(nack), "nack 1 in \"t\""),
-            (Operation::Redrive(RedriveRequest { topic: topic(), max: 0 }), "redrive \"t\""),
+            (Operation::Redrive(redrive), "redrive \"t\""),
+            (Operation::Purge(purge), "purge \"t\""),
             (Operation::Transact(transact), "put \"a\"; ack 1, append 0"),
-            (Operation::Tick(Tick::default()), "advance the clock of the topics"),
+            (Operation::Tick(Tick {}), "update the delayed and old messages"),
         ] {
             assert_eq!(render(operation), expected);
         }

@@ -383,7 +383,7 @@ fn add_topic_totals(page: &mut Page, survey: &Survey) {
     add_sum("quorate_queue_messages", "The number of waiting messages.", |topic| topic.length);
     add_sum("quorate_queue_bytes", "The size of the waiting messages.", |topic| topic.bytes);
     add_sum("quorate_queue_delayed", "The number of delayed messages.", |topic| topic.delayed);
-    add_sum("quorate_queue_dead", "The number of dead letters.", |topic| topic.dead);
+    add_sum("quorate_queue_dead", "The number of dead messages.", |topic| topic.dead);
     add_sum("quorate_queue_total_bytes", "The size of all messages.", |topic| topic.total_bytes);
 
     let help = "The number of unacknowledged messages.";
@@ -404,8 +404,12 @@ fn add_topic_extremes(page: &mut Page, survey: &Survey) {
     page.gauge("quorate_queue_oldest_age_seconds", "The age of the oldest message.", oldest);
 
     let backlog = topics().map(|topic| survey.backlog_age(topic)).max().unwrap_or(0);
-    let help = "The highest age of a message at the front of a topic, without dead-letter topics.";
+    let help = "The highest age of a message at the front of a topic.";
     page.gauge("quorate_queue_backlog_age_seconds", help, backlog);
+
+    let running = topics().map(|topic| survey.longest_running(topic)).max().unwrap_or(0);
+    let help = "The longest time for which a current delivery has run.";
+    page.gauge("quorate_queue_longest_running_seconds", help, running);
 
     let ratio = topics().map(|topic| survey.fill_ratio(topic)).fold(0.0, f64::max);
     let help = "The share of its limit that the fullest topic uses.";
@@ -424,7 +428,7 @@ fn add_topic(page: &mut Page, survey: &Survey, topic: &Topic) {
     add("quorate_topic_messages", "The number of waiting messages", gauge(topic.length));
     add("quorate_topic_delayed", "The number of delayed messages", gauge(topic.delayed));
     add("quorate_topic_in_flight", "The number of running messages", gauge(topic.in_flight));
-    add("quorate_topic_dead", "The number of dead letters that arose", gauge(topic.dead));
+    add("quorate_topic_dead", "The number of dead messages", gauge(topic.dead));
     add("quorate_topic_total_bytes", "The size of all messages", gauge(topic.total_bytes));
     add("quorate_topic_max_bytes", "The limit on the size, or 0,", gauge(max_bytes(topic)));
 

@@ -90,7 +90,7 @@ pub(crate) fn table() -> [(&'static str, MethodRouter<Arc<Shared>>); 11] {
 /// Handles `GET /status`, which needs no leader.
 async fn show(State(shared): State<Arc<Shared>>, call: Call) -> Result<Response, ApiError> {
     let build = || async {
-        let status = collect::status(&shared.member).await?;
+        let status = collect::status(&shared.member, collect::Extent::WithTopics).await?;
         Ok(Bytes::from(response::line_of(&status)))
     };
 

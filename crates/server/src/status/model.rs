@@ -99,9 +99,10 @@ pub struct Status {
     /// The last entries of the log, oldest first.
     pub log: Vec<Entry>,
 
-    /// The topics that the caller may read.
-    pub topics: Vec<Topic>,
-    /// The most urgent warnings about those topics.
+    /// The topics that the caller may read. Only `GET /status` lists them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub topics: Option<Vec<Topic>>,
+    /// The most urgent warnings about the topics that the caller may read.
     pub topic_warnings: Vec<TopicWarning>,
     /// True if any topic rejects its producers.
     pub has_full_topic: bool,
@@ -234,7 +235,7 @@ pub struct Topic {
 pub struct TopicWarning {
     /// The topic's name.
     pub topic: String,
-    /// `quota`, `full`, `nearly_full`, `dead_letters` or `old_backlog`.
+    /// `quota`, `full`, `nearly_full`, `no_progress`, `dead_messages` or `old_backlog`.
     pub kind: String,
     /// The cause, and then the remedy in the last sentence.
     pub text: String,

@@ -4,7 +4,6 @@
 //! A warning names only its own topic, because the reader may have no permission for another.
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
 
 use quorate_proto::v1::Topic;
 use quorate_queue::FREE_SPACE_FACTOR;
@@ -22,6 +21,9 @@ const NEARLY_FULL_RATIO: f64 = 0.8;
 /// The age above which a backlog is old. The alert rules use the same.
 const BACKLOG_SECONDS_MAX: u64 = 3600;
 
+/// The time after which a running job may be stuck. The alert rules use the same.
+const RUNNING_SECONDS_MAX: u64 = 15 * 60;
+
 /// The share of the quota above which its largest user is named, in percent.
 const QUOTA_PERCENT_MAX: u64 = 90;
 
@@ -30,7 +32,7 @@ const BLAME_FACTOR: u64 = 10;
 
 const OWN_REMEDY: &str = "Add consumers, or raise its --max-bytes.";
 const SHARED_REMEDY: &str = "Add consumers, drain other topics, or raise the quota.";
-const DEAD_LETTER_REMEDY: &str = "Redrive or consume its dead letters, or raise the quota.";
+const DEAD_REMEDY: &str = "Redrive or purge its dead messages.";
 
 /// The topics of this member's state at one time.
 #[derive(Default)]
@@ -45,7 +47,6 @@ pub(super) struct Survey {
     pub(super) fills_quota: bool,
     /// The cluster's time in seconds since 1970, or 0 if it is unknown.
     now: u64,
-    dead_letter_topics: BTreeSet<String>,
 }
 
 /// A condition of one topic that needs attention.
@@ -62,7 +63,8 @@ impl From<Warning> for TopicWarning {
             Kind::Quota => "quota",
             Kind::Full => "full",
             Kind::NearlyFull => "nearly_full",
-            Kind::DeadLetters => "dead_letters",
+            Kind::NoProgress => "no_progress",
+            Kind::DeadMessages => "dead_messages",
             Kind::OldBacklog => "old_backlog",
         };
         Self { topic, kind: kind.to_owned(), text }
@@ -75,13 +77,20 @@ enum Kind {
     Quota,
     Full,
     NearlyFull,
-    DeadLetters,
+    NoProgress,
+    DeadMessages,
     OldBacklog,
 }
 
 impl Kind {
-    const ALL: [Self; 5] =
-        [Self::Quota, Self::Full, Self::NearlyFull, Self::DeadLetters, Self::OldBacklog];
+    const ALL: [Self; 6] = [
+        Self::Quota,
+        Self::Full,
+        Self::NearlyFull,
+        Self::NoProgress,
+        Self::DeadMessages,
+        Self::OldBacklog,
+    ];
 }
 
 /// A topic's use of one limit.
@@ -123,22 +132,22 @@ impl Survey {
 
     fn new(topics: Vec<Topic>, usage_max: u64, now: u64) -> Self {
         let usage = topics.iter().map(|topic| topic.usage).sum();
-        let settings = topics.iter().filter_map(|topic| topic.settings.as_ref());
-        let dead_letter_topics =
-            settings.filter_map(|settings| settings.dead_letter_topic.clone()).collect();
-
-        Self { topics, usage, usage_max, fills_quota: false, now, dead_letter_topics }
+        Self { topics, usage, usage_max, fills_quota: false, now }
     }
 
-    /// Returns the age of a topic's oldest message in seconds, or 0 if it is unknown.
+    /// Returns the age of the oldest message that is not dead in seconds, or 0 if it is unknown.
     pub(super) fn oldest_age(&self, topic: &Topic) -> u64 {
         self.age(topic.oldest_sent_at)
     }
 
-    /// Returns the age of the message that the next take returns. A dead-letter topic has no
-    /// backlog, because it usually has no consumer.
+    /// Returns the age of the message that the next take returns.
     pub(super) fn backlog_age(&self, topic: &Topic) -> u64 {
-        if self.dead_letter_topics.contains(&topic.name) { 0 } else { self.age(topic.next_sent_at) }
+        self.age(topic.next_sent_at)
+    }
+
+    /// Returns the number of seconds for which a topic's oldest delivery has run.
+    pub(super) fn longest_running(&self, topic: &Topic) -> u64 {
+        self.age(topic.longest_running_since)
     }
 
     fn age(&self, sent_at: u64) -> u64 {
@@ -159,48 +168,27 @@ impl Survey {
         self.fill(topic).is_some_and(Fill::is_full)
     }
 
-    /// Returns the use of the nearest limit. A topic without messages and dead letters has none.
+    /// Returns the use of the nearest limit. An empty topic has none.
     fn fill(&self, topic: &Topic) -> Option<Fill> {
         let messages = message_count(topic);
-        let limit = max_bytes(topic);
-        let has_own_limit = limit > 0;
-
-        let mut fills = Vec::new();
-        if has_own_limit && messages > 0 {
-            fills.push(Fill { used: topic.total_bytes, limit, messages, remedy: OWN_REMEDY });
-
-            // Only a topic with its own limit may use all the space that the others leave.
-            let limit = self.space_for(topic.usage);
-            fills.push(Fill { used: topic.usage, limit, messages, remedy: SHARED_REMEDY });
-        }
-
-        fills.extend(self.unlimited_fill(topic));
-        fills.into_iter().max_by(|one, other| one.ratio().total_cmp(&other.ratio()))
-    }
-
-    /// Returns the use of the shared space by the messages that no limit of the topic stops.
-    fn unlimited_fill(&self, topic: &Topic) -> Option<Fill> {
-        let has_own_limit = max_bytes(topic) > 0;
-        let usage = if has_own_limit { 0 } else { topic.usage };
-        let living = if has_own_limit { 0 } else { message_count(topic) };
-        if living == 0 && topic.dead_usage == 0 {
+        if messages == 0 {
             return None;
         }
 
-        let used = usage + topic.dead_usage;
-        let space = self.space_for(used);
+        // A topic must leave a part of the space that the other topics do not use.
+        let space = self.usage_max.saturating_sub(self.usage - topic.usage);
         let limit = space - space / (FREE_SPACE_FACTOR + 1);
+        let shared = Fill { used: topic.usage, limit, messages, remedy: SHARED_REMEDY };
 
-        // Dead letters that are running, or have moved on, are missing from `dead`.
-        let messages = (living + topic.dead).max(1);
-        let remedy = if usage < topic.dead_usage { DEAD_LETTER_REMEDY } else { SHARED_REMEDY };
-        Some(Fill { used, limit, messages, remedy })
-    }
+        let limit = max_bytes(topic);
+        let own = Fill { used: topic.total_bytes, limit, messages, remedy: OWN_REMEDY };
+        let mut nearest = if limit > 0 && shared.ratio() <= own.ratio() { own } else { shared };
 
-    /// Returns the shared space that all other messages leave to those with `usage`.
-    fn space_for(&self, usage: u64) -> u64 {
-        let others = self.usage.saturating_sub(usage);
-        self.usage_max.saturating_sub(others)
+        // More consumers would not remove the dead messages.
+        if topic.usage / 2 < topic.dead_usage {
+            nearest.remedy = DEAD_REMEDY;
+        }
+        Some(nearest)
     }
 
     /// Returns the most urgent warnings. Within one kind, the largest topic comes first.
@@ -231,7 +219,7 @@ impl Survey {
 
         match kind {
             Kind::Quota => is_blamed.then(|| {
-                format!("fills the quota with {messages} messages. Consume them, or delete it.")
+                format!("fills the quota with {messages} messages. Consume or purge them.")
             }),
             Kind::Full => {
                 let fill = self.fill(topic).filter(|fill| !is_blamed && fill.is_full())?;
@@ -243,9 +231,20 @@ impl Survey {
                 (ratio > NEARLY_FULL_RATIO)
                     .then(|| format!("is {:.0}% full. {}", 100.0 * ratio, fill.remedy))
             }
-            Kind::DeadLetters => (topic.dead > 0).then(|| {
+            Kind::NoProgress => {
+                let seconds = self.longest_running(topic);
+                (seconds > RUNNING_SECONDS_MAX).then(|| {
+                    format!(
+                        "has been running job {} for {} min. Unless you expect such long jobs, its \
+                         worker makes no progress; restart that worker.",
+                        topic.longest_running_id,
+                        seconds / 60
+                    )
+                })
+            }
+            Kind::DeadMessages => (topic.dead > 0).then(|| {
                 let remedy = "Fix the cause, and run 'quorate topic redrive TOPIC'.";
-                format!("has dead letters: {}. {remedy}", topic.dead)
+                format!("has dead messages: {}. {remedy}", topic.dead)
             }),
             Kind::OldBacklog => {
                 let age = self.backlog_age(topic);
@@ -264,7 +263,7 @@ pub(super) fn max_bytes(topic: &Topic) -> u64 {
 }
 
 const fn message_count(topic: &Topic) -> u64 {
-    topic.length + topic.delayed + topic.in_flight
+    topic.length + topic.delayed + topic.in_flight + topic.dead
 }
 
 #[cfg(test)]
@@ -300,25 +299,38 @@ mod tests {
     }
 
     #[test]
-    fn a_topic_without_a_limit_is_full_before_the_shared_space() {
+    fn every_topic_is_full_before_the_shared_space() {
         let others = || [topic("small", 1), topic("empty", 0)];
         let with = |first| [first].into_iter().chain(others()).collect();
 
         assert_eq!(kinds(with(topic("jobs", 700)), 8010), [Kind::Full]);
         assert_eq!(kinds(with(topic("jobs", 699)), 8010), [Kind::NearlyFull]);
-        assert_eq!(kinds(with(limited(700, 1 << 30)), 8010), [Kind::NearlyFull]);
+        assert_eq!(kinds(with(limited(700, 1 << 30)), 8010), [Kind::Full]);
     }
 
     #[test]
-    fn an_empty_topic_can_be_full_of_dead_letters() {
-        for source in [topic("jobs", 0), limited(0, 100)] {
-            let source = Topic { dead: 700, dead_usage: 7000, ..source };
-            let warnings = Survey::new(vec![source, topic("dead", 700)], 8000, NOW).warnings();
+    fn dead_messages_can_fill_either_limit() {
+        for (topic, usage_max) in [(topic("jobs", 700), 8000), (limited(700, 7000), u64::MAX)] {
+            let topic = Topic { length: 0, dead: 700, dead_usage: 7000, ..topic };
+            let warnings = Survey::new(vec![topic], usage_max, NOW).warnings();
 
-            let full = warnings.iter().find(|warning| warning.topic == "jobs").unwrap();
-            assert_eq!(full.kind, Kind::Full);
-            assert!(full.text.ends_with(DEAD_LETTER_REMEDY), "{}", full.text);
+            assert_eq!(warnings[0].kind, Kind::Full);
+            assert!(warnings[0].text.ends_with(DEAD_REMEDY), "{warnings:?}");
         }
+    }
+
+    #[test]
+    fn only_a_long_delivery_of_known_age_lacks_progress() {
+        let limit = NOW - RUNNING_SECONDS_MAX;
+        for (since, is_stuck) in [(0, false), (limit - 1, true), (limit, false), (NOW + 1, false)] {
+            let running = Topic { in_flight: 1, longest_running_since: since, ..topic("jobs", 0) };
+            assert_eq!(kinds(vec![running], u64::MAX) == [Kind::NoProgress], is_stuck, "{since}");
+        }
+
+        let stuck =
+            Topic { longest_running_id: 7, longest_running_since: NOW - 1200, ..topic("jobs", 1) };
+        let warnings = Survey::new(vec![stuck], u64::MAX, NOW).warnings();
+        assert!(warnings[0].text.contains("running job 7 for 20 min"), "{warnings:?}");
     }
 
     #[test]
@@ -329,11 +341,6 @@ mod tests {
 
         let delayed = Topic { delayed: 1, oldest_sent_at: 1, ..topic("jobs", 0) };
         assert_eq!(kinds(vec![delayed], u64::MAX), []);
-
-        let dead_letter_topic = Some("dead".to_owned());
-        let settings = Some(TopicSettings { dead_letter_topic, ..TopicSettings::default() });
-        let source = Topic { dead: 1, settings, ..topic("jobs", 0) };
-        assert_eq!(kinds(vec![source, old("dead")], u64::MAX), [Kind::DeadLetters]);
     }
 
     #[test]

@@ -31,8 +31,13 @@ pub(crate) async fn run_all(member: Arc<LocalMember>, compaction_mode: Option<Au
         run(member, Compaction::new(mode), no_signal).await;
     };
 
-    // Each delivery wakes this task, because it may bring an earlier deadline.
-    let redelivery = run(member, Redelivery::default(), &member.data.waiters.deliveries);
+    let redelivery = async {
+        // An expiry also ends the age of its message, so it must not rely on this host's clock.
+        member.lifecycle.has_time_and_revision.wait().await;
+
+        // Each delivery wakes this task, because it may bring an earlier deadline.
+        run(member, Redelivery::default(), &member.data.waiters.deliveries).await;
+    };
     let ticker = run(member, Ticker::default(), &member.data.waiters.schedule);
 
     let check_quota = async |resource| {
@@ -108,6 +113,7 @@ fn next_step(
 
     let context = Context {
         clock: &clock,
+        time: member.clock.estimate(),
         leader_term,
         store: &member.data.reader,
         topics: &member.data.topics,

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use prost::Message;
-use quorate_auth::{Access, Identity, View};
+use quorate_auth::{Access, Identity, User, View};
 use quorate_proto::entry::entry::Caller;
 use quorate_proto::entry::{self as proto, Empty, Session};
 use quorate_proto::etcdserverpb::TxnRequest;
@@ -28,13 +28,16 @@ use crate::{Error, Operation, Request};
 const PUT_KEY: u8 = 4 << 3 | 2;
 
 /// The first byte of the topics' maximum usage: field 13, which is a varint.
-const TOPICS_USAGE_MAX_KEY: u8 = 13 << 3;
+const TOPICS_USAGE_MAX_KEY: &[u8] = &[13 << 3];
 
 /// The first byte of the reserved steps: field 14, which is a varint.
-const STEPS_RESERVED_KEY: u8 = 14 << 3;
+const STEPS_RESERVED_KEY: &[u8] = &[14 << 3];
 
 /// The first byte of an encoded time: field 15, which is a varint.
-const TIME_KEY: u8 = 15 << 3;
+const TIME_KEY: &[u8] = &[15 << 3];
+
+/// The first bytes of the topics' time: field 16, which is a varint.
+const TOPICS_TIME_KEY: &[u8] = &[16 << 3, 1];
 
 /// One change to the state. The estimates of its memory are in `growth.rs`, and its rules for
 /// topics in `jobs.rs`.
@@ -47,14 +50,17 @@ pub struct Entry {
     /// True if the proposer's quota has no room for a request in a session. Apply then rejects the
     /// request as during an alarm, so a retry still receives its saved reply.
     pub is_over_quota: bool,
-    /// The usage that all topics together may reach by the entry's appends. Apply must not depend
-    /// on a local quota, so the proposer derives this from its own.
+    /// The usage that all topics together may reach by the entry. Apply must not depend on a local
+    /// quota, so the proposer derives this from its own.
     pub topics_usage_max: Option<u64>,
     /// The steps that the proposer's admission has reserved for a transaction. Apply rejects it if
     /// it needs more, so that no client can cheat the estimate.
     pub steps_reserved: Option<u64>,
     /// The cluster's time in seconds since 1970, if the proposer knows it.
     pub time: Option<u64>,
+    /// The proposer's [estimate](crate::time::Clock::estimate) of that time in milliseconds, if
+    /// the operation begins or ends a delay or an age.
+    pub topics_time_ms: Option<u64>,
     /// The change itself.
     pub operation: Operation,
 }
@@ -78,6 +84,20 @@ impl Principal {
         let view = users();
         let user = view.user(&identity.user)?;
         NonZeroU32::new(user.number)
+    }
+
+    /// Returns the kind of caller that the rules for managing a topic distinguish.
+    pub(crate) fn topic_caller(&self, users: &View) -> quorate_queue::Caller {
+        if !users.is_enabled() {
+            return quorate_queue::Caller::Anyone;
+        }
+
+        let is_root = match self {
+            Self::Anonymous => false,
+            Self::System => true,
+            Self::User(identity) => users.user(&identity.user).is_some_and(User::is_admin),
+        };
+        if is_root { quorate_queue::Caller::Root } else { quorate_queue::Caller::User }
     }
 
     /// Converts the principal for an entry. An anonymous one has no field there.
@@ -115,6 +135,7 @@ impl From<Operation> for Entry {
             topics_usage_max: None,
             steps_reserved: None,
             time: None,
+            topics_time_ms: None,
             operation,
         }
     }
@@ -135,6 +156,7 @@ impl Entry {
             topics_usage_max: self.topics_usage_max,
             steps_reserved: self.steps_reserved,
             time: self.time,
+            topics_time_ms: self.topics_time_ms,
             operation: None,
         };
 
@@ -174,6 +196,7 @@ impl Entry {
             topics_usage_max: entry.topics_usage_max,
             steps_reserved: entry.steps_reserved,
             time: entry.time,
+            topics_time_ms: entry.topics_time_ms,
             operation: entry.operation.ok_or(Error::Malformed)?,
         })
     }
@@ -207,18 +230,18 @@ impl Entry {
             Operation::LeaseGrant(_) | Operation::NewLease(_) => Access::AnyUser,
             Operation::LeaseRevoke(revoke) => Access::WriteLease(revoke.id),
 
-            Operation::CreateTopic(create) => {
-                Access::of_settings(&create.topic, create.settings.as_ref())
-            }
-            Operation::UpdateTopic(update) => {
-                Access::of_settings(&update.topic, update.settings.as_ref())
-            }
-            Operation::DeleteTopic(delete) => Access::WriteTopic(&delete.topic),
+            Operation::CreateTopic(create) => Access::of_new_topic(&create.topic, create.settings),
             Operation::Append(append) => Access::WriteTopic(&append.topic),
+
+            // Each of these can keep a message from its consumers, which a producer must not do.
+            Operation::UpdateTopic(update) => Access::TakeFromTopic(&update.topic),
+            Operation::DeleteTopic(delete) => Access::TakeFromTopic(&delete.topic),
             Operation::Take(take) | Operation::TakeWait(take) => Access::TakeFromTopic(&take.topic),
-            Operation::Ack(ack) => Access::WriteTopic(&ack.topic),
-            Operation::Extend(extend) => Access::WriteTopic(&extend.topic),
-            Operation::Nack(nack) => Access::WriteTopic(&nack.topic),
+            Operation::Ack(ack) => Access::TakeFromTopic(&ack.topic),
+            Operation::Extend(extend) => Access::TakeFromTopic(&extend.topic),
+            Operation::Nack(nack) => Access::TakeFromTopic(&nack.topic),
+            Operation::Purge(purge) => Access::TakeFromTopic(&purge.topic),
+
             Operation::Redrive(redrive) => Access::TakeFromTopic(&redrive.topic),
             Operation::Transact(request) => Access::Transact(request),
 
@@ -314,12 +337,13 @@ fn split(mut bytes: &[u8]) -> SplitEntry<'_> {
     take_number(&mut bytes, TOPICS_USAGE_MAX_KEY);
     take_number(&mut bytes, STEPS_RESERVED_KEY);
     let time = take_number(&mut bytes, TIME_KEY);
+    take_number(&mut bytes, TOPICS_TIME_KEY);
     SplitEntry { time, operation: bytes }
 }
 
 /// Removes the first field if it has this `key`, and returns its value.
-fn take_number(bytes: &mut &[u8], key: u8) -> Option<u64> {
-    *bytes = bytes.strip_prefix(&[key])?;
+fn take_number(bytes: &mut &[u8], key: &[u8]) -> Option<u64> {
+    *bytes = bytes.strip_prefix(key)?;
     quorate_codec::take_varint(bytes)
 }
 

@@ -88,6 +88,7 @@ requests! {
     Extend(v1::ExtendRequest) -> Extend(v1::ExtendResponse);
     Nack(v1::NackRequest) -> Nack(v1::NackResponse);
     Redrive(v1::RedriveRequest) -> Redrive(v1::RedriveResponse);
+    Purge(v1::PurgeRequest) -> Purge(v1::PurgeResponse);
     Transact(v1::TransactRequest) -> Transact(v1::TransactResponse);
     Tick(v1::Tick);
 

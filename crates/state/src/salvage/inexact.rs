@@ -12,7 +12,7 @@ use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetU
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::{Compare, LeaseGrantRequest, PutRequest, TxnRequest};
 use quorate_proto::v1::{CreateTopicRequest, TopicSettings, UpdateTopicRequest};
-use quorate_queue::Topics;
+use quorate_queue::{Caller, Topics};
 use quorate_replica::{Command, ReplyMode};
 use quorate_store::{LEASE_TTL_MAX, Store, Write};
 
@@ -118,7 +118,7 @@ impl Inexact {
         let command = Command { reply_mode: ReplyMode::Reply, ..command.clone() };
         let error = state.run_timed_entry(&command, entry).and_then(Result::err);
         for update in size_limits {
-            state.topics_mut().update(&update).ok();
+            state.topics_mut().update(&update, Caller::Root).ok();
         }
 
         if self.may_differ(&writes, error.as_ref()) {
@@ -161,7 +161,7 @@ impl Inexact {
 
         for topic in &writes.topics {
             let creation = CreateTopicRequest { topic: topic.clone(), settings: None };
-            if state.topics_mut().create(&creation).is_ok() {
+            if state.topics_mut().create(&creation, Caller::Root).is_ok() {
                 self.uncertain_topics.insert(topic.clone());
             }
         }
@@ -183,7 +183,7 @@ impl Inexact {
                 let settings = TopicSettings { max_bytes: Some(bytes), ..Default::default() };
                 UpdateTopicRequest { topic: topic.clone(), settings: Some(settings) }
             };
-            topics.update(&update(0)).ok();
+            topics.update(&update(0), Caller::Root).ok();
             limits.push(update(limit));
 
             // The cluster may have refused this send.
@@ -313,8 +313,12 @@ impl Writes {
     }
 }
 
-/// Returns whether an operation selects messages by their order or by the numbers of deliveries.
+/// Returns whether an operation selects messages by their order, state, IDs or deliveries.
 fn is_consumption(operation: &Operation) -> bool {
+    if let Operation::Purge(purge) = operation {
+        return !purge.all;
+    }
+
     matches!(
         operation,
         Operation::Take(_)

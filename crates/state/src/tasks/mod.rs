@@ -44,6 +44,8 @@ pub trait Task {
 pub struct Context<'a> {
     /// The monotonic clock. A task reads it after the state, so that no timer starts too early.
     pub clock: &'a dyn Fn() -> Duration,
+    /// The cluster's time since 1970, from [`Clock::estimate`](crate::time::Clock::estimate).
+    pub time: Option<Duration>,
     /// The member's term, if it considers itself the leader.
     pub leader_term: Option<u64>,
     /// The keys.
@@ -121,6 +123,7 @@ mod fixture {
     pub(super) struct Member {
         pub(super) state: ServerState,
         pub(super) now: Duration,
+        pub(super) time: Option<Duration>,
         pub(super) leader_term: Option<u64>,
         pub(super) usage: Usage,
         pub(super) is_learner: bool,
@@ -133,6 +136,7 @@ mod fixture {
             Self {
                 state: ServerState::default(),
                 now: Duration::ZERO,
+                time: None,
                 leader_term: Some(1),
                 usage: Usage { limit: u64::MAX, ..Usage::default() },
                 is_learner: false,
@@ -147,6 +151,7 @@ mod fixture {
         pub(super) fn step(&self, task: &mut impl Task, event: Event) -> Step {
             let context = Context {
                 clock: &|| self.now,
+                time: self.time,
                 leader_term: self.leader_term,
                 store: &self.state.store().reader(),
                 topics: &self.state.topics().reader(),
@@ -160,11 +165,14 @@ mod fixture {
         }
 
         pub(super) fn apply(&mut self, operation: Operation) {
+            let mut entry = Entry::from(operation);
+            entry.set_topics_time(|| self.time.unwrap_or_default());
+
             let command = Command {
                 index: Index::new(1),
                 term: Term::new(self.leader_term.unwrap_or(1)),
                 incarnation: 1,
-                body: Entry::from(operation).encode(),
+                body: entry.encode(),
                 reply_mode: ReplyMode::NoReply,
             };
             self.state.apply(&[command], &mut Vec::new());

@@ -3,8 +3,8 @@
 //! Every member starts a timer when it sees a new delivery, so a change of leaders restarts no
 //! timer. Only the leader proposes redeliveries.
 //!
-//! A timer has the number of its delivery. An extension replaces it with a timer of a new number,
-//! which this task treats like another delivery.
+//! Each timer has a higher number than all earlier ones. An extension replaces it with a new timer,
+//! which this task treats like that of another delivery.
 //!
 //! **Invariant:** no redelivery is early. A timer starts after its command was committed, and never
 //! changes. A late proposal by a former leader is therefore correct or has no effect.
@@ -28,7 +28,7 @@ const SWEEP_TIMERS_MIN: usize = 1024;
 /// The task that redelivers expired messages. Its runner must wake it after each new delivery.
 ///
 /// An acknowledgement leaves its timer behind. Whenever the number of timers has doubled, a sweep
-/// removes such timers. The limit on messages in flight therefore also bounds the timers.
+/// removes such timers. The space for topics therefore also bounds the timers.
 #[derive(Debug, Default)]
 pub struct Redelivery {
     timers: BTreeSet<Timer>,
@@ -132,7 +132,12 @@ mod tests {
         member.apply(Operation::CreateTopic(CreateTopicRequest { topic: topic(), settings: None }));
         let messages = vec!["m".into()];
         member.apply(Operation::Append(AppendRequest { topic: topic(), messages, delay_ms: 0 }));
-        member.apply(Operation::Take(TakeRequest { topic: topic(), max: 1, ack_within_ms }));
+        member.apply(Operation::Take(TakeRequest {
+            topic: topic(),
+            max: 1,
+            ack_within_ms,
+            is_shared: false,
+        }));
     }
 
     fn ack(member: &mut Member, delivery: u64) {
@@ -193,7 +198,12 @@ mod tests {
         assert_eq!(step_at(&mut member, &mut task, 100, Event::Woken), redeliver(&[1]));
 
         // The extension reaches the log before the redelivery.
-        let extend = ExtendRequest { topic: "t".into(), deliveries: vec![1], ack_within_ms: 50 };
+        let extend = ExtendRequest {
+            topic: "t".into(),
+            deliveries: vec![1],
+            ack_within_ms: 50,
+            is_alone: false,
+        };
         member.apply(Operation::Extend(extend));
         member.apply(Operation::Redeliver(v1::Redelivery { deliveries: vec![1] }));
 

@@ -12,7 +12,7 @@ pub const CLOCK_TOLERANCE: Duration = Duration::from_secs(2);
 /// The clocks of one member, at one moment of the local monotonic clock.
 #[derive(Clone, Copy, Debug)]
 pub struct Reading {
-    /// The local monotonic time. For a peer, it is the middle of the round trip.
+    /// The local monotonic time. For a peer, it lies within the round trip.
     pub at: Duration,
     /// The member's wall clock, since 1970.
     pub wall: Duration,
@@ -24,6 +24,8 @@ pub struct Reading {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Clock {
     shared: Option<Offset>,
+    /// The earliest wall clock of the last comparison that a peer has answered.
+    earliest: Option<Offset>,
     deviation_ms: i64,
 }
 
@@ -33,6 +35,15 @@ impl Clock {
     #[must_use]
     pub fn now(&self, at: Duration) -> Option<Duration> {
         self.shared.map(|shared| shared.time(at))
+    }
+
+    /// Returns the time for the delays and the ages of messages, or `None` before any comparison.
+    ///
+    /// Two members whose clocks differ have no common time, but must still retry their jobs. Both
+    /// then use the earlier clock, by which no existing message is due early.
+    #[must_use]
+    pub fn estimate(&self, at: Duration) -> Option<Duration> {
+        self.shared.or(self.earliest).map(|offset| offset.time(at))
     }
 
     /// Returns the milliseconds by which this member's wall clock was ahead of its peers at the
@@ -51,6 +62,12 @@ impl Clock {
         // Without a majority, a peer that knew the time before its clock differed is still right.
         let inherited = peers.iter().find_map(|peer| Some(Offset::of(peer.shared?, peer.at)));
         self.shared = agreed.or(self.shared).or(inherited);
+
+        // Without answers, an earlier comparison is better than the own clock, which may be wrong.
+        if !peers.is_empty() || self.earliest.is_none() {
+            let peer_walls = peers.iter().map(|peer| Offset::of(peer.wall, peer.at));
+            self.earliest = peer_walls.chain([wall]).min();
+        }
 
         // If the cluster's time is still unknown, the deviation is measured against a peer's clock.
         let only_peer = peers.first().map(|peer| Offset::of(peer.wall, peer.at));
@@ -127,6 +144,20 @@ mod tests {
 
         clock.compare(wall(9000), &[], 3);
         assert_eq!(now(&clock), Some(1000));
+    }
+
+    #[test]
+    fn two_members_without_a_time_have_the_same_estimate() {
+        for (own, peer) in [(1000, 8000), (8000, 1000)] {
+            let mut clock = Clock::default();
+            assert_eq!(clock.estimate(Duration::ZERO), None);
+
+            // The second comparison has no answer.
+            for peers in [&[wall(peer)][..], &[]] {
+                clock.compare(wall(own), peers, 2);
+                assert_eq!(clock.estimate(Duration::ZERO), Some(Duration::from_secs(1000)));
+            }
+        }
     }
 
     #[test]

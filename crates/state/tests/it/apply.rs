@@ -34,7 +34,7 @@ fn txn(request: quorate_proto::etcdserverpb::request_op::Request) -> TxnRequest 
 }
 
 fn take(max: u32, ack_within_ms: u64) -> TakeRequest {
-    TakeRequest { topic: "t".into(), max, ack_within_ms }
+    TakeRequest { topic: "t".into(), max, ack_within_ms, is_shared: false }
 }
 
 fn session() -> RequestHeader {

@@ -113,7 +113,7 @@ fn a_backlog_is_written_once() {
 
     member.apply(put("k", 0));
     for ack_within_ms in [0, 1000] {
-        member.apply(TakeRequest { topic: "a".into(), max: 5, ack_within_ms });
+        member.apply(TakeRequest { topic: "a".into(), max: 5, ack_within_ms, is_shared: false });
     }
     let [keys, messages] = member.checkpoint();
     assert!(0 < keys && messages == 0, "{keys} and {messages}");
@@ -127,7 +127,7 @@ fn drained_topics_leave_no_bodies_in_the_checkpoint() {
     member.append("a", 10);
     member.checkpoint();
 
-    member.apply(TakeRequest { topic: "a".into(), max: 10, ack_within_ms: 0 });
+    member.apply(TakeRequest { topic: "a".into(), max: 10, ack_within_ms: 0, is_shared: false });
     member.checkpoint();
     assert!(member.chains[1].deltas.concat().len() < MESSAGE_BYTES);
     member.assert_restorable();

@@ -36,7 +36,7 @@ pub(crate) fn entries() -> Vec<(Entry, &'static str)> {
 fn basic_entries() -> Vec<(Entry, &'static str)> {
     let topic = || "t".to_owned();
     let write = || Entry::new(put("k", 0));
-    let take = || v1::TakeRequest { topic: topic(), max: 7, ack_within_ms: 0 };
+    let take = || v1::TakeRequest { topic: topic(), max: 7, ack_within_ms: 0, is_shared: false };
     let key = RequestHeader::of_key(ClientId::new(1 << 64 | 2));
     let session = RequestHeader { sequence: 5, acknowledged: 3, since: Some(Index::ZERO), ..key };
     let append = v1::AppendRequest { topic: topic(), messages: vec!["m".into()], delay_ms: 0 };
@@ -110,7 +110,7 @@ fn job_entries() -> Vec<(Entry, &'static str)> {
     let topic = || "t".to_owned();
     let settings = Some(v1::TopicSettings {
         max_deliveries: Some(3),
-        dead_letter_topic: Some("d".into()),
+        discard_dead: Some(true),
         max_bytes: Some(5),
         max_age_ms: Some(7),
     });
@@ -120,27 +120,41 @@ fn job_entries() -> Vec<(Entry, &'static str)> {
 
     let append =
         |delay_ms| v1::AppendRequest { topic: topic(), messages: vec!["m".into()], delay_ms };
-    let delayed = Entry { topics_usage_max: Some(9), time: Some(7), ..Entry::new(append(5)) };
+    let delayed = Entry {
+        topics_usage_max: Some(9),
+        time: Some(7),
+        topics_time_ms: Some(8),
+        ..Entry::new(append(5))
+    };
 
-    let extend = v1::ExtendRequest { topic: topic(), deliveries: vec![7], ack_within_ms: 9 };
-    let nack =
-        v1::NackRequest { topic: topic(), deliveries: vec![7], delay_ms: 5, is_unprocessed: true };
+    let extend =
+        v1::ExtendRequest { topic: topic(), deliveries: vec![7], ack_within_ms: 9, is_alone: true };
+    let nack = v1::NackRequest {
+        topic: topic(),
+        deliveries: vec![7],
+        delay_ms: 5,
+        is_unprocessed: true,
+        error: "e".into(),
+        is_permanent: true,
+    };
     let transact = v1::TransactRequest {
         txn: Some(etcd::TxnRequest::default()),
         acks: vec![v1::AckRequest { topic: topic(), deliveries: vec![7] }],
         appends: vec![append(0)],
     };
-    let tick = v1::Tick { previous: 1, clock: 2, revision: 3, term: 4 };
+    let redrive = v1::RedriveRequest { topic: topic(), max: 7, ids: vec![5], after_id: 3 };
+    let purge = v1::PurgeRequest { topic: topic(), all: true, state: Some(0), ids: vec![5] };
 
     vec![
         (Entry::new(create), "a20107 0a0174 1202 1800"),
-        (delayed, "6809 7807 b20108 0a0174 12016d 1805"),
-        (Entry::new(update), "9a030e 0a0174 1209 0803 120164 1805 2007"),
-        (Entry::new(extend), "a20308 0a0174 120107 1809"),
-        (Entry::new(nack), "aa030a 0a0174 120107 1805 2001"),
-        (Entry::new(v1::RedriveRequest { topic: topic(), max: 7 }), "b20305 0a0174 1007"),
+        (delayed, "6809 7807 800108 b20108 0a0174 12016d 1805"),
+        (Entry::new(update), "9a030d 0a0174 1208 0803 1805 2007 2801"),
+        (Entry::new(extend), "a2030a 0a0174 120107 1809 2001"),
+        (Entry::new(nack), "aa030f 0a0174 120107 1805 2001 2a0165 3001"),
+        (Entry::new(redrive), "b2030a 0a0174 1007 1a0105 2003"),
         (Entry::new(transact), "ba0312 0a00 1206 0a0174 120107 1a06 0a0174 12016d"),
-        (Entry::new(tick), "c20308 0801 1002 1803 2004"),
+        (Entry::new(v1::Tick {}), "c20300"),
+        (Entry::new(purge), "ca030a 0a0174 1001 1800 220105"),
     ]
 }
 
@@ -165,9 +179,8 @@ fn saved(reply: Result<Response, Error>) -> String {
 fn the_encoding_of_saved_responses_is_frozen() {
     let header = Some(ResponseHeader { revision: 7, ..Default::default() });
     let leased = LeasedTxnResponse { lease: 1, txn: Default::default() };
-    let source = v1::DeadLetter { topic: "t".into(), id: 2, delivery_count: 3, reason: 1 };
-    let letter = v1::Message { id: 1, sent_at: 5, dead_letter: Some(source), ..Default::default() };
-    let taken = v1::TakeResponse { messages: vec![letter] };
+    let failed = v1::Message { id: 1, sent_at: 5, last_error: "e".into(), ..Default::default() };
+    let taken = v1::TakeResponse { messages: vec![failed] };
     for (response, expected) in [
         (Response::Put(etcd::PutResponse { header, prev_kv: None }), "0a04 0a021807"),
         (Response::DeleteRange(Default::default()), "1200"),
@@ -183,12 +196,13 @@ fn the_encoding_of_saved_responses_is_frozen() {
         (Response::TakeWait(Default::default()), "6200"),
         (Response::Ack(Default::default()), "6a00"),
         (Response::Done(Empty {}), "7200"),
-        (Response::Take(taken), "5a11 0a0f 0801 2805 3209 0a0174 1002 1803 2001"),
+        (Response::Take(taken), "5a09 0a07 0801 2805 320165"),
         (Response::UpdateTopic(Default::default()), "7a00"),
         (Response::Extend(Default::default()), "820100"),
         (Response::Nack(Default::default()), "8a0100"),
         (Response::Redrive(Default::default()), "920100"),
         (Response::Transact(Default::default()), "9a0100"),
+        (Response::Purge(Default::default()), "ca0100"),
     ] {
         assert_eq!(saved(Ok(response)), expected.replace(' ', ""));
     }
@@ -200,8 +214,8 @@ fn the_encoding_of_saved_errors_is_frozen() {
         LeaseNotFound LeaseProvided Malformed TooManyOps ValueProvided WritesInRead ReplyTooLarge \
         TooDeep LeaseExists LeaseTtlTooLarge TooCostly";
     let queue = "Exists NotFound EmptyName LongName NoMessages TooManyMessages MessageTooLarge \
-        TooManyTopics AckTime AckCount TooManyInFlight Delay MaxAge NoDeadLetterTopic \
-        OwnDeadLetterTopic DeadLetterTopicInUse TopicFull TopicsFull DeliveryLost TooManyTopicOps";
+        TooManyTopics AckTime AckCount TooManyIds Delay MaxAge InvalidNack \
+        InvalidPurge SizeLimitNeedsRoot TopicFull TopicsFull DeliveryLost TooManyTopicOps";
     let auth = "RootUserNotFound RootRoleNotGranted UserExists UserEmpty UserNotFound RoleExists \
         RoleNotFound RoleEmpty AuthFailed NoPasswordUser PermissionNotGiven PermissionDenied \
         RoleNotGranted PermissionNotGranted NotEnabled InvalidToken InvalidManagement OldRevision \

@@ -6,8 +6,8 @@ use quorate_proto::etcdserverpb::compare::TargetUnion;
 use quorate_proto::etcdserverpb::request_op::Request::{RequestDeleteRange, RequestPut};
 use quorate_proto::etcdserverpb::{Compare, DeleteRangeRequest, RequestOp, TxnRequest, request_op};
 use quorate_proto::v1::{
-    AckRequest, AppendRequest, CreateTopicRequest, ExtendRequest, NackRequest, RedriveRequest,
-    TakeRequest, Tick, TransactRequest, UpdateTopicRequest,
+    AckRequest, AppendRequest, CreateTopicRequest, ExtendRequest, NackRequest, PurgeRequest,
+    RedriveRequest, TakeRequest, Tick, TransactRequest, UpdateTopicRequest,
 };
 use quorate_queue::Error::{DeliveryLost, Exists, TopicsFull};
 use quorate_replica::sessions::{ClientId, RequestHeader};
@@ -26,7 +26,7 @@ fn running() -> ServerState {
 }
 
 fn take(max: u32) -> TakeRequest {
-    TakeRequest { topic: "t".into(), max, ack_within_ms: 1000 }
+    TakeRequest { topic: "t".into(), max, ack_within_ms: 1000, is_shared: false }
 }
 
 fn ack(deliveries: Vec<u64>) -> AckRequest {
@@ -102,10 +102,17 @@ fn a_transaction_is_applied_once_and_alike_on_all_members() {
 }
 
 #[test]
-fn the_space_for_topics_is_no_part_of_a_request() {
+fn the_space_and_the_time_for_topics_are_no_part_of_a_request() {
     let session = Some(RequestHeader::of_key(ClientId::new(1)));
-    let attempts = [Some(1 << 20), Some(0), None].map(|topics_usage_max| {
-        Entry { session, topics_usage_max, time: Some(7), ..Entry::new(append(1)) }.encode()
+    let attempts = [Some(1 << 20), Some(0), None].map(|number| {
+        Entry {
+            session,
+            topics_usage_max: number,
+            topics_time_ms: number,
+            time: Some(7),
+            ..Entry::new(append(1))
+        }
+        .encode()
     });
 
     let replies = apply(&mut running(), &attempts);
@@ -135,9 +142,15 @@ fn an_alarm_stops_only_producers() {
 
     let accepted = [
         plain(UpdateTopicRequest { topic: topic(), settings: None }),
-        plain(ExtendRequest { topic: topic(), deliveries: vec![1], ack_within_ms: 1 }),
+        plain(ExtendRequest {
+            topic: topic(),
+            deliveries: vec![1],
+            ack_within_ms: 1,
+            is_alone: false,
+        }),
         plain(NackRequest { topic: topic(), deliveries: vec![9], ..NackRequest::default() }),
-        plain(RedriveRequest { topic: topic(), max: 0 }),
+        plain(RedriveRequest { topic: topic(), ..RedriveRequest::default() }),
+        plain(PurgeRequest { topic: topic(), ids: vec![9], ..PurgeRequest::default() }),
         plain(Tick::default()),
         plain(TransactRequest { appends: vec![], ..finish(txn(delete_all()), 1) }),
     ];
@@ -152,6 +165,20 @@ fn an_alarm_does_not_hide_an_existing_topic() {
 
     let replies = apply(&mut running(), &bodies);
     assert_eq!(replies[1..], [Err(Error::Queue(Exists)), Err(Error::NoSpace)]);
+}
+
+#[test]
+fn each_request_that_can_repeat_its_work_is_charged_for_it() {
+    let numbers = || vec![1; 10_000];
+    for entry in [
+        Entry::new(ExtendRequest { deliveries: numbers(), ..ExtendRequest::default() }),
+        Entry::new(NackRequest { deliveries: numbers(), ..NackRequest::default() }),
+        Entry::new(PurgeRequest { ids: numbers(), ..PurgeRequest::default() }),
+        Entry::new(RedriveRequest { ids: numbers(), ..RedriveRequest::default() }),
+        Entry::new(RedriveRequest::default()),
+    ] {
+        assert!(100_000 < entry.cost(&running().store().reader()).steps);
+    }
 }
 
 #[test]

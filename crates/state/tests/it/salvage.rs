@@ -13,7 +13,7 @@ fn finished_jobs_do_not_keep_later_ones_out_of_a_small_topic() {
     let topic = || "jobs".to_owned();
     let settings = Some(TopicSettings { max_bytes: Some(5000), ..TopicSettings::default() });
     let send = AppendRequest { topic: topic(), messages: vec![vec![0; 1000].into()], delay_ms: 0 };
-    let take = TakeRequest { topic: topic(), max: 1, ack_within_ms: 0 };
+    let take = TakeRequest { topic: topic(), max: 1, ack_within_ms: 0, is_shared: false };
 
     let mut log = BlockBuilder::new();
     log.push(EntryKind::Command, 1, 1, &plain(CreateTopicRequest { topic: topic(), settings }));

@@ -118,13 +118,20 @@ groups:
         annotations:
           summary: "A topic uses more than 80% of its limit; quorate doctor names it."
           runbook_url: docs/recovering/stuck-topic.md#a-topic-is-full
-      - alert: QuorateDeadLetters
+      - alert: QuorateJobStuck
+        expr: max by (job) (quorate_queue_longest_running_seconds{job="quorate"}) > 900
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "A job has run for over 15 minutes; quorate doctor names it."
+          runbook_url: docs/recovering/stuck-topic.md#messages-wait-for-too-long
+      - alert: QuorateDeadMessages
         expr: max by (job) (quorate_queue_dead{job="quorate"}) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "A topic has dead letters; quorate doctor names it."
-          runbook_url: docs/recovering/stuck-topic.md#a-topic-has-dead-letters
+          summary: "A topic has dead messages; quorate doctor names it."
+          runbook_url: docs/recovering/stuck-topic.md#a-topic-has-dead-messages
       - alert: QuorateBacklogOld
         expr: max by (job) (quorate_queue_backlog_age_seconds{job="quorate"}) > 3600
         for: 10m

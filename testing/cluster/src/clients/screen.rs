@@ -40,7 +40,10 @@ impl Screen {
         // No argument in these tests needs shell quoting.
         let words = arguments.join(" ");
         let run = format!("stty columns {columns} rows {rows}; exec {} {words}", program());
-        let mut child = Command::new("script")
+
+        // A shell starts background tests with SIGINT ignored, which would disable Ctrl-C.
+        let mut child = Command::new("env")
+            .args(["--default-signal", "script"])
             .args(["--quiet", "--flush", "--return", "--command", &run, "/dev/null"])
             .env("TERM", "xterm-256color")
             .env("SHELL", "/bin/sh")

@@ -13,9 +13,9 @@ use quorate_proto::etcdserverpb::{
 };
 use quorate_proto::v1::{
     AckRequest, AppendRequest, CreateTopicRequest, DeleteTopicRequest, ExtendRequest, LenRequest,
-    ListRequest, LocksRequest, NackRequest, PeekRequest, RedriveRequest, TakeRequest,
-    TakeWaitRequest, TimesRequest, TopicSettings, TransactRequest, UpdateTopicRequest,
-    UsageRequest,
+    ListRequest, LocksRequest, MessageState, NackRequest, PeekRequest, PurgeRequest,
+    RedriveRequest, TakeRequest, TakeWaitRequest, TimesRequest, TransactRequest,
+    UpdateTopicRequest, UsageRequest,
 };
 use quorate_proto::v3electionpb::{
     CampaignRequest, LeaderKey, LeaderRequest, ProclaimRequest, ResignRequest,
@@ -99,7 +99,6 @@ const TABLE: &[Row] = &[
     ("CreateTopic",          NO_PATH,                           ANY_SIZE,  create_topic),
     ("UpdateTopic",          NO_PATH,                           ANY_SIZE,  update_topic),
     ("ListTopics",           NO_PATH,                           ANY_SIZE,  only_padding),
-    ("DeleteTopic",          NO_PATH,                           ANY_SIZE,  delete_topic),
     ("Append",               NO_PATH,                           ANY_SIZE,  append),
     ("Take",                 NO_PATH,                           ANY_SIZE,  take),
     ("TakeWait",             NO_PATH,                           ANY_SIZE,  take_wait),
@@ -107,9 +106,11 @@ const TABLE: &[Row] = &[
     ("Extend",               NO_PATH,                           ANY_SIZE,  extend),
     ("Nack",                 NO_PATH,                           ANY_SIZE,  nack),
     ("Redrive",              NO_PATH,                           ANY_SIZE,  redrive),
+    ("Purge",                NO_PATH,                           ANY_SIZE,  purge),
     ("Transact",             NO_PATH,                           ANY_SIZE,  transact),
     ("Peek",                 NO_PATH,                           ANY_SIZE,  peek),
     ("Len",                  NO_PATH,                           ANY_SIZE,  len),
+    ("DeleteTopic",          NO_PATH,                           ANY_SIZE,  delete_topic),
 ];
 
 /// The methods whose calls may wait for other clients.
@@ -454,9 +455,8 @@ fn create_topic(generator: Generator<'_>) -> Vec<Shape> {
 }
 
 fn update_topic(generator: Generator<'_>) -> Vec<Shape> {
-    let dead_letter_topic = Some(format!("{TENANT}{}", "t".repeat(generator.bytes)));
-    let settings = Some(TopicSettings { dead_letter_topic, ..TopicSettings::default() });
-    vec![Shape::new("largest name", &UpdateTopicRequest { topic: TOPIC.into(), settings })]
+    let topic = format!("{TENANT}{}", "t".repeat(generator.bytes));
+    vec![Shape::new("largest name", &UpdateTopicRequest { topic, settings: None })]
 }
 
 fn delete_topic(_: Generator<'_>) -> Vec<Shape> {
@@ -474,7 +474,8 @@ fn append(generator: Generator<'_>) -> Vec<Shape> {
 
 fn take(_: Generator<'_>) -> Vec<Shape> {
     // The messages return at once, which also costs the member a redelivery.
-    let request = TakeRequest { topic: TOPIC.into(), max: LIST_LEN_MAX, ack_within_ms: 1 };
+    let request =
+        TakeRequest { topic: TOPIC.into(), max: LIST_LEN_MAX, ack_within_ms: 1, is_shared: false };
     vec![Shape::new("many messages", &request)]
 }
 
@@ -485,6 +486,7 @@ fn take_wait(_: Generator<'_>) -> Vec<Shape> {
         wait_ms: 10,
         ack_within_ms: 1,
         is_first_attempt: false,
+        is_shared: true,
     };
     vec![Shape::new("many messages", &request)]
 }
@@ -496,19 +498,37 @@ fn ack(generator: Generator<'_>) -> Vec<Shape> {
 
 fn extend(generator: Generator<'_>) -> Vec<Shape> {
     let deliveries = (1..).take(list_len(generator)).collect();
-    let request = ExtendRequest { topic: TOPIC.into(), deliveries, ack_within_ms: 1 };
+    let request =
+        ExtendRequest { topic: TOPIC.into(), deliveries, ack_within_ms: 1, is_alone: true };
     vec![Shape::new("many deliveries", &request)]
 }
 
 fn nack(generator: Generator<'_>) -> Vec<Shape> {
     let deliveries = (1..).take(list_len(generator)).collect();
+    let error = "e".repeat(generator.bytes / 2);
     let request =
-        NackRequest { topic: TOPIC.into(), deliveries, delay_ms: 1, is_unprocessed: false };
+        NackRequest { topic: TOPIC.into(), deliveries, delay_ms: 1, error, ..Default::default() };
     vec![Shape::new("many deliveries", &request)]
 }
 
-fn redrive(_: Generator<'_>) -> Vec<Shape> {
-    vec![Shape::new("many messages", &RedriveRequest { topic: TOPIC.into(), max: LIST_LEN_MAX })]
+fn redrive(generator: Generator<'_>) -> Vec<Shape> {
+    let all =
+        RedriveRequest { topic: TOPIC.into(), max: LIST_LEN_MAX, ids: Vec::new(), after_id: 0 };
+    let listed = RedriveRequest { ids: (1..).take(list_len(generator)).collect(), ..all.clone() };
+    vec![Shape::new("many messages", &all), Shape::new("many ids", &listed)]
+}
+
+fn purge(generator: Generator<'_>) -> Vec<Shape> {
+    // No message is dead, so these requests search the topic without emptying it.
+    let state = Some(MessageState::Dead.into());
+    let dead = |ids| PurgeRequest { topic: TOPIC.into(), all: false, state, ids };
+    let all = PurgeRequest { topic: TOPIC.into(), all: true, ..PurgeRequest::default() };
+
+    vec![
+        Shape::new("many ids", &dead((1..).take(list_len(generator)).collect())),
+        Shape::new("unbounded list", &dead(vec![1; generator.bytes])),
+        Shape::new("many messages", &all).destructive(),
+    ]
 }
 
 fn transact(generator: Generator<'_>) -> Vec<Shape> {
@@ -531,7 +551,7 @@ fn peek(_: Generator<'_>) -> Vec<Shape> {
         max: LIST_LEN_MAX,
         serializable: true,
         all_states,
-        after_id: 0,
+        ..PeekRequest::default()
     };
     vec![Shape::new("many messages", &peek(false)), Shape::new("all states", &peek(true))]
 }

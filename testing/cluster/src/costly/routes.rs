@@ -228,9 +228,13 @@ fn batches(generator: Generator<'_>) -> Vec<Shape> {
         Shape::new("POST /nack", "many deliveries")
             .body(format!(r#"{{{topic},"deliveries":{longest}}}"#)),
         Shape::new("POST /redrive", "plain").body(format!("{{{topic}}}")),
+        Shape::new("POST /redrive", "many ids").body(format!(r#"{{{topic},"ids":{longest}}}"#)),
+        Shape::new("POST /purge", "many ids").body(format!(r#"{{{topic},"ids":{longest}}}"#)),
+        Shape::new("POST /purge", "unbounded list")
+            .body(format!(r#"{{{topic},"ids":{unbounded}}}"#)),
         Shape::new("PATCH /topic/{topic}", "long name")
             .variable(TOPIC)
-            .body(format!(r#"{{"dead_letter_topic":"{long_name}"}}"#)),
+            .body(format!(r#"{{"{long_name}":1}}"#)),
         Shape::new("DELETE /topic/{topic}", "many messages").variable(TOPIC).destructive(),
     ]
 }

@@ -159,6 +159,7 @@ async fn quorate_job(client: &mut QueueClient<Channel>, body: Bytes) -> Outcome<
         max: 1,
         wait_ms: WAIT_MS,
         ack_within_ms: ACK_WITHIN_MS,
+        is_shared: false,
         is_first_attempt: false,
     };
     let message = client.take_wait(request).await?.into_inner().messages.pop();

@@ -143,7 +143,7 @@ fn topics_show_their_figures_and_hostile_messages_stay_text() {
 
     // The name has the characters that end or shorten a path.
     let topic = format!("{HOSTILE}/../?#%");
-    let settings = json!({ "max_deliveries": 1, "dead_letter_topic": "failed" });
+    let settings = json!({ "max_deliveries": 1 });
     console.send("PUT", "/topic", &json!({ "topic": topic, "settings": settings }));
     let append = |messages: &[String], delay_ms: u64| {
         let body = json!({ "topic": topic, "messages": messages, "delay_ms": delay_ms });
@@ -155,14 +155,18 @@ fn topics_show_their_figures_and_hostile_messages_stay_text() {
     let take = json!({ "topic": topic, "max": 2, "ack_within_ms": 3_600_000 });
     let delivery =
         console.send("POST", "/take?encoding=base64", &take)["messages"][0]["delivery"].take();
-    console.send("POST", "/nack", &json!({ "topic": topic, "delivery": delivery }));
-    console.see("#findings", "has dead letters: 1");
+    console.send(
+        "POST",
+        "/nack",
+        &json!({ "topic": topic, "delivery": delivery, "error": HOSTILE }),
+    );
+    console.see("#findings", "has dead messages: 1");
 
     console.go("usage");
     console.see("#quota", HOSTILE);
     console.go("topics");
     console.see("#topics", &format!("{topic} 1 60 1 1"));
-    console.see("#topics", "max. deliveries 1 dead letters to failed");
+    console.see("#topics", "max. deliveries 1");
 
     console.activate("#topics", "<img");
     for text in ["Message 2 running 1", HOSTILE, "Message 3 waiting 0", r"\xff\x00", "4 delayed"] {
@@ -174,13 +178,44 @@ fn topics_show_their_figures_and_hostile_messages_stay_text() {
     console.see("#message", "2,000 bytes");
     fit_each_width(&mut console);
 
-    console.activate("#topic", "failed");
-    console.see("#messages", "too many deliveries");
+    console.activate("#message", "All messages");
+    console.activate("#messages", "Dead");
+    console.see("#messages", "Purge all dead messages");
+    console.see("#messages", "Message 1 dead too many deliveries 1");
+    console.see("#messages", &format!("{HOSTILE} poison"));
     fit_each_width(&mut console);
+    redrive_and_purge(&mut console, &topic);
 
     console.activate("header", "Log out");
     console.browser.wait_for("!document.body.textContent.includes('onerror')");
     assert_eq!(console.browser.errors(), [""; 0]);
+}
+
+/// Presses each button of a topic, and checks its waiting, delayed, running and dead messages.
+fn redrive_and_purge(console: &mut Console, topic: &str) {
+    let batch = json!({ "topic": topic, "messages": [1, 2] });
+    console.send("PUT", "/messages", &batch);
+    let take = json!({ "topic": topic, "max": 3, "ack_within_ms": 3_600_000 });
+    for message in console.send("POST", "/take", &take)["messages"].as_array().unwrap() {
+        console.send("POST", "/nack", &json!({ "topic": topic, "delivery": message["delivery"] }));
+    }
+
+    for (path, answer, counts) in [
+        (&["Purge all dead"][..], "Cancel", "0 60 1 4"),
+        (&["Message 1", "Redrive message 1"], "Redrive", "1 60 1 3"),
+        (&["All messages", "Message 3", "Purge message 3"], "Purge", "1 60 1 2"),
+        (&["All messages", "Dead", "Redrive all dead"], "Redrive", "3 60 1 0"),
+        (&["Delayed", "Purge all delayed"], "Purge", "3 0 1 0"),
+        (&["All", "Purge all messages"], "Purge", "0 0 0 0"),
+    ] {
+        for label in path {
+            console.activate(":is(#message, #messages)", label);
+        }
+        console.see("#confirm", topic);
+        console.activate("#confirm", answer);
+        console.browser.wait_for("!document.querySelector('dialog[open]')");
+        console.see("#topic", &format!("{topic} {counts}"));
+    }
 }
 
 /// Walks the tree with the keyboard, turns a page, and follows the changes of another client.
@@ -342,7 +377,7 @@ fn see_one_role(console: &mut Console) {
     for view in VIEWS.into_iter().skip(1).chain(["keys?find=e"]) {
         console.go(view);
         let text = console.browser.text(&text_of("#console"));
-        assert!(!text.contains("secret"), "{view}: {text}");
+        assert!(!text.contains("secret") && !text.contains("Purge"), "{view}: {text}");
         assert_eq!(console.browser.text(&text_of("#console .error")), "", "{view}");
     }
     console.go("keys?key=motd");

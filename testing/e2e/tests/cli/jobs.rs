@@ -1,12 +1,12 @@
-//! Jobs on the command line: their life, `take --exec`, and the restore of a topic.
+//! Jobs on the command line: their life, their removal, and `take --exec`.
 
 use std::fs::{self, File};
+use std::io::{self, Write};
 use std::process::Command;
 
 use quorate_cluster::Cluster;
 use quorate_cluster::clients::screen::Screen;
-use quorate_cluster::process::{Outcome, Process, WAIT_MAX, quorate, run_command};
-use rustix::process::Signal;
+use quorate_cluster::process::{Outcome, quorate, run_command};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -33,10 +33,11 @@ impl Shell {
         command
     }
 
-    /// Returns a worker with these flags, which runs a shell script.
+    /// Returns a worker with these flags, which runs a shell script. There, `$CLIENT` is quorate.
     fn worker(&self, flags: &str, script: &str) -> Command {
         let mut command = self.command(&format!("take t --exec {flags} -- sh -c"));
-        command.arg(script);
+        let own_command = format!("{} {}", command.get_program().display(), self.line(""));
+        command.arg(script).env("CLIENT", own_command);
         command
     }
 
@@ -85,23 +86,49 @@ fn a_job_is_extended_returned_and_redriven() {
     shell.fails(&format!("nack t {delivery}"), 1, "are not in flight in 't'");
 
     for _ in 0..2 {
-        shell.succeeds(&format!("nack t {}", shell.take()));
+        shell.succeeds(&format!("nack t {} --error broken", shell.take()));
     }
-    let origin = json!({"topic": "t", "id": 1, "delivery_count": 2, "reason": "max_deliveries"});
-    assert_eq!(shell.json("peek t.dead --details")["messages"][0]["dead_letter"], origin);
-    assert_eq!(shell.json("peek t.dead"), json!({"messages": [{"id": 1, "body": "am9i"}]}));
+    let dead = &shell.json("peek t --state dead")["messages"][0];
+    assert_eq!([&dead["dead_reason"], &dead["last_error"]], ["max_deliveries", "broken"]);
+    let table = shell.succeeds("peek t --state dead --details");
+    assert!(table.contains("dead (max_deliveries)") && table.contains("broken"), "{table}");
+    shell.fails("peek t --state dead --after 1", 3, "use a lower id");
+    shell.fails("peek t --state waiting --after 1", 2, "use --all");
     assert_eq!(shell.json("topic list --details")["topics"][0]["dead"], 1);
 
-    shell.fails("topic redrive t.dead", 1, "run 'quorate topic redrive t'");
+    assert_eq!(shell.json("topic redrive t --id 2"), json!({"moved": 0, "remaining": 1}));
+    assert_eq!(shell.json("topic redrive t --id 1"), json!({"moved": 1, "remaining": 0}));
+    assert_eq!(shell.json("peek t"), json!({"messages": [{"id": 1, "body": "am9i"}]}));
+    shell.succeeds(&format!("nack t {} --permanent", shell.take()));
     assert_eq!(shell.json("topic redrive t"), json!({"moved": 1, "remaining": 0}));
 
     let finish = format!("txn --ack t {} --send t next", shell.take());
-    assert_eq!(shell.json(&finish)["ids"], json!([4]));
+    assert_eq!(shell.json(&finish)["ids"], json!([3]));
     shell.fails(&finish, 1, "a delivery is no longer valid");
 
     shell.fails("topic update t", 2, "no setting was named");
     assert_eq!(shell.json("topic update t --max-bytes 10")["settings"]["max_bytes"], 10);
     shell.fails("send t large", 1, "the topic is full");
+
+    assert_eq!(shell.json("topic update t --discard-dead")["settings"]["discard_dead"], true);
+    assert!(!shell.succeeds("topic update t --discard-dead=false").contains("discard"));
+}
+
+#[test]
+fn a_redrive_continues_beyond_one_batch() {
+    let shell = Shell::start();
+
+    // A reply has no space for two of these messages.
+    let path = shell.directory.path().join("large");
+    fs::write(&path, vec![0; 800_000]).unwrap();
+    for _ in 0..4 {
+        run_command(shell.command("send t").stdin(File::open(&path).unwrap()));
+    }
+    run_command(&mut shell.worker("--until-empty", "exit 65"));
+    assert_eq!(shell.fields("state"), ["dead"]);
+
+    assert_eq!(shell.json("topic redrive t --max 2"), json!({"moved": 2, "remaining": 2}));
+    assert_eq!(shell.json("topic redrive t"), json!({"moved": 2, "remaining": 0}));
 }
 
 #[test]
@@ -129,16 +156,53 @@ fn arbitrary_bytes_pass_unchanged() {
 #[test]
 fn the_exit_status_of_the_program_decides_about_its_job() {
     let shell = Shell::start();
-    shell.succeeds("send t 7 0");
+    shell.succeeds("send t 7 0 65");
 
-    let script = "echo $QUORATE_TOPIC $QUORATE_MESSAGE_ID $QUORATE_DELIVERY_COUNT; exit $(cat)";
+    let script = "echo $QUORATE_TOPIC $QUORATE_MESSAGE_ID $QUORATE_DELIVERY_COUNT
+        echo first >&2; echo last >&2; exit $(cat)";
     let mut worker = shell.worker("--until-empty --backoff 0s --json", script);
     let Outcome { code, stdout, stderr } = run_command(&mut worker);
 
     assert_eq!(code, Some(0), "{stderr}");
-    assert_eq!(stdout, "t 1 1\nt 2 1\nt 1 2\n{\"succeeded\":1,\"failed\":2}\n");
+    assert_eq!(stdout, "t 1 1\nt 2 1\nt 3 1\nt 1 2\n{\"succeeded\":1,\"failed\":3}\n");
     assert!(stderr.contains("job 1 of 't' failed in delivery 2"), "{stderr}");
-    assert_eq!(shell.succeeds("take t.dead"), "7\n");
+    assert_eq!(stderr.matches("first\n").count(), 4, "{stderr}");
+    assert_eq!(shell.fields("last_error"), ["exit status: 7; last", "exit status: 65; last"]);
+    assert_eq!(shell.fields("dead_reason"), ["max_deliveries", "permanent_failure"]);
+}
+
+#[test]
+fn only_an_error_of_its_own_last_transaction_fails_a_successful_program() {
+    let shell = Shell::start();
+    let own = "$CLIENT txn --ack t $QUORATE_DELIVERY";
+    let refused = format!("{own} --send missing m");
+
+    for (script, is_kept) in [
+        (refused.clone(), true),
+        (format!("{refused}; $CLIENT txn --then 'put k v'"), true),
+        (format!("{refused}; {own} --if 'create(missing) > 0'"), false),
+        ("$CLIENT txn --send missing m".to_owned(), false),
+    ] {
+        shell.succeeds("send t job");
+        let mut worker = shell.worker("--until-empty --backoff 1h", &format!("{script}; true"));
+        let stderr = run_command(&mut worker).stderr;
+
+        assert!(stderr.contains("topic not found"), "{script}: {stderr}");
+        assert_eq!(stderr.contains("ignored a failed transaction"), is_kept, "{script}: {stderr}");
+        assert_eq!(shell.json("topic purge t")["purged"], u64::from(is_kept), "{script}");
+    }
+}
+
+#[test]
+fn the_time_limit_kills_the_children_of_the_program_too() {
+    let shell = Shell::start();
+    shell.succeeds("send t job");
+
+    // The output ends only once each process that has inherited it is gone.
+    let flags = "--until-empty --backoff 1h --job-timeout 300ms";
+    let output = shell.worker(flags, "(sleep 60; echo survived) & wait").output().unwrap();
+    assert!(output.status.success() && output.stdout.is_empty(), "{output:?}");
+    assert!(shell.fields("last_error")[0].as_str().unwrap().contains("--job-timeout"));
 }
 
 #[test]
@@ -155,60 +219,62 @@ fn a_program_that_cannot_start_uses_no_delivery() {
 }
 
 #[test]
-fn the_first_signal_lets_the_program_finish_and_the_second_reaches_it() {
+fn the_first_ctrl_c_lets_the_program_finish_and_the_second_kills_it() {
     let shell = Shell::start();
     shell.succeeds("send t a b");
-    let start_and_stop = |script: &str| {
-        let mut worker = Process::spawn(&mut shell.worker("--backoff 1h", script));
-        worker.stdout.wait_for("started");
-        worker.signal(Signal::TERM);
-        worker.stderr.wait_for("Stopping after the running jobs");
-        worker
+    let script = shell.directory.path().join("script");
+    let gate = shell.directory.path().join("script.gate");
+    assert!(Command::new("mkfifo").arg(&gate).status().unwrap().success());
+
+    let start_and_stop = |text: &str| {
+        fs::write(&script, text).unwrap();
+        let line = shell.line(&format!("take t --exec sh {}", script.display()));
+        let mut screen = Screen::start(&[&line], 120, 40);
+        screen.wait_for("the program", |text| text.contains("started"));
+        screen.press("\x03");
+        screen.wait_for("the stop", |text| text.contains("Stopping after the running jobs"));
+        screen
     };
 
-    let mut worker = start_and_stop("mkfifo gate; echo started; cat gate");
-    fs::write(shell.directory.path().join("gate"), "").unwrap();
-    assert!(worker.wait(WAIT_MAX).success());
+    let screen = start_and_stop("exec 3<> $0.gate; echo started; read line <&3");
+    File::options().read(true).write(true).open(&gate).unwrap().write_all(b"\n").unwrap();
+    assert!(screen.end().success());
     assert_eq!(shell.fields("state"), ["waiting"]);
 
-    let mut worker = start_and_stop("echo started; exec sleep 600");
-    worker.signal(Signal::TERM);
-    assert!(worker.wait(WAIT_MAX).success());
-    assert_eq!(shell.fields("state"), ["delayed"]);
+    let mut screen = start_and_stop("exec 3<> $0.gate; echo started; sleep 60; echo survived >&3");
+    let output = File::open(&gate).unwrap();
+    screen.press("\x03");
+    assert_eq!(screen.end().code(), Some(130));
+    assert_eq!(io::read_to_string(output).unwrap(), "");
+    assert_eq!(shell.fields("id"), [2]);
 }
 
 #[test]
-fn a_deleted_topic_returns_from_a_backup() {
+fn a_purge_and_a_deletion_ask_only_on_a_terminal() {
     let shell = Shell::start();
-    shell.succeeds("send t running");
+    shell.succeeds("send t dead running a b c");
     shell.succeeds("send t delayed --delay 1h");
-    shell.succeeds("send t waiting");
+    shell.succeeds(&format!("nack t {} --permanent", shell.take()));
     shell.take();
-    shell.succeeds("topic update t --max-bytes 10");
+
     shell.succeeds("snapshot save saved");
     let status = shell.succeeds("snapshot status saved --json");
-    assert!(status.contains(r#""topics":2,"messages":3"#), "{status}");
+    assert!(status.contains(r#""topics":1,"messages":6"#), "{status}");
 
-    for (answer, code) in [("\n", 1), ("yes\n", 0)] {
-        let mut screen = Screen::start(&[&shell.line("topic delete t")], 120, 40);
-        screen.wait_for("the question", |text| text.contains("which has 3 messages?"));
-        screen.press(answer);
-        assert_eq!(screen.end().code(), Some(code));
+    assert_eq!(shell.succeeds("topic purge t --state waiting --id 1 --id 3"), "1\n");
+    assert_eq!(shell.fields("id"), [1, 2, 4, 5, 6]);
+
+    for (line, question) in [
+        ("topic purge t --state waiting", "Remove all waiting messages from 't'?"),
+        ("topic delete t", "which has 3 messages?"),
+    ] {
+        let before = shell.fields("id");
+        for (answer, code) in [("\n", 1), ("yes\n", 0)] {
+            assert_eq!(shell.fields("id"), before);
+            let mut screen = Screen::start(&[&shell.line(line)], 120, 40);
+            screen.wait_for("the question", |text| text.contains(question));
+            screen.press(answer);
+            assert_eq!(screen.end().code(), Some(code));
+        }
     }
-
-    shell.fails("topic restore other --from saved", 1, "saved has no topic 'other'");
-    shell.fails("topic restore t --from saved --at 5", 2, "omit --at");
-    assert_eq!(shell.succeeds("topic restore t --from saved"), "Restored 3 messages to 't'\n");
-    let settings = &shell.json("topic list --details")["topics"][1]["settings"];
-    assert_eq!((&settings["max_deliveries"], &settings["max_bytes"]), (&json!(2), &json!(10)));
-    shell.succeeds("topic update t --max-bytes 0");
-
-    shell.fails("topic restore t --from saved", 1, "'t' already has messages");
-    shell.succeeds("topic restore t --from saved --append --after 2");
-    assert_eq!(shell.succeeds("take t --max 9"), "running\nwaiting\nwaiting\n");
-    assert_eq!(shell.json("topic list --details")["topics"][1]["delayed"], 1);
-
-    let copied = shell.json("topic restore t --from saved --as copy");
-    assert_eq!(copied, json!({"topic": "copy", "restored": 3}));
-    assert_eq!(shell.json("topic list --details")["topics"][2]["settings"], json!({}));
 }

@@ -92,17 +92,21 @@ fn topic_commands_and_their_errors() {
     shell.prints(1, &["topic", "list"], "a\njobs\n");
     shell.finds_none(&["peek", "jobs"], "there is no message in 'jobs'");
 
-    shell.prints(0, &["send", "jobs", "x", "y"], "1\n2\n");
+    // The new topic reuses no id of the deleted one.
+    shell.prints(0, &["send", "jobs", "x", "y"], "6\n7\n");
     shell.fails(&["take", "jobs", "--ack-within", "25h"], "use 1 ms to 24 hours (InvalidArgument)");
-    shell.prints(1, &["take", "jobs", "--ack-within", "1h"], "1\nx\n");
-    let json =
-        "{\"messages\":[{\"id\":2,\"body\":\"eQ==\",\"delivery\":2,\"delivery_count\":1}]}\n";
-    shell.prints(2, &["take", "jobs", "--ack-within", "1h", "-w", "json"], json);
+    let taken = shell.at(1, &["take", "jobs", "--ack-within", "1h"]).stdout;
+    let first = taken.strip_suffix("\nx\n").unwrap();
+    let taken = shell.at(2, &["take", "jobs", "--ack-within", "1h", "-w", "json"]).stdout;
+    let rest = taken.strip_prefix(r#"{"messages":[{"id":7,"body":"eQ==","delivery":"#).unwrap();
+    let second = rest.strip_suffix(",\"delivery_count\":1}]}\n").unwrap();
     shell.finds_none(&["take", "jobs", "--ack-within", "1h"], "there is no message in 'jobs'");
-    shell.fails(&["ack", "other", "1"], "topic not found");
-    shell.fails(&["ack", "a", "1"], "the deliveries [1] are not in flight in 'a'");
-    shell.prints(0, &["ack", "jobs", "1"], "OK\n");
-    shell.fails(&["ack", "jobs", "1", "2"], "the deliveries [1] are not in flight in 'jobs'");
+
+    let unknown = format!("the deliveries [{first}] are not in flight");
+    shell.fails(&["ack", "other", first], "topic not found");
+    shell.fails(&["ack", "a", first], &unknown);
+    shell.prints(0, &["ack", "jobs", first], "OK\n");
+    shell.fails(&["ack", "jobs", first, second], &unknown);
     shell.prints(1, &["topic", "delete", "jobs"], "0\n");
 }
 
@@ -123,8 +127,7 @@ fn a_message_from_stdin_reaches_a_waiting_consumer() {
 
     // A consumer also waits for the redelivery of a message that another has not acknowledged.
     shell.prints(0, &["send", "t", "job"], "2\n");
-    shell.prints(0, &["take", "t", "--ack-within", "1s"], "1\njob\n");
-    let json = r#"{"messages":[{"id":2,"body":"am9i","delivery":2,"delivery_count":2}]}"#;
-    let take = ["take", "t", "--wait", "--ack-within", "1h", "-w", "json"];
-    shell.prints(0, &take, &format!("{json}\n"));
+    assert!(shell.at(0, &["take", "t", "--ack-within", "1s"]).stdout.ends_with("\njob\n"));
+    let taken = shell.at(0, &["take", "t", "--wait", "--ack-within", "1h", "-w", "json"]).stdout;
+    assert!(taken.contains(r#""id":2,"#) && taken.contains(r#""delivery_count":2"#), "{taken}");
 }

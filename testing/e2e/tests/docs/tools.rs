@@ -12,7 +12,8 @@ use crate::page::{Action, PROMPT, Page};
 use crate::root;
 
 /// The programs that a developer's machine may lack. The test of a page that uses one is ignored.
-const OPTIONAL: [&str; 6] = ["curl", "etcdctl", "etcdutl", "jq", "openssl", "python3"];
+const OPTIONAL: [&str; 9] =
+    ["curl", "etcdctl", "etcdutl", "go", "jq", "node", "openssl", "protoc", "python3"];
 
 /// Returns the optional programs that the commands of a page name.
 pub(crate) fn used_by(page: &Page) -> BTreeSet<&'static str> {
@@ -32,6 +33,7 @@ pub(crate) fn used_by(page: &Page) -> BTreeSet<&'static str> {
 pub(crate) fn provide(page: &Page, shell: &mut Command, links: &Path) {
     let mut folders = vec![root().join("testing/e2e/tests/docs/bin"), links.to_owned()];
     shell.env("PAGE_QUORATE", absolute(programs::program()));
+    shell.env("PAGE_SOURCES", root());
 
     for tool in used_by(page) {
         match tool {
@@ -39,6 +41,7 @@ pub(crate) fn provide(page: &Page, shell: &mut Command, links: &Path) {
                 shell.env("PAGE_ETCDCTL", absolute(programs::require_etcdctl()));
             }
             "etcdutl" => symlink(absolute(programs::require_etcdutl()), links.join(tool)).unwrap(),
+            "go" => provide_go(shell),
             "openssl" => programs::require_openssl(),
             "python3" => folders.push(provide_python(shell)),
             _ => {
@@ -52,6 +55,18 @@ pub(crate) fn provide(page: &Page, shell: &mut Command, links: &Path) {
 
     folders.extend(env::split_paths(&env::var_os("PATH").unwrap()));
     shell.env("PATH", env::join_paths(folders).unwrap());
+}
+
+/// Lets Go reuse the modules and the compiled packages of `compat/run build`.
+fn provide_go(shell: &mut Command) {
+    // The defaults depend on the home directory, and a page has its own.
+    let names = ["GOCACHE", "GOENV", "GOMODCACHE", "GOPATH"];
+    let values = require_success(Command::new("go").arg("env").args(names), "Go; install it");
+    shell.envs(names.into_iter().zip(values.lines()));
+
+    // With other flags than those of `compat/run`, Go would compile gRPC again.
+    shell.env("CGO_ENABLED", "0");
+    shell.env("GOFLAGS", "-buildvcs=false -ldflags=-s -gcflags=all=-dwarf=false");
 }
 
 /// Lets Python import the package of this tree, and returns the folder of the interpreter. A link

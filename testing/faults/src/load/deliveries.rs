@@ -35,7 +35,12 @@ impl Load {
     /// Fails unless each held message still has its state. It can be called only once.
     pub(crate) async fn check_held_messages(&self) -> Result<()> {
         let session = Session::new();
-        let request = TakeRequest { topic: HELD.into(), max: 3 * GROUP, ack_within_ms: LONG_MS };
+        let request = TakeRequest {
+            topic: HELD.into(),
+            max: 3 * GROUP,
+            ack_within_ms: LONG_MS,
+            is_shared: false,
+        };
         check_taken(&self.take(&session, request).await?)?;
 
         let request = AckRequest { topic: HELD.into(), deliveries: self.held_deliveries.take() };
@@ -51,7 +56,12 @@ impl Load {
         self.append(&session, EXPIRING, 1..GROUP + 1).await?;
 
         let mut counts: BTreeMap<u64, u32> = (1..=u64::from(GROUP)).map(|id| (id, 0)).collect();
-        let request = TakeRequest { topic: EXPIRING.into(), max: GROUP, ack_within_ms: SHORT_MS };
+        let request = TakeRequest {
+            topic: EXPIRING.into(),
+            max: GROUP,
+            ack_within_ms: SHORT_MS,
+            is_shared: false,
+        };
         loop {
             for message in self.take(&session, request.clone()).await? {
                 let count = counts.get_mut(&message.id).context("a message has an unknown id")?;
@@ -70,7 +80,12 @@ impl Load {
         self.create_topic(session, HELD).await?;
         self.append(session, HELD, 1..3 * GROUP + 1).await?;
 
-        let group = |ack_within_ms| TakeRequest { topic: HELD.into(), max: GROUP, ack_within_ms };
+        let group = |ack_within_ms| TakeRequest {
+            topic: HELD.into(),
+            max: GROUP,
+            ack_within_ms,
+            is_shared: false,
+        };
         let in_flight = self.take(session, group(LONG_MS)).await?;
         self.held_deliveries.replace(in_flight.iter().map(|message| message.delivery).collect());
 

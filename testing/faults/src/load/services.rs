@@ -158,7 +158,8 @@ impl Load {
             }
             if BACKLOG < newest {
                 let take = async |to| {
-                    let request = TakeRequest { topic: topic(), max: 1, ack_within_ms: 0 };
+                    let request =
+                        TakeRequest { topic: topic(), max: 1, ack_within_ms: 0, is_shared: false };
                     let request = in_session(request, 2 * newest + 1, acknowledged);
                     QueueClient::new(to).take(request).await
                 };

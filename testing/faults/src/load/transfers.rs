@@ -140,7 +140,12 @@ impl Load {
     /// Takes one job after another, and mishandles some of them.
     async fn work(&self) -> Result<()> {
         // Without a session, a lost response abandons its job too.
-        let request = TakeRequest { topic: TOPIC.into(), max: 1, ack_within_ms: ACK_WITHIN_MS };
+        let request = TakeRequest {
+            topic: TOPIC.into(),
+            max: 1,
+            ack_within_ms: ACK_WITHIN_MS,
+            is_shared: false,
+        };
         loop {
             let taken = self.call(async |to| QueueClient::new(to).take(request.clone()).await);
             let Some(message) = taken.await?.into_inner().messages.pop() else { continue };
@@ -171,7 +176,8 @@ impl Load {
             topic: TOPIC.into(),
             deliveries: vec![job.delivery],
             delay_ms: NACK_DELAY_MS,
-            is_unprocessed: false,
+            error: "the worker has failed on purpose".into(),
+            ..NackRequest::default()
         };
 
         // A member may not know the cluster version yet. The delivery then expires instead.

@@ -14,22 +14,14 @@ use crate::world::{SECOND, Time};
 pub(crate) struct Moment {
     pub(crate) at: Time,
     pub(crate) clocks: Vec<Time>,
-    /// The reading of a clock that always runs like the fastest member's. No relay of members can
-    /// measure more time. Without faults of clocks, it runs like the true time.
-    pub(crate) fastest: Time,
 }
 
 impl Moment {
     /// Moves to a later instant, at which the members' clocks have these readings.
     pub(crate) fn advance(&mut self, at: Time, clocks: impl Iterator<Item = Time>) {
-        let mut gain_max = 0;
-        for (clock, reading) in self.clocks.iter_mut().zip(clocks) {
-            gain_max = reading.saturating_sub(*clock).max(gain_max);
-            *clock = reading;
-        }
-
         self.at = at;
-        self.fastest += gain_max;
+        self.clocks.clear();
+        self.clocks.extend(clocks);
     }
 
     /// Returns the time since `earlier` on the clock of `member`.

@@ -15,11 +15,14 @@ mod lifetimes;
 mod model;
 mod requests;
 mod server;
+mod wall_clocks;
 mod watch_checker;
 mod watcher;
 
+use std::time::Duration;
+
 use quorate_state::tasks::Resource;
-use quorate_state::{Operation, Reply, ServerState};
+use quorate_state::{Entry, Operation, Principal, Reply, ServerState};
 use quorate_store::WatchLimits;
 
 use self::holder::Holder;
@@ -27,6 +30,7 @@ use self::lifetimes::Moment;
 use self::model::{Model, Proposal};
 use self::server::Server;
 pub(crate) use self::server::{Process, Requests};
+use self::wall_clocks::{Timestamp, WallClocks};
 use self::watcher::WatchClient;
 use crate::checkers::Applied;
 use crate::runner::{Mark, Marks, Trace};
@@ -58,6 +62,7 @@ pub(crate) struct Cluster {
     /// True if the history gives way to new data.
     compacts_early: bool,
     pub(crate) now: Moment,
+    wall_clocks: WallClocks,
     /// True once clients stop writing and renewing.
     pub(crate) is_closing: bool,
     pub(crate) servers: Vec<Server>,
@@ -74,8 +79,10 @@ pub(crate) struct Call {
     pub(crate) operation: Operation,
     /// The member whose background task proposes the operation. The others come from clients.
     pub(crate) proposal: Option<Proposal>,
-    /// The facts that a proposer adds to an operation with appends.
-    pub(crate) for_topics: quorate_queue::Proposal,
+    /// The proposer's time.
+    timestamp: Timestamp,
+    /// The proposer's limit on the usage of all topics.
+    topics_usage_max: Option<u64>,
     /// The reply, if it arrived in time.
     pub(crate) reply: Option<Reply>,
     /// The token of the claim that the operation withdraws, if any.
@@ -84,9 +91,26 @@ pub(crate) struct Call {
 }
 
 impl Call {
-    fn new(operation: Operation, sent: Moment) -> Self {
-        let for_topics = quorate_queue::Proposal::default();
-        Self { operation, proposal: None, for_topics, reply: None, withdraws: None, sent }
+    fn new(operation: Operation, sent: Moment, timestamp: Timestamp) -> Self {
+        Self {
+            operation,
+            proposal: None,
+            timestamp,
+            topics_usage_max: None,
+            reply: None,
+            withdraws: None,
+            sent,
+        }
+    }
+
+    /// Returns the log entry, with the facts that a server adds for the topics.
+    pub(crate) fn entry(&self) -> Entry {
+        let principal = self.proposal.map_or(Principal::Anonymous, |_| Principal::System);
+        let mut entry = Entry { principal, ..self.operation.clone().into() };
+
+        entry.topics_usage_max = self.topics_usage_max.filter(|_| entry.grows_topics());
+        entry.set_topics_time(|| Duration::from_millis(self.timestamp.ms));
+        entry
     }
 }
 
@@ -109,7 +133,8 @@ impl Coordination {
             resource: if has_disk_quota { Resource::Disk } else { Resource::Memory },
             retention,
             compacts_early: settings.quota.is_some() || Random::new(seed, 54).below(2) == 0,
-            now: Moment { at: 0, clocks: vec![0; settings.all()], fastest: 0 },
+            now: Moment { at: 0, clocks: vec![0; settings.all()] },
+            wall_clocks: WallClocks::new(settings, seed),
             is_closing: false,
             servers: (0..settings.all()).map(|_| Server::default()).collect(),
             calls: Vec::new(),
@@ -137,6 +162,7 @@ impl Coordination {
     /// Starts the tasks of a member.
     pub(crate) fn on_start(&mut self, member: usize, state: &ServerState) {
         self.cluster.servers[member] = Server::start(&mut self.cluster, member, state);
+        self.cluster.wall_clocks.on_start(member);
     }
 
     /// Records that a member has installed the snapshot of a peer.
@@ -163,14 +189,15 @@ impl Coordination {
         model.index = index;
         model.term = applied.term.value();
         model.now = now.at;
-        model.jobs.now = now.fastest;
         model.apply(&calls[call], reply, marks);
     }
 
     /// Runs all tasks that are due. Returns the time of the next tick.
     pub(crate) fn tick(&mut self, trace: &mut Trace) -> Time {
         let cluster = &mut self.cluster;
-        cluster.model.jobs.now = cluster.now.fastest;
+        if cluster.settings.jobs {
+            wall_clocks::tick(cluster);
+        }
         for member in 0..cluster.servers.len() {
             server::tick(cluster, member, trace);
         }
@@ -222,7 +249,7 @@ impl Cluster {
     /// Sends a command, and returns its operation number.
     fn call(&mut self, operation: Operation) -> usize {
         self.open.push(self.calls.len());
-        self.calls.push(Call::new(operation, self.now.clone()));
+        self.calls.push(Call::new(operation, self.now.clone(), self.wall_clocks.true_time()));
         self.calls.len() - 1
     }
 

@@ -203,6 +203,7 @@ impl Model {
                 | Operation::Extend(_)
                 | Operation::Nack(_)
                 | Operation::Redrive(_)
+                | Operation::Purge(_)
                 | Operation::Redeliver(_)
                 | Operation::Tick(_),
                 _,

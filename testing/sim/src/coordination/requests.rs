@@ -82,7 +82,7 @@ pub(super) fn random_message(cluster: &mut Cluster) -> Operation {
         }
         _ => {
             let ack_within_ms = cluster.random.magnitude(10, 3000);
-            Operation::Take(TakeRequest { topic, max: 1, ack_within_ms })
+            Operation::Take(TakeRequest { topic, max: 1, ack_within_ms, is_shared: false })
         }
     }
 }

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use quorate_proto::etcdserverpb::CompactionRequest;
 use quorate_proto::lessor::TimerQuery;
-use quorate_queue::Schedule;
 use quorate_raft::ReadTicket;
 use quorate_state::tasks::{
     AutoCompaction, Compaction, Context, Event, LeaseExpiry, MemberHealth, QuotaCheck, Redelivery,
@@ -51,8 +50,8 @@ pub(crate) struct Server {
     dispatch_at: Time,
     /// The last timer of a delivery that has woken the tasks.
     last_timer: u64,
-    /// The schedule of the topics at the last tick.
-    schedule: Option<Schedule>,
+    /// The next end of a delay or an age, as of the last tick.
+    due_ms: u64,
     /// The number of grants that have woken the tasks.
     grants: u64,
 }
@@ -178,10 +177,9 @@ impl Server {
         self.last_timer = timers.last().map_or(self.last_timer, |(timer, _)| *timer);
 
         // The observer promises no call for a tick that is due later than before.
-        let schedule = self.state().topics.schedule();
-        let due_ms = |schedule: Schedule| schedule.due_ms.unwrap_or(u64::MAX);
-        let before = self.schedule.replace(schedule).unwrap_or(schedule);
-        let is_rescheduled = schedule.clock != before.clock || due_ms(schedule) < due_ms(before);
+        let due_ms = self.state().topics.next_tick_ms().unwrap_or(u64::MAX);
+        let is_rescheduled = due_ms < self.due_ms;
+        self.due_ms = due_ms;
 
         is_rescheduled || !timers.is_empty()
     }
@@ -273,6 +271,7 @@ impl Tasks<'_> {
                 is_learner: false,
                 has_replaced_files: self.process.has_replaced_files,
                 clock,
+                time: self.cluster.wall_clocks.estimate(self.member),
                 leader_term,
                 store,
                 topics,
@@ -356,6 +355,7 @@ impl Tasks<'_> {
 
         let call = cluster.call(operation);
         let delay = cluster.delay();
+        cluster.calls[call].timestamp = cluster.wall_clocks.timestamp(*member);
         cluster.calls[call].proposal = Some(Proposal {
             member: *member,
             delay,

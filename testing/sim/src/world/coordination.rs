@@ -3,11 +3,9 @@
 use std::time::Duration;
 
 use quorate_log::MemDisk;
-use quorate_queue::Proposal;
 use quorate_raft::Instant;
 use quorate_replica::Replica;
 use quorate_state::tasks::MemberHealth;
-use quorate_state::{Entry, Principal};
 
 use crate::coordination::{Process, Requests};
 use crate::workload::{Outcome, Request, Response, Workload};
@@ -75,10 +73,7 @@ impl<W: Workload> World<W> {
         let operation = self.clients.operations();
         let settings = &self.schedule.settings;
         let call = self.coordination.as_ref()?.cluster.calls.get(operation)?;
-        let principal = call.proposal.map_or(Principal::Anonymous, |_| Principal::System);
-        let Proposal { time, usage_max: topics_usage_max } = call.for_topics;
-        let entry = Entry { principal, time, topics_usage_max, ..call.operation.clone().into() };
-        let request = Request::Command((W::SERVER?.command)(entry));
+        let request = Request::Command((W::SERVER?.command)(call.entry()));
         let client = operation % self.clients.count();
 
         self.queue.push(self.now + settings.request_timeout, Event::GiveUp { operation });

@@ -61,6 +61,6 @@ pub(in crate::cli) fn catch(signal: Signal) -> Result<unix::Signal, Failure> {
 }
 
 /// Returns the exit code that a shell reports for a process that this signal has ended.
-pub(super) fn exit_code(signal: i32) -> u8 {
+pub(in crate::cli) fn exit_code(signal: i32) -> u8 {
     u8::try_from(EXIT_CODE_BASE + signal).unwrap_or(u8::MAX)
 }

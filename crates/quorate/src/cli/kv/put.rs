@@ -27,7 +27,8 @@ Examples:
                                       set both keys atomically
 
 With --pairs, strings are stored without their quotes: name becomes Ada. All other values are
-stored as their JSON text: y becomes 7. `--pairs -` reads the object from standard input.";
+stored as their JSON text: y becomes 7. A string that contains valid JSON keeps its quotes.
+`--pairs -` reads the object from standard input.";
 
 /// Set a key, or several keys atomically
 #[derive(Args, Debug)]

@@ -17,6 +17,7 @@ use crate::cli::coordination::lease;
 use crate::cli::failure::Failure;
 use crate::cli::output::json::Object;
 use crate::cli::output::{Report, Style, text};
+use crate::cli::queue::txn_error::Reporter;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -33,7 +34,8 @@ Without --if, --then, --else, --ack and --send, the three lists are read from st
 with etcdctl. Each item is a line, and an empty line ends a list.
 
 --ack and --send take effect only if all conditions hold. If a delivery is no longer valid, nothing
-changes, and the exit status is 1.
+changes, and the exit status is 1. Under `take --exec`, an error of the last transaction with the
+job's --ack fails that job, even if its program exits with 0.
 
 The output is SUCCESS or FAILURE, followed by the results. Without --check, both exit with 0.";
 
@@ -82,7 +84,13 @@ impl Txn {
             response.succeeded
         } else {
             let txn = with_topics(txn, &self.ack, &self.send)?;
-            let response = session.client.transact(txn).await?;
+            let reporter = Reporter::begin(self.ack.as_chunks().0);
+            let result = session.client.transact(txn).await;
+            if let Some(reporter) = reporter {
+                reporter.finish(result.as_ref().err());
+            }
+
+            let response = result?;
             session.print(&response)?;
             response.txn.succeeded
         };

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use clap::Args;
+use quorate_client::NackOptions;
 use quorate_config::duration;
 
 use crate::cli::Session;
@@ -15,8 +16,8 @@ Examples:
   quorate ack jobs 7                      remove that message permanently
   quorate ack jobs 8 9 10                 acknowledge several messages
 
-A late acknowledgement counts, unless another consumer has received the message. If a delivery is
-no longer valid, the exit status is 1. The other deliveries are still acknowledged.";
+A late acknowledgement counts, even if another consumer has received the message. If a delivery was
+returned, or its message was redriven or is gone, the exit status is 1. The others still count.";
 
 const EXTEND_EXAMPLES: &str = "\
 Examples:
@@ -29,9 +30,11 @@ Examples:
   quorate nack jobs 7                     the message waits again, behind all others
   quorate nack jobs 7 --delay 1m          it does so after a minute
   quorate nack jobs 7 --unprocessed       it keeps its place, and this delivery does not count
+  quorate nack jobs 7 --error 'no disk'   it keeps this text, which `peek --details` shows
+  quorate nack jobs 7 --permanent         it is dead at once
 
-After the topic's --max-deliveries, the message moves to the dead-letter topic instead. If a
-delivery is no longer valid, the exit status is 1. The other deliveries are still returned.";
+After the topic's --max-deliveries, the message is dead instead of waiting. If a delivery is no
+longer valid, the exit status is 1. The other deliveries are still returned.";
 
 /// Acknowledge messages that were taken with --ack-within
 #[derive(Args, Debug)]
@@ -64,8 +67,16 @@ pub(crate) struct Nack {
     #[arg(long, value_name = "DURATION", value_parser = duration::parse_period)]
     delay: Option<Duration>,
 
-    /// Declare that the work has not begun
+    /// The text of the failure, of which each message keeps 512 bytes
+    #[arg(long, value_name = "TEXT")]
+    error: Option<String>,
+
+    /// Declare that a retry cannot help, so that the messages are dead at once
     #[arg(long, conflicts_with = "delay")]
+    permanent: bool,
+
+    /// Declare that the work has not begun
+    #[arg(long, conflicts_with_all = ["delay", "error", "permanent"])]
     unprocessed: bool,
 }
 
@@ -102,7 +113,11 @@ impl Nack {
         let unknown = if self.unprocessed {
             session.client.release(topic, deliveries.clone()).await?
         } else {
-            session.client.nack(topic, deliveries.clone(), self.delay.unwrap_or_default()).await?
+            let options = NackOptions::new()
+                .delay(self.delay.unwrap_or_default())
+                .error(self.error.unwrap_or_default());
+            let options = if self.permanent { options.permanent() } else { options };
+            session.client.nack_with(topic, deliveries.clone(), options).await?
         };
         self.selection.report(session, &unknown)
     }

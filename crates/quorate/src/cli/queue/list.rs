@@ -19,8 +19,8 @@ Examples:
   quorate topic list --details             also the settings
   quorate topic list --details --json      all numbers and settings
 
-A running message awaits its acknowledgement. DEAD counts the topic's dead letters, which wait in
-its dead-letter topic. BYTES and OLDEST cover the waiting, delayed and running messages.";
+A running message awaits its acknowledgement. A dead one stays until a redrive or a purge. BYTES
+covers the messages in all states, and OLDEST those that are not dead.";
 
 /// List the topics in order of creation, and count their messages
 #[derive(Args, Debug)]

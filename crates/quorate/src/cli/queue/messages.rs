@@ -1,6 +1,7 @@
 //! The output of messages.
 
-use quorate_client::message::{DeadLetter, DeadLetterReason, Message, MessageState};
+use clap::ValueEnum;
+use quorate_client::message::{DeadReason, Message, MessageState};
 use serde::Serialize;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
@@ -19,10 +20,30 @@ pub(super) struct Messages {
 pub(super) enum Detail {
     /// The id, the body and the delivery. Scripts compare this JSON, so it gains no field.
     Basic,
-    /// The time of sending, and the origin of a dead letter.
+    /// The time of sending, and the last error.
     WithHistory,
-    /// The state.
+    /// The state, and the reason why a message is dead.
     WithState,
+}
+
+/// The value of `--state`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(super) enum State {
+    Waiting,
+    Delayed,
+    Running,
+    Dead,
+}
+
+impl From<State> for MessageState {
+    fn from(state: State) -> Self {
+        match state {
+            State::Waiting => Self::Waiting,
+            State::Delayed => Self::Delayed,
+            State::Running => Self::Running,
+            State::Dead => Self::Dead,
+        }
+    }
 }
 
 impl Messages {
@@ -36,10 +57,12 @@ impl Messages {
         if self.detail != Detail::Basic {
             object = object
                 .optional("sent_at", message.sent_at)
-                .optional("dead_letter", message.dead_letter.as_ref().map(dead_letter_json));
+                .optional("last_error", &message.last_error);
         }
         if self.detail == Detail::WithState {
-            object = object.field("state", state_name(message));
+            object = object
+                .field("state", state_name(message.state()))
+                .optional("dead_reason", reason_name(message));
         }
 
         object
@@ -68,17 +91,18 @@ impl Messages {
     /// Returns the table with details. Its second column has this heading and these values.
     fn detailed_table(&self, style: Style, heading: &str, value: fn(&Message) -> String) -> Table {
         let rows = self.messages.iter().map(|message| {
+            let error = message.last_error.as_bytes();
             [
                 message.id.to_string(),
                 value(message),
                 or_dash(message.delivery_count.into()),
                 format_time(message.sent_at).unwrap_or_else(dash),
-                message.dead_letter.as_ref().map_or_else(dash, describe_dead_letter),
+                if error.is_empty() { dash() } else { cell(error, Style::Plain) },
                 cell(&message.body, style),
             ]
         });
 
-        Table::new(["ID", heading, "DELIVERY COUNT", "SENT", "DEAD LETTER OF", "MESSAGE"], rows)
+        Table::new(["ID", heading, "DELIVERY COUNT", "SENT", "LAST ERROR", "MESSAGE"], rows)
     }
 }
 
@@ -104,39 +128,32 @@ impl Report for Messages {
             Detail::WithHistory => {
                 self.detailed_table(style, "DELIVERY", |message| or_dash(message.delivery))
             }
-            Detail::WithState => {
-                self.detailed_table(style, "STATE", |message| state_name(message).to_owned())
-            }
+            Detail::WithState => self.detailed_table(style, "STATE", describe_state),
         })
     }
 }
 
-fn state_name(message: &Message) -> &'static str {
-    match message.state() {
+pub(super) fn state_name(state: MessageState) -> &'static str {
+    match state {
         MessageState::Waiting => "waiting",
         MessageState::Delayed => "delayed",
         MessageState::Running => "running",
+        MessageState::Dead => "dead",
     }
 }
 
-fn reason_name(dead_letter: &DeadLetter) -> &'static str {
-    match dead_letter.reason() {
-        DeadLetterReason::MaxDeliveries => "max_deliveries",
-        DeadLetterReason::MaxAge => "max_age",
+fn reason_name(message: &Message) -> Option<&'static str> {
+    match message.dead_reason() {
+        DeadReason::NotDead => None,
+        DeadReason::MaxDeliveries => Some("max_deliveries"),
+        DeadReason::MaxAge => Some("max_age"),
+        DeadReason::PermanentFailure => Some("permanent_failure"),
     }
 }
 
-fn dead_letter_json(dead_letter: &DeadLetter) -> Object {
-    Object::new()
-        .field("topic", &dead_letter.topic)
-        .field("id", dead_letter.id)
-        .field("delivery_count", dead_letter.delivery_count)
-        .field("reason", reason_name(dead_letter))
-}
-
-fn describe_dead_letter(dead_letter: &DeadLetter) -> String {
-    let DeadLetter { topic, id, delivery_count, .. } = dead_letter;
-    format!("{topic} #{id} ({}; deliveries: {delivery_count})", reason_name(dead_letter))
+fn describe_state(message: &Message) -> String {
+    let state = state_name(message.state());
+    reason_name(message).map_or_else(|| state.to_owned(), |reason| format!("{state} ({reason})"))
 }
 
 /// Formats seconds since 1970. The value 0 means that the time is unknown.

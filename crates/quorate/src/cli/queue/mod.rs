@@ -4,14 +4,14 @@ mod deliveries;
 mod exec;
 mod list;
 mod messages;
+mod program;
+mod purge;
 mod redrive;
-mod restore;
 mod send;
 mod settings;
 mod take;
 mod topic;
-
-use indicatif::{ProgressBar, ProgressStyle};
+pub(super) mod txn_error;
 
 use super::output::{Outcome, Table};
 pub(super) use deliveries::{Ack, Extend, Nack};
@@ -32,11 +32,4 @@ fn count_outcome(field: &'static str, heading: &str, count: u64) -> Outcome {
 /// Returns a number of messages in words, such as `1 message`.
 pub(super) fn in_words(count: u64) -> String {
     if count == 1 { "1 message".to_owned() } else { format!("{count} messages") }
-}
-
-/// Returns a counter of messages, which is hidden unless stderr is a terminal.
-fn progress(verb: &'static str, total: u64) -> ProgressBar {
-    let template = "{msg} {human_pos} of {human_len} messages";
-    let style = ProgressStyle::with_template(template).expect("it is valid");
-    ProgressBar::new(total).with_style(style).with_message(verb)
 }

@@ -1,83 +1,81 @@
-//! `topic redrive`: returns dead letters to their topic.
+//! `topic redrive`: lets dead messages wait again.
 
 use clap::Args;
+use indicatif::{ProgressBar, ProgressStyle};
 use quorate_client::Client;
+use quorate_client::message::RedriveResponse;
 
-use super::{MESSAGES_MAX, count_outcome, in_words, progress};
+use super::{MESSAGES_MAX, count_outcome, in_words};
 use crate::cli::Session;
 use crate::cli::failure::Failure;
 
 const EXAMPLES: &str = "\
 Examples:
-  quorate peek jobs.dead --details -w table   look at a dead letter first
-  quorate topic redrive jobs --max 1          return the oldest one
-  quorate topic redrive jobs                  return all; prints their number
+  quorate peek jobs --state dead -w table     look at a dead message and its error first
+  quorate topic redrive jobs --id 7 --id 9    redrive these messages, if they are dead
+  quorate topic redrive jobs --max 1          redrive the one with the lowest id
+  quorate topic redrive jobs                  redrive all; prints their number
 
-The messages get new ids, and their deliveries are counted from zero. The command moves at most as
-many as there were at its start, so it ends even if the jobs fail again.";
+The messages keep their ids, but their deliveries and ages count from zero. The command redrives
+each message at most once, so it ends even if the jobs fail again.";
 
-/// Return the dead letters of a topic to it
+/// Let the dead messages of a topic wait again
 #[derive(Args, Debug)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Redrive {
-    /// The topic that the dead letters came from
+    /// The topic
     topic: String,
 
     /// Maximum number of messages [default: all]
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1..))]
     max: Option<u64>,
+
+    /// Redrive only the message with this id; may be repeated
+    #[arg(long = "id", value_name = "ID", conflicts_with = "max")]
+    ids: Vec<u64>,
 }
 
 impl Redrive {
     pub(super) async fn run(self, session: &Session) -> Result<(), Failure> {
-        let client = &session.client;
+        let RedriveResponse { moved, remaining, .. } = if self.ids.is_empty() {
+            self.redrive_in_batches(&session.client).await?
+        } else {
+            session.client.redrive_ids(self.topic, self.ids).await?
+        };
+
+        session.print(&count_outcome("moved", "MOVED", moved).field("remaining", remaining))
+    }
+
+    /// Redrives in the order of the ids, but no more messages than were dead at the start.
+    async fn redrive_in_batches(&self, client: &Client) -> Result<RedriveResponse, Failure> {
         let max = self.max.unwrap_or(u64::MAX);
+        let mut sum = client.redrive(&self.topic, 0, batch_size(max)).await?;
 
-        let mut latest = client.redrive(&self.topic, batch_size(max)).await?;
-        let mut moved = latest.moved;
-        if moved == 0 {
-            self.reject_dead_letter_topic(client).await?;
-        }
+        let total = max.min(sum.moved + sum.remaining);
+        let bar = progress(total);
+        while sum.moved < total && sum.last_id > 0 {
+            bar.set_position(sum.moved);
 
-        // Jobs that fail again become new dead letters, which must not prolong the command.
-        let total = max.min(moved + latest.remaining);
-        let bar = progress("moved", total);
-        while moved < total && latest.remaining > 0 {
-            bar.set_position(moved);
-
-            let result = client.redrive(&self.topic, batch_size(total - moved)).await;
-            latest = result.map_err(|error| {
-                let cause = Failure::from(error);
-                Failure::new(format!("the command stopped after {}: {cause}", in_words(moved)))
+            let size = batch_size(total - sum.moved);
+            let batch = client.redrive(&self.topic, sum.last_id, size).await.map_err(|cause| {
+                Failure::new(format!("the command stopped after {}: {cause}", in_words(sum.moved)))
             })?;
-            moved += latest.moved;
+            sum = RedriveResponse { moved: sum.moved + batch.moved, ..batch };
         }
         bar.finish_and_clear();
 
-        session.print(&count_outcome("moved", "MOVED", moved).field("remaining", latest.remaining))
-    }
-
-    /// Fails if the user has named a dead-letter topic instead of the topic that fills it.
-    async fn reject_dead_letter_topic(&self, client: &Client) -> Result<(), Failure> {
-        let name = &self.topic;
-
-        // The redrive has succeeded, so a failure to find a hint is no error.
-        for topic in client.topics().await.unwrap_or_default() {
-            let settings = topic.settings.unwrap_or_default();
-            if topic.dead > 0 && settings.dead_letter_topic() == name.as_str() {
-                let source = topic.name;
-                return Err(Failure::new(format!(
-                    "'{name}' holds the dead letters of '{source}', and has none of its own; run \
-                     'quorate topic redrive {source}'"
-                )));
-            }
-        }
-
-        Ok(())
+        Ok(sum)
     }
 }
 
-/// Returns the size of the next request, if `left` messages are still to be moved.
+/// Returns a counter of messages, which is hidden unless stderr is a terminal.
+fn progress(total: u64) -> ProgressBar {
+    let template = "redrove {human_pos} of {human_len} messages";
+    let style = ProgressStyle::with_template(template).expect("it is valid");
+    ProgressBar::new(total).with_style(style)
+}
+
+/// Returns the size of the next request, if `left` messages are still to be redriven.
 fn batch_size(left: u64) -> u32 {
     u32::try_from(left).unwrap_or(u32::MAX).min(MESSAGES_MAX)
 }

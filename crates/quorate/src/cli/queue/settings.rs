@@ -16,9 +16,11 @@ use crate::cli::output::json::Object;
 const CREATE_EXAMPLES: &str = "\
 Examples:
   quorate topic create jobs
-  quorate topic create jobs --max-deliveries 5     after five failures, move a job to jobs.dead
+  quorate topic create jobs --max-deliveries 5     after five failures, a job is dead
   quorate topic create logs --max-bytes 100MB      reject further messages at this size
-  quorate topic create prices --max-age 10m        discard older messages
+  quorate topic create prices --max-age 10m --discard-dead    remove older messages
+
+A dead message stays in its topic, and counts toward its size, until a redrive or a purge.
 
 Fails if the topic already exists. The name must be 1 to 255 bytes long.";
 
@@ -26,9 +28,10 @@ const UPDATE_EXAMPLES: &str = "\
 Examples:
   quorate topic update jobs --max-bytes 1GB        prints all settings of the topic
   quorate topic update jobs --max-age 0s           remove a limit
-  quorate topic update jobs --max-deliveries 0 --dead-letter-topic ''
+  quorate topic update jobs --discard-dead=false   keep dead messages from now on
 
-The other settings stay unchanged. Zero or an empty name restores the default.";
+The other settings stay unchanged. Zero restores the default. With access control, only root may
+raise or remove --max-bytes.";
 
 /// Create a topic
 #[derive(Args, Debug)]
@@ -54,22 +57,22 @@ pub(crate) struct Update {
 
 #[derive(Args, Debug)]
 struct Limits {
-    /// Move a message to the dead-letter topic after this number of failed deliveries
+    /// Make a message dead after this number of failed deliveries
     #[arg(long, value_name = "COUNT")]
     max_deliveries: Option<u32>,
-
-    /// The topic for dead letters, which is created if it is missing
-    /// [default with --max-deliveries: TOPIC.dead]
-    #[arg(long, value_name = "TOPIC")]
-    dead_letter_topic: Option<String>,
 
     /// Reject messages that would raise the topic above this size, such as 100MB
     #[arg(long, value_name = "SIZE", value_parser = parse_size::<u64>)]
     max_bytes: Option<u64>,
 
-    /// Move older messages to the dead-letter topic; without one, discard them
+    /// Make a message dead at this age
     #[arg(long, value_name = "DURATION", value_parser = duration::parse_period)]
     max_age: Option<Duration>,
+
+    /// Remove a message instead of making it dead
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true)]
+    #[arg(default_missing_value = "true")]
+    discard_dead: Option<bool>,
 }
 
 impl Create {
@@ -85,8 +88,8 @@ impl Update {
         let options = self.limits.into_options();
         if options == TopicOptions::new() {
             return Err(Failure::usage(
-                "no setting was named; use --max-deliveries, --dead-letter-topic, --max-bytes or \
-                 --max-age",
+                "no setting was named; use --max-deliveries, --max-bytes, --max-age or \
+                 --discard-dead",
             ));
         }
 
@@ -104,14 +107,14 @@ impl Limits {
         if let Some(count) = self.max_deliveries {
             options = options.max_deliveries(count);
         }
-        if let Some(topic) = self.dead_letter_topic {
-            options = options.dead_letter_topic(topic);
-        }
         if let Some(bytes) = self.max_bytes {
             options = options.max_bytes(bytes);
         }
         if let Some(age) = self.max_age {
             options = options.max_age(age);
+        }
+        if let Some(discards) = self.discard_dead {
+            options = options.discard_dead(discards);
         }
 
         options
@@ -120,14 +123,14 @@ impl Limits {
 
 /// Returns each setting that differs from its default, such as `max-deliveries=5`.
 pub(super) fn describe(settings: &TopicSettings) -> Vec<String> {
-    let TopicSettings { max_deliveries, dead_letter_topic, max_bytes, max_age_ms } = settings;
+    let TopicSettings { max_deliveries, max_bytes, max_age_ms, discard_dead } = settings;
     let max_age = max_age_ms.map(|millis| format_duration(Duration::from_millis(millis)));
 
     let parts = [
         max_deliveries.map(|count| format!("max-deliveries={count}")),
-        dead_letter_topic.as_ref().map(|topic| format!("dead-letter-topic={topic}")),
         max_bytes.map(|bytes| format!("max-bytes={bytes}")),
         max_age.map(|age| format!("max-age={age}")),
+        discard_dead.map(|discards| format!("discard-dead={discards}")),
     ];
     parts.into_iter().flatten().collect()
 }
@@ -136,7 +139,7 @@ pub(super) fn describe(settings: &TopicSettings) -> Vec<String> {
 pub(super) fn json(settings: &TopicSettings) -> Object {
     Object::new()
         .optional("max_deliveries", settings.max_deliveries)
-        .optional("dead_letter_topic", settings.dead_letter_topic.as_deref())
         .optional("max_bytes", settings.max_bytes)
         .optional("max_age_ms", settings.max_age_ms)
+        .optional("discard_dead", settings.discard_dead)
 }

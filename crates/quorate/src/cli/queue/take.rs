@@ -8,10 +8,10 @@ use quorate_config::duration;
 
 use super::MESSAGES_MAX;
 use super::exec::Exec;
-use super::messages::{Detail, Messages};
+use super::messages::{Detail, Messages, State};
 use crate::cli::Session;
 use crate::cli::failure::Failure;
-use crate::cli::output::{Style, write};
+use crate::cli::output::{Format, Printer, Style, write};
 use crate::output::note;
 
 const TAKE_EXAMPLES: &str = "\
@@ -31,19 +31,21 @@ also show how often the message was delivered.
 
 With --exec, the program reads the message from standard input. Its environment has QUORATE_TOPIC,
 QUORATE_MESSAGE_ID, QUORATE_DELIVERY and QUORATE_DELIVERY_COUNT. The delivery is extended while the
-program runs. Exit status 0 acknowledges the message, and any other returns it with a delay. After
-SIGTERM or Ctrl-C, the running programs finish. Further signals are forwarded to them.
+program runs, up to --job-timeout. Exit status 0 acknowledges the message, and 65 makes it dead at
+once. Any other returns it with a delay. A failed message keeps the last line of standard error.
+After SIGTERM or Ctrl-C, the running programs finish. A second signal kills them.
 
 Exit status: 0 on success, 3 if the topic has no waiting message, and 1 after an error.
-With --exec: 0 even if jobs have failed, 126 or 127 if the program cannot start, 1 after an error.";
+With --exec: 0 even if jobs have failed, 126 or 127 if the program cannot start, 128+N after a
+second signal N, and 1 after an error.";
 
 const PEEK_EXAMPLES: &str = "\
 Examples:
   quorate peek jobs                             the oldest message
   quorate peek jobs --max 10 -w table           the ten oldest, with their ids
-  quorate peek jobs --max 10 --all -w table     also delayed and running ones, in order of id
+  quorate peek jobs --max 10 --all -w table     those in any state, in order of id
   quorate peek jobs --max 10 --all --after 10   the next page
-  quorate peek jobs.dead --details --json       a dead letter, with its origin
+  quorate peek jobs --state dead --details      a dead message, with its last error
 
 Exit status: 0 on success, 3 if there is no message, and 1 after an error.";
 
@@ -84,12 +86,16 @@ pub(crate) struct Peek {
     /// The topic
     topic: String,
 
-    /// Also print the delayed and running messages, and in JSON and tables their states
-    #[arg(long)]
+    /// Print the messages in all states; JSON and tables show those states
+    #[arg(long, group = "selection")]
     all: bool,
 
+    /// Print the messages in this state [default: waiting]
+    #[arg(long, group = "selection")]
+    state: Option<State>,
+
     /// Begin after the message with this id
-    #[arg(long, value_name = "ID", requires = "all")]
+    #[arg(long, value_name = "ID", requires = "selection")]
     after: Option<u64>,
 
     #[command(flatten)]
@@ -107,7 +113,7 @@ struct Output {
     #[arg(long, conflicts_with_all = ["max", "details"])]
     raw: bool,
 
-    /// In JSON and tables, also print the time of sending and the origin of a dead letter
+    /// Also print the time of sending and the last error, as a table or in JSON
     #[arg(long)]
     details: bool,
 }
@@ -143,25 +149,32 @@ impl Take {
 
 impl Peek {
     pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
-        let Self { topic, all, after, output } = self;
+        let Self { topic, all, state, after, output } = self;
         output.check(session)?;
+        if state == Some(State::Waiting) && after.is_some() {
+            return Err(Failure::usage(
+                "waiting messages are not in order of id; use --all --after",
+            ));
+        }
 
         let messages = if all {
             session.client.list_messages(&topic, after.unwrap_or(0), output.max).await?
         } else {
-            session.client.peek(&topic, output.max).await?
+            let state = state.unwrap_or(State::Waiting).into();
+            session.client.peek_state(&topic, state, after.unwrap_or(0), output.max).await?
         };
 
         if messages.is_empty() {
             let hint = match after {
                 Some(_) => "use a lower id with --after",
                 None if all => "add one with `quorate send`",
-                None => "add one with `quorate send`, or see delayed and running ones with --all",
+                None if state.is_some() => "see those in other states with --all",
+                None => "add one with `quorate send`, or see those in other states with --all",
             };
             return Err(no_message(&topic, hint));
         }
 
-        let detail = if all { Detail::WithState } else { output.detail() };
+        let detail = if all || state.is_some() { Detail::WithState } else { output.detail() };
         output.print(session, messages, detail)
     }
 }
@@ -188,7 +201,9 @@ impl Output {
         detail: Detail,
     ) -> Result<(), Failure> {
         if !self.raw {
-            return session.print(&Messages { messages, detail });
+            // The simple format has no place for the details.
+            let format = session.printer.format.or(self.details.then_some(Format::Table));
+            return Printer { format, ..session.printer }.print(&Messages { messages, detail });
         }
 
         for message in messages {

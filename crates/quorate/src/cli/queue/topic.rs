@@ -3,8 +3,8 @@
 use clap::{Args, Subcommand};
 
 use super::list::List;
+use super::purge::Purge;
 use super::redrive::Redrive;
-use super::restore::Restore;
 use super::settings::{Create, Update};
 use super::{count_outcome, in_words};
 use crate::cli::Session;
@@ -15,8 +15,7 @@ const DELETE_EXAMPLES: &str = "\
 Examples:
   quorate topic delete jobs         prints the number of deleted messages
 
-On a terminal, the command asks first. Only 'quorate topic restore' can bring the messages back,
-from a backup.
+On a terminal, the command asks first. To keep the topic and its workers, use 'quorate topic purge'.
 
 Fails if the topic does not exist. Consumers that are waiting on the topic receive an error.";
 
@@ -31,10 +30,10 @@ pub(crate) enum Topic {
     List(List),
     /// Delete a topic with all its messages
     Delete(Delete),
-    /// Return the dead letters of a topic to it
+    /// Let the dead messages of a topic wait again
     Redrive(Redrive),
-    /// Bring back a topic and its messages from a backup
-    Restore(Restore),
+    /// Remove messages from a topic without delivering them
+    Purge(Purge),
 }
 
 /// Delete a topic with all its messages
@@ -57,7 +56,7 @@ impl Topic {
             Self::List(list) => list.run(session).await,
             Self::Delete(delete) => delete.run(session).await,
             Self::Redrive(redrive) => redrive.run(session).await,
-            Self::Restore(restore) => restore.run(session).await,
+            Self::Purge(purge) => purge.run(session).await,
         }
     }
 }
@@ -81,7 +80,7 @@ impl Delete {
             return Ok(format!("Delete the topic '{name}'?"));
         };
 
-        let count = topic.length + topic.delayed + topic.in_flight;
+        let count = topic.length + topic.delayed + topic.in_flight + topic.dead;
         Ok(format!("Delete the topic '{name}', which has {}?", in_words(count)))
     }
 }

@@ -2,7 +2,7 @@
 
 mod part;
 pub(super) mod replay;
-pub(super) mod restore;
+mod restore;
 mod salvage;
 pub(super) mod save;
 mod status;

@@ -276,10 +276,10 @@ fn options_of(
 }
 
 /// The state to restore.
-pub(in crate::cli) struct Loaded {
-    pub(in crate::cli) backup: Backup,
+struct Loaded {
+    backup: Backup,
     /// The state's point in its archive. A file has none.
-    pub(in crate::cli) point: Option<Point>,
+    point: Option<Point>,
 }
 
 /// The result of a restore.

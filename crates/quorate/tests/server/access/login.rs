@@ -173,6 +173,8 @@ async fn logins_reject_other_pages_and_never_quote_a_body() {
         for (host, origin, expected) in pages {
             let request = Request::to(host, method, path).header("origin", origin);
             let body = json!({ "name": "root", "password": PASSWORD }).to_string();
+            let is_login = method == "POST" && path != "/logout";
+            let body = if is_login { body } else { String::new() };
             let request = request.header("authorization", basic).body(body);
             assert_eq!(send_to(port, &request).await.status, expected, "{request:?}");
         }

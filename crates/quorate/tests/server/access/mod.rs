@@ -1,6 +1,7 @@
 //! Logins, and the enforcement of permissions (`docs/reference/permissions.md`).
 
 mod advisories;
+mod former_users;
 mod inspect;
 mod large;
 mod login;
@@ -8,9 +9,14 @@ mod outage;
 mod revocation;
 mod status;
 mod sweep;
+mod topics;
 
+use prost::Message as _;
 use quorate_cluster::clients::caller::Caller;
 use quorate_cluster::tenants;
+use quorate_proto::authpb::permission::Type;
+use quorate_proto::v1::{Message, PeekResponse};
+use serde_json::json;
 
 use crate::cluster::Cluster;
 
@@ -33,5 +39,17 @@ impl World {
         let root = nobody.login("root").await;
         let alice = nobody.login("alice").await;
         Self { cluster, nobody, root, alice }
+    }
+
+    /// Sets alice's permission for a topic.
+    async fn permit(&self, kind: Type, topic: &str) {
+        let perm = json!({"permType": i32::from(kind), "key": format!("/quorate/topics/{topic}")});
+        self.root.ok("RoleGrantPermission", json!({"name": "shop", "perm": perm})).await;
+    }
+
+    /// Returns the first messages of a topic, in all states.
+    async fn messages(&self, topic: &str) -> Vec<Message> {
+        let peek = json!({"topic": topic, "all_states": true, "max": 100});
+        PeekResponse::decode(self.root.ok("Peek", peek).await).unwrap().messages
     }
 }

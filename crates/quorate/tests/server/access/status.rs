@@ -30,8 +30,10 @@ async fn a_user_sees_the_state_of_the_members_but_no_foreign_name() {
         assert_eq!(field_names(&reduced), field_names(&whole));
         let status = reduced.pointer(pointer).unwrap();
         assert_eq!(field_names(status), field_names(whole.pointer(pointer).unwrap()));
-        assert_eq!(status["topics"], json!([{"topic": "shop", "length": 0}]));
     }
+
+    let status = fetch(&alice, "GET /status").await;
+    assert_eq!(status["topics"], json!([{"topic": "shop", "length": 0}]));
 }
 
 #[tokio::test(start_paused = true)]

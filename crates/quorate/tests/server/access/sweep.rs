@@ -20,7 +20,7 @@ use tonic::body::Body;
 use super::World;
 
 /// The callers, the method, its path in the gateway, and the request.
-const GRPC: &str = r#"
+pub(super) const GRPC: &str = r#"
 owner Range kv/range {"key":"$/","range_end":"$0"}
 owner Range kv/range {"key":"$/k","serializable":true,"count_only":true}
 owner RangeStream kv/rangestream {"key":"$/k"}
@@ -60,11 +60,11 @@ owner Ack - {"topic":"$","deliveries":[1]}
 owner Extend - {"topic":"$","deliveries":[1],"ack_within_ms":1}
 owner Nack - {"topic":"$","deliveries":[1]}
 owner Redrive - {"topic":"$"}
+owner Purge - {"topic":"$","all":true}
 owner Transact - {"txn":{"compare":[{"key":"$/k"}]}}
 owner Transact - {"appends":[{"topic":"shop","messages":["m"]},{"topic":"$","messages":["m"]}]}
 owner! Transact - {"acks":[{"topic":"$","deliveries":[1]}]}
 owner UpdateTopic - {"topic":"$","settings":{"max_bytes":1000}}
-root UpdateTopic - {"topic":"shop","settings":{"dead_letter_topic":"$"}}
 owner DeleteTopic - {"topic":"$"}
 owner CreateTopic - {"topic":"$"}
 user MemberList cluster/member/list {}
@@ -103,7 +103,7 @@ root RoleDelete auth/role/delete {"role":"r"}
 root AuthDisable auth/disable {}"#;
 
 /// The callers, the method, the route with its query, and the body.
-const REST: &str = r#"
+pub(super) const REST: &str = r#"
 owner GET /kv/{key}
 owner GET /kv?prefix=$/
 owner GET /kv?prefix=$/&revision=1
@@ -130,7 +130,7 @@ user GET /lease/{id}
 owner GET /lease/{id}?keys=true
 owner POST /lease/{id}/keep-alive
 owner DELETE /lease/{id}
-owner! PUT /topic {"topic":"$"}
+owner! PUT /topic {"topic":"$","settings":{}}
 user GET /topic
 owner GET /topic/{topic}
 owner PUT /message {"topic":"$","message":1}
@@ -152,6 +152,7 @@ owner POST /wait {"topic":"$","wait_ms":1}
 owner POST /extend {"topic":"$","deliveries":[2],"ack_within_ms":600000}
 owner POST /nack {"topic":"$","deliveries":[2]}
 owner POST /redrive {"topic":"$"}
+owner POST /purge {"topic":"$","all":true}
 owner POST /txn {"send":[{"topic":"$","message":5}]}
 owner! POST /txn {"ack":[{"topic":"$","delivery":1}]}
 owner DELETE /topic/{topic}
@@ -171,14 +172,14 @@ all POST /login {"name":"alice","password":"PASSWORD"}
 user GET /login
 user POST /logout"#;
 
-type Case = [&'static str; 4];
+pub(super) type Case = [&'static str; 4];
 
-fn cases(table: &'static str) -> impl Iterator<Item = Case> {
+pub(super) fn cases(table: &'static str) -> impl Iterator<Item = Case> {
     let columns = table.trim().lines().map(|line| line.splitn(4, ' '));
     columns.map(|mut columns| [(); 4].map(|()| columns.next().unwrap_or_default()))
 }
 
-fn fill(text: &str, (name, lease): (&str, i64)) -> String {
+pub(super) fn fill(text: &str, (name, lease): (&str, i64)) -> String {
     let replacements = [
         ("{key}", "$/k"),
         ("{name}", "$"),
@@ -289,6 +290,13 @@ async fn a_user_reaches_nothing_else_through_rest() {
 
         assert_eq!(status == 401, text.contains(ANONYMOUS) || text.contains(BAD_TOKEN), "{text}");
         assert_eq!(status == 403, text.contains(DENIED), "{line}: {text}");
+
+        // A denial names the permission, and quotes the tenant's key or topic from the request.
+        if status == 403 {
+            assert!(text.contains("the user 'alice' lacks the permission to"), "{line}: {text}");
+            let has_name = line.contains("bank") || body.contains('$');
+            assert_eq!(text.contains("'bank"), has_name, "{line}: {text}");
+        }
         (status == 200, text)
     })
     .await;
@@ -315,66 +323,42 @@ async fn rest_reveals_nothing_to_a_user_who_may_only_write() {
         (&alice, "DELETE /kv/write/k?previous=true"),
         (&alice, "HEAD /kv/write/k"),
     ] {
+        let body = if line.starts_with("PUT") { body } else { "" };
         assert_eq!(caller.http(line, body).await.status, 403, "{line}");
     }
     assert_eq!(root.ok("LeaseLeases", json!({})).await, leases);
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_a_user_who_may_read_and_write_takes_messages() {
-    let World { alice, root, cluster: _cluster, .. } = World::start().await;
-    let shop = || json!({"topic": "shop"});
-    root.ok("Append", json!({"topic": "shop", "messages": ["1"]})).await;
-    let permit = async |kind: u8| {
-        let perm = json!({"permType": kind, "key": "/quorate/topics/shop"});
-        root.ok("RoleGrantPermission", json!({"name": "shop", "perm": perm})).await;
+async fn every_object_in_a_rest_request_rejects_an_unknown_field() {
+    let world = World::start().await;
+    let last_index = async || {
+        let status = world.root.http("GET /status", "").await.text().await;
+        status.parse::<Value>().unwrap()["last_index"].as_u64().unwrap()
     };
+    let before = last_index().await;
 
-    let read = 0;
-    let write = 1;
-    for kind in [write, read] {
-        permit(kind).await;
-        alice.fails("Take", shop(), DENIED).await;
-        alice.fails("TakeWait", shop(), DENIED).await;
-        alice.fails("Redrive", shop(), DENIED).await;
-        for (line, body) in [
-            ("GET /message/shop", ""),
-            ("GET /message/shop?ack_within_ms=1000&wait_ms=1", ""),
-            ("POST /executeCommand", r#"{"command":"POP shop"}"#),
-            ("POST /take", r#"{"topic":"shop"}"#),
-            ("POST /wait", r#"{"topic":"shop","wait_ms":1}"#),
-            ("POST /redrive", r#"{"topic":"shop"}"#),
-            // The limit would move the messages to a topic that the user may be able to read.
-            ("PATCH /topic/shop", r#"{"max_age_ms":1000}"#),
-        ] {
-            assert_eq!(alice.http(line, body).await.status, 403, "{kind}: {line}");
+    for [callers, method, path, body] in cases(REST) {
+        // A public page reads no body, and each field of `PUT /kv` is a key.
+        let is_public_page = callers == "all" && method == "GET";
+        if is_public_page || (method == "PUT" && path.split('?').next() == Some("/kv")) {
+            continue;
+        }
+
+        let line = format!("{method} {}", fill(path, SHOP));
+        let body = fill(if body.is_empty() { "{}" } else { body }, SHOP);
+        for (position, _) in body.match_indices('{') {
+            let (start, rest) = body.split_at(position + 1);
+            let body = format!(r#"{start}"other":1,{rest}"#).replace(",}", "}");
+
+            let mut reply = world.root.http(&line, &body).await;
+            let text = reply.line().await;
+            assert!(reply.status == 400 && text.contains("unknown field"), "{line} {body}: {text}");
         }
     }
-    alice.fails("Ack", json!({"topic": "shop", "deliveries": [1]}), DENIED).await;
-    alice.ok("Peek", shop()).await;
 
-    permit(2).await;
-    assert_eq!(alice.http("GET /message/shop", "").await.status, 200);
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_producer_cannot_read_messages_through_a_dead_letter_topic() {
-    let World { alice, root, cluster: _cluster, .. } = World::start().await;
-    let permit = async |kind: u8, topic: &str| {
-        let perm = json!({"permType": kind, "key": format!("/quorate/topics/{topic}")});
-        root.ok("RoleGrantPermission", json!({"name": "shop", "perm": perm})).await;
-    };
-    let to_shop = |topic: &str| json!({"topic": topic, "settings": {"dead_letter_topic": "shop"}});
-
-    let write = 1;
-    let read_and_write = 2;
-    for (method, topic) in [("UpdateTopic", "bank"), ("CreateTopic", "new")] {
-        permit(write, topic).await;
-        alice.fails(method, to_shop(topic), DENIED).await;
-
-        permit(read_and_write, topic).await;
-        alice.ok(method, to_shop(topic)).await;
-    }
+    assert_eq!(last_index().await, before, "nothing was proposed");
+    assert_eq!(world.root.http("POST /lease/1/keep-alive", "{}").await.status, 200);
 }
 
 #[tokio::test(start_paused = true)]

@@ -32,15 +32,16 @@ async fn a_message_survives_its_consumer_and_the_leader() {
     let second = second.await.unwrap().unwrap();
     assert!(begun.elapsed() >= Duration::from_secs(5), "the redelivery was early");
     assert_eq!(bodies(&second), ["job"]);
-    assert_eq!((second[0].id, second[0].delivery, second[0].delivery_count), (1, 2, 2));
-    assert_eq!(client.ack("t", [1]).await.unwrap(), [1], "the first delivery expired");
+    assert_eq!((second[0].id, second[0].delivery_count), (1, 2));
+    assert_eq!(client.release("t", [1]).await.unwrap(), [1], "the first delivery is superseded");
     assert_eq!(client.topics().await.unwrap()[0].in_flight, 1);
 
     cluster.members[leader].start().await;
     cluster.members[leader].wait_until_ready().await;
     let leader = cluster.leader().await;
     let consumer = cluster.client(leader);
-    let (expired, ()) = tokio::join!(consumer.ack("t", [2]), cluster.members[leader].stop());
+    let (expired, ()) =
+        tokio::join!(consumer.ack("t", [second[0].delivery]), cluster.members[leader].stop());
     assert!(expired.unwrap().is_empty());
     let topic = client.topics().await.unwrap().remove(0);
     assert_eq!((topic.length, topic.in_flight), (0, 0));

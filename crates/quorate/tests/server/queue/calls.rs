@@ -66,7 +66,8 @@ impl Calls {
     /// Extends a delivery, and returns whether it was valid.
     pub(super) async fn extend(&self, message: &Message, ack_within_ms: u64) -> bool {
         let deliveries = vec![message.delivery];
-        let request = ExtendRequest { topic: self.topic.clone(), deliveries, ack_within_ms };
+        let request =
+            ExtendRequest { topic: self.topic.clone(), deliveries, ack_within_ms, is_alone: false };
         self.client().extend(request).await.unwrap().into_inner().unknown.is_empty()
     }
 
@@ -74,7 +75,7 @@ impl Calls {
     pub(super) async fn nack(&self, message: &Message, delay_ms: u64) {
         let topic = self.topic.clone();
         let deliveries = vec![message.delivery];
-        let request = NackRequest { topic, deliveries, delay_ms, is_unprocessed: false };
+        let request = NackRequest { topic, deliveries, delay_ms, ..NackRequest::default() };
         assert!(self.client().nack(request).await.unwrap().into_inner().unknown.is_empty());
     }
 

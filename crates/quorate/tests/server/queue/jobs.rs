@@ -1,10 +1,11 @@
-//! The life of a job: late acknowledgements, extensions, delays, dead letters and ages.
+//! The life of a job: late acknowledgements, extensions, delays, dead messages and ages.
 
 use std::time::Duration;
 
 use quorate_cluster::wait_for;
-use quorate_proto::v1::dead_letter::Reason;
-use quorate_proto::v1::{Message, MessageState, PeekRequest, RedriveRequest, TopicSettings};
+use quorate_proto::v1::{
+    DeadReason, Message, MessageState, PeekRequest, RedriveRequest, TopicSettings,
+};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 use tonic::Code;
@@ -20,8 +21,10 @@ async fn start(size: usize, settings: TopicSettings) -> (Cluster, Calls) {
     (cluster, jobs)
 }
 
-fn with_dead_letters() -> TopicSettings {
-    TopicSettings { dead_letter_topic: Some("t.dead".into()), ..TopicSettings::default() }
+async fn dead_messages(jobs: &Calls) -> Vec<Message> {
+    let state = MessageState::Dead.into();
+    let request = PeekRequest { topic: "t".into(), max: 9, state, ..PeekRequest::default() };
+    jobs.client().peek(request).await.unwrap().into_inner().messages
 }
 
 /// Starts a consumer of an empty topic, and returns once it waits.
@@ -40,7 +43,7 @@ fn assert_elapsed(begun: Instant, expected_ms: u128) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_late_acknowledgement_counts_until_another_consumer_has_the_message() {
+async fn a_late_acknowledgement_counts_even_if_another_consumer_has_the_message() {
     let (_cluster, jobs) = start(1, TopicSettings::default()).await;
     jobs.send("slow", 0).await.unwrap();
     let slow = jobs.take(100).await;
@@ -51,8 +54,8 @@ async fn a_late_acknowledgement_counts_until_another_consumer_has_the_message() 
     jobs.send("lost", 0).await.unwrap();
     let first = jobs.take(100).await;
     let second = jobs.take(NEVER_MS).await;
-    assert!(!jobs.ack(&first).await && !jobs.extend(&first, 100).await);
-    assert!(jobs.ack(&second).await);
+    assert!(!jobs.extend(&first, 100).await && jobs.ack(&first).await);
+    assert!(!jobs.ack(&second).await);
 }
 
 #[tokio::test(start_paused = true)]
@@ -108,61 +111,68 @@ async fn an_election_restarts_no_delay() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_delay_survives_a_restart_and_is_not_early() {
-    let (mut cluster, jobs) = start(1, TopicSettings::default()).await;
-    let begun = Instant::now();
-    jobs.send("later", 5000).await.unwrap();
+async fn an_outage_counts_for_delays_and_ages_but_ends_no_delivery() {
+    for size in [1, 3] {
+        let (mut cluster, jobs) = start(size, TopicSettings::default()).await;
+        let aging = TopicSettings { max_age_ms: Some(5000), ..TopicSettings::default() };
+        Calls::create(&cluster.members[0], "prices", aging).await.send("old", 0).await.unwrap();
 
-    sleep(Duration::from_secs(1)).await;
-    cluster.members[0].stop().await;
-    cluster.start_all().await;
+        jobs.send("running", 0).await.unwrap();
+        let running = jobs.take(30_000).await;
+        jobs.send("overdue", 50_000).await.unwrap();
+        let begun = Instant::now();
+        jobs.send("later", 90_000).await.unwrap();
 
-    let jobs = Calls::new(&cluster.members[0], "t");
-    assert_eq!(jobs.show().await.delayed, 1);
-    assert_eq!(jobs.take(0).await.body, "later");
-    assert!(begun.elapsed() >= Duration::from_secs(5), "the message was early");
+        for member in &mut cluster.members {
+            member.stop().await;
+        }
+        sleep(Duration::from_mins(1)).await;
+        cluster.start_all().await;
+
+        let jobs = Calls::new(&cluster.members[0], "t");
+        assert_eq!(jobs.take(0).await.body, "overdue");
+        assert_eq!(jobs.show().await.in_flight, 1);
+        assert!(jobs.extend(&running, NEVER_MS).await);
+        assert_eq!(Calls::new(&cluster.members[0], "prices").show().await.dead, 1);
+
+        assert_eq!(jobs.take(0).await.body, "later");
+        assert_elapsed(begun, 90_000);
+    }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_job_that_keeps_failing_becomes_a_dead_letter_and_can_return() {
-    let settings = TopicSettings { max_deliveries: Some(2), ..with_dead_letters() };
-    let (cluster, jobs) = start(1, settings).await;
-    let dead = Calls::new(&cluster.members[0], "t.dead");
-    let inspector = waiting(&dead).await;
+async fn a_job_that_keeps_failing_is_dead_until_a_redrive_wakes_its_worker() {
+    let settings = TopicSettings { max_deliveries: Some(2), ..TopicSettings::default() };
+    let (_cluster, jobs) = start(1, settings).await;
 
     // The first delivery fails, and the second one expires.
     jobs.send("poison", 0).await.unwrap();
     jobs.nack(&jobs.take(NEVER_MS).await, 0).await;
     jobs.take(100).await;
 
-    let letter = inspector.await.unwrap();
-    let source = letter.dead_letter.clone().unwrap();
-    assert_eq!((source.topic.as_str(), source.id, source.delivery_count), ("t", 1, 2));
-    assert_eq!(source.reason(), Reason::MaxDeliveries);
-    dead.nack(&letter, 0).await;
-    assert_eq!(jobs.show().await.dead, 1);
+    let dead = wait_for("the expiry", async || dead_messages(&jobs).await.pop()).await;
+    assert_eq!((dead.id, dead.delivery_count), (1, 2));
+    assert_eq!(dead.dead_reason(), DeadReason::MaxDeliveries);
 
     let worker = waiting(&jobs).await;
-    let redrive = RedriveRequest { topic: "t".into(), max: 0 };
+    let redrive = RedriveRequest { topic: "t".into(), ..RedriveRequest::default() };
     let redriven = jobs.client().redrive(redrive).await.unwrap().into_inner();
     assert_eq!((redriven.moved, redriven.remaining), (1, 0));
 
     let again = worker.await.unwrap();
-    assert_eq!((again.delivery_count, again.dead_letter), (1, None));
-    assert_eq!(again.body, "poison");
+    assert_eq!((again.id, again.delivery_count), (1, 1));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_message_that_is_too_old_becomes_a_dead_letter() {
-    let settings = TopicSettings { max_age_ms: Some(2000), ..with_dead_letters() };
-    let (cluster, jobs) = start(3, settings).await;
+async fn a_message_is_dead_once_it_is_too_old() {
+    let settings = TopicSettings { max_age_ms: Some(2000), ..TopicSettings::default() };
+    let (_cluster, jobs) = start(3, settings).await;
     let begun = Instant::now();
     jobs.send("stale", 0).await.unwrap();
 
-    let letter = Calls::new(&cluster.members[1], "t.dead").take(0).await;
+    let dead = wait_for("the age", async || dead_messages(&jobs).await.pop()).await;
     assert_elapsed(begun, 2000);
-    assert_eq!(letter.dead_letter.unwrap().reason(), Reason::MaxAge);
-    assert_eq!(jobs.show().await.length, 0);
+    assert_eq!(dead.dead_reason(), DeadReason::MaxAge);
 }
 
 #[tokio::test(start_paused = true)]

@@ -10,7 +10,7 @@ use super::calls::stamped;
 use crate::cluster::{Cluster, Member};
 
 async fn take(member: &Member, number: &'static str) -> Vec<Message> {
-    let request = TakeRequest { topic: "t".into(), max: 1, ack_within_ms: 0 };
+    let request = TakeRequest { topic: "t".into(), max: 1, ack_within_ms: 0, is_shared: false };
     let taken = in_time(QueueClient::new(member.channel()).take(stamped(request, number))).await;
     taken.expect("the request succeeds").into_inner().messages
 }

@@ -1,18 +1,20 @@
 //! The Rust client's operations on jobs, and its worker.
 
 use std::future::pending;
+use std::panic::resume_unwind;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use parking_lot::Mutex;
-use quorate_client::message::MessageState;
+use quorate_client::message::{DeadReason, Message, MessageState};
 use quorate_client::{
-    Client, Condition, ErrorKind, Job, JobError, Operation, PutOptions, QueueTxn, RangeOptions,
-    Tally, TopicOptions, Txn, Worker,
+    Client, Condition, ErrorKind, Job, JobError, NackOptions, Operation, PermanentFailure,
+    PurgeOptions, PutOptions, QueueTxn, RangeOptions, Tally, TopicOptions, Txn, Worker,
 };
 use quorate_cluster::process::WAIT_MAX;
 use quorate_cluster::{in_time, wait_for};
 use tokio::sync::{Barrier, Notify};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, advance, sleep};
 
 use super::bodies;
 use super::waits::ARRIVAL;
@@ -34,6 +36,10 @@ async fn fill(cluster: &Cluster, messages: &[&'static str]) -> Client {
 /// Returns the messages of `t` in all states.
 async fn remaining(client: &Client) -> Vec<String> {
     bodies(&client.list_messages("t", 0, 100).await.unwrap())
+}
+
+async fn dead(client: &Client) -> Vec<Message> {
+    client.peek_state("t", MessageState::Dead, 0, 100).await.unwrap()
 }
 
 async fn succeed(_: Job) -> Result<(), JobError> {
@@ -68,17 +74,217 @@ async fn each_operation_moves_a_message_to_its_state() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_default_dead_letter_topic_replaces_no_other() {
+async fn a_purge_and_a_redrive_affect_only_their_selection() {
+    let cluster = Cluster::start(1).await;
+    let client = fill(&cluster, &["a", "b", "c", "d", "e"]).await;
+    let taken = client.take_with_ack("t", 3, HOUR, None).await.unwrap();
+    let deliveries = taken.iter().map(|message| message.delivery);
+    client.nack_with("t", deliveries, NackOptions::new().permanent()).await.unwrap();
+
+    assert_eq!(client.redrive_ids("t", []).await.unwrap().remaining, 3);
+    assert_eq!(client.redrive_ids("t", [2, 4]).await.unwrap().moved, 1);
+    assert_eq!(bodies(&dead(&client).await), ["a", "c"]);
+
+    let all = PurgeOptions::all;
+    for (options, purged, left) in [
+        (all().ids([]), 0, "abcde"),
+        (all().state(MessageState::Dead).ids([]), 0, "abcde"),
+        (all().state(MessageState::Dead).ids([1, 2]), 1, "bcde"),
+        (all().ids([4, 99]), 1, "bce"),
+        (all().state(MessageState::Waiting), 2, "c"),
+        (all(), 1, ""),
+    ] {
+        assert_eq!(client.purge("t", options.clone()).await, Ok(purged), "{options:?}");
+        assert_eq!(remaining(&client).await.concat(), left, "{options:?}");
+    }
+}
+
+/// The time limit of the jobs that misbehave.
+const JOB_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// Behaves as the job's body says.
+async fn misbehave(job: Job) -> Result<(), JobError> {
+    let refused = QueueTxn::new(Txn::new()).append("missing", ["m"]);
+
+    for step in str::from_utf8(job.body())?.split(", ") {
+        match step {
+            "works" => sleep(SECOND).await,
+            "fails" => return Err("no such customer".into()),
+            "fails at length" => return Err("long".repeat(1_000_000).into()),
+            "gives up" => return Err(PermanentFailure::new("bad input").into()),
+            // This panic bypasses the hook, which would take it for a bug of the server.
+            "panics" => resume_unwind(Box::new("a bug")),
+            "hangs" => pending().await,
+            // The time passes while no other future is polled.
+            "blocks" => advance(2 * JOB_TIMEOUT).now_or_never().unwrap_or_default(),
+            "commits" => drop(job.transact(Txn::new()).await?),
+            "compares" => drop(job.transact(Txn::new().when([Condition::exists("k")])).await?),
+            "is refused" => drop(job.transact(refused.clone()).await),
+            "cancels" => drop(job.transact(refused.clone()).now_or_never()),
+            other => panic!("'{other}' is no step"),
+        }
+    }
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_misbehaving_job_ends_with_its_error_and_spares_its_neighbours() {
     let cluster = Cluster::start(1).await;
     let client = fill(&cluster, &[]).await;
-    let limit = TopicOptions::new().max_deliveries(3);
+    client.update_topic("t", TopicOptions::new().max_deliveries(1)).await.unwrap();
 
-    let settings = client.update_topic("t", limit.clone()).await.unwrap();
-    assert_eq!(settings.dead_letter_topic(), "t.dead");
+    let failure = |text| Some((DeadReason::MaxDeliveries, text));
+    for (body, expected) in [
+        ("fails", failure("no such customer")),
+        ("fails at length", failure("longlong")),
+        ("gives up", Some((DeadReason::PermanentFailure, "bad input"))),
+        ("panics", failure("the job panicked: a bug")),
+        ("hangs", failure("job_timeout")),
+        ("blocks", None),
+        ("blocks, commits", None),
+        ("blocks, hangs", failure("job_timeout")),
+        ("is refused", failure("topic not found")),
+        ("cancels", failure("its outcome is unknown")),
+        ("is refused, commits", None),
+        ("is refused, compares", None),
+        ("compares, is refused", failure("topic not found")),
+        ("commits, is refused", None),
+        ("commits, panics", None),
+    ] {
+        for concurrency in [1, 3] {
+            client.append("t", ["works, works", body, "works"]).await.unwrap();
+            let worker = Worker::new(&client, "t").concurrency(concurrency).until_empty();
+            let tally = in_time(worker.job_timeout(JOB_TIMEOUT).run(misbehave)).await;
 
-    client.update_topic("t", TopicOptions::new().dead_letter_topic("other")).await.unwrap();
-    let settings = client.update_topic("t", limit).await.unwrap();
-    assert_eq!(settings.dead_letter_topic(), "other");
+            let failed = u64::from(expected.is_some());
+            assert_eq!(tally, Ok(Tally { succeeded: 3 - failed, failed }), "{body}");
+            if let Some((reason, text)) = expected {
+                let message = dead(&client).await.pop().expect(body);
+                assert!(message.body == body && message.last_error.contains(text), "{message:?}");
+                assert_eq!(message.dead_reason(), reason, "{body}");
+            }
+            assert_eq!(client.purge("t", PurgeOptions::all()).await, Ok(failed), "{body}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_job_may_use_all_of_its_time_but_no_more() {
+    let cluster = Cluster::start(1).await;
+    let client = fill(&cluster, &[]).await;
+
+    let margin = SECOND / 10;
+    for (limit, failed) in [
+        (Some(SECOND + margin), 0),
+        (SECOND.checked_sub(margin), 1),
+        (Some(Duration::MAX), 0),
+        (Some(Duration::ZERO), 0),
+        (None, 0),
+    ] {
+        client.append("t", ["works"]).await.unwrap();
+        let worker = Worker::new(&client, "t").job_timeout(limit).backoff(HOUR, HOUR).until_empty();
+        let tally = in_time(worker.run(misbehave)).await;
+        assert_eq!(tally, Ok(Tally { succeeded: 1 - failed, failed }), "{limit:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_blocked_worker_loses_its_job_at_the_limit_and_only_a_plain_success_still_counts() {
+    let cluster = Cluster::start(1).await;
+    let client = fill(&cluster, &[]).await;
+
+    for (transacts, left) in [(false, 0), (true, 1)] {
+        client.append("t", ["job"]).await.unwrap();
+        let started = &Notify::new();
+        let handler = |job: Job| async move {
+            started.notify_one();
+            sleep(SECOND).await;
+            if transacts {
+                job.transact(Txn::new()).await.unwrap_err();
+            }
+            Ok::<(), JobError>(())
+        };
+
+        // A worker that nobody polls is like one whose thread is blocked.
+        let worker =
+            Worker::new(&client, "t").ack_within(SECOND).job_timeout(JOB_TIMEOUT).until_empty();
+        let mut run = Box::pin(worker.run(handler));
+        tokio::select! {
+            result = &mut run => panic!("the worker has ended: {result:?}"),
+            () = started.notified() => {}
+        }
+
+        let begun = Instant::now();
+        in_time(client.take_with_ack("t", 1, HOUR, None)).await.unwrap();
+        assert!((JOB_TIMEOUT..2 * JOB_TIMEOUT).contains(&begun.elapsed()), "{:?}", begun.elapsed());
+
+        in_time(run).await.unwrap();
+        assert_eq!(remaining(&client).await.len(), left);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_the_jobs_that_kill_their_worker_become_dead() {
+    let cluster = Cluster::start(1).await;
+    let client = fill(&cluster, &[]).await;
+    let worker = Worker::new(&client, "t").concurrency(4).ack_within(SECOND).until_empty();
+
+    let killed = &Notify::new();
+    let handler = |job: Job| async move {
+        if job.body() == "kills" {
+            sleep(SECOND / 2).await;
+            killed.notify_one();
+        }
+        // A job that waits for this one needs extensions.
+        sleep(2 * SECOND).await;
+        job.transact(Txn::new()).await.unwrap();
+        Ok::<(), JobError>(())
+    };
+
+    for limit in [1, 3, 5] {
+        client.update_topic("t", TopicOptions::new().max_deliveries(limit)).await.unwrap();
+        client.append("t", ["a", "kills", "b", "c", "kills", "d"]).await.unwrap();
+
+        for restarts in 0.. {
+            assert!(restarts < 20, "the jobs never end with a limit of {limit}");
+            tokio::select! {
+                result = worker.run(handler) => {
+                    assert_eq!(result.unwrap().failed, 0);
+                    break;
+                }
+                () = killed.notified() => {}
+            }
+            sleep(3 * SECOND).await;
+        }
+
+        assert_eq!(bodies(&dead(&client).await), ["kills", "kills"], "{limit}");
+        assert_eq!(client.purge("t", PurgeOptions::all()).await, Ok(2), "{limit}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_suspect_runs_alone_and_only_while_its_delivery_is_valid() {
+    let cluster = Cluster::start(1).await;
+    let client = fill(&cluster, &["suspect", "purged"]).await;
+    for _ in 0..3 {
+        assert_eq!(client.take_with_ack("t", 2, SECOND, None).await.unwrap().len(), 2);
+        sleep(3 * SECOND).await;
+    }
+    client.append("t", ["first", "next", "next"]).await.unwrap();
+
+    let begun = Instant::now();
+    let starts = &Mutex::new(Vec::new());
+    let handler = |job: Job| async move {
+        let body = str::from_utf8(job.body())?;
+        starts.lock().push(format!("{body} at {}", begun.elapsed().as_secs()));
+        job.client().purge("t", PurgeOptions::all().ids([2])).await?;
+        sleep(3 * SECOND).await;
+        Ok::<(), JobError>(())
+    };
+
+    let worker = Worker::new(&client, "t").concurrency(3).ack_within(SECOND).until_empty();
+    in_time(worker.run(handler)).await.unwrap();
+    assert_eq!(*starts.lock(), ["first at 0", "suspect at 3", "next at 6", "next at 6"]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -123,7 +329,7 @@ async fn a_slow_job_runs_once_although_another_slot_is_free() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_failing_job_backs_off_and_becomes_a_dead_letter() {
+async fn a_failing_job_backs_off_and_becomes_dead() {
     let cluster = Cluster::start(1).await;
     let client = fill(&cluster, &["bad"]).await;
     client.update_topic("t", TopicOptions::new().max_deliveries(3)).await.unwrap();
@@ -133,18 +339,17 @@ async fn a_failing_job_backs_off_and_becomes_a_dead_letter() {
         starts.lock().push(Instant::now());
         async { Err::<(), JobError>("it is bad".into()) }
     };
-    let dead_letter = wait_for("the dead letter", async || {
-        (client.topic_length("t.dead").await == Ok(1)).then_some(())
-    });
+    let death = wait_for("the dead message", async || dead(&client).await.pop().map(drop));
     let worker = Worker::new(&client, "t").backoff(2 * SECOND, HOUR);
-    assert_eq!(worker.run_until(fail, dead_letter).await, Ok(Tally { succeeded: 0, failed: 3 }));
+    assert_eq!(worker.run_until(fail, death).await, Ok(Tally { succeeded: 0, failed: 3 }));
 
     let starts = starts.into_inner();
     assert!(starts[1] - starts[0] >= SECOND, "{starts:?}");
     assert!(starts[2] - starts[1] >= 2 * SECOND, "{starts:?}");
 
-    assert_eq!(client.redrive("t", 0).await.unwrap().moved, 1);
-    assert_eq!(remaining(&client).await, ["bad"]);
+    assert_eq!(client.redrive("t", 0, 0).await.unwrap().moved, 1);
+    let waiting = client.peek("t", 1).await.unwrap().remove(0);
+    assert_eq!((waiting.id, &*waiting.last_error), (1, "it is bad"));
 }
 
 #[tokio::test(start_paused = true)]

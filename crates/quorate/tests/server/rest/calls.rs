@@ -150,10 +150,12 @@ async fn keys(round: &Round<'_>) {
 }
 
 async fn encodings(round: &Round<'_>) {
-    // The stored bytes do not depend on the encoding of the request.
-    round.check("PUT /kv/seven", r#"{"value":"7"}"#, DONE).await;
-    round.check("GET /kv/seven", None, (200, r#"{"success":true,"key":"seven","value":7}"#)).await;
+    // A string stays a string in each encoding, but the plain text 7 is a number in JSON.
     let text = (200, r#"{"success":true,"key":"seven","value":"7"}"#);
+    round.check("PUT /kv/seven", r#"{"value":"7"}"#, DONE).await;
+    round.check("GET /kv/seven", None, text).await;
+    round.check("PUT /kv/seven?encoding=text", r#"{"value":"7"}"#, DONE).await;
+    round.check("GET /kv/seven", None, (200, r#"{"success":true,"key":"seven","value":7}"#)).await;
     round.check("GET /kv/seven?encoding=text", None, text).await;
     round.check("PUT /kv/bytes?encoding=base64", r#"{"value":"AP8="}"#, DONE).await;
     let base64 = (200, r#"{"success":true,"key":"bytes","value":"AP8="}"#);

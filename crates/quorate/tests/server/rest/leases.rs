@@ -173,7 +173,10 @@ async fn a_stale_token_rejects_every_write() {
             if let Some(condition) = condition {
                 write = write.header(condition, "*");
             }
-            statuses.push(member.send(&write.body(r#"{"value":1}"#)).await.status);
+            if *method == "PUT" {
+                write = write.body(r#"{"value":1}"#);
+            }
+            statuses.push(member.send(&write).await.status);
         }
         statuses
     };

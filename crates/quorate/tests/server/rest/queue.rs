@@ -37,23 +37,23 @@ async fn requests_without_details_keep_their_exact_bytes() {
 
     let delivered = r#"{"success":true,"message":"a","delivery":1,"delivery_count":1}"#;
     let not_in_flight = concat!(
-        r#"{"success":false,"error":"delivery 1 is not in flight in this topic; acknowledge each "#,
-        "delivery once, before ack_within_ms has passed\"}\n"
+        r#"{"success":false,"error":"delivery 1 is not in flight in this topic; it has been "#,
+        "given back, or its message has been redriven or removed\"}\n"
     );
     for (call, status, body, kind) in [
-        (r#"PUT /topic {"topic":"t","other":1}"#, 200, DONE, None),
+        (r#"PUT /topic {"topic":"t"}"#, 200, DONE, None),
         (r#"PUT /topic {"topic":"t"}"#, 409, REJECTED, Some("TopicExists")),
         ("GET /topic", 200, r#"{"success":true,"topics":["t"]}"#, None),
         (r#"PUT /message {"topic":"none","message":1}"#, 404, REJECTED, Some("TopicNotFound")),
         ("GET /message/none", 404, REJECTED, Some("TopicNotFound")),
         ("GET /message/none?wait_ms=1", 404, REJECTED, Some("TopicNotFound")),
         ("GET /message/t", 404, REJECTED, None),
-        (r#"PUT /message {"topic":"t","message":"a","other":1}"#, 200, DONE, None),
+        (r#"PUT /message {"topic":"t","message":"a"}"#, 200, DONE, None),
         (r#"PUT /message {"topic":"t","message":[1,  2.50]}"#, 200, DONE, None),
         ("GET /topic/t", 200, r#"{"success":true,"topic":"t","length":2}"#, None),
         ("GET /message/t?ack_within_ms=600000", 200, delivered, None),
         ("GET /message/t", 200, r#"{"success":true,"message":[1,  2.50]}"#, None),
-        (r#"POST /ack {"topic":"t","delivery":1,"other":1}"#, 200, "{\"success\":true}\n", None),
+        (r#"POST /ack {"topic":"t","delivery":1}"#, 200, "{\"success\":true}\n", None),
         (r#"POST /ack {"topic":"t","delivery":1}"#, 404, not_in_flight, None),
     ] {
         let answer = send_line(member, call).await;
@@ -99,7 +99,7 @@ async fn text_json_and_binary_messages_keep_their_bytes_between_rest_and_grpc() 
         (b"test", false),
         (b"", false),
         ("é\n\0\"".as_bytes(), false),
-        (b"{}\n", false),
+        (b"{} {}", false),
         (b"123", true),
         (b"\"quoted\"", true),
         (b"{\"a\": [1,  2.50]}", true),
@@ -109,9 +109,10 @@ async fn text_json_and_binary_messages_keep_their_bytes_between_rest_and_grpc() 
     for (bytes, is_json) in cases {
         let text = str::from_utf8(bytes).ok();
         let base64 = json!(STANDARD.encode(bytes)).to_string();
+        let string = text.map(|text| json!(text).to_string());
         let forms = [
-            ("json", text.filter(|_| is_json).map(str::to_owned)),
-            ("text", text.map(|text| json!(text).to_string())),
+            ("json", if is_json { text.map(str::to_owned) } else { string.clone() }),
+            ("text", string),
             ("base64", Some(base64.clone())),
         ];
 
@@ -130,7 +131,8 @@ async fn text_json_and_binary_messages_keep_their_bytes_between_rest_and_grpc() 
                 assert!(send_line(member, &call).await.body.contains(&field), "{call}: {text:?}");
             }
 
-            let Some(form) = form else { continue };
+            // As a JSON string, plain text would be stored with quotes.
+            let Some(form) = form.filter(|_| is_json || encoding != "json") else { continue };
             let message = format!(r#"{{"topic":"t","message":{form}}}"#);
             for call in [
                 format!("PUT /message?details=true&encoding={encoding} {message}"),
@@ -185,24 +187,72 @@ async fn a_job_is_extended_given_back_and_acknowledged() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_dead_letter_names_its_past_and_can_return() {
+async fn a_dead_message_keeps_its_id_and_its_error() {
     let cluster = start().await;
     let member = &cluster.members[0];
-    let settings = json!({"max_deliveries": 1, "dead_letter_topic": "dead"});
+    let settings = json!({"max_deliveries": 1, "max_age_ms": 1000});
     let updated = fields_of(member, &format!("PATCH /topic/t {settings}")).await;
     assert_eq!(updated["settings"], settings);
 
+    fields_of(member, r#"PUT /messages {"topic":"t","messages":[7,8,9]}"#).await;
+    fields_of(member, r#"POST /take {"topic":"t","max":2,"ack_within_ms":600000}"#).await;
+    fields_of(member, r#"POST /nack {"topic":"t","delivery":1,"error":"no customer"}"#).await;
+    fields_of(member, r#"POST /nack {"topic":"t","delivery":2,"permanent":true}"#).await;
+    sleep(Duration::from_secs(3)).await;
+
+    let dead = messages_of(member, "GET /messages/t?state=dead&max=9").await;
+    let reasons = ["max_deliveries", "permanent_failure", "max_age"];
+    for (index, reason) in reasons.into_iter().enumerate() {
+        assert!(dead[index]["state"] == "dead" && dead[index]["dead_reason"] == reason, "{dead}");
+    }
+    assert_eq!(messages_of(member, "GET /messages/t?state=dead&after_id=2").await[0], dead[2]);
+
+    fields_of(member, r#"POST /redrive {"topic":"t"}"#).await;
+    let taken = messages_of(member, r#"POST /take {"topic":"t"}"#).await;
+    assert_eq!(taken, json!([{"id": 1, "message": 7, "last_error": "no customer"}]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn redrive_and_purge_change_only_the_selected_messages() {
+    let cluster = start().await;
+    let member = &cluster.members[0];
+    fields_of(member, r#"PUT /messages {"topic":"t","messages":[1,2,3,4,5,6]}"#).await;
+    fields_of(member, r#"POST /take {"topic":"t","max":5,"ack_within_ms":600000}"#).await;
+    fields_of(member, r#"POST /nack {"topic":"t","deliveries":[1,2,3,4],"permanent":true}"#).await;
+
+    for (path, selection, expected) in [
+        ("redrive", r#""ids":[]"#, json!({"moved": 0, "remaining": 4, "last_id": 0})),
+        ("redrive", r#""after_id":9"#, json!({"moved": 0, "remaining": 4, "last_id": 0})),
+        ("redrive", r#""ids":[2,5]"#, json!({"moved": 1, "remaining": 3, "last_id": 2})),
+        ("purge", r#""ids":[]"#, json!({"purged": 0})),
+        ("purge", r#""state":"dead","ids":[]"#, json!({"purged": 0})),
+        ("purge", r#""state":"dead","ids":[1,2]"#, json!({"purged": 1})),
+        ("purge", r#""ids":[1,3]"#, json!({"purged": 1})),
+        ("purge", r#""state":"waiting""#, json!({"purged": 2})),
+        ("purge", r#""all":true"#, json!({"purged": 2})),
+    ] {
+        let call = format!(r#"POST /{path} {{"topic":"t",{selection}}}"#);
+        assert_eq!(fields_of(member, &call).await, expected, "{call}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_shared_job_is_discarded_only_after_it_has_expired_alone() {
+    let cluster = start().await;
+    let member = &cluster.members[0];
+    fields_of(member, r#"PATCH /topic/t {"max_deliveries":1,"discard_dead":true}"#).await;
     fields_of(member, r#"PUT /messages {"topic":"t","messages":[7]}"#).await;
-    fields_of(member, r#"POST /take {"topic":"t","ack_within_ms":600000}"#).await;
-    fields_of(member, r#"POST /nack {"topic":"t","delivery":1}"#).await;
 
-    let past = json!({"topic": "t", "id": 1, "delivery_count": 1, "reason": "max_deliveries"});
-    assert_eq!(messages_of(member, "GET /messages/dead").await[0]["dead_letter"], past);
-    assert_fails(member, "DELETE /topic/dead", 409, Some("DeadLetterTopicInUse")).await;
+    let take = r#"POST /take {"topic":"t","shared":true,"ack_within_ms":1000,"wait_ms":5000}"#;
+    assert_eq!(messages_of(member, take).await[0].get("run_alone"), None);
+    let again = messages_of(member, take).await[0].take();
+    assert_eq!(again["run_alone"], true);
 
-    let redriven = fields_of(member, r#"POST /redrive {"topic":"t"}"#).await;
-    assert_eq!(redriven, json!({"moved": 1, "remaining": 0}));
-    assert_eq!(messages_of(member, "GET /messages/t").await[0]["message"], 7);
+    let delivery = &again["delivery"];
+    let extend = json!({"topic": "t", "delivery": delivery, "ack_within_ms": 1, "alone": true});
+    fields_of(member, &format!("POST /extend {extend}")).await;
+    assert_eq!(messages_of(member, take).await, json!([]));
+    assert_eq!(messages_of(member, "GET /messages/t?all_states=true").await, json!([]));
 }
 
 #[tokio::test(start_paused = true)]

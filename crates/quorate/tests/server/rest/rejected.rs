@@ -13,7 +13,7 @@ use super::client::{DONE, ask, check};
 use crate::cluster::{Cluster, Member};
 
 /// Invalid requests, each as call, body, expected status and a fragment of the error.
-const CASES: [(&str, &str, u16, &str); 77] = [
+const CASES: &[(&str, &str, u16, &str)] = &[
     ("GET /nowhere", "", 404, "/openapi.json"),
     ("GET /no/such/path", "", 404, "not found; see"),
     ("GET /kv/", "", 404, "not found; see"),
@@ -46,11 +46,17 @@ const CASES: [(&str, &str, u16, &str); 77] = [
     ("PUT /topic", r#"{"topic":"t","settings":{"max_size":1}}"#, 400, "unknown field `max_size`"),
     ("PATCH /topic/t", "[1]", 400, "got an array"),
     ("PUT /message?encoding=text", r#"{"topic":"t","message":7}"#, 400, "must be a string"),
-    ("PUT /topic?details=true", r#"{"topic":"t","max_bytes":1}"#, 400, "unknown field `max_bytes`"),
-    ("PUT /message?details=true", r#"{"delay":1}"#, 400, "unknown field `delay`"),
+    ("PUT /topic", r#"{"topic":"t","max_bytes":1}"#, 400, "unknown field `max_bytes`"),
+    ("PUT /message", r#"{"delay":1}"#, 400, "unknown field `delay`"),
     ("PUT /messages", r#"{"topic":"t","messages":"m"}"#, 400, "expected a sequence"),
     ("PUT /messages", r#"{"topic":"t","messages":[1],"delay":1}"#, 400, "unknown field `delay`"),
-    ("GET /messages/t?after_id=1", "", 400, "add all_states=true"),
+    ("GET /messages/t?after_id=1", "", 400, "use all_states=true"),
+    ("GET /messages/t?state=gone", "", 400, "use state=waiting, delayed"),
+    ("GET /messages/t?state=dead&all_states=true", "", 400, "one of the two"),
+    ("POST /purge", r#"{"topic":"t"}"#, 400, "purge"),
+    ("POST /purge", r#"{"topic":"t","all":true,"ids":[]}"#, 400, "purge"),
+    ("POST /purge", r#"{"topic":"t","state":"dead","ids":null}"#, 400, "expected a sequence"),
+    ("POST /redrive", r#"{"topic":"t","ids":null}"#, 400, "expected a sequence"),
     ("POST /take", r#"{"topic":"t","ack_within":1}"#, 400, "unknown field `ack_within`"),
     ("POST /take", r#"{"topic":"t","wait_ms":60001}"#, 400, "maximum is 60000"),
     ("POST /wait", r#"{"topic":"t"}"#, 400, "missing field `wait_ms`"),
@@ -71,7 +77,7 @@ const CASES: [(&str, &str, u16, &str); 77] = [
     ("PUT /kv/k", "7", 400, r#"send {"value":7}"#),
     ("PUT /kv/k", " [7]", 400, r#"got an array; send {"value":7}"#),
     ("POST /executeCommand", r#"["SET x 1"]"#, 400, "got an array"),
-    ("PUT /kv/k", r#"{"Value":7}"#, 400, "missing field `value`"),
+    ("PUT /kv/k", r#"{"Value":7}"#, 400, "unknown field `Value`"),
     ("PUT /kv/k?encoding=base64", r#"{"value":"*"}"#, 400, "invalid base64"),
     ("PUT /kv/k?encoding=text", r#"{"value":7}"#, 400, "must be a string"),
     ("PUT /kv/k?encoding=hex", r#"{"value":7}"#, 400, "use encoding"),
@@ -117,7 +123,7 @@ async fn invalid_requests() {
     for index in [leader, (leader + 1) % 3] {
         let member = &cluster.members[index];
         let before = content(member).await;
-        for (call, body, status, reason) in CASES {
+        for &(call, body, status, reason) in CASES {
             let (method, path) = call.split_once(' ').unwrap();
             let answer = ask(member, method, path, (!body.is_empty()).then_some(body)).await;
             assert_eq!(answer.status, status, "{call} {body}: {answer:?}");

@@ -113,6 +113,7 @@ encode_whole! {
     v1::LocksResponse,
     v1::NackResponse,
     v1::PeekResponse,
+    v1::PurgeResponse,
     v1::RedriveResponse,
     v1::TakeResponse,
     v1::TimesResponse,

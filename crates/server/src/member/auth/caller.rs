@@ -16,7 +16,7 @@ use quorate_tls::Certificate;
 use tokio::sync::OnceCell;
 
 use super::audit::Audit;
-use super::audit::denials::explain_denial;
+use super::audit::denials::{explain_denial, parts_of};
 use super::login::{self, Credentials};
 use crate::common::Error;
 use crate::common::methods::{Row, Rule};
@@ -202,7 +202,11 @@ impl Caller {
             && let Ok(Some(Identity { user, .. })) = self.identity()
         {
             let exists = member.access.auth.view().user(&user).is_some();
-            context.denial_cause.get_or_init(|| explain_denial(&user, exists, access));
+            context.denial_cause.get_or_init(|| {
+                let mut parts = parts_of(access).into_iter();
+                let denied = parts.find(|part| self.evaluate(member, *part).is_err());
+                explain_denial(&user, exists, denied.unwrap_or(access))
+            });
         }
         result.map_err(|error| self.denial(error))
     }

@@ -20,7 +20,6 @@ use quorate_proto::etcdserverpb::{
 use quorate_proto::mvccpb::KeyValue;
 use quorate_replica::sessions::RequestHeader;
 use quorate_store::set_lease;
-use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
@@ -41,7 +40,8 @@ use crate::member::Call;
 use crate::rest::request::parameters::query;
 
 const OBJECT_EXAMPLE: &str = r#"an object, such as {"y":7,"name":"Ada"}"#;
-const VALUE_EXAMPLE: &str = r#"{"value":7}, or any other JSON as the value"#;
+const VALUE_EXAMPLE: &str =
+    r#"{"value":7}, or any other JSON as the value; ttl and lease are query parameters"#;
 
 /// Handles `PUT /kv`, which sets all pairs of an object atomically.
 pub(super) async fn put_all(call: Call, request: Request) -> Reply {
@@ -98,20 +98,14 @@ fn written(lease: Option<LeaseId>, revision: i64) -> Response {
 
 /// The body of `PUT /kv/K`.
 #[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
 struct PutBody {
     value: Box<RawValue>,
-    /// A misplaced query parameter. If it were ignored, the key would never expire.
-    #[serde(alias = "lease")]
-    ttl: Option<IgnoredAny>,
 }
 
 /// Parses a body of the form `{"value":V}`, and returns the bytes to store.
 pub(super) fn value_of(body: &[u8], encoding: Encoding) -> Result<Bytes, ApiError> {
-    let PutBody { value, ttl: None } = request::json(body, VALUE_EXAMPLE)? else {
-        let error = "ttl and lease are query parameters; remove them from the body";
-        return Err(ApiError::bad_request(error));
-    };
-
+    let PutBody { value } = request::json(body, VALUE_EXAMPLE)?;
     encoding.bytes(&value)
 }
 

@@ -1,11 +1,11 @@
-//! `/ack`, `/extend`, `/nack` and `/redrive`: deliveries, and the return of dead letters.
+//! `/ack`, `/extend` and `/nack`: the requests of a consumer about its deliveries.
 //!
 //! A request names either one `delivery` or a list of `deliveries`. A single invalid delivery is an
 //! error. A list can succeed in part, so its response names the invalid ones instead.
 
 use axum::extract::Request;
 use axum::http::StatusCode;
-use quorate_proto::v1::{AckRequest, ExtendRequest, NackRequest, RedriveRequest};
+use quorate_proto::v1::{AckRequest, ExtendRequest, NackRequest};
 use quorate_queue::Error::AckCount;
 use quorate_queue::check::MESSAGES_MAX;
 use serde::Deserialize;
@@ -21,17 +21,17 @@ use crate::rest::{Parsed, Reply, parse, response};
 const ACK_EXAMPLE: &str = r#"{"topic":"jobs","delivery":1}"#;
 const EXTEND_EXAMPLE: &str = r#"{"topic":"jobs","delivery":1,"ack_within_ms":30000}"#;
 const NACK_EXAMPLE: &str = r#"{"topic":"jobs","delivery":1,"delay_ms":5000}"#;
-const REDRIVE_EXAMPLE: &str = r#"{"topic":"jobs"}"#;
 
 /// The advice after the acknowledgement of an invalid delivery.
-const ACK_ADVICE: &str = "acknowledge each delivery once, before ack_within_ms has passed";
+const ACK_ADVICE: &str = "it has been given back, or its message has been redriven or removed";
 
 /// The advice after any other use of an invalid delivery.
 const LOST_ADVICE: &str =
-    "its message has been acknowledged, given back or delivered again, so abandon this attempt";
+    "its message has been removed, given back or delivered again, so abandon this attempt";
 
 /// The body of `POST /ack`.
 #[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
 struct Ack<'a> {
     topic: String,
     delivery: Option<u64>,
@@ -66,6 +66,8 @@ struct Extension<'a> {
     #[serde(borrow)]
     deliveries: Option<&'a RawValue>,
     ack_within_ms: u64,
+    #[serde(default, rename = "alone")]
+    is_alone: bool,
 }
 
 /// Handles `POST /extend`.
@@ -79,10 +81,10 @@ pub(crate) async fn extend(call: Call, request: Request) -> Reply {
 }
 
 fn parse_extension(body: &[u8]) -> Result<Named<ExtendRequest>, ApiError> {
-    let Extension { topic, delivery, deliveries, ack_within_ms } =
+    let Extension { topic, delivery, deliveries, ack_within_ms, is_alone } =
         request::json(body, EXTEND_EXAMPLE)?;
 
-    let build = |deliveries| ExtendRequest { topic, deliveries, ack_within_ms };
+    let build = |deliveries| ExtendRequest { topic, deliveries, ack_within_ms, is_alone };
     Named::new(delivery, deliveries, EXTEND_EXAMPLE, build)
 }
 
@@ -98,6 +100,10 @@ struct Nack<'a> {
     delay_ms: u64,
     #[serde(default, rename = "unprocessed")]
     is_unprocessed: bool,
+    #[serde(default)]
+    error: String,
+    #[serde(default, rename = "permanent")]
+    is_permanent: bool,
 }
 
 /// Handles `POST /nack`.
@@ -111,35 +117,18 @@ pub(crate) async fn nack(call: Call, request: Request) -> Reply {
 }
 
 fn parse_nack(body: &[u8]) -> Result<Named<NackRequest>, ApiError> {
-    let Nack { topic, delivery, deliveries, delay_ms, is_unprocessed } =
+    let Nack { topic, delivery, deliveries, delay_ms, is_unprocessed, error, is_permanent } =
         request::json(body, NACK_EXAMPLE)?;
 
-    let build = |deliveries| NackRequest { topic, deliveries, delay_ms, is_unprocessed };
+    let build = |deliveries| NackRequest {
+        topic,
+        deliveries,
+        delay_ms,
+        is_unprocessed,
+        error,
+        is_permanent,
+    };
     Named::new(delivery, deliveries, NACK_EXAMPLE, build)
-}
-
-/// The body of `POST /redrive`.
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Redrive {
-    topic: String,
-    /// The maximum number of messages; 0 means the limit.
-    #[serde(default)]
-    max: u32,
-}
-
-/// Handles `POST /redrive`.
-pub(crate) async fn redrive(call: Call, request: Request) -> Reply {
-    let Parsed { session, body, .. } = Parsed::of(&call, request).await?;
-    let Redrive { topic, max } =
-        parse(&call, body, |body| request::json(body, REDRIVE_EXAMPLE)).await?;
-
-    let redriven = queue::redrive(&call, session, RedriveRequest { topic, max }).await?;
-
-    let body = response::fields(StatusCode::OK, |json| {
-        json.field("moved", redriven.moved).field("remaining", redriven.remaining);
-    });
-    Ok(body.line(&call))
 }
 
 /// A request, and the way in which its body has named the deliveries.

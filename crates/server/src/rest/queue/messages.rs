@@ -8,9 +8,8 @@ use axum::extract::Request;
 use axum::http::{Method, StatusCode, Uri};
 use axum::response::Response;
 use bytes::Bytes;
-use quorate_proto::v1::dead_letter::Reason;
 use quorate_proto::v1::{
-    AppendRequest, DeadLetter, Message, MessageState, PeekRequest, TakeRequest, TakeWaitRequest,
+    AppendRequest, DeadReason, Message, MessageState, PeekRequest, TakeRequest, TakeWaitRequest,
 };
 use quorate_queue::Error::{AckTime, TooManyMessages};
 use quorate_queue::check::MESSAGES_MAX;
@@ -18,7 +17,7 @@ use quorate_replica::sessions::RequestHeader;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
-use super::Style;
+use super::{State, Style};
 use crate::api::queue;
 use crate::member::Call;
 use crate::rest::error::ApiError;
@@ -35,6 +34,7 @@ const WAIT_EXAMPLE: &str = r#"{"topic":"jobs","wait_ms":30000}"#;
 
 /// The body of `PUT /message`.
 #[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
 struct NewMessage<'a> {
     topic: String,
     #[serde(borrow)]
@@ -47,7 +47,7 @@ struct NewMessage<'a> {
 pub(crate) async fn append_one(call: Call, request: Request) -> Reply {
     let style = Style::of(request.uri())?;
     let Parsed { session, encoding, body } = Parsed::of(&call, request).await?;
-    let request = parse(&call, body, move |body| parse_message(body, encoding, style)).await?;
+    let request = parse(&call, body, move |body| parse_message(body, encoding)).await?;
 
     let appended = queue::append(&call, session, request).await;
     let id = appended.map_err(|error| style.error(error))?.first_id;
@@ -60,8 +60,7 @@ pub(crate) async fn append_one(call: Call, request: Request) -> Reply {
     Ok(style.response(&call, body))
 }
 
-fn parse_message(body: &[u8], encoding: Encoding, style: Style) -> Result<AppendRequest, ApiError> {
-    style.check_fields(body, &["topic", "message", "delay_ms"], MESSAGE_EXAMPLE)?;
+fn parse_message(body: &[u8], encoding: Encoding) -> Result<AppendRequest, ApiError> {
     let NewMessage { topic, message, delay_ms } = request::json(body, MESSAGE_EXAMPLE)?;
     Ok(AppendRequest { topic, messages: vec![encoding.message_bytes(message)?], delay_ms })
 }
@@ -123,6 +122,8 @@ struct Take {
     wait_ms: u64,
     #[serde(default)]
     first_attempt: bool,
+    #[serde(default, rename = "shared")]
+    is_shared: bool,
 }
 
 /// The query parameters of `GET /message/T`.
@@ -145,7 +146,7 @@ pub(crate) async fn take_one(call: Call, PathTail(topic): PathTail, request: Req
     let encoding = Encoding::of(request.uri())?;
     let TakeParams { ack_within_ms, wait_ms, first_attempt } = query(request.uri())?;
 
-    let take = Take { topic, max: 1, ack_within_ms, wait_ms, first_attempt };
+    let take = Take { topic, max: 1, ack_within_ms, wait_ms, first_attempt, is_shared: false };
     let taken = execute(&call, session, take).await.map_err(|error| style.error(error))?;
     let Some(message) = taken.into_iter().next() else { return Err(empty_topic(style)) };
 
@@ -178,7 +179,7 @@ async fn execute(
     session: Option<RequestHeader>,
     take: Take,
 ) -> Result<Vec<Message>, ApiError> {
-    let Take { topic, max, ack_within_ms, wait_ms, first_attempt } = take;
+    let Take { topic, max, ack_within_ms, wait_ms, first_attempt, is_shared } = take;
     let wait = request::wait_of(call, wait_ms)?;
 
     // In the command, 0 means a plain take, which could lose the message.
@@ -188,12 +189,18 @@ async fn execute(
     let ack_within_ms = ack_within_ms.unwrap_or(0);
 
     if wait.is_zero() {
-        let request = TakeRequest { topic, max, ack_within_ms };
+        let request = TakeRequest { topic, max, ack_within_ms, is_shared };
         return Ok(queue::take(call, session, request).await?.messages);
     }
 
-    let request =
-        TakeWaitRequest { topic, max, wait_ms, ack_within_ms, is_first_attempt: first_attempt };
+    let request = TakeWaitRequest {
+        topic,
+        max,
+        wait_ms,
+        ack_within_ms,
+        is_first_attempt: first_attempt,
+        is_shared,
+    };
     let taken = queue::take_wait(call, session, request).await;
     Ok(taken.map_err(ApiError::with_grpc_text)?.messages)
 }
@@ -227,28 +234,31 @@ pub(crate) async fn wait(call: Call, request: Request) -> Reply {
 struct PeekParams {
     max: u32,
     all_states: bool,
+    state: Option<State>,
     after_id: u64,
 }
 
 /// Handles `GET /messages/T`, which removes nothing.
 pub(crate) async fn peek(call: Call, PathTail(topic): PathTail, uri: Uri) -> Reply {
     let encoding = Encoding::of(&uri)?;
-    let PeekParams { max, all_states, after_id } = query(&uri)?;
-    if after_id > 0 && !all_states {
-        let error = "after_id: only a list of all states is ordered by id; add all_states=true";
-        return Err(ApiError::bad_request(error));
+    let PeekParams { max, all_states, state, after_id } = query(&uri)?;
+    if all_states && state.is_some() {
+        return Err(ApiError::bad_request("state and all_states: send one of the two"));
     }
 
-    let request = PeekRequest { topic, max, serializable: false, all_states, after_id };
+    let state = state.map_or(MessageState::Waiting, MessageState::from);
+    if after_id > 0 && !all_states && state == MessageState::Waiting {
+        return Err(ApiError::bad_request(
+            "after_id: the waiting messages are not ordered by id; use all_states=true or another \
+             state",
+        ));
+    }
+
+    let state = state.into();
+    let request = PeekRequest { topic, max, serializable: false, all_states, after_id, state };
     let peeked = queue::peek(&call, request).await?;
 
-    Ok(listed(&call, peeked.messages, move |json, message| {
-        if all_states {
-            write_message_with_state(json, message, encoding);
-        } else {
-            write_message(json, message, encoding);
-        }
-    }))
+    Ok(listed(&call, peeked.messages, move |json, message| write_peeked(json, message, encoding)))
 }
 
 /// Returns a response with a list of messages. `write` writes the fields of each.
@@ -283,29 +293,36 @@ fn write_message(json: &mut Json, message: Message, encoding: Encoding) {
     json.field("sent_at", (message.sent_at > 0).then_some(message.sent_at));
     write_delivery(json, message.delivery, message.delivery_count);
 
-    if let Some(dead_letter) = message.dead_letter {
-        json.name("dead_letter").object(|json| write_dead_letter(json, dead_letter));
-    }
+    json.optional("last_error", Some(message.last_error).filter(|error| !error.is_empty()));
+    json.optional("run_alone", message.must_run_alone.then_some(true));
 }
 
-/// Writes the fields of a message from a list of all states.
-fn write_message_with_state(json: &mut Json, message: Message, encoding: Encoding) {
+/// Writes the fields of a message that stays in its topic.
+fn write_peeked(json: &mut Json, message: Message, encoding: Encoding) {
     let state = match message.state() {
         MessageState::Waiting => "waiting",
         MessageState::Delayed => "delayed",
         MessageState::Running => "running",
+        MessageState::Dead => "dead",
+    };
+    let dead_reason = match message.dead_reason() {
+        DeadReason::NotDead => None,
+        DeadReason::MaxDeliveries => Some("max_deliveries"),
+        DeadReason::MaxAge => Some("max_age"),
+        DeadReason::PermanentFailure => Some("permanent_failure"),
     };
     let delivery_count = message.delivery_count;
 
     // Only its consumer may learn the number of a delivery.
     write_message(json, Message { delivery: 0, ..message }, encoding);
     json.field("state", state).field("delivery_count", delivery_count);
+    json.optional("dead_reason", dead_reason);
 }
 
 /// Writes the body of a message. If the encoding cannot represent it, the field has another name.
 /// An error would lose a message that has already left its topic.
 fn write_body(json: &mut Json, body: Bytes, encoding: Encoding) {
-    match encoding.message_form(&body) {
+    match encoding.form(&body) {
         Some(form) => json.name("message").value(Value::new(form, body)),
         None => json.name("message_base64").value(Value::new(Form::Base64, body)),
     };
@@ -316,16 +333,4 @@ fn write_delivery(json: &mut Json, delivery: u64, delivery_count: u32) {
     if delivery > 0 {
         json.field("delivery", delivery).field("delivery_count", delivery_count);
     }
-}
-
-fn write_dead_letter(json: &mut Json, dead_letter: DeadLetter) {
-    let reason = match dead_letter.reason() {
-        Reason::MaxDeliveries => "max_deliveries",
-        Reason::MaxAge => "max_age",
-    };
-
-    json.field("topic", dead_letter.topic)
-        .field("id", dead_letter.id)
-        .field("delivery_count", dead_letter.delivery_count)
-        .field("reason", reason);
 }

@@ -4,20 +4,18 @@
 //! [styles](Style). All other routes have only the usual one. In both styles, a header names the
 //! kind of an error.
 
+pub(super) mod cleanup;
 pub(super) mod deliveries;
 pub(super) mod messages;
 pub(super) mod topics;
 
-use std::fmt;
-
 use axum::http::Uri;
 use axum::response::Response;
 use quorate_proto::ErrorKind;
-use serde::de::{self, IgnoredAny, MapAccess, Visitor};
-use serde::{Deserialize, Deserializer};
+use quorate_proto::v1::MessageState;
+use serde::Deserialize;
 
 use super::error::ApiError;
-use super::request::bad_json;
 use super::request::parameters::query;
 use super::response::Fields;
 use crate::member::Call;
@@ -45,17 +43,6 @@ impl Style {
         Ok(if details { Self::Detailed } else { Self::Exact })
     }
 
-    /// Rejects a body with other fields than `known`. Only the exact style must ignore them.
-    fn check_fields(self, body: &[u8], known: &[&str], example: &str) -> Result<(), ApiError> {
-        if self == Self::Exact {
-            return Ok(());
-        }
-
-        let mut deserializer = serde_json::Deserializer::from_slice(body);
-        let checked = deserializer.deserialize_map(KnownFields(known));
-        checked.map_err(|error| bad_json(&error, example))
-    }
-
     /// Completes a response.
     fn response(self, call: &Call, body: Fields) -> Response {
         match self {
@@ -74,23 +61,23 @@ impl Style {
     }
 }
 
-/// A visitor that accepts only an object with these fields. It stores nothing of a large body.
-struct KnownFields<'a>(&'a [&'a str]);
+/// The JSON form of [`MessageState`].
+#[derive(Clone, Copy, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum State {
+    Waiting,
+    Delayed,
+    Running,
+    Dead,
+}
 
-impl<'de> Visitor<'de> for KnownFields<'_> {
-    type Value = ();
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("an object")
-    }
-
-    fn visit_map<A: MapAccess<'de>>(self, mut object: A) -> Result<(), A::Error> {
-        while let Some((name, IgnoredAny)) = object.next_entry::<String, _>()? {
-            if !self.0.contains(&name.as_str()) {
-                let known = self.0.join(", ");
-                return Err(de::Error::custom(format!("unknown field `{name}`; use {known}")));
-            }
+impl From<State> for MessageState {
+    fn from(state: State) -> Self {
+        match state {
+            State::Waiting => Self::Waiting,
+            State::Delayed => Self::Delayed,
+            State::Running => Self::Running,
+            State::Dead => Self::Dead,
         }
-        Ok(())
     }
 }

@@ -21,12 +21,13 @@ use crate::rest::json::Json;
 use crate::rest::request::{self, idempotency};
 use crate::rest::{Parsed, PathTail, Reply, parse, response};
 
-const TOPIC_EXAMPLE: &str = r#"{"topic":"jobs"}"#;
-const SETTINGS_EXAMPLE: &str =
-    r#"settings such as {"max_deliveries":5,"dead_letter_topic":"jobs.dead"}"#;
+const TOPIC_EXAMPLE: &str =
+    r#"{"topic":"jobs"} or {"topic":"jobs","settings":{"max_deliveries":5}}"#;
+const SETTINGS_EXAMPLE: &str = r#"settings such as {"max_deliveries":5,"max_bytes":1000000}"#;
 
 /// The body of `PUT /topic`.
 #[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
 struct NewTopic<'a> {
     topic: String,
     #[serde(borrow)]
@@ -40,18 +41,18 @@ struct Settings {
     #[serde(skip_serializing_if = "Option::is_none")]
     max_deliveries: Option<u32>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    dead_letter_topic: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     max_bytes: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     max_age_ms: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    discard_dead: Option<bool>,
 }
 
 impl Settings {
     fn of(settings: Option<TopicSettings>) -> Self {
-        let TopicSettings { max_deliveries, dead_letter_topic, max_bytes, max_age_ms } =
+        let TopicSettings { max_deliveries, max_bytes, max_age_ms, discard_dead } =
             settings.unwrap_or_default();
-        Self { max_deliveries, dead_letter_topic, max_bytes, max_age_ms }
+        Self { max_deliveries, max_bytes, max_age_ms, discard_dead }
     }
 }
 
@@ -59,23 +60,22 @@ impl Settings {
 pub(crate) async fn create(call: Call, request: Request) -> Reply {
     let style = Style::of(request.uri())?;
     let Parsed { session, body, .. } = Parsed::of(&call, request).await?;
-    let request = parse(&call, body, move |body| parse_topic(body, style)).await?;
+    let request = parse(&call, body, parse_topic).await?;
 
     queue::create_topic(&call, session, request).await.map_err(|error| style.error(error))?;
     Ok(style.response(&call, response::fields(StatusCode::OK, |_| ())))
 }
 
-fn parse_topic(body: &[u8], style: Style) -> Result<CreateTopicRequest, ApiError> {
-    style.check_fields(body, &["topic", "settings"], TOPIC_EXAMPLE)?;
+fn parse_topic(body: &[u8]) -> Result<CreateTopicRequest, ApiError> {
     let NewTopic { topic, settings } = request::json(body, TOPIC_EXAMPLE)?;
     let settings = settings.map(|raw| parse_settings(raw.get().as_bytes())).transpose()?;
     Ok(CreateTopicRequest { topic, settings })
 }
 
 fn parse_settings(json: &[u8]) -> Result<TopicSettings, ApiError> {
-    let Settings { max_deliveries, dead_letter_topic, max_bytes, max_age_ms } =
+    let Settings { max_deliveries, max_bytes, max_age_ms, discard_dead } =
         request::json(json, SETTINGS_EXAMPLE)?;
-    Ok(TopicSettings { max_deliveries, dead_letter_topic, max_bytes, max_age_ms })
+    Ok(TopicSettings { max_deliveries, max_bytes, max_age_ms, discard_dead })
 }
 
 /// Handles `PATCH /topic/T`.

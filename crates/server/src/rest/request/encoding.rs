@@ -40,13 +40,17 @@ impl Encoding {
 
     /// Decodes a request value into the bytes to store.
     pub(crate) fn bytes(self, raw: &RawValue) -> Result<Bytes, ApiError> {
-        let text = json::stored(raw).map_err(|error| ApiError::bad_request(error.to_string()))?;
-
         let is_string = raw.get().starts_with('"');
         if self != Self::Json && !is_string {
             let error = format!("the value {} must be a string", raw.get());
             return Err(ApiError::bad_request(error));
         }
+
+        let text = match self {
+            Self::Json => json::stored(raw),
+            Self::Text | Self::Base64 => serde_json::from_str(raw.get()).map_err(Into::into),
+        };
+        let text = text.map_err(|error| ApiError::bad_request(error.to_string()))?;
 
         match self {
             Self::Json | Self::Text => Ok(text.into()),
@@ -54,7 +58,7 @@ impl Encoding {
         }
     }
 
-    /// Decodes a message. Unlike in a value, a JSON string keeps its quotes.
+    /// Decodes a message. Unlike in a value, a JSON string always keeps its quotes.
     pub(crate) fn message_bytes(self, raw: &RawValue) -> Result<Bytes, ApiError> {
         match self {
             Self::Json => Ok(Bytes::copy_from_slice(raw.get().as_bytes())),
@@ -62,28 +66,19 @@ impl Encoding {
         }
     }
 
-    /// Returns the form from which [`Self::message_bytes`] restores exactly these bytes, if this
-    /// encoding has one.
-    pub(crate) fn message_form(self, bytes: &[u8]) -> Option<Form> {
+    /// Chooses the form of a value or a message in a response. Binary data has only base64.
+    pub(crate) fn form(self, bytes: &[u8]) -> Option<Form> {
         match self {
-            Self::Json => form_of(json::shown_message(bytes)).filter(|form| *form == Form::Json),
+            Self::Json => form_of(json::shown(bytes)),
             Self::Text => str::from_utf8(bytes).is_ok().then_some(Form::Text),
             Self::Base64 => Some(Form::Base64),
         }
     }
 
-    /// Chooses the form of stored bytes in a response. Fails if they are binary, unless the
-    /// encoding is base64.
+    /// Returns [`Self::form`], or the error for a binary value.
     pub(crate) fn shown(self, bytes: &[u8]) -> Result<Form, ApiError> {
-        let form = match self {
-            Self::Json => form_of(json::shown(bytes)),
-            Self::Text if str::from_utf8(bytes).is_ok() => Some(Form::Text),
-            Self::Text => None,
-            Self::Base64 => Some(Form::Base64),
-        };
-
         let error = "the value is not UTF-8; request it with ?encoding=base64";
-        form.ok_or_else(|| ApiError::new(StatusCode::NOT_ACCEPTABLE, error))
+        self.form(bytes).ok_or_else(|| ApiError::new(StatusCode::NOT_ACCEPTABLE, error))
     }
 }
 
@@ -98,7 +93,7 @@ pub(crate) fn decode_base64(text: &str) -> Result<Bytes, ApiError> {
 /// Encodes a message for a client that wants neither details nor an encoding. Binary messages use
 /// base64. The message was already removed from its topic, so returning an error would lose it.
 pub(crate) fn shown_message(bytes: Bytes) -> Value {
-    let form = form_of(json::shown_message(&bytes)).unwrap_or(Form::Base64);
+    let form = Encoding::Json.form(&bytes).unwrap_or(Form::Base64);
     Value::new(form, bytes)
 }
 

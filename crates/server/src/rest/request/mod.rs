@@ -5,16 +5,18 @@ pub(super) mod encoding;
 pub(crate) mod idempotency;
 pub(crate) mod parameters;
 
+use std::mem::take;
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::Request;
 use axum::http::{StatusCode, Uri};
 use bytes::Bytes;
+use hyper::body::Body as _;
 use quorate_http::account::{Account, Cover};
 use quorate_http::upload::read_json;
-use serde::Deserialize;
 use serde::de::IgnoredAny;
+use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 use tonic::Code;
 
@@ -25,6 +27,14 @@ use crate::member::Call;
 
 /// The maximum `wait_ms`. It is short, so that clients notice a failed member.
 const WAIT_MS_MAX: u64 = 60_000;
+
+/// The size limit of a body on a route that needs none.
+const UNUSED_BODY_BYTES_MAX: usize = 1024;
+
+/// The only body that a route without fields accepts.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct NoFields {}
 
 /// The query parameter of a long poll.
 #[derive(Default, Deserialize)]
@@ -76,6 +86,25 @@ pub(super) async fn read(
     }
 }
 
+/// Rejects a body with fields on a route that would ignore them, such as `DELETE /topic/T`.
+pub(crate) async fn check_unused_body(
+    call: &Call,
+    route: &str,
+    request: &mut Request,
+) -> Result<(), ApiError> {
+    if request.body().is_end_stream() || !parameters::is_without_body(route) {
+        return Ok(());
+    }
+
+    // The box keeps the future of every other request small.
+    let unused = Request::new(take(request.body_mut()));
+    let body = Box::pin(read(call.account(), unused, UNUSED_BODY_BYTES_MAX)).await?;
+    if !body.is_empty() {
+        json::<NoFields>(&body, "this request without a body")?;
+    }
+    Ok(())
+}
+
 /// Converts an error from reading a body.
 fn read_error(error: quorate_http::Error) -> ApiError {
     if let quorate_http::Error::TooLarge { limit, .. } = error {
@@ -119,6 +148,13 @@ pub(super) fn list<'a, T: Deserialize<'a>>(
     }
 
     serde_json::from_str(raw.get()).map_err(|error| bad_json(&error, example))
+}
+
+/// Parses an optional field. Unlike a plain `Option`, it does not treat `null` as absent.
+pub(super) fn present<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Option<T>, D::Error> {
+    T::deserialize(deserializer).map(Some)
 }
 
 /// Charges the call for the parsed lists of its request, which may be larger than their JSON.

@@ -14,26 +14,35 @@ use axum::http::Uri;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use crate::common::routes::is_probe;
+use crate::common::routes::{TABLE, is_probe};
 use crate::rest::OPENAPI;
 use crate::rest::error::ApiError;
 
 /// The length to which an error shortens a name.
 const NAME_CHARS_MAX: usize = 64;
 
-/// The parameters of each documented route, such as `GET /kv/{key}`.
-static NAMES: LazyLock<BTreeMap<String, Vec<String>>> = LazyLock::new(documented_names);
+/// The inputs of each route, such as `GET /kv/{*key}`.
+static INPUTS: LazyLock<BTreeMap<&str, Inputs>> = LazyLock::new(documented_inputs);
 
-/// Reads the names of each route's query parameters from the OpenAPI document.
-fn documented_names() -> BTreeMap<String, Vec<String>> {
+/// The inputs that one route accepts.
+struct Inputs {
+    /// The names of its query parameters.
+    names: Vec<String>,
+    has_body: bool,
+}
+
+/// Reads the inputs of each route from the OpenAPI document.
+fn documented_inputs() -> BTreeMap<&'static str, Inputs> {
     let document: Value = serde_json::from_str(OPENAPI).expect("the document is JSON");
 
     let mut routes = BTreeMap::new();
-    for (path, item) in document["paths"].as_object().expect("the document has paths") {
-        for (method, operation) in item.as_object().expect("a path has methods") {
-            let route = format!("{} {path}", method.to_uppercase());
-            routes.insert(route, query_names(&document, operation));
-        }
+    for row in TABLE {
+        // The router writes a wildcard as `{*key}`, and the document as `{key}`.
+        let (method, path) = row.name.split_once(' ').expect("a route has a method and a path");
+        let operation = &document["paths"][path.replace("{*", "{")][method.to_lowercase()];
+
+        let names = query_names(&document, operation);
+        routes.insert(row.name, Inputs { names, has_body: operation["requestBody"].is_object() });
     }
     routes
 }
@@ -93,6 +102,7 @@ fn expected_form(name: &str) -> &'static str {
         "limit" | "max" | "revision" => "a positive integer",
         "fence_token" => "the integer token of the lock's holder",
         "lease" => "the hexadecimal id from POST /lease",
+        "state" => "state=waiting, delayed, running or dead",
         "after_id" => "the id of a message",
         "all_states" | "count_only" | "details" | "first_attempt" | "keys" | "keys_only"
         | "previous" => "true or false",
@@ -108,14 +118,10 @@ pub(crate) fn check(route: &str, uri: &Uri) -> Result<(), ApiError> {
     }
 
     // Without a route, the error should concern the path or the method.
-    let has_route = route.contains('/');
-    if !has_route || is_probe(uri.path()) {
+    let Some(Inputs { names: known, .. }) = INPUTS.get(route) else { return Ok(()) };
+    if is_probe(uri.path()) {
         return Ok(());
     }
-
-    // The router writes a wildcard as `{*key}`, and the document as `{key}`.
-    let documented_route = route.replace("{*", "{");
-    let known = NAMES.get(&documented_route).map(Vec::as_slice).unwrap_or_default();
 
     let pairs: Vec<(String, String)> = query(uri)?;
     for (position, (name, _)) in pairs.iter().enumerate() {
@@ -131,6 +137,11 @@ pub(crate) fn check(route: &str, uri: &Uri) -> Result<(), ApiError> {
     }
 
     Ok(())
+}
+
+/// Returns true if a route exists, and has no use for a body.
+pub(super) fn is_without_body(route: &str) -> bool {
+    INPUTS.get(route).is_some_and(|inputs| !inputs.has_body)
 }
 
 /// Returns the error for a parameter that is not among the `known` ones.

@@ -141,6 +141,15 @@ export async function get(path) {
   return response.json();
 }
 
+/** Changes data through the REST API, and returns the decoded response. */
+export async function post(path, body) {
+  const response = await send(path, JSON.stringify(body));
+
+  // The change has outdated the loaded results.
+  results.clear();
+  return response.json();
+}
+
 /** Yields the responses of a watch. The last one is the response to a progress request. */
 export async function* replay(watcher) {
   // The progress response follows all past events, so it marks the end of the history.

@@ -8,7 +8,7 @@ import { closeDialog } from "./editor.js";
 import { keys } from "./keys.js";
 import { duration } from "./model.js";
 import { findingList } from "./overview.js";
-import { topics } from "./topics.js";
+import { closeConfirmation, topics } from "./topics.js";
 import {
   $, address, card, code, count, element, filter, hint, keyLink, leaseLink, link, meter, number,
   paged, pager, patch, plural, route, size, table, topicLink,
@@ -493,6 +493,7 @@ export function clearConsole() {
   results.clear();
 
   closeDialog();
+  closeConfirmation();
   patch($("console"));
   $("news").textContent = "";
 }

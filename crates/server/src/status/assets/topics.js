@@ -1,11 +1,11 @@
-// The console's view of the topics and their messages. It only peeks, so it changes no message.
+// The console's view of the topics and their messages, with redrive and purge.
 
-import { PAGE, encode, get, live, status } from "./api.js";
+import { PAGE, decode, encode, get, live, page, post, status, visitor } from "./api.js";
 import { present } from "./editor.js";
 import { duration } from "./model.js";
 import {
-  address, card, code, count, element, filter, hint, link, meter, paged, pager, plural, route, size,
-  table, topicLink,
+  $, address, button, card, clip, code, count, element, filter, hint, link, meter, paged, pager,
+  plural, route, size, table, topicLink,
 } from "./view.js";
 
 /** The time after which the ages are loaded again, in milliseconds. */
@@ -15,8 +15,23 @@ const HEADINGS = [
   "Topic", "#Waiting", "#Delayed", "#Running", "#Dead", "#Oldest", "#Size", "Settings",
 ];
 
-/** The words for the reasons of a dead letter. */
-const REASONS = { max_deliveries: "too many deliveries", max_age: "too old" };
+/** The labels of the filters, by their states. */
+const FILTERS = {
+  "": "All", waiting: "Waiting", delayed: "Delayed", running: "Running", dead: "Dead",
+};
+
+/** The words for the reasons why a message is dead. */
+const REASONS = {
+  max_deliveries: "too many deliveries",
+  max_age: "too old",
+  permanent_failure: "permanent failure",
+};
+
+/** The number of characters of an error that a list shows. */
+const ERROR_CHARACTERS_MAX = 120;
+
+/** The prefix of the key whose permissions apply to a topic. */
+const TOPIC_PREFIX = "/quorate/topics/";
 
 export function topics() {
   const name = route().one("topic");
@@ -88,22 +103,25 @@ function topicRow(topic) {
 }
 
 function describeSettings(settings) {
-  const { max_deliveries: deliveries, dead_letter_topic: target } = settings;
+  const { max_deliveries: deliveries, discard_dead: discardsDead } = settings;
   const { max_bytes: bytes, max_age_ms: age } = settings;
 
   const parts = [
     bytes && `max. size ${size(bytes)}`,
     age && `max. age ${duration(age)}`,
     deliveries && `max. deliveries ${count(deliveries)}`,
-    target && ["dead letters to ", topicLink(target)],
+    discardsDead && "discards dead messages",
   ].filter(Boolean);
   return parts.length > 0 ? parts.map((part) => element("div", {}, part)) : "default";
 }
 
 // Messages
 
-/** Returns up to `max` messages in all states that follow an id. Each has its `body` as bytes. */
-async function peek(name, afterId, max) {
+/**
+ * Returns up to `max` messages that follow an id. An empty `state` selects all states. Each message
+ * has its `body` as bytes.
+ */
+async function peek(name, state, afterId, max) {
   // A browser removes these segments from a path, even if they are escaped.
   if (name === "." || name === "..") {
     throw new Error("A browser cannot request this name. Use 'quorate peek'.");
@@ -111,58 +129,164 @@ async function peek(name, afterId, max) {
 
   const path = name.replace(/[^\w-]/g, (byte) =>
     `%${byte.charCodeAt(0).toString(16).padStart(2, "0")}`);
-  const query = `all_states=true&after_id=${afterId}&max=${max}&encoding=base64`;
+  const states = state ? `state=${state}` : "all_states=true";
+  const query = `${states}&after_id=${afterId}&max=${max}&encoding=base64`;
   const { messages } = await get(`messages/${path}?${query}`);
   return messages.map((message) => ({ ...message, body: atob(message.message) }));
 }
 
-async function loadPage(name, afterId) {
+async function loadPage(name, state, afterId) {
+  // The waiting messages are in the order of their delivery, so no id can continue their list.
+  if (state === "waiting") return { messages: await peek(name, state, 0, PAGE), next: null };
+
   // Large messages shorten a page, so only another request shows whether it is the last.
-  const messages = await peek(name, afterId, PAGE);
+  const messages = await peek(name, state, afterId, PAGE);
   const lastId = messages.at(-1)?.id;
-  const following = lastId ? await peek(name, lastId, 1) : [];
+  const following = lastId ? await peek(name, state, lastId, 1) : [];
   return { messages, next: following.length > 0 ? lastId : null };
 }
 
 async function messageList(name) {
+  const state = Object.hasOwn(FILTERS, route().one("state")) ? route().one("state") : "";
   const afterId = wholeNumber(route().one("after"));
-  const { messages, next } = await live(["page", name, afterId], () => loadPage(name, afterId));
+  const load = () => loadPage(name, state, afterId);
+  const { messages, next } = await live(["page", name, state, afterId], load);
 
   const rows = messages.map((message) => [
     link(address("topics", { topic: name, id: message.id }), `Message ${message.id}`),
     ...factsOf(message),
+    message.last_error ? code(encode(shortError(message.last_error))) : "–",
     code(message.body),
   ]);
+  const headings = ["Id", "State", "#Deliveries", "Sent", "Last error", "Body"];
+  const noun = `${state} messages`.trim();
   return [
-    table(["Id", "State", "#Deliveries", "Sent", "Body"], rows, "There are no messages."),
+    stateFilter(name, state),
+    rows.length > 0 && await actions(name, `all ${noun}`, state ? { state } : { all: true }),
+    table(headings, rows, `There are no ${noun}.`),
+    state === "waiting" && hint("This list has only the next messages. Select All for the rest."),
     pager("after", next),
   ];
 }
 
+function shortError(text) {
+  // A clipped text can end in half of a surrogate pair, which `encode` rejects.
+  return clip(text.replace(/\s+/g, " "), ERROR_CHARACTERS_MAX).toWellFormed();
+}
+
+function stateFilter(topic, selected) {
+  const links = Object.entries(FILTERS).map(([state, label]) => {
+    const ariaCurrent = state === selected ? "true" : null;
+    return element("a", { href: address("topics", { topic, state }), ariaCurrent }, label);
+  });
+  return element("nav", { ariaLabel: "States" }, links);
+}
+
 async function oneMessage(name, id) {
-  const [message] = await live(["message", name, id], () => peek(name, id - 1, 1));
+  const [message] = await live(["message", name, id], () => peek(name, "", id - 1, 1));
   const back = hint(link(address("topics", { topic: name }), "All messages"));
   if (message?.id !== id) return [hint("This message is no longer in the topic."), back];
 
   const { format, text } = present(message.body);
   const escapes = format === "escaped" && ", shown with \\x escapes";
+  const error = message.last_error && present(encode(message.last_error)).text;
   return [
     table(["State", "#Deliveries", "Sent"], [factsOf(message)]),
     element("pre", { tabIndex: 0 }, text),
     hint(plural(message.body.length, "byte"), escapes, "."),
+    error && [element("h3", {}, "Last error"), element("pre", { tabIndex: 0 }, error)],
+    // The state protects a message that a worker takes before the visitor confirms.
+    await actions(name, `message ${id}`, { state: message.state, ids: [id] }),
     back,
   ];
 }
 
 /** Returns the cells for the state, the number of deliveries and the time of a message. */
-function factsOf({ state, delivery_count: deliveries, sent_at: sentAt, dead_letter: origin }) {
+function factsOf({ state, delivery_count: deliveries, sent_at: sentAt, dead_reason: reason }) {
   const sent = sentAt ? new Date(sentAt * 1000).toLocaleString() : "unknown";
-  const stateCell = element("div", {}, state, origin && describeOrigin(origin));
-  return [stateCell, count(deliveries), sent];
+  const cause = reason && element("div", {}, element("small", {}, REASONS[reason] ?? reason));
+  return [element("div", {}, state, cause), count(deliveries), sent];
 }
 
-function describeOrigin({ topic, id, reason }) {
-  const source = topic ? topicLink(topic) : "a deleted topic";
-  const words = [`was message ${id} of `, source, `: ${REASONS[reason] ?? reason}`];
-  return element("div", {}, element("small", {}, words));
+// Redrive and purge
+
+/**
+ * Returns the buttons for some messages, if the visitor may change them. `subject` names the
+ * messages, and `selection` has the fields of `POST /purge` that select them.
+ */
+async function actions(name, subject, selection) {
+  const key = TOPIC_PREFIX + name;
+  const { writable } = await visitor();
+  if (!writable.some(({ from, to }) => from <= key && key < to)) return null;
+
+  const control = (tag, verb, effect, run) => {
+    const question = [`${verb} ${subject} of `, code(name), `? ${effect}`];
+    const onclick = () => askFirst(tag, verb, question, () => run(decode(name), selection));
+    return element(tag, { type: "button", key: verb, onclick }, `${verb} ${subject}`);
+  };
+
+  const isDead = selection.state === "dead";
+  return element("p.bar", { key: "actions" }, [
+    isDead && control("button", "Redrive", "The workers will try again.", redrive),
+    control("button.danger", "Purge", "You cannot undo this.", purge),
+  ]);
+}
+
+async function redrive(topic, { ids }) {
+  let { moved: total, remaining, last_id: lastId } = await post("redrive", { topic, ids });
+
+  // One request has a limit. Messages that die again must not keep this loop running.
+  while (!ids && remaining > 0) {
+    const { moved, last_id } = await post("redrive", { topic, max: remaining, after_id: lastId });
+    if (moved === 0) break;
+    lastId = last_id;
+    total += moved;
+    remaining -= moved;
+  }
+  return `Redrove ${plural(total, "message")}.`;
+}
+
+async function purge(topic, selection) {
+  const { purged } = await post("purge", { topic, ...selection });
+  return `Purged ${plural(purged, "message")}.`;
+}
+
+/** Opens a dialog whose button has this `tag` and `verb`. It calls `run`, which returns a text. */
+function askFirst(tag, verb, question, run) {
+  const error = element("p.error", { role: "alert" });
+  const cancel = button("Cancel", closeConfirmation);
+  const submit = element(tag, { onclick: () => runConfirmed(run, submit, error) }, verb);
+
+  $("confirm").replaceChildren(
+    element("h2", { id: "confirm-title" }, verb),
+    element("p", {}, question),
+    error,
+    element("p.bar", {}, cancel, submit),
+  );
+  $("confirm").showModal();
+
+  // A stray Enter must not change the topic.
+  cancel.focus();
+}
+
+async function runConfirmed(run, submit, error) {
+  submit.disabled = true;
+  try {
+    $("news").textContent = await run();
+
+    // The visitor may have opened another dialog during the request.
+    if (submit.isConnected) closeConfirmation();
+  } catch ({ message }) {
+    error.textContent = message;
+    submit.disabled = false;
+  }
+
+  $("console").ariaBusy = "true";
+  page.draw();
+}
+
+/** Closes the dialog, and removes the topic's name from it. */
+export function closeConfirmation() {
+  $("confirm").close();
+  $("confirm").replaceChildren();
 }

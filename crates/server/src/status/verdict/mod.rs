@@ -84,7 +84,7 @@ pub enum Check {
     Disk,
     /// The quotas and their alarms.
     Quota,
-    /// Full topics, dead letters and old backlogs.
+    /// Full topics, stuck jobs, dead messages and old backlogs.
     Topics,
     /// Different releases, and a pending upgrade.
     Versions,

@@ -80,7 +80,8 @@ fn each_problem_of_a_topic_raises_its_alert_without_names() {
     for (name, harmless, harmful, alert) in [
         ("full_topics", 0.0, 1.0, "QuorateTopicFull"),
         ("fill_ratio", 0.79, 0.81, "QuorateTopicNearlyFull"),
-        ("dead", 0.0, 1.0, "QuorateDeadLetters"),
+        ("dead", 0.0, 1.0, "QuorateDeadMessages"),
+        ("longest_running_seconds", 900.0, 901.0, "QuorateJobStuck"),
         ("backlog_age_seconds", 3600.0, 3601.0, "QuorateBacklogOld"),
     ] {
         promtool.evaluate(OWN_ALERTS, &constant(name, harmless), &alerts(&[])).unwrap();

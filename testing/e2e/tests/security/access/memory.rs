@@ -71,6 +71,7 @@ Ack {"topic":"bank","deliveries":[1]}
 Extend {"topic":"bank","deliveries":[1],"ack_within_ms":1}
 Nack {"topic":"bank","deliveries":[1]}
 Redrive {"topic":"bank"}
+Purge {"topic":"bank","ids":[1]}
 Transact {"txn":{"success":[{"request_range":{"key":"a","range_end":"z"}}]}}
 UpdateTopic {"topic":"bank"}
 Len {"topic":"large"}
@@ -137,6 +138,7 @@ POST /ack! /ack {"topic":"bank","delivery":1}
 POST /extend /extend {"topic":"bank","deliveries":[1],"ack_within_ms":1}
 POST /nack /nack {"topic":"bank","deliveries":[1]}
 POST /redrive /redrive {"topic":"bank"}
+POST /purge /purge {"topic":"bank","ids":[1]}
 POST /txn /txn {"then":[{"get":{"prefix":"small/"}}]}
 POST /txn /txn {"then":[{"get":{"prefix":"small/"}}],"send":[{"topic":"bank","message":1}]}
 GET /lease /lease

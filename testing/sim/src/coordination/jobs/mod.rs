@@ -1,26 +1,28 @@
 //! The checks of the topics. They follow the log with the [`Model`] of the topics.
 //!
-//! - Each message is in exactly one state of one topic, until a consumer or its age removes it.
+//! - Each message is in exactly one state of its topic, until a request or a setting removes it.
 //! - No delay, time for an acknowledgement or maximum age ends early.
 //! - A transaction changes the topics only together with its keys, and only with valid deliveries.
 //!
-//! A member times an acknowledgement on its own clock. Successive leaders time a delay or an age
-//! together, so its measure is [`Moment::fastest`].
+//! A member times an acknowledgement on its own monotonic clock. A delay or an age must pass in
+//! true time, apart from the error that the [`Timestamp`]s of its start and its end may have.
 
+mod ledger;
 mod requests;
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use quorate_proto::v1::{Message, MessageState, TransactRequest};
-use quorate_queue::{Error, Reader};
+use quorate_proto::v1::{PurgeRequest, TransactRequest};
+use quorate_queue::{Error, OMITTED_TEXT, Reader};
 use quorate_state::{Error as StateError, Operation, Reply, Response};
 
+use self::ledger::Ledger;
 pub(super) use self::requests::call_random;
-use super::{Call, Moment};
+use super::{Call, Moment, Timestamp};
 use crate::checkers::ensure;
 use crate::runner::{Mark, Marks};
-use crate::workloads::topics::{self, Model, Wait, WaitKind, all_messages};
+use crate::workloads::topics::{self, DeliveryState, Model, Wait, WaitKind, all_messages};
 use crate::world::Time;
 
 const MILLISECOND: Time = 1000;
@@ -29,14 +31,27 @@ const MILLISECOND: Time = 1000;
 #[derive(Debug, Default)]
 pub(super) struct Jobs {
     pub(super) model: Model,
-    /// The present value of [`Moment::fastest`].
-    pub(super) now: Time,
-    /// The moment at which each command was sent, by its number in the model.
-    sent: Vec<Moment>,
+    ledger: Ledger,
+    /// The times of each command, by its number in the model.
+    sent: Vec<Sent>,
+    /// The number of commands before the last outage of the whole cluster.
+    commands_before_outage: usize,
+}
+
+/// The times at which a command was sent.
+#[derive(Debug)]
+struct Sent {
+    moment: Moment,
+    timestamp: Timestamp,
 }
 
 impl Jobs {
-    /// Returns the running deliveries, oldest first.
+    /// Records that no member runs.
+    pub(super) fn on_outage(&mut self) {
+        self.commands_before_outage = self.sent.len();
+    }
+
+    /// Returns the running deliveries, in the order of their numbers.
     pub(super) fn in_flight(&self) -> impl Iterator<Item = u64> {
         let running = self.model.deliveries().into_iter().filter(|held| held.is_running);
         running.map(|held| held.delivery)
@@ -44,7 +59,7 @@ impl Jobs {
 
     /// Returns whether the topics allow a transaction to run its operations on keys.
     pub(super) fn can_transact(&mut self, call: &Call, request: &TransactRequest) -> bool {
-        self.model.proposal = call.for_topics;
+        self.model.proposal = proposal_of(call);
         self.model.can_transact(request)
     }
 
@@ -57,21 +72,22 @@ impl Jobs {
         reply: Option<&Reply>,
         marks: &mut Marks,
     ) {
-        if let Operation::Take(take) = &call.operation
-            && let Some(Ok(Response::Take(taken))) = reply
-        {
-            taken.messages.iter().for_each(|message| self.check_visible(&take.topic, message));
+        if let Some(Ok(response)) = reply {
+            self.ledger.record(&call.operation, response);
+        }
+        if let Some(mark) = self.mark_of_delivery(&call.operation) {
+            marks.hit(mark);
         }
 
-        self.model.proposal = call.for_topics;
+        self.model.proposal = proposal_of(call);
         self.model.command = self.sent.len();
-        self.sent.push(call.sent.clone());
+        self.sent.push(Sent { moment: call.sent.clone(), timestamp: call.timestamp });
         let expected = topics::apply(&mut self.model, &call.operation, has_succeeded);
 
         for wait in std::mem::take(&mut self.model.ended) {
             self.check_ended(wait, call, marks);
         }
-        if let Some(mark) = mark_of(&expected) {
+        if let Some(mark) = mark_of(&call.operation, &expected) {
             marks.hit(mark);
         }
 
@@ -98,11 +114,8 @@ impl Jobs {
 
         // Each message has a body of its own.
         let mut surplus = BTreeMap::<&Bytes, i64>::new();
-        for (topic, message) in &messages {
+        for (_, message) in &messages {
             *surplus.entry(&message.body).or_default() += 1;
-            if message.state() != MessageState::Delayed {
-                self.check_visible(topic, message);
-            }
         }
         for (_, message) in &expected {
             *surplus.entry(&message.body).or_default() -= 1;
@@ -142,58 +155,84 @@ impl Jobs {
         })
     }
 
-    /// Checks that a message which consumers can take has no delay left.
-    fn check_visible(&self, topic: &str, message: &Message) {
-        let Some(Wait { command, ms, .. }) = self.model.delay_of(topic, message.id) else { return };
-
-        let elapsed = self.now - self.sent[command].fastest;
-        ensure!(
-            ms * MILLISECOND <= elapsed,
-            Workload,
-            "message {} of {topic} has a delay of {ms} ms, but was available after {elapsed} us",
-            message.id
-        );
-    }
-
     /// Checks the real duration of a wait that `call` has ended.
     fn check_ended(&self, Wait { kind, command, ms }: Wait, call: &Call, marks: &mut Marks) {
         let began = &self.sent[command];
-        let elapsed = match (kind, call.proposal) {
-            (WaitKind::Acknowledgement, Some(proposal)) => call.sent.since(began, proposal.member),
-            _ if matches!(call.operation, Operation::Tick(_)) => {
-                call.sent.fastest.saturating_sub(began.fastest)
+        let elapsed_ms = match kind {
+            WaitKind::Acknowledgement => {
+                let member = call.proposal.expect("only a member redelivers").member;
+                call.sent.since(&began.moment, member) / MILLISECOND
             }
-            // An earlier tick has found the message too old, while it was in flight.
-            _ => self.now - began.fastest,
+            WaitKind::Delay | WaitKind::Age => {
+                call.timestamp.max_ms.saturating_sub(began.timestamp.min_ms)
+            }
         };
 
         ensure!(
-            ms * MILLISECOND <= elapsed,
+            ms <= elapsed_ms,
             Workload,
-            "{:?} ended a wait ({kind:?}) of {ms} ms after only {elapsed} us",
+            "{:?} ended a wait ({kind:?}) of {ms} ms after at most {elapsed_ms} ms",
             call.operation
         );
 
         marks.hit(match kind {
             WaitKind::Acknowledgement => Mark::TimerRedelivered,
+            WaitKind::Delay if command < self.commands_before_outage => Mark::DelayAcrossOutage,
             WaitKind::Delay => Mark::DelayEnded,
             WaitKind::Age => Mark::AgeExceeded,
         });
     }
+
+    /// Returns the coverage mark for an operation that begins with an outdated delivery.
+    fn mark_of_delivery(&self, operation: &Operation) -> Option<Mark> {
+        if let Operation::Transact(request) = operation {
+            let state = self.model.delivery_state(request.acks.first()?.deliveries[0])?;
+            return (state == DeliveryState::Superseded).then_some(Mark::TransactionSuperseded);
+        }
+
+        let Operation::Ack(ack) = operation else { return None };
+        match self.model.delivery_state(ack.deliveries[0])? {
+            DeliveryState::Newest => None,
+            DeliveryState::Superseded => Some(Mark::AckOfSuperseded),
+            DeliveryState::Returned => Some(Mark::AckAfterReturn),
+            DeliveryState::BeforeRedrive => Some(Mark::AckAfterRedrive),
+        }
+    }
 }
 
-/// Returns the coverage mark for the reply to an operation on jobs.
-fn mark_of(reply: &Result<Response, Error>) -> Option<Mark> {
-    match reply {
-        Ok(Response::Extend(extended)) => extended.unknown.is_empty().then_some(Mark::Extended),
-        Ok(Response::Nack(nacked)) => nacked.unknown.is_empty().then_some(Mark::GivenBack),
-        Ok(Response::Redrive(redriven)) => (redriven.moved > 0).then_some(Mark::Redriven),
-        Ok(Response::Transact(done)) => (!done.appends.is_empty()).then_some(Mark::Transacted),
-        Err(Error::DeliveryLost) => Some(Mark::TransactionTooLate),
-        Err(Error::TopicFull) => Some(Mark::TopicFull),
-        Err(Error::TopicsFull) => Some(Mark::TopicsFull),
-        Ok(_) | Err(_) => None,
-    }
+/// Returns all facts of the proposer, so that the model differs if the entry lacks a needed one.
+fn proposal_of(call: &Call) -> quorate_queue::Proposal {
+    quorate_queue::Proposal { time_ms: call.timestamp.ms, usage_max: call.topics_usage_max }
+}
+
+/// Returns the coverage mark for an operation on jobs and its reply.
+fn mark_of(operation: &Operation, reply: &Result<Response, Error>) -> Option<Mark> {
+    Some(match (operation, reply) {
+        (_, Ok(Response::Take(taken))) if taken.messages.first()?.must_run_alone => {
+            Mark::MustRunAlone
+        }
+        (_, Ok(Response::Take(taken))) if taken.messages.first()?.last_error == OMITTED_TEXT => {
+            Mark::ErrorOmitted
+        }
+        (_, Ok(Response::Extend(extended))) if extended.unknown.is_empty() => Mark::Extended,
+        (Operation::Nack(nack), Ok(Response::Nack(done))) if done.unknown.is_empty() => {
+            if nack.is_permanent { Mark::FailedPermanently } else { Mark::GivenBack }
+        }
+        (Operation::Redrive(redrive), Ok(Response::Redrive(done))) if done.moved > 0 => {
+            if redrive.ids.is_empty() { Mark::Redriven } else { Mark::RedrivenById }
+        }
+        (Operation::Purge(purge), Ok(Response::Purge(done))) if done.purged > 0 => match purge {
+            PurgeRequest { all: true, .. } => Mark::PurgedAll,
+            PurgeRequest { state: Some(_), .. } => Mark::PurgedByState,
+            PurgeRequest { state: None, .. } => Mark::PurgedById,
+        },
+        (_, Ok(Response::DeleteTopic(done))) if done.deleted > 0 => Mark::TopicDeleted,
+        (_, Ok(Response::Transact(done))) if !done.appends.is_empty() => Mark::Transacted,
+        (_, Err(Error::DeliveryLost)) => Mark::TransactionTooLate,
+        (_, Err(Error::TopicFull)) => Mark::TopicFull,
+        (_, Err(Error::TopicsFull)) => Mark::TopicsFull,
+        (_, Ok(_) | Err(_)) => return None,
+    })
 }
 
 #[cfg(test)]
@@ -202,7 +241,7 @@ mod tests {
         AckRequest, AppendRequest, CreateTopicRequest, ExtendRequest, Redelivery, TakeRequest,
         Tick, TopicSettings, TransactResponse,
     };
-    use quorate_queue::Topics;
+    use quorate_queue::{Caller, Topics};
 
     use super::super::Proposal;
     use super::*;
@@ -211,8 +250,8 @@ mod tests {
     fn call(ms: Time, operation: Operation) -> Call {
         let at = ms * MILLISECOND;
         let proposal = Proposal { may_be_early: false, member: 0, delay: 0, applied: 0 };
-        let sent = Moment { at, fastest: at, clocks: vec![at] };
-        Call { proposal: Some(proposal), ..Call::new(operation, sent) }
+        let sent = Moment { at, clocks: vec![at] };
+        Call { proposal: Some(proposal), ..Call::new(operation, sent, Timestamp::exact(ms)) }
     }
 
     /// Applies operations, each at its time in milliseconds, to the new topic `t`.
@@ -222,7 +261,6 @@ mod tests {
         let settings = Some(TopicSettings { max_age_ms, ..TopicSettings::default() });
         let create = Operation::CreateTopic(CreateTopicRequest { topic: "t".into(), settings });
         for (ms, operation) in [(0, create)].into_iter().chain(operations) {
-            jobs.now = ms * MILLISECOND;
             jobs.apply(&call(ms, operation), true, None, &mut Marks::default());
         }
         jobs
@@ -230,10 +268,6 @@ mod tests {
 
     fn message(delay_ms: u64) -> AppendRequest {
         AppendRequest { topic: "t".into(), messages: vec!["m".into()], delay_ms }
-    }
-
-    fn tick(previous: u64, clock: u64) -> Operation {
-        Operation::Tick(Tick { previous, clock, revision: 9, term: 1 })
     }
 
     /// Returns the text of the first violation, which is empty if there is none.
@@ -244,9 +278,14 @@ mod tests {
     #[test]
     fn an_early_redelivery_after_an_extension_is_refused() {
         let redeliver_at = |ms| {
-            let take = TakeRequest { topic: "t".into(), max: 1, ack_within_ms: 10 };
-            let extend =
-                ExtendRequest { topic: "t".into(), deliveries: vec![1], ack_within_ms: 90 };
+            let take =
+                TakeRequest { topic: "t".into(), max: 1, ack_within_ms: 10, is_shared: false };
+            let extend = ExtendRequest {
+                topic: "t".into(),
+                deliveries: vec![1],
+                ack_within_ms: 90,
+                is_alone: false,
+            };
             let operations = vec![
                 (0, Operation::Append(message(0))),
                 (5, Operation::Take(take)),
@@ -261,12 +300,13 @@ mod tests {
     }
 
     #[test]
-    fn a_fast_replicated_clock_is_refused() {
+    fn a_tick_from_a_fast_clock_is_refused() {
         for (max_age_ms, delay_ms, kind) in [(None, 1000, "(Delay)"), (Some(1000), 0, "(Age)")] {
             let tick_at = |ms| {
-                let append = Operation::Append(message(delay_ms));
-                let operations = vec![(0, append), (0, tick(0, 1)), (ms, tick(1, 1002))];
-                violation(|| drop(after(max_age_ms, operations)))
+                let mut jobs = after(max_age_ms, vec![(0, Operation::Append(message(delay_ms)))]);
+                let mut tick = call(ms, Operation::Tick(Tick {}));
+                tick.timestamp.ms += 500;
+                violation(|| jobs.apply(&tick, true, None, &mut Marks::default()))
             };
 
             assert_eq!(tick_at(1000), "");
@@ -278,7 +318,8 @@ mod tests {
     fn lost_doubled_and_early_messages_are_refused() {
         let check = |delays: &[u64]| {
             let mut topics = Topics::new();
-            topics.create(&CreateTopicRequest { topic: "t".into(), settings: None }).unwrap();
+            let create = CreateTopicRequest { topic: "t".into(), settings: None };
+            topics.create(&create, Caller::Anyone).unwrap();
             for delay_ms in delays {
                 topics.append(&message(*delay_ms), quorate_queue::Proposal::default()).unwrap();
             }
@@ -290,7 +331,7 @@ mod tests {
         assert_eq!(check(&[5]), "");
         assert!(check(&[]).contains("has lost"));
         assert!(check(&[5, 5]).contains("needless copy"));
-        assert!(check(&[0]).contains("was available"));
+        assert!(check(&[0]).contains("the model has"));
     }
 
     #[test]

@@ -8,23 +8,20 @@ use quorate_proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::{Compare, RequestOp, TxnRequest};
 use quorate_proto::v1::{
-    AckRequest, AppendRequest, CreateTopicRequest, DeleteTopicRequest, ExtendRequest, NackRequest,
-    RedriveRequest, TakeRequest, TopicSettings, TransactRequest, UpdateTopicRequest,
+    AckRequest, AppendRequest, CreateTopicRequest, DeleteTopicRequest, ExtendRequest, MessageState,
+    NackRequest, PurgeRequest, RedriveRequest, TakeRequest, TopicSettings, TransactRequest,
+    UpdateTopicRequest,
 };
-use quorate_queue::Proposal;
-use quorate_queue::check::AGE_MS_MIN;
+use quorate_queue::check::{AGE_MS_MIN, ERROR_BYTES_MAX};
 use quorate_state::Operation;
 
 use crate::coordination::Cluster;
 use crate::coordination::requests::{random_key, random_put};
 use crate::schedule::{Random, wide};
-use crate::world::SECOND;
-
-/// The dead-letter topic. It has none of its own, so that no message circles for ever.
-const DEAD: &str = "dead";
+use crate::workloads::topics::DeliveryState;
 
 /// The names of the topics. One is frequent, so that its messages are delivered several times.
-const NAMES: [&str; 4] = ["t0", "t0", "t1", DEAD];
+const NAMES: [&str; 4] = ["t0", "t0", "t1", "t2"];
 
 /// The longest delay or time for an acknowledgement. It outlasts an election.
 const WAIT_MS_MAX: u64 = 3000;
@@ -32,50 +29,49 @@ const WAIT_MS_MAX: u64 = 3000;
 /// The number of the latest deliveries from which a worker chooses.
 const RECENT_DELIVERIES: usize = 6;
 
-/// The wall time at the start of a run, in seconds since 1970.
-const START: u64 = 1_800_000_000;
+const STATES: [MessageState; 4] =
+    [MessageState::Waiting, MessageState::Delayed, MessageState::Running, MessageState::Dead];
 
-/// Sends a random operation on topics.
+/// Sends a random operation on topics, if any member serves clients.
 pub(in crate::coordination) fn call_random(cluster: &mut Cluster) {
+    let Some(timestamp) = cluster.wall_clocks.any_timestamp(&cluster.servers) else { return };
     let operation = random_operation(cluster);
-    let can_append = matches!(operation, Operation::Append(_) | Operation::Transact(_));
     let call = cluster.call(operation);
 
-    if can_append {
-        let time = Some(START + cluster.now.at / SECOND);
-        let usage_max = sometimes(&mut cluster.random, 4, 4096, 100_000);
-        cluster.calls[call].for_topics = Proposal { time, usage_max };
-    }
+    cluster.calls[call].timestamp = timestamp;
+    cluster.calls[call].topics_usage_max = sometimes(&mut cluster.random, 4, 4096, 100_000);
 }
 
 fn random_operation(cluster: &mut Cluster) -> Operation {
     let topic = random_name(&mut cluster.random);
     if !cluster.model.jobs.model.has_topic(&topic) {
-        let settings = Some(random_settings(&topic, &mut cluster.random));
+        let settings = Some(random_settings(&mut cluster.random));
         return Operation::CreateTopic(CreateTopicRequest { topic, settings });
     }
 
     let max = u32::try_from(cluster.random.below(4)).expect("small");
     let ack_within_ms = cluster.random.magnitude(10, WAIT_MS_MAX);
+    let is_shared = cluster.random.below(2) == 0;
     match cluster.random.below(200) {
-        0..44 => Operation::Append(random_append(cluster, 0)),
-        44..94 => Operation::Take(TakeRequest { topic, max, ack_within_ms }),
-        94..100 => Operation::Take(TakeRequest { topic, max, ack_within_ms: 0 }),
-        100..112 => Operation::Ack(random_ack(cluster)),
-        112..128 => {
-            let AckRequest { topic, deliveries } = random_ack(cluster);
-            Operation::Extend(ExtendRequest { topic, deliveries, ack_within_ms })
+        0..34 => Operation::Append(random_append(cluster, 0)),
+        34..88 => Operation::Take(TakeRequest { topic, max, ack_within_ms, is_shared }),
+        88..92 => Operation::Take(TakeRequest { topic, max, ack_within_ms: 0, is_shared }),
+        92..110 => Operation::Ack(random_ack(cluster, 60)),
+        110..122 => {
+            let AckRequest { topic, deliveries } = random_ack(cluster, 15);
+            let is_alone = !is_shared;
+            Operation::Extend(ExtendRequest { topic, deliveries, ack_within_ms, is_alone })
         }
-        128..152 => {
-            let AckRequest { topic, deliveries } = random_ack(cluster);
-            let delay_ms = sometimes(&mut cluster.random, 2, 1, WAIT_MS_MAX).unwrap_or(0);
-            let is_unprocessed = delay_ms == 0 && cluster.random.below(2) == 0;
-            Operation::Nack(NackRequest { topic, deliveries, delay_ms, is_unprocessed })
+        122..148 => Operation::Nack(random_nack(cluster)),
+        148..176 => Operation::Transact(random_transaction(cluster)),
+        176..181 => Operation::Redrive(RedriveRequest { topic, max, ..Default::default() }),
+        181..186 => {
+            let ids = random_ids(cluster, &topic, Some(MessageState::Dead));
+            Operation::Redrive(RedriveRequest { topic, max, ids, after_id: 0 })
         }
-        152..184 => Operation::Transact(random_transaction(cluster)),
-        184..192 => Operation::Redrive(RedriveRequest { topic, max }),
+        186..192 => Operation::Purge(random_purge(cluster, topic)),
         192..199 => {
-            let settings = Some(random_settings(&topic, &mut cluster.random));
+            let settings = Some(random_settings(&mut cluster.random));
             Operation::UpdateTopic(UpdateTopicRequest { topic, settings })
         }
         _ => Operation::DeleteTopic(DeleteTopicRequest { topic }),
@@ -83,7 +79,7 @@ fn random_operation(cluster: &mut Cluster) -> Operation {
 }
 
 /// Returns changes that set, reset or omit each setting.
-fn random_settings(topic: &str, random: &mut Random) -> TopicSettings {
+fn random_settings(random: &mut Random) -> TopicSettings {
     let mut change = |first, last| match random.below(3) {
         0 => None,
         1 => Some(0),
@@ -92,14 +88,44 @@ fn random_settings(topic: &str, random: &mut Random) -> TopicSettings {
 
     let max_bytes = change(32, 2000);
     let max_age_ms = change(AGE_MS_MIN, 8 * AGE_MS_MIN);
-    if topic == DEAD {
-        return TopicSettings { max_bytes, max_age_ms, ..TopicSettings::default() };
-    }
-
     let max_deliveries = change(1, 5).map(|max| u32::try_from(max).expect("small"));
-    let dead_letter_topic = [None, Some(""), Some(DEAD), Some(DEAD)][random.index(4)];
-    let dead_letter_topic = dead_letter_topic.map(str::to_owned);
-    TopicSettings { max_deliveries, dead_letter_topic, max_bytes, max_age_ms }
+    let discard_dead = [None, Some(false), Some(false), Some(true)][random.index(4)];
+    TopicSettings { max_deliveries, max_bytes, max_age_ms, discard_dead }
+}
+
+fn random_nack(cluster: &mut Cluster) -> NackRequest {
+    let AckRequest { topic, deliveries } = random_ack(cluster, 15);
+    let nack = NackRequest { topic, deliveries, ..NackRequest::default() };
+
+    // Each character has three bytes, so the limit on the length falls inside one.
+    let random = &mut cluster.random;
+    let error = "€".repeat([0, 1, 9, ERROR_BYTES_MAX / 3 + 1][random.index(4)]);
+    match random.below(5) {
+        0 => NackRequest { is_unprocessed: true, ..nack },
+        1 => NackRequest { error, is_permanent: true, ..nack },
+        2 => NackRequest { error, ..nack },
+        _ => NackRequest { error, delay_ms: random.magnitude(1, WAIT_MS_MAX), ..nack },
+    }
+}
+
+fn random_purge(cluster: &mut Cluster, topic: String) -> PurgeRequest {
+    let ids = random_ids(cluster, &topic, None);
+    let state = Some(STATES[cluster.random.index(STATES.len())].into());
+
+    let purge = PurgeRequest { topic, ..PurgeRequest::default() };
+    match cluster.random.below(6) {
+        0 => PurgeRequest { all: true, ..purge },
+        1 | 2 => PurgeRequest { state, ..purge },
+        3 | 4 => PurgeRequest { ids, ..purge },
+        _ => PurgeRequest { state, ids, ..purge },
+    }
+}
+
+/// Returns the ids of two messages in `state`, which may be equal, and a neighbouring id.
+fn random_ids(cluster: &mut Cluster, topic: &str, state: Option<MessageState>) -> Vec<u64> {
+    let ids = cluster.model.jobs.model.ids(topic, state);
+    let mut pick = || ids.get(cluster.random.index(ids.len())).copied().unwrap_or(1);
+    vec![pick(), pick(), pick() + 1]
 }
 
 /// Returns a worker's step: it stores a result, acknowledges its job, and sends further ones.
@@ -123,7 +149,7 @@ fn random_transaction(cluster: &mut Cluster) -> TransactRequest {
     let txn = TxnRequest { compare: vec![compare], success: branch(3), failure: branch(1) };
 
     let has_ack = cluster.random.below(5) > 0;
-    let acks = Vec::from_iter(has_ack.then(|| random_ack(cluster)));
+    let acks = Vec::from_iter(has_ack.then(|| random_ack(cluster, 25)));
     let append_count = cluster.random.below(3);
     let appends = (0..append_count).map(|position| random_append(cluster, position)).collect();
     TransactRequest { txn: Some(txn), acks, appends }
@@ -142,12 +168,23 @@ fn random_append(cluster: &mut Cluster, position: u64) -> AppendRequest {
     }
 }
 
-/// Returns a recent delivery. Some requests add its predecessor, which may be invalid.
-fn random_ack(cluster: &mut Cluster) -> AckRequest {
+/// Returns a recent delivery, which is outdated in up to `outdated_percent` of the calls. Some
+/// requests add the preceding number, which may be invalid.
+fn random_ack(cluster: &mut Cluster, outdated_percent: u64) -> AckRequest {
     let random = &mut cluster.random;
-    let valid = cluster.model.jobs.model.deliveries();
-    let age = random.index(valid.len().min(RECENT_DELIVERIES));
-    let Some(held) = valid.into_iter().nth_back(age) else {
+    let mut known = cluster.model.jobs.model.deliveries();
+
+    let outdated =
+        [DeliveryState::Superseded, DeliveryState::Returned, DeliveryState::BeforeRedrive];
+    let mut state = outdated[random.index(outdated.len())];
+    let is_outdated = random.below(100) < outdated_percent;
+    if !is_outdated || known.iter().all(|held| held.state != state) {
+        state = DeliveryState::Newest;
+    }
+    known.retain(|held| held.state == state);
+
+    let age = random.index(known.len().min(RECENT_DELIVERIES));
+    let Some(held) = known.into_iter().nth_back(age) else {
         return AckRequest { topic: random_name(random), deliveries: vec![1] };
     };
 

@@ -18,6 +18,9 @@ use crate::workloads::{requests, topics, users};
 
 const ONLY_IN_JOBS: &str = "only runs with jobs have this operation, and they have another model";
 
+/// The permissions to take from a topic.
+const TAKE: &[Mode] = &[Mode::Read, Mode::Write];
+
 /// The state after some entries.
 #[derive(Debug, Default)]
 pub(super) struct Model {
@@ -44,6 +47,7 @@ impl Model {
     pub(super) fn apply(&mut self, entry: &Entry) -> Option<Reply> {
         let Entry { principal, session, operation, .. } = entry;
         let access = self.users.check(principal, &self.need(operation));
+        self.topics.proposal.time_ms = entry.topics_time_ms.unwrap_or(0);
 
         let id = session.map(|header| (header.client.value(), header.sequence));
         let slot = id.and_then(|id| Some((self.owner(principal, id, access.is_ok())?, id)));
@@ -158,6 +162,7 @@ impl Model {
             | Operation::Extend(_)
             | Operation::Nack(_)
             | Operation::Redrive(_)
+            | Operation::Purge(_)
             | Operation::Transact(_)
             | Operation::Tick(_) => unreachable!("{ONLY_IN_JOBS}"),
             Operation::Auth(command) => {
@@ -203,16 +208,17 @@ impl Model {
             Operation::LeaseGrant(_) | Operation::NewLease(_) => Vec::new(),
             Operation::LeaseRevoke(revoke) => self.of_lease(revoke.id),
             Operation::CreateTopic(request) => of_topic(&request.topic, &[Mode::Write]),
-            Operation::DeleteTopic(request) => of_topic(&request.topic, &[Mode::Write]),
+            Operation::DeleteTopic(request) => of_topic(&request.topic, TAKE),
             Operation::Append(request) => of_topic(&request.topic, &[Mode::Write]),
-            Operation::Ack(request) => of_topic(&request.topic, &[Mode::Write]),
+            Operation::Ack(request) => of_topic(&request.topic, TAKE),
             Operation::Take(request) | Operation::TakeWait(request) => {
-                of_topic(&request.topic, &[Mode::Read, Mode::Write])
+                of_topic(&request.topic, TAKE)
             }
             Operation::UpdateTopic(_)
             | Operation::Extend(_)
             | Operation::Nack(_)
             | Operation::Redrive(_)
+            | Operation::Purge(_)
             | Operation::Transact(_)
             | Operation::Tick(_) => unreachable!("{ONLY_IN_JOBS}"),
             Operation::Compact(_)

@@ -212,7 +212,10 @@ fn generate(number: u64, release: Release) -> String {
             Request::Command(command) => {
                 let mut entry = Entry::decode(&command.clone().into()).unwrap();
                 // The clocks of the proposers differ by a few seconds.
-                entry.time = Some(1_800_000_000 + operation / 4 + operation % 3);
+                let time = 1_800_000_000 + operation / 4 + operation % 3;
+                entry.time = Some(time);
+                entry.set_topics_time(|| Duration::from_secs(time));
+
                 let key = RequestHeader::of_key(ClientId::new(operation.into()));
                 let next = RequestHeader { client: ClientId::new(0), sequence: operation, ..key };
                 entry.session = [Some(key), Some(next), None, None][random.index(4)];

@@ -63,7 +63,7 @@ fn append() -> Entry {
 }
 
 fn take(ack_within_ms: u64) -> Entry {
-    Entry::new(TakeRequest { topic: "t".into(), max: 2, ack_within_ms })
+    Entry::new(TakeRequest { topic: "t".into(), max: 2, ack_within_ms, is_shared: false })
 }
 
 /// Returns a function that changes the messages of a reply.
@@ -82,14 +82,14 @@ fn lost_and_reordered_messages_are_detected() {
 }
 
 #[test]
-fn a_lost_redelivery_and_a_late_acknowledgement_are_detected() {
+fn a_lost_redelivery_and_an_ignored_late_acknowledgement_are_detected() {
     let redeliver = Entry::new(Redelivery { deliveries: vec![1] });
     let mut entries = vec![create(), append(), take(1), redeliver, take(1)];
     is_detected(&entries, taken(|it| it.messages.clear()));
 
-    // The first delivery has become invalid, because its message was delivered again.
+    // The first delivery still counts, although its message was delivered again.
     entries.push(Entry::new(AckRequest { topic: "t".into(), deliveries: vec![1, 2] }));
-    is_detected(&entries, |reply| *reply = Ok(Applied::Ack(AckResponse::default())));
+    is_detected(&entries, |reply| *reply = Ok(Applied::Ack(AckResponse { unknown: vec![1] })));
 }
 
 #[test]

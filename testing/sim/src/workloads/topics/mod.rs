@@ -21,7 +21,7 @@ use crate::schedule::Random;
 use crate::workload::{Request, Turn};
 
 pub(super) use ledger::{Call, check_ledger};
-pub(crate) use model::{Model, Wait, WaitKind, all_messages};
+pub(crate) use model::{DeliveryState, Model, Wait, WaitKind, all_messages};
 
 /// A query about topics.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -78,6 +78,7 @@ impl Generator {
         let topic = format!("t{}", random.below(NAMES));
         let max = u32::try_from(random.below(BATCH_MAX)).expect("small");
         let ack_within_ms = random.below(2) * random.between(1, 1000);
+        let is_shared = max > 1;
 
         Request::Command(match random.below(100) {
             0..7 => Operation::CreateTopic(CreateTopicRequest { topic, settings: None }),
@@ -88,8 +89,8 @@ impl Generator {
                 let messages = (0..random.between(1, BATCH_MAX)).map(message).collect();
                 Operation::Append(AppendRequest { topic, messages, delay_ms: 0 })
             }
-            38..62 => Operation::Take(TakeRequest { topic, max, ack_within_ms }),
-            62..71 => Operation::TakeWait(TakeRequest { topic, max, ack_within_ms }),
+            38..62 => Operation::Take(TakeRequest { topic, max, ack_within_ms, is_shared }),
+            62..71 => Operation::TakeWait(TakeRequest { topic, max, ack_within_ms, is_shared }),
             71..79 => {
                 let (own, deliveries) = self.some_deliveries(random);
                 Operation::Ack(AckRequest { topic: own.unwrap_or(topic), deliveries })
@@ -175,6 +176,7 @@ pub(crate) fn apply(
         Operation::Extend(request) => Response::Extend(model.extend(request)?),
         Operation::Nack(request) => Response::Nack(model.nack(request)?),
         Operation::Redrive(request) => Response::Redrive(model.redrive(request)?),
+        Operation::Purge(request) => Response::Purge(model.purge(request)?),
         Operation::Transact(request) => {
             let appends = model.transact(request, has_succeeded)?;
             Response::Transact(TransactResponse { txn: None, appends })
@@ -183,8 +185,8 @@ pub(crate) fn apply(
             model.redeliver(&request.deliveries);
             Response::Done(Empty {})
         }
-        Operation::Tick(tick) => {
-            model.tick(*tick);
+        Operation::Tick(_) => {
+            model.tick();
             Response::Done(Empty {})
         }
         _ => unreachable!("{operation:?} concerns no topic"),

@@ -49,7 +49,7 @@ is skipped. Keys with a lease are ignored by default, because they may be locks.
 If the writes need much of the quota, the cluster may compact its history for them. The command
 then first saves a backup, from which --from can still read the old state.
 
-The command changes no topic. 'quorate topic restore' brings one back from a backup.
+The command changes no topic.
 
 Exit status: 0 on success, 3 if keys were skipped because they changed, and 1 after an error.";
 
@@ -278,7 +278,7 @@ impl Revert {
             note("That is the end of the backup. If it already has the mistake, add --to.");
         }
         if self.from.is_some() {
-            note("Only keys are compared. To bring back a topic, use 'quorate topic restore'.");
+            note("Only keys are compared. To bring back a topic, copy it from a restored member.");
         }
     }
 

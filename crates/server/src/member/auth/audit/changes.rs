@@ -2,10 +2,10 @@
 //!
 //! The member that receives a change logs it. A replay of the entry therefore logs nothing.
 
-use quorate_auth::Command;
+use quorate_auth::{Command, TOPIC_PREFIX};
 
 use super::Text;
-use crate::common::Error;
+use crate::common::{Error, NO_END, prefix_range};
 use crate::member::Call;
 use crate::metrics::events::{EventKind, Observation};
 
@@ -69,7 +69,6 @@ impl Drop for Change<'_> {
 /// Describes a command without its secrets.
 fn describe(command: &Command) -> String {
     let name = |name: &str| Text::of(name);
-    let range = |key: &[u8], end: &[u8]| format!("[{}, {})", Text::of(key), Text::of(end));
 
     match command {
         Command::Enable => "enable users".to_owned(),
@@ -96,11 +95,49 @@ fn describe(command: &Command) -> String {
         Command::RoleGrantPermission { role, permission } => {
             let permission = permission.clone().unwrap_or_default();
             let access = permission.perm_type().as_str_name();
-            let keys = range(&permission.key, &permission.range_end);
+            let keys = describe_keys(&permission.key, &permission.range_end);
             format!("grant {access} on {keys} to role {}", name(role))
         }
         Command::RoleRevokePermission { role, key, range_end } => {
-            format!("revoke {} from role {}", range(key, range_end), name(role))
+            format!("revoke {} from role {}", describe_keys(key, range_end), name(role))
+        }
+    }
+}
+
+/// Describes the keys or the topics of a permission.
+fn describe_keys(key: &[u8], end: &[u8]) -> String {
+    if end == NO_END {
+        return format!("all keys from '{}'", Text::of(key));
+    }
+
+    let (noun, name) = match key.strip_prefix(TOPIC_PREFIX.as_bytes()) {
+        Some(topic) => ("topic", Text::of(topic)),
+        None => ("key", Text::of(key)),
+    };
+    if end.is_empty() {
+        format!("the {noun} '{name}'")
+    } else if prefix_range(key).end == end {
+        format!("all {noun}s with the prefix '{name}'")
+    } else {
+        format!("all keys from '{}' to before '{}'", Text::of(key), Text::of(end))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_permission_is_described_by_what_it_covers() {
+        for (key, end, text) in [
+            ("a", "", "the key 'a'"),
+            ("a/", "a0", "all keys with the prefix 'a/'"),
+            ("a", "c", "all keys from 'a' to before 'c'"),
+            ("/quorate/topics/jobs", "", "the topic 'jobs'"),
+            ("/quorate/topics/a", "/quorate/topics/b", "all topics with the prefix 'a'"),
+            ("/quorate/topics/a", "\0", "all keys from '/quorate/topics/a'"),
+        ] {
+            assert_eq!(describe_keys(key.as_bytes(), end.as_bytes()), text);
         }
     }
 }

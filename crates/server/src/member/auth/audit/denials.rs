@@ -3,9 +3,31 @@
 //! **Invariant:** it quotes only the user's own request. So it names no key of a lease.
 
 use quorate_auth::Access;
+use quorate_proto::etcdserverpb::TxnRequest;
 
 use super::Text;
 use crate::common::NO_END;
+
+/// The number of a transaction's parts that are checked again to find the denied one.
+const PARTS_MAX: usize = 16;
+
+/// Returns the rights for each of the first parts of a transaction. Other requests have no parts.
+pub(in crate::member::auth) fn parts_of(access: Access<'_>) -> Vec<Access<'_>> {
+    if let Access::Txn(txn) = access {
+        return parts_of_txn(txn).take(PARTS_MAX).collect();
+    }
+    let Access::Transact(request) = access else { return Vec::new() };
+
+    let acks = request.acks.iter().map(|ack| Access::TakeFromTopic(&ack.topic));
+    let appends = request.appends.iter().map(|append| Access::WriteTopic(&append.topic));
+    let keys = request.txn.iter().flat_map(parts_of_txn);
+    acks.chain(appends).chain(keys).take(PARTS_MAX).collect()
+}
+
+fn parts_of_txn(txn: &TxnRequest) -> impl Iterator<Item = Access<'_>> {
+    let reads = txn.compare.iter().map(|compare| Access::Read(&compare.key, &compare.range_end));
+    reads.chain(txn.success.iter().chain(&txn.failure).map(Access::of_operation))
+}
 
 /// Names the user, the permission that it lacks, and the keys or the topic.
 pub(in crate::member::auth) fn explain_denial(
@@ -39,9 +61,6 @@ pub(in crate::member::auth) fn explain_denial(
         Access::ReadTopic(name) => topic("read", name),
         Access::WriteTopic(name) => topic("write", name),
         Access::TakeFromTopic(name) => topic("read and write", name),
-        Access::MoveMessages { source, target } => {
-            format!("{}, or {}", topic("read and write", source), topic("write", target))
-        }
         Access::Public
         | Access::AnyUser
         | Access::Admin

@@ -105,10 +105,6 @@ impl Record {
             Access::ReadTopic(topic) | Access::WriteTopic(topic) | Access::TakeFromTopic(topic) => {
                 self.add_name("topic", topic)
             }
-            Access::MoveMessages { source, target } => {
-                self.add_name("topic", source);
-                self.add_name("dead_letter_topic", target);
-            }
             Access::Transact(request) => {
                 // A line names only one topic, so these appear as the keys of their permissions.
                 let acknowledged = request.acks.iter().map(|ack| ack.topic.as_str());

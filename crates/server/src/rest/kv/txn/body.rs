@@ -13,7 +13,7 @@ use quorate_proto::v1::{AckRequest, AppendRequest, TransactRequest};
 use quorate_queue::Error::{AckCount, TooManyMessages};
 use quorate_queue::check::MESSAGES_MAX;
 use quorate_store::Error::TooManyOps;
-use serde::{Deserialize, Deserializer};
+use serde::Deserialize;
 use serde_json::value::RawValue;
 
 use crate::common::{KeyRange, prefix_range};
@@ -21,7 +21,7 @@ use crate::rest::error::ApiError;
 use crate::rest::kv::op;
 use crate::rest::lease::LeaseId;
 use crate::rest::request::encoding::{Encoding, decode_base64};
-use crate::rest::request::{self, bad_json};
+use crate::rest::request::{self, bad_json, present};
 
 const EXAMPLE: &str =
     r#"{"if":[{"key":"a","exists":false}],"then":[{"put":{"key":"a","value":7}}]}"#;
@@ -344,13 +344,6 @@ fn either(
 
 fn missing(name: &str, example: &str) -> ApiError {
     bad_json(&format!("missing field `{name}`"), example)
-}
-
-/// Parses a field for which `null` is a value. A plain `Option` would treat it as absent.
-fn present<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
-    deserializer: D,
-) -> Result<Option<T>, D::Error> {
-    T::deserialize(deserializer).map(Some)
 }
 
 #[cfg(test)]

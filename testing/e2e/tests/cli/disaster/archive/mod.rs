@@ -29,8 +29,6 @@ fn a_deletion_is_undone_from_the_archive_and_a_restored_cluster_keeps_its_source
     site.expect(&format!("{revert} --key-file @/key"), 0, "add --to");
     let point = r#""point":{"revision":3,"time":"2"#;
     site.expect(&format!("{revert} --to 3 --key-file @/key --yes -w json"), 0, point);
-    let restore = "topic restore t --from @/backups --at 4 --key-file @/key -w json";
-    site.expect(restore, 0, &point.replace('3', "4"));
 
     // A clean stop uploads the last writes.
     site.expect("send t last", 0, "");

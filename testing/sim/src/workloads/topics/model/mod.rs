@@ -1,27 +1,28 @@
 //! A naive model of the topics: one table of messages, which every command searches.
 //!
 //! It shares only the types and the stateless checks with `quorate-queue`. It omits the limits that
-//! need thousands of messages or topics. The property tests of that crate include these files too,
-//! so they must not use the rest of the simulator.
+//! need thousands of messages or topics, and the privileges of root. The property tests of that
+//! crate include these files too, so they must not use the rest of the simulator.
 
-mod clock;
 mod deliveries;
 mod space;
+mod time;
 mod views;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
+use std::ops::Range;
 
-use quorate_proto::v1::dead_letter::Reason;
+use bytes::Bytes;
 use quorate_proto::v1::{
-    AppendRequest, AppendResponse, CreateTopicRequest, CreateTopicResponse, DeadLetter,
-    DeleteTopicResponse, Message, RedriveRequest, RedriveResponse, TopicSettings, TransactRequest,
-    UpdateTopicRequest, UpdateTopicResponse,
+    AppendRequest, AppendResponse, CreateTopicRequest, CreateTopicResponse, DeadReason,
+    DeleteTopicResponse, MessageState, PurgeRequest, PurgeResponse, RedriveRequest,
+    RedriveResponse, TopicSettings, TransactRequest, UpdateTopicRequest, UpdateTopicResponse,
 };
 use quorate_queue::{Error, Proposal, check};
 
 pub(crate) use self::views::all_messages;
 
-/// The topics and their messages. `clock.rs`, `deliveries.rs`, `space.rs` and `views.rs` have more
+/// The topics and their messages. `deliveries.rs`, `space.rs`, `time.rs` and `views.rs` have more
 /// of its methods.
 #[derive(Debug, Default)]
 pub(crate) struct Model {
@@ -37,9 +38,8 @@ pub(crate) struct Model {
     last_created: u64,
     last_delivery: u64,
     last_position: u64,
-    /// The number of revisions after the first one.
-    later_revisions: u64,
-    clock: u64,
+    /// The highest id that a deleted topic has had.
+    last_deleted_id: u64,
 }
 
 /// A time that must pass before something happens to a message.
@@ -59,16 +59,23 @@ pub(crate) enum WaitKind {
     Age,
 }
 
-#[derive(Debug, Default)]
+/// The state of a delivery whose message still exists.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum DeliveryState {
+    /// The delivery is the last one of its message. It may have expired.
+    Newest,
+    /// The delivery has expired, and another one has followed.
+    Superseded,
+    Returned,
+    BeforeRedrive,
+}
+
+#[derive(Debug)]
 struct Topic {
     name: String,
     last_id: u64,
     /// The settings that differ from their defaults.
     settings: TopicSettings,
-    /// The ticks that have started the ages of messages.
-    births: VecDeque<clock::Birth>,
-    /// The id below which all messages are too old.
-    old_end: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -80,35 +87,30 @@ struct Key {
 /// A message in a topic.
 #[derive(Debug)]
 struct Item {
-    /// Its body, its time and the details of a dead letter.
-    content: Message,
-    /// The topic whose dead letter it is.
-    source: Option<u64>,
-    /// The topic in which a dead letter began.
-    first_topic: Option<u64>,
-    /// The revision of its arrival.
-    revision: u64,
-    /// The command of its arrival.
+    body: Bytes,
+    sent_ms: u64,
+    /// The time of its send or its last redrive.
+    age_start_ms: u64,
+    /// The number of that command.
     command: usize,
     stage: Stage,
     position: u64,
+    last_error: String,
     delivery_count: u32,
-    /// Its valid delivery.
-    delivery: Option<Delivery>,
+    /// Its deliveries, by their numbers.
+    deliveries: BTreeMap<u64, DeliveryState>,
+    /// The numbers that are reserved for its next deliveries.
+    reserved: Option<Range<u64>>,
+    /// True if its newest delivery shares a process with other jobs.
+    is_shared: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
 enum Stage {
-    Delayed { wait: Wait, revision: u64, due: Option<u64> },
+    Delayed { wait: Wait, due_ms: u64 },
     Waiting,
-    Running { wait: Wait, timer: u64 },
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Delivery {
-    /// The topic that has made it.
-    topic: u64,
-    number: u64,
+    Running { wait: Wait, timer: u64, since_ms: u64 },
+    Dead(DeadReason),
 }
 
 impl Model {
@@ -121,15 +123,12 @@ impl Model {
             return Err(Error::Exists);
         }
 
-        let defaults = TopicSettings::default();
-        let changes = request.settings.clone().unwrap_or_default();
-        let settings = merge(&defaults, &changes)?;
+        let settings = merge(TopicSettings::default(), request.settings.unwrap_or_default());
+        let topic = Topic { name: request.topic.clone(), last_id: self.last_deleted_id, settings };
 
-        let created = self.add_topic(&request.topic);
-        if changes != defaults {
-            self.configure(created, settings);
-        }
-        Ok(CreateTopicResponse { created })
+        self.last_created += 1;
+        self.topics.insert(self.last_created, topic);
+        Ok(CreateTopicResponse { created: self.last_created })
     }
 
     pub(crate) fn update(
@@ -139,18 +138,14 @@ impl Model {
         check::settings(&request.topic, request.settings.as_ref())?;
         let topic = self.find(&request.topic)?;
 
-        if let Some(changes) = &request.settings {
-            let settings = merge(&self.topics[&topic].settings, changes)?;
-            self.configure(topic, settings);
-        }
-        Ok(UpdateTopicResponse { settings: Some(self.topics[&topic].settings.clone()) })
+        let settings = &mut self.topic_mut(topic).settings;
+        *settings = merge(*settings, request.settings.unwrap_or_default());
+        Ok(UpdateTopicResponse { settings: Some(*settings) })
     }
 
     pub(crate) fn delete(&mut self, name: &str) -> Result<DeleteTopicResponse, Error> {
         let topic = self.find(name)?;
-        if self.topics.values().any(|other| other.settings.dead_letter_topic() == name) {
-            return Err(Error::DeadLetterTopicInUse);
-        }
+        self.last_deleted_id = self.last_deleted_id.max(self.topics[&topic].last_id);
 
         let deleted = number(self.items_of(topic).count());
         self.items.retain(|key, _| key.topic != topic);
@@ -185,24 +180,36 @@ impl Model {
     }
 
     pub(crate) fn redrive(&mut self, request: &RedriveRequest) -> Result<RedriveResponse, Error> {
-        check::name(&request.topic)?;
+        check::redrive(request)?;
         let topic = self.find(&request.topic)?;
 
-        let mut keys = self.dead_letters(topic);
+        let mut keys = self.select(topic, Some(MessageState::Dead), &request.ids);
+        keys.retain(|key| request.after_id < key.id);
         if request.max > 0 {
             keys.truncate(usize::try_from(request.max).expect("a count fits"));
         }
 
         for key in &keys {
-            let item = self.items.remove(key).expect("the dead letter exists");
-            self.later_revisions += 1;
+            let Item { body, sent_ms, last_error, mut deliveries, .. } =
+                self.items.remove(key).expect("the message exists");
+            deliveries.values_mut().for_each(|state| *state = DeliveryState::BeforeRedrive);
 
-            let moved = self.arrive(topic, Message { dead_letter: None, ..item.content });
-            moved.delivery = item.delivery.filter(|delivery| delivery.topic == topic);
+            let item = Item { sent_ms, last_error, deliveries, ..self.new_item(body, 0) };
+            self.items.insert(*key, item);
         }
 
-        let remaining = number(self.dead_letters(topic).len());
-        Ok(RedriveResponse { moved: number(keys.len()), remaining })
+        let remaining = number(self.select(topic, Some(MessageState::Dead), &[]).len());
+        let last_id = keys.last().map_or(0, |key| key.id);
+        Ok(RedriveResponse { moved: number(keys.len()), remaining, last_id })
+    }
+
+    pub(crate) fn purge(&mut self, request: &PurgeRequest) -> Result<PurgeResponse, Error> {
+        check::purge(request)?;
+        let topic = self.find(&request.topic)?;
+
+        let keys = self.select(topic, request.state.map(|_| request.state()), &request.ids);
+        self.items.retain(|key, _| !keys.contains(key));
+        Ok(PurgeResponse { purged: number(keys.len()) })
     }
 
     pub(crate) fn has_topic(&self, name: &str) -> bool {
@@ -227,32 +234,11 @@ impl Model {
         self.items.range(Key { topic, id: 0 }..Key { topic: topic + 1, id: 0 })
     }
 
-    fn dead_letters(&self, topic: u64) -> Vec<Key> {
-        let waiting = self.items.iter().filter(|(_, item)| item.is_waiting());
-        waiting.filter(|(_, item)| item.source == Some(topic)).map(|(key, _)| *key).collect()
-    }
-
-    fn add_topic(&mut self, name: &str) -> u64 {
-        self.last_created += 1;
-        self.topics.insert(self.last_created, Topic { name: name.to_owned(), ..Topic::default() });
-        self.last_created
-    }
-
-    fn configure(&mut self, topic: u64, settings: TopicSettings) {
-        if let Some(name) = &settings.dead_letter_topic
-            && !self.has_topic(name)
-        {
-            self.add_topic(name);
-        }
-
-        let topic = self.topic_mut(topic);
-        if settings.max_age_ms.is_none() {
-            topic.births.clear();
-        }
-        if settings.max_age_ms.is_none() || topic.settings.max_age_ms < settings.max_age_ms {
-            topic.old_end = 0;
-        }
-        topic.settings = settings;
+    /// Returns the messages with this state and one of these ids. Both conditions are optional.
+    fn select(&self, topic: u64, state: Option<MessageState>, ids: &[u64]) -> Vec<Key> {
+        let named = self.items_of(topic).filter(|(key, _)| ids.is_empty() || ids.contains(&key.id));
+        let selected = named.filter(|(_, item)| state.is_none_or(|state| state == item.state()));
+        selected.map(|(key, _)| *key).collect()
     }
 
     /// Returns the messages that a valid transaction acknowledges.
@@ -263,7 +249,7 @@ impl Model {
         for ack in &request.acks {
             let topic = self.find(&ack.topic)?;
             for &number in &ack.deliveries {
-                let key = self.find_delivery(Delivery { topic, number });
+                let key = self.find_delivery(topic, number, &[DeliveryState::Newest]);
                 acknowledged.push(key.ok_or(Error::DeliveryLost)?);
             }
         }
@@ -275,58 +261,37 @@ impl Model {
     fn append_unlimited(&mut self, request: &AppendRequest) -> Result<AppendResponse, Error> {
         let topic = self.find(&request.topic)?;
         let first_id = self.topics[&topic].last_id + 1;
-        self.later_revisions += 1;
 
-        let sent_at = self.proposal.time.unwrap_or(0);
-        let stage = self.stage_after(request.delay_ms);
-        for body in &request.messages {
-            let content = Message { body: body.clone(), sent_at, ..Message::default() };
-            self.arrive(topic, content).stage = stage;
+        for (id, body) in (first_id..).zip(&request.messages) {
+            let item = self.new_item(body.clone(), request.delay_ms);
+            self.items.insert(Key { topic, id }, item);
+            self.topic_mut(topic).last_id = id;
         }
         Ok(AppendResponse { first_id })
     }
 
-    /// Moves a message to the dead-letter topic of its topic. Without one, discards it.
-    fn dead_letter(&mut self, key: Key, reason: Reason) {
-        let item = self.items.remove(&key).expect("the message exists");
-        let settings = self.topics[&key.topic].settings.clone();
-        if reason == Reason::MaxAge {
-            let ms = settings.max_age_ms();
-            self.ended.push(Wait { kind: WaitKind::Age, command: item.command, ms });
+    fn make_dead(&mut self, key: Key, reason: DeadReason) {
+        self.item_mut(key).stage = Stage::Dead(reason);
+        if self.topics[&key.topic].settings.discard_dead() {
+            self.items.remove(&key);
         }
-
-        let Ok(target) = self.find(settings.dead_letter_topic()) else { return };
-        let dead_letter = Some(DeadLetter {
-            topic: String::new(),
-            id: key.id,
-            delivery_count: item.delivery_count,
-            reason: reason.into(),
-        });
-        self.later_revisions += 1;
-
-        let moved = self.arrive(target, Message { dead_letter, ..item.content });
-        moved.source = Some(key.topic);
-        moved.first_topic = item.first_topic.or(Some(key.topic));
-        moved.delivery = item.delivery.filter(|delivery| delivery.topic == key.topic);
     }
 
-    /// Adds a waiting message behind all others.
-    fn arrive(&mut self, topic: u64, content: Message) -> &mut Item {
-        let item = Item {
-            content,
-            source: None,
-            first_topic: None,
-            revision: self.revision(),
+    /// Returns a message that arrives now, behind all others.
+    fn new_item(&mut self, body: Bytes, delay_ms: u64) -> Item {
+        Item {
+            body,
+            sent_ms: self.proposal.time_ms,
+            age_start_ms: self.proposal.time_ms,
             command: self.command,
-            stage: Stage::Waiting,
+            stage: self.stage_after(delay_ms),
             position: self.new_position(),
+            last_error: String::new(),
             delivery_count: 0,
-            delivery: None,
-        };
-
-        self.topic_mut(topic).last_id += 1;
-        let id = self.topics[&topic].last_id;
-        self.items.entry(Key { topic, id }).or_insert(item)
+            deliveries: BTreeMap::new(),
+            reserved: None,
+            is_shared: false,
+        }
     }
 
     /// Returns the stage in which a message with this delay begins.
@@ -336,7 +301,7 @@ impl Model {
         }
 
         let wait = Wait { kind: WaitKind::Delay, command: self.command, ms: delay_ms };
-        Stage::Delayed { wait, revision: self.revision(), due: None }
+        Stage::Delayed { wait, due_ms: self.proposal.time_ms + delay_ms }
     }
 
     fn new_position(&mut self) -> u64 {
@@ -344,39 +309,35 @@ impl Model {
         self.last_position
     }
 
-    fn revision(&self) -> u64 {
-        1 + self.later_revisions
+    fn move_to_back(&mut self, key: Key) {
+        self.item_mut(key).position = self.new_position();
     }
 }
 
 impl Item {
-    fn is_waiting(&self) -> bool {
-        matches!(self.stage, Stage::Waiting)
+    fn state(&self) -> MessageState {
+        match self.stage {
+            Stage::Delayed { .. } => MessageState::Delayed,
+            Stage::Waiting => MessageState::Waiting,
+            Stage::Running { .. } => MessageState::Running,
+            Stage::Dead(_) => MessageState::Dead,
+        }
     }
 
-    fn is_running(&self) -> bool {
-        matches!(self.stage, Stage::Running { .. })
-    }
-
-    fn bytes(&self) -> u64 {
-        number(self.content.body.len())
+    /// Returns whether the message is waiting or delayed.
+    fn is_queued(&self) -> bool {
+        matches!(self.stage, Stage::Waiting | Stage::Delayed { .. })
     }
 }
 
 /// Returns the settings after `changes`, without those that have their defaults.
-fn merge(current: &TopicSettings, changes: &TopicSettings) -> Result<TopicSettings, Error> {
-    let name = changes.dead_letter_topic.as_ref().or(current.dead_letter_topic.as_ref());
-    let settings = TopicSettings {
+fn merge(current: TopicSettings, changes: TopicSettings) -> TopicSettings {
+    TopicSettings {
         max_deliveries: changes.max_deliveries.or(current.max_deliveries).filter(|max| *max > 0),
-        dead_letter_topic: name.filter(|name| !name.is_empty()).cloned(),
         max_bytes: changes.max_bytes.or(current.max_bytes).filter(|max| *max > 0),
         max_age_ms: changes.max_age_ms.or(current.max_age_ms).filter(|max| *max > 0),
-    };
-
-    if settings.max_deliveries.is_some() && settings.dead_letter_topic.is_none() {
-        return Err(Error::NoDeadLetterTopic);
+        discard_dead: changes.discard_dead.or(current.discard_dead).filter(|is_set| *is_set),
     }
-    Ok(settings)
 }
 
 fn number(length: usize) -> u64 {

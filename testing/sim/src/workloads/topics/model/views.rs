@@ -1,20 +1,19 @@
 //! The reads of the model.
 
 use quorate_proto::v1::{self, Message, MessageState, TopicSettings};
-use quorate_queue::check::{
-    DEAD_LETTER_OVERHEAD, MESSAGE_OVERHEAD, REPLY_BYTES_MAX, TIME_OVERHEAD,
-};
+use quorate_queue::check::REPLY_BYTES_MAX;
 use quorate_queue::{Error, Reader};
 
 use super::space::Size;
-use super::{Item, Key, Model, Stage, Wait, number};
+use super::{DeliveryState, Key, Model, Stage, number};
 
-/// A valid delivery.
+/// A delivery of an existing message.
 #[derive(Clone, Debug)]
 pub(crate) struct Held {
     pub(crate) topic: String,
     pub(crate) delivery: u64,
-    /// False if its time has run out.
+    pub(crate) state: DeliveryState,
+    /// False if it has ended or expired.
     pub(crate) is_running: bool,
 }
 
@@ -29,113 +28,113 @@ impl Model {
     }
 
     pub(crate) fn peek(&self, name: &str, max: u32) -> Result<Vec<Message>, Error> {
-        Ok(self.front(self.find(name)?, max, 0))
+        let max = usize::try_from(max.max(1)).expect("a count fits");
+
+        let mut messages = Vec::new();
+        let mut bytes = 0;
+        for key in self.waiting(self.find(name)?).into_iter().take(max) {
+            bytes += self.items[&key].reply_bytes();
+            if REPLY_BYTES_MAX < bytes {
+                break;
+            }
+            messages.push(self.message_with_state(key));
+        }
+        Ok(messages)
     }
 
     /// Returns the messages of all topics, like [`all_messages`].
     pub(crate) fn messages(&self) -> Vec<(String, Message)> {
-        let mut messages = Vec::new();
-        for (key, item) in &self.items {
-            let state = match item.stage {
-                Stage::Delayed { .. } => MessageState::Delayed,
-                Stage::Waiting => MessageState::Waiting,
-                Stage::Running { .. } => MessageState::Running,
-            };
-
-            let delivery_count = item.delivery_count;
-            let message = Message { state: state.into(), delivery_count, ..self.message(*key) };
-            messages.push((self.topics[&key.topic].name.clone(), message));
-        }
-        messages
+        let name = |key: &Key| self.topics[&key.topic].name.clone();
+        self.items.keys().map(|key| (name(key), self.message_with_state(*key))).collect()
     }
 
-    /// Returns the valid deliveries of the existing topics, oldest first.
+    /// Returns the ids of a topic's messages in one state, or in all states.
+    pub(crate) fn ids(&self, name: &str, state: Option<MessageState>) -> Vec<u64> {
+        let Ok(topic) = self.find(name) else { return Vec::new() };
+        self.select(topic, state, &[]).iter().map(|key| key.id).collect()
+    }
+
+    /// Returns the deliveries of all messages, in the order of their numbers.
     pub(crate) fn deliveries(&self) -> Vec<Held> {
         let mut deliveries = Vec::new();
-        for item in self.items.values() {
-            let Some(delivery) = item.delivery else { continue };
-            let Some(topic) = self.topics.get(&delivery.topic) else { continue };
-
-            let topic = topic.name.clone();
-            let is_running = item.is_running();
-            deliveries.push(Held { topic, delivery: delivery.number, is_running });
+        for (key, item) in &self.items {
+            for (&delivery, &state) in &item.deliveries {
+                let topic = self.topics[&key.topic].name.clone();
+                let is_running =
+                    state == DeliveryState::Newest && item.state() == MessageState::Running;
+                deliveries.push(Held { topic, delivery, state, is_running });
+            }
         }
 
         deliveries.sort_by_key(|held| held.delivery);
         deliveries
     }
 
-    /// Returns the delay of a message, unless it has ended.
-    pub(crate) fn delay_of(&self, name: &str, id: u64) -> Option<Wait> {
-        let topic = self.find(name).ok()?;
-        match self.items.get(&Key { topic, id })?.stage {
-            Stage::Delayed { wait, .. } => Some(wait),
-            Stage::Waiting | Stage::Running { .. } => None,
-        }
-    }
-
-    /// Returns the first messages that fit into a reply, if each needs `overhead` more bytes.
-    pub(super) fn front(&self, topic: u64, max: u32, overhead: usize) -> Vec<Message> {
-        let max = usize::try_from(max.max(1)).expect("a count fits");
-
-        let mut messages = Vec::new();
-        let mut bytes = 0;
-        for key in self.waiting(topic).into_iter().take(max) {
-            let message = self.message(key);
-            bytes += message.body.len() + MESSAGE_OVERHEAD + overhead;
-            bytes += usize::from(message.sent_at > 0) * TIME_OVERHEAD;
-            bytes += usize::from(message.dead_letter.is_some()) * DEAD_LETTER_OVERHEAD;
-            if REPLY_BYTES_MAX < bytes {
-                break;
-            }
-            messages.push(message);
-        }
-        messages
+    /// Returns the state of a delivery, unless its message is gone.
+    pub(crate) fn delivery_state(&self, delivery: u64) -> Option<DeliveryState> {
+        self.items.values().find_map(|item| item.deliveries.get(&delivery).copied())
     }
 
     /// Returns the waiting messages, in the order of their delivery.
-    fn waiting(&self, topic: u64) -> Vec<Key> {
-        let mut waiting: Vec<_> =
-            self.items_of(topic).filter(|(_, item)| item.is_waiting()).collect();
-        waiting.sort_by_key(|(_, item)| item.position);
-        waiting.into_iter().map(|(key, _)| *key).collect()
+    pub(super) fn waiting(&self, topic: u64) -> Vec<Key> {
+        let mut waiting = self.select(topic, Some(MessageState::Waiting), &[]);
+        waiting.sort_by_cached_key(|key| self.items[key].position);
+        waiting
     }
 
-    fn message(&self, key: Key) -> Message {
+    pub(super) fn message(&self, key: Key) -> Message {
         let item = &self.items[&key];
-        let mut message = Message { id: key.id, ..item.content.clone() };
+        Message {
+            id: key.id,
+            body: item.body.clone(),
+            sent_at: item.sent_ms / 1000,
+            last_error: item.last_error.clone(),
+            ..Message::default()
+        }
+    }
 
-        if let Some(dead_letter) = &mut message.dead_letter
-            && let Some(source) = item.source.and_then(|source| self.topics.get(&source))
-        {
-            dead_letter.topic.clone_from(&source.name);
+    fn message_with_state(&self, key: Key) -> Message {
+        let item = &self.items[&key];
+        let mut message = Message { delivery_count: item.delivery_count, ..self.message(key) };
+
+        message.set_state(item.state());
+        if let Stage::Dead(reason) = item.stage {
+            message.set_dead_reason(reason);
         }
         message
     }
 
     fn describe(&self, created: u64) -> v1::Topic {
         let topic = &self.topics[&created];
-        let items = || self.items_of(created).map(|(_, item)| item);
-        let size = Size::of(items().map(Item::bytes));
-
+        let items = || self.items_of(created);
+        let in_state = |state| items().filter(move |(_, item)| item.state() == state);
+        let size = Size::of(items());
         let waiting = self.waiting(created);
-        let running = items().filter(|item| item.is_running()).count();
-        let has_settings = topic.settings != TopicSettings::default();
+
+        // Among the running messages, the one with the lowest id counts as the oldest.
+        let queued = items().filter(|(_, item)| item.is_queued());
+        let candidates = queued.chain(in_state(MessageState::Running).next());
+        let oldest_ms = candidates.map(|(_, item)| item.age_start_ms).min().unwrap_or(0);
+
+        let runs = items().filter_map(|(key, item)| Some((item.running_since_ms()?, key.id)));
+        let (running_since_ms, longest_running_id) = runs.min().unwrap_or_default();
 
         v1::Topic {
             name: topic.name.clone(),
             created,
             length: number(waiting.len()),
-            bytes: waiting.iter().map(|key| self.items[key].bytes()).sum(),
-            in_flight: number(running),
-            delayed: number(items().count() - waiting.len() - running),
-            dead: number(self.dead_letters(created).len()),
+            bytes: Size::of(in_state(MessageState::Waiting)).bytes,
+            in_flight: number(in_state(MessageState::Running).count()),
+            delayed: number(in_state(MessageState::Delayed).count()),
+            dead: number(in_state(MessageState::Dead).count()),
             total_bytes: size.bytes,
             usage: size.usage,
-            oldest_sent_at: items().next().map_or(0, |item| item.content.sent_at),
-            next_sent_at: waiting.first().map_or(0, |key| self.items[key].content.sent_at),
-            settings: has_settings.then(|| topic.settings.clone()),
-            dead_usage: self.dead_usage(created),
+            oldest_sent_at: oldest_ms / 1000,
+            next_sent_at: waiting.first().map_or(0, |key| self.items[key].age_start_ms / 1000),
+            settings: (topic.settings != TopicSettings::default()).then_some(topic.settings),
+            dead_usage: in_state(MessageState::Dead).map(|(_, item)| item.usage()).sum(),
+            longest_running_id,
+            longest_running_since: running_since_ms / 1000,
         }
     }
 }
@@ -146,7 +145,7 @@ pub(crate) fn all_messages(reader: &Reader) -> Vec<(String, Message)> {
     for v1::Topic { name, .. } in reader.topics() {
         let mut after_id = 0;
         loop {
-            let page = reader.list(&name, after_id, u32::MAX).expect("the topic is readable");
+            let page = reader.list(&name, None, after_id, u32::MAX).expect("the topic is readable");
             let Some(last) = page.last() else { break };
 
             after_id = last.id;

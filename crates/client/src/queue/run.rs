@@ -1,0 +1,369 @@
+//! The steps of a worker for each message: the take, the extensions, the handler and the reply.
+//!
+//! All handlers share one task, so one of them can block the others. The extensions therefore have
+//! their own tasks.
+
+use std::any::Any;
+use std::future::{pending, poll_fn};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::Poll;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use quorate_proto::v1::{ExtendRequest, TakeRequest};
+use tokio::sync::RwLock;
+use tokio::task::coop::unconstrained;
+use tokio::task::{JoinSet, yield_now};
+use tokio::time::{Instant, sleep, sleep_until};
+use tonic::Code;
+
+use super::job::{Job, JobError, Outcome, Record};
+use super::millis;
+use super::options::NackOptions;
+use super::worker::Worker;
+use crate::error::Error;
+use crate::message::Message;
+use crate::retry::BACKOFF_MAX;
+
+/// The number of consecutive timers that measure a job's time. If another handler blocks the task,
+/// even beyond the limit, a job loses the time of only one timer.
+const TIMEOUT_STEPS: u32 = 20;
+
+/// The number of extensions within the time for the acknowledgement. One of them may fail.
+const EXTENSIONS_PER_PERIOD: u32 = 3;
+
+/// The status codes of requests that fail again until a person intervenes.
+const PERMANENT: [Code; 3] = [Code::NotFound, Code::InvalidArgument, Code::Unimplemented];
+
+/// The state that the take and the jobs of one run share.
+pub(super) struct Run<'a> {
+    worker: &'a Worker,
+    is_stopping: AtomicBool,
+    /// The lock that each job holds until the cluster has its outcome. A job that must run alone
+    /// holds it exclusively.
+    turn: RwLock<()>,
+    /// The last time at which the handlers' task was known not to be blocked.
+    active_at: Arc<Mutex<Instant>>,
+}
+
+/// A message whose delivery is being extended.
+pub(super) struct Held {
+    message: Message,
+    /// The task of the extensions. Dropping the set ends it, also if the worker is cancelled.
+    extensions: JoinSet<()>,
+    /// The time of the take, or of the last successful extension.
+    renewed_at: Arc<Mutex<Instant>>,
+}
+
+impl<'a> Run<'a> {
+    pub(super) fn new(worker: &'a Worker) -> Self {
+        Self {
+            worker,
+            is_stopping: AtomicBool::new(false),
+            turn: RwLock::new(()),
+            active_at: Arc::new(Mutex::new(Instant::now())),
+        }
+    }
+
+    pub(super) fn is_stopping(&self) -> bool {
+        self.is_stopping.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn stop(&self) {
+        self.is_stopping.store(true, Ordering::Relaxed);
+    }
+
+    /// Takes up to `max` messages. During an outage, it retries until the worker stops.
+    pub(super) async fn take(&self, max: usize, wait: Duration) -> Result<Vec<Message>, Error> {
+        let Worker { client, topic, ack_within, concurrency, .. } = self.worker;
+        let request = TakeRequest {
+            topic: topic.clone(),
+            max: u32::try_from(max).unwrap_or(u32::MAX),
+            ack_within_ms: millis(*ack_within),
+            is_shared: *concurrency > 1,
+        };
+
+        let mut has_warned = false;
+        while !self.is_stopping() {
+            match client.wait_for_messages(&request, Some(wait)).await {
+                Err(error) if !is_permanent(&error) => {
+                    if !has_warned {
+                        tracing::warn!(%error, "cannot take a job of '{topic}'; retrying");
+                    }
+                    has_warned = true;
+                }
+                result => return result,
+            }
+
+            sleep(BACKOFF_MAX).await;
+        }
+
+        Ok(Vec::new())
+    }
+
+    /// Begins to extend the delivery of a message.
+    pub(super) fn hold(&self, message: Message) -> Held {
+        self.record_activity();
+        let renewed_at = Arc::new(Mutex::new(Instant::now()));
+
+        let mut extensions = JoinSet::new();
+        extensions.spawn(keep_extending(
+            Worker::clone(self.worker),
+            message.delivery,
+            Arc::clone(&renewed_at),
+            Arc::clone(&self.active_at),
+        ));
+        Held { message, extensions, renewed_at }
+    }
+
+    /// Waits for a job's turn, runs its handler, and reports the outcome to the cluster.
+    pub(super) async fn process<H, F>(&self, handler: &H, held: Held) -> Outcome
+    where
+        H: Fn(Job) -> F,
+        F: Future<Output = Result<(), JobError>>,
+    {
+        let Worker { topic, ack_within, .. } = self.worker;
+        let Held { message, extensions, renewed_at } = held;
+
+        let is_alone = message.must_run_alone;
+        let _exclusive_turn = if is_alone { Some(self.turn.write().await) } else { None };
+        let _shared_turn = if is_alone { None } else { Some(self.turn.read().await) };
+
+        // The new task of the extensions may be queued on this thread, which the handler can block.
+        yield_now().await;
+
+        let can_begin = !is_alone || self.declare_alone(message.delivery).await;
+        let outcome = if can_begin && !self.is_stopping() {
+            self.handle(handler, message.clone()).await
+        } else {
+            Outcome::Unprocessed
+        };
+        drop(extensions);
+
+        let has_lapsed = renewed_at.lock().elapsed() >= *ack_within;
+        if has_lapsed && outcome == Outcome::Succeeded {
+            let id = message.id;
+            tracing::warn!("job {id} of '{topic}' was not extended in time, and may run twice");
+        }
+
+        self.settle(&message, &outcome).await;
+        outcome
+    }
+
+    /// Declares that an expiry of this delivery is the job's own fault. Returns true on success.
+    async fn declare_alone(&self, delivery: u64) -> bool {
+        let Worker { client, topic, ack_within, .. } = self.worker;
+        let request = ExtendRequest {
+            topic: topic.clone(),
+            deliveries: vec![delivery],
+            ack_within_ms: millis(*ack_within),
+            is_alone: true,
+        };
+
+        while !self.is_stopping() {
+            match client.send_extend(request.clone()).await {
+                Ok(unknown) => return unknown.is_empty(),
+                Err(error) if is_permanent(&error) => return false,
+                Err(_) => sleep(BACKOFF_MAX).await,
+            }
+        }
+
+        false
+    }
+
+    /// Calls the handler within its time limit, and logs its failure.
+    async fn handle<H, F>(&self, handler: &H, message: Message) -> Outcome
+    where
+        H: Fn(Job) -> F,
+        F: Future<Output = Result<(), JobError>>,
+    {
+        let Worker { client, topic, .. } = self.worker;
+        let Message { id, delivery_count, .. } = message;
+
+        let record = Arc::new(Mutex::new(Record::default()));
+        let job = Job {
+            client: client.clone(),
+            topic: topic.clone(),
+            message,
+            record: Arc::clone(&record),
+        };
+
+        self.record_activity();
+        let attempt = async {
+            tokio::select! {
+                // A job that has finished counts, even if it is late.
+                biased;
+                result = handler(job) => Outcome::of(result),
+                // A busy handler can use up the task's whole budget, which must not stop the timer.
+                outcome = unconstrained(self.time_out()) => outcome,
+            }
+        };
+        let returned = catch_panic(attempt).await;
+        let outcome = record.lock().outcome(returned.clone());
+
+        // An error after a successful transaction changes nothing, but still belongs in the log.
+        if let Some(error) = outcome.error().or(returned.error()) {
+            tracing::warn!(%error, "job {id} of '{topic}' failed in delivery {delivery_count}");
+        }
+        outcome
+    }
+
+    /// Waits for the end of a job's time, and returns its failure.
+    async fn time_out(&self) -> Outcome {
+        let Some(limit) = self.worker.job_timeout else { return pending().await };
+
+        for _ in 0..TIMEOUT_STEPS {
+            self.record_activity();
+            sleep(limit / TIMEOUT_STEPS).await;
+        }
+
+        Outcome::Failed(format!(
+            "the job exceeded its time limit of {limit:?}; if it needs more, raise job_timeout \
+             (--job-timeout on the command line)"
+        ))
+    }
+
+    fn record_activity(&self) {
+        *self.active_at.lock() = Instant::now();
+    }
+
+    /// Reports an outcome to the cluster.
+    async fn settle(&self, message: &Message, outcome: &Outcome) {
+        let Worker { client, topic, backoff_min, backoff_max, .. } = self.worker;
+        let Message { id, delivery, delivery_count, .. } = *message;
+        let nack = |options| client.nack_with(topic.clone(), [delivery], options);
+
+        // Only an acknowledgement needs retries. The other messages also return by themselves.
+        let result = match outcome {
+            Outcome::Acknowledged => return,
+            Outcome::Succeeded => self.ack(delivery).await,
+            Outcome::Failed(error) => {
+                let delay = with_jitter(backoff(*backoff_min, *backoff_max, delivery_count));
+                nack(NackOptions::new().error(error).delay(delay)).await
+            }
+            Outcome::FailedPermanently(error) => {
+                nack(NackOptions::new().error(error).permanent()).await
+            }
+            Outcome::Unprocessed => client.release(topic.clone(), [delivery]).await,
+        };
+
+        if let Err(error) = result {
+            tracing::warn!(%error, "cannot end job {id} of '{topic}', which may run again");
+        }
+    }
+
+    /// Acknowledges a delivery. A late acknowledgement still counts, so it retries during an
+    /// outage. If the worker is stopping, it gives up after the time for the acknowledgement.
+    async fn ack(&self, delivery: u64) -> Result<Vec<u64>, Error> {
+        let Worker { client, topic, ack_within, .. } = self.worker;
+        let begun = Instant::now();
+
+        loop {
+            let result = client.ack(topic.clone(), [delivery]).await;
+
+            let is_outage = result.as_ref().is_err_and(|error| !is_permanent(error));
+            let has_time = !self.is_stopping() || begun.elapsed() < *ack_within;
+            if !is_outage || !has_time {
+                return result;
+            }
+            sleep(BACKOFF_MAX).await;
+        }
+    }
+}
+
+/// Extends a delivery until it is no longer valid, and records each extension in `renewed_at`.
+async fn keep_extending(
+    worker: Worker,
+    delivery: u64,
+    renewed_at: Arc<Mutex<Instant>>,
+    active_at: Arc<Mutex<Instant>>,
+) {
+    let Worker { client, topic, ack_within, job_timeout, .. } = worker;
+    let mut sent_at = *renewed_at.lock();
+
+    loop {
+        sleep_until(sent_at + ack_within / EXTENSIONS_PER_PERIOD).await;
+        sent_at = Instant::now();
+
+        // A blocked worker must not hold its jobs forever. Unlike a nack, an expiry does not count
+        // against the jobs that merely share the task.
+        let is_stuck = job_timeout.is_some_and(|limit| active_at.lock().elapsed() > limit);
+        if is_stuck {
+            continue;
+        }
+
+        match client.extend(topic.clone(), [delivery], ack_within).await {
+            Ok(unknown) if unknown.is_empty() => *renewed_at.lock() = sent_at,
+            Ok(_) => return,
+            Err(error) => tracing::warn!(%error, "cannot extend a job of '{topic}'; retrying"),
+        }
+    }
+}
+
+/// Runs an attempt, and converts its panic to a failure.
+async fn catch_panic(attempt: impl Future<Output = Outcome>) -> Outcome {
+    let mut attempt = pin!(attempt);
+
+    poll_fn(|context| {
+        // After a panic, the attempt is never polled again.
+        let polled = catch_unwind(AssertUnwindSafe(|| attempt.as_mut().poll(context)));
+        polled.unwrap_or_else(|payload| Poll::Ready(Outcome::Failed(describe_panic(&*payload))))
+    })
+    .await
+}
+
+fn describe_panic(payload: &(dyn Any + Send)) -> String {
+    let literal = payload.downcast_ref::<&str>().copied();
+    let formatted = payload.downcast_ref::<String>().map(String::as_str);
+
+    match literal.or(formatted) {
+        Some(text) => format!("the job panicked: {text}"),
+        None => "the job panicked".to_owned(),
+    }
+}
+
+/// Returns whether a retry cannot help.
+fn is_permanent(error: &Error) -> bool {
+    let is_refused = matches!(error, Error::Rejected { code, .. } if PERMANENT.contains(code));
+    is_refused || error.is_access_denied()
+}
+
+/// Returns the longest delay after the failure of a delivery.
+fn backoff(min: Duration, max: Duration, delivery_count: u32) -> Duration {
+    let factor = 2_u32.saturating_pow(delivery_count.saturating_sub(1));
+    min.saturating_mul(factor).min(max)
+}
+
+/// Subtracts up to one half of a delay, so that jobs which failed together return at different
+/// times.
+fn with_jitter(delay: Duration) -> Duration {
+    // Without random bytes, the full delay is still correct.
+    let random = getrandom::u32().unwrap_or(0);
+    let fraction = f64::from(random) / f64::from(u32::MAX);
+
+    delay.saturating_sub(delay.mul_f64(fraction / 2.0))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_backoff_doubles_up_to_its_limit() {
+        for (delivery_count, seconds) in [(1, 1), (2, 2), (4, 8), (7, 60), (u32::MAX, 60)] {
+            let delay = backoff(Duration::from_secs(1), Duration::from_mins(1), delivery_count);
+            assert_eq!(delay.as_secs(), seconds, "{delivery_count}");
+        }
+    }
+
+    #[test]
+    fn the_jitter_keeps_at_least_half_of_the_delay() {
+        for _ in 0..100 {
+            let millis = with_jitter(Duration::from_secs(2)).as_millis();
+            assert!((1000..=2000).contains(&millis), "{millis}");
+        }
+    }
+}
