@@ -1,9 +1,7 @@
 """Moves money between keys, exactly once for each job. Usage: transfers.py ENDPOINT..."""
 
 import os
-import signal
 import sys
-import threading
 from typing import Any
 
 from quorate import Cluster, Delivery, DistDict, Queue
@@ -28,7 +26,5 @@ def transfer(job: Delivery[Any]) -> None:
             return
 
 
-stop = threading.Event()
-signal.signal(signal.SIGTERM, lambda *_: stop.set())
 ack_within = float(os.environ.get("TRANSFERS_ACK_WITHIN", "5"))
-Queue(cluster, "transfers").work(transfer, ack_within=ack_within, stop=stop)
+Queue(cluster, "transfers").work(transfer, ack_within=ack_within)

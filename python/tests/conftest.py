@@ -7,6 +7,7 @@ from typing import Iterator
 
 import members as processes
 import pytest
+from model import Model, serving
 
 from quorate import Cluster, DistDict
 
@@ -53,3 +54,9 @@ def prefix(request: pytest.FixtureRequest) -> str:
 def d(cluster: Cluster, prefix: str) -> DistDict[str]:
     """An empty dictionary."""
     return DistDict(cluster, prefix=prefix)
+
+
+@pytest.fixture
+def model() -> Iterator[Model]:
+    with serving() as model:
+        yield model

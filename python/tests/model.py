@@ -61,7 +61,12 @@ class Model:
         if route == "PUT /messages":
             self.add(*map(base64.b64decode, body["messages"]))
             return {"ids": list(self.waiting)[-len(body["messages"]) :]}
+        if route == "POST /extend":
+            return {"unknown": list(set(body["deliveries"]) - set(self.running))}
         if route == "POST /txn":
+            # The model has no keys, so each condition fails.
+            if body["if"]:
+                return {"succeeded": False}
             del self.running[body["ack"][0]["delivery"]]
             return {"succeeded": True, "revision": 2}
 
@@ -98,7 +103,7 @@ class Model:
 
         number = next(self._numbers)
         self.running[number] = id_, data
-        return {**fields, "delivery": number, "delivery_count": 1}
+        return {**fields, "delivery": number, "delivery_count": 1, "run_alone": data == b"suspect"}
 
 
 @contextlib.contextmanager

@@ -72,9 +72,9 @@ async def test_a_thousand_cancelled_gets_lose_no_message(
     returned: List[object] = []
     nack = Topic.nack
 
-    async def record(topic: Topic[Any], taken: List[int], **options: Any) -> List[int]:
+    async def record(topic: Topic[Any], taken: List[int], options: Any) -> List[int]:
         returned.extend(taken)
-        return await nack(topic, taken, **options)
+        return await nack(topic, taken, options)
 
     monkeypatch.setattr(Topic, "nack", record)
     sent: List[int] = []
@@ -116,7 +116,7 @@ async def test_a_message_for_a_cancelled_call_keeps_its_place(
     client: aio.Cluster, prefix: str
 ) -> None:
     q = aio.Queue(client, prefix, codec="bytes")
-    await q.put_many([b"\xff", b"second", b"third"])
+    ids = await q.put_many([b"\xff", b"second", b"third"])
 
     async def check() -> None:
         await q.close()
@@ -125,7 +125,7 @@ async def test_a_message_for_a_cancelled_call_keeps_its_place(
     await cancel_at_each_step(q.get, check)
     await cancel_at_each_step(lambda: q.take(ack_within=HOUR), check)
     delivery = await q.take(ack_within=HOUR, block=False)
-    assert (delivery.id, delivery.message, delivery.count) == (3, b"third", 1)
+    assert (delivery.id, delivery.message, delivery.count) == (ids[2], b"third", 1)
     with pytest.raises(queue.Empty):
         await q.get(timeout=0.01)
 
@@ -211,7 +211,7 @@ def test_an_exit_without_close_loses_no_message(members: Members, prefix: str) -
         from quorate import aio
 
         async def main():
-            q = aio.Queue(None, sys.argv[1])
+            q = aio.Queue(sys.argv[1])
             await q.put("kept")
             get = asyncio.ensure_future(q.get())
             await asyncio.sleep(0)
@@ -236,7 +236,7 @@ def test_a_process_that_dies_after_a_cancellation_holds_no_message(
         from quorate import aio
 
         async def main():
-            q = aio.Queue(None, sys.argv[1])
+            q = aio.Queue(sys.argv[1])
             await q.empty()
             with contextlib.suppress(asyncio.TimeoutError):
                 await asyncio.wait_for(q.get(), 1)

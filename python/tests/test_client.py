@@ -18,7 +18,6 @@ from quorate import (
     Cluster,
     DistDict,
     OutcomeUnknown,
-    Queue,
     QuorateError,
     Refused,
     Timeout,
@@ -287,9 +286,9 @@ def test_endpoints_come_from_the_environment(monkeypatch: pytest.MonkeyPatch) ->
     assert repr(Cluster("given:1")) == "Cluster(['given:1'])"
     with fakes([DONE]) as ([member], _):
         monkeypatch.setenv("QUORATE_ENDPOINTS", member.endpoint)
-        with DistDict() as d, Queue(None, "jobs"):
+        with DistDict() as d:
             d["a"] = "1"
-        assert len(member.heard) == 2
+        assert len(member.heard) == 1
 
 
 def test_finished_writes_are_acknowledged() -> None:

@@ -5,29 +5,58 @@ from __future__ import annotations
 import asyncio
 import itertools
 import resource
-import sys
 import threading
-from typing import Any, Iterator, List
+from datetime import timedelta
+from typing import Any, Callable, Iterator, List
 
 import pytest
 from loops import cancel, in_loop, until
 from members import TIMEOUT, wait_for
-from model import Model, serving
+from model import Model
 
 from quorate import Codec, CodecError, Delivery, DistDict, Queue, QuorateError, aio
 from quorate._queue.worker import backoff_seconds
 
 
 @pytest.fixture
-def model() -> Iterator[Model]:
-    with serving() as model:
-        yield model
-
-
-@pytest.fixture
 def q(model: Model) -> Iterator[Queue[Any]]:
     with Queue(model.endpoint, "jobs", timeout=TIMEOUT) as q:
         yield q
+
+
+@pytest.mark.parametrize("kind", [Queue, aio.Queue])
+def test_a_queue_needs_only_its_name_and_sends_nothing(
+    model: Model, kind: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("QUORATE_ENDPOINTS", model.endpoint)
+    for q in kind("jobs"), kind(topic="jobs"), kind(None, "jobs"), kind(model.endpoint, "jobs"):
+        assert q.topic == "jobs" and model.endpoint in repr(q._topic.client)
+    assert not model.heard
+    with pytest.raises(TypeError, match="the topic is missing"):
+        kind([model.endpoint])
+
+
+def test_an_argument_of_the_wrong_type_is_explained(q: Queue[Any]) -> None:
+    hour: Any = timedelta(hours=1)
+    calls: List[Callable[[], object]] = [
+        lambda: Queue("jobs", timeout=hour),
+        lambda: q.put(1, delay=hour),
+        lambda: q.put(1, timeout=hour),
+        lambda: q.get(timeout=hour),
+        lambda: q.configure(max_age=hour),
+        lambda: q.work(print, ack_within=hour),
+        lambda: q.work(print, job_timeout=hour),
+        lambda: q.work(print, backoff=(1, hour)),
+        lambda: DistDict(q._cluster).set("k", "v", ttl=hour),
+        lambda: DistDict(q._cluster).transact(set={"k": "v"}, ttl=hour),
+    ]
+    for call in calls:
+        with pytest.raises(TypeError, match="must be a number of seconds.*total_seconds"):
+            call()
+
+    pair: Any = ("localhost", 2379)
+    with pytest.raises(TypeError, match="such as '127.0.0.1:2379'"):
+        Queue([pair], "jobs")
 
 
 def test_a_consumer_starts_without_a_creation(model: Model) -> None:
@@ -231,22 +260,6 @@ async def test_an_asynchronous_worker_stops(model: Model, is_cancelled: bool) ->
             stop.set()
             await worker
     assert not model.running and len(model.waiting) == (4 if is_cancelled else 1)
-
-
-@pytest.mark.skipif(sys.version_info < (3, 11), reason="needs Task.cancelling")
-@in_loop
-async def test_a_handler_that_raises_a_cancellation_only_fails_its_job(model: Model) -> None:
-    stop = asyncio.Event()
-
-    async def handle(job: Delivery[Any]) -> None:
-        if job.message == 1:
-            raise asyncio.CancelledError
-        stop.set()
-
-    model.add(b"1", b"2")
-    async with aio.Queue(model.endpoint, "jobs") as q:
-        await q.work(handle, stop=stop)
-    assert len(model.bodies("POST /nack")) == len(model.bodies("POST /ack")) == 1
 
 
 def test_the_backoff_doubles_up_to_its_limit() -> None:

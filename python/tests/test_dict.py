@@ -246,7 +246,7 @@ def test_bytes_come_back_as_they_went_in(cluster: Cluster, prefix: str) -> None:
     with pytest.raises(CodecError):
         dict(text)
     with pytest.raises(CodecError):
-        DistDict(cluster, prefix=prefix, codec="json")["b"]
+        DistDict(cluster, prefix=prefix, codec="json")["c"]
 
 
 def test_a_codec_of_ones_own(cluster: Cluster, prefix: str) -> None:

@@ -9,7 +9,7 @@ import sys
 import threading
 import time
 from pathlib import Path
-from typing import Any, List
+from typing import Any, List, Set
 
 import pytest
 from members import TIMEOUT, Members, wait_for
@@ -20,6 +20,7 @@ from quorate import (
     CodecError,
     DeliveryLost,
     DistDict,
+    Lease,
     Queue,
     Refused,
     TopicFull,
@@ -58,6 +59,7 @@ def test_an_empty_queue_raises_empty(q: Queue[Any]) -> None:
 def test_a_deleted_topic_is_not_waited_for(
     program: Path, members: Members, q: Queue[Any]
 ) -> None:
+    assert q.empty()
     endpoints = ",".join(members.endpoints)
     subprocess.run([program, "topic", "delete", q.topic, "--endpoints", endpoints], check=True)
     with pytest.raises(TopicNotFound):
@@ -100,7 +102,7 @@ def test_the_queue_is_the_topic_of_its_name(cluster: Cluster, q: Queue[Any]) -> 
     assert Queue(cluster, q.topic).get(timeout=TIMEOUT) == "x", "there already"
     for bad in ["", "x" * 256]:
         with pytest.raises(Refused):
-            Queue(cluster, bad)
+            Queue(cluster, bad).put(1)
     odd = Queue(cluster, f"{q.topic}/ü?&#%2F ..")
     odd.put(1)
     assert odd.qsize() == 1 and odd.get() == 1
@@ -151,7 +153,7 @@ def test_a_message_is_redelivered_until_it_is_acknowledged(q: Queue[Any]) -> Non
     assert time.monotonic() - begun >= 0.2
     assert first.message == second.message == {"build": 7}
     assert (first.count, second.count) == (1, 2)
-    assert [q.ack(first), q.ack(second), q.ack(second)] == [False, True, False]
+    assert [q.extend(first, 1), q.ack(first), q.ack(second)] == [False, True, False]
     with pytest.raises(queue.Empty):
         q.take(ack_within=1, block=False)
 
@@ -169,6 +171,7 @@ def test_an_undecodable_message_can_be_acknowledged(cluster: Cluster, q: Queue[A
 def test_bytes_stay_bytes(program: Path, members: Members, q: Queue[Any], data: bytes) -> None:
     command = [str(program), "--endpoints", ",".join(members.endpoints)]
     with Queue(members.endpoints, q.topic, codec="bytes") as binary:
+        assert binary.empty()
         subprocess.run([*command, "send", q.topic], input=data, check=True)
         assert binary.get(timeout=TIMEOUT) == data
         binary.put(data)
@@ -176,15 +179,17 @@ def test_bytes_stay_bytes(program: Path, members: Members, q: Queue[Any], data: 
 
 
 def test_batches_have_ids(cluster: Cluster, q: Queue[Any]) -> None:
-    assert (q.put("a"), q.put_many(["b", "c", "d"]), q.put_many([])) == (1, [2, 3, 4], [])
-    assert [(message.id, message.message) for message in q.peek(2)] == [(1, "a"), (2, "b")]
+    a = q.put("a")
+    assert (q.put_many(["b", "c", "d"]), q.put_many([])) == ([a + 1, a + 2, a + 3], [])
+    assert [(message.id, message.message) for message in q.peek(2)] == [(a, "a"), (a + 1, "b")]
     first, second = q.take_many(2, ack_within=3600)
     assert q.ack(first) and q.extend_many([first, second], 3600) == [first]
     assert q.ack_many([first, second]) == [first]
-    assert [message.id for message in q.get_many(10)] == [3, 4]
+    assert [message.id for message in q.get_many(10)] == [a + 2, a + 3]
     assert q.topic in [stats.topic for stats in cluster.topics()]
     q.put("e")
     assert q.delete() == 1
+    assert Queue(cluster, q.topic).put("new") > a + 4
 
 
 def test_delays_and_returns(q: Queue[Any]) -> None:
@@ -205,16 +210,96 @@ def test_delays_and_returns(q: Queue[Any]) -> None:
     assert time.monotonic() - begun >= 0.2
 
 
-def test_dead_letters_return(cluster: Cluster, q: Queue[Any]) -> None:
-    assert q.configure(max_deliveries=1) == TopicSettings(1, f"{q.topic}.dead")
-    q.configure(dead_letter_topic=f"{q.topic}.other")
-    assert q.configure(max_deliveries=1).dead_letter_topic == f"{q.topic}.other"
-    q.put("bad")
-    q.nack(q.take(ack_within=3600))
+def test_a_delay_passes_while_the_cluster_is_down(program: Path, tmp_path: Path) -> None:
+    members = Members(program, tmp_path, count=1)
+    try:
+        members.start()
+        with Queue(members.endpoints, "jobs", timeout=TIMEOUT) as q:
+            q.put("overdue", delay=2)
+            members.stop()
+            time.sleep(2)
+            members.start()
 
-    (dead,) = Queue(cluster, f"{q.topic}.other").peek()
-    assert dead.dead_letter and dead.dead_letter.reason == "max_deliveries"
-    assert (q.stats().dead, q.redrive(), q.get_nowait()) == (1, 1, "bad")
+            # If only running time counted, this message would be due first.
+            q.put("later", delay=0.1)
+            assert q.get(timeout=TIMEOUT) == "overdue"
+    finally:
+        members.stop()
+
+
+def test_a_dead_job_keeps_its_id_and_its_error(q: Queue[Any]) -> None:
+    assert q.configure(max_deliveries=1) == TopicSettings(max_deliveries=1)
+    a, b, c = q.put_many(["a", "b", "c"])
+    assert q.nack(q.take(ack_within=3600), error="busy")
+    assert not q.nack_many(q.take_many(2, ack_within=3600), error="invalid", permanent=True)
+
+    dead = [(job.id, job.dead_reason, job.last_error) for job in q.peek(2, state="dead")]
+    assert dead == [(a, "max_deliveries", "busy"), (b, "permanent_failure", "invalid")]
+    assert [job.id for job in q.peek(10, state="dead", after_id=b)] == [c]
+
+    assert (q.stats().dead, q.redrive(ids=[]), q.redrive(ids=[b])) == (3, 0, 1)
+    job = q.take(ack_within=3600)
+    assert (job.id, job.count, job.dead_reason, job.last_error) == (b, 1, None, "invalid")
+    assert q.redrive() == 2
+
+    assert q.configure(discard_dead=True).discard_dead
+    assert q.nack(job) and q.stats().dead == 0
+    assert q.configure(max_deliveries=0, discard_dead=False) == TopicSettings()
+
+
+def test_a_redrive_reaches_each_job_although_the_first_ones_fail_again(
+    q: Queue[Any], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def fail_waiting_jobs() -> List[int]:
+        jobs = q.take_many(10, ack_within=3600)
+        q.nack_many(jobs, permanent=True)
+        return [job.id for job in jobs]
+
+    ids = q.put_many(range(5))
+    assert fail_waiting_jobs() == ids
+
+    redriven: List[int] = []
+    write = q._topic._write
+
+    async def write_and_fail(method: str, route: str, **options: Any) -> Any:
+        body = await write(method, route, **options)
+        if route == "/redrive":
+            redriven.extend(fail_waiting_jobs())
+        return body
+
+    monkeypatch.setattr("quorate._queue.topic._REDRIVE_MAX", 2)
+    monkeypatch.setattr(q._topic, "_write", write_and_fail)
+    assert q.redrive() == 5 and redriven == ids
+
+
+def test_a_purge_removes_only_its_selection(q: Queue[Any]) -> None:
+    settings = q.configure(max_deliveries=3)
+    ids = q.put_many(range(4))
+    q.put_many(range(2), delay=3600)
+    running = q.take(ack_within=3600)
+
+    assert (q.purge(ids=[]), q.purge("waiting", ids=iter([])), q.purge("dead", ids)) == (0, 0, 0)
+    assert (q.purge(ids=ids[-1:]), q.purge("delayed"), q.purge()) == (1, 2, 3)
+    assert not q.ack(running) and q.stats().settings == settings
+
+
+def test_a_result_expires(cluster: Cluster, d: DistDict[str], q: Queue[Any]) -> None:
+    def leases() -> Set[str]:
+        return set(map(str, cluster.call("GET", "/lease").body["leases"]))
+
+    q.put("job")
+    job = q.take(ack_within=3600)
+    assert d.transact(set={"long": "1"}, ack=[job], ttl=3600) and d.ttl("long")
+
+    before = leases()
+    assert d.transact(if_revisions={"long": None}, set={"long": "2"}, ttl=3600) is None
+    with pytest.raises(DeliveryLost):
+        d.transact(set={"long": "3"}, ack=[job], ttl=3600)
+    assert leases() <= before, "a failed transaction has left its lease"
+
+    with Lease(cluster, ttl=3600) as lease:
+        assert d.transact(set={"short": "1"}, ttl=lease)
+    assert dict(d) == {"long": "1"}
 
 
 def test_a_full_topic_fails_only_its_producers(cluster: Cluster, q: Queue[Any]) -> None:

@@ -102,6 +102,10 @@ def test_tokens_are_renewed_and_permissions_apply(secured: Secured) -> None:
                 d.transact(delete=["other"])
             assert dict(DistDict(cluster, prefix="app/").items()) == {"k": "b"}
             assert Queue(cluster, "jobs").get_nowait() == "m"
+            assert Queue(cluster, "jobs").configure(max_deliveries=3).max_deliveries == 3
+            with pytest.raises(PermissionDenied) as denied:
+                Queue(cluster, "invoices").put("m")
+            assert all(word in str(denied.value) for word in ("ann", "write", "invoices"))
             secured.run("user revoke-role ann app")
             with pytest.raises(PermissionDenied):
                 changes.poll(TIMEOUT)

@@ -10,7 +10,7 @@ from ._dict import DistDict
 from ._dict.store import Entry
 from ._locks import Election, Holder, Lease, Lock
 from ._queue.blocking import Queue
-from ._queue.messages import DeadLetter, Delivery, Message, Send, TopicSettings, TopicStats
+from ._queue.messages import Delivery, Message, Send, TopicSettings, TopicStats
 from ._watch import Change, Watch
 from .codecs import Codec
 from .errors import (
@@ -21,6 +21,7 @@ from .errors import (
     DeliveryLost,
     LockLost,
     OutcomeUnknown,
+    PermanentFailure,
     PermissionDenied,
     QuorateError,
     Refused,
@@ -41,7 +42,6 @@ __all__ = [
     "Codec",
     "CodecError",
     "Compacted",
-    "DeadLetter",
     "Delivery",
     "DeliveryLost",
     "DistDict",
@@ -53,6 +53,7 @@ __all__ = [
     "LockLost",
     "Message",
     "OutcomeUnknown",
+    "PermanentFailure",
     "PermissionDenied",
     "Queue",
     "QuorateError",

@@ -12,7 +12,7 @@ from urllib.parse import quote, urlencode
 
 from ._endpoint import KIND, RETRYABLE, Endpoint
 from ._endpoint.security import Login, Tls, variable
-from ._runtime import Deadline, Request, Response, Runtime, Unsent
+from ._runtime import Deadline, Request, Response, Runtime, Unsent, check_seconds
 from ._session import INDEX, OUTCOME, REQUEST, Sessions, Ticket
 from .errors import (
     AccessDenied,
@@ -85,7 +85,10 @@ class Client:
         texts = endpoints.split(",") if isinstance(endpoints, str) else list(endpoints)
         if not texts:
             raise ValueError("no endpoints: pass the client addresses of the members")
-        if not timeout > 0:
+        for text in texts:
+            if not isinstance(text, str):
+                raise TypeError(f"endpoint {text!r}: expected a string, such as '127.0.0.1:2379'")
+        if not check_seconds("timeout", timeout) > 0:
             raise ValueError(f"timeout {timeout}: must be a positive number of seconds")
         self.timeout = timeout
         self.runtime = runtime
@@ -133,6 +136,7 @@ class Client:
         ``attempt_timeout`` makes a call urgent: it leaves a silent member after that many seconds,
         and does not look up the leader.
         """
+        timeout = self.timeout if timeout is None else check_seconds("timeout", timeout)
         return Call(
             method=method,
             target=target(path, query),
@@ -141,7 +145,7 @@ class Client:
             ticket=self._sessions.ticket() if changes else None,
             seconds=waits + min(attempt_timeout or _ATTEMPT_SECONDS, _ATTEMPT_SECONDS),
             is_urgent=attempt_timeout is not None,
-            deadline=Deadline((self.timeout if timeout is None else timeout) + waits),
+            deadline=Deadline(timeout + waits),
         )
 
     async def execute(self, call: Call) -> Answer:

@@ -41,7 +41,7 @@ class OutcomeUnknown(QuorateError):
 class Refused(QuorateError, ValueError):
     """The cluster rejected the request, for example because of its size or an invalid name.
 
-    ``kind`` is the cluster's name for the error, such as ``"TooManyInFlight"``, if it has one.
+    ``kind`` is the cluster's name for the error, such as ``"TooManyTopics"``, if it has one.
     """
 
     def __init__(self, text: str, *, status: int, kind: Optional[str] = None) -> None:
@@ -99,3 +99,7 @@ class CodecError(QuorateError, ValueError):
 
 class TopicNotFound(QuorateError, LookupError):
     """The queue's topic does not exist."""
+
+
+class PermanentFailure(Exception):
+    """A failure that no retry can fix. If a worker's handler raises it, the job is dead at once."""

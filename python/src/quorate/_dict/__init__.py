@@ -277,6 +277,7 @@ class DistDict(MutableMapping[str, V]):
         delete: Iterable[str] = (),
         ack: Iterable[Delivery[Any]] = (),
         send: Iterable[Send] = (),
+        ttl: _Ttl = None,
     ) -> Optional[int]:
         """Atomically changes keys, acknowledges jobs and sends messages, if all conditions hold.
 
@@ -284,10 +285,11 @@ class DistDict(MutableMapping[str, V]):
         - ``if_values``: the required values of keys, which are compared as encoded bytes.
         - ``ack``: deliveries. If one is no longer valid, the call raises :class:`DeliveryLost`.
         - ``send``: results of :meth:`Queue.message`.
+        - ``ttl``: the lifetime of all keys in ``set``, as in :meth:`set`.
 
         Returns the revision after the transaction, or ``None`` if a condition failed.
         """
-        txn = Transaction(if_revisions, if_values, set, delete, ack, send)
+        txn = Transaction(if_revisions, if_values, set, delete, ack, send, _ttl(ttl))
         return run(self._store.transact(txn))
 
     def popitem(self) -> Tuple[str, V]:

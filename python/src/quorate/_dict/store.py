@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import contextlib
 from enum import Enum
 from typing import (
     Any,
@@ -21,12 +22,13 @@ from typing import (
 
 from .. import _pairs
 from .._client import Answer, Client, path
-from .._locks.lease import LeaseCore
-from .._queue.messages import Delivery, Send, milliseconds
+from .._locks.lease import LeaseCore, grant_lease
+from .._queue.messages import Delivery, Send, describe, milliseconds
 from .._queue.topic import refusal
+from .._runtime import check_seconds
 from .._watch import WatchCore
 from ..codecs import Codec
-from ..errors import LockLost
+from ..errors import AccessDenied, DeliveryLost, LockLost, QuorateError, Refused, TopicNotFound
 
 V = TypeVar("V")
 #: The lifetime of a key: whole seconds, a lease, or no limit.
@@ -74,6 +76,7 @@ class Transaction(NamedTuple):
     delete: Iterable[str]
     ack: Iterable[Delivery[Any]]
     send: Iterable[Send]
+    ttl: Ttl
 
 
 class Store(Generic[V]):
@@ -185,31 +188,22 @@ class Store(Generic[V]):
         self._expect(answer)
 
     async def transact(self, txn: Transaction) -> Optional[int]:
-        if isinstance(txn.delete, str):
-            raise TypeError(f"'delete' must be a collection of keys; use [{txn.delete!r}]")
-        body = {"if": self._conditions(txn), "then": self._operations(txn)}
-
         deliveries = list(txn.ack)
-        if deliveries:
-            body["ack"] = [{"topic": job.topic, "delivery": job.number} for job in deliveries]
-        messages = list(txn.send)
-        if sends := [_send(message) for message in messages]:
-            body["send"] = sends
 
-        for message in messages:
-            if message._open is not None:
-                await message._open()
+        # A worker must learn of a failure, even if its handler catches the exception.
+        def record(error: Optional[str]) -> None:
+            for delivery in deliveries:
+                delivery._progress.transaction_error = error
 
-        answer = await self._write("POST", "/txn", {"encoding": "base64"}, body)
-        if answer.status != 200:
-            is_about_topics = sends or (deliveries and answer.status != 507)
-            raise refusal(answer) if is_about_topics else answer.refusal()
-        if not answer.body["succeeded"]:
-            return None
+        record("its outcome is unknown")
+        try:
+            revision = await self._transact_with_ttl(txn._replace(ack=deliveries))
+        except Exception as error:
+            record(describe(error))
+            raise
 
-        for delivery in deliveries:
-            delivery._progress.is_settled = True
-        return int(answer.body["revision"])
+        record(None)
+        return revision
 
     async def popitem(self) -> Tuple[str, V]:
         while True:
@@ -231,6 +225,63 @@ class Store(Generic[V]):
 
     # Helpers.
 
+    async def _transact_with_ttl(self, txn: Transaction) -> Optional[int]:
+        # The body comes first, so that an invalid argument leaves no lease behind.
+        body = await self._prepare(txn)
+        if txn.ttl is None or not txn.set:
+            return await self._transact(body, txn.ack)
+        if isinstance(txn.ttl, LeaseCore):
+            return await self._transact(_with_lease(body, txn.ttl.id), txn.ack)
+
+        lease = (await grant_lease(self.client, txn.ttl)).body["lease"]
+        try:
+            revision = await self._transact(_with_lease(body, lease), txn.ack)
+        except (AccessDenied, DeliveryLost, LockLost, Refused, TopicNotFound):
+            # After any other error, the lease may have the keys, so it must stay.
+            await self._revoke(lease)
+            raise
+
+        if revision is None:
+            await self._revoke(lease)
+        return revision
+
+    async def _revoke(self, lease: str) -> None:
+        """Revokes an unused lease, so that retries do not fill the quota."""
+        with contextlib.suppress(QuorateError):
+            await self.client.call("DELETE", path("lease", lease))
+
+    async def _prepare(self, txn: Transaction) -> Dict[str, Any]:
+        """Returns the body of a transaction, and creates the topics of its messages."""
+        if isinstance(txn.delete, str):
+            raise TypeError(f"'delete' must be a collection of keys; use [{txn.delete!r}]")
+        body = {"if": self._conditions(txn), "then": self._operations(txn)}
+
+        deliveries = list(txn.ack)
+        if deliveries:
+            body["ack"] = [{"topic": job.topic, "delivery": job.number} for job in deliveries]
+        messages = list(txn.send)
+        if sends := [_send(message) for message in messages]:
+            body["send"] = sends
+
+        for message in messages:
+            if message._open is not None:
+                await message._open()
+        return body
+
+    async def _transact(
+        self, body: Dict[str, Any], deliveries: Iterable[Delivery[Any]]
+    ) -> Optional[int]:
+        answer = await self._write("POST", "/txn", {"encoding": "base64"}, body)
+        if answer.status != 200:
+            is_about_topics = "send" in body or ("ack" in body and answer.status != 507)
+            raise refusal(answer) if is_about_topics else answer.refusal()
+        if not answer.body["succeeded"]:
+            return None
+
+        for delivery in deliveries:
+            delivery._progress.is_settled = True
+        return int(answer.body["revision"])
+
     def _conditions(self, txn: Transaction) -> List[Dict[str, Any]]:
         conditions = []
         for key, revision in txn.if_revisions.items():
@@ -242,7 +293,8 @@ class Store(Generic[V]):
     def _operations(self, txn: Transaction) -> List[Dict[str, Any]]:
         operations = [{"delete": self._key(key)} for key in txn.delete]
         for key, value in txn.set.items():
-            operations.append({"put": {**self._key(key), "value": _base64(self.codec.dump(value))}})
+            put = {**self._key(key), "value": _base64(self.codec.dump(value))}
+            operations.append({"put": put})
         return operations
 
     def _key(self, key: str) -> Dict[str, Any]:
@@ -302,7 +354,7 @@ class Store(Generic[V]):
         if isinstance(ttl, LeaseCore):
             query["lease"] = ttl.id
         elif ttl is not None:
-            query["ttl"] = str(ttl)
+            query["ttl"] = str(check_seconds("ttl", ttl))
         body = {"value": text}
         answer = await self._write("PUT", self._path(key), query, body, headers=condition)
         if encoding == "base64" and "value" in answer.body:
@@ -316,6 +368,14 @@ class Store(Generic[V]):
             raise _pairs.compacted(answer)
         if answer.status != 200:
             raise answer.refusal()
+
+
+def _with_lease(body: Dict[str, Any], lease: str) -> Dict[str, Any]:
+    """Attaches each put of a transaction to a lease."""
+    for operation in body["then"]:
+        if "put" in operation:
+            operation["put"]["lease"] = lease
+    return body
 
 
 def _send(message: Send) -> Dict[str, Any]:

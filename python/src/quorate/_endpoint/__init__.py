@@ -23,7 +23,7 @@ RETRYABLE = frozenset([408, 429, 500, 502, 503, 504])
 #: Without it, the client would then act as the user that its certificate names.
 _PLACEHOLDER = "none"
 #: The errors that have status 403, but report a limit instead of a missing permission.
-_LIMITS = frozenset(["TooManyInFlight", "TooManyTopics"])
+_LIMITS = frozenset(["TooManyTopics"])
 
 
 class Endpoint:

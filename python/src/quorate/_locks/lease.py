@@ -13,7 +13,7 @@ from typing import Optional
 
 from .._client import Answer, Client, path
 from .._cluster import Endpoints, connect
-from .._runtime import Deadline
+from .._runtime import Deadline, check_seconds
 from .._runtime.blocking import run
 from ..errors import QuorateError
 
@@ -79,15 +79,7 @@ class LeaseCore:
 
     @staticmethod
     async def grant(client: Client, ttl: int) -> LeaseCore:
-        if ttl < 1:
-            raise ValueError(f"ttl {ttl}: must be at least 1 second")
-
-        # In a session, a retry could return a lease that has almost expired. Without one, each
-        # attempt grants a new lease, and unused leases expire.
-        answer = await client.call("POST", "/lease", body={"ttl": ttl}, attempt_timeout=ttl / 2)
-        if answer.status != 200:
-            raise answer.refusal()
-        return LeaseCore(client, answer)
+        return LeaseCore(client, await grant_lease(client, ttl))
 
     def is_alive(self) -> bool:
         return self._left() > 0
@@ -139,3 +131,16 @@ class LeaseCore:
                     if answer.status != 200 or not self.is_alive():
                         break
                     self._expires_at = answer.sent_at + self.ttl
+
+
+async def grant_lease(client: Client, ttl: int) -> Answer:
+    """Grants a lease, without keeping it alive."""
+    if check_seconds("ttl", ttl) < 1:
+        raise ValueError(f"ttl {ttl}: must be at least 1 second")
+
+    # In a session, a retry could return a lease that has almost expired. Without one, each
+    # attempt grants a new lease, and unused leases expire.
+    answer = await client.call("POST", "/lease", body={"ttl": ttl}, attempt_timeout=ttl / 2)
+    if answer.status != 200:
+        raise answer.refusal()
+    return answer

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import inspect
+import contextlib
 from typing import (
     Any,
     Callable,
@@ -20,9 +20,10 @@ from typing import (
 from .._cluster import Cluster, Endpoints, connect
 from .._runtime.blocking import run
 from ..codecs import Codec
-from .messages import Delivery, Message, Send, TopicSettings, TopicStats
-from .topic import Take, Topic
-from .worker import Stop, Worker
+from .handlers import Threads
+from .messages import Delivery, Message, Send, State, TopicSettings, TopicStats
+from .topic import Nack, Take, Topic, endpoints_and_topic
+from .worker import JOB_SECONDS, Options, Stop, Worker
 
 V = TypeVar("V")
 
@@ -30,7 +31,7 @@ V = TypeVar("V")
 class Queue(Generic[V]):
     """A replicated queue whose ``put`` and ``get`` work as in :class:`queue.Queue`.
 
-    >>> q = Queue(["127.0.0.1:2379", "127.0.0.1:22379", "127.0.0.1:32379"], "jobs")  # doctest: +SKIP
+    >>> q = Queue("jobs")  # doctest: +SKIP
     >>> q.put({"build": 7})  # doctest: +SKIP
     >>> q.get()  # doctest: +SKIP
     {'build': 7}
@@ -39,7 +40,9 @@ class Queue(Generic[V]):
     connections fail. :meth:`get` removes a message, so it is lost if its consumer crashes. Use
     :meth:`work`, or :meth:`take` and :meth:`ack`, to prevent that. There is no ``task_done``.
 
-    - ``topic``: the queue's name, 1 to 255 bytes. A missing topic is created.
+    - ``endpoints``: the members or a :class:`Cluster`, as in ``Queue(members, "jobs")``. The
+      default is ``QUORATE_ENDPOINTS``. A single argument is the topic.
+    - ``topic``: the queue's name, 1 to 255 bytes. The first call creates a missing topic.
     - ``codec``: the message encoding. The topic stores exactly the codec's bytes.
 
     This class is thread-safe.
@@ -48,8 +51,8 @@ class Queue(Generic[V]):
     @overload
     def __init__(
         self: Queue[Any],
-        endpoints: Endpoints,
-        topic: str,
+        endpoints: Endpoints = ...,
+        topic: str = ...,
         *,
         codec: Literal["json"] = ...,
         timeout: float = ...,
@@ -57,8 +60,8 @@ class Queue(Generic[V]):
     @overload
     def __init__(
         self: Queue[str],
-        endpoints: Endpoints,
-        topic: str,
+        endpoints: Endpoints = ...,
+        topic: str = ...,
         *,
         codec: Literal["text"],
         timeout: float = ...,
@@ -66,8 +69,8 @@ class Queue(Generic[V]):
     @overload
     def __init__(
         self: Queue[bytes],
-        endpoints: Endpoints,
-        topic: str,
+        endpoints: Endpoints = ...,
+        topic: str = ...,
         *,
         codec: Literal["bytes"],
         timeout: float = ...,
@@ -75,8 +78,8 @@ class Queue(Generic[V]):
     @overload
     def __init__(
         self: Queue[V],
-        endpoints: Endpoints,
-        topic: str,
+        endpoints: Endpoints = ...,
+        topic: str = ...,
         *,
         codec: Codec[V],
         timeout: float = ...,
@@ -84,16 +87,16 @@ class Queue(Generic[V]):
 
     def __init__(
         self,
-        endpoints: Endpoints,
-        topic: str,
+        endpoints: Endpoints = None,
+        topic: Optional[str] = None,
         *,
         codec: Union[str, Codec[Any]] = "json",
         timeout: float = 15.0,
     ) -> None:
+        endpoints, topic = endpoints_and_topic(endpoints, topic)
         self._is_owner = not isinstance(endpoints, Cluster)
         self._cluster = connect(endpoints, timeout)
         self._topic: Topic[V] = Topic(self._cluster._client, topic, codec)
-        run(self._topic.open())
 
     def __repr__(self) -> str:
         return f"<Queue {self.topic!r} of {self._cluster!r}>"
@@ -178,7 +181,8 @@ class Queue(Generic[V]):
     def ack(self, delivery: Delivery[V]) -> bool:
         """Removes a message that :meth:`take` returned.
 
-        Returns ``False`` if the delivery is invalid: it has ended, or its message was taken again.
+        A late call counts too. Returns ``False`` if the delivery was given back, or if its message
+        was redriven or is gone.
         """
         return not self.ack_many([delivery])
 
@@ -196,18 +200,26 @@ class Queue(Generic[V]):
         """Extends several deliveries. Returns the invalid ones."""
         return run(self._topic.extend(deliveries, ack_within))
 
-    def nack(self, delivery: Delivery[V], *, delay: float = 0.0) -> bool:
+    def nack(
+        self, delivery: Delivery[V], *, delay: float = 0.0, error: str = "", permanent: bool = False
+    ) -> bool:
         """Gives back a failed message. Returns whether the delivery was valid.
 
-        After ``delay`` seconds, the message waits behind all others.
+        After ``delay`` seconds, the message waits behind all others. With ``permanent``, it is dead
+        at once. ``error`` becomes its ``last_error``.
         """
-        return not self.nack_many([delivery], delay=delay)
+        return not self.nack_many([delivery], delay=delay, error=error, permanent=permanent)
 
     def nack_many(
-        self, deliveries: Iterable[Delivery[V]], *, delay: float = 0.0
+        self,
+        deliveries: Iterable[Delivery[V]],
+        *,
+        delay: float = 0.0,
+        error: str = "",
+        permanent: bool = False,
     ) -> List[Delivery[V]]:
         """Gives back several failed messages. Returns the invalid deliveries."""
-        return run(self._topic.give_back(deliveries, delay=delay))
+        return run(self._topic.give_back(deliveries, Nack(delay, error, permanent)))
 
     def release(self, delivery: Delivery[V]) -> bool:
         """Gives back an unprocessed message. Returns whether the delivery was valid.
@@ -218,7 +230,7 @@ class Queue(Generic[V]):
 
     def release_many(self, deliveries: Iterable[Delivery[V]]) -> List[Delivery[V]]:
         """Gives back several unprocessed messages. Returns the invalid deliveries."""
-        return run(self._topic.give_back(deliveries, is_unprocessed=True))
+        return run(self._topic.give_back(deliveries, Nack(is_unprocessed=True)))
 
     def work(
         self,
@@ -227,40 +239,46 @@ class Queue(Generic[V]):
         ack_within: float = 30.0,
         concurrency: int = 1,
         backoff: Tuple[float, float] = (1.0, 300.0),
+        job_timeout: Optional[float] = JOB_SECONDS,
         stop: Optional[Stop] = None,
     ) -> None:
         """Calls ``handler`` for each job, and extends the job's time while it runs.
 
         If the handler returns, the job is acknowledged. If it raises, the job is given back with a
-        delay. The handler may also end the delivery itself, for example in a transaction. The
-        worker survives outages, and reports failures to the logger ``quorate``.
+        delay, or is dead after :class:`PermanentFailure`. The handler may also end the delivery
+        itself, for example in a transaction. The worker survives outages, and reports failures to
+        the logger ``quorate``.
 
         - ``ack_within``: the seconds after which the job of a crashed worker returns.
-        - ``concurrency``: the number of threads, including the calling one.
+        - ``concurrency``: the number of jobs that run at once. None runs on the calling thread.
         - ``backoff``: the first and the longest delay. It doubles with each delivery.
+        - ``job_timeout``: the seconds after which an attempt fails, or ``None``. Its thread cannot
+          be stopped, so another one replaces it.
         - ``stop``: an event. Once it is set, the running jobs finish, and the call returns.
+
+        On the main thread, SIGINT and SIGTERM act like ``stop``, unless the program handles them
+        itself. A second signal ends the process at once.
         """
-        if inspect.iscoroutinefunction(handler):
-            raise TypeError("the handler is asynchronous; use quorate.aio.Queue")
-
-        async def handle(delivery: Delivery[V]) -> None:
-            result = handler(delivery)
-            if inspect.iscoroutine(result):
-                result.close()
-                raise TypeError("the handler is asynchronous; use quorate.aio.Queue")
-
-        run(Worker(self._topic, handle, ack_within, backoff, stop).run(concurrency))
+        options = Options(ack_within, concurrency, backoff, job_timeout, stop)
+        with contextlib.closing(Threads(handler)) as threads:
+            run(Worker(self._topic, threads, options).run())
 
     # The topic.
 
     def peek(
-        self, count: int = 1, *, all_states: bool = False, after_id: int = 0
+        self,
+        count: int = 1,
+        *,
+        state: Optional[State] = None,
+        all_states: bool = False,
+        after_id: int = 0,
     ) -> List[Message[V]]:
         """Returns up to ``count`` messages that a take would return, without removing them.
 
-        With ``all_states``, it lists all messages by their ids, beginning after ``after_id``.
+        With ``all_states``, or a ``state`` other than ``"waiting"``, it lists those messages by
+        their ids, beginning after ``after_id``.
         """
-        return run(self._topic.peek(count, all_states, after_id))
+        return run(self._topic.peek(count, state, all_states, after_id))
 
     def qsize(self) -> int:
         """Returns the number of waiting messages."""
@@ -278,24 +296,33 @@ class Queue(Generic[V]):
         self,
         *,
         max_deliveries: Optional[int] = None,
-        dead_letter_topic: Optional[str] = None,
         max_bytes: Optional[int] = None,
         max_age: Optional[float] = None,
+        discard_dead: Optional[bool] = None,
     ) -> TopicSettings:
-        """Changes the given settings, and returns all. ``0`` or ``""`` restores a default.
+        """Changes the given settings, and returns all. ``0`` or ``False`` restores a default.
 
-        - ``max_deliveries``: the deliveries after which a message becomes a dead letter.
-        - ``dead_letter_topic``: their topic. With ``max_deliveries``, the default is ``NAME.dead``.
+        - ``max_deliveries``: the deliveries after which a message is dead.
         - ``max_bytes``: the total size above which ``put`` raises :class:`TopicFull`.
-        - ``max_age``: the seconds after which a message becomes a dead letter. Without a
-          dead-letter topic, the message is discarded.
+        - ``max_age``: the seconds after which a message is dead.
+        - ``discard_dead``: whether to remove each message that would become dead.
         """
-        changes = TopicSettings(max_deliveries, dead_letter_topic, max_bytes, max_age)
+        changes = TopicSettings(max_deliveries, max_bytes, max_age, discard_dead)
         return run(self._topic.configure(changes))
 
-    def redrive(self, count: Optional[int] = None) -> int:
-        """Moves all dead letters, or up to ``count``, back to this topic. Returns their number."""
-        return run(self._topic.redrive(count))
+    def redrive(self, count: Optional[int] = None, *, ids: Optional[Iterable[int]] = None) -> int:
+        """Lets dead messages wait again, and returns their number.
+
+        It selects all of them, unless ``count`` or ``ids`` limits the selection.
+        """
+        return run(self._topic.redrive(count, ids))
+
+    def purge(self, state: Optional[State] = None, ids: Optional[Iterable[int]] = None) -> int:
+        """Removes messages, and returns their number. The settings and the workers stay.
+
+        It selects all messages, unless ``state`` or ``ids`` limits the selection.
+        """
+        return run(self._topic.purge(state, ids))
 
     def delete(self) -> int:
         """Deletes the topic. Returns the number of messages that it had."""

@@ -3,29 +3,28 @@
 from __future__ import annotations
 
 import base64
-import json
 import math
 from dataclasses import dataclass, field
 from functools import cached_property
-from typing import Any, Awaitable, Callable, Dict, Generic, Mapping, Optional, TypeVar, Union
+from typing import (
+    Any,
+    Awaitable,
+    Callable,
+    Dict,
+    Generic,
+    Literal,
+    Mapping,
+    Optional,
+    TypeVar,
+    Union,
+)
 
-from ..codecs import JSON, TEXT, Codec, named
+from .._runtime import check_seconds
+from ..codecs import _MESSAGE_JSON, JSON, Codec, named
 from ..errors import CodecError
 
 V = TypeVar("V")
-
-
-@dataclass(frozen=True)
-class DeadLetter:
-    """The origin of a message in a dead-letter topic."""
-
-    topic: str
-    #: The id in that topic.
-    id: int
-    #: The number of deliveries in that topic.
-    count: int
-    #: ``"max_deliveries"`` or ``"max_age"``.
-    reason: str
+State = Literal["waiting", "delayed", "running", "dead"]
 
 
 @dataclass(frozen=True)
@@ -33,17 +32,20 @@ class Message(Generic[V]):
     """A message of a topic."""
 
     topic: str
-    #: The id, which is unique in the topic.
+    #: The id, which is unique in the topic, and never changes.
     id: int
     #: The exact bytes.
     data: bytes = field(repr=False)
-    #: The cluster's time when it was first sent, in seconds since 1970, if that is known.
+    #: The cluster's time when it was sent, in seconds since 1970, if that is known.
     sent_at: Optional[float]
-    #: The number of its deliveries, including a running one. Only a take or a full peek sets it.
+    #: The number of its deliveries since it was sent or redriven, including a running one.
     count: int
-    #: ``"waiting"``, ``"delayed"`` or ``"running"``. Only a peek with ``all_states`` sets it.
-    state: Optional[str]
-    dead_letter: Optional[DeadLetter]
+    #: Its state. Only a peek sets it.
+    state: Optional[State]
+    #: The text of its last failure, which survives a redrive.
+    last_error: Optional[str]
+    #: ``"max_deliveries"``, ``"max_age"`` or ``"permanent_failure"``, if it is dead.
+    dead_reason: Optional[str]
     _decode: Callable[[Message[V]], V] = field(repr=False, compare=False)
 
     @cached_property
@@ -58,6 +60,8 @@ class Progress:
 
     #: True once the delivery was acknowledged, given back or found to be invalid.
     is_settled: bool = False
+    #: The error of the last transaction with this delivery. A failed condition is not an error.
+    transaction_error: Optional[str] = None
 
 
 @dataclass(frozen=True)
@@ -66,6 +70,8 @@ class Delivery(Message[V]):
 
     #: The unique number of this delivery.
     number: int
+    #: True if the job may have killed its last worker.
+    _must_run_alone: bool = field(default=False, repr=False, compare=False)
     _progress: Progress = field(default_factory=Progress, repr=False, compare=False)
 
 
@@ -85,9 +91,9 @@ class TopicSettings:
     """The settings of a topic, as in :meth:`Queue.configure`. ``None`` is the default."""
 
     max_deliveries: Optional[int] = None
-    dead_letter_topic: Optional[str] = None
     max_bytes: Optional[int] = None
     max_age: Optional[float] = None
+    discard_dead: Optional[bool] = None
 
 
 @dataclass(frozen=True)
@@ -98,13 +104,12 @@ class TopicStats:
     waiting: int
     delayed: int
     running: int
-    #: The number of this topic's messages in its dead-letter topic.
     dead: int
     #: The total size of the messages, which ``max_bytes`` limits.
     bytes: int
     #: The bytes of the quota that the topic uses.
     usage: int
-    #: The age of the oldest message in seconds, if it is known.
+    #: The age of the oldest message that is not dead, in seconds, if it is known.
     oldest_age: Optional[float]
     settings: TopicSettings
 
@@ -113,16 +118,15 @@ class Format(Generic[V]):
     """A codec for messages."""
 
     def __init__(self, codec: Union[str, Codec[Any]]) -> None:
-        self._codec: Codec[V] = named(codec)
-        self._is_json = self._codec is JSON
+        chosen = named(codec)
+        self._codec: Codec[V] = _MESSAGE_JSON if chosen is JSON else chosen
 
     def dump(self, item: V) -> bytes:
         return self._codec.dump(item)
 
     def load(self, message: Message[V]) -> V:
-        data = message.data
         try:
-            return self._load_json(data) if self._is_json else self._codec.load(data)
+            return self._codec.load(message.data)
         except Exception as error:
             # Whatever a custom codec raises, the caller needs the bytes of a removed message.
             text = (
@@ -131,31 +135,25 @@ class Format(Generic[V]):
             )
             raise CodecError(text, data=message.data) from error
 
-    @staticmethod
-    def _load_json(data: bytes) -> Any:
-        """Returns text that is not JSON as a string, as ``GET /message`` does."""
-        text = TEXT.load(data)
-        try:
-            return json.loads(text)
-        except ValueError:
-            return text
+
+def describe(error: BaseException) -> str:
+    """Returns the type and the text of an exception, even if its ``__str__`` fails."""
+    try:
+        text = str(error)
+    except Exception:
+        text = ""
+    return f"{type(error).__name__}: {text}" if text else type(error).__name__
 
 
 def milliseconds(name: str, seconds: float) -> int:
     """Converts an argument, and rounds it up."""
-    if not 0 <= seconds < math.inf:
+    if not 0 <= check_seconds(name, seconds) < math.inf:
         raise ValueError(f"{name!r} must be a non-negative number of seconds")
     return math.ceil(1000 * seconds)
 
 
 def message_fields(of: Mapping[str, Any]) -> Dict[str, Any]:
     """Returns the arguments of :class:`Message` that a response has."""
-    origin = of.get("dead_letter")
-    if origin is not None:
-        origin = DeadLetter(
-            origin["topic"], origin["id"], origin["delivery_count"], origin["reason"]
-        )
-
     encoded = of["message"] if "message" in of else of["message_base64"]
     return {
         "id": of["id"],
@@ -163,7 +161,8 @@ def message_fields(of: Mapping[str, Any]) -> Dict[str, Any]:
         "sent_at": of.get("sent_at"),
         "count": of.get("delivery_count", 0),
         "state": of.get("state"),
-        "dead_letter": origin,
+        "last_error": of.get("last_error"),
+        "dead_reason": of.get("dead_reason"),
     }
 
 
@@ -171,9 +170,9 @@ def settings_of(of: Mapping[str, Any]) -> TopicSettings:
     age_ms = of.get("max_age_ms")
     return TopicSettings(
         max_deliveries=of.get("max_deliveries") or None,
-        dead_letter_topic=of.get("dead_letter_topic") or None,
         max_bytes=of.get("max_bytes") or None,
         max_age=age_ms / 1000 if age_ms else None,
+        discard_dead=of.get("discard_dead") or None,
     )
 
 

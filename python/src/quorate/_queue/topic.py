@@ -6,7 +6,6 @@ Messages always travel as base64, so neither a member nor this module guesses th
 from __future__ import annotations
 
 import base64
-import functools
 import logging
 import math
 import queue
@@ -21,12 +20,13 @@ from typing import (
     List,
     Mapping,
     Optional,
+    Tuple,
     TypeVar,
     Union,
 )
 
 from .._client import Answer, Call, Client, path
-from .._runtime import Deadline
+from .._runtime import Deadline, check_seconds
 from ..codecs import Codec
 from ..errors import (
     DeliveryLost,
@@ -40,6 +40,7 @@ from .messages import (
     Format,
     Message,
     Send,
+    State,
     TopicSettings,
     TopicStats,
     message_fields,
@@ -49,6 +50,7 @@ from .messages import (
 )
 
 V = TypeVar("V")
+E = TypeVar("E")
 #: The messages in a response.
 Received = List[Mapping[str, Any]]
 
@@ -56,8 +58,10 @@ LOG = logging.getLogger("quorate")
 
 #: The maximum time that one request waits for a message.
 _WAIT_SECONDS = 5.0
-#: The maximum number of dead letters that one request returns.
+#: The maximum number of messages that one request redrives.
 _REDRIVE_MAX = 10_000
+#: The length at which the text of a failure is cut. The cluster keeps at most as many bytes.
+_ERROR_LENGTH_MAX = 512
 _BASE64 = {"encoding": "base64"}
 
 
@@ -67,11 +71,23 @@ class Take:
 
     count: int
     ack_within: Optional[float] = None
+    #: True if other jobs run in the same process.
+    is_shared: bool = False
 
     def __post_init__(self) -> None:
         _check_count(self.count)
         if self.ack_within is not None:
             _ack_ms(self.ack_within)
+
+
+@dataclass(frozen=True)
+class Nack:
+    """The way in which deliveries are given back."""
+
+    delay: float = 0.0
+    error: str = ""
+    is_permanent: bool = False
+    is_unprocessed: bool = False
 
 
 class Topic(Generic[V]):
@@ -104,34 +120,53 @@ class Topic(Generic[V]):
         age = changes.max_age
         settings = {
             "max_deliveries": changes.max_deliveries,
-            "dead_letter_topic": changes.dead_letter_topic,
             "max_bytes": changes.max_bytes,
             "max_age_ms": None if age is None else milliseconds("max_age", age),
+            "discard_dead": changes.discard_dead,
         }
         body = {name: value for name, value in settings.items() if value is not None}
 
-        await self.open()
-        target = path("topic", self.name)
-        update = functools.partial(self.client.call, "PATCH", target, changes=True)
-        answer = await update(body=body)
+        updated = await self._write("PATCH", path("topic", self.name), body=body)
+        return settings_of(updated.get("settings") or {})
 
-        # The default must not replace a dead-letter topic that the topic already has.
-        if answer.kind == "NoDeadLetterTopic" and changes.dead_letter_topic is None:
-            answer = await update(body={**body, "dead_letter_topic": f"{self.name}.dead"})
-        return settings_of(self._expect(answer).get("settings") or {})
+    async def purge(self, state: Optional[State], ids: Optional[Iterable[int]]) -> int:
+        selection: Dict[str, Any] = {}
+        if state is not None:
+            selection["state"] = state
+        if ids is not None:
+            selection["ids"] = list(ids)
+            if not selection["ids"]:
+                return 0
 
-    async def redrive(self, count: Optional[int]) -> int:
+        request = {"topic": self.name, **(selection or {"all": True})}
+        return int((await self._write("POST", "/purge", body=request))["purged"])
+
+    async def redrive(self, count: Optional[int], ids: Optional[Iterable[int]]) -> int:
         if count is not None:
             _check_count(count)
+        if ids is None:
+            return await self._redrive_oldest(count)
 
+        listed = list(ids)
+        if not listed:
+            return 0
+        moved_max = min(count or _REDRIVE_MAX, _REDRIVE_MAX)
+        request = {"topic": self.name, "ids": listed, "max": moved_max}
+        return int((await self._write("POST", "/redrive", body=request))["moved"])
+
+    async def _redrive_oldest(self, count: Optional[int]) -> int:
         moved = 0
+        after_id = 0
         goal = math.inf if count is None else count
         while moved < goal:
-            request = {"topic": self.name, "max": min(goal - moved, _REDRIVE_MAX)}
+            batch_max = min(goal - moved, _REDRIVE_MAX)
+            request = {"topic": self.name, "max": batch_max, "after_id": after_id}
             body = await self._write("POST", "/redrive", body=request)
             if body["moved"] == 0:
                 break
             moved += body["moved"]
+            after_id = body["last_id"]
+
             # Messages that fail again must not keep this call running.
             goal = min(goal, moved + body["remaining"])
         return moved
@@ -139,13 +174,19 @@ class Topic(Generic[V]):
     async def delete(self) -> int:
         return int((await self._write("DELETE", path("topic", self.name)))["deleted"])
 
-    async def peek(self, count: int, is_all_states: bool, after_id: int) -> List[Message[V]]:
+    async def peek(
+        self, count: int, state: Optional[State], is_all_states: bool, after_id: int
+    ) -> List[Message[V]]:
         _check_count(count)
         query = {**_BASE64, "max": str(count)}
+        if state is not None:
+            query["state"] = state
         if is_all_states:
-            query.update(all_states="true", after_id=str(after_id))
-        elif after_id:
-            raise ValueError("'after_id' needs all_states=True")
+            query["all_states"] = "true"
+        if after_id:
+            if not is_all_states and state in (None, "waiting"):
+                raise ValueError("'after_id' needs all_states=True, or a state other than waiting")
+            query["after_id"] = str(after_id)
 
         body = await self._request("GET", path("messages", self.name), query=query)
         return self.messages(body["messages"])
@@ -175,7 +216,7 @@ class Topic(Generic[V]):
 
     async def next(self, take: Take, block: bool, timeout: Optional[float]) -> Received:
         """Waits for at least one message, or raises :class:`queue.Empty`."""
-        if timeout is not None and timeout < 0:
+        if timeout is not None and check_seconds("timeout", timeout) < 0:
             raise ValueError("'timeout' must be a non-negative number")
         await self.open()
 
@@ -191,6 +232,8 @@ class Topic(Generic[V]):
         body: Dict[str, Any] = {"topic": self.name, "max": take.count}
         if take.ack_within is not None:
             body["ack_within_ms"] = _ack_ms(take.ack_within)
+        if take.is_shared:
+            body["shared"] = True
         if wait > 0:
             body["wait_ms"] = milliseconds("timeout", wait)
 
@@ -216,7 +259,13 @@ class Topic(Generic[V]):
     def deliveries(self, received: Received) -> List[Delivery[V]]:
         load = self._format.load
         return [
-            Delivery(self.name, **message_fields(fields), _decode=load, number=fields["delivery"])
+            Delivery(
+                self.name,
+                **message_fields(fields),
+                _decode=load,
+                number=fields["delivery"],
+                _must_run_alone=fields.get("run_alone", False),
+            )
             for fields in received
         ]
 
@@ -232,18 +281,20 @@ class Topic(Generic[V]):
             delivery._progress.is_settled = True
         return [delivery for delivery in listed if delivery.number in unknown]
 
-    async def give_back(
-        self, deliveries: Iterable[Delivery[V]], delay: float = 0.0, is_unprocessed: bool = False
-    ) -> List[Delivery[V]]:
-        return await self.settle(deliveries, lambda taken: self.nack(taken, delay, is_unprocessed))
+    async def give_back(self, deliveries: Iterable[Delivery[V]], nack: Nack) -> List[Delivery[V]]:
+        return await self.settle(deliveries, lambda taken: self.nack(taken, nack))
 
     async def ack(self, taken: List[int]) -> List[int]:
         return await self._change("/ack", taken, {}, changes=True)
 
-    async def nack(
-        self, taken: List[int], delay: float = 0.0, is_unprocessed: bool = False
-    ) -> List[int]:
-        fields = {"delay_ms": milliseconds("delay", delay), "unprocessed": is_unprocessed}
+    async def nack(self, taken: List[int], nack: Nack) -> List[int]:
+        fields = {
+            "delay_ms": milliseconds("delay", nack.delay),
+            # A file name can contain surrogates, for which the member would refuse the request.
+            "error": nack.error[:_ERROR_LENGTH_MAX].encode(errors="backslashreplace").decode(),
+            "permanent": nack.is_permanent,
+            "unprocessed": nack.is_unprocessed,
+        }
         return await self._change("/nack", taken, fields, changes=True)
 
     async def extend(
@@ -251,9 +302,10 @@ class Topic(Generic[V]):
         deliveries: Iterable[Delivery[V]],
         ack_within: float,
         attempt_timeout: Optional[float] = None,
+        is_alone: bool = False,
     ) -> List[Delivery[V]]:
         listed = list(deliveries)
-        fields = {"ack_within_ms": _ack_ms(ack_within)}
+        fields = {"ack_within_ms": _ack_ms(ack_within), "alone": is_alone}
 
         # In a session, a retry would return the first reply instead of restarting the time.
         taken = numbers(listed, self.name)
@@ -316,6 +368,15 @@ class Topic(Generic[V]):
         return answer.body
 
 
+def endpoints_and_topic(first: E, topic: Optional[str]) -> Tuple[Optional[E], str]:
+    """Interprets the arguments of a queue. A single one is the topic."""
+    if topic is not None:
+        return first, topic
+    if not isinstance(first, str):
+        raise TypeError('the topic is missing; use Queue("jobs") or Queue(endpoints, "jobs")')
+    return None, first
+
+
 async def list_topics(client: Client) -> List[TopicStats]:
     """Returns the topics that the user may read."""
     answer = await client.call("GET", "/topic", query={"details": "true"})
@@ -352,6 +413,6 @@ def _check_count(count: int) -> None:
 
 
 def _ack_ms(seconds: float) -> int:
-    if not 0 < seconds < math.inf:
+    if not 0 < check_seconds("ack_within", seconds) < math.inf:
         raise ValueError("'ack_within' must be a positive number")
     return math.ceil(1000 * seconds)

@@ -1,6 +1,11 @@
 """The loop of :meth:`Queue.work`.
 
-Each *slot* takes and runs one job at a time, so no job waits inside the worker.
+Each *slot* takes one job at a time, and supervises it. The handler runs in another thread or task.
+
+Invariants:
+
+- A slot is busy from the start of its take until it has reported the job's result.
+- While a job waits to run alone, no take begins. While it runs, no other slot is busy.
 """
 
 from __future__ import annotations
@@ -9,14 +14,20 @@ import asyncio
 import contextlib
 import math
 import random
-from typing import Awaitable, Callable, Generic, List, Optional, Protocol, Tuple, TypeVar
+from dataclasses import dataclass
+from typing import Generic, Iterator, List, Optional, Protocol, Set, Tuple, TypeVar
 
-from .._runtime import Job, Work
-from ..errors import OutcomeUnknown, QuorateError, Refused, Timeout, Unavailable
-from .messages import Delivery
-from .topic import LOG, Take, Topic
+from .._runtime import Deadline, Job, check_seconds
+from ..errors import OutcomeUnknown, PermanentFailure, QuorateError, Timeout, Unavailable
+from .handlers import Attempt, Runner
+from .messages import Delivery, describe
+from .signals import Listener, listening
+from .topic import LOG, Nack, Take, Topic
 
 V = TypeVar("V")
+
+#: The default time limit of a job.
+JOB_SECONDS = 30 * 60.0
 
 #: The longest wait for a job, after which a slot checks whether it must stop.
 _POLL_SECONDS = 1.0
@@ -26,6 +37,8 @@ _PAUSE_SECONDS = 0.5
 _INTERVAL = 1 / 3
 #: The lowest timeout of one attempt to extend.
 _ATTEMPT_SECONDS_MIN = 0.5
+#: The longest time that a job gets to finish after the worker was blocked beyond its limit.
+_GRACE_SECONDS_MAX = 1.0
 #: The errors of an outage.
 _OUTAGES = Unavailable, Timeout, OutcomeUnknown
 
@@ -43,138 +56,264 @@ def backoff_seconds(count: int, first: float, longest: float) -> float:
     return min(doubled, longest) * random.uniform(0.5, 1.0)
 
 
+@dataclass(frozen=True)
+class Options:
+    """The arguments of :meth:`Queue.work`."""
+
+    ack_within: float
+    concurrency: int
+    backoff: Tuple[float, float]
+    job_timeout: Optional[float]
+    stop: Optional[Stop]
+
+    def __post_init__(self) -> None:
+        if self.concurrency < 1:
+            raise ValueError("'concurrency' must be at least 1")
+
+        first, longest = (check_seconds("backoff", delay) for delay in self.backoff)
+        if not 0 <= first <= longest < math.inf:
+            raise ValueError("'backoff' must be the first and the longest delay, such as (1, 300)")
+
+        if self.job_timeout is not None and not check_seconds("job_timeout", self.job_timeout) > 0:
+            raise ValueError("'job_timeout' must be a positive number of seconds, or None")
+
+
 class Worker(Generic[V]):
     """One run of the loop."""
 
-    def __init__(
-        self,
-        topic: Topic[V],
-        handler: Callable[[Delivery[V]], Awaitable[None]],
-        ack_within: float,
-        backoff: Tuple[float, float],
-        stop: Optional[Stop],
-    ) -> None:
-        if not 0 <= backoff[0] <= backoff[1] < math.inf:
-            raise ValueError("'backoff' must be the first and the longest delay, such as (1, 300)")
+    def __init__(self, topic: Topic[V], runner: Runner, options: Options) -> None:
         self._topic = topic
         self._runtime = topic.client.runtime
-        self._handler = handler
-        self._take = Take(1, ack_within)
-        self._ack_within = ack_within
-        self._backoff = backoff
-        self._stop = stop
+        self._runner = runner
+        self._options = options
+        self._listener = Listener()
         self._has_ended = False
 
-    async def run(self, concurrency: int) -> None:
+        #: The slots that have not ended.
+        self._live = set(range(options.concurrency))
+        self._slot_ended = self._runtime.signal()
+
+        self._busy: Set[int] = set()
+        #: The slots whose jobs run alone, or wait for that.
+        self._alone: Set[int] = set()
+        self._turn_ended = self._runtime.signal()
+        #: The attempts that have exceeded their time limit, and may still run.
+        self._abandoned: Set[Attempt] = set()
+
+    async def run(self) -> None:
         """Runs jobs until it is stopped, or until a slot fails."""
-        if concurrency < 1:
-            raise ValueError("'concurrency' must be at least 1")
-
-        others: List[Job[None]] = []
-        try:
-            for _ in range(concurrency - 1):
-                others.append(self._runtime.spawn(self._run_slot, "quorate-worker"))
-            await self._run_slot()
-            for slot in others:
-                await slot.result()
-        except GeneratorExit:
-            raise
-        except BaseException as error:
-            self._has_ended = True
-            if not isinstance(error, Exception):
-                for slot in others:
+        slots: List[Job[None]] = []
+        with listening(self._listener):
+            try:
+                for number in range(self._options.concurrency):
+                    slots.append(self._start_slot(number))
+                await self._wait_for_slots()
+            except GeneratorExit:
+                raise
+            except BaseException:
+                self._has_ended = True
+                for slot in slots:
                     slot.cancel()
+                await _join(slots)
+                raise
 
-            # No handler may outlive this call. The first error is the one to report.
-            for slot in others:
-                with contextlib.suppress(Exception, asyncio.CancelledError):
-                    await slot.result()
-            raise
+            if errors := await _join(slots):
+                raise errors[0]
+
+    async def _wait_for_slots(self) -> None:
+        # The wait is short, because a signal that reaches another thread does not interrupt it.
+        is_announced = False
+        while not await self._slot_ended.wait(lambda: not self._live, _POLL_SECONDS):
+            if self._listener.has_signal and not is_announced:
+                LOG.warning("finishing the running jobs; a second signal ends them at once")
+                is_announced = True
 
     def _is_stopped(self) -> bool:
-        return self._has_ended or (self._stop is not None and self._stop.is_set())
+        stop = self._options.stop
+        return self._has_ended or self._listener.has_signal or (stop is not None and stop.is_set())
 
-    async def _run_slot(self) -> None:
+    # Slots.
+
+    def _start_slot(self, slot: int) -> Job[None]:
+        return self._runtime.spawn(lambda: self._run_slot(slot), "quorate-worker")
+
+    async def _run_slot(self, slot: int) -> None:
         try:
             while not self._is_stopped():
-                for delivery in await self._next():
-                    if self._is_stopped():
-                        await self._report(delivery, lambda: self._release(delivery))
-                    else:
-                        await self._run_job(delivery)
+                await self._run_turn(slot)
         finally:
             self._has_ended = True
+            self._live.discard(slot)
+            self._slot_ended.notify()
+
+    async def _run_turn(self, slot: int) -> None:
+        try:
+            await self._become_busy(slot, after=self._alone)
+            for delivery in await self._next():
+                with self._extending(delivery):
+                    if delivery._must_run_alone and not await self._isolate(slot, delivery):
+                        return
+                    await self._run_job(delivery)
+        finally:
+            self._busy.discard(slot)
+            self._alone.discard(slot)
+            self._turn_ended.notify()
+
+    async def _become_busy(self, slot: int, after: Set[int]) -> None:
+        """Waits until the set ``after`` is empty."""
+
+        def claim() -> bool:
+            if after:
+                return False
+            self._busy.add(slot)
+            return True
+
+        await self._turn_ended.wait(claim, math.inf)
 
     async def _next(self) -> List[Delivery[V]]:
+        if self._is_stopped():
+            return []
+
+        is_shared = self._options.concurrency > 1 or self._has_abandoned_jobs()
+        take = Take(1, self._options.ack_within, is_shared=is_shared)
         try:
             await self._topic.open()
-            return self._topic.deliveries(await self._topic.poll(self._take, _POLL_SECONDS))
-        except (*_OUTAGES, Refused) as error:
-            if isinstance(error, Refused) and error.kind != "TooManyInFlight":
-                raise
+            return self._topic.deliveries(await self._topic.poll(take, _POLL_SECONDS))
+        except _OUTAGES as error:
             LOG.warning("cannot take a job from %r, and will retry: %s", self._topic.name, error)
 
         await self._runtime.sleep(_PAUSE_SECONDS)
         return []
 
-    async def _run_job(self, delivery: Delivery[V]) -> None:
-        try:
-            await self._handle(delivery)
-        except Exception:
-            LOG.exception(
-                "job %d of %r failed in delivery %d", delivery.id, delivery.topic, delivery.count
-            )
-            delay = backoff_seconds(delivery.count, *self._backoff)
-            await self._report(delivery, lambda: self._topic.give_back([delivery], delay))
-        except GeneratorExit:
-            raise
-        except BaseException:
-            # The job was interrupted through no fault of its own, so it needs no delay.
-            self._has_ended = True
-            self._report_later(delivery, lambda: self._topic.give_back([delivery]))
-            raise
-        else:
-            await self._report(delivery, lambda: self._topic.settle([delivery], self._topic.ack))
+    def _has_abandoned_jobs(self) -> bool:
+        """Returns whether a handler still runs after its time limit. It may kill the process."""
+        for attempt in self._abandoned.copy():
+            if attempt.has_ended:
+                self._abandoned.discard(attempt)
+        return bool(self._abandoned)
 
-    async def _handle(self, delivery: Delivery[V]) -> None:
-        """Runs the handler, and extends the delivery meanwhile."""
+    async def _isolate(self, slot: int, delivery: Delivery[V]) -> bool:
+        """Waits until a job is the only one. Returns ``False`` if the job must not run."""
+        self._alone.add(slot)
+        self._busy.discard(slot)
+        try:
+            await self._become_busy(slot, after=self._busy)
+
+            # Without this extension, a crash could never make the job dead.
+            ack_within = self._options.ack_within
+            is_alone = not self._has_abandoned_jobs()
+            while not self._is_stopped():
+                with contextlib.suppress(*_OUTAGES):
+                    return not await self._topic.extend([delivery], ack_within, is_alone=is_alone)
+        except asyncio.CancelledError:
+            self._has_ended = True
+            self._report(delivery, Nack(is_unprocessed=True))
+            raise
+
+        await self._report(delivery, Nack(is_unprocessed=True)).result()
+        return False
+
+    # Jobs.
+
+    async def _run_job(self, delivery: Delivery[V]) -> None:
+        if self._is_stopped():
+            await self._report(delivery, Nack(is_unprocessed=True)).result()
+            return
+
+        attempt = Attempt(delivery, self._runtime.signal())
+        limit = Deadline(self._options.job_timeout)
+        self._runner.start(attempt)
+        try:
+            if not await attempt.wait(limit.left()):
+                # If this wait has ended late, the job has blocked it, and may be about to return.
+                await attempt.wait(min(-limit.left(), _GRACE_SECONDS_MAX))
+        except asyncio.CancelledError:
+            await self._interrupt(attempt, limit)
+            raise
+
+        failure = self._failure(attempt)
+        if not attempt.has_ended:
+            self._abandoned.add(attempt)
+        attempt.cancel()
+        await self._report(delivery, failure).result()
+
+    async def _interrupt(self, attempt: Attempt, limit: Deadline) -> None:
+        """Cancels a job, waits for its cleanup, and gives it back."""
+        self._has_ended = True
+        if attempt.has_ended and not isinstance(attempt.error, asyncio.CancelledError):
+            self._report(attempt.delivery, self._failure(attempt))
+            return
+
+        attempt.cancel()
+        try:
+            await attempt.wait(limit.left())
+        finally:
+            # The job was interrupted through no fault of its own, so it needs no delay.
+            self._report(attempt.delivery, Nack(error="the worker was cancelled"))
+
+    def _failure(self, attempt: Attempt) -> Optional[Nack]:
+        """Logs and returns the failure of an attempt. Returns ``None`` after a success."""
+        job = attempt.delivery
+        error = None
+        if not attempt.has_ended:
+            text = f"the job exceeded its job_timeout of {self._options.job_timeout:g} s"
+        elif attempt.error is not None:
+            error = attempt.error
+            text = describe(error)
+        elif job._progress.transaction_error and not job._progress.is_settled:
+            text = f"the job ignored a failed transaction: {job._progress.transaction_error}"
+        else:
+            return None
+
+        line = "job %d of %r failed in delivery %d: %s"
+        LOG.error(line, job.id, job.topic, job.count, text, exc_info=error)
+        if isinstance(error, PermanentFailure):
+            return Nack(error=text, is_permanent=True)
+        return Nack(backoff_seconds(job.count, *self._options.backoff), text)
+
+    # Deliveries.
+
+    @contextlib.contextmanager
+    def _extending(self, delivery: Delivery[V]) -> Iterator[None]:
+        """Keeps extending a delivery in the background."""
+        interval = _INTERVAL * self._options.ack_within
         changed = self._runtime.signal()
-        is_running = True
+        is_held = True
 
         def has_ended() -> bool:
-            return not is_running or delivery._progress.is_settled
+            return not is_held or delivery._progress.is_settled
 
         async def keep_extending() -> None:
             is_valid = True
-            while is_valid and not await changed.wait(has_ended, _INTERVAL * self._ack_within):
+            while is_valid and not await changed.wait(has_ended, interval):
                 is_valid = await self._extend(delivery)
 
         extender = self._runtime.spawn(keep_extending, "quorate-extend")
         try:
-            await self._handler(delivery)
+            yield
         finally:
-            is_running = False
+            is_held = False
             changed.notify()
             extender.cancel()
 
     async def _extend(self, delivery: Delivery[V]) -> bool:
         """Extends a delivery. Returns ``False`` if another extension is pointless."""
+        ack_within = self._options.ack_within
         # A silent member must not use up the remaining time.
-        attempt_seconds = max(_INTERVAL * self._ack_within / 2, _ATTEMPT_SECONDS_MIN)
+        attempt_seconds = max(_INTERVAL * ack_within / 2, _ATTEMPT_SECONDS_MIN)
         try:
-            return not await self._topic.extend([delivery], self._ack_within, attempt_seconds)
+            return not await self._topic.extend([delivery], ack_within, attempt_seconds)
         except QuorateError as error:
             LOG.warning("cannot extend job %d of %r: %s", delivery.id, delivery.topic, error)
             return isinstance(error, _OUTAGES)
 
-    async def _release(self, delivery: Delivery[V]) -> List[Delivery[V]]:
-        return await self._topic.give_back([delivery], is_unprocessed=True)
-
-    async def _report(self, delivery: Delivery[V], request: Work[List[Delivery[V]]]) -> None:
-        await self._report_later(delivery, request).result()
-
-    def _report_later(self, delivery: Delivery[V], request: Work[List[Delivery[V]]]) -> Job[None]:
+    def _report(self, delivery: Delivery[V], nack: Optional[Nack]) -> Job[None]:
         """Ends a delivery, unless the handler has done so. It retries until the worker stops."""
+
+        async def request() -> List[Delivery[V]]:
+            if nack is None:
+                return await self._topic.settle([delivery], self._topic.ack)
+            return await self._topic.give_back([delivery], nack)
 
         async def report() -> None:
             job = f"job {delivery.id} of {delivery.topic!r}"
@@ -188,3 +327,14 @@ class Worker(Generic[V]):
                         return
 
         return self._runtime.clean_up(report)
+
+
+async def _join(slots: List[Job[None]]) -> List[BaseException]:
+    """Waits for all slots, and returns their errors."""
+    errors: List[BaseException] = []
+    for slot in slots:
+        try:
+            await slot.result()
+        except (Exception, asyncio.CancelledError) as error:
+            errors.append(error)
+    return errors

@@ -23,11 +23,20 @@ Work = Callable[[], Coroutine[Any, Any, T]]
 CONNECT_SECONDS = 2.0
 
 
+def check_seconds(name: str, seconds: float) -> float:
+    """Returns the argument ``name`` unchanged, unless it is not a number."""
+    if not hasattr(seconds, "__float__"):
+        kind = type(seconds).__name__
+        fix = "; use its total_seconds()" if hasattr(seconds, "total_seconds") else ""
+        raise TypeError(f"{name!r} must be a number of seconds, not {kind}{fix}")
+    return seconds
+
+
 class Deadline:
     """The time at which a call times out. ``None`` means no limit."""
 
     def __init__(self, seconds: Optional[float]) -> None:
-        self.seconds = float("inf") if seconds is None else seconds
+        self.seconds = float("inf") if seconds is None else check_seconds("timeout", seconds)
         self._end = time.monotonic() + self.seconds
 
     def left(self) -> float:

@@ -304,8 +304,9 @@ class DistDict(ClusterUser, Generic[V]):
         delete: Iterable[str] = (),
         ack: Iterable[Delivery[Any]] = (),
         send: Iterable[Send] = (),
+        ttl: _Ttl = None,
     ) -> int | None:
-        txn = Transaction(if_revisions, if_values, set, delete, ack, send)
+        txn = Transaction(if_revisions, if_values, set, delete, ack, send, _ttl(ttl))
         return await self._store.transact(txn)
 
     async def clear(self) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import sys
+from contextvars import ContextVar
 from typing import Any, Coroutine, Generator, Generic, Iterable, List, TypeVar, Union
 
 from .._client import Client
@@ -17,6 +18,9 @@ from ._runtime import Activity, AsyncRuntime, Job, persist
 T = TypeVar("T")
 Self = TypeVar("Self", bound="Closable")
 SelfOpened = TypeVar("SelfOpened", bound="Opened[Any]")
+
+#: The task that has called ``work``, as seen by the tasks of its jobs.
+WORKER: ContextVar[asyncio.Task[Any] | None] = ContextVar("worker", default=None)
 
 
 class Closed(QuorateError):
@@ -42,11 +46,10 @@ class Closable:
     async def close(self) -> None:
         """Interrupts the waiting calls, waits for their cleanup, and releases the resources."""
         # A worker's handler may close its queue, and must not wait for itself.
-        caller = asyncio.current_task()
         waits = [
             activity
             for activity in self._runtime.activities
-            if self._owns(activity) and activity.task is not caller
+            if self._owns(activity) and activity.task is not WORKER.get()
         ]
         for activity in waits:
             activity.interrupt()
@@ -92,14 +95,6 @@ class Closable:
         finally:
             self._runtime.activities.discard(activity)
             activity.ended.set_result(None)
-
-
-def is_own_cancellation() -> bool:
-    """Returns whether nobody has cancelled the current task. Only Python 3.11 and later know."""
-    if sys.version_info >= (3, 11):
-        task = asyncio.current_task()
-        return task is not None and task.cancelling() == 0
-    return False
 
 
 def _uncancel(task: asyncio.Task[Any]) -> int:

@@ -16,7 +16,7 @@ import asyncio
 from typing import Any, Set
 
 from .._client import Call
-from .._queue.topic import LOG, Received, Take, Topic
+from .._queue.topic import LOG, Nack, Received, Take, Topic
 from .._runtime import Deadline
 from ..errors import QuorateError
 from ._runtime import AsyncRuntime, Job, persist
@@ -89,6 +89,6 @@ class Polls:
 
         numbers = [fields["delivery"] for fields in take.result()]
         try:
-            await self._topic.nack(numbers, is_unprocessed=True)
+            await self._topic.nack(numbers, Nack(is_unprocessed=True))
         except QuorateError as error:
             LOG.warning("the message of a cancelled call returns only when it expires: %s", error)

@@ -3,16 +3,16 @@
 from __future__ import annotations
 
 import asyncio
-import inspect
 import itertools
 from typing import Any, Awaitable, Callable, Generic, Iterable, Literal, TypeVar, overload
 
-from .._queue.messages import Delivery, Message, Send, TopicSettings, TopicStats
-from .._queue.topic import LOG, Received, Take, Topic, numbers
-from .._queue.worker import Stop, Worker
+from .._queue.handlers import Tasks
+from .._queue.messages import Delivery, Message, Send, State, TopicSettings, TopicStats
+from .._queue.topic import LOG, Nack, Received, Take, Topic, endpoints_and_topic, numbers
+from .._queue.worker import JOB_SECONDS, Options, Stop, Worker
 from ..codecs import Codec
 from ..errors import QuorateError
-from ._base import ClusterUser, Endpoints, is_own_cancellation
+from ._base import WORKER, ClusterUser, Endpoints
 from ._polls import Polls
 
 V = TypeVar("V")
@@ -22,7 +22,7 @@ _GET_ACK_SECONDS = 30.0
 
 
 class Queue(ClusterUser, Generic[V]):
-    """The asynchronous form of :class:`quorate.Queue`. The first call creates a missing topic.
+    """The asynchronous form of :class:`quorate.Queue`.
 
     If ``get`` or ``take`` is cancelled, its message keeps its place. ``get`` therefore acknowledges
     its message in the background, after it has returned it. ``close`` waits for that.
@@ -30,27 +30,30 @@ class Queue(ClusterUser, Generic[V]):
 
     @overload
     def __init__(
-        self: Queue[Any], endpoints: Endpoints, topic: str, *, codec: Literal["json"] = ...,
-        timeout: float = ...,
+        self: Queue[Any], endpoints: Endpoints = ..., topic: str = ..., *,
+        codec: Literal["json"] = ..., timeout: float = ...,
     ) -> None: ...
     @overload
     def __init__(
-        self: Queue[str], endpoints: Endpoints, topic: str, *, codec: Literal["text"],
-        timeout: float = ...,
+        self: Queue[str], endpoints: Endpoints = ..., topic: str = ..., *,
+        codec: Literal["text"], timeout: float = ...,
     ) -> None: ...
     @overload
     def __init__(
-        self: Queue[bytes], endpoints: Endpoints, topic: str, *, codec: Literal["bytes"],
-        timeout: float = ...,
+        self: Queue[bytes], endpoints: Endpoints = ..., topic: str = ..., *,
+        codec: Literal["bytes"], timeout: float = ...,
     ) -> None: ...
     @overload
     def __init__(
-        self, endpoints: Endpoints, topic: str, *, codec: Codec[V], timeout: float = ...,
+        self, endpoints: Endpoints = ..., topic: str = ..., *,
+        codec: Codec[V], timeout: float = ...,
     ) -> None: ...
 
     def __init__(
-        self, endpoints: Endpoints, topic: str, *, codec: Any = "json", timeout: float = 15.0,
+        self, endpoints: Endpoints = None, topic: str | None = None, *, codec: Any = "json",
+        timeout: float = 15.0,
     ) -> None:
+        endpoints, topic = endpoints_and_topic(endpoints, topic)
         super().__init__(endpoints, timeout)
         self._topic: Topic[V] = Topic(self._client, topic, codec)
         self._topic.poll = Polls(self._runtime, self._topic).take
@@ -116,19 +119,26 @@ class Queue(ClusterUser, Generic[V]):
     ) -> list[Delivery[V]]:
         return await self._topic.extend(deliveries, ack_within)
 
-    async def nack(self, delivery: Delivery[V], *, delay: float = 0.0) -> bool:
-        return not await self.nack_many([delivery], delay=delay)
+    async def nack(
+        self, delivery: Delivery[V], *, delay: float = 0.0, error: str = "", permanent: bool = False
+    ) -> bool:
+        return not await self.nack_many([delivery], delay=delay, error=error, permanent=permanent)
 
     async def nack_many(
-        self, deliveries: Iterable[Delivery[V]], *, delay: float = 0.0
+        self,
+        deliveries: Iterable[Delivery[V]],
+        *,
+        delay: float = 0.0,
+        error: str = "",
+        permanent: bool = False,
     ) -> list[Delivery[V]]:
-        return await self._topic.give_back(deliveries, delay=delay)
+        return await self._topic.give_back(deliveries, Nack(delay, error, permanent))
 
     async def release(self, delivery: Delivery[V]) -> bool:
         return not await self.release_many([delivery])
 
     async def release_many(self, deliveries: Iterable[Delivery[V]]) -> list[Delivery[V]]:
-        return await self._topic.give_back(deliveries, is_unprocessed=True)
+        return await self._topic.give_back(deliveries, Nack(is_unprocessed=True))
 
     async def work(
         self,
@@ -137,32 +147,33 @@ class Queue(ClusterUser, Generic[V]):
         ack_within: float = 30.0,
         concurrency: int = 1,
         backoff: tuple[float, float] = (1.0, 300.0),
+        job_timeout: float | None = JOB_SECONDS,
         stop: Stop | None = None,
     ) -> None:
         """Awaits ``handler`` for each job, in ``concurrency`` tasks.
 
-        ``stop`` lets the running jobs finish. A cancellation cancels them, and gives them back.
+        ``stop`` or a signal lets the running jobs finish. A cancellation cancels them, and gives
+        them back. A job is also cancelled after ``job_timeout`` seconds.
         """
+        options = Options(ack_within, concurrency, backoff, job_timeout, stop)
+        worker = Worker(self._topic, Tasks(handler), options)
 
-        async def handle(delivery: Delivery[V]) -> None:
-            result = handler(delivery)
-            if not inspect.isawaitable(result):
-                raise TypeError("the handler returned no awaitable; define it with async def")
-            try:
-                await result
-            except asyncio.CancelledError as error:
-                # For example, the handler has awaited a task that it has cancelled itself.
-                if is_own_cancellation():
-                    raise RuntimeError("the handler raised CancelledError") from error
-                raise
-
-        worker = Worker(self._topic, handle, ack_within, backoff, stop)
-        await self._wait(worker.run(concurrency))
+        outer = WORKER.get()
+        WORKER.set(asyncio.current_task())
+        try:
+            await self._wait(worker.run())
+        finally:
+            WORKER.set(outer)
 
     async def peek(
-        self, count: int = 1, *, all_states: bool = False, after_id: int = 0
+        self,
+        count: int = 1,
+        *,
+        state: State | None = None,
+        all_states: bool = False,
+        after_id: int = 0,
     ) -> list[Message[V]]:
-        return await self._topic.peek(count, all_states, after_id)
+        return await self._topic.peek(count, state, all_states, after_id)
 
     async def qsize(self) -> int:
         return await self._topic.length()
@@ -177,15 +188,18 @@ class Queue(ClusterUser, Generic[V]):
         self,
         *,
         max_deliveries: int | None = None,
-        dead_letter_topic: str | None = None,
         max_bytes: int | None = None,
         max_age: float | None = None,
+        discard_dead: bool | None = None,
     ) -> TopicSettings:
-        changes = TopicSettings(max_deliveries, dead_letter_topic, max_bytes, max_age)
+        changes = TopicSettings(max_deliveries, max_bytes, max_age, discard_dead)
         return await self._topic.configure(changes)
 
-    async def redrive(self, count: int | None = None) -> int:
-        return await self._topic.redrive(count)
+    async def redrive(self, count: int | None = None, *, ids: Iterable[int] | None = None) -> int:
+        return await self._topic.redrive(count, ids)
+
+    async def purge(self, state: State | None = None, ids: Iterable[int] | None = None) -> int:
+        return await self._topic.purge(state, ids)
 
     async def delete(self) -> int:
         return await self._topic.delete()

@@ -1,0 +1,131 @@
+"""The threads and tasks that run a worker's handler. No exception of a handler leaves them."""
+
+from __future__ import annotations
+
+import asyncio
+import contextvars
+import functools
+import inspect
+import queue
+import threading
+from typing import Any, Callable, List, Optional, Protocol
+
+from .._runtime import Signal
+from .messages import Delivery
+
+Handler = Callable[[Delivery[Any]], object]
+
+_IS_ASYNCHRONOUS = "the handler is asynchronous; use quorate.aio.Queue"
+
+
+class Attempt:
+    """One call of a handler."""
+
+    def __init__(self, delivery: Delivery[Any], ended: Signal) -> None:
+        self.delivery = delivery
+        self.has_ended = False
+        #: The exception of the handler.
+        self.error: Optional[BaseException] = None
+        #: The function that cancels the handler. It has no effect on a thread.
+        self.cancel: Callable[[], object] = lambda: None
+        self._ended = ended
+
+    def end(self, error: Optional[BaseException]) -> None:
+        self.error = error
+        self.has_ended = True
+        self._ended.notify()
+
+    async def wait(self, seconds: float) -> bool:
+        """Waits for the end of the handler. Returns ``False`` after ``seconds``."""
+        return await self._ended.wait(lambda: self.has_ended, seconds)
+
+
+class Runner(Protocol):
+    """A way to run a handler beside its worker."""
+
+    def start(self, attempt: Attempt) -> None: ...
+
+
+class Threads:
+    """A pool of threads. They are reused, because handlers keep connections in thread-local data.
+
+    Unlike in ``ThreadPoolExecutor``, a thread that hangs blocks neither a later job nor the exit.
+    """
+
+    def __init__(self, handler: Handler) -> None:
+        if inspect.iscoroutinefunction(handler):
+            raise TypeError(_IS_ASYNCHRONOUS)
+
+        self._handler = handler
+        self._context = contextvars.copy_context()
+        self._attempts: queue.SimpleQueue[Optional[Attempt]] = queue.SimpleQueue()
+        self._idle = threading.Semaphore(0)
+        self._threads: List[threading.Thread] = []
+
+    def start(self, attempt: Attempt) -> None:
+        if not self._idle.acquire(blocking=False):
+            thread = threading.Thread(target=self._serve, name="quorate-job", daemon=True)
+            thread.start()
+            self._threads.append(thread)
+        self._attempts.put(attempt)
+
+    def close(self) -> None:
+        """Ends each thread once it is idle."""
+        for _ in self._threads:
+            self._attempts.put(None)
+
+    def _serve(self) -> None:
+        while attempt := self._attempts.get():
+            error = self._call(attempt.delivery)
+            self._idle.release()
+            attempt.end(error)
+
+    def _call(self, delivery: Delivery[Any]) -> Optional[BaseException]:
+        try:
+            # Like a task, each job sees the context variables of the worker's caller.
+            result = self._context.copy().run(self._handler, delivery)
+            if inspect.iscoroutine(result):
+                result.close()
+                raise TypeError(_IS_ASYNCHRONOUS)
+        except BaseException as error:
+            return error
+        return None
+
+
+class Tasks:
+    """A new task for each job."""
+
+    def __init__(self, handler: Handler) -> None:
+        if _is_plain_function(handler):
+            raise TypeError("the handler is not asynchronous; use async def, or quorate.Queue")
+        self._handler = handler
+
+    def start(self, attempt: Attempt) -> None:
+        def end(task: asyncio.Task[Optional[BaseException]]) -> None:
+            attempt.end(asyncio.CancelledError() if task.cancelled() else task.result())
+
+        task = asyncio.create_task(self._call(attempt.delivery), name="quorate-job")
+        task.add_done_callback(end)
+        attempt.cancel = task.cancel
+
+    async def _call(self, delivery: Delivery[Any]) -> Optional[BaseException]:
+        try:
+            result = self._handler(delivery)
+            if inspect.isawaitable(result):
+                await result
+        except BaseException as error:
+            # If `SystemExit` left the task, it would end the event loop.
+            return error
+        return None
+
+
+def _is_plain_function(handler: Handler) -> bool:
+    """Returns whether a plain ``def`` has defined it. A lambda may well return a coroutine."""
+    if isinstance(handler, functools.partial):
+        return _is_plain_function(handler.func)
+
+    is_function = inspect.isfunction(handler) or inspect.ismethod(handler)
+    # A decorator may return the coroutine of its function, or run that function in a thread.
+    if not is_function or hasattr(handler, "__wrapped__") or handler.__name__ == "<lambda>":
+        return False
+    return not inspect.iscoroutinefunction(handler)

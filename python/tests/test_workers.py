@@ -1,0 +1,303 @@
+"""Tests of the details of Python's workers. ``test_misbehaving_jobs.py`` covers all workers."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import contextvars
+import functools
+import os
+import signal
+import subprocess
+import sys
+import threading
+import time
+from typing import Any, Iterator, List
+
+import pytest
+from loops import cancel, in_loop, until
+from members import TIMEOUT
+from model import Model
+
+from quorate import Delivery, DistDict, Queue, QuorateError, aio
+
+
+@pytest.fixture
+def q(model: Model) -> Iterator[Queue[Any]]:
+    with Queue(model.endpoint, "jobs", timeout=TIMEOUT) as q:
+        yield q
+
+
+@pytest.fixture(autouse=True)
+def short_polls(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("quorate._queue.worker._POLL_SECONDS", 0.02)
+
+
+def test_a_worker_replaces_only_default_handlers_and_restores_them(
+    model: Model, q: Queue[Any]
+) -> None:
+    seen = []
+
+    def own(*_: object) -> None:
+        pass
+
+    def handle(job: Delivery[Any]) -> None:
+        seen.append(signal.getsignal(signal.SIGINT))
+        os.kill(os.getpid(), signal.SIGTERM)
+
+    before = signal.signal(signal.SIGINT, own)
+    try:
+        # The second worker must not remember the signal of the first.
+        for _ in range(2):
+            model.add(b"1")
+            q.work(handle)
+            assert signal.getsignal(signal.SIGTERM) == signal.SIG_DFL
+    finally:
+        signal.signal(signal.SIGINT, before)
+    assert seen == [own, own] and not model.running
+
+
+@in_loop
+async def test_one_signal_stops_all_workers_of_a_loop(model: Model) -> None:
+    async with aio.Queue(model.endpoint, "jobs") as q:
+        first, *others = [asyncio.ensure_future(q.work(q.ack)) for _ in range(3)]
+        await until(lambda: model.polls)
+        await cancel(first)
+
+        assert signal.getsignal(signal.SIGTERM) != signal.SIG_DFL
+        signal.raise_signal(signal.SIGTERM)
+        await asyncio.gather(*others)
+    assert signal.getsignal(signal.SIGTERM) == signal.SIG_DFL
+
+
+def test_the_forked_child_of_a_job_has_the_default_handlers(model: Model) -> None:
+    script = """if True:
+        import os, signal, sys, quorate
+
+        def handle(job):
+            if os.fork() == 0:
+                signal.raise_signal(signal.SIGTERM)
+                os._exit(0)
+            os._exit(os.WTERMSIG(os.wait()[1]))
+
+        quorate.Queue(sys.argv[1], "jobs").work(handle)
+    """
+    model.add(b"1")
+    status = subprocess.call([sys.executable, "-c", script, model.endpoint], timeout=TIMEOUT)
+    assert status == signal.SIGTERM
+
+
+def test_jobs_reuse_their_thread_and_see_the_context(model: Model, q: Queue[Any]) -> None:
+    stop = threading.Event()
+    tenant: contextvars.ContextVar[str] = contextvars.ContextVar("tenant")
+    seen = []
+
+    def handle(job: Delivery[Any]) -> None:
+        seen.append((threading.current_thread(), tenant.get(None)))
+        tenant.set("changed")
+        if job.message == 2:
+            stop.set()
+
+    model.add(b"1", b"2")
+    tenant.set("shop")
+    q.work(handle, job_timeout=None, stop=stop)
+
+    thread = seen[0][0]
+    thread.join(TIMEOUT)
+    assert seen == [(thread, "shop")] * 2 and not thread.is_alive()
+
+
+class Unprintable(Exception):
+    def __str__(self) -> str:
+        raise RuntimeError
+
+
+@pytest.mark.parametrize("is_asyncio", [False, True])
+def test_any_exception_fails_only_its_job(model: Model, q: Queue[Any], is_asyncio: bool) -> None:
+    stop = threading.Event()
+    errors = {
+        "KeyboardInterrupt": KeyboardInterrupt(),
+        "GeneratorExit": GeneratorExit(),
+        "CancelledError": asyncio.CancelledError(),
+        "Unprintable": Unprintable(),
+        "OSError: \\udcff": OSError("\udcff"),
+        "OSError: ".ljust(512, "x"): OSError("x" * 10_000),
+    }
+
+    def handle(job: Delivery[Any]) -> None:
+        if job.message in errors:
+            raise errors[job.message]
+        stop.set()
+
+    async def handle_in_task(job: Delivery[Any]) -> None:
+        handle(job)
+
+    q.put_many([*errors, "good"])
+    if is_asyncio:
+        asyncio.run(aio.Queue(model.endpoint, "jobs").work(handle_in_task, stop=stop))
+    else:
+        q.work(handle, stop=stop)
+    assert [nack["error"] for nack in model.bodies("POST /nack")] == list(errors)
+    assert len(model.bodies("POST /ack")) == 1
+
+
+@pytest.mark.parametrize(
+    "outcomes, reports",
+    [
+        ("refused", ["POST /nack"]),
+        ("unknown", ["POST /nack"]),
+        ("false refused", ["POST /nack"]),
+        ("refused false", ["POST /ack"]),
+        ("applied refused", []),
+    ],
+)
+def test_the_last_transaction_decides_the_report(
+    model: Model, q: Queue[Any], outcomes: str, reports: List[str]
+) -> None:
+    stop = threading.Event()
+    statuses = {"refused": 400, "unknown": 503}
+
+    def handle(job: Delivery[Any]) -> None:
+        stop.set()
+        for outcome in outcomes.split():
+            model.failing = {"POST /txn": (statuses[outcome], "")} if outcome in statuses else {}
+            timeout = 0.1 if outcome == "unknown" else TIMEOUT
+            with DistDict(model.endpoint, timeout=timeout) as d, contextlib.suppress(QuorateError):
+                d.transact(if_revisions={"k": 1} if outcome == "false" else {}, ack=[job])
+
+    model.add(b"1")
+    q.work(handle, stop=stop)
+    assert [route for route, _ in model.heard if route.endswith("ack")] == reports
+
+
+@in_loop
+async def test_the_limit_cancels_a_job_unless_it_has_finished(model: Model) -> None:
+    stop = asyncio.Event()
+
+    async def handle(job: Delivery[Any]) -> None:
+        if job.message == "blocks":
+            time.sleep(0.05)
+            return
+        try:
+            await asyncio.Event().wait()
+        finally:
+            stop.set()
+
+    model.add(b"blocks", b"hangs")
+    async with aio.Queue(model.endpoint, "jobs") as q:
+        await q.work(handle, job_timeout=0.01, stop=stop)
+    assert len(model.bodies("POST /ack")) == len(model.bodies("POST /nack")) == 1
+
+
+@pytest.mark.parametrize("event", ["none", "stop", "loss"])
+@in_loop
+async def test_a_suspect_job_waits_until_it_is_alone(model: Model, event: str) -> None:
+    stop = asyncio.Event()
+    steps = []
+
+    def extensions(number: int) -> int:
+        return sum(body["deliveries"] == [number] for body in model.bodies("POST /extend"))
+
+    async def handle(job: Delivery[Any]) -> None:
+        steps.append(job.message)
+        if job.message == "first":
+            model.add(b"suspect")
+            await until(lambda: len(model.running) == 2)
+            suspect = max(model.running)
+            await until(lambda: extensions(suspect) >= 2)
+            model.add(b"last")
+            if event == "stop":
+                stop.set()
+            elif event == "loss":
+                del model.running[suspect]
+            steps.append("ends")
+        elif job.message == "suspect":
+            before = extensions(job.number)
+            await until(lambda: extensions(job.number) >= before + 2)
+            steps.append("alone" if len(model.running) == len(model.waiting) == 1 else "shared")
+        else:
+            stop.set()
+
+    model.add(b"first")
+    async with aio.Queue(model.endpoint, "jobs") as q:
+        await q.work(handle, ack_within=0.03, concurrency=2, stop=stop)
+
+    rest = {"none": ["suspect", "alone", "last"], "stop": [], "loss": ["last"]}
+    assert steps == ["first", "ends", *rest[event]] and not model.running
+    assert all(nack["unprocessed"] for nack in model.bodies("POST /nack"))
+
+
+@in_loop
+async def test_a_plain_function_never_repeats_its_job(model: Model) -> None:
+    stop = asyncio.Event()
+
+    def plain(job: Delivery[Any]) -> Any:
+        stop.set()
+
+    model.add(b"1")
+    async with aio.Queue(model.endpoint, "jobs") as q:
+        for handler in plain, functools.partial(plain):
+            with pytest.raises(TypeError, match="use async def"):
+                await q.work(handler, stop=stop)
+        assert not model.heard
+
+        await q.work(lambda job: plain(job), stop=stop)
+    assert model.bodies("POST /ack")
+
+
+@in_loop
+async def test_a_handler_may_close_its_queue(model: Model) -> None:
+    stop = asyncio.Event()
+    q = aio.Queue(model.endpoint, "jobs")
+
+    async def handle(job: Delivery[Any]) -> None:
+        await q.close()
+        stop.set()
+
+    model.add(b"1")
+    async with q:
+        await q.work(handle, stop=stop)
+    assert model.bodies("POST /ack")
+
+
+def test_the_end_of_the_loop_gives_the_jobs_back(model: Model) -> None:
+    begun = []
+
+    async def handle(job: Delivery[Any]) -> None:
+        begun.append(job)
+        await asyncio.Event().wait()
+
+    async def main() -> object:
+        worker = asyncio.ensure_future(aio.Queue(model.endpoint, "t").work(handle, concurrency=3))
+        await until(lambda: len(begun) == 3)
+        return worker
+
+    model.add(b"1", b"2", b"3")
+    asyncio.run(main())
+    assert len(model.waiting) == 3
+
+
+def test_a_job_is_shared_while_an_abandoned_thread_runs(model: Model, q: Queue[Any]) -> None:
+    stop = threading.Event()
+    is_released = threading.Event()
+
+    def handle(job: Delivery[Any]) -> None:
+        if job.id == 1:
+            is_released.wait(TIMEOUT)
+        else:
+            stop.set()
+
+    model.add(b"hangs", b"suspect")
+    q.work(handle, job_timeout=0.2, stop=stop)
+    is_released.set()
+
+    first, *_, last = model.bodies("POST /take")
+    assert not first.get("shared") and last["shared"]
+    assert not any(body.get("alone") for body in model.bodies("POST /extend"))
+
+
+def test_an_invalid_transaction_grants_no_lease(model: Model, q: Queue[Any]) -> None:
+    invalid: Any = object()
+    with pytest.raises(TypeError):
+        DistDict(q._cluster).transact(set={"result": invalid}, ttl=3600)
+    assert not [route for route, _ in model.heard if "/lease" in route]
