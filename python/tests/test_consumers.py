@@ -58,6 +58,23 @@ def test_an_argument_of_the_wrong_type_is_explained(q: Queue[Any]) -> None:
     with pytest.raises(TypeError, match="such as '127.0.0.1:2379'"):
         Queue([pair], "jobs")
 
+    untyped: Any = q
+    for state in 1, [1]:
+        with pytest.raises(TypeError, match=r"'dead'; to select by id, use ids=\["):
+            untyped.purge(state)
+    with pytest.raises(ValueError, match="'failed' is not a state; use one of 'waiting'"):
+        untyped.purge("failed")
+    for method in untyped.purge, untyped.redrive:
+        for ids in 1, "1", b"1", ["1"], [True]:
+            with pytest.raises(TypeError, match=r"integers, such as ids=\["):
+                method(ids=ids)
+
+    # A positional argument would look like an id.
+    untyped_aio: Any = aio.Queue("jobs")
+    for method in untyped.redrive, untyped_aio.redrive:
+        with pytest.raises(TypeError, match="positional"):
+            method(7)
+
 
 def test_a_consumer_starts_without_a_creation(model: Model) -> None:
     model.failing["PUT /topic"] = 507, "database space exceeded"

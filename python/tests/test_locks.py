@@ -27,6 +27,23 @@ def revoke_holder(cluster: Cluster, name: str) -> None:
     assert cluster.call("DELETE", f"/lease/{lease}").status == 200
 
 
+def test_a_ttl_may_be_a_whole_float(cluster: Cluster, d: DistDict[str], name: str) -> None:
+    calls: List[Callable[[float], object]] = [
+        lambda ttl: d.set("a", "1", ttl=ttl),
+        lambda ttl: d.setdefault("b", "1", ttl=ttl),
+        lambda ttl: d.compare_and_set("c", "1", None, ttl=ttl),
+        lambda ttl: d.transact(set={"d": "1"}, ttl=ttl),
+    ]
+    for call in calls:
+        with pytest.raises(ValueError, match="ttl 1.5: must be a whole number of seconds"):
+            call(1.5)
+        call(600.0)
+    assert all(d.ttl(key) in range(500, 602) for key in "abcd")
+
+    with Lease(cluster, ttl=600.0) as lease, Lock(cluster, name, ttl=600.0):
+        assert lease.ttl == 600
+
+
 def test_keys_expire_unless_they_are_rewritten(d: DistDict[str]) -> None:
     d.set("kept", "1", ttl=1)
     d["kept"] = "2"

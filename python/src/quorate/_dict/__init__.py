@@ -30,7 +30,7 @@ from .views import Items, Keys, Values
 V = TypeVar("V")
 T = TypeVar("T")
 #: The lifetime of a key: whole seconds, a lease, or no limit.
-_Ttl = Union[int, Lease, None]
+_Ttl = Union[float, Lease, None]
 
 
 class DistDict(MutableMapping[str, V]):

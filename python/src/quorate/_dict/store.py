@@ -25,14 +25,14 @@ from .._client import Answer, Client, path
 from .._locks.lease import LeaseCore, grant_lease
 from .._queue.messages import Delivery, Send, describe, milliseconds
 from .._queue.topic import refusal
-from .._runtime import check_seconds
+from .._runtime import whole_seconds
 from .._watch import WatchCore
 from ..codecs import Codec
 from ..errors import AccessDenied, DeliveryLost, LockLost, QuorateError, Refused, TopicNotFound
 
 V = TypeVar("V")
 #: The lifetime of a key: whole seconds, a lease, or no limit.
-Ttl = Union[int, LeaseCore, None]
+Ttl = Union[float, LeaseCore, None]
 
 
 class _Token(Enum):
@@ -354,7 +354,7 @@ class Store(Generic[V]):
         if isinstance(ttl, LeaseCore):
             query["lease"] = ttl.id
         elif ttl is not None:
-            query["ttl"] = str(check_seconds("ttl", ttl))
+            query["ttl"] = str(whole_seconds("ttl", ttl))
         body = {"value": text}
         answer = await self._write("PUT", self._path(key), query, body, headers=condition)
         if encoding == "base64" and "value" in answer.body:

@@ -43,7 +43,7 @@ class _Acquisition(NamedTuple):
 class Contender:
     """The logic of the lock and election classes, which document it."""
 
-    def __init__(self, client: Client, name: str, ttl: int) -> None:
+    def __init__(self, client: Client, name: str, ttl: float) -> None:
         if not name:
             raise ValueError("a name must not be empty")
         self.name = name

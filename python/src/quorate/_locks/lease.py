@@ -13,7 +13,7 @@ from typing import Optional
 
 from .._client import Answer, Client, path
 from .._cluster import Endpoints, connect
-from .._runtime import Deadline, check_seconds
+from .._runtime import Deadline, whole_seconds
 from .._runtime.blocking import run
 from ..errors import QuorateError
 
@@ -32,7 +32,7 @@ class Lease:
     This class is thread-safe. A forked child process must create its own leases.
     """
 
-    def __init__(self, endpoints: Endpoints = None, *, ttl: int = 10) -> None:
+    def __init__(self, endpoints: Endpoints = None, *, ttl: float = 10) -> None:
         self._cluster = connect(endpoints)
         self._core = run(LeaseCore.grant(self._cluster._client, ttl))
         #: The hexadecimal id.
@@ -78,7 +78,7 @@ class LeaseCore:
         self._keeper = client.runtime.spawn(self._keep_alive, "quorate-lease")
 
     @staticmethod
-    async def grant(client: Client, ttl: int) -> LeaseCore:
+    async def grant(client: Client, ttl: float) -> LeaseCore:
         return LeaseCore(client, await grant_lease(client, ttl))
 
     def is_alive(self) -> bool:
@@ -133,9 +133,10 @@ class LeaseCore:
                     self._expires_at = answer.sent_at + self.ttl
 
 
-async def grant_lease(client: Client, ttl: int) -> Answer:
+async def grant_lease(client: Client, ttl: float) -> Answer:
     """Grants a lease, without keeping it alive."""
-    if check_seconds("ttl", ttl) < 1:
+    ttl = whole_seconds("ttl", ttl)
+    if ttl < 1:
         raise ValueError(f"ttl {ttl}: must be at least 1 second")
 
     # In a session, a retry could return a lease that has almost expired. Without one, each

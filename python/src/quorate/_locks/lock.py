@@ -12,7 +12,7 @@ from .contender import Contender, Holder
 class _Contender:
     """The common part of a lock and an election."""
 
-    def __init__(self, endpoints: Endpoints, name: str, *, ttl: int = 10) -> None:
+    def __init__(self, endpoints: Endpoints, name: str, *, ttl: float = 10) -> None:
         self._cluster = connect(endpoints)
         self._core = Contender(self._cluster._client, name, ttl)
 
@@ -47,7 +47,7 @@ class Lock(_Contender):
         endpoints: Endpoints,
         name: str,
         *,
-        ttl: int = 10,
+        ttl: float = 10,
         timeout: Optional[float] = None,
         value: Optional[str] = None,
     ) -> None:

@@ -310,7 +310,7 @@ class Queue(Generic[V]):
         changes = TopicSettings(max_deliveries, max_bytes, max_age, discard_dead)
         return run(self._topic.configure(changes))
 
-    def redrive(self, count: Optional[int] = None, *, ids: Optional[Iterable[int]] = None) -> int:
+    def redrive(self, *, count: Optional[int] = None, ids: Optional[Iterable[int]] = None) -> int:
         """Lets dead messages wait again, and returns their number.
 
         It selects all of them, unless ``count`` or ``ids`` limits the selection.

@@ -23,6 +23,7 @@ from typing import (
     Tuple,
     TypeVar,
     Union,
+    get_args,
 )
 
 from .._client import Answer, Call, Client, path
@@ -132,9 +133,9 @@ class Topic(Generic[V]):
     async def purge(self, state: Optional[State], ids: Optional[Iterable[int]]) -> int:
         selection: Dict[str, Any] = {}
         if state is not None:
-            selection["state"] = state
+            selection["state"] = _check_state(state)
         if ids is not None:
-            selection["ids"] = list(ids)
+            selection["ids"] = _check_ids(ids)
             if not selection["ids"]:
                 return 0
 
@@ -147,7 +148,7 @@ class Topic(Generic[V]):
         if ids is None:
             return await self._redrive_oldest(count)
 
-        listed = list(ids)
+        listed = _check_ids(ids)
         if not listed:
             return 0
         moved_max = min(count or _REDRIVE_MAX, _REDRIVE_MAX)
@@ -410,6 +411,26 @@ def numbers(deliveries: Iterable[Delivery[Any]], topic: str) -> List[int]:
 def _check_count(count: int) -> None:
     if count < 1:
         raise ValueError("'count' must be at least 1")
+
+
+def _check_state(state: State) -> State:
+    states = ", ".join(map(repr, get_args(State)))
+    if not isinstance(state, str):
+        raise TypeError(f"'state' must be one of {states}; to select by id, use ids=[7]")
+    if state not in get_args(State):
+        raise ValueError(f"{state!r} is not a state; use one of {states}")
+    return state
+
+
+def _check_ids(ids: Iterable[int]) -> List[int]:
+    problem = "'ids' must be a collection of integers, such as ids=[7]"
+    if isinstance(ids, (str, bytes)) or not isinstance(ids, Iterable):
+        raise TypeError(problem)
+
+    listed = list(ids)
+    if any(isinstance(item, bool) or not isinstance(item, int) for item in listed):
+        raise TypeError(problem)
+    return listed
 
 
 def _ack_ms(seconds: float) -> int:

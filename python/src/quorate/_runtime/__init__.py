@@ -32,6 +32,13 @@ def check_seconds(name: str, seconds: float) -> float:
     return seconds
 
 
+def whole_seconds(name: str, seconds: float) -> int:
+    """Returns the argument ``name`` as an integer, unless it has a fraction."""
+    if not float(check_seconds(name, seconds)).is_integer():
+        raise ValueError(f"{name} {seconds}: must be a whole number of seconds")
+    return int(seconds)
+
+
 class Deadline:
     """The time at which a call times out. ``None`` means no limit."""
 

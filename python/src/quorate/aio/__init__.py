@@ -40,7 +40,7 @@ T = TypeVar("T")
 class Lease(Opened[LeaseCore]):
     """The asynchronous form of :class:`quorate.Lease`. ``close`` revokes it."""
 
-    def __init__(self, endpoints: Endpoints = None, *, ttl: int = 10) -> None:
+    def __init__(self, endpoints: Endpoints = None, *, ttl: float = 10) -> None:
         super().__init__(endpoints, lambda: LeaseCore.grant(self._client, ttl))
 
     @property
@@ -95,7 +95,7 @@ class Watch(Opened[WatchCore[V]]):
 class _Contender(ClusterUser):
     """The common part of a lock and an election. ``close`` ends the acquisition."""
 
-    def __init__(self, endpoints: Endpoints, name: str, *, ttl: int = 10) -> None:
+    def __init__(self, endpoints: Endpoints, name: str, *, ttl: float = 10) -> None:
         super().__init__(endpoints)
         self._core = Contender(self._client, name, ttl)
 
@@ -118,7 +118,7 @@ class Lock(_Contender):
         endpoints: Endpoints,
         name: str,
         *,
-        ttl: int = 10,
+        ttl: float = 10,
         timeout: float | None = None,
         value: str | None = None,
     ) -> None:
@@ -179,7 +179,7 @@ class Election(_Contender):
             observer.changes.stop()
 
 
-_Ttl = Union[int, Lease, None]
+_Ttl = Union[float, Lease, None]
 
 
 class DistDict(ClusterUser, Generic[V]):

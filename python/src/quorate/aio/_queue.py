@@ -195,7 +195,7 @@ class Queue(ClusterUser, Generic[V]):
         changes = TopicSettings(max_deliveries, max_bytes, max_age, discard_dead)
         return await self._topic.configure(changes)
 
-    async def redrive(self, count: int | None = None, *, ids: Iterable[int] | None = None) -> int:
+    async def redrive(self, *, count: int | None = None, ids: Iterable[int] | None = None) -> int:
         return await self._topic.redrive(count, ids)
 
     async def purge(self, state: State | None = None, ids: Iterable[int] | None = None) -> int:
