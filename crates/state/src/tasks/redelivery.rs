@@ -1,13 +1,13 @@
 //! The task that redelivers unacknowledged messages (`docs/reference/queue.md`).
 //!
-//! Every member starts a timer when it sees a new delivery, so a change of leaders restarts no
-//! timer. Only the leader proposes redeliveries.
+//! Only the leader has timers, and each term starts them again, like those of leases. No worker can
+//! extend its delivery without a leader, so that time must not count against it.
 //!
 //! Each timer has a higher number than all earlier ones. An extension replaces it with a new timer,
 //! which this task treats like that of another delivery.
 //!
-//! **Invariant:** no redelivery is early. A timer starts after its command was committed, and never
-//! changes. A late proposal by a former leader is therefore correct or has no effect.
+//! **Invariant:** no redelivery is early. A timer starts after its command was committed, and is
+//! never shortened. A late proposal by a former leader is therefore correct or has no effect.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -31,6 +31,8 @@ const SWEEP_TIMERS_MIN: usize = 1024;
 /// removes such timers. The space for topics therefore also bounds the timers.
 #[derive(Debug, Default)]
 pub struct Redelivery {
+    /// The term in which this member has started the timers as the leader.
+    term: Option<u64>,
     timers: BTreeSet<Timer>,
     /// The highest delivery number that received a timer.
     last_delivery: u64,
@@ -48,15 +50,18 @@ struct Timer {
 }
 
 impl Task for Redelivery {
-    /// Updates the timers. A leader then proposes the redelivery of the expired deliveries, or
-    /// sleeps until the next deadline.
+    /// Lets a leader propose the redelivery of the expired deliveries, or sleep until the next
+    /// deadline.
     fn step(&mut self, event: Event, context: &Context<'_>) -> Step {
-        // A follower keeps timers too, because it may become the leader.
-        self.start_timers(context.topics, context.clock);
-        self.maybe_sweep(context.topics);
-        if context.leader_term.is_none() {
+        if self.term != context.leader_term {
+            *self = Self { term: context.leader_term, ..Self::default() };
+        }
+        if self.term.is_none() {
             return Step::Sleep(None);
         }
+
+        self.start_timers(context.topics, context.clock);
+        self.maybe_sweep(context.topics);
 
         let now = (context.clock)();
         if event == Event::Failed {
@@ -177,16 +182,21 @@ mod tests {
     }
 
     #[test]
-    fn a_new_leader_keeps_the_timers_that_it_started_as_a_follower() {
-        let mut member = Member { leader_term: None, ..Member::leader() };
-        let mut task = Redelivery::default();
-        deliver(&mut member, 100);
-        for ms in [0, 100] {
-            assert_eq!(step_at(&mut member, &mut task, ms, Event::Woken), Step::Sleep(None));
-        }
+    fn the_time_before_a_term_counts_against_no_worker() {
+        // The member may have been a follower or a leader, and may have missed its time in between.
+        for earlier_terms in [[None, None], [Some(1), None], [Some(1), Some(1)]] {
+            let mut member = Member::leader();
+            let mut task = Redelivery::default();
+            deliver(&mut member, 100);
+            for term in earlier_terms {
+                member.leader_term = term;
+                step_at(&mut member, &mut task, 0, Event::Woken);
+            }
 
-        member.leader_term = Some(2);
-        assert_eq!(member.step(&mut task, Event::Woken), redeliver(&[1]));
+            member.leader_term = Some(2);
+            assert_eq!(step_at(&mut member, &mut task, 500, Event::Woken), sleep_until(600));
+            assert_eq!(step_at(&mut member, &mut task, 600, Event::Woken), redeliver(&[1]));
+        }
     }
 
     #[test]
