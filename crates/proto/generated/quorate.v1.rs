@@ -1006,7 +1006,7 @@ pub struct TopicUsage {
     /// Its name.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// The number of its waiting, delayed and running messages.
+    /// The number of its messages in all states.
     #[prost(uint64, tag = "2")]
     pub messages: u64,
     /// The total size of those messages.

@@ -59,6 +59,7 @@ const CASES: &[(&str, &str, u16, &str)] = &[
     ("POST /redrive", r#"{"topic":"t","ids":null}"#, 400, "expected a sequence"),
     ("POST /take", r#"{"topic":"t","ack_within":1}"#, 400, "unknown field `ack_within`"),
     ("POST /take", r#"{"topic":"t","wait_ms":60001}"#, 400, "maximum is 60000"),
+    ("POST /take", r#"{"topic":"t","ack_within_ms":null}"#, 400, "invalid type: null"),
     ("POST /wait", r#"{"topic":"t"}"#, 400, "missing field `wait_ms`"),
     ("POST /wait", r#"{"topic":"t","wait_ms":1,"max":1}"#, 400, "unknown field `max`"),
     ("POST /wait", r#"{"topic":"t","wait_ms":60001}"#, 400, "maximum is 60000"),

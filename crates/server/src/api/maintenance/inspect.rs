@@ -186,7 +186,7 @@ pub(crate) async fn usage(call: &Call, request: UsageRequest) -> Result<UsageRes
 }
 
 fn topic_usage(topic: Topic) -> TopicUsage {
-    let messages = topic.length + topic.delayed + topic.in_flight;
+    let messages = topic.length + topic.delayed + topic.in_flight + topic.dead;
     TopicUsage { name: topic.name, messages, bytes: topic.total_bytes, usage: topic.usage }
 }
 

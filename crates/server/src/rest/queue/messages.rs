@@ -117,6 +117,8 @@ struct Take {
     /// The maximum number of messages; 0 means 1.
     #[serde(default)]
     max: u32,
+    /// JavaScript encodes NaN as `null`, which must not remove the messages at once.
+    #[serde(default, deserialize_with = "request::present")]
     ack_within_ms: Option<u64>,
     #[serde(default)]
     wait_ms: u64,
