@@ -301,3 +301,60 @@ def test_an_invalid_transaction_grants_no_lease(model: Model, q: Queue[Any]) -> 
     with pytest.raises(TypeError):
         DistDict(q._cluster).transact(set={"result": invalid}, ttl=3600)
     assert not [route for route, _ in model.heard if "/lease" in route]
+
+
+def test_the_two_signals_of_the_program_timeout_count_as_one(model: Model) -> None:
+    script = """if True:
+        import os, signal, sys, threading, quorate
+        from quorate._queue import signals
+
+        def handle(job):
+            for _ in range(2):
+                os.kill(os.getpid(), signal.SIGTERM)
+                is_handled.acquire()
+
+        def on_signal(number, frame, handle_signal=signals._on_signal):
+            handle_signal(number, frame)
+            is_handled.release()
+
+        is_handled = threading.Semaphore(0)
+        signals._on_signal = on_signal
+        signals._COPY_SECONDS = 3600
+        quorate.Queue(sys.argv[1], "jobs").work(handle)
+    """
+    model.add(b"1")
+    assert subprocess.call([sys.executable, "-c", script, model.endpoint], timeout=TIMEOUT) == 0
+    assert model.bodies("POST /ack")
+
+
+@in_loop
+async def test_a_blocked_loop_does_not_use_up_the_time_of_a_neighbour(model: Model) -> None:
+    stop = asyncio.Event()
+    has_begun = asyncio.Event()
+
+    async def handle(job: Delivery[Any]) -> None:
+        if job.id == 1:
+            await has_begun.wait()
+            time.sleep(3.2)
+            stop.set()
+        else:
+            has_begun.set()
+            await stop.wait()
+            await asyncio.sleep(1.2)
+
+    model.add(b"blocks", b"waits")
+    async with aio.Queue(model.endpoint, "jobs") as q:
+        await q.work(handle, concurrency=2, job_timeout=3, stop=stop)
+    assert len(model.bodies("POST /ack")) == 2
+
+
+def test_a_generator_does_not_acknowledge_its_job(model: Model, q: Queue[Any]) -> None:
+    stop = threading.Event()
+
+    def handle(job: Delivery[Any]) -> Iterator[None]:
+        stop.set()
+        return (None for _ in range(1))
+
+    model.add(b"1")
+    q.work(handle, stop=stop)
+    assert "generator" in model.bodies("POST /nack")[0]["error"]

@@ -87,6 +87,7 @@ class Threads:
             if inspect.iscoroutine(result):
                 result.close()
                 raise TypeError(_IS_ASYNCHRONOUS)
+            _reject_generator(result)
         except BaseException as error:
             return error
         return None
@@ -111,12 +112,19 @@ class Tasks:
     async def _call(self, delivery: Delivery[Any]) -> Optional[BaseException]:
         try:
             result = self._handler(delivery)
+            _reject_generator(result)
             if inspect.isawaitable(result):
                 await result
         except BaseException as error:
             # If `SystemExit` left the task, it would end the event loop.
             return error
         return None
+
+
+def _reject_generator(result: object) -> None:
+    """Fails a job whose handler has not run, because it contains ``yield``."""
+    if inspect.isgenerator(result) or inspect.isasyncgen(result):
+        raise TypeError("the handler is a generator, so it has not run; remove its yield")
 
 
 def _is_plain_function(handler: Handler) -> bool:

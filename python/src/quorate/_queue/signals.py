@@ -6,9 +6,11 @@ An event loop can run several workers, which end in any order. They therefore sh
 from __future__ import annotations
 
 import contextlib
+import math
 import os
 import signal
 import threading
+import time
 from dataclasses import dataclass
 from typing import Any, Dict, Iterator, List
 
@@ -20,6 +22,11 @@ class Listener:
     has_signal: bool = False
 
 
+#: The time in which another SIGTERM is a copy of the first. The program ``timeout`` sends one to
+#: its child, and one to the process group.
+_COPY_SECONDS = 0.25
+
+_terminated_at = -math.inf
 _listeners: List[Listener] = []
 #: The default handlers that this module has replaced.
 _replaced: Dict[int, Any] = {}
@@ -56,10 +63,14 @@ def _has_signal() -> bool:
 
 
 def _on_signal(number: int, _frame: object) -> None:
+    global _terminated_at
     if _has_signal():
+        if number == signal.SIGTERM and time.monotonic() < _terminated_at + _COPY_SECONDS:
+            return
         # A job could catch an exception, and an orderly exit would wait for the job's threads.
         os._exit(128 + number)
 
+    _terminated_at = time.monotonic() if number == signal.SIGTERM else -math.inf
     for listener in _listeners:
         listener.has_signal = True
 

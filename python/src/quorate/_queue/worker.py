@@ -37,8 +37,8 @@ _PAUSE_SECONDS = 0.5
 _INTERVAL = 1 / 3
 #: The lowest timeout of one attempt to extend.
 _ATTEMPT_SECONDS_MIN = 0.5
-#: The longest time that a job gets to finish after the worker was blocked beyond its limit.
-_GRACE_SECONDS_MAX = 1.0
+#: The number of waits that form a time limit.
+_TIMEOUT_STEPS = 20
 #: The errors of an outage.
 _OUTAGES = Unavailable, Timeout, OutcomeUnknown
 
@@ -224,9 +224,11 @@ class Worker(Generic[V]):
         limit = Deadline(self._options.job_timeout)
         self._runner.start(attempt)
         try:
-            if not await attempt.wait(limit.left()):
-                # If this wait has ended late, the job has blocked it, and may be about to return.
-                await attempt.wait(min(-limit.left(), _GRACE_SECONDS_MAX))
+            # A job that blocks the worker prolongs one step, so its neighbours lose only that one.
+            step_seconds = limit.left() / _TIMEOUT_STEPS
+            for _ in range(_TIMEOUT_STEPS):
+                if await attempt.wait(step_seconds):
+                    break
         except asyncio.CancelledError:
             await self._interrupt(attempt, limit)
             raise

@@ -2,11 +2,12 @@
 
 use std::cell::OnceCell;
 use std::ffi::OsString;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use clap::Args;
 use quorate_client::{Job, JobError, Worker};
 use quorate_config::duration;
+use rustix::process::Signal;
 use tokio::sync::Notify;
 
 use super::program::Program;
@@ -18,6 +19,10 @@ use crate::output::note;
 
 /// The number of programs whose open files fit into the lowest usual limit, which is 256.
 const FEW_PROGRAMS_MAX: u16 = 100;
+
+/// The time in which another SIGTERM is a copy of the first. The program `timeout` sends one to its
+/// child, and one to the process group.
+const COPY_INTERVAL: Duration = Duration::from_millis(250);
 
 #[derive(Args, Debug)]
 #[group(conflicts_with_all = ["wait", "timeout", "max", "raw", "details"])]
@@ -128,11 +133,20 @@ struct Runner<'a> {
 impl Runner<'_> {
     /// Stops the worker at the first signal. At the second, it returns the command's failure.
     async fn obey(&self, mut signals: Signals) -> Failure {
-        signals.next().await;
+        let first = signals.next().await;
+        let first_at = Instant::now();
         self.stop.notify_one();
         note("Stopping after the running jobs. A second signal kills their programs.");
 
-        let code = signals::exit_code(signals.next().await.as_raw());
+        let is_copy = |signal| {
+            first == Signal::TERM && signal == Signal::TERM && first_at.elapsed() < COPY_INTERVAL
+        };
+        let mut second = signals.next().await;
+        while is_copy(second) {
+            second = signals.next().await;
+        }
+
+        let code = signals::exit_code(second.as_raw());
         Failure::new("interrupted; any unfinished job is delivered again").with_code(code)
     }
 

@@ -35,6 +35,9 @@ const LINE_BYTES_MAX: usize = 512;
 /// The longest wait for the end of standard error, which a background process can keep open.
 const STDERR_WAIT: Duration = Duration::from_secs(1);
 
+/// That wait if no error text is needed. It counts against the time limit of a finished job.
+const STDERR_WAIT_AFTER_SUCCESS: Duration = Duration::from_millis(50);
+
 /// A started program. If it is dropped before its exit, its process group is killed.
 pub(super) struct Program {
     child: Child,
@@ -79,8 +82,9 @@ impl Program {
     /// Waits for the program's exit, and returns the result of its job.
     pub(super) async fn finish(mut self) -> Result<(), JobError> {
         let status = self.wait().await?;
+        let stderr_wait = if status.success() { STDERR_WAIT_AFTER_SUCCESS } else { STDERR_WAIT };
         let stderr_end = async { while self.last_line.changed().await.is_ok() {} };
-        timeout(STDERR_WAIT, stderr_end).await.ok();
+        timeout(stderr_wait, stderr_end).await.ok();
 
         if status.success() {
             let Some(error) = txn_error::read(self.txn_error_file.as_file())? else {

@@ -18,7 +18,7 @@ Examples:
   quorate role add app
   quorate role grant-permission app readwrite app/ --prefix
   quorate role grant-permission app read a m               the keys from a up to m, exclusive
-  quorate role grant-permission app write --topic jobs     create, delete, send and ack
+  quorate role grant-permission app write --topic jobs     create and send
   quorate role grant-permission app read --topic results   peek; take needs readwrite
   quorate role revoke-permission app app/ --prefix
   quorate role get app
