@@ -103,7 +103,7 @@ class Model:
 
         number = next(self._numbers)
         self.running[number] = id_, data
-        return {**fields, "delivery": number, "delivery_count": 1, "run_alone": data == b"suspect"}
+        return {**fields, "delivery": number, "delivery_count": 1, "run_exclusively": data == b"suspect"}
 
 
 @contextlib.contextmanager

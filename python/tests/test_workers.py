@@ -191,7 +191,7 @@ async def test_the_limit_cancels_a_job_unless_it_has_finished(model: Model) -> N
 
 @pytest.mark.parametrize("event", ["none", "stop", "loss"])
 @in_loop
-async def test_a_suspect_job_waits_until_it_is_alone(model: Model, event: str) -> None:
+async def test_a_suspect_job_waits_until_it_is_exclusive(model: Model, event: str) -> None:
     stop = asyncio.Event()
     steps = []
 
@@ -293,7 +293,7 @@ def test_a_job_is_shared_while_an_abandoned_thread_runs(model: Model, q: Queue[A
 
     first, *_, last = model.bodies("POST /take")
     assert not first.get("shared") and last["shared"]
-    assert not any(body.get("alone") for body in model.bodies("POST /extend"))
+    assert not any(body.get("exclusive") for body in model.bodies("POST /extend"))
 
 
 def test_an_invalid_transaction_grants_no_lease(model: Model, q: Queue[Any]) -> None:

@@ -28,7 +28,7 @@ pub struct Message {
     pub dead_reason: i32,
     /// True if the job may have killed its last consumer. Only a take with `is_shared` sets it.
     #[prost(bool, tag = "9")]
-    pub must_run_alone: bool,
+    pub must_run_exclusively: bool,
 }
 /// The settings of a topic. An absent field is unchanged, and 0 or false restores the default.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -199,7 +199,7 @@ pub struct TakeRequest {
     pub ack_within_ms: u64,
     /// True if the consumer runs several jobs in one process, so that one job can kill the others. The
     /// expiry of such a delivery never uses up `max_deliveries`. In return, the consumer must obey
-    /// `must_run_alone`: it lets its other jobs finish, extends with `is_alone`, and then runs the job.
+    /// `must_run_exclusively`: it lets its other jobs finish, extends with `is_exclusive`, and then runs the job.
     #[prost(bool, tag = "4")]
     pub is_shared: bool,
 }
@@ -265,7 +265,7 @@ pub struct ExtendRequest {
     pub ack_within_ms: u64,
     /// True if the consumer runs no other job from now on. That cancels the take's `is_shared`.
     #[prost(bool, tag = "4")]
-    pub is_alone: bool,
+    pub is_exclusive: bool,
 }
 /// The result of an extension.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -287,7 +287,7 @@ mod tests {
             last_error: "e".repeat(ERROR_BYTES_MAX),
             state: 1,
             dead_reason: 1,
-            must_run_alone: true,
+            must_run_exclusively: true,
         };
 
         let bytes = quorate_proto::v1::TakeResponse { messages: vec![message] }.encoded_len();

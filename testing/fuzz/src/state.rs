@@ -155,7 +155,7 @@ pub(crate) fn job_commands() -> Vec<Bytes> {
             topic: topic(),
             deliveries: vec![2],
             ack_within_ms: 9,
-            is_alone: true,
+            is_exclusive: true,
         }),
         Entry::new(fail),
         Entry::new(Redelivery { deliveries: vec![4] }),

@@ -228,7 +228,7 @@ impl Client {
             topic: topic.into(),
             deliveries: Vec::from_iter(deliveries),
             ack_within_ms: millis(ack_within),
-            is_alone: false,
+            is_exclusive: false,
         };
         self.send_extend(request).await
     }

@@ -128,14 +128,14 @@ impl<'a> Run<'a> {
         let Worker { topic, ack_within, .. } = self.worker;
         let Held { message, extensions, renewed_at } = held;
 
-        let is_alone = message.must_run_alone;
-        let _exclusive_turn = if is_alone { Some(self.turn.write().await) } else { None };
-        let _shared_turn = if is_alone { None } else { Some(self.turn.read().await) };
+        let is_exclusive = message.must_run_exclusively;
+        let _exclusive_turn = if is_exclusive { Some(self.turn.write().await) } else { None };
+        let _shared_turn = if is_exclusive { None } else { Some(self.turn.read().await) };
 
         // The new task of the extensions may be queued on this thread, which the handler can block.
         yield_now().await;
 
-        let can_begin = !is_alone || self.declare_alone(message.delivery).await;
+        let can_begin = !is_exclusive || self.declare_exclusive(message.delivery).await;
         let outcome = if can_begin && !self.is_stopping() {
             self.handle(handler, message.clone()).await
         } else {
@@ -154,13 +154,13 @@ impl<'a> Run<'a> {
     }
 
     /// Declares that an expiry of this delivery is the job's own fault. Returns true on success.
-    async fn declare_alone(&self, delivery: u64) -> bool {
+    async fn declare_exclusive(&self, delivery: u64) -> bool {
         let Worker { client, topic, ack_within, .. } = self.worker;
         let request = ExtendRequest {
             topic: topic.clone(),
             deliveries: vec![delivery],
             ack_within_ms: millis(*ack_within),
-            is_alone: true,
+            is_exclusive: true,
         };
 
         while !self.is_stopping() {

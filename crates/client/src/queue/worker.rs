@@ -206,9 +206,9 @@ impl Worker {
                         }
 
                         // The harmless jobs finish before one that may kill the process begins.
-                        messages.sort_by_key(|message| message.must_run_alone);
+                        messages.sort_by_key(|message| message.must_run_exclusively);
                         for message in messages {
-                            is_draining |= message.must_run_alone;
+                            is_draining |= message.must_run_exclusively;
                             jobs.push(run.process(&handler, run.hold(message)));
                         }
                     }

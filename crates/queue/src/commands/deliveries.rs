@@ -121,7 +121,7 @@ impl State {
         let delivered = v1::Message {
             delivery: progress.delivery,
             delivery_count: progress.delivery_count,
-            must_run_alone: is_shared && has_expired && needs_verdict,
+            must_run_exclusively: is_shared && has_expired && needs_verdict,
             ..self.message(key).to_proto()
         };
         self.advance(key, progress);
@@ -186,7 +186,7 @@ impl State {
 
             let timer = self.counters.new_delivery();
             progress.stage = Stage::InFlight { timer, ack_within_ms, since_ms };
-            progress.is_shared &= !request.is_alone;
+            progress.is_shared &= !request.is_exclusive;
             self.advance(key, progress);
         }
         Ok(ExtendResponse { unknown })
@@ -279,14 +279,15 @@ impl State {
             progress.stage = Stage::Waiting;
             progress.attempts_mut().failure = Some(Failure::Expired);
 
+            // A dead message needs this position too, because its consumer may still return it.
+            if FRONT_DELIVERIES_MAX < progress.delivery_count {
+                progress.position = self.data_mut(key.topic).new_position();
+            }
+
             // Any job of a shared process may have killed it, so this one gets a run of its own.
             if !progress.is_shared && self.is_last_delivery(key, &progress) {
                 self.make_dead(key, progress, DeadReason::MaxDeliveries);
                 continue;
-            }
-
-            if FRONT_DELIVERIES_MAX < progress.delivery_count {
-                progress.position = self.data_mut(key.topic).new_position();
             }
             self.requeue(key, progress, proposal);
         }

@@ -24,7 +24,7 @@ fn ack(topics: &mut Topics, delivery: u64) -> bool {
 fn extend(topics: &mut Topics, delivery: u64) -> bool {
     let deliveries = vec![delivery];
     let request =
-        ExtendRequest { topic: "t".into(), deliveries, ack_within_ms: 50, is_alone: true };
+        ExtendRequest { topic: "t".into(), deliveries, ack_within_ms: 50, is_exclusive: true };
     topics.extend(&request, at(0)).unwrap().unknown.is_empty()
 }
 
@@ -178,7 +178,7 @@ fn a_job_that_always_expires_does_not_starve_the_next_one() {
 }
 
 #[test]
-fn a_crash_counts_only_against_a_job_that_ran_alone() {
+fn a_crash_counts_only_against_a_job_that_ran_exclusively() {
     let shared = TakeRequest { is_shared: true, ..take_of(4) };
 
     for (max_deliveries, expected_crashes) in [(1, 2), (2, 2), (3, 3), (6, 6)] {
@@ -190,7 +190,7 @@ fn a_crash_counts_only_against_a_job_that_ran_alone() {
         while ids_in(&topics, Some(MessageState::Dead)).is_empty() {
             let taken = topics.take(&shared, at(0), ReplyMode::Reply).unwrap().messages;
             let poison = taken.iter().find(|message| message.id == 1).unwrap();
-            if poison.must_run_alone {
+            if poison.must_run_exclusively {
                 assert!(extend(&mut topics, poison.delivery));
             }
 
@@ -374,5 +374,23 @@ fn a_transaction_whose_keys_fail_leaves_the_topics_unchanged() {
         let reply = topics.transact(&request, at(0), || outcome);
         assert_eq!(reply, outcome.map(|_| Vec::new()));
         assert_eq!(bytes_of(&topics), before);
+    }
+}
+
+#[test]
+fn a_job_that_expires_repeatedly_loses_its_position_even_if_it_becomes_dead() {
+    for max_deliveries in [4, 5] {
+        let mut topics = with_topic(with_deliveries(max_deliveries));
+        send(&mut topics, 2, 0);
+
+        let mut delivery = 0;
+        for _ in 0..4 {
+            delivery = deliver(&mut topics, 1)[0].delivery;
+            expire(&mut topics);
+        }
+
+        let request = NackRequest { is_unprocessed: true, ..nack_of(delivery, "") };
+        topics.nack(&request, at(0)).unwrap();
+        assert_eq!(ids_in(&topics, Some(MessageState::Waiting)), [2, 1], "{max_deliveries}");
     }
 }

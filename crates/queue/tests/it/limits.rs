@@ -58,7 +58,7 @@ fn extend(topics: &mut Topics, delivery: u64, ack_within_ms: u64) -> Result<(), 
         topic: "t".into(),
         deliveries: vec![delivery],
         ack_within_ms,
-        is_alone: false,
+        is_exclusive: false,
     };
     topics.extend(&request, SHARED).map(drop)
 }

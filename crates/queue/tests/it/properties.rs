@@ -281,11 +281,11 @@ fn command() -> impl Strategy<Value = Command> {
     let purge = (name(), prop::bool::weighted(0.3), option::of(0..4), ids())
         .prop_map(|(topic, all, state, ids)| PurgeRequest { topic, all, state, ids });
 
-    let extend = (ack(), any::<bool>()).prop_map(|(ack, is_alone)| ExtendRequest {
+    let extend = (ack(), any::<bool>()).prop_map(|(ack, is_exclusive)| ExtendRequest {
         topic: ack.topic,
         deliveries: ack.deliveries,
         ack_within_ms: 7,
-        is_alone,
+        is_exclusive,
     });
 
     let parts = (prop::collection::vec(ack(), 0..2), prop::collection::vec(append(), 0..3));

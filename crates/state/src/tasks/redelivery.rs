@@ -212,7 +212,7 @@ mod tests {
             topic: "t".into(),
             deliveries: vec![1],
             ack_within_ms: 50,
-            is_alone: false,
+            is_exclusive: false,
         };
         member.apply(Operation::Extend(extend));
         member.apply(Operation::Redeliver(v1::Redelivery { deliveries: vec![1] }));

@@ -397,7 +397,9 @@ fn a_restore_and_a_forced_cluster_raise_all_future_numbers() {
 fn the_estimate_of_a_take_covers_any_of_its_messages() {
     let state = with_messages(vec!["a".into(), vec![7; 100].into(), "b".into()]);
     let estimates = [0, 2, 9].map(|max| state.topics().reader().take_size_max("t", max));
-    assert_eq!(estimates, [(1, 100), (2, 102), (3, 102)]);
+
+    // The total of the bodies is no bound, because a message may also have an error text.
+    assert_eq!(estimates, [(1, 100), (2, 200), (3, 300)]);
 }
 
 #[test]

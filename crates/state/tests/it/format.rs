@@ -127,8 +127,12 @@ fn job_entries() -> Vec<(Entry, &'static str)> {
         ..Entry::new(append(5))
     };
 
-    let extend =
-        v1::ExtendRequest { topic: topic(), deliveries: vec![7], ack_within_ms: 9, is_alone: true };
+    let extend = v1::ExtendRequest {
+        topic: topic(),
+        deliveries: vec![7],
+        ack_within_ms: 9,
+        is_exclusive: true,
+    };
     let nack = v1::NackRequest {
         topic: topic(),
         deliveries: vec![7],

@@ -146,7 +146,7 @@ fn an_alarm_stops_only_producers() {
             topic: topic(),
             deliveries: vec![1],
             ack_within_ms: 1,
-            is_alone: false,
+            is_exclusive: false,
         }),
         plain(NackRequest { topic: topic(), deliveries: vec![9], ..NackRequest::default() }),
         plain(RedriveRequest { topic: topic(), ..RedriveRequest::default() }),

@@ -71,7 +71,7 @@ class Delivery(Message[V]):
     #: The unique number of this delivery.
     number: int
     #: True if the job may have killed its last worker.
-    _must_run_alone: bool = field(default=False, repr=False, compare=False)
+    _must_run_exclusively: bool = field(default=False, repr=False, compare=False)
     _progress: Progress = field(default_factory=Progress, repr=False, compare=False)
 
 

@@ -265,7 +265,7 @@ class Topic(Generic[V]):
                 **message_fields(fields),
                 _decode=load,
                 number=fields["delivery"],
-                _must_run_alone=fields.get("run_alone", False),
+                _must_run_exclusively=fields.get("run_exclusively", False),
             )
             for fields in received
         ]
@@ -303,10 +303,10 @@ class Topic(Generic[V]):
         deliveries: Iterable[Delivery[V]],
         ack_within: float,
         attempt_timeout: Optional[float] = None,
-        is_alone: bool = False,
+        is_exclusive: bool = False,
     ) -> List[Delivery[V]]:
         listed = list(deliveries)
-        fields = {"ack_within_ms": _ack_ms(ack_within), "alone": is_alone}
+        fields = {"ack_within_ms": _ack_ms(ack_within), "exclusive": is_exclusive}
 
         # In a session, a retry would return the first reply instead of restarting the time.
         taken = numbers(listed, self.name)

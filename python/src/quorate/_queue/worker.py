@@ -95,7 +95,7 @@ class Worker(Generic[V]):
 
         self._busy: Set[int] = set()
         #: The slots whose jobs run alone, or wait for that.
-        self._alone: Set[int] = set()
+        self._exclusive: Set[int] = set()
         self._turn_ended = self._runtime.signal()
         #: The attempts that have exceeded their time limit, and may still run.
         self._abandoned: Set[Attempt] = set()
@@ -148,15 +148,15 @@ class Worker(Generic[V]):
 
     async def _run_turn(self, slot: int) -> None:
         try:
-            await self._become_busy(slot, after=self._alone)
+            await self._become_busy(slot, after=self._exclusive)
             for delivery in await self._next():
                 with self._extending(delivery):
-                    if delivery._must_run_alone and not await self._isolate(slot, delivery):
+                    if delivery._must_run_exclusively and not await self._isolate(slot, delivery):
                         return
                     await self._run_job(delivery)
         finally:
             self._busy.discard(slot)
-            self._alone.discard(slot)
+            self._exclusive.discard(slot)
             self._turn_ended.notify()
 
     async def _become_busy(self, slot: int, after: Set[int]) -> None:
@@ -194,17 +194,17 @@ class Worker(Generic[V]):
 
     async def _isolate(self, slot: int, delivery: Delivery[V]) -> bool:
         """Waits until a job is the only one. Returns ``False`` if the job must not run."""
-        self._alone.add(slot)
+        self._exclusive.add(slot)
         self._busy.discard(slot)
         try:
             await self._become_busy(slot, after=self._busy)
 
             # Without this extension, a crash could never make the job dead.
             ack_within = self._options.ack_within
-            is_alone = not self._has_abandoned_jobs()
+            is_exclusive = not self._has_abandoned_jobs()
             while not self._is_stopped():
                 with contextlib.suppress(*_OUTAGES):
-                    return not await self._topic.extend([delivery], ack_within, is_alone=is_alone)
+                    return not await self._topic.extend([delivery], ack_within, is_exclusive=is_exclusive)
         except asyncio.CancelledError:
             self._has_ended = True
             self._report(delivery, Nack(is_unprocessed=True))

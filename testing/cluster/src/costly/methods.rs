@@ -499,7 +499,7 @@ fn ack(generator: Generator<'_>) -> Vec<Shape> {
 fn extend(generator: Generator<'_>) -> Vec<Shape> {
     let deliveries = (1..).take(list_len(generator)).collect();
     let request =
-        ExtendRequest { topic: TOPIC.into(), deliveries, ack_within_ms: 1, is_alone: true };
+        ExtendRequest { topic: TOPIC.into(), deliveries, ack_within_ms: 1, is_exclusive: true };
     vec![Shape::new("many deliveries", &request)]
 }
 

@@ -115,7 +115,7 @@ fn a_job_is_extended_returned_and_redriven() {
 }
 
 #[test]
-fn a_redrive_continues_beyond_one_batch() {
+fn a_redrive_continues_past_one_batch() {
     let shell = Shell::start();
 
     // A reply has no space for two of these messages.

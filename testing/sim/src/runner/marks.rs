@@ -324,7 +324,7 @@ marks! {
     GivenBack = "a worker gave its deliveries back",
     FailedPermanently = "a worker declared a failure permanent",
     ErrorOmitted = "a full topic had no space for the text of a failure",
-    MustRunAlone = "a worker with several jobs had to run one of them alone",
+    MustRunExclusively = "a worker with several jobs had to run one of them alone",
     AckOfSuperseded = "a worker acknowledged a job that was delivered again meanwhile",
     AckAfterReturn = "a worker tried to acknowledge a delivery that it had given back",
     AckAfterRedrive = "a worker tried to acknowledge a delivery from before a redrive",

@@ -66,8 +66,12 @@ impl Calls {
     /// Extends a delivery, and returns whether it was valid.
     pub(super) async fn extend(&self, message: &Message, ack_within_ms: u64) -> bool {
         let deliveries = vec![message.delivery];
-        let request =
-            ExtendRequest { topic: self.topic.clone(), deliveries, ack_within_ms, is_alone: false };
+        let request = ExtendRequest {
+            topic: self.topic.clone(),
+            deliveries,
+            ack_within_ms,
+            is_exclusive: false,
+        };
         self.client().extend(request).await.unwrap().into_inner().unknown.is_empty()
     }
 

@@ -263,7 +263,7 @@ async fn only_the_jobs_that_kill_their_worker_become_dead() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_suspect_runs_alone_and_only_while_its_delivery_is_valid() {
+async fn a_suspect_runs_exclusively_and_only_while_its_delivery_is_valid() {
     let cluster = Cluster::start(1).await;
     let client = fill(&cluster, &["suspect", "purged"]).await;
     for _ in 0..3 {

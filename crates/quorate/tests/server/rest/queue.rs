@@ -237,19 +237,19 @@ async fn redrive_and_purge_change_only_the_selected_messages() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_shared_job_is_discarded_only_after_it_has_expired_alone() {
+async fn a_shared_job_is_discarded_only_after_an_exclusive_run() {
     let cluster = start().await;
     let member = &cluster.members[0];
     fields_of(member, r#"PATCH /topic/t {"max_deliveries":1,"discard_dead":true}"#).await;
     fields_of(member, r#"PUT /messages {"topic":"t","messages":[7]}"#).await;
 
     let take = r#"POST /take {"topic":"t","shared":true,"ack_within_ms":1000,"wait_ms":5000}"#;
-    assert_eq!(messages_of(member, take).await[0].get("run_alone"), None);
+    assert_eq!(messages_of(member, take).await[0].get("run_exclusively"), None);
     let again = messages_of(member, take).await[0].take();
-    assert_eq!(again["run_alone"], true);
+    assert_eq!(again["run_exclusively"], true);
 
     let delivery = &again["delivery"];
-    let extend = json!({"topic": "t", "delivery": delivery, "ack_within_ms": 1, "alone": true});
+    let extend = json!({"topic": "t", "delivery": delivery, "ack_within_ms": 1, "exclusive": true});
     fields_of(member, &format!("POST /extend {extend}")).await;
     assert_eq!(messages_of(member, take).await, json!([]));
     assert_eq!(messages_of(member, "GET /messages/t?all_states=true").await, json!([]));

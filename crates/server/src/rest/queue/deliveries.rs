@@ -66,8 +66,8 @@ struct Extension<'a> {
     #[serde(borrow)]
     deliveries: Option<&'a RawValue>,
     ack_within_ms: u64,
-    #[serde(default, rename = "alone")]
-    is_alone: bool,
+    #[serde(default, rename = "exclusive")]
+    is_exclusive: bool,
 }
 
 /// Handles `POST /extend`.
@@ -81,10 +81,10 @@ pub(crate) async fn extend(call: Call, request: Request) -> Reply {
 }
 
 fn parse_extension(body: &[u8]) -> Result<Named<ExtendRequest>, ApiError> {
-    let Extension { topic, delivery, deliveries, ack_within_ms, is_alone } =
+    let Extension { topic, delivery, deliveries, ack_within_ms, is_exclusive } =
         request::json(body, EXTEND_EXAMPLE)?;
 
-    let build = |deliveries| ExtendRequest { topic, deliveries, ack_within_ms, is_alone };
+    let build = |deliveries| ExtendRequest { topic, deliveries, ack_within_ms, is_exclusive };
     Named::new(delivery, deliveries, EXTEND_EXAMPLE, build)
 }
 

@@ -296,7 +296,7 @@ fn write_message(json: &mut Json, message: Message, encoding: Encoding) {
     write_delivery(json, message.delivery, message.delivery_count);
 
     json.optional("last_error", Some(message.last_error).filter(|error| !error.is_empty()));
-    json.optional("run_alone", message.must_run_alone.then_some(true));
+    json.optional("run_exclusively", message.must_run_exclusively.then_some(true));
 }
 
 /// Writes the fields of a message that stays in its topic.

@@ -208,8 +208,8 @@ fn proposal_of(call: &Call) -> quorate_queue::Proposal {
 /// Returns the coverage mark for an operation on jobs and its reply.
 fn mark_of(operation: &Operation, reply: &Result<Response, Error>) -> Option<Mark> {
     Some(match (operation, reply) {
-        (_, Ok(Response::Take(taken))) if taken.messages.first()?.must_run_alone => {
-            Mark::MustRunAlone
+        (_, Ok(Response::Take(taken))) if taken.messages.first()?.must_run_exclusively => {
+            Mark::MustRunExclusively
         }
         (_, Ok(Response::Take(taken))) if taken.messages.first()?.last_error == OMITTED_TEXT => {
             Mark::ErrorOmitted
@@ -284,7 +284,7 @@ mod tests {
                 topic: "t".into(),
                 deliveries: vec![1],
                 ack_within_ms: 90,
-                is_alone: false,
+                is_exclusive: false,
             };
             let operations = vec![
                 (0, Operation::Append(message(0))),

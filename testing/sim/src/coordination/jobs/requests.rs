@@ -59,8 +59,8 @@ fn random_operation(cluster: &mut Cluster) -> Operation {
         92..110 => Operation::Ack(random_ack(cluster, 60)),
         110..122 => {
             let AckRequest { topic, deliveries } = random_ack(cluster, 15);
-            let is_alone = !is_shared;
-            Operation::Extend(ExtendRequest { topic, deliveries, ack_within_ms, is_alone })
+            let is_exclusive = !is_shared;
+            Operation::Extend(ExtendRequest { topic, deliveries, ack_within_ms, is_exclusive })
         }
         122..148 => Operation::Nack(random_nack(cluster)),
         148..176 => Operation::Transact(random_transaction(cluster)),

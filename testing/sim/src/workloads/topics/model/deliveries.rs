@@ -68,7 +68,7 @@ impl Model {
 
         for key in keys {
             self.start_timer(key, request.ack_within_ms);
-            self.item_mut(key).is_shared &= !request.is_alone;
+            self.item_mut(key).is_shared &= !request.is_exclusive;
         }
         Ok(ExtendResponse { unknown })
     }
@@ -174,10 +174,10 @@ impl Model {
         item.delivery_count += 1;
         item.is_shared = request.is_shared;
 
-        let must_run_alone = item.is_shared
+        let must_run_exclusively = item.is_shared
             && item.last_error == EXPIRED_TEXT
             && max_deliveries.min(FIRST_LONE_DELIVERY) <= item.delivery_count;
-        Message { delivery, delivery_count: item.delivery_count, must_run_alone, ..message }
+        Message { delivery, delivery_count: item.delivery_count, must_run_exclusively, ..message }
     }
 
     /// Returns the number of the next delivery, if the message has had a superseded one.
