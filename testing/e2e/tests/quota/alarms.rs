@@ -60,8 +60,8 @@ async fn a_full_member_rejects_only_new_data_and_restarts() {
     assert_eq!(client.get("k", RangeOptions::new()).await.unwrap().count, 1);
     let probe = |path| Request::new("GET", path).send(port).unwrap().status;
     assert_eq!(["/health", "/health?exclude=NOSPACE", "/readyz"].map(probe), [503, 200, 200]);
-    let status = send("GET", "/status").json();
-    assert_eq!(status["availability"], "serving");
+    let status = Request::new("GET", "/status").send(port).unwrap().json();
+    assert_eq!(status["availability"], "serving", "{status}");
     assert!(status["problems"].to_string().contains("n1 exceeds its quota"), "{status}");
     let url = member.client_url();
     let shown = run(&["status", "--endpoints", &url]);
