@@ -1,18 +1,6 @@
-//! The Raft algorithm without payloads, clocks or I/O.
+#![doc = include_str!("../README.md")]
 //!
-//! [`Raft`] is a deterministic state machine. [`Raft::step`] accepts an [`Input`] and the current
-//! time. [`Raft::ready`] returns the resulting write, messages, confirmed reads and events. A seed
-//! and a list of inputs reproduce any run.
-//!
-//! The core tracks only the terms of entries. The caller keeps the payloads, pulls appends for each
-//! peer with [`Raft::pull`], and attaches the bytes. [`Sizes`] reports their sizes to the core.
-//!
-//! Votes, acknowledgements and the messages of a new term are sent only once the state that they
-//! report is durable. Likewise, the leader includes itself in an entry's quorum only once its own
-//! copy is durable. The caller confirms a write by passing its [`Receipt`] in [`Input::Persisted`].
-//!
-//! Search the sources for "Figure 2" to find the rules of the Raft paper; `docs/internals/raft.md`
-//! lists them. Witnesses are not supported.
+//! The reference begins at [`Raft`], with [`Raft::step`], [`Raft::ready`] and [`Raft::pull`].
 #![no_std]
 
 extern crate alloc;
