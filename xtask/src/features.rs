@@ -1,7 +1,7 @@
 //! `cargo xtask features`: checks that the tests reuse the build of `cargo run`.
 //!
-//! It also checks `quorate-node` as a program that embeds it sees it. A build of the workspace
-//! cannot, because it enables all features.
+//! It also checks `quorate-node` and `quorate-sim` as a user's program sees them. A build of the
+//! workspace cannot, because it enables all features.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -19,6 +19,16 @@ const CRATES_MAX: usize = 97;
 /// The crates that compile C code or `.proto` files.
 const COMPILERS: [&str; 4] = ["cc", "cmake", "prost-build", "protox"];
 
+/// The crates of the workspace that a user's simulation may compile. All others are the server's.
+const SIMULATION_CRATES: [&str; 6] = [
+    "quorate-codec",
+    "quorate-log",
+    "quorate-raft",
+    "quorate-replica",
+    "quorate-sim",
+    "quorate-wire",
+];
+
 pub(crate) fn run(root: &Path) -> anyhow::Result<()> {
     // Without a target, cargo shows a crate of a build script and of the program as one, if their
     // own features are equal. It then hides the different features of their dependencies.
@@ -32,6 +42,10 @@ pub(crate) fn run(root: &Path) -> anyhow::Result<()> {
     for features in COMBINATIONS {
         cargo(root, &format!("clippy -p quorate-node --features={features} -- -D warnings"))?;
     }
+
+    let tree = "tree -p quorate-sim --no-default-features --edges normal,build --prefix none";
+    check_simulation(&cargo(root, tree)?).with_context(|| format!("see 'cargo {tree}'"))?;
+    cargo(root, "clippy -p quorate-sim --no-default-features -- -D warnings")?;
     Ok(())
 }
 
@@ -61,6 +75,18 @@ fn check_crates(tree: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Checks that a user's simulation compiles none of the server's crates.
+fn check_simulation(tree: &str) -> anyhow::Result<()> {
+    let names = tree.lines().filter_map(|line| line.split(' ').next());
+    for name in names.filter(|name| name.starts_with("quorate")) {
+        ensure!(
+            SIMULATION_CRATES.contains(&name),
+            "quorate-sim needs {name}; put it behind the feature 'server'"
+        );
+    }
+    Ok(())
+}
+
 /// Runs cargo, and returns its standard output.
 fn cargo(root: &Path, arguments: &str) -> anyhow::Result<String> {
     let mut command = crate::cargo();
@@ -86,5 +112,11 @@ mod tests {
         check_crates(&tree(CRATES_MAX)).unwrap();
         check_crates(&tree(CRATES_MAX + 1)).unwrap_err();
         check_crates("cc v1.2.3").unwrap_err();
+    }
+
+    #[test]
+    fn a_server_crate_in_a_simulation_is_refused() {
+        check_simulation("quorate-sim v0.4.0 (/sim)\nbytes v1\nquorate-log v0.4.0 (*)").unwrap();
+        check_simulation("quorate-sim v0.4.0 (/sim)\nquorate-store v0.4.0 (/store)").unwrap_err();
     }
 }

@@ -32,6 +32,7 @@ pub trait Workload: Clone + Debug + Sync {
 
     /// The access to the server's state for watchers, leases and locks. Only the built-in workload
     /// has one.
+    #[cfg(feature = "server")]
     #[doc(hidden)]
     const SERVER: Option<ServerAccess<Self>> = None;
 
@@ -93,6 +94,7 @@ pub trait Workload: Clone + Debug + Sync {
 }
 
 /// The conversions between a workload and the server's state inside it.
+#[cfg(feature = "server")]
 #[doc(hidden)]
 #[derive(Debug)]
 pub struct ServerAccess<W: Workload> {

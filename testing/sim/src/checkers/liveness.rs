@@ -27,11 +27,10 @@ use crate::checkers::{
     Checker, Reference, Verdict, ensure, has_number, is_quorum, real_time, slots, violated,
 };
 use crate::clients::limits;
-use crate::coordination::Coordination;
 use crate::runner::Mark;
 use crate::schedule::{Action, Fault, Random, Settings, wide};
 use crate::workload::{History, Operation, Outcome, Request, Workload};
-use crate::world::{Crash, Event, Health, Member, Time, World, slot_of};
+use crate::world::{Coordination, Crash, Event, Health, Member, Time, World, slot_of};
 
 /// The time within which the healed members must converge.
 pub(super) const CONVERGENCE_MAX: Time = 60_000_000;

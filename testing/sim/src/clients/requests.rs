@@ -241,7 +241,7 @@ impl<W: Workload> World<W> {
     /// Serves all reads up to `ticket`.
     pub(crate) fn serve_reads(&mut self, member: usize, ticket: ReadTicket) {
         if let Some(coordination) = &mut self.coordination {
-            coordination.cluster.servers[member].reads.confirmed = Some(ticket);
+            coordination.on_reads_confirmed(member, ticket);
         }
         if let Some(steady) = &mut self.steady {
             steady.on_reads_released(member, ticket);

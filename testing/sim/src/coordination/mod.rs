@@ -21,6 +21,7 @@ mod watcher;
 
 use std::time::Duration;
 
+use quorate_raft::ReadTicket;
 use quorate_state::tasks::Resource;
 use quorate_state::{Entry, Operation, Principal, Reply, ServerState};
 use quorate_store::WatchLimits;
@@ -170,6 +171,16 @@ impl Coordination {
         if self.cluster.servers[member].reader().watch_status().watchers > 0 {
             self.cluster.marks.hit(Mark::WatchAcrossSnapshot);
         }
+    }
+
+    /// Records that a member may serve its reads up to `ticket`.
+    pub(crate) fn on_reads_confirmed(&mut self, member: usize, ticket: ReadTicket) {
+        self.cluster.servers[member].reads.confirmed = Some(ticket);
+    }
+
+    /// Returns the coverage marks that the tasks have hit.
+    pub(crate) const fn marks(&self) -> &Marks {
+        &self.cluster.marks
     }
 
     /// Returns the log index of the last command that the model has applied.

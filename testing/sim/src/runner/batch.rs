@@ -13,13 +13,12 @@ use std::thread;
 use crate::runner::{Failure, Marks, Outcome, run_workload};
 use crate::schedule::{Profile, Schedule, mix};
 use crate::workload::Workload;
-use crate::workloads::server::ServerWorkload;
 use crate::world::Time;
 
 /// The interval, in events, at which hashes are recorded to compare two runs of a seed.
 const COMPARED_EVERY: u64 = 256;
 
-/// A range of seeds and the options for running them.
+/// A range of seeds and the options for running them. One more method is in `server.rs`.
 #[derive(Clone, Copy, Debug)]
 pub struct Batch {
     /// The profile that generates the schedules.
@@ -84,15 +83,10 @@ pub struct Summary {
 }
 
 impl Batch {
-    /// Runs the batch with [`ServerWorkload`].
+    /// Runs the batch with `workload`.
     ///
     /// Calls `each` on this thread for every finished seed. If `each` returns `Break`, the runs in
     /// progress finish and no further run starts.
-    pub fn run(&self, each: &mut dyn FnMut(&Finished) -> ControlFlow<()>) -> Summary {
-        self.run_workload(&ServerWorkload::default(), each)
-    }
-
-    /// Runs the batch with `workload`.
     pub fn run_workload<W: Workload>(
         &self,
         workload: &W,
@@ -199,7 +193,7 @@ impl Summary {
 mod tests {
     use super::*;
     use crate::checkers::Checker;
-    use crate::runner::run_traced;
+    use crate::run_traced;
 
     fn batch(jobs: usize) -> Batch {
         Batch {

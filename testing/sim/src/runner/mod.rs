@@ -2,6 +2,8 @@
 
 pub(crate) mod batch;
 pub(crate) mod marks;
+#[cfg(feature = "server")]
+pub(crate) mod server;
 pub(crate) mod shrink;
 pub(crate) mod trace;
 
@@ -14,7 +16,6 @@ use std::sync::Once;
 use crate::checkers::{Checker, Violation};
 use crate::schedule::{Recording, Schedule};
 use crate::workload::Workload;
-use crate::workloads::server::ServerWorkload;
 use crate::world::{Time, World};
 
 pub(crate) use batch::{Batch, SeedFailure, Summary};
@@ -56,23 +57,8 @@ pub struct Failure {
     pub event: u64,
 }
 
-/// Runs a schedule with [`ServerWorkload`].
-///
-/// # Panics
-/// Never panics. A panic in the code under test is reported as a failure of the run.
-#[must_use]
-pub fn run(schedule: &Schedule) -> Outcome {
-    run_traced(schedule, None, 0)
-}
-
-/// Runs a schedule with [`ServerWorkload`] and writes one line per event to `lines`. Unless `every`
-/// is 0, records the hash at intervals of `every` events.
-#[must_use]
-pub fn run_traced(schedule: &Schedule, lines: Option<Box<dyn io::Write>>, every: u64) -> Outcome {
-    run_workload(&ServerWorkload::default(), schedule, lines, every)
-}
-
-/// Runs a schedule like [`run_traced`], but with `workload`.
+/// Runs a schedule with `workload`, and writes one line per event to `lines`. Unless `every` is 0,
+/// records the hash at intervals of `every` events.
 #[must_use]
 pub fn run_workload<W: Workload>(
     workload: &W,
@@ -124,13 +110,7 @@ pub fn run_workload<W: Workload>(
 /// The maximum number of hashes in a recording.
 const RECORDED_MAX: u64 = 256;
 
-/// Runs a schedule with [`ServerWorkload`], and returns it with a [`Recording`] of the run.
-#[must_use]
-pub fn record(schedule: &Schedule) -> (Schedule, Outcome) {
-    record_workload(&ServerWorkload::default(), schedule)
-}
-
-/// Records a run like [`record`], but with `workload`.
+/// Runs a schedule with `workload`, and returns it with a [`Recording`] of the run.
 pub(crate) fn record_workload<W: Workload>(
     workload: &W,
     schedule: &Schedule,

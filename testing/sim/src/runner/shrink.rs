@@ -15,7 +15,6 @@ use crate::clients::{BYTES_ENOUGH, SESSIONS_ENOUGH};
 use crate::runner::{Failure, record_workload, run_workload};
 use crate::schedule::{Action, Fault, Limits, Rates, Schedule, Settings, mix};
 use crate::workload::Workload;
-use crate::workloads::server::ServerWorkload;
 use crate::world::Time;
 
 /// The progress of shrinking.
@@ -54,21 +53,7 @@ const SEED_TRIALS: u64 = 8;
 /// earlier.
 const MOVED_MAX: usize = 3;
 
-/// Finds a smaller schedule that fails in the same way with [`ServerWorkload`].
-///
-/// Uses at most `budget` runs, plus two for the recording. Calls `progress` after every run of the
-/// search.
-#[must_use]
-pub fn shrink(
-    schedule: &Schedule,
-    failure: &Failure,
-    budget: u32,
-    progress: &mut dyn FnMut(&Progress),
-) -> Shrunk {
-    shrink_workload(&ServerWorkload::default(), schedule, failure, budget, progress)
-}
-
-/// Shrinks a schedule like [`shrink`], but with `workload`.
+/// Finds a smaller schedule that fails in the same way with `workload`, in at most `budget` runs.
 pub(crate) fn shrink_workload<W: Workload>(
     workload: &W,
     schedule: &Schedule,
@@ -211,7 +196,8 @@ impl<W: Workload> Search<'_, W> {
 
     /// Runs a candidate and keeps it if it reproduces the failure.
     fn attempt(&mut self, candidate: Schedule) -> bool {
-        if self.is_spent() || candidate == self.best || !self.tried.insert(candidate.to_text()) {
+        let text = format!("{candidate:?}");
+        if self.is_spent() || candidate == self.best || !self.tried.insert(text) {
             return false;
         }
 

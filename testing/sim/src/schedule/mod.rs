@@ -10,6 +10,7 @@ pub(crate) mod leases;
 mod priorities;
 pub(crate) mod profile;
 pub(crate) mod random;
+#[cfg(feature = "server")]
 pub(crate) mod script;
 mod upgrades;
 mod values;
@@ -288,6 +289,7 @@ impl Schedule {
     ///
     /// # Errors
     /// Fails if the text has an unsupported version, is malformed, or contains invalid values.
+    #[cfg(feature = "server")]
     pub fn parse(text: &str) -> Result<Self, ScheduleError> {
         // Read the version first, because other versions may have a different structure.
         #[derive(Deserialize)]
@@ -310,6 +312,7 @@ impl Schedule {
     ///
     /// # Panics
     /// Never panics, because a schedule consists of numbers and strings.
+    #[cfg(feature = "server")]
     #[must_use]
     pub fn to_text(&self) -> String {
         let mut text = String::from(

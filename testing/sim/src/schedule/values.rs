@@ -1,8 +1,6 @@
 //! Generates the settings and the faults of a run whose values leave the memory.
 
-use quorate_store::ValueLimits;
-
-use crate::schedule::{Action, Fault, Profile, Random, Settings, wide};
+use crate::schedule::{Action, Fault, Profile, Random, Settings};
 use crate::world::SECOND;
 
 /// Decides whether nearly all values of a run are large. Returns the damage to their files.
@@ -35,25 +33,4 @@ pub(super) fn draw_values(
         Fault { at: random.below(settings.duration), action: Action::RotValues { member, salt } }
     };
     (0..count).map(fault).collect()
-}
-
-impl Settings {
-    /// Returns the limits of one store's large values. Only the threshold is equal for all stores.
-    pub(crate) fn value_limits(&self, random: &mut Random) -> ValueLimits {
-        let Some(inline_bytes_max) = self.inline_bytes else { return ValueLimits::STANDARD };
-        let value_bytes = wide(self.value_bytes);
-
-        // A flush sometimes makes a checkpoint urgent, but not after every few entries.
-        let flush_bytes_min = (self.snapshot_bytes / 4).max(16 * value_bytes);
-        let has_cache = random.below(3) > 0;
-
-        ValueLimits {
-            inline_bytes_max,
-            block_bytes: usize::try_from(random.magnitude(1, 8 * value_bytes))
-                .expect("it is small"),
-            file_bytes: random.magnitude(16 * value_bytes, 256 * value_bytes),
-            unflushed_bytes_max: random.magnitude(flush_bytes_min, 16 * flush_bytes_min),
-            cache_bytes: if has_cache { random.magnitude(1, 64) * (value_bytes + 200) } else { 0 },
-        }
-    }
 }

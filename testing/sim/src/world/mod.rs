@@ -5,11 +5,14 @@
 //! always produces the same run.
 
 mod background;
+#[cfg(feature = "server")]
 mod coordination;
 pub(crate) mod member;
 pub(crate) mod network;
 pub(crate) mod observation;
 pub(crate) mod process;
+#[cfg_attr(not(feature = "server"), path = "no_server.rs")]
+mod server;
 mod snapshot_io;
 pub(crate) mod state_machine;
 mod step;
@@ -30,7 +33,6 @@ use crate::checkers::{
     violated,
 };
 use crate::clients::{Clients, limits};
-use crate::coordination::Coordination;
 use crate::faults::{Losses, OldCopies, Operator, Triggers, Upgrades, founders};
 use crate::runner::{EventSummary, Mark, Marks, MemberSummary, Trace};
 use crate::schedule::{Random, Schedule};
@@ -42,6 +44,7 @@ pub(crate) use member::{
 pub(crate) use network::{Delivery, Network, SendResult, slot_of};
 pub(crate) use observation::Observation;
 pub(crate) use process::{RESTART, RETRY};
+pub(crate) use server::Coordination;
 pub(crate) use snapshot_io::intact_checkpoints;
 pub(crate) use state_machine::{
     CommandResponse, Machine, ReplySource, Tested, encode_command, known_part, split_command,
@@ -65,7 +68,8 @@ pub(crate) const INSPECT_INTERVAL: Time = 60_000_000;
 /// - `process.rs`: starts, shutdowns and crashes
 /// - `network.rs`: connections
 /// - `clients/requests.rs`: client requests and retries
-/// - `coordination.rs`: watchers, leases and locks
+/// - `server.rs`, `coordination.rs`: the server's store, watchers, leases and locks
+/// - `no_server.rs`: their replacement without the feature `server`
 /// - `faults/`: fault injection
 /// - `checkers/{per_step.rs,membership,safety}`: checks during faults
 /// - `checkers/{liveness.rs,steady}`: the healing and the steady phase
@@ -178,7 +182,6 @@ impl<W: Workload> World<W> {
         let settings = &schedule.settings;
         let seed = schedule.seed;
         let all = settings.all();
-        let is_coordinated = settings.coordination && settings.clients > 0 && W::SERVER.is_some();
         workload.prepare(settings, seed);
         let upgrades = Upgrades::new(&schedule, workload.machine().version());
 
@@ -187,7 +190,7 @@ impl<W: Workload> World<W> {
             queue: Queue::new(),
             members: (0..all).map(Member::new).collect(),
             clients: Clients::new(workload, settings, seed),
-            coordination: is_coordinated.then(|| Coordination::new(settings, seed)),
+            coordination: Self::new_coordination(settings, seed),
             network: Network::new(settings, schedule.rates, seed),
             safety: SafetyChecker::new(founders(settings.members), all),
             promises: Promises::new(all),
@@ -224,7 +227,7 @@ impl<W: Workload> World<W> {
     pub(crate) fn take_marks(&mut self) -> Marks {
         let mut marks = std::mem::take(&mut self.marks);
         if let Some(coordination) = &self.coordination {
-            marks.merge(&coordination.cluster.marks);
+            marks.merge(coordination.marks());
         }
 
         // A state machine that panicked may still hold the borrow.
@@ -269,22 +272,6 @@ impl<W: Workload> World<W> {
         self.run_small_simulations();
         self.run_until(Time::MAX);
         self.finish();
-    }
-
-    /// Runs the simulations that precede the main one, because they need clusters of their own.
-    pub(crate) fn run_small_simulations(&mut self) {
-        // They do not use the workload, so they would only slow down the test of another one.
-        if W::SERVER.is_none() {
-            return;
-        }
-
-        let Schedule { settings, seed, .. } = &self.schedule;
-        if settings.histories {
-            crate::histories::run(settings, *seed, &mut self.marks, &mut self.trace);
-        }
-        if settings.backups {
-            crate::backups::run(*seed, &mut self.marks, &mut self.trace);
-        }
     }
 
     /// Runs until the time `end`, or until the run is over.

@@ -5,7 +5,6 @@
 use quorate_log::{Choices, OpenError, identity};
 use quorate_raft::{Index, NodeId, Raft, RoleName};
 use quorate_replica::{Members, Notice, Replica, Setup};
-use quorate_store::Store;
 
 use crate::checkers::{Durable, SafetyChecker, ensure};
 use crate::faults::fail;
@@ -96,14 +95,7 @@ impl<W: Workload> World<W> {
 
     /// Returns the state machine of a starting member. `seed` selects the limits of its store.
     fn empty_machine(&mut self, member: usize, seed: u64) -> W::Machine {
-        let Some(access) = W::SERVER else { return self.clients.workload().machine() };
-        let limits = self.schedule.settings.value_limits(&mut Random::new(seed, 74));
-        let store = Store::with_value_limits(limits);
-
-        let Some(coordination) = &mut self.coordination else { return (access.machine)(store) };
-        let machine = (access.machine)(store.with_watch_limits(coordination.watch_limits()));
-        coordination.on_start(member, (access.state)(&machine));
-        machine
+        self.server_machine(member, seed).unwrap_or_else(|| self.clients.workload().machine())
     }
 
     /// Returns the configuration of a member's current incarnation, for the data directory in `id`.

@@ -374,36 +374,6 @@ impl<W: Workload> World<W> {
         here.snapshots.on_disturbed();
     }
 
-    /// Returns whether a member has every readable value. A search for them reveals any damage to
-    /// the member, which then repairs it.
-    pub(crate) fn has_all_values(&self, member: usize) -> bool {
-        let here = &self.members[member];
-        let (Some(access), Some(machine)) = (W::SERVER, here.machine()) else { return true };
-        if !here.was_damaged {
-            return true;
-        }
-
-        let store = (access.state)(machine.inner()).store().reader();
-        store.view().find_lost_values().is_empty() && store.files_status().damaged_files == 0
-    }
-
-    /// Checks that a member whose disk was never damaged can read all its values.
-    fn check_values(&mut self, member: usize) {
-        let here = &self.members[member];
-        let (Some(access), Some(machine)) = (W::SERVER, here.machine()) else { return };
-        let store = (access.state)(machine.inner()).store().reader();
-        if 0 < store.activity().file_reads.value() {
-            self.marks.hit(Mark::ValuesRead);
-        }
-
-        // A search at each checkpoint would double the time of a run.
-        if here.was_damaged || !store.has_files() || self.job_random.below(8) > 0 {
-            return;
-        }
-        let lost = store.view().find_lost_values();
-        ensure!(lost.is_empty(), Durability, "member {} has lost the values {lost:?}", member + 1);
-    }
-
     /// Records that a snapshot replaced a member's log. The snapshot is durable and supersedes any
     /// write in progress.
     pub(crate) fn on_reset(&mut self, member: usize, last_included: EntryId) {

@@ -41,12 +41,6 @@ impl<W: Workload> World<W> {
         let mut machine = self.machine_of(member, NEWEST, self.clients.workload().machine());
         StoredCheckpoint::open(&disk, identity, file)?.restore(&mut machine)?;
 
-        let Some(access) = W::SERVER else { return Ok(()) };
-        let store = (access.state)(machine.inner()).store().reader();
-        let lost = store.view().find_lost_values();
-        if lost.is_empty() {
-            return Ok(());
-        }
-        Err(std::io::Error::other(format!("it lacks the values {lost:?}")))
+        Self::check_restored_values(machine.inner())
     }
 }
