@@ -3,6 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use quorate_archive::EARLIER_RELEASE_ADVICE;
 use quorate_log::{EARLIER_RELEASE, SnapshotError};
 use quorate_replica::Version;
 use quorate_state::snapshot::ReadError;
@@ -44,7 +45,7 @@ pub(crate) enum Problem {
     Incompatible { version: u32 },
     #[error("is from a cluster with the version {0}; use quorate {0} or later")]
     LaterRelease(Version),
-    #[error("is from {EARLIER_RELEASE}")]
+    #[error("is from {EARLIER_RELEASE}. {EARLIER_RELEASE_ADVICE}")]
     EarlierRelease,
     /// The file is truncated, or is a snapshot file from a data directory.
     #[error("is truncated: its {bytes} bytes do not end with a backup trailer; use another copy")]

@@ -39,6 +39,7 @@ pub use error::BackupError;
 pub use etcd::{ImportError, hash_kv};
 pub use load::{Backup, HashCheck};
 pub use parallel::load_store;
+pub use quorate_archive::EARLIER_RELEASE_ADVICE;
 pub use quorate_store::Estimate;
 pub use restore::{Restore, RestoreError, RestoreOptions, restore_member};
 pub use salvage::{Salvage, SalvageError};

@@ -8,11 +8,9 @@ use crate::disk::Disk;
 use crate::options::Identity;
 use crate::segments::sync::SyncJob;
 
-/// The end of each refusal of data or of a peer from a release that this one cannot follow.
+/// The text of each refusal of data or of a peer from a release that this one cannot follow.
 pub const EARLIER_RELEASE: &str = "quorate 0.3 or earlier, which this release does not support; \
-    run the old cluster with its own release, save it with \
-    'quorate snapshot save --format etcd FILE', and restore that file with this release; \
-    this keeps the keys, leases and users, but no topics";
+    run the old cluster with its own release, and copy its data to a new cluster";
 
 /// An error opening a log. The failed attempt does not change or lose any data.
 #[derive(Debug, thiserror::Error)]
@@ -61,9 +59,8 @@ pub enum OpenError {
     #[error(
         "{file} is damaged at offset {offset} ({what}), in a part that was durable, so entries or \
          a vote may be lost. Keep the data directory. If the cluster has other members, list them \
-         in --initial-cluster, and start this one while they serve; it then catches up from them. \
-         Otherwise restore a backup, or make one of the remaining data with 'quorate snapshot \
-         salvage'"
+         as initial members, and start this one while they serve; it then catches up from them. \
+         Otherwise restore a backup"
     )]
     Damaged {
         /// The path of the file.
@@ -83,8 +80,8 @@ pub enum OpenError {
     },
     /// A read of a segment failed. The error may end, so it proves no damage.
     #[error(
-        "{file} cannot be read ({error}); check the disk. If the error stays, and no other member \
-         or backup has the data, rescue the rest with 'quorate snapshot salvage'"
+        "{file} cannot be read ({error}); check the disk. If the error stays, keep the data \
+         directory, and recover from the other members or from a backup"
     )]
     Unreadable {
         /// The path of the file.

@@ -1,10 +1,12 @@
 //! The errors of a node.
 
 use std::fmt;
+use std::ops::Deref;
 use std::path::Path;
+use std::sync::Arc;
 
 use quorate_raft::{Membership, NodeId, TransferError};
-use quorate_replica::{EnqueueError, OpenError, Version};
+use quorate_replica::{EnqueueError, Fatal, OpenError, Version};
 
 use crate::config::ConfigError;
 use crate::node::COMMAND_BYTES_MAX;
@@ -114,7 +116,7 @@ pub enum StartError {
     #[error(
         "{path} has a member's data, but no identity file. Keep the data directory, and put that \
          file back if you have a copy. If other members serve, move the directory away and start \
-         this member again; otherwise see 'quorate snapshot salvage'"
+         this member again; otherwise restore a backup"
     )]
     NoIdentity {
         /// The path of the data directory.
@@ -176,9 +178,8 @@ pub enum Halted {
     Requested,
     /// The member was removed from the cluster.
     #[error(
-        "this member was removed from the cluster. To bring the host back, add a new \
-         member ('quorate member add'), and start it with an empty data directory and \
-         '--initial-cluster-state existing'"
+        "this member was removed from the cluster. To bring the host back, add a new member, and \
+         let it join with an empty data directory"
     )]
     Removed,
     /// A newer data directory of this member replaced this one.
@@ -190,9 +191,8 @@ pub enum Halted {
     Replaced,
     /// The node started with an empty data directory, but is not a member of the running cluster.
     #[error(
-        "the cluster is already running, and this member was removed from it. The data \
-         directory stays empty. To join the cluster, add a new member ('quorate member \
-         add'), and start it with '--initial-cluster-state existing'"
+        "the cluster is already running, and this member was removed from it. The data directory \
+         stays empty. To bring the host back, add a new member, and let it join the cluster"
     )]
     NotAFounder,
     /// The node started as an empty founder, but a running cluster lists it under other ids, for
@@ -208,7 +208,7 @@ pub enum Halted {
     },
     /// The node hit a fatal error. The text contains the cause and the fix.
     #[error("{0}")]
-    Failed(String),
+    Failed(FatalError),
 }
 
 impl Halted {
@@ -221,5 +221,63 @@ impl Halted {
         // A member whose number remains has rejoined with another data directory.
         let is_replaced = membership.members().any(|id| id.value() == member.value());
         Some(if is_replaced { Self::Replaced } else { Self::Removed })
+    }
+}
+
+/// The error in [`Halted::Failed`]. It dereferences to its text, which has the cause and the fix.
+/// Two errors are equal if their texts are.
+#[derive(Clone, thiserror::Error)]
+#[error("{text}")]
+pub struct FatalError {
+    text: String,
+    of_replica: Option<Arc<Fatal>>,
+}
+
+impl FatalError {
+    /// Converts the error that has stopped the driver, and keeps its type if it is the replica's.
+    pub(crate) fn new(error: Box<dyn std::error::Error + Send + Sync>) -> Self {
+        let text = error.to_string();
+        Self { text, of_replica: error.downcast::<Fatal>().ok().map(Arc::from) }
+    }
+
+    /// Returns the replica's error, unless the failure has another source.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn of_replica(&self) -> Option<&Fatal> {
+        self.of_replica.as_deref()
+    }
+}
+
+impl From<String> for FatalError {
+    fn from(text: String) -> Self {
+        Self { text, of_replica: None }
+    }
+}
+
+impl From<&str> for FatalError {
+    fn from(text: &str) -> Self {
+        text.to_owned().into()
+    }
+}
+
+impl Deref for FatalError {
+    type Target = str;
+
+    fn deref(&self) -> &str {
+        &self.text
+    }
+}
+
+impl PartialEq for FatalError {
+    fn eq(&self, other: &Self) -> bool {
+        self.text == other.text
+    }
+}
+
+impl Eq for FatalError {}
+
+impl fmt::Debug for FatalError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Debug::fmt(&self.text, f)
     }
 }

@@ -48,7 +48,7 @@ pub use bytes::Bytes;
 pub use config::{Bootstrap, ConfigError, Names, NodeConfig, Peer, Timing};
 pub use driver::new_directory_id;
 pub use driver::timeline::Stages;
-pub use error::{Error, Halted, LeadershipTransferError, StartError};
+pub use error::{Error, FatalError, Halted, LeadershipTransferError, StartError};
 pub use membership::change::{Change, ChangeError, ChangeErrorKind};
 pub use node::backup_file::BackupError;
 pub use node::client::Client;

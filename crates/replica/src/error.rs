@@ -22,13 +22,13 @@ pub enum EnqueueError {
 
 /// The two ways out for a member whose real cluster exists elsewhere.
 const SUPERSEDED_ADVICE: &str = "Check which of the two has the data that you need. To keep this \
-    data as a separate cluster, start this member with --force-new-cluster. To rejoin the other \
-    cluster, start its members, move the data directory away, and start this member again";
+    data as a separate cluster, force a new cluster on this member. To rejoin the other cluster, \
+    start its members, move the data directory away, and start this member again";
 
 /// The ways out for a member whose log has lost acknowledged entries.
 const OLD_COPY_ADVICE: &str = "The data is kept. If the other members serve, move the directory \
-    away, and start this member with an empty data directory. If they are lost permanently, see \
-    docs/recovering/old-copy.md";
+    away, and start this member with an empty data directory. If they are lost permanently, force \
+    a new cluster on this member, or restore a newer backup";
 
 /// An error that prevents a replica from starting.
 #[derive(Debug, thiserror::Error)]
@@ -68,8 +68,8 @@ pub enum OpenError {
     #[error(
         "{path} records that the state of this member differed from that of a majority. If the \
          other members are running, start this member with an empty data directory, and keep the \
-         old one for analysis. If too few members without this file remain for a majority, follow \
-         docs/recovering/diverged-states.md"
+         old one for analysis. If too few members without this file remain for a majority, keep \
+         all data directories, and first find out which state is correct"
     )]
     Diverged {
         /// The marker file, which contains the details.
@@ -155,8 +155,8 @@ pub enum Fatal {
     Read(#[from] quorate_log::ReadError),
     /// The state machine could not apply an entry, and no peer can replace its state.
     #[error(
-        "cannot apply the committed entry {}, because {}. No other member has a copy. Run 'quorate \
-         snapshot salvage' on the data directory to save all other data, or restore a backup",
+        "cannot apply the committed entry {}, because {}. No other member has a copy. Keep the \
+         data directory, which still has all other data. To continue, restore a backup",
         .0.index, .0.cause
     )]
     StateFailed(Failure),
@@ -177,8 +177,7 @@ pub enum Fatal {
         "the state of this member differs from that of a majority before entry {index}: its digest \
          is {own:016x}, the majority's is {majority:016x}. It has stopped serving. Start this \
          member with an empty data directory, and keep the old one for analysis. If this began \
-         after a version change, return to the previous version first. See also \
-         docs/recovering/diverged-states.md"
+         after a version change, return to the previous version first"
     )]
     Diverged {
         /// The index of the check request.
@@ -209,8 +208,8 @@ pub enum Fatal {
     #[error(
         "this member founded its cluster alone, but the etcd member at {urls:?} still runs a \
          cluster with the same id. It has stopped serving, so that clients do not see two stores. \
-         etcd's members cannot be replaced one at a time; move the data directory away, and follow \
-         docs/deploying/migration.md"
+         etcd's members cannot be replaced one at a time; move the data directory away, and \
+         migrate all members at once"
     )]
     SupersededByEtcd {
         /// The peer URLs of the caller.
@@ -222,7 +221,7 @@ pub enum Fatal {
         "an unauthenticated caller reports that {statement}. This member has stopped, so that \
          clients do not see two stores. It keeps its data. If the caller is no member of yours, \
          block it or require peer certificates, and start this member again. Otherwise keep this \
-         member stopped, and see docs/recovering/separate-clusters.md"
+         member stopped until you know which cluster has the data that you need"
     )]
     Contradicted {
         /// The caller's statement, as a clause.

@@ -115,8 +115,8 @@ impl HistoryConflict {
              and restore all members. To join the cluster, start the restored member with an \
              empty directory"
         } else {
-            "Restore all members from the same backup, with the same --bump-revision and \
-             --initial-cluster"
+            "Restore all members from the same backup, with the same initial members and the same \
+             options"
         }
     }
 }

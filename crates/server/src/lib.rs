@@ -24,6 +24,7 @@ mod server;
 mod status;
 mod tasks;
 
+pub use common::advice::explain_halt;
 pub use common::diagnostics;
 pub use common::duration::parse_duration;
 #[doc(hidden)]

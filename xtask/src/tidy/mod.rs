@@ -7,6 +7,7 @@ mod actions;
 mod crates;
 mod layers;
 mod layout;
+mod library;
 mod links;
 mod manifest;
 mod names;
@@ -82,6 +83,7 @@ fn check(tree: &Tree) -> Vec<Finding> {
         crates::bare_core,
         crates::lints,
         layers::upward,
+        library::server_names,
         words::forbidden,
         words::ignored_tests,
         words::impure,
@@ -116,6 +118,7 @@ mod tests {
             ("crates/raft/Cargo.toml", "[dependencies]\nquorate-log.workspace = true\n"),
             ("crates/raft/src/lib.rs", "fn f() { std::thread::sleep(d) } \n"),
             ("crates/server/src/api/kv.rs", "use crate::grpc;\n"),
+            ("crates/log/src/error.rs", "const FIX: &str = \"use --join\";\n"),
             ("README.md", "[gone](gone.md)\n"),
             (".github/workflows/ci.yml", "- uses: a/b@v1\n"),
             ("docs/README.md", ""),
@@ -128,6 +131,7 @@ mod tests {
             "raft must not depend on quorate-log",
             "raft has a dependency",
             "api uses grpc",
+            "a name of the server",
             "lints",
             "trailing blank",
             "thread::sleep",

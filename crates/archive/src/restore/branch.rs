@@ -18,7 +18,7 @@ use crate::catalog::last_revision;
 use crate::objects::content::{Checkpoint, Summary};
 use crate::objects::names::{Folder, LogObject, key_of};
 use crate::objects::{Archive, Listing};
-use crate::{Error, Target, archive_names};
+use crate::{EARLIER_RELEASE_ADVICE, Error, Target, archive_names};
 
 /// The maximum number of log objects in an archive. A busy cluster uploads that many in a year.
 const LOG_OBJECTS_MAX: usize = 32 << 20;
@@ -222,7 +222,8 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
             // The objects of an earlier release would otherwise be reported as damaged.
             let version = self.executor.block_on(archive.first_version(&listing))?;
             if version.is_some_and(|version| !version.covers(Version::FIRST)) {
-                notes.push(format!("{} is from {EARLIER_RELEASE}", archive.url()));
+                let url = archive.url();
+                notes.push(format!("{url} is from {EARLIER_RELEASE}. {EARLIER_RELEASE_ADVICE}"));
                 continue;
             }
 

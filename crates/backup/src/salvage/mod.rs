@@ -9,6 +9,7 @@ mod tests;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
+use quorate_archive::EARLIER_RELEASE_ADVICE;
 use quorate_log::{Disk, EntryKind, Identity, RealDisk};
 use quorate_proto::etcdserverpb::Member;
 use quorate_raft::{EntryId, NodeId};
@@ -37,7 +38,10 @@ pub enum SalvageError {
          have data that its disk has lost"
     )]
     Running(PathBuf),
-    /// The directory has no data, or is from another version.
+    /// The directory is too old for this release.
+    #[error("{0}. {EARLIER_RELEASE_ADVICE}")]
+    EarlierRelease(OpenError),
+    /// The directory has no data, or is from a later version.
     #[error(transparent)]
     Open(#[from] OpenError),
     /// The intact parts are invalid, or no directory has space for the large values of the log.
@@ -76,6 +80,9 @@ impl Salvage {
             Err(SalvageError::Open(OpenError::Log(quorate_log::OpenError::Locked { .. }))) => {
                 Err(SalvageError::Running(data_dir.to_owned()))
             }
+            Err(SalvageError::Open(
+                error @ OpenError::Log(quorate_log::OpenError::EarlierRelease { .. }),
+            )) => Err(SalvageError::EarlierRelease(error)),
             result => result,
         }
     }

@@ -155,9 +155,9 @@ impl<M: Machine> Driver<M> {
         if self.replica.history().is_restored() {
             tracing::warn!(
                 "waiting for {names}: a restored cluster starts once all its members run with the \
-                 same backup. To continue without a member, omit it from --initial-cluster, both \
-                 for a new restore and for the start. Alternatively, start one member with \
-                 --force-new-cluster and add the others"
+                 same backup. To continue without a member, omit it from the initial members, both \
+                 for a new restore and for the start. Alternatively, force a new cluster on one \
+                 member, and add the others"
             );
         } else {
             tracing::warn!(
@@ -172,8 +172,8 @@ impl<M: Machine> Driver<M> {
         if self.is_waiting_to_rejoin() {
             tracing::warn!(
                 "the data directory is empty, but other members have the cluster's data; waiting \
-                 for their leader. If they cannot form a majority, see \
-                 docs/recovering/lost-majority.md"
+                 for their leader. If they cannot form a majority, force a new cluster on one of \
+                 them, or restore a backup"
             );
             return;
         }

@@ -53,7 +53,8 @@ pub(super) fn event(event: &Event, peers: &Peers) {
         | Event::PreVoteRefused { candidate, reason: Refusal::NotAFounder } => {
             tracing::info!(
                 candidate = %peers.name(candidate),
-                "a member that is not in this member's --initial-cluster wants to found the cluster"
+                "a member that is not among this member's initial members wants to found the \
+                 cluster"
             );
         }
 
@@ -184,7 +185,8 @@ fn misbehaviour(peer: &str, what: &Misbehaviour) {
             %peer,
             ?what,
             "ignored a peer message that contradicts committed entries: it was forged, or the \
-             members' histories have diverged. See docs/recovering/diverged-states.md"
+             members' histories have diverged. Copy the data directories, and check who can reach \
+             the peer port"
         );
     } else {
         tracing::warn!(%peer, ?what, "a peer sent a message that violates the protocol");

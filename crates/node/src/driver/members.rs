@@ -409,7 +409,7 @@ impl<M: Machine> Driver<M> {
                 configured = configured.join(","),
                 listed = listed.join(","),
                 "this member's peer URLs differ from those in its member list; if it has moved, \
-                 run 'member update' (in the library, `update`), or else correct its settings"
+                 update the member in that list, or else correct its settings"
             );
         } else {
             tracing::info!("the member list now has this member's peer URLs");

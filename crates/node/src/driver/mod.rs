@@ -44,7 +44,7 @@ pub(crate) use self::start::{local_identity, log_options, start};
 use self::timeline::{Timeline, Timelines};
 use crate::Storage;
 use crate::config::Peer;
-use crate::error::{Error, Halted};
+use crate::error::{Error, FatalError, Halted};
 use crate::metrics::NodeMetrics;
 use crate::status::{PendingDetail, Priorities, SharedStatus, Space};
 use crate::transport::{SharedPeers, Transport, member_number};
@@ -140,7 +140,7 @@ impl<M: Machine> Driver<M> {
                 Ok(NextRound::Now) => yield_now().await,
                 Ok(NextRound::Later) => self.wait(timer.as_mut()).await,
                 Ok(NextRound::Never) => break self.reason.clone(),
-                Err(failure) => break Halted::Failed(failure.to_string()),
+                Err(failure) => break Halted::Failed(FatalError::new(failure)),
             }
         };
 

@@ -19,7 +19,7 @@ impl<M: Machine> Driver<M> {
         }
 
         if let Halted::Failed(reason) = &reason {
-            tracing::error!(reason, "stopping after a fatal error");
+            tracing::error!(reason = &**reason, "stopping after a fatal error");
             // Reads from the failed round may have seen a wrong state, so discard their results.
             self.answers.fail_reads();
         }
@@ -74,7 +74,7 @@ impl<M: Machine> Driver<M> {
             // Report a failed sync instead of the failure that stopped the driver, because the
             // sync is the root cause.
             Event::Synced(Err(failure)) if matches!(reason, Halted::Failed(_)) => {
-                *reason = Halted::Failed(failure.to_string());
+                *reason = Halted::Failed(failure.to_string().into());
             }
 
             // Dropping these events closes their reply channels, which ends their callers' wait.

@@ -181,7 +181,8 @@ impl<M: Machine> Driver<M> {
                 let payload = error.try_into_panic().ok();
                 let message = payload.as_deref().and_then(panic_message);
                 let message = message.unwrap_or("there is no message");
-                Halted::Failed(format!("the state machine or the library panicked: {message}"))
+                let text = format!("the state machine or the library panicked: {message}");
+                Halted::Failed(text.into())
             }
         }
     }
@@ -226,7 +227,7 @@ impl<M: Machine> Driver<M> {
         } else if !config.listens_without_peers {
             tracing::warn!(
                 "this member has peers, but its settings name no peer URL. After the loss of its \
-                 disk, it would found an empty cluster; set --initial-advertise-peer-urls"
+                 disk, it would found an empty cluster; set its advertised peer URL"
             );
         }
 

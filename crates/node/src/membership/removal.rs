@@ -40,8 +40,8 @@ pub(crate) async fn check<M: Machine>(local: LocalIdentity, known: Members, inbo
     if !voters.is_quorum(|voter| reasons.contains_key(&voter)) {
         tracing::error!(
             "a peer reports that this member was removed from the cluster, but no quorum confirms \
-             it, so the member keeps running. Check with 'quorate member list' at another member, \
-             and stop this member if it is not listed"
+             it, so the member keeps running. Check the member list at another member, and stop \
+             this member if it is not listed"
         );
         return;
     }

@@ -179,8 +179,8 @@ pub enum JoinError {
     },
     /// The cluster does not know the member.
     #[error(
-        "no member of the cluster has the peer URL {urls}; add it first ('quorate member add'), \
-         with the URL that it is started with"
+        "no member of the cluster has the peer URL {urls}; add it first, with the URL that it is \
+         started with"
     )]
     Unknown {
         /// Its URLs.

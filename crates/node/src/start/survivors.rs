@@ -35,22 +35,28 @@ pub struct ForceError {
 }
 
 impl ForceError {
+    /// Returns the reason why the other member takes precedence.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn precedence(&self) -> Precedence {
+        self.precedence
+    }
+
     /// Returns the reason why the other member takes precedence, and the fix for the operator.
     fn explanation(&self) -> String {
         let Self { precedence, other, other_last, own_last } = self;
         let entry = |id: &EntryId| format!("term {}, index {}", id.term.value(), id.index.value());
-        let rejoin = "Add this host to that cluster with 'quorate member add' and an empty data \
-                      directory";
+        let rejoin = "Add this host to that cluster with an empty data directory";
 
         let text = match precedence {
             Precedence::Forced => format!("{other} already belongs to a forced cluster. {rejoin}"),
             Precedence::HasLeader => format!(
                 "{other} has a leader, so its cluster still has a majority. Forcing would split \
-                 that cluster. Start this member without --force-new-cluster"
+                 that cluster. Start this member normally"
             ),
             Precedence::NewerLog => format!(
                 "{other} has a newer log ({}) than this member ({}). Acknowledged writes could be \
-                 lost. Use --force-new-cluster on that member instead",
+                 lost. Force the new cluster on that member instead",
                 entry(other_last),
                 entry(own_last)
             ),
@@ -59,7 +65,10 @@ impl ForceError {
             }
         };
 
-        format!("{text}. To continue with this member's data anyway, add --accept-data-loss")
+        format!(
+            "{text}. To continue with this member's data anyway, accept the data loss in its \
+             settings"
+        )
     }
 }
 

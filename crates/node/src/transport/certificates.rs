@@ -76,8 +76,8 @@ pub(super) fn check_hosts(
     }
 
     Err(format!(
-        "the certificate is not valid for the caller's peer URL ({}); use a peer certificate \
-         with that host, or allow its name with --peer-cert-allowed-cn",
+        "the certificate is not valid for the caller's peer URL ({}); use a peer certificate with \
+         that host, or add its common name to the allowed ones",
         urls.join(",")
     ))
 }
@@ -106,7 +106,7 @@ pub(super) async fn check_address(
 
     Err(format!(
         "the caller's address {address} matches no host of its certificate ({}); add the address \
-         to the certificate, or set --peer-skip-client-san-verification",
+         to the certificate, or skip the verification of the peers' addresses",
         hosts.join(", ")
     ))
 }

@@ -271,7 +271,7 @@ impl<M: Machine> Gate<M> {
         }
 
         let reason = "the caller is a member of etcd with this cluster's id, but etcd and quorate \
-                      cannot form one cluster; see docs/deploying/migration.md";
+                      cannot form one cluster; replace all members at once";
         self.rejections.log(Some(caller.address), reason);
 
         let peer = id("x-server-from").map_or(NodeId::ZERO, NodeId::new);
@@ -434,7 +434,7 @@ fn has_other_leader(leaders: &BTreeSet<NodeId>, from: NodeId, known: &PeerUrls) 
 /// The reason why a caller is not accepted as the member that it claims to be.
 #[derive(Debug, thiserror::Error)]
 enum Denial {
-    #[error("{:x} is not a member of the cluster; add it first ('quorate member add')", .0.value())]
+    #[error("{:x} is not a member of the cluster; add it first", .0.value())]
     NotAMember(NodeId),
     /// The caller's certificate or tunnel does not fit the member.
     #[error("{0}")]

@@ -293,7 +293,7 @@ pub(super) fn admit(
     if from_number == local.member.value() {
         return Err(Status::failed_precondition(format!(
             "member {from_number:x} calls itself: each member needs its own name and peer URL in \
-             --initial-cluster"
+             the initial members"
         )));
     }
     if is_removed(from) {
@@ -318,7 +318,7 @@ fn wrong_receiver(to: NodeId, own: NodeId, was_removed: bool) -> Status {
     }
 
     let text = format!(
-        "this is member {own:x}, not member {to:x}: a peer URL in --initial-cluster leads to the \
+        "this is member {own:x}, not member {to:x}: a peer URL of the initial members leads to the \
          wrong member, or the two members have moved"
     );
     flagged(OTHER_MEMBER, text)
@@ -339,8 +339,8 @@ fn wrong_cluster(metadata: &MetadataMap, cluster: u64, local: &LocalIdentity) ->
 /// Returns the advice for the `side` of a call that has no data, while the other side has.
 fn explain_missing_join(side: &str) -> String {
     format!(
-        "the {side} has an empty data directory, and its settings would found a second cluster. \
-         If it is new or has lost its disk, start it with --join and a running member's client URL"
+        "the {side} has an empty data directory, and its settings would found a second cluster. If \
+         it is new or has lost its disk, let it join through a running member"
     )
 }
 
@@ -357,9 +357,8 @@ fn explain_cluster_mismatch(
         let member = member.value();
         return format!(
             "member {member:x} belongs to the cluster {cluster:x}, which began when a member of \
-             the caller's cluster {caller_cluster:x} was started with --force-new-cluster: both \
-             clusters keep running, each with its own data. Keep one of them \
-             (docs/recovering/lost-majority.md)"
+             the caller's cluster {caller_cluster:x} forced a new cluster: both clusters keep \
+             running, each with its own data. Keep one of them"
         );
     }
 
@@ -367,16 +366,16 @@ fn explain_cluster_mismatch(
     if caller_founders == &**founders {
         return format!(
             "cluster id {caller_cluster:x} of the caller is not {cluster:x}, the receiver's \
-             cluster id, although both list the same members: --initial-cluster-token differs, or \
-             one of the two has the data of another cluster, such as a restored backup"
+             cluster id, although both list the same members: the cluster's name or token differs, \
+             or one of the two has the data of another cluster, such as a restored backup"
         );
     }
 
     format!(
         "cluster id {caller_cluster:x} of the caller is not {cluster:x}, the receiver's cluster \
-         id: the caller's --initial-cluster lists {caller_founders}, and the receiver's lists \
-         {founders}. --initial-cluster and --initial-cluster-token must be the same on all members \
-         that found a cluster"
+         id: the caller's initial members are {caller_founders}, and the receiver's are \
+         {founders}. The initial members and the cluster's name or token must be the same on all \
+         members that found a cluster"
     )
 }
 
@@ -422,7 +421,7 @@ mod tests {
 
             let rejection = admit(request.metadata(), to, |_| false).unwrap_err();
             let text = rejection.message();
-            assert!(text.starts_with(side) && text.contains("--join"), "{text}");
+            assert!(text.starts_with(side) && text.contains("let it join"), "{text}");
         }
     }
 

@@ -282,8 +282,8 @@ impl<M: Machine> Link<M> {
         // The URL is probably a mistake. The cluster's status shows this text too.
         let reason = format!(
             "the peer's URL selects clear text, but this member requires peer certificates, and \
-             TLS failed ({}). Start the peer with a certificate, and give it an https URL with \
-             'quorate member update'",
+             TLS failed ({}). Start the peer with a certificate, and give it an https URL in the \
+             member list",
             reason(status)
         );
         let is_new = self.state.record_failure(&reason);

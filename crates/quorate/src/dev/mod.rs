@@ -15,7 +15,9 @@ use futures_util::future::{select_all, try_join_all};
 use quorate_backup::initial_cluster::Cluster;
 use quorate_config::{BindError, CompactionMode, Plan, Retention, Settings, address_of, duration};
 use quorate_node::Halted;
-use quorate_server::{DevUrls, FirstStartError, Host, Server, ServerConfig, ServerError};
+use quorate_server::{
+    DevUrls, FirstStartError, Host, Server, ServerConfig, ServerError, explain_halt,
+};
 use quorate_tls::pki::{Directory, LIFETIME, ROOT};
 use tokio::sync::mpsc::Receiver;
 
@@ -384,7 +386,8 @@ impl Dev {
         let StoppedServer { position, halted } = stopped;
         let is_removed = matches!(halted, Halted::Removed | Halted::NotAFounder);
         let directory = self.data_dir.join(&cluster.members[position].name);
-        ensure!(is_removed, "the member in {} stopped: {halted}", directory.display());
+        let reason = explain_halt(&halted);
+        ensure!(is_removed, "the member in {} stopped: {reason}", directory.display());
 
         cluster.servers.remove(position).stop().await;
         let member = cluster.members.remove(position);
@@ -451,7 +454,8 @@ impl Dev {
         let mut stored_ids = Vec::new();
         for member in members {
             let files = quorate_backup::data_dir::files(&self.data_dir.join(&member.name));
-            stored_ids.extend(quorate_node::start::owner(&files)?.map(|owner| owner.cluster));
+            let owner = quorate_node::start::owner(&files).map_err(ServerError::from)?;
+            stored_ids.extend(owner.map(|owner| owner.cluster));
         }
 
         // A cluster's id is derived from its first peer URLs, so the stored id reveals the scheme.
@@ -718,7 +722,7 @@ async fn stop(mut servers: Vec<Server>) -> Result<()> {
 
     for server in servers {
         if let failed @ Halted::Failed(_) = server.stop().await {
-            bail!("unclean shutdown: {failed}");
+            bail!("unclean shutdown: {}", explain_halt(&failed));
         }
     }
 

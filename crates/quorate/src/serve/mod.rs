@@ -12,7 +12,7 @@ use clap::Args;
 use quorate_config::{Configuration, Plan, Problems, ServeFlags, address_of};
 use quorate_node::Halted;
 use quorate_node::log_texts::{CAPABILITIES, READY, SERVING, TRAFFIC};
-use quorate_server::{API_VERSION, Host, Scope, Server, ServerConfig};
+use quorate_server::{API_VERSION, Host, Scope, Server, ServerConfig, explain_halt};
 
 pub(crate) use self::preparation::Refusal;
 use self::preparation::{Preparation, check_writable};
@@ -262,7 +262,7 @@ async fn stop(server: Server) -> Result<()> {
 
     server.prepare_stop().await;
     if let failed @ Halted::Failed(_) = server.stop().await {
-        bail!("unclean shutdown: {failed}");
+        bail!("unclean shutdown: {}", explain_halt(&failed));
     }
 
     tracing::info!("stopped");
@@ -296,7 +296,8 @@ fn on_halted(halted: &Halted, was_ready: bool) -> Result<()> {
 
     // A removal while serving is a success, so that a supervisor does not restart the member.
     // A member that was removed before it became ready has failed to start.
-    ensure!(*halted == Halted::Removed && was_ready, "the member stopped: {halted}");
-    tracing::warn!("{halted}");
+    let reason = explain_halt(halted);
+    ensure!(*halted == Halted::Removed && was_ready, "the member stopped: {reason}");
+    tracing::warn!("{reason}");
     Ok(())
 }

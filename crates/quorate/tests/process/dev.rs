@@ -277,7 +277,7 @@ fn a_restart_accepts_other_ports_but_no_other_number_of_members() {
         fails(&quorate_cluster::process::run_command(&mut command), &["other --members"]);
     }
 
-    Dev::start(&three_ports(), directory.path()).process.stderr.wait_for("member update");
+    Dev::start(&three_ports(), directory.path()).process.stderr.wait_for("peer URLs differ");
 }
 
 #[test]

@@ -125,7 +125,7 @@ fn a_cleared_marker_disables_old_checks() {
     let stopped = replay(&disk).expect_err("the majority has another state");
     assert!(stopped.contains("differs from that of a majority"), "{stopped}");
     let rejected = replay(&disk).expect_err("it is marked");
-    assert!(rejected.contains("docs/recovering/diverged-states.md"), "{rejected}");
+    assert!(rejected.contains("differed from that of a majority"), "{rejected}");
     disk.rename("diverged", "diverged-cleared").expect("the disk works");
     for _ in 0..2 {
         assert_eq!(replay(&disk), Ok(Index::new(4)));

@@ -1,5 +1,6 @@
 //! Definitions that all layers share.
 
+pub(crate) mod advice;
 pub mod diagnostics;
 pub(crate) mod duration;
 mod error;

@@ -40,6 +40,7 @@ use self::first_start::{AfterRestore, FirstStartError};
 use self::host::Host;
 use self::probes::ProbeThread;
 use self::start::{InitialRestore, JoinClient, Prepared, ProvisionalRestore};
+use crate::common::advice::explain_start;
 use crate::common::status_of;
 use crate::member::auth::audit::AuditLog;
 use crate::member::auth::marker;
@@ -186,8 +187,8 @@ impl ServerConfig {
 #[derive(Debug, thiserror::Error)]
 pub enum ServerError {
     /// The node failed to start.
-    #[error(transparent)]
-    Node(#[from] StartError),
+    #[error("{}", explain_start(.0))]
+    Node(StartError),
     /// An empty or restored data directory does not start.
     #[error(transparent)]
     FirstStart(#[from] FirstStartError),
@@ -212,6 +213,13 @@ pub enum ServerError {
     /// A listener cannot be used.
     #[error("the client URL cannot be served: {0}")]
     Listen(#[from] io::Error),
+}
+
+// With `#[from]`, the node's error would be the source, and a report would print it twice.
+impl From<StartError> for ServerError {
+    fn from(error: StartError) -> Self {
+        Self::Node(error)
+    }
 }
 
 /// A running server.

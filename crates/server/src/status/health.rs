@@ -12,6 +12,7 @@ use serde_json::json;
 
 use super::{MayListTopics, Shared};
 use crate::API_VERSION;
+use crate::common::advice::explain_halt;
 use crate::member::LocalMember;
 use crate::rest::error::ApiError;
 
@@ -225,7 +226,7 @@ pub(super) fn public_reason(halted: &Halted) -> String {
         | Halted::Removed
         | Halted::Replaced
         | Halted::NotAFounder
-        | Halted::MustRejoin { .. } => halted.to_string(),
+        | Halted::MustRejoin { .. } => explain_halt(halted),
     }
 }
 
@@ -342,7 +343,7 @@ mod tests {
 
     #[test]
     fn a_probe_does_not_quote_the_cause_of_a_failure() {
-        let reason = public_reason(&Halted::Failed("cannot write /secret".to_owned()));
+        let reason = public_reason(&Halted::Failed("cannot write /secret".into()));
         assert!(reason.contains("its log") && !reason.contains("secret"), "{reason}");
     }
 

@@ -16,8 +16,11 @@ use rcgen::{
 };
 use time::OffsetDateTime;
 
+// These serve only `quorate certs`, whose commands their errors name.
+#[doc(hidden)]
 pub use self::directory::{Directory, Listing, ROOT};
 pub use self::folders::Port;
+#[doc(hidden)]
 pub use self::rotation::Step;
 use crate::certificate::{MEMBER_URI, hex, ip, is_hostname};
 use crate::files::{Contents, Identity};

@@ -17,7 +17,7 @@ fn of_two_clusters() {
         let rejected = stderr.wait_for("rejected a connection to the peer URL");
         assert!(rejected.contains("ERROR") && rejected.contains("cluster id "), "{rejected}");
         let rejected = stderr.wait_for("a peer rejected this member");
-        for text in ["ERROR", "cluster id ", "--initial-cluster-token differs"] {
+        for text in ["ERROR", "cluster id ", "name or token differs"] {
             assert!(rejected.contains(text), "'{text}' is missing: {rejected}");
         }
     }
@@ -41,7 +41,7 @@ fn with_swapped_urls() {
         assert!(rejected.contains("ERROR") && rejected.contains("this is member "), "{rejected}");
         let rejected = stderr.wait_for("a peer rejected this member");
         for text in
-            ["ERROR", "this is member ", "a peer URL in --initial-cluster leads to the wrong"]
+            ["ERROR", "this is member ", "a peer URL of the initial members leads to the wrong"]
         {
             assert!(rejected.contains(text), "'{text}' is missing: {rejected}");
         }

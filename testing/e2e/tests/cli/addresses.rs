@@ -3,7 +3,7 @@
 use quorate_cluster::process::{quorate, run_command};
 use quorate_cluster::{Cluster, ports};
 
-const WARNING: &str = "run 'member update'";
+const WARNING: &str = "update the member in that list";
 
 /// After the swap, the settings yield the id of n1 for the name n2, and the reverse. No member has
 /// applied the true names before the election, and the certificates name their members.

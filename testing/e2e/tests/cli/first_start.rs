@@ -177,7 +177,7 @@ fn a_forgotten_join_is_reported_once() {
     new.initial_cluster = format!("{},n4={}", founder.initial_cluster, new.peer_url());
     new.start();
 
-    let advice = "start it with --join";
+    let advice = "let it join through a running member";
     for member in &mut cluster.members {
         member.process().stderr.wait_for(advice);
     }

@@ -10,6 +10,7 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
+use quorate_backup::EARLIER_RELEASE_ADVICE;
 use quorate_client::message::Member;
 use quorate_client::{
     Client, Code, Endpoint, Error, ErrorKind, MemberListOptions, Options, Tls, TlsConfig,
@@ -247,7 +248,8 @@ impl Newcomer<'_> {
 
         // Such a cluster would keep a member with which it cannot communicate.
         if ["0.2.", "0.3."].iter().any(|release| status.quorate_version.starts_with(release)) {
-            return Err(Obstacle::Conflict(format!("{url} runs {EARLIER_RELEASE}")));
+            let text = format!("{url} runs {EARLIER_RELEASE}. {EARLIER_RELEASE_ADVICE}");
+            return Err(Obstacle::Conflict(text));
         }
 
         let list = client.member_list(MemberListOptions::new()).await?;

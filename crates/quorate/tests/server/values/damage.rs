@@ -206,7 +206,9 @@ async fn a_sole_member_stops_at_a_committed_entry_that_needs_the_order_of_a_lost
     let (mut cluster, _) = start_compacted(1).await;
     replay_over_damage(&mut cluster, order_first_value()).await;
 
-    assert!(logs::wait_for("cannot apply the committed entry").await.contains("snapshot salvage"));
+    logs::wait_for("cannot apply the committed entry").await;
+    let reason = quorate_server::explain_halt(&cluster.members[0].server().stopped().await);
+    assert!(reason.contains("quorate snapshot salvage"), "{reason}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -133,7 +133,7 @@ fn an_empty_member_with_another_token_rejoins_on_advice() {
     unmount(member, "lost");
     member.token = "another".into();
     member.start();
-    member.process().stderr.wait_for("has lost its disk, start it with --join");
+    member.process().stderr.wait_for("has lost its disk, let it join");
     member.kill();
     member.flags = vec![join];
     member.start();
