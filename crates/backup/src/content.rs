@@ -3,7 +3,7 @@
 use std::io::{self, Write};
 use std::sync::Arc;
 
-use quorate_node::Storage;
+use quorate_node::internal::Storage;
 use quorate_replica::{Deltas, Version};
 use quorate_state::ServerState;
 use quorate_state::snapshot::{Contents, Head, Keys, delta_pages};

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use quorate_log::Disk;
-use quorate_node::{Platform, Storage};
+use quorate_node::internal::{Platform, Storage};
 
 /// The name of the member's files in [`SNAP`].
 const FILES: &str = "db";
@@ -43,7 +43,7 @@ pub fn is_empty(data_dir: &Path) -> bool {
     let files = files(data_dir);
 
     match files.metadata() {
-        Ok(metadata) => metadata.is_dir() && quorate_node::start::is_empty(&files),
+        Ok(metadata) => metadata.is_dir() && quorate_node::internal::start::is_empty(&files),
         // A complete restore is data too, because the start installs it.
         Err(error) => {
             error.kind() == io::ErrorKind::NotFound && !files.with_file_name(COMPLETE).exists()

@@ -15,7 +15,7 @@ use std::sync::{Arc, RwLock};
 
 use bytesize::ByteSize;
 use quorate_log::{Disk, Identity, Options, is_full};
-use quorate_node::{Peer, Platform, Storage, new_directory_id};
+use quorate_node::internal::{Peer, Platform, Storage, new_directory_id};
 use quorate_proto::entry::Publish;
 use quorate_raft::{EntryId, Index, NodeId, Term};
 use quorate_replica::start::{self, FirstStart};

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use quorate_node::Storage;
+use quorate_node::internal::Storage;
 use quorate_replica::marker::{self, RESTORED};
 
 use crate::initial_cluster::Cluster;

@@ -15,7 +15,7 @@ use std::{fs, ptr};
 
 use parking_lot::Mutex;
 use quorate_log::{Disk, FileId, StagedFile, is_full, lock};
-use quorate_node::{Platform, Storage};
+use quorate_node::internal::{Platform, Storage};
 use quorate_replica::{ValueFile, ValueFileBody, start};
 use quorate_store::{Spool, Store};
 

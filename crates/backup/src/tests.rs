@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use quorate_log::{Identity, SnapshotSource};
-use quorate_node::Storage;
+use quorate_node::internal::Storage;
 use quorate_proto::entry::RaiseAlarm;
 use quorate_proto::etcdserverpb::{LeaseGrantRequest, Member, PutRequest};
 use quorate_proto::v1::{AppendRequest, CreateTopicRequest};
@@ -293,7 +293,7 @@ fn options(directory: &TempDir, token: &str) -> RestoreOptions {
         cluster: Cluster::parse("n1=http://a:1,n2=http://b:1", token).unwrap(),
         data_dir: directory.path().join("data"),
         revision_bump: Some(quorate_state::REVISION_BUMP),
-        platform: quorate_node::Platform::Real,
+        platform: quorate_node::internal::Platform::Real,
         consent: Consent::CompleteOnly,
     }
 }

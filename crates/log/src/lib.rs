@@ -56,6 +56,7 @@ pub use log::{DiskSpace, Log, Sequence};
 pub use options::{Identity, Options};
 pub use recovery::contents::{Contents, contents, is_log_file};
 pub use recovery::open::{Note, Recovered, identity, lock};
+pub use recovery::quarantine::is_quarantined;
 pub use recovery::salvage::Salvage;
 pub use segments::read::ReadJob;
 pub use segments::sync::{SyncJob, Synced};

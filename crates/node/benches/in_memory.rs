@@ -9,8 +9,9 @@
 use std::io::{self, Read};
 use std::time::Instant;
 
-use quorate_node::testing::Network;
-use quorate_node::{Bytes, Command, RawNode, RawStateMachine, ReplyMode, StateMachine};
+use quorate_node::internal::testing::Network;
+use quorate_node::internal::{Command, RawStateMachine, ReplyMode, StartRaw};
+use quorate_node::{Bytes, StateMachine};
 use quorate_node::{Snapshot, WriteSnapshot};
 use tokio::task::JoinSet;
 
@@ -71,7 +72,9 @@ macro_rules! measurement {
                 nodes.push(network.builder(id).$start($machine).await?);
             }
             let $node = {
-                let $node = &nodes[leader(&nodes[0]).await?];
+                nodes[0].linearize().await?;
+                let leader = nodes[0].status().leader.ok_or("the leader is lost")?;
+                let $node = &nodes[usize::try_from(leader - 1)?];
                 $handle
             };
             let mut tasks = JoinSet::new();
@@ -98,15 +101,6 @@ measurement!(
 );
 measurement!(typed, start(Counter::default()), |node| node, node.propose(1));
 measurement!(client, start(Counter::default()), |node| node.client(), node.propose(1));
-
-/// Returns the position of the leader.
-async fn leader<M>(node: &RawNode<M>) -> Result<usize>
-where
-    M: RawStateMachine<Reply: Send + 'static> + Send + 'static,
-{
-    node.linearize().await?;
-    Ok(usize::try_from(node.status().leader.ok_or("the leader is lost")? - 1)?)
-}
 
 /// Returns the result of openraft with the better of one and two server threads.
 fn openraft(clients: u32, commands: u32) -> Result<f64> {

@@ -16,8 +16,9 @@ use crate::config::{
     Bootstrap, ConfigError, Names, NodeConfig, Peer, Timing, check_address, peer_url,
 };
 use crate::error::StartError;
+use crate::internal::{Platform, RawNode, new_directory_id};
 use crate::node::backup_file::{self, BackupError, RestoreTarget};
-use crate::{Node, Platform, RawNode, SharedPort, new_directory_id, start};
+use crate::{Node, SharedPort, start};
 
 /// The settings of a node. Finish them with [`Self::start`].
 ///
@@ -130,7 +131,7 @@ impl NodeBuilder {
         self
     }
 
-    /// Joins a running cluster that has already added this member with [`RawNode::add_voter`].
+    /// Joins a running cluster that has already added this member with [`Node::add_voter`].
     /// [`Self::members`] must list this member, with the address under which it was added.
     ///
     /// `contacts` are addresses of running members. With the same data directory, a later start
@@ -196,8 +197,8 @@ impl NodeBuilder {
 
     /// Sets the time for which this member must run before the leader raises the cluster version.
     /// Until then, a rollback is possible. The default is 24 hours. With `None`, only
-    /// [`RawNode::finalize_upgrade`] raises the version. The time continues after a restart if the
-    /// node has [stopped](RawNode::stop) cleanly.
+    /// [`Node::finalize_upgrade`] raises the version. The time continues after a restart if the
+    /// node has [stopped](Node::stop) cleanly.
     pub const fn upgrade_delay(mut self, delay: Option<Duration>) -> Self {
         self.upgrades.delay = delay;
         self
@@ -280,7 +281,7 @@ impl NodeBuilder {
         vec![peer_url(&member.address, self.tls.is_some())]
     }
 
-    /// Fills the empty data directory from a file of [`RawNode::backup`]. The call blocks.
+    /// Fills the empty data directory from a file of [`Node::backup`]. The call blocks.
     ///
     /// Restore the same file on all [`Self::members`], and then start them. They found a new
     /// cluster, which may have other members than the old one. Old members cannot disturb it.
@@ -309,7 +310,7 @@ impl NodeBuilder {
     }
 
     /// Opens or creates the log and starts the member. `machine` must be in its initial state,
-    /// because the log is replayed into it.
+    /// because the log is replayed into it. Only an [`OnDisk`](crate::OnDisk) state keeps its data.
     ///
     /// Call this in the Tokio runtime whose tasks use the node. It returns without waiting for a
     /// leader; requests wait instead.
@@ -325,15 +326,13 @@ impl NodeBuilder {
         self,
         machine: Typed<M>,
     ) -> Result<Node<M>, StartError> {
-        let raw = self.start_raw(Sessions::new(machine)).await?;
+        let raw = self.start_machine(Sessions::new(machine)).await?;
+        raw.begin_catching_up();
         Ok(Node { raw })
     }
 
     /// Like [`Self::start`], for a state machine that applies batches of bytes.
-    ///
-    /// # Errors
-    /// As [`Self::start`].
-    pub async fn start_raw<M>(mut self, machine: M) -> Result<RawNode<M>, StartError>
+    pub(crate) async fn start_machine<M>(mut self, machine: M) -> Result<RawNode<M>, StartError>
     where
         M: RawStateMachine<Reply: Send + 'static> + Send + 'static,
     {

@@ -12,7 +12,8 @@ use quorate_raft::{LeaseConfig, NodeId};
 use quorate_replica::{HistoryId, Members, SnapshotPolicy, UpgradePolicy};
 use quorate_tls::Tls;
 
-use crate::{Platform, SharedPort};
+use crate::SharedPort;
+use crate::internal::Platform;
 
 /// The minimum size of the secret of a [`SharedPort`].
 const SECRET_BYTES_MIN: usize = 16;
@@ -179,7 +180,7 @@ impl Timing {
 }
 
 impl NodeConfig {
-    /// Validates the configuration. [`crate::RawNode::start`] calls this before it writes anything.
+    /// Validates the configuration. A start calls this before it writes anything.
     ///
     /// # Errors
     /// Returns the first violated rule.

@@ -5,7 +5,7 @@ use std::{fs, io};
 
 use quorate_log::RealDisk;
 
-use crate::Storage;
+use crate::internal::Storage;
 #[cfg(feature = "testing")]
 use crate::testing::MemoryHost;
 

@@ -12,8 +12,8 @@ use quorate_raft::{
 };
 use quorate_replica::{Replica, Upgrade, Version};
 
-use crate::Storage;
 use crate::driver::Machine;
+use crate::internal::Storage;
 use crate::transport::member_number;
 
 /// A summary of a node's state. The fields may be from slightly different moments. Before the
@@ -22,6 +22,7 @@ use crate::transport::member_number;
 /// A member whose `role` is [`RoleName::Leader`] may have been deposed without knowing it. Use the
 /// status for display and hints, never for safety.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct NodeStatus {
     /// The role in the current term.
     pub role: RoleName,
@@ -48,6 +49,7 @@ pub struct NodeStatus {
     /// of a majority.
     pub rejects_writes: bool,
     /// True if a further snapshot would free much space, which only the previous one still uses.
+    #[doc(hidden)]
     pub has_replaced_files: bool,
     /// The cluster version as of the applied index.
     pub cluster_version: Version,

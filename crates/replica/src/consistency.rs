@@ -53,9 +53,7 @@ use crate::message::Body;
 use crate::notice::{CheckOutcome, Notice};
 use crate::proposals::admission::Admission;
 use crate::retry::Retry;
-
-/// The digest of a state machine that has none. In a message, it asks the leader for a check.
-pub(crate) const NO_DIGEST: u64 = 0;
+use crate::state_machine::NO_DIGEST;
 
 /// The maximum number of checks that are tracked.
 const RECENT_MAX: usize = 8;

@@ -47,6 +47,10 @@ pub(crate) struct MachineStatus<'a> {
     pub(crate) members: &'a Members,
     /// True if only a peer's snapshot can give the member a usable state.
     pub(crate) lacks_state: bool,
+    /// True while a state on disk includes commands after `applied`. It cannot be captured then.
+    pub(crate) is_ahead: bool,
+    /// True while the application's queries have the state machine.
+    pub(crate) is_lent: bool,
     /// The unapplied entry that has needed a lost value.
     pub(crate) failed_index: Option<Index>,
     /// The lowest index of a snapshot that may replace the state.

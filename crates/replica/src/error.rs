@@ -64,6 +64,30 @@ pub enum OpenError {
         /// The problem with the snapshots.
         reason: String,
     },
+    /// The records of a state on disk cannot be read.
+    #[error("the state on disk cannot be read: {0}")]
+    StateUnreadable(io::Error),
+    /// A state on disk includes commands that the log has never had, or has lost.
+    #[error(
+        "the state on disk includes the commands up to index {state}, but the log ends at index \
+         {log}. Use the data directory that belongs to this state. If that is lost and other \
+         members serve, move the state away, and start this member with an empty one"
+    )]
+    StateWithoutLog {
+        /// The index of the state's last command.
+        state: Index,
+        /// The index of the log's last entry.
+        log: Index,
+    },
+    /// A state on disk does not continue any checkpoint, and no peer can replace it.
+    #[error(
+        "the state on disk does not belong to this data directory, or is an older copy: {reason}. \
+         No other member can replace it. Put the right state back, or restore a backup"
+    )]
+    StateMismatch {
+        /// The problem with the newest checkpoint.
+        reason: String,
+    },
     /// An earlier consistency check found that this member's state had diverged.
     #[error(
         "{path} records that the state of this member differed from that of a majority. If the \

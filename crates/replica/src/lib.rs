@@ -177,8 +177,8 @@ pub use startup::survivor::{Precedence, Survivor};
 pub use startup::{FirstCheckpoint, bootstrap, bootstrap_checkpoint};
 pub use state_machine::{
     Base, Checkpoint, Command, DeltaReader, EncodeDelta, Failure, History, LocalCopies,
-    NewValueFile, NewValueFiles, RawStateMachine, ReplyMode, ValueFile, ValueFileBody,
-    WriteSnapshot,
+    NewValueFile, NewValueFiles, OnDiskStatus, RawStateMachine, ReplyMode, ValueFile,
+    ValueFileBody, WriteSnapshot,
 };
 pub use upgrade::{Greeting, Upgrade, UpgradePolicy};
 pub use version::{Release, UnsupportedVersion, Version};

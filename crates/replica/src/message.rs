@@ -143,7 +143,7 @@ pub struct SnapshotChunk {
     pub last_included: EntryId,
     /// The number of one of the snapshot's deltas, from 1, or 0 for the snapshot file.
     pub delta: u32,
-    /// The size of the complete file, or 0 in [`Self::DAMAGED`].
+    /// The size of the complete file, or 0 in [`Self::DAMAGED`] and [`Self::PREPARING`].
     pub file_bytes: u64,
     /// The offset of this part in the file.
     pub offset: u64,
@@ -161,9 +161,25 @@ impl SnapshotChunk {
         bytes: Bytes::new(),
     };
 
+    /// The response of a sender that is still writing a snapshot of its state on disk. It sends the
+    /// first part once that is complete.
+    pub const PREPARING: Self = Self {
+        last_included: EntryId::ZERO,
+        delta: 0,
+        file_bytes: 0,
+        offset: 1,
+        bytes: Bytes::new(),
+    };
+
     /// Returns whether this is the response [`Self::DAMAGED`].
     pub(crate) fn is_damaged(&self) -> bool {
-        self.file_bytes == Self::DAMAGED.file_bytes
+        self.file_bytes == 0 && !self.is_preparing()
+    }
+
+    /// Returns whether this is the response [`Self::PREPARING`].
+    #[must_use]
+    pub fn is_preparing(&self) -> bool {
+        self.file_bytes == 0 && self.offset == Self::PREPARING.offset
     }
 }
 

@@ -61,6 +61,32 @@ pub trait RawStateMachine {
     /// the first call, the version is [`Version::FIRST`].
     fn set_version(&mut self, _version: Version) {}
 
+    /// Returns the part of a command that each of its retries repeats. Sessions compare only that.
+    fn repeated_part<'a>(&self, command: &'a [u8]) -> &'a [u8] {
+        command
+    }
+
+    /// Finds the position of a state that has its own files. This is the first call of a start.
+    /// `last_index` is the end of the log.
+    ///
+    /// # Errors
+    /// Fails if those files are unreadable.
+    fn open(&mut self, _last_index: Index) -> io::Result<()> {
+        Ok(())
+    }
+
+    /// Returns the status of an [opened](Self::open) state that has its own files.
+    ///
+    /// The head of its [checkpoints](Self::checkpoint) only refers to those files, and a restore
+    /// fails unless they include that checkpoint. A peer receives a whole [`Self::snapshot`].
+    fn on_disk(&self) -> Option<OnDiskStatus> {
+        None
+    }
+
+    /// Ends the transaction of the commands since the last call. No later start replays the entries
+    /// up to `first_checkpoint`, which is the index of the oldest retained checkpoint.
+    fn commit(&mut self, _first_checkpoint: Index) {}
+
     /// Returns the command with which a forced cluster begins, if it needs one. Such a cluster may
     /// lack commands whose replies clients have seen.
     ///
@@ -191,6 +217,19 @@ pub trait RawStateMachine {
         }
         self.restore(head)
     }
+}
+
+/// The digest of a state machine that has none. In a message, it asks the leader for a check.
+pub(crate) const NO_DIGEST: u64 = 0;
+
+/// The status of a state that has its own files, and so survives a restart.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct OnDiskStatus {
+    /// The last command in those files. After a start, it may follow the last applied entry.
+    pub last_index: Index,
+    /// False unless the state continues the restored checkpoint. Without a checkpoint, it must
+    /// continue the start of the log.
+    pub is_usable: bool,
 }
 
 /// The bytes of a delta: the changes in a range of revisions.

@@ -1,6 +1,6 @@
 //! The server behind a client URL: etcd's gRPC API, the queue API and the HTTP API.
 //!
-//! A [`Server`] is a member of a cluster. It runs a [`quorate_node::RawNode`] with the store as
+//! A [`Server`] is a member of a cluster. It runs a node of [`quorate_node`] with the store as
 //! state machine, and serves gRPC and HTTP on one port. Any member accepts any request. The node
 //! forwards writes to the leader. Reads use local state; linearizable reads first obtain a read
 //! index from the leader.

@@ -6,6 +6,7 @@
 //!
 //! ```text
 //! lock NAME OWNER SECONDS     granted TOKEN | taken OWNER | error …
+//! wait NAME OWNER SECONDS     granted TOKEN, as soon as the lock is free
 //! renew NAME TOKEN SECONDS    granted TOKEN | lost
 //! unlock NAME TOKEN           free | lost
 //! owner NAME                  owner OWNER TOKEN | free
@@ -16,7 +17,7 @@
 //! owner presents the token to the protected resource. The resource rejects tokens below the
 //! highest it has seen.
 //!
-//! The example shows three techniques:
+//! The example shows four techniques:
 //! - **Time.** `apply` must not read a clock, because clocks differ between members and between
 //!   replays. The proposer writes its time into the command, and the state machine treats the
 //!   latest such time as "now". A slow clock is harmless. A fast clock ends leases early, which the
@@ -25,16 +26,17 @@
 //!   depend on the state are detected in `apply` and returned as ordinary replies.
 //! - **Retries.** An owner that requests a lock it already holds receives the same token, so a
 //!   client can safely retry.
+//! - **Waiting.** [`acquire`] sleeps until the lock is released at any member, and does not poll.
 //!
-//! Proposals wait while there is no leader, so the service limits each request with a timeout.
-//! After a timeout, it responds with "unknown".
+//! Proposals wait while there is no leader, so the service limits each request but `wait` with a
+//! timeout. After a timeout, it responds with "unknown".
 
 use std::collections::BTreeMap;
 use std::fmt;
 use std::io;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use quorate_node::{Client, NodeBuilder, StateMachine};
+use quorate_node::{Client, Error, NodeBuilder, StateMachine};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
@@ -63,7 +65,7 @@ struct Lease {
 }
 
 /// A change that a client requests. Times are in milliseconds.
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 enum Change {
     Lock { name: String, owner: String, time: u64 },
     Renew { name: String, token: u64, time: u64 },
@@ -141,16 +143,15 @@ fn parse(line: &str) -> Result<Change, &'static str> {
     let number = |text: &str| text.parse::<u64>().map_err(|_| "a number is expected");
     let time = |text: &str| number(text).map(|seconds| seconds.saturating_mul(1000));
     match words[..] {
-        ["lock", name, owner, seconds] => {
+        ["lock" | "wait", name, owner, seconds] => {
             Ok(Change::Lock { name: name.into(), owner: owner.into(), time: time(seconds)? })
         }
         ["renew", name, token, seconds] => {
             Ok(Change::Renew { name: name.into(), token: number(token)?, time: time(seconds)? })
         }
         ["unlock", name, token] => Ok(Change::Unlock { name: name.into(), token: number(token)? }),
-        _ => {
-            Err("lock NAME OWNER SECONDS, renew NAME TOKEN SECONDS, unlock NAME TOKEN, owner NAME")
-        }
+        _ => Err("lock NAME OWNER SECONDS, wait NAME OWNER SECONDS, renew NAME TOKEN SECONDS, \
+                 unlock NAME TOKEN, owner NAME"),
     }
 }
 
@@ -172,6 +173,25 @@ impl fmt::Display for Answer {
     }
 }
 
+/// Requests the lock `name` until it is granted.
+async fn acquire(client: &Client<Locks>, name: String, lock: Change) -> Result<Answer, Error> {
+    loop {
+        let answer = client.propose((now(), lock.clone())).await?;
+        if !matches!(answer, Answer::Taken(_)) {
+            return Ok(answer);
+        }
+
+        let name = name.clone();
+        let end_of_lease = move |locks: &Locks| locks.lease(&name).map(|lease| lease.end);
+        let Some(end) = client.read(end_of_lease.clone()).await? else { continue };
+
+        // An expiry changes no state until the next command, so it needs a timer.
+        let has_changed = move |locks: &Locks| (end_of_lease(locks) != Some(end)).then_some(());
+        let remaining = Duration::from_millis(end.saturating_sub(now()));
+        timeout(remaining, client.wait_for(has_changed)).await.unwrap_or(Ok(()))?;
+    }
+}
+
 /// Answers one line.
 async fn answer(client: &Client<Locks>, line: &str) -> String {
     let answered = if let Some(("owner", name)) = line.split_once(' ') {
@@ -183,6 +203,9 @@ async fn answer(client: &Client<Locks>, line: &str) -> String {
         timeout(REQUEST_TIMEOUT, owner).await
     } else {
         match parse(line) {
+            Ok(ref lock @ Change::Lock { ref name, .. }) if line.starts_with("wait") => {
+                Ok(acquire(client, name.clone(), lock.clone()).await)
+            }
             Ok(change) => timeout(REQUEST_TIMEOUT, client.propose((now(), change))).await,
             Err(reason) => return format!("error {reason}"),
         }

@@ -5,14 +5,15 @@
 //! sqlite ID ADDRESS --join CONTACT     runs a member that was added with `.add ID ADDRESS`
 //! ```
 //!
-//! The database is a file in `sqlite-ID/state`. It is never synced: each start rebuilds it from the
-//! last snapshot and the log. The line `.snapshot` takes a snapshot early.
+//! The database is the file `sqlite-ID/state/db`. It survives a restart, so a start applies only
+//! the commands that the file lacks. The line `.snapshot` syncs it early.
 //!
 //! **Every member runs the same SQL, so it must be deterministic.**
 //! - Compute times and random values in the client, and write them into the statement. The
 //!   functions in [`FORBIDDEN`] fail, also in a column's default.
 //! - The state of a connection is not in a snapshot. Pragmas, temporary tables, `ANALYZE` and
 //!   transactions over several commands are therefore refused.
+//! - Foreign keys are off, because a deferred one would fail the commit of a whole batch.
 //! - `AUTOINCREMENT` is refused, because its overflow looks like a full disk.
 //! - Use `ORDER BY`, also in `INSERT … SELECT`. Run the same SQLite version on all members.
 //! - Never insert the largest rowid, because SQLite then chooses the next ones at random.
@@ -22,7 +23,7 @@ use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
-use quorate_node::{NodeBuilder, Snapshot, StateMachine, WriteSnapshot};
+use quorate_node::{NodeBuilder, OnDisk, OnDiskStateMachine, Record, WriteSnapshot};
 use rusqlite::functions::FunctionFlags;
 use rusqlite::hooks::{AuthAction, AuthContext, Authorization};
 use rusqlite::types::Value;
@@ -30,6 +31,9 @@ use rusqlite::{Connection, Error, ErrorCode, MAIN_DB, OpenFlags};
 use tempfile::NamedTempFile;
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>>;
+
+/// The rows of a statement as one line, or the reason why it was refused.
+type Reply = std::result::Result<String, String>;
 
 /// The functions whose results may differ between members.
 const FORBIDDEN: &str = "random randomblob date time datetime julianday unixepoch strftime \
@@ -45,14 +49,21 @@ struct Database {
 }
 
 impl Database {
-    /// Creates an empty database in `dir`, and deletes an earlier one.
-    fn create(dir: PathBuf) -> Result<Self> {
-        if dir.exists() {
-            fs::remove_dir_all(&dir)?;
-        }
-        fs::create_dir_all(&dir)?;
+    /// Opens or creates the database in `dir`.
+    fn open(dir: PathBuf) -> Result<Self> {
+        // A crash may have left the copies of a snapshot behind.
+        let copies = dir.join("copies");
+        fs::remove_dir_all(&copies).ok();
+        fs::create_dir_all(&copies)?;
+
+        // With these settings, a commit is atomic, but is not synced.
         let mut connection = Connection::open(dir.join("db"))?;
-        connection.execute_batch("PRAGMA synchronous = OFF; PRAGMA journal_mode = WAL")?;
+        connection.execute_batch(
+            "PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL; PRAGMA foreign_keys = OFF;
+             PRAGMA journal_size_limit = 16000000;
+             CREATE TABLE IF NOT EXISTS raft (key INTEGER PRIMARY KEY, value BLOB)",
+        )?;
+
         for name in FORBIDDEN.split(' ') {
             connection.create_scalar_function(name, -1, FunctionFlags::empty(), move |_| {
                 let reason = format!("{name} is not deterministic; pass its value instead");
@@ -60,20 +71,59 @@ impl Database {
             })?;
         }
         connection.progress_handler(STEPS_MAX, Some(|| true))?;
-        connection.authorizer(Some(authorize))?;
         Ok(Self { connection, dir })
+    }
+
+    /// Runs a client's statement. The outer error occurs only at this member, such as a full disk.
+    fn execute(&mut self, sql: &str) -> Result<Reply> {
+        self.connection.authorizer(Some(authorize))?;
+        let result = run(&self.connection, sql);
+        self.connection.authorizer(None::<fn(AuthContext<'_>) -> Authorization>)?;
+
+        match result {
+            Err(error) if !occurs_at_every_member(&error) => Err(error.into()),
+            result => Ok(result.map_err(|error| error.to_string())),
+        }
     }
 }
 
+fn occurs_at_every_member(error: &Error) -> bool {
+    let shared = [
+        ErrorCode::Unknown,
+        ErrorCode::ConstraintViolation,
+        ErrorCode::TypeMismatch,
+        ErrorCode::TooBig,
+        ErrorCode::OperationInterrupted,
+        ErrorCode::AuthorizationForStatementDenied,
+    ];
+    error.sqlite_error_code().is_none_or(|code| shared.contains(&code))
+}
+
+/// Refuses the statements that use a part of the database in which members differ.
 fn authorize(context: AuthContext<'_>) -> Authorization {
-    use AuthAction::{
-        Analyze, Attach, CreateTable, CreateVtable, Insert, Pragma, Savepoint, Transaction,
+    use AuthAction as Action;
+
+    #[expect(clippy::wildcard_enum_match_arm, reason = "SQLite has many harmless actions")]
+    let is_local = match context.action {
+        Action::Attach { .. }
+        | Action::CreateVtable { .. }
+        | Action::Pragma { .. }
+        | Action::Savepoint { .. }
+        | Action::Transaction { .. }
+        | Action::Analyze { .. } => true,
+        Action::CreateTable { table_name } => table_name == "sqlite_sequence",
+        Action::Insert { table_name } => {
+            table_name == "raft" || context.database_name == Some("temp")
+        }
+        Action::Read { table_name, .. }
+        | Action::Update { table_name, .. }
+        | Action::Delete { table_name }
+        | Action::DropTable { table_name }
+        | Action::AlterTable { table_name, .. }
+        | Action::CreateIndex { table_name, .. }
+        | Action::CreateTrigger { table_name, .. } => table_name == "raft",
+        _ => false,
     };
-    let action = context.action;
-    let is_local = matches!(action, Attach { .. } | CreateVtable { .. } | Pragma { .. })
-        || matches!(action, Savepoint { .. } | Transaction { .. } | Analyze { .. })
-        || matches!(action, CreateTable { table_name: "sqlite_sequence" })
-        || matches!(action, Insert { .. }) && context.database_name == Some("temp");
     if is_local { Authorization::Deny } else { Authorization::Allow }
 }
 
@@ -99,50 +149,72 @@ fn run(connection: &Connection, sql: &str) -> rusqlite::Result<String> {
     Ok(if rows.is_empty() { "ok".to_owned() } else { rows.join("; ") })
 }
 
-impl StateMachine for Database {
+impl OnDiskStateMachine for Database {
     type Command = String;
-    type Reply = std::result::Result<String, String>;
+    type Reply = Reply;
+    /// The statements that the open transaction has run.
+    type Transaction = Vec<String>;
+    type Error = Box<dyn std::error::Error + Send + Sync>;
 
-    fn apply(&mut self, sql: String) -> Self::Reply {
-        use ErrorCode::{AuthorizationForStatementDenied, ConstraintViolation};
-        use ErrorCode::{OperationInterrupted, TooBig, TypeMismatch, Unknown};
-        run(&self.connection, &sql).map_err(|error| {
-            // Other errors, such as a full disk, occur only on this member. It must stop.
-            let shared = [
-                Unknown,
-                ConstraintViolation,
-                TypeMismatch,
-                TooBig,
-                OperationInterrupted,
-                AuthorizationForStatementDenied,
-            ];
-            let is_shared = error.sqlite_error_code().is_none_or(|code| shared.contains(&code));
-            assert!(is_shared, "the database has failed: {error}");
-            error.to_string()
-        })
+    fn begin(&mut self) -> Result<Vec<String>> {
+        self.connection.execute_batch("BEGIN")?;
+        Ok(Vec::new())
     }
-}
 
-impl Snapshot for Database {
+    fn apply(&mut self, earlier: &mut Vec<String>, sql: String) -> Result<Reply> {
+        let reply = self.execute(&sql)?;
+        if !self.connection.is_autocommit() {
+            earlier.push(sql);
+            return Ok(reply);
+        }
+
+        // A statement such as `INSERT OR ROLLBACK` has also undone the rest of its batch.
+        self.begin()?;
+        for sql in earlier {
+            self.execute(sql)?.ok();
+        }
+        Ok(reply)
+    }
+
+    fn commit(&mut self, _: Vec<String>, record: Record<'_>) -> Result<()> {
+        let key = i64::try_from(record.key)?;
+        let first_needed = i64::try_from(record.first_needed)?;
+        self.connection.execute("INSERT INTO raft VALUES (?, ?)", (key, record.value))?;
+        self.connection.execute("DELETE FROM raft WHERE key < ?", [first_needed])?;
+        Ok(self.connection.execute_batch("COMMIT")?)
+    }
+
+    fn records(&self) -> Result<Vec<Vec<u8>>> {
+        let mut statement = self.connection.prepare("SELECT value FROM raft")?;
+        let values = statement.query_map([], |row| row.get(0))?;
+        Ok(values.collect::<rusqlite::Result<_>>()?)
+    }
+
+    /// Makes one synced write, which also syncs all earlier commits.
+    fn sync(&mut self) -> Result<()> {
+        Ok(self.connection.execute_batch(
+            "PRAGMA synchronous = FULL; PRAGMA user_version = 1; PRAGMA synchronous = NORMAL",
+        )?)
+    }
+
     /// Begins a read transaction, which keeps seeing the current state while commands continue.
-    fn snapshot(&self) -> WriteSnapshot {
-        let dir = self.dir.clone();
-        let begin = "BEGIN; SELECT 1 FROM sqlite_schema WHERE false";
-        let frozen = reader(&dir).and_then(|reader| reader.execute_batch(begin).map(|()| reader));
-        Box::new(move |out| {
-            let mut copy = NamedTempFile::new_in(dir)?;
-            frozen
-                .and_then(|it| it.backup(MAIN_DB, copy.path(), None::<fn(_)>))
-                .map_err(io::Error::other)?;
+    fn snapshot(&self) -> Result<WriteSnapshot> {
+        let frozen = reader(&self.dir)?;
+        frozen.execute_batch("BEGIN; SELECT 1 FROM sqlite_schema WHERE false")?;
+
+        let copies = self.dir.join("copies");
+        Ok(Box::new(move |out| {
+            let mut copy = NamedTempFile::new_in(copies)?;
+            frozen.backup(MAIN_DB, copy.path(), None::<fn(_)>).map_err(io::Error::other)?;
             io::copy(&mut copy, out).map(drop)
-        })
+        }))
     }
 
     /// Replaces the content in one transaction.
-    fn restore(&mut self, from: &mut dyn Read) -> io::Result<()> {
-        let mut copy = NamedTempFile::new_in(&self.dir)?;
+    fn restore(&mut self, from: &mut dyn Read) -> Result<()> {
+        let mut copy = NamedTempFile::new_in(self.dir.join("copies"))?;
         io::copy(from, &mut copy)?;
-        self.connection.restore(MAIN_DB, copy.path(), None::<fn(_)>).map_err(io::Error::other)
+        Ok(self.connection.restore(MAIN_DB, copy.path(), None::<fn(_)>)?)
     }
 }
 
@@ -161,7 +233,7 @@ async fn main() -> Result<()> {
     let lock = File::open(&dir)?;
     lock.try_lock().map_err(|_| "this member is already running")?;
     let state = dir.join("state");
-    let node = member.start(Database::create(state.clone())?).await?;
+    let node = member.start(OnDisk::new(Database::open(state.clone())?)).await?;
     let client = node.client();
     let reader = reader(&state)?;
     for line in io::stdin().lines() {
@@ -190,14 +262,17 @@ async fn main() -> Result<()> {
 #[test]
 fn the_database_survives_the_simulator() {
     let dir = tempfile::tempdir().unwrap();
-    let new = || Database::create(tempfile::tempdir_in(&dir).unwrap().keep()).unwrap();
+    let new = || OnDisk::new(Database::open(tempfile::tempdir_in(&dir).unwrap().keep()).unwrap());
     let statement = |random: &mut quorate_sim::Random| match (random.below(6), random.below(20)) {
         (0, _) => "CREATE TABLE t (key INTEGER UNIQUE, n DEFAULT 0)".to_owned(),
         (1, key) => format!("DELETE FROM t WHERE key = {key} RETURNING n"),
         (2, key) => format!("UPDATE t SET n = n + 1 WHERE key < {key}"),
         (3, key) => format!("UPDATE t SET n = random() WHERE key = {key}"),
+        (4, key) => format!("INSERT OR ROLLBACK INTO t (key) VALUES ({key})"),
         (_, key) => format!("INSERT INTO t (key) VALUES ({key}) RETURNING rowid"),
     };
-    let rows = |database: &Database| run(&database.connection, "SELECT * FROM t ORDER BY key").ok();
+    let rows = |database: &OnDisk<Database>| {
+        run(&database.connection, "SELECT * FROM t ORDER BY key").ok()
+    };
     quorate_sim::Options::seeds(2).seconds(2).simulate(new, statement, rows);
 }

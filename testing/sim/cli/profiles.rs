@@ -22,6 +22,7 @@ pub(crate) fn text() -> String {
         Profile::Jobs,
         Profile::Values,
         Profile::Priorities,
+        Profile::OnDisk,
         Profile::Backup,
     ];
     for profile in profiles {
@@ -58,6 +59,7 @@ const fn about(profile: Profile) -> &'static str {
         Profile::Backup => "only the continuous backup: its target, its clocks and its restores",
         Profile::Values => "like standard, with values in tiny files that are often damaged",
         Profile::Priorities => "like standard, with three to five members and leader priorities",
+        Profile::OnDisk => "like standard, with a state on disk instead of the server's state",
         Profile::Only(kind) => kind.about(),
     }
 }

@@ -106,6 +106,7 @@ impl BatchReport<'_> {
             | Profile::Backup
             | Profile::Values
             | Profile::Priorities
+            | Profile::OnDisk
             | Profile::Only(_) => "not covered:\n",
         };
         for mark in missing {

@@ -11,6 +11,8 @@ use quorate_replica::RawStateMachine;
 
 use crate::runner::Mark;
 use crate::schedule::{Random, Settings};
+#[doc(hidden)]
+pub use crate::world::Database;
 
 /// A state machine and the behaviour of its clients. See [`check`](crate::check()) for an example.
 ///
@@ -35,6 +37,11 @@ pub trait Workload: Clone + Debug + Sync {
     #[cfg(feature = "server")]
     #[doc(hidden)]
     const SERVER: Option<ServerAccess<Self>> = None;
+
+    /// The function that opens a state on a member's simulated database. Only the workload of the
+    /// profile `on-disk` has one.
+    #[doc(hidden)]
+    const ON_DISK: Option<fn(Database) -> Self::Machine> = None;
 
     /// Adapts the workload to the settings of a run. Only the built-in workload uses this.
     #[doc(hidden)]

@@ -134,7 +134,7 @@ impl Directory {
         };
 
         // The object receives its name only once it is complete, so no reader sees a part of it.
-        let temporary = format!(".{:016x}.partial", quorate_node::new_directory_id());
+        let temporary = format!(".{:016x}.partial", quorate_node::internal::new_directory_id());
         let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
         let mut file = File::from(openat(&folder, &temporary, flags, Mode::RUSR | Mode::WUSR)?);
 

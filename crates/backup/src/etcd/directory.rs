@@ -13,7 +13,7 @@ use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use quorate_node::NodeId;
+use quorate_node::internal::NodeId;
 use serde::Deserialize;
 
 use super::bolt::Reader;

@@ -3,7 +3,7 @@
 use std::io::Cursor;
 
 use quorate_log::{Choices, Identity, Log, MemDisk, Options};
-use quorate_node::testing::{MemoryHost, Network};
+use quorate_node::internal::testing::{MemoryHost, Network};
 use quorate_proto::etcdserverpb::{CompactionRequest, PutRequest};
 use quorate_queue::Topics;
 use quorate_replica::{RawStateMachine, StoredCheckpoint};

@@ -41,7 +41,7 @@ impl Directories {
         }
 
         // A member keeps its files in a subdirectory, so it would overlook these and start empty.
-        if !quorate_node::start::is_empty(&self.data) {
+        if !quorate_node::internal::start::is_empty(&self.data) {
             let cause = format!("{path} has a member's files at its top level");
             let remedy =
                 format!("correct --data-dir, or move them to {}", files(&self.data).display());

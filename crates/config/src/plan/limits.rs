@@ -3,7 +3,8 @@
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use quorate_node::{COMMAND_BYTES_MAX, SnapshotPolicy, UpgradePolicy};
+use quorate_node::internal::UpgradePolicy;
+use quorate_node::{COMMAND_BYTES_MAX, SnapshotPolicy};
 use quorate_server::ServerConfig;
 
 use crate::{Problem, Settings, duration};

@@ -18,7 +18,8 @@ use std::time::Duration;
 use quorate_backup::continuous::BackupConfig;
 use quorate_backup::data_dir::is_empty;
 use quorate_net::is_tls_url;
-use quorate_node::{SnapshotPolicy, UpgradePolicy};
+use quorate_node::SnapshotPolicy;
+use quorate_node::internal::UpgradePolicy;
 use quorate_server::{AuthConfig, AutoCompaction, Scope, ServerConfig, WebAccess};
 use quorate_tls::TlsConfig;
 

@@ -8,7 +8,7 @@
 mod anchor;
 pub(crate) mod contents;
 pub(crate) mod open;
-mod quarantine;
+pub(crate) mod quarantine;
 pub(crate) mod salvage;
 mod scan;
 

@@ -18,6 +18,12 @@ use crate::segments::writer::Writer;
 /// The suffix of a quarantined file. A number follows it.
 const DAMAGED: &str = ".damaged-";
 
+/// Returns whether a file belongs to a quarantined log.
+#[must_use]
+pub fn is_quarantined(name: &str) -> bool {
+    name.contains(DAMAGED)
+}
+
 impl<D: Disk> Log<D> {
     /// Quarantines a log that [`Self::open`] found damaged, and creates an empty log with a new
     /// `directory` id. Snapshots are kept.

@@ -17,10 +17,10 @@ use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
 use super::pending::{Proposer, TransferWaiter};
-use super::replies::{Query, ReadWaiter, ReplyWaiter};
+use super::replies::{Finished, Query, ReadWaiter, ReplyWaiter};
 use super::timeline::{RoundTimelines, Stages, Stopwatch, Timeline};
-use crate::Storage;
 use crate::error::Halted;
+use crate::internal::Storage;
 use crate::membership::change::{Change, ChangeWaiter};
 use crate::status::PendingDetail;
 
@@ -38,6 +38,10 @@ pub(crate) enum Event<M: RawStateMachine> {
     Query(Box<dyn Query<M>>),
     /// A client wants to run a query on the local state, which may be stale.
     StaleQuery(Box<dyn Query<M>>),
+    /// Like [`Self::StaleQuery`], but the query is so short that the driver runs it.
+    ShortQuery(Box<dyn Query<M>>),
+    /// The apply thread has run these queries.
+    Queried(Vec<Box<dyn Finished>>),
     /// A client requests a leadership transfer. Without a target, the leader picks the voter that
     /// can take over soonest. With a duration, it also suspends the priorities.
     TransferLeadership(Option<NodeId>, Option<Duration>, TransferWaiter),
@@ -95,9 +99,12 @@ pub(crate) enum Event<M: RawStateMachine> {
     Impair(Impairment),
     /// The application requests a shutdown.
     Stop,
+    /// A test ends the member without a last checkpoint.
+    #[cfg(feature = "testing")]
+    Crash,
 }
 
-/// A caller that waits for the result of [`crate::RawNode::capture`].
+/// A caller that waits for the result of [`crate::internal::RawNode::capture`].
 pub(crate) type BackupWaiter = oneshot::Sender<(EntryId, Version, WriteSnapshot)>;
 
 /// Two views of the members, and their leader.

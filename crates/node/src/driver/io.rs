@@ -15,8 +15,9 @@ use quorate_log::{SyncFailure, SyncJob, Synced};
 use quorate_replica::{AppendJob, ApplyJob, SnapshotDone, SnapshotJob};
 
 use super::inbox::{Event, Inbox};
+use super::replies::{Finished, Query};
 use super::{Machine, STACK_BYTES};
-use crate::Storage;
+use crate::internal::Storage;
 use crate::metrics::NodeMetrics;
 
 /// The retry interval for a write to a full disk. The thread must poll, because no event signals
@@ -33,12 +34,18 @@ const LOW_PRIORITY_NICE: i32 = 10;
 /// A function that queues a job, or runs it. The result arrives in the inbox.
 type Worker<J> = Box<dyn Fn(J) + Send>;
 
+/// A job of the state machine, with the queries that run before it.
+pub(crate) struct MachineJob<M> {
+    pub(crate) job: ApplyJob<Storage, M>,
+    pub(crate) queries: Vec<Box<dyn Query<M>>>,
+}
+
 /// The threads for the replica's background jobs.
 ///
 /// The replica limits the jobs in flight, so the queues need no bound.
 pub(crate) struct Workers<M: Machine> {
     log_writes: Worker<SyncJob<Storage>>,
-    apply: Worker<ApplyJob<Storage, M>>,
+    apply: Worker<MachineJob<M>>,
     log_reads: Worker<AppendJob<Storage>>,
     checkpoints: Worker<SnapshotJob<Storage>>,
     /// The other snapshot jobs, so that a transfer never waits for a checkpoint.
@@ -97,7 +104,7 @@ impl<M: Machine> Workers<M> {
     }
 
     /// Submits a job of the state machine. After [`Self::end`], drops it.
-    pub(crate) fn apply(&mut self, job: ApplyJob<Storage, M>) {
+    pub(crate) fn apply(&mut self, job: MachineJob<M>) {
         if self.is_accepting() {
             (self.apply)(job);
             self.in_flight += 1;
@@ -189,7 +196,13 @@ impl<M: Machine> Runner<M> {
         Event::Synced(self.sync_with_retries(job))
     }
 
-    fn run_apply(&self, job: ApplyJob<Storage, M>) -> Event<M> {
+    fn run_apply(&self, MachineJob { job, queries }: MachineJob<M>) -> Event<M> {
+        if job.is_loan() {
+            let machine = job.machine().expect("only a usable state is lent");
+            self.inbox.push(Event::Queried(run_queries(machine, queries)));
+            return Event::Applied(Box::new(job.run()));
+        }
+
         let done = self.metrics.measure_apply(job.is_restore(), || job.run());
         Event::Applied(Box::new(done))
     }
@@ -303,6 +316,18 @@ impl<M: Machine> Runner<M> {
             | SnapshotDone::Pruned(_) => {}
         }
     }
+}
+
+/// Runs the queries whose callers still wait.
+fn run_queries<M>(machine: &M, queries: Vec<Box<dyn Query<M>>>) -> Vec<Box<dyn Finished>> {
+    let mut finished: Vec<Box<dyn Finished>> = Vec::with_capacity(queries.len());
+    for mut query in queries {
+        if !query.is_abandoned() {
+            query.run(machine);
+            finished.push(query);
+        }
+    }
+    finished
 }
 
 /// Leaves the device to the log between two steps of a removal.

@@ -33,7 +33,7 @@ use tokio::task::yield_now;
 use tokio::time::{Sleep, sleep};
 
 use self::inbox::{BackupWaiter, Event, Inbox, ProposalTicket};
-use self::io::Workers;
+use self::io::{MachineJob, Workers};
 use self::leadership::Leadership;
 use self::logging::PeerWarnings;
 use self::members::{MembershipState, voter};
@@ -42,9 +42,9 @@ use self::replies::{Answers, Outbox, ReadWaiter, Reader, respond};
 pub use self::start::new_directory_id;
 pub(crate) use self::start::{local_identity, log_options, start};
 use self::timeline::{Timeline, Timelines};
-use crate::Storage;
 use crate::config::Peer;
 use crate::error::{Error, FatalError, Halted};
+use crate::internal::Storage;
 use crate::metrics::NodeMetrics;
 use crate::status::{PendingDetail, Priorities, SharedStatus, Space};
 use crate::transport::{SharedPeers, Transport, member_number};
@@ -71,6 +71,7 @@ pub(crate) struct Shared<M: Machine> {
     pub(crate) peers: SharedPeers,
     pub(crate) leadership: watch::Sender<crate::Leadership>,
     pub(crate) availability: watch::Sender<Availability>,
+    pub(crate) applied_index: watch::Sender<u64>,
 }
 
 impl<M: Machine> Drop for Shared<M> {
@@ -248,6 +249,10 @@ impl<M: Machine> Driver<M> {
             Event::ReadWithin(staleness, waiter) => self.on_read_within(now, staleness, waiter),
             Event::Query(query) => self.readers.push(Reader::Query(query)),
             Event::StaleQuery(query) => self.pending.add_query(query, &mut self.answers),
+            Event::ShortQuery(query) => self.pending.add_short_query(query, &mut self.answers),
+            Event::Queried(queries) => {
+                queries.into_iter().for_each(|query| self.answers.add_query(query))
+            }
 
             // Requests for the local state.
             Event::Members(waiter) => respond(waiter, self.members_view()),
@@ -267,6 +272,8 @@ impl<M: Machine> Driver<M> {
             Event::TakeSnapshot => self.replica.take_snapshot(),
             Event::Impair(impairment) => self.replica.impair(impairment),
             Event::Stop => self.on_stop(now),
+            #[cfg(feature = "testing")]
+            Event::Crash => self.stop(),
             Event::Failed(reason) => return Err(reason.into()),
 
             // The traffic of the peers.
@@ -490,8 +497,11 @@ impl<M: Machine> Driver<M> {
         // Queries need the state machine, which leaves this thread with the apply job.
         self.serve_reads(reads, apply.as_ref());
         if let Some(job) = apply {
-            self.workers.apply(job);
+            let queries = if job.is_loan() { self.pending.take_queries() } else { Vec::new() };
+            self.workers.apply(MachineJob { job, queries });
         }
+        let can_lend = self.pending.has_queries() && self.replica.request_loan();
+
         for job in snapshot_jobs {
             self.workers.snapshot(job);
         }
@@ -513,10 +523,10 @@ impl<M: Machine> Driver<M> {
         }
         self.finish_round(now, reads);
 
-        Ok(if more { NextRound::Now } else { NextRound::Later })
+        Ok(if more || can_lend { NextRound::Now } else { NextRound::Later })
     }
 
-    /// Releases the readers up to the ticket `released`, and runs the waiting queries.
+    /// Releases the readers up to the ticket `released`, and runs the short queries.
     fn serve_reads(&mut self, released: Option<ReadTicket>, apply: Option<&ApplyJob<Storage, M>>) {
         if let Some(ticket) = released {
             self.pending.serve(ticket, &mut self.answers);
@@ -526,7 +536,7 @@ impl<M: Machine> Driver<M> {
         // running, the queries wait for a later round.
         let machine = self.replica.machine().or(apply.and_then(ApplyJob::machine));
         if let Some(machine) = machine {
-            self.pending.run_queries(machine, &mut self.answers);
+            self.pending.run_short_queries(machine, &mut self.answers);
         }
     }
 
@@ -598,6 +608,7 @@ impl<M: Machine> Driver<M> {
         let applied_index = self.replica.applied().index.value();
         self.shared.status.publish(status, applied_index, self.awaits_vote());
 
+        publish(&self.shared.applied_index, applied_index);
         publish(&self.shared.leadership, crate::Leadership::of(status));
         publish(&self.shared.availability, self.replica.availability());
 

@@ -1,6 +1,7 @@
 //! The pending requests: proposals, reads, flushes and leadership transfers.
 
 use std::collections::VecDeque;
+use std::mem;
 
 use quorate_raft::{NodeId, ReadTicket, Status, TransferError};
 use quorate_replica::EnqueueError;
@@ -48,8 +49,10 @@ pub(super) struct PendingRequests<M: Machine> {
     next_sequence: u64,
     /// The waiting readers, in the order of their tickets.
     read_batches: VecDeque<ReadBatch<M>>,
-    /// The queries that wait only for the state machine to finish a job.
+    /// The queries that wait only for their turn on the apply thread.
     queries: Vec<Box<dyn Query<M>>>,
+    /// The queries that the driver runs once the state machine has finished its job.
+    short_queries: Vec<Box<dyn Query<M>>>,
     /// The total number of readers in `read_batches`.
     reader_count: usize,
     flushes: VecDeque<PendingFlush>,
@@ -62,6 +65,7 @@ impl<M: Machine> PendingRequests<M> {
             next_sequence: 1,
             read_batches: VecDeque::new(),
             queries: Vec::new(),
+            short_queries: Vec::new(),
             reader_count: 0,
             flushes: VecDeque::new(),
         }
@@ -168,16 +172,31 @@ impl<M: Machine> PendingRequests<M> {
     /// Registers a query that may run on the current state or any later one. Rejects it if too many
     /// queries wait.
     pub(super) fn add_query(&mut self, query: Box<dyn Query<M>>, answers: &mut Answers<M::Reply>) {
-        if self.queries.len() < READS_MAX {
-            self.queries.push(query);
-        } else {
-            Reader::Query(query).reject(Error::Rejected(EnqueueError::Overloaded), answers);
-        }
+        push_or_reject(&mut self.queries, query, answers);
     }
 
-    /// Runs the registered queries whose callers still wait.
-    pub(super) fn run_queries(&mut self, machine: &M, answers: &mut Answers<M::Reply>) {
-        for mut query in self.queries.drain(..) {
+    /// Works like [`Self::add_query`], for a query that the driver runs.
+    pub(super) fn add_short_query(
+        &mut self,
+        query: Box<dyn Query<M>>,
+        answers: &mut Answers<M::Reply>,
+    ) {
+        push_or_reject(&mut self.short_queries, query, answers);
+    }
+
+    /// Returns whether any query waits for the apply thread.
+    pub(super) fn has_queries(&self) -> bool {
+        !self.queries.is_empty()
+    }
+
+    /// Returns those queries, which the caller must run.
+    pub(super) fn take_queries(&mut self) -> Vec<Box<dyn Query<M>>> {
+        mem::take(&mut self.queries)
+    }
+
+    /// Runs the short queries whose callers still wait.
+    pub(super) fn run_short_queries(&mut self, machine: &M, answers: &mut Answers<M::Reply>) {
+        for mut query in self.short_queries.drain(..) {
             if !query.is_abandoned() {
                 query.run(machine);
                 answers.add_query(query);
@@ -206,6 +225,18 @@ impl<M: Machine> PendingRequests<M> {
         for reader in self.read_batches.into_iter().flat_map(|batch| batch.readers) {
             reader.reject(Error::Stopped, answers);
         }
+    }
+}
+
+fn push_or_reject<M: Machine>(
+    queries: &mut Vec<Box<dyn Query<M>>>,
+    query: Box<dyn Query<M>>,
+    answers: &mut Answers<M::Reply>,
+) {
+    if queries.len() < READS_MAX {
+        queries.push(query);
+    } else {
+        Reader::Query(query).reject(Error::Rejected(EnqueueError::Overloaded), answers);
     }
 }
 

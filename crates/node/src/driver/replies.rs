@@ -154,7 +154,7 @@ pub(crate) trait Finished: Send {
     fn is_abandoned(&self) -> bool;
 }
 
-/// A closure that reads the state machine on the driver thread.
+/// A closure that reads the state machine between two commands.
 ///
 /// One allocation holds the closure, its result and the reply channel. Delivering a query's result
 /// therefore costs the driver no more than delivering a command's reply.
@@ -224,7 +224,7 @@ pub(crate) enum Reader<M> {
     /// The driver only confirms that the state is up to date. The caller then reads the state
     /// itself.
     Confirm(ReadWaiter),
-    /// The driver runs the query.
+    /// The apply thread runs the query.
     Query(Box<dyn Query<M>>),
 }
 

@@ -7,8 +7,8 @@ use quorate_replica::start::{FirstStart, discard, is_empty};
 use super::inbox::Event;
 use super::replies::Reader;
 use super::{Driver, Machine};
-use crate::Storage;
 use crate::error::{Error, Halted};
+use crate::internal::Storage;
 
 impl<M: Machine> Driver<M> {
     /// Fails all pending requests and, after a clean stop, closes the log. Returns the final stop
@@ -67,7 +67,7 @@ impl<M: Machine> Driver<M> {
             Event::Read(waiter) | Event::ReadWithin(_, waiter) => {
                 self.readers.push(Reader::Confirm(waiter));
             }
-            Event::Query(query) | Event::StaleQuery(query) => {
+            Event::Query(query) | Event::StaleQuery(query) | Event::ShortQuery(query) => {
                 self.readers.push(Reader::Query(query));
             }
 
@@ -84,6 +84,7 @@ impl<M: Machine> Driver<M> {
             | Event::Detail(..)
             | Event::Change(..)
             | Event::Flush(_)
+            | Event::Queried(_)
             | Event::Deltas(_)
             | Event::Backup(_)
             | Event::ReadLog(..) => {}
@@ -109,6 +110,8 @@ impl<M: Machine> Driver<M> {
             | Event::TakeSnapshot
             | Event::Impair(_)
             | Event::Stop => {}
+            #[cfg(feature = "testing")]
+            Event::Crash => {}
         }
     }
 }

@@ -29,9 +29,9 @@ use super::pending::{PendingRequests, PendingTransfers};
 use super::replies::{Answers, respond};
 use super::timeline::Timelines;
 use super::{Clock, Driver, Machine, STACK_BYTES, Shared, Turns, logging};
-use crate::Storage;
 use crate::config::{Bootstrap, NodeConfig, Peer};
 use crate::error::{Halted, StartError};
+use crate::internal::Storage;
 use crate::platform::storage;
 use crate::start::join::RejoinCheck;
 use crate::status::Space;
@@ -72,7 +72,7 @@ pub(crate) async fn start<M: Machine>(
     halt: watch::Sender<Option<Halted>>,
 ) -> Result<LocalIdentity, StartError> {
     #[cfg(feature = "testing")]
-    if let crate::Platform::Memory(host) = config.platform.clone() {
+    if let crate::internal::Platform::Memory(host) = config.platform.clone() {
         return start_in_memory(&host.network, config, machine, shared, halt);
     }
 
@@ -468,7 +468,7 @@ fn setup(config: &NodeConfig, directory_id: u64) -> Setup {
         founders,
         bootstrap,
         force_new_cluster: config.force_new_cluster,
-        incarnation: u64::from_le_bytes(crate::random_bytes()),
+        incarnation: u64::from_le_bytes(crate::internal::random_bytes()),
         proposals_max: PROPOSALS_MAX,
         proposal_bytes_max: PROPOSAL_BYTES_MAX.min(config.buffer_bytes_max),
         authenticates_peers: config.authenticates_peers(),
@@ -489,7 +489,7 @@ fn raft_config(config: &NodeConfig, id: NodeId) -> Config {
         inflight_appends_max: INFLIGHT_APPENDS_MAX,
         inflight_bytes_max: INFLIGHT_BYTES_MAX,
         lease: config.lease,
-        seed: u64::from_le_bytes(crate::random_bytes()),
+        seed: u64::from_le_bytes(crate::internal::random_bytes()),
     }
 }
 
@@ -514,5 +514,5 @@ fn configured_members(config: &NodeConfig) -> Members {
 #[must_use]
 pub fn new_directory_id() -> u64 {
     // An id with the directory 0 is a plain member number.
-    u64::from_le_bytes(crate::random_bytes()).max(1)
+    u64::from_le_bytes(crate::internal::random_bytes()).max(1)
 }

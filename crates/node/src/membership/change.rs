@@ -15,7 +15,7 @@ use tokio::sync::oneshot;
 
 use crate::membership::MemberMetadata;
 
-/// A change of membership; see [`crate::RawNode::change`].
+/// A change of membership; see [`crate::internal::RawNode::change`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
     /// Adds a member as a learner.
@@ -55,7 +55,7 @@ pub enum Change {
         /// effect, the change is rejected.
         expected: Option<Index>,
     },
-    /// Raises the cluster version; see [`crate::RawNode::finalize_upgrade`].
+    /// Raises the cluster version; see [`crate::internal::RawNode::finalize_upgrade`].
     FinalizeUpgrade,
 }
 

@@ -85,6 +85,7 @@ mod tests {
     use super::*;
     use crate::NodeBuilder;
     use crate::driver::EmptyMachine;
+    use crate::internal::StartRaw;
     use crate::membership::MemberMetadata;
 
     const ME: NodeId = NodeId::new(9);

@@ -24,18 +24,18 @@ macro_rules! metric_table {
         #[derive(Debug)]
         #[non_exhaustive]
         $visibility struct $table {
-            $(#[doc = $help] $(#[$details])* $visibility $field: $crate::metrics::$kind,)*
+            $(#[doc = $help] $(#[$details])* $visibility $field: $crate::internal::metrics::$kind,)*
         }
 
         impl Default for $table {
             fn default() -> Self {
-                Self { $($field: $crate::metrics::$kind::new($($bounds)?),)* }
+                Self { $($field: $crate::internal::metrics::$kind::new($($bounds)?),)* }
             }
         }
 
-        impl $crate::metrics::Table for $table {
-            fn rows(&self) -> Vec<$crate::metrics::Row<'_>> {
-                vec![$($crate::metrics::Row {
+        impl $crate::internal::metrics::Table for $table {
+            fn rows(&self) -> Vec<$crate::internal::metrics::Row<'_>> {
+                vec![$($crate::internal::metrics::Row {
                     name: $name,
                     help: $help.trim(),
                     labels: &[$($(($label, $value)),+)?],

@@ -16,8 +16,9 @@ use quorate_raft::{EntryId, Index, Term};
 use quorate_replica::start::{self, FirstStart};
 use quorate_replica::{Members, Version, WriteSnapshot, bootstrap};
 
+use crate::Error;
 use crate::config::ConfigError;
-use crate::{Error, Platform, random_bytes};
+use crate::internal::{Platform, random_bytes};
 
 /// The first bytes of a backup, which identify its format.
 const MAGIC: &[u8; 16] = b"quorate state 2\n";

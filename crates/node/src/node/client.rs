@@ -11,12 +11,12 @@ use parking_lot::Mutex;
 use quorate_raft::Index;
 use quorate_replica::EnqueueError;
 use quorate_replica::sessions::{ClientId, RequestHeader, SessionError};
-use quorate_replica::typed::{Reply, StateMachine, Typed};
+use quorate_replica::typed::StateMachine;
 use tokio::time::sleep;
 
-use super::typed::Node;
+use super::typed::{Node, value_of};
 use crate::error::Error;
-use crate::random_bytes;
+use crate::internal::random_bytes;
 
 /// The range of the pauses between two attempts.
 const BACKOFF_MIN: Duration = Duration::from_millis(1);
@@ -73,7 +73,7 @@ impl<M: StateMachine> Client<M> {
         self.send(RequestHeader::of_key(ClientId::new(key)), command).await
     }
 
-    /// Runs a short linearizable query, like [`Node::read`]. It retries if the member is busy.
+    /// Runs a linearizable query, like [`Node::read`]. It retries if the member is busy.
     ///
     /// # Errors
     /// Fails if the member stops.
@@ -94,6 +94,35 @@ impl<M: StateMachine> Client<M> {
         }
     }
 
+    /// Waits until `query` returns a value, and returns that value.
+    ///
+    /// The query first runs like [`Self::read`], and again after later commands. The wait survives
+    /// elections and snapshots. It sees the state between batches of commands, so it can miss a
+    /// state that does not last. To notice each change, wait for a counter to grow.
+    ///
+    /// # Errors
+    /// Fails if the member stops. Repeat the call after its restart, or at another member.
+    pub async fn wait_for<T: Send + 'static>(
+        &self,
+        query: impl FnOnce(&M) -> Option<T> + Clone + Send + 'static,
+    ) -> Result<T, Error> {
+        loop {
+            if let Some(value) = self.read(query.clone()).await? {
+                return Ok(value);
+            }
+
+            // A condition may take any time, so an earlier attempt is no sign of an outage.
+            let mut target = self.target.clone();
+            let query = query.clone();
+            let wait = |node: Node<M>| async move { node.wait_locally(query).await };
+
+            match target.attempt(wait).await {
+                Err(Error::Unknown | Error::Rejected(_)) => sleep(BACKOFF_MIN).await,
+                result => return result,
+            }
+        }
+    }
+
     /// Proposes a command until its outcome is final. The `header` lets the state machine detect
     /// repeated attempts.
     async fn send(
@@ -101,7 +130,7 @@ impl<M: StateMachine> Client<M> {
         mut header: RequestHeader,
         command: M::Command,
     ) -> Result<M::Reply, Error> {
-        let body = Typed::<M>::encode(&command).map_err(Error::Encoding)?;
+        let body = self.target.node().encode(&command)?;
         let version = M::version_of(&command);
 
         let mut may_be_applied = false;
@@ -117,7 +146,7 @@ impl<M: StateMachine> Client<M> {
 
             // The outer result comes from the member, and the inner one from the session.
             match target.attempt(propose).await {
-                Ok(Ok(Reply(reply))) => return Ok(reply),
+                Ok(Ok(reply)) => return value_of(reply),
 
                 // No attempt was applied, so the request can safely begin again from that index.
                 Ok(Err(SessionError::Expired { at })) if !may_be_applied => header.since = Some(at),

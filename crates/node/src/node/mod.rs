@@ -11,11 +11,10 @@ use std::ops::Range;
 use std::panic::resume_unwind;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::{Stream, StreamExt, stream};
 use quorate_log::{Block, ReadError};
 use quorate_raft::{EntryId, Index, Membership, NodeId};
 use quorate_replica::{
@@ -31,17 +30,18 @@ use self::proposal::Proposal;
 #[cfg(doc)]
 use crate::NodeBuilder;
 use crate::config::{NodeConfig, peer_url};
+use crate::driver;
 use crate::driver::inbox::{Event, Inbox};
 use crate::driver::replies::{Outbox, Query, new_query};
 use crate::driver::timeline::Stages;
 use crate::error::{Error, Halted, LeadershipTransferError, StartError};
+use crate::internal::Storage;
 use crate::membership::MemberMetadata;
 use crate::membership::change::{Change, ChangeError, ChangeErrorKind, ChangeReply};
 use crate::metrics::{Attempt, NodeMetrics, PeerMetrics, READ_SLOW};
 use crate::status::{Leadership, NodeDetail, NodeStatus, SharedStatus};
 use crate::transport::calls::{self, CallError, PeerCall};
 use crate::transport::{LocalIdentity, Peers, SharedPeers, member_number, members};
-use crate::{Storage, driver};
 
 /// The maximum size of a command. Heartbeats can be delayed behind a command, so handling a command
 /// must take far less than an election timeout.
@@ -52,6 +52,7 @@ const CHANGE_PAUSE: Duration = Duration::from_millis(100);
 
 /// An entry of the member list.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct MemberInfo {
     /// The member id.
     pub id: u64,
@@ -63,8 +64,7 @@ pub struct MemberInfo {
     pub awaits_promotion: bool,
 }
 
-/// A running member whose commands are bytes. [`crate::Node`] has typed commands, and all other
-/// methods of this type.
+/// A running member whose commands are bytes. The server uses it, and [`crate::Node`] wraps it.
 ///
 /// Clones are handles to the same node. Dropping the last handle shuts the node down cleanly.
 pub struct RawNode<M: RawStateMachine> {
@@ -96,6 +96,9 @@ struct Inner<M: RawStateMachine> {
     halted: watch::Receiver<Option<Halted>>,
     leadership: watch::Receiver<Leadership>,
     availability: watch::Receiver<Availability>,
+    applied_index: watch::Receiver<u64>,
+    /// True once the state is known to include everything that an earlier incarnation has applied.
+    has_caught_up: AtomicBool,
     local: LocalIdentity,
 }
 
@@ -139,17 +142,29 @@ where
             peers: peers.clone(),
             leadership: watch::Sender::default(),
             availability: watch::Sender::default(),
+            applied_index: watch::Sender::default(),
         };
 
         // The handles keep only receivers, so that these channels close when the driver exits.
         let leadership = shared.leadership.subscribe();
         let availability = shared.availability.subscribe();
+        let applied_index = shared.applied_index.subscribe();
         let (halted_sender, halted) = watch::channel(None);
 
         let local = start(config, machine, shared, halted_sender).await?;
 
-        let inner =
-            Inner { inbox, status, metrics, peers, halted, leadership, availability, local };
+        let inner = Inner {
+            inbox,
+            status,
+            metrics,
+            peers,
+            halted,
+            leadership,
+            availability,
+            applied_index,
+            has_caught_up: AtomicBool::new(false),
+            local,
+        };
         Ok(Self { inner: Arc::new(inner) })
     }
 
@@ -211,9 +226,7 @@ where
     /// command that any member answered before this call. Reads write nothing to the log, and
     /// concurrent reads share one round of messages.
     ///
-    /// `query` runs between commands, on the thread that sends messages, so it must be short.
-    /// Copy the data you need and process it afterwards. For long reads of shared state, use
-    /// [`Self::linearize`]. A panic in `query` propagates to the caller.
+    /// `query` runs between commands, on the apply thread. A panic in it propagates to the caller.
     ///
     /// The call waits while there is no leader, so wrap it in a timeout.
     ///
@@ -227,11 +240,8 @@ where
         self.query(query, Event::Query).await
     }
 
-    /// Reads the local state machine, which may be arbitrarily stale. The state contains only
-    /// committed commands and never moves backwards while the member runs. After a restart, it may
-    /// be older until the log is replayed.
-    ///
-    /// `query` must be short, as in [`Self::read`].
+    /// Runs a short query on the driver thread, without any message. After a restart, the state may
+    /// be older than before, until the log is replayed.
     ///
     /// # Errors
     /// Fails if too many reads are waiting, or if the node stops.
@@ -240,10 +250,45 @@ where
         T: Send + 'static,
         F: FnOnce(&M) -> T + Send + 'static,
     {
+        self.query(query, Event::ShortQuery).await
+    }
+
+    /// Like [`Self::read`], but the state may be stale. It is never older than any state that this
+    /// member has had, also before a restart.
+    pub(crate) async fn monotonic_read<T: Send + 'static>(
+        &self,
+        query: impl FnOnce(&M) -> T + Send + 'static,
+    ) -> Result<T, Error> {
+        // A member cannot know how far it had applied before a crash, but a read index covers that.
+        if !self.inner.has_caught_up.load(Ordering::Acquire) {
+            self.linearize_within(Duration::MAX).await?;
+            self.inner.has_caught_up.store(true, Ordering::Release);
+        }
+
         self.query(query, Event::StaleQuery).await
     }
 
-    /// Runs `query` on the driver thread. `event` selects a linearizable or a stale read.
+    /// Requests the read index that [`Self::monotonic_read`] needs. Without this call, the first
+    /// such read might come only after the member has lost its leader.
+    pub(crate) fn begin_catching_up(&self) {
+        drop(self.inner.inbox.ask(Event::Read));
+    }
+
+    /// Returns a channel that changes with each later applied entry. It closes when the node stops.
+    pub(crate) fn applied_changes(&self) -> watch::Receiver<u64> {
+        let mut changes = self.inner.applied_index.clone();
+        changes.mark_unchanged();
+        changes
+    }
+
+    /// Stops the node without a last checkpoint.
+    #[cfg(feature = "testing")]
+    pub(crate) async fn crash(&self) -> Halted {
+        self.inner.inbox.push(Event::Crash);
+        self.stopped().await
+    }
+
+    /// Runs `query` between two commands. `event` selects its thread, and the age of the state.
     async fn query<T: Send + 'static>(
         &self,
         query: impl FnOnce(&M) -> T + Send + 'static,
@@ -602,21 +647,6 @@ where
     #[must_use]
     pub fn leadership(&self) -> watch::Receiver<Leadership> {
         self.inner.leadership.clone()
-    }
-
-    /// Returns the current term and leader, and then each change. A slow reader sees only the
-    /// latest one. The stream ends when the node stops.
-    pub fn leadership_changes(&self) -> impl Stream<Item = Leadership> + Send + Unpin + use<M> {
-        // The mark makes the stream begin with the current value.
-        let mut channel = self.leadership();
-        channel.mark_changed();
-
-        let next = |mut channel: watch::Receiver<Leadership>| async {
-            channel.changed().await.ok()?;
-            let current = *channel.borrow_and_update();
-            Some((current, channel))
-        };
-        stream::unfold(channel, next).boxed()
     }
 
     /// Returns a channel that shows whether this member can serve clients. It closes when the node

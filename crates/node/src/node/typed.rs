@@ -1,24 +1,37 @@
-//! The handle of a node with a typed state machine.
+//! The public handle of a member.
 
 use std::fmt;
-use std::ops::Deref;
+use std::path::PathBuf;
+use std::time::Duration;
 
-use quorate_replica::Version;
+use bytes::Bytes;
+use futures_util::{Stream, StreamExt, stream};
+use quorate_raft::NodeId;
 use quorate_replica::sessions::{Sessions, plain};
 use quorate_replica::typed::{Reply, StateMachine, Typed};
+use quorate_replica::{Upgrade, Version};
+use tokio::sync::{mpsc, watch};
 
-use super::RawNode;
+use super::backup_file::BackupError;
 use super::client::{Client, Target};
-use crate::error::Error;
+use super::{MemberInfo, RawNode};
+use crate::error::{Error, Halted, LeadershipTransferError};
+use crate::membership::change::{Change, ChangeError};
+use crate::metrics::{Row, Table};
+use crate::status::{Leadership, NodeStatus};
+use crate::transport::calls::{CallError, PeerCall};
+#[cfg(doc)]
+use crate::{ChangeErrorKind, NodeBuilder};
 
 /// A running member with the state machine `M`. Start it with [`crate::NodeBuilder`].
 ///
-/// Clones are handles to the same member. Dropping the last handle stops the member. The methods
-/// for membership, leadership, backups and monitoring come from [`RawNode`].
+/// Clones are handles to the same member. Dropping the last handle stops the member. Most calls
+/// wait while there is no leader, so wrap them in a timeout.
 pub struct Node<M: StateMachine> {
     pub(crate) raw: RawNode<Sessions<Typed<M>>>,
 }
 
+/// # Commands and queries
 impl<M: StateMachine> Node<M> {
     /// Returns a client that retries commands, and applies each exactly once. Create one client,
     /// and clone it for your tasks.
@@ -28,18 +41,65 @@ impl<M: StateMachine> Node<M> {
     }
 
     /// Replicates and applies a command at most once, and returns its reply. Unlike
-    /// [`Client::propose`], it stores no reply, and does not retry after an error.
+    /// [`Client::propose`], it caches no reply, and does not retry after an error.
+    ///
+    /// If the future is dropped, the command is applied only if a leader already has it.
     ///
     /// # Errors
-    /// As [`RawNode::propose`]. Also fails if the command cannot be encoded, or needs an upgrade.
+    /// After [`Error::Stopped`] or [`Error::Unknown`], the outcome is unknown. After any other
+    /// error, the command is never applied.
     pub async fn propose(&self, command: M::Command) -> Result<M::Reply, Error> {
         let version = M::version_of(&command);
-        let command = Typed::<M>::encode(&command).map_err(Error::Encoding)?;
+        let command = self.encode(&command)?;
         self.require_machine_version(version).await?;
 
         let outcome = self.raw.propose(plain(command)).await?;
-        let Reply(reply) = outcome.expect("a command without a session has no session error");
-        Ok(reply)
+        value_of(outcome.expect("a command without a session has no session error"))
+    }
+
+    /// Runs a linearizable query (§8, thesis 6.4). The state reflects every command that any member
+    /// answered before this call. Concurrent reads share one round of messages.
+    ///
+    /// `query` runs between commands, on their thread. A slow one delays this member's commands and
+    /// queries, but causes no election. A panic in it propagates to the caller.
+    ///
+    /// # Errors
+    /// Fails if too many reads are waiting, or if the member stops.
+    pub async fn read<T: Send + 'static>(
+        &self,
+        query: impl FnOnce(&M) -> T + Send + 'static,
+    ) -> Result<T, Error> {
+        self.raw.read(|sessions| query(sessions.machine().machine())).await
+    }
+
+    /// Like [`Self::read`], but the state may be stale, and no message is sent.
+    ///
+    /// The state never goes back, not even after a restart. The call therefore waits until the
+    /// member has once caught up with a leader since its start. Afterwards, it needs no leader.
+    ///
+    /// # Errors
+    /// As [`Self::read`].
+    pub async fn stale_read<T: Send + 'static>(
+        &self,
+        query: impl FnOnce(&M) -> T + Send + 'static,
+    ) -> Result<T, Error> {
+        self.raw.monotonic_read(|sessions| query(sessions.machine().machine())).await
+    }
+
+    /// Waits until this member has applied every command that any member answered before this call.
+    /// A read of your database from another thread is then linearizable.
+    ///
+    /// # Errors
+    /// As [`Self::read`].
+    pub async fn linearize(&self) -> Result<(), Error> {
+        self.raw.linearize().await
+    }
+
+    /// Encodes a command for the programs that the cluster may currently run.
+    pub(crate) fn encode(&self, command: &M::Command) -> Result<Bytes, Error> {
+        // No program is older than one of the version 0.
+        let version = if M::VERSION == 0 { 0 } else { self.status().cluster_version.machine };
+        Typed::<M>::encode(command, version).map_err(Error::Encoding)
     }
 
     /// Fails unless the cluster runs at least the version `machine` of the state machine.
@@ -52,34 +112,225 @@ impl<M: StateMachine> Node<M> {
         self.raw.require_version(Version { machine, ..Version::FIRST }).await
     }
 
-    /// Runs a short linearizable query. [`RawNode::read`] has the details.
-    ///
-    /// # Errors
-    /// Fails if too many reads are waiting, or if the node stops.
-    pub async fn read<T: Send + 'static>(
+    /// Runs `query` on the local state after each change, until it returns a value.
+    pub(super) async fn wait_locally<T: Send + 'static>(
         &self,
-        query: impl FnOnce(&M) -> T + Send + 'static,
+        query: impl FnOnce(&M) -> Option<T> + Clone + Send + 'static,
     ) -> Result<T, Error> {
-        self.raw.read(|sessions| query(sessions.machine().machine())).await
-    }
+        // The subscription precedes the first query, so that no change falls between them.
+        let mut changes = self.raw.applied_changes();
 
-    /// Runs a short query on the local state, which may be stale. It needs no leader.
-    ///
-    /// # Errors
-    /// As [`Self::read`].
-    pub async fn stale_read<T: Send + 'static>(
-        &self,
-        query: impl FnOnce(&M) -> T + Send + 'static,
-    ) -> Result<T, Error> {
-        self.raw.stale_read(|sessions| query(sessions.machine().machine())).await
+        loop {
+            if let Some(value) = self.stale_read(query.clone()).await? {
+                return Ok(value);
+            }
+            changes.changed().await.map_err(|_| Error::Stopped)?;
+        }
     }
 }
 
-impl<M: StateMachine> Deref for Node<M> {
-    type Target = RawNode<Sessions<Typed<M>>>;
+/// # Members
+///
+/// Any member accepts a change (§6, thesis 4). The call waits for the end of another change, and
+/// returns once its own is complete. After an error, the members are unchanged, unless the kind is
+/// [`ChangeErrorKind::Unknown`] or [`ChangeErrorKind::Stopped`].
+impl<M: StateMachine> Node<M> {
+    /// Returns the members as this member knows them, including a change in progress.
+    ///
+    /// # Errors
+    /// Fails if the member stops.
+    pub async fn members(&self) -> Result<Vec<MemberInfo>, Error> {
+        self.raw.members().await
+    }
 
-    fn deref(&self) -> &Self::Target {
-        &self.raw
+    /// Adds a learner, and lets the leader promote it as soon as it has caught up. Start the new
+    /// member with [`NodeBuilder::join`].
+    ///
+    /// # Errors
+    /// Fails if the id was ever used, or if another member has the address.
+    pub async fn add_voter(&self, id: u64, address: &str) -> Result<(), ChangeError> {
+        self.raw.add_voter(id, address).await
+    }
+
+    /// Adds a learner, which receives the log but does not vote.
+    ///
+    /// # Errors
+    /// As [`Self::add_voter`].
+    pub async fn add_learner(&self, id: u64, address: &str) -> Result<(), ChangeError> {
+        self.raw.add_learner(id, address).await
+    }
+
+    /// Makes a learner a voter.
+    ///
+    /// # Errors
+    /// Fails unless the member is a learner that has caught up.
+    pub async fn promote(&self, id: u64) -> Result<(), ChangeError> {
+        self.raw.promote(id).await
+    }
+
+    /// Removes a member. It stops with [`Halted::Removed`] when it learns of that.
+    ///
+    /// # Errors
+    /// Fails if the member is unknown, or if the leader cannot reach a quorum of the other voters.
+    pub async fn remove(&self, id: u64) -> Result<(), ChangeError> {
+        self.raw.remove(id).await
+    }
+
+    /// Changes a member's address.
+    ///
+    /// # Errors
+    /// Fails if the member is unknown, or if another member has the address.
+    pub async fn update(&self, id: u64, address: &str) -> Result<(), ChangeError> {
+        self.raw.update(id, address).await
+    }
+
+    /// Assigns all roles in one step, by joint consensus. Removes each member that is not listed.
+    ///
+    /// # Errors
+    /// Fails unless each new voter is a learner that has caught up.
+    pub async fn set_members(
+        &self,
+        voters: impl IntoIterator<Item = u64>,
+        learners: impl IntoIterator<Item = u64>,
+    ) -> Result<(), ChangeError> {
+        let voters = voters.into_iter().map(NodeId::new).collect();
+        let learners = learners.into_iter().map(NodeId::new).collect();
+        self.raw.change(Change::Set { voters, learners, expected: None }).await
+    }
+}
+
+/// # Leadership
+impl<M: StateMachine> Node<M> {
+    /// Returns the current term and leader, and then each change. A slow reader sees only the
+    /// latest one. The stream ends when the member stops.
+    pub fn leadership_changes(&self) -> impl Stream<Item = Leadership> + Send + Unpin + use<M> {
+        // The mark makes the stream begin with the current value.
+        let mut channel = self.raw.leadership();
+        channel.mark_changed();
+
+        let next = |mut channel: watch::Receiver<Leadership>| async {
+            channel.changed().await.ok()?;
+            let current = *channel.borrow_and_update();
+            Some((current, channel))
+        };
+        stream::unfold(channel, next).boxed()
+    }
+
+    /// Transfers the leadership to the voter `to`, or else to the one that can take over soonest
+    /// (thesis 3.10). Commands wait meanwhile. Returns the new leader once it is elected.
+    ///
+    /// # Errors
+    /// Fails if this member is not the leader, or if the target is not elected within an election
+    /// timeout.
+    pub async fn transfer_leadership(
+        &self,
+        to: Option<u64>,
+    ) -> Result<u64, LeadershipTransferError> {
+        self.raw.transfer_leadership(to).await
+    }
+
+    /// Like [`Self::transfer_leadership`], but also suspends the
+    /// [priorities](NodeBuilder::leader_priority) of all members. A suspension of zero ends one.
+    ///
+    /// # Errors
+    /// As [`Self::transfer_leadership`]. A rejected transfer suspends nothing.
+    pub async fn move_leadership(
+        &self,
+        to: Option<u64>,
+        suspension: Duration,
+    ) -> Result<u64, LeadershipTransferError> {
+        self.raw.move_leadership(to, suspension).await
+    }
+
+    /// Sends a request to your program on another member, without the log, and returns its reply.
+    /// Heartbeats share the connection, so both should have at most a few kilobytes.
+    ///
+    /// # Errors
+    /// Fails if the member is unreachable or does not reply. It may have received the request.
+    pub async fn call(&self, to: u64, request: Bytes) -> Result<Bytes, CallError> {
+        self.raw.call(to, request).await
+    }
+
+    /// Begins to accept the [calls](Self::call) of other members. Closes any earlier receiver.
+    #[must_use]
+    pub fn accept_calls(&self) -> mpsc::Receiver<PeerCall> {
+        self.raw.accept_calls()
+    }
+}
+
+/// # Operation
+impl<M: StateMachine> Node<M> {
+    /// Returns the role, the term, the leader and the indexes. The call never waits.
+    #[must_use]
+    pub fn status(&self) -> NodeStatus {
+        self.raw.status()
+    }
+
+    /// Returns each metric, with its Prometheus name and its help text. The call never waits.
+    #[must_use]
+    pub fn metrics(&self) -> Vec<Row<'_>> {
+        self.raw.metrics().rows()
+    }
+
+    /// Returns the other members to which this member currently has no connection.
+    #[must_use]
+    pub fn unreachable_members(&self) -> Vec<u64> {
+        let peers = self.raw.peer_metrics().into_iter();
+        peers.filter(|peer| !peer.is_connected).map(|peer| peer.id.value()).collect()
+    }
+
+    /// Returns the unreachable initial members that must start before the cluster can be founded.
+    /// The list is empty once the cluster has data.
+    #[must_use]
+    pub fn founders_missing(&self) -> Vec<u64> {
+        self.raw.founders_missing().into_iter().map(NodeId::value).collect()
+    }
+
+    /// Returns the progress of an upgrade to a new [version](StateMachine::VERSION).
+    #[must_use]
+    pub fn upgrade(&self) -> Upgrade {
+        self.raw.upgrade()
+    }
+
+    /// Raises the cluster version to the highest one that all members support, without waiting for
+    /// [`NodeBuilder::upgrade_delay`]. Older programs can then no longer run. Returns that version.
+    ///
+    /// # Errors
+    /// Fails if only some members support a higher version.
+    pub async fn finalize_upgrade(&self) -> Result<Version, ChangeError> {
+        self.raw.finalize_upgrade().await
+    }
+
+    /// Writes the whole state to a file, which it replaces atomically. The backup contains every
+    /// command that any member answered before this call. [`NodeBuilder::restore`] reads it.
+    ///
+    /// # Errors
+    /// Fails if the file cannot be written, or if the member stops.
+    pub async fn backup(&self, path: impl Into<PathBuf>) -> Result<(), BackupError> {
+        self.raw.backup(path).await
+    }
+
+    /// Requests a snapshot before it is due, without waiting for it. A state on disk only syncs.
+    pub fn take_snapshot(&self) {
+        self.raw.take_snapshot();
+    }
+
+    /// Waits until all earlier commands at this member are answered or dropped, or until it stops.
+    pub async fn flush(&self) {
+        self.raw.flush().await;
+    }
+
+    /// Stops the member cleanly. Pending requests fail with [`Error::Stopped`].
+    ///
+    /// If the log since the last snapshot is long, the member first spends up to three seconds on
+    /// another one, so that its next start is short.
+    pub async fn stop(&self) -> Halted {
+        self.raw.stop().await
+    }
+
+    /// Waits until the member has stopped, and returns the reason.
+    pub async fn stopped(&self) -> Halted {
+        self.raw.stopped().await
     }
 }
 
@@ -91,6 +342,14 @@ impl<M: StateMachine> Clone for Node<M> {
 
 impl<M: StateMachine> fmt::Debug for Node<M> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.raw.fmt(f)
+        f.debug_struct("Node").field("status", &self.status()).finish_non_exhaustive()
+    }
+}
+
+/// Returns the result of a command that was applied.
+pub(super) fn value_of<R>(reply: Reply<R>) -> Result<R, Error> {
+    match reply {
+        Reply::Value(value) => Ok(value),
+        Reply::Lost => Err(Error::ReplyLost),
     }
 }

@@ -13,11 +13,11 @@ use quorate_replica::{HistoryId, Survivor};
 use tokio::runtime::Builder;
 use tokio::sync::oneshot;
 
-use crate::Platform;
 use crate::config::NodeConfig;
 use crate::driver::inbox::{Event, Inbox};
 use crate::driver::{EmptyMachine, local_identity};
 use crate::error::StartError;
+use crate::internal::Platform;
 use crate::transport::{Listeners, LocalIdentity, Peers, Transport};
 
 /// The pause before a member is asked again.

@@ -28,9 +28,9 @@ use self::join::{JoinError, Joined};
 use self::listen::Witness;
 use crate::config::{Bootstrap, ConfigError, NodeConfig};
 use crate::error::StartError;
+use crate::internal::{Platform, Storage};
 use crate::membership::peer_urls;
 use crate::transport::Dialer;
-use crate::{Platform, Storage};
 
 /// The pause before a waiting member asks its cluster again.
 const WAIT_INTERVAL: Duration = Duration::from_secs(1);

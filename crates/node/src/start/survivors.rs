@@ -12,10 +12,10 @@ use quorate_replica::{Precedence, Survivor};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::listen::{RETRY_INTERVAL, while_answering};
-use crate::Storage;
 use crate::config::NodeConfig;
 use crate::driver::{log_options, logging};
 use crate::error::StartError;
+use crate::internal::Storage;
 use crate::membership::peer_urls;
 use crate::transport::{Dialer, Peers, member_number, members};
 

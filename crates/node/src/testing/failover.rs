@@ -73,7 +73,7 @@ impl<M: StateMachine> Failover<M> {
     }
 
     fn has_failed_member(&self) -> bool {
-        self.nodes().iter().any(|node| matches!(node.halted(), Some(Halted::Failed(_))))
+        self.nodes().iter().any(|node| matches!(node.raw.halted(), Some(Halted::Failed(_))))
     }
 }
 

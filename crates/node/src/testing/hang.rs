@@ -7,7 +7,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use quorate_replica::{CheckpointWrite, SnapshotJob};
 
-use super::Storage;
+use super::storage::Storage;
 use crate::driver::Machine;
 use crate::driver::inbox::{Event, Inbox};
 

@@ -1,16 +1,17 @@
 //! Clusters in one process, for the tests of your own service. It needs the feature `testing`.
 //!
 //! The members run the production code as tasks of the test's runtime. Their disks and their
-//! network are in memory. The membership is fixed.
+//! network are in memory.
 //!
 //! With `#[tokio::test(start_paused = true)]`, elections take no real time.
 
 mod failover;
-mod hang;
-mod host;
+pub(crate) mod hang;
+pub(crate) mod host;
 mod ledger;
-mod network;
-mod storage;
+pub(crate) mod network;
+pub(crate) mod storage;
+mod upgrade;
 
 use std::fmt;
 use std::time::Duration;
@@ -19,16 +20,13 @@ use quorate_replica::typed::{StateMachine, Typed};
 use tokio::time::{Instant, sleep, timeout};
 
 pub(crate) use self::failover::Failover;
-#[doc(hidden)]
-pub use self::hang::Checkpoints;
-#[doc(hidden)]
-pub use self::host::MemoryHost;
+pub(crate) use self::hang::Checkpoints;
+pub(crate) use self::host::MemoryHost;
 use self::ledger::Ledger;
-pub use self::network::Network;
-pub(crate) use self::network::Port;
-pub use self::storage::Storage;
+use self::network::address_of;
+pub(crate) use self::network::{Network, Port};
 use crate::node::client::Target;
-use crate::{Client, Halted, Node, Timing};
+use crate::{Client, Halted, MemberKind, Node, Timing};
 
 /// The timers of a test cluster.
 const TIMING: Timing = Timing::new(Duration::from_millis(20), Duration::from_millis(200));
@@ -36,31 +34,36 @@ const TIMING: Timing = Timing::new(Duration::from_millis(20), Duration::from_mil
 /// The time after which a cluster without a majority fails its test.
 const TEST_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A cluster whose members a test can stop, restart and partition. Their ids start at 1.
+/// A cluster whose members a test can stop, crash, add and partition. Their ids start at 1.
 ///
 /// The methods panic if an id is unknown, if a member has failed, or after 30 s without a majority.
 ///
 /// The test also fails if the members would diverge. They compare their replies, and each applies
-/// every command a second time, to a copy that it has restored from a snapshot. See
-/// [`Typed::audited`].
+/// every command a second time, to a copy that it has restored from a snapshot.
 pub struct Cluster<M: StateMachine> {
     network: Network,
     ledger: Ledger,
     members: Failover<M>,
     client: Client<M>,
-    new: Box<dyn Fn() -> M + Send + Sync>,
+    new: Box<dyn Fn(u64) -> M + Send + Sync>,
 }
 
 impl<M: StateMachine> Cluster<M> {
     /// Starts `size` members, and waits until each of them serves. `new` returns the initial state,
     /// and is called at each start of a member.
     pub async fn start(size: u64, new: impl Fn() -> M + Send + Sync + 'static) -> Self {
+        Self::start_with_ids(size, move |_| new()).await
+    }
+
+    /// Like [`Self::start`], but `new` receives the member's id. Use it for a state on disk, so
+    /// that each member opens its own database again.
+    pub async fn start_with_ids(size: u64, new: impl Fn(u64) -> M + Send + Sync + 'static) -> Self {
         let network = Network::new(size);
         let ledger = Ledger::default();
 
         let mut nodes = Vec::new();
         for id in 1..=size {
-            let machine = Typed::audited(new(), ledger.clone());
+            let machine = Typed::audited(new(id), ledger.clone());
             nodes.push(start(&network, id, machine).await);
         }
 
@@ -84,7 +87,8 @@ impl<M: StateMachine> Cluster<M> {
     /// Returns a member. After its restart, call this method again.
     #[must_use]
     pub fn node(&self, id: u64) -> Node<M> {
-        self.members.nodes()[self.network.position(id)].clone()
+        let position = self.network.position(id);
+        self.members.nodes()[position].clone()
     }
 
     /// Waits for a leader that a majority follows, and returns its id.
@@ -93,7 +97,7 @@ impl<M: StateMachine> Cluster<M> {
         while begun.elapsed() < TEST_TIMEOUT {
             for id in self.network.ids() {
                 let node = self.node(id);
-                check(id, node.halted());
+                check(id, node.raw.halted());
 
                 if is_confirmed_leader(&node).await {
                     return id;
@@ -108,26 +112,55 @@ impl<M: StateMachine> Cluster<M> {
     /// Stops a member, and keeps its disk. The member first writes a snapshot, so that its restart
     /// tests your snapshots.
     pub async fn stop(&self, id: u64) {
-        let node = self.node(id);
+        stop(id, &self.node(id)).await;
+    }
 
-        // After a failed snapshot, the member would only log the error, and restart from its log.
-        if let Ok(write) = node.stale_read(M::snapshot).await
-            && let Err(error) = write(&mut std::io::sink())
-        {
-            panic!("member {id} cannot write a snapshot: {error}");
-        }
+    /// Stops a member at once, without a snapshot or a sync of your database. Its restart replays
+    /// the log since the last snapshot.
+    pub async fn crash(&self, id: u64) {
+        check(id, Some(self.node(id).raw.crash().await));
+    }
 
-        node.take_snapshot();
-        check(id, Some(node.stop().await));
+    /// Crashes a member, and empties its data directory. After its restart, it catches up from the
+    /// others. If its state is on disk, delete that too before the restart.
+    pub async fn wipe(&self, id: u64) {
+        self.crash(id).await;
+        self.network.set_empty_disk(id);
     }
 
     /// Starts a member from its disk. If the member is running, it is stopped first.
     pub async fn restart(&self, id: u64) {
         self.stop(id).await;
 
-        let machine = Typed::audited((self.new)(), self.ledger.clone());
-        let node = start(&self.network, id, machine).await;
-        self.members.nodes()[self.network.position(id)] = node;
+        let node = self.start_member(id).await;
+        let position = self.network.position(id);
+        self.members.nodes()[position] = node;
+    }
+
+    /// Adds and starts a new member, and waits until it is a voter. Returns its id.
+    pub async fn add(&self) -> u64 {
+        let id = self.network.ids().len() as u64 + 1;
+        let leader = self.node(self.leader().await);
+        if let Err(error) = leader.add_voter(id, &address_of(id)).await {
+            panic!("member {id} cannot be added: {error}");
+        }
+
+        self.network.set_empty_disk(id);
+        let node = self.start_member(id).await;
+        self.members.nodes().push(node.clone());
+
+        let begun = Instant::now();
+        while node.status().member_kind != MemberKind::Voter || node.status().applied_index == 0 {
+            check(id, node.raw.halted());
+            assert!(begun.elapsed() < TEST_TIMEOUT, "member {id} does not become a voter");
+            sleep(TIMING.heartbeat_interval).await;
+        }
+        id
+    }
+
+    async fn start_member(&self, id: u64) -> Node<M> {
+        let machine = Typed::audited((self.new)(id), self.ledger.clone());
+        start(&self.network, id, machine).await
     }
 
     /// Separates `group` from the other members, and ends any earlier partition.
@@ -164,9 +197,22 @@ async fn start<M: StateMachine>(network: &Network, id: u64, machine: Typed<M>) -
     started.unwrap_or_else(|error| panic!("member {id} cannot start: {error}"))
 }
 
+/// Stops a member after a snapshot.
+async fn stop<M: StateMachine>(id: u64, node: &Node<M>) {
+    // After a failed snapshot, the member would only log the error, and restart from its log.
+    if let Ok(write) = node.raw.stale_read(|sessions| sessions.machine().machine().snapshot()).await
+        && let Err(error) = write(&mut std::io::sink())
+    {
+        panic!("member {id} cannot write a snapshot: {error}");
+    }
+
+    node.take_snapshot();
+    check(id, Some(node.stop().await));
+}
+
 /// Returns whether `node` leads, and a majority follows it.
 async fn is_confirmed_leader<M: StateMachine>(node: &Node<M>) -> bool {
-    let is_leader = || node.leadership().borrow().is_leader;
+    let is_leader = || node.raw.leadership().borrow().is_leader;
     if !is_leader() {
         return false;
     }

@@ -11,26 +11,26 @@ use quorate_replica::{Greeting, PeerMessage};
 use tonic::Status;
 
 use super::{Checkpoints, MemoryHost, TIMING};
+use crate::NodeBuilder;
 use crate::driver::Machine;
 use crate::driver::inbox::{Event, Inbox};
+use crate::internal::Platform;
 use crate::membership::change::{Change, ChangeReply, ChangeWaiter};
 use crate::transport::members::{self, MembersApi};
 use crate::transport::{LocalIdentity, SharedPeers, reaches_any_directory};
-use crate::{NodeBuilder, Platform};
 
 /// A network in memory, with a disk in memory for each member.
-///
-/// [`super::Cluster`] is easier to use. Use this type for other settings, or for a
-/// [`crate::RawStateMachine`].
 #[derive(Clone)]
 pub struct Network {
-    /// The disks by member number.
-    disks: Arc<BTreeMap<u64, MemDisk>>,
+    /// The numbers of the initial members.
+    founders: Arc<[u64]>,
     state: Arc<Mutex<State>>,
 }
 
 #[derive(Default)]
 struct State {
+    /// The disks by member number.
+    disks: BTreeMap<u64, MemDisk>,
     /// The running members by number.
     members: BTreeMap<u64, Member>,
     /// The versions of the members that have run, by number.
@@ -66,13 +66,21 @@ impl Network {
         let disks: BTreeMap<_, _> = ids.into_iter().map(|id| (id, MemDisk::unrecorded())).collect();
         assert!(!disks.is_empty(), "a cluster needs a member");
 
-        Self { disks: Arc::new(disks), state: Arc::default() }
+        let founders = disks.keys().copied().collect();
+        Self { founders, state: Arc::new(Mutex::new(State { disks, ..State::default() })) }
     }
 
-    /// Returns the settings that start or restart a member. Its election timeout is 200 ms.
+    /// Returns the settings that start or restart a member. Its election timeout is 200 ms. A
+    /// member that is no founder joins through all others.
     pub fn builder(&self, id: u64) -> NodeBuilder {
-        let members = self.ids().map(|id| (id, format!("member-{id}:1")));
-        let mut builder = NodeBuilder::new(id, "").members(members).timing(TIMING);
+        let mut builder = NodeBuilder::new(id, "").timing(TIMING);
+        builder = if self.founders.contains(&id) {
+            builder.members(self.founders.iter().map(|id| (*id, address_of(*id))))
+        } else {
+            let contacts = self.ids().into_iter().filter(|other| *other != id);
+            builder.members([(id, address_of(id))]).join(contacts.map(address_of))
+        };
+
         let host = MemoryHost { network: self.clone(), root: self.disk_of(id) };
         builder.platform = Platform::Memory(host);
         builder
@@ -81,8 +89,8 @@ impl Network {
     /// Drops all messages between `group` and the other members, and ends any earlier partition.
     pub fn partition(&self, group: impl IntoIterator<Item = u64>) {
         let group: BTreeSet<u64> = group.into_iter().collect();
-        if let Some(id) = group.iter().find(|id| !self.disks.contains_key(*id)) {
-            self.unknown(*id);
+        for id in &group {
+            self.position(*id);
         }
 
         let mut state = self.state.lock();
@@ -102,27 +110,32 @@ impl Network {
     /// Returns the disk of a member, for a test that inspects or damages its files.
     #[must_use]
     pub fn disk_of(&self, id: u64) -> MemDisk {
-        self.disks.get(&id).unwrap_or_else(|| self.unknown(id)).clone()
+        let disk = self.state.lock().disks.get(&id).cloned();
+        disk.unwrap_or_else(|| self.unknown(id))
+    }
+
+    /// Gives a new or a stopped member an empty disk.
+    pub(super) fn set_empty_disk(&self, id: u64) {
+        self.state.lock().disks.insert(id, MemDisk::unrecorded());
     }
 
     /// Returns the control with which a test lets the checkpoints of a member hang.
-    #[doc(hidden)]
     #[must_use]
     pub fn checkpoints_of(&self, id: u64) -> Checkpoints {
         self.state.lock().checkpoints.entry(id).or_default().clone()
     }
 
-    pub(super) fn ids(&self) -> impl Iterator<Item = u64> {
-        self.disks.keys().copied()
+    pub(super) fn ids(&self) -> Vec<u64> {
+        self.state.lock().disks.keys().copied().collect()
     }
 
     pub(super) fn position(&self, id: u64) -> usize {
-        let position = self.ids().position(|known| known == id);
+        let position = self.ids().iter().position(|known| *known == id);
         position.unwrap_or_else(|| self.unknown(id))
     }
 
     fn unknown(&self, id: u64) -> ! {
-        panic!("member {id} is unknown; use one of {:?}", self.disks.keys())
+        panic!("member {id} is unknown; use one of {:?}", self.ids())
     }
 
     /// Returns the receiving side of a call, if `to` runs and `from` reaches it.
@@ -174,9 +187,14 @@ impl Network {
     }
 }
 
+/// Returns the peer address of a member.
+pub(super) fn address_of(id: u64) -> String {
+    format!("member-{id}:1")
+}
+
 impl fmt::Debug for Network {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Network").field("members", &self.disks.keys()).finish_non_exhaustive()
+        f.debug_struct("Network").field("members", &self.ids()).finish_non_exhaustive()
     }
 }
 

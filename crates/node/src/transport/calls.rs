@@ -14,7 +14,7 @@ use super::{LocalIdentity, PEERS_MAX, Peers, SharedPeers, identity};
 
 const NOT_CONNECTED: &str = "it is not connected";
 
-/// A request from another member, sent with [`RawNode::call`](crate::RawNode::call).
+/// A request from another member, sent with [`RawNode::call`](crate::internal::RawNode::call).
 #[derive(Debug)]
 pub struct PeerCall {
     /// The request.

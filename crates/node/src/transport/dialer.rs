@@ -51,7 +51,7 @@ pub(crate) struct Dialer {
     shared_port: Option<SharedPort>,
     /// The thread for handshakes. It is `None` until the transport has started.
     pub(super) handshakes: Option<Handshakes>,
-    pub(super) platform: crate::Platform,
+    pub(super) platform: crate::internal::Platform,
 }
 
 impl Dialer {

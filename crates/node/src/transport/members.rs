@@ -18,9 +18,9 @@ use super::dialer::Dial;
 use super::services::members_client::MembersClient;
 pub(crate) use super::services::members_server::Members as MembersApi;
 use super::{Dialer, LocalIdentity, Peers, Timeouts, identity, outbound};
-use crate::Platform;
 use crate::driver::Machine;
 use crate::driver::inbox::{Event, Inbox, MembersView};
+use crate::internal::Platform;
 use crate::membership::change::{Change, ChangeError, ChangeErrorKind, ChangeReply};
 
 /// The pause before a rejected read is repeated, and between two looks at the leader.
@@ -336,6 +336,7 @@ mod tests {
     use super::*;
     use crate::NodeBuilder;
     use crate::driver::EmptyMachine;
+    use crate::internal::StartRaw;
 
     /// Lists the members at a node that has `others` peers, all of them down.
     async fn list_with_peers_down(others: u64) -> Result<MemberList, Status> {

@@ -103,7 +103,7 @@ pub(crate) struct LocalIdentity {
     /// The id that the cluster was founded with. It differs from `cluster` after
     /// `--force-new-cluster`.
     pub(crate) founded: u64,
-    /// See [`NodeConfig::token`](crate::NodeConfig::token).
+    /// See [`NodeConfig::token`](crate::internal::NodeConfig::token).
     pub(crate) token: u64,
     pub(crate) member: NodeId,
     /// The history of the data directory, as the driver last published it.
@@ -160,7 +160,7 @@ pub(crate) struct Listeners {
 }
 
 impl Listeners {
-    pub(crate) fn of(config: &crate::NodeConfig) -> Self {
+    pub(crate) fn of(config: &crate::internal::NodeConfig) -> Self {
         Self {
             clear: config.listeners.clone(),
             tls: config.tls_listeners.clone(),

@@ -100,8 +100,10 @@ mod tests {
     use quorate_raft::NodeId;
 
     use super::*;
+    use crate::NodeBuilder;
     use crate::driver::EmptyMachine;
-    use crate::{NodeBuilder, Peer};
+    use crate::internal::Peer;
+    use crate::internal::StartRaw;
 
     const ME: NodeId = NodeId::new(1);
 

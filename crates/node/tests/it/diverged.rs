@@ -6,10 +6,8 @@ use std::net::TcpListener;
 use std::path::Path;
 use std::time::Duration;
 
-use quorate_node::{
-    Command, Error, Halted, NodeBuilder, OpenError, RawNode, RawStateMachine, ReplyMode,
-    StartError, WriteSnapshot,
-};
+use quorate_node::internal::{Command, OpenError, RawNode, RawStateMachine, ReplyMode, StartRaw};
+use quorate_node::{Error, Halted, NodeBuilder, StartError, WriteSnapshot};
 use tokio::time::timeout;
 
 const TIMEOUT: Duration = Duration::from_secs(60);

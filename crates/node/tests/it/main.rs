@@ -3,11 +3,14 @@
 mod audit;
 mod diverged;
 mod membership;
+mod mistakes;
 mod node;
+mod on_disk;
 mod typed;
 mod upgrade;
 
-use quorate_node::{LeadershipTransferError, RawNode, RawStateMachine, TransferError};
+use quorate_node::internal::{RawNode, RawStateMachine};
+use quorate_node::{LeadershipTransferError, TransferError};
 
 /// Transfers leadership as soon as the target has caught up after its start.
 async fn transfer<M: RawStateMachine<Reply = usize> + Send + 'static>(

@@ -5,9 +5,12 @@ use std::net::TcpListener;
 use std::time::Duration;
 
 use quorate_cluster::ports;
+use quorate_node::internal::{
+    Change, Command, NodeId, RawNode, RawStateMachine, ReplyMode, StartRaw,
+};
 use quorate_node::{
-    Change, ChangeErrorKind, Command, Halted, MemberInfo, MemberKind, NodeBuilder, NodeId, RawNode,
-    RawStateMachine, ReplyMode, RoleName, SnapshotPolicy, Timing, Tls, TlsConfig, WriteSnapshot,
+    ChangeErrorKind, Halted, MemberInfo, MemberKind, NodeBuilder, RoleName, SnapshotPolicy, Timing,
+    Tls, TlsConfig, WriteSnapshot,
 };
 use quorate_raft::Index;
 use quorate_tls::pki::{Directory, LIFETIME};

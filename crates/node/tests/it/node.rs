@@ -7,10 +7,12 @@ use std::sync::Barrier;
 use std::time::Duration;
 
 use quorate_cluster::ports;
+use quorate_node::internal::{
+    Command, EntryKind, NodeId, RawNode, RawStateMachine, ReplyMode, StartRaw,
+};
 use quorate_node::{
-    COMMAND_BYTES_MAX, Command, ConfigError, EntryKind, Error, Halted, LeadershipTransferError,
-    NodeBuilder, NodeId, RawNode, RawStateMachine, ReplyMode, RoleName, StartError, TransferError,
-    WriteSnapshot,
+    COMMAND_BYTES_MAX, ConfigError, Error, Halted, LeadershipTransferError, NodeBuilder, RoleName,
+    StartError, TransferError, WriteSnapshot,
 };
 use tempfile::TempDir;
 use tokio::time::timeout;

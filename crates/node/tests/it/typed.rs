@@ -7,9 +7,10 @@ use axum::routing::get;
 use futures_util::StreamExt;
 use futures_util::future::join_all;
 use quorate_cluster::ports;
+use quorate_node::internal::raw;
 use quorate_node::testing::Cluster;
 use quorate_node::{
-    BackupError, ConfigError, Error, Halted, Node, NodeBuilder, RawNode, SharedPort, StartError,
+    BackupError, ConfigError, Error, Halted, Node, NodeBuilder, SharedPort, StartError,
     StateMachine,
 };
 use serde::{Deserialize, Serialize};
@@ -116,7 +117,7 @@ async fn a_command_that_cannot_be_decoded_is_refused_or_stops_the_member() {
     assert_eq!(node.propose(Change::Push(1)).await.unwrap(), "1");
 
     // A newer version proposes a variant that this one lacks.
-    assert!(RawNode::propose(&node, &b"\xa5Clear"[..]).await.is_err());
+    assert!(raw(&node).propose(&b"\xa5Clear"[..]).await.is_err());
     let Halted::Failed(reason) = node.stopped().await else { panic!("it must fail") };
     assert!(reason.contains("unknown variant `Clear`"), "{reason}");
 }
@@ -281,4 +282,104 @@ async fn a_proposal_does_not_outlive_its_caller() {
     cluster.heal();
     node.propose(Change::Push(4)).await.unwrap();
     assert_eq!(list(&node).await, [1, 4]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_wait_survives_restarts_elections_and_a_long_time() {
+    let cluster = Cluster::start(3, List::default).await;
+    let leader = cluster.leader().await;
+    let follower = leader % 3 + 1;
+    let second = |list: &List| list.0.get(1).copied();
+    let waits = [cluster.client(), cluster.node(follower).client()]
+        .map(|client| tokio::spawn(async move { client.wait_for(second).await }));
+
+    cluster.client().propose(Change::Push(1)).await.unwrap();
+    cluster.restart(leader).await;
+    cluster.crash(follower % 3 + 1).await;
+    cluster.restart(follower % 3 + 1).await;
+    sleep(TIMEOUT).await;
+    assert!(!waits.iter().any(|wait| wait.is_finished()));
+
+    // The follower learns of the change only after the partition.
+    cluster.partition([follower]);
+    cluster.client().propose(Change::Push(7)).await.unwrap();
+    cluster.heal();
+    for wait in waits {
+        assert_eq!(timeout(TIMEOUT, wait).await.unwrap().unwrap(), Ok(7));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_wait_ends_with_its_member() {
+    let cluster = Cluster::start(1, List::default).await;
+    let client = cluster.node(1).client();
+    let wait = tokio::spawn(async move { client.wait_for(|_| None::<()>).await });
+
+    sleep(TIMEOUT).await;
+    cluster.stop(1).await;
+    assert_eq!(wait.await.unwrap(), Err(Error::Stopped));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stale_read_waits_only_for_the_past_of_its_member() {
+    let cluster = Cluster::start(3, List::default).await;
+    let stale_length =
+        async || timeout(TIMEOUT, cluster.node(1).stale_read(|list| list.0.len())).await.ok();
+    cluster.node(1).propose(Change::Push(1)).await.unwrap();
+
+    cluster.crash(1).await;
+    cluster.partition([1]);
+    cluster.restart(1).await;
+    assert_eq!(stale_length().await, None, "the log is not replayed yet");
+
+    // No call is made while the member has a leader.
+    cluster.heal();
+    cluster.crash(1).await;
+    cluster.restart(1).await;
+    sleep(TIMEOUT).await;
+    cluster.partition([1]);
+    assert_eq!(stale_length().await, Some(Ok(1)));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_replicates_while_one_of_its_queries_blocks() {
+    let dir = tempfile::tempdir().unwrap();
+    let member = members(dir.path(), 2);
+    let one = member(1).start(List::default()).await.unwrap();
+    let two = member(2).start(List::default()).await.unwrap();
+
+    let (begin, has_begun) = tokio::sync::oneshot::channel();
+    let (release, released) = std::sync::mpsc::channel::<()>();
+    let query = tokio::spawn(async move {
+        let block = move |_: &List| begin.send(()).map(|()| released.recv().ok());
+        one.read(block).await
+    });
+    has_begun.await.unwrap();
+
+    // Two members commit nothing without each other.
+    timeout(TIMEOUT, two.client().propose(Change::Push(1))).await.unwrap().unwrap();
+    drop(release);
+    assert!(query.await.unwrap().is_ok());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_test_can_add_crash_and_wipe_members() {
+    let cluster = Cluster::start(3, List::default).await;
+    cluster.client().propose(Change::Push(1)).await.unwrap();
+    assert_eq!(cluster.add().await, 4);
+
+    for id in [4, 1] {
+        cluster.wipe(id).await;
+        cluster.restart(id).await;
+        assert_eq!(list(&cluster.node(id)).await, [1]);
+        while cluster.node(id).status().awaits_vote {
+            sleep(Duration::from_millis(100)).await;
+        }
+    }
+
+    // The other three are a majority only if the votes of both wiped members count.
+    cluster.crash(2).await;
+    cluster.client().propose(Change::Push(2)).await.unwrap();
+    cluster.restart(2).await;
+    assert_eq!(list(&cluster.node(2)).await, [1, 2]);
 }

@@ -6,10 +6,10 @@ use std::time::Duration;
 use std::{env, fs};
 
 use quorate_cluster::ports;
-use quorate_node::testing::Network;
+use quorate_node::internal::OpenError;
+use quorate_node::internal::testing::Network;
 use quorate_node::{
-    ChangeErrorKind, Error, Node, NodeBuilder, OpenError, StartError, StateMachine, Upgrade,
-    Version,
+    ChangeErrorKind, Error, Node, NodeBuilder, StartError, StateMachine, Upgrade, Version,
 };
 use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};

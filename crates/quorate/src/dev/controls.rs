@@ -74,7 +74,7 @@ pub(super) async fn listen() -> Result<Controls> {
         .context("cannot listen for the dashboard's controls")?;
 
     // Any page in a browser can reach this port, so the path must be impossible to guess.
-    let secret = u64::from_le_bytes(quorate_node::random_bytes());
+    let secret = u64::from_le_bytes(quorate_node::internal::random_bytes());
     let path = format!("/{secret:016x}");
     let url = format!("http://{}{path}", listener.local_addr()?);
 

@@ -454,7 +454,7 @@ impl Dev {
         let mut stored_ids = Vec::new();
         for member in members {
             let files = quorate_backup::data_dir::files(&self.data_dir.join(&member.name));
-            let owner = quorate_node::start::owner(&files).map_err(ServerError::from)?;
+            let owner = quorate_node::internal::start::owner(&files).map_err(ServerError::from)?;
             stored_ids.extend(owner.map(|owner| owner.cluster));
         }
 

@@ -11,7 +11,7 @@ use anyhow::{Result, bail, ensure};
 use clap::Args;
 use quorate_config::{Configuration, Plan, Problems, ServeFlags, address_of};
 use quorate_node::Halted;
-use quorate_node::log_texts::{CAPABILITIES, READY, SERVING, TRAFFIC};
+use quorate_node::internal::log_texts::{CAPABILITIES, READY, SERVING, TRAFFIC};
 use quorate_server::{API_VERSION, Host, Scope, Server, ServerConfig, explain_halt};
 
 pub(crate) use self::preparation::Refusal;

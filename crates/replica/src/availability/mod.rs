@@ -335,6 +335,11 @@ impl Monitor {
         let unapplied = (applied < committed).then_some(committed);
         self.apply.update(now, unapplied, |index| applied < index && index <= committed);
 
+        // A slow query is no fault of the member, so it must not cost a leader its role.
+        if context.machine.is_lent {
+            self.apply = Stopwatch::default();
+        }
+
         let awaits_quorum = raft.leader().is_some() && committed < raft.last().index;
         let uncommitted = awaits_quorum.then(|| committed.next());
         self.commit.update(now, uncommitted, |index| Some(index) == uncommitted);

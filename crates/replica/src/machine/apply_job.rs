@@ -8,13 +8,14 @@ use bytes::Bytes;
 use quorate_log::{Block, Disk, Entry, EntryKind, ReadError, ReadJob};
 use quorate_raft::{EntryId, Index};
 
-use crate::consistency::{CheckEntry, NO_DIGEST};
+use crate::consistency::CheckEntry;
 use crate::membership::Members;
 use crate::proposals::own::Awaited;
-use crate::snapshot::Adoption;
 use crate::snapshot::stored::StoredCheckpoint;
+use crate::snapshot::{Adoption, Capture};
 use crate::state_machine::{
-    Checkpoint, Command, Failure, LocalCopies, RawStateMachine, ReplyMode, ValueFile, WriteSnapshot,
+    Checkpoint, Command, Failure, LocalCopies, NO_DIGEST, RawStateMachine, ReplyMode, ValueFile,
+    WriteSnapshot,
 };
 use crate::version::Version;
 
@@ -28,14 +29,22 @@ const SHORT_BYTES_MAX: u64 = 128 * 1024;
 pub struct ApplyJob<D: Disk, M> {
     pub(super) machine: Box<M>,
     pub(super) task: Task<D>,
-    pub(super) awaited: Awaited,
+    pub(super) options: ApplyOptions,
     /// True if the state machine is known to provide digests.
     pub(super) has_digest: bool,
     /// True if the state machine has no state, because an earlier restore failed.
     pub(super) is_discarded: bool,
-    /// True if the job ends before a command whose values cannot be loaded.
-    pub(super) loads_values: bool,
     pub(super) is_short: bool,
+}
+
+/// The options with which entries are applied.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ApplyOptions {
+    pub(crate) awaited: Awaited,
+    /// True if the job ends before a command whose values cannot be loaded.
+    pub(crate) loads_values: bool,
+    /// The argument of [`RawStateMachine::commit`].
+    pub(crate) first_checkpoint: Index,
 }
 
 #[derive(Debug)]
@@ -44,8 +53,10 @@ pub(crate) enum Task<D: Disk> {
     Apply(Vec<Block>),
     /// Reads entries from disk and applies them.
     Replay(ReadJob<D>),
-    /// Captures the state for a checkpoint whose chains end at these revisions.
-    Capture(Vec<u64>),
+    /// Captures the state for a checkpoint.
+    Capture(Capture),
+    /// Does nothing. The driver uses the job to run slow queries on another thread.
+    Lend,
     /// Passes the value files of the newest checkpoint to the state machine.
     Adopt(Adoption),
     /// Searches the files of earlier checkpoints, and the log, for the values of damaged files.
@@ -116,6 +127,12 @@ impl<D: Disk, M: RawStateMachine> ApplyJob<D, M> {
         matches!(self.task, Task::Restore(..))
     }
 
+    /// Returns whether this is the job that [`crate::Replica::request_loan`] has requested.
+    #[must_use]
+    pub fn is_loan(&self) -> bool {
+        matches!(self.task, Task::Lend)
+    }
+
     /// Returns whether the job is cheaper than passing it to another thread.
     pub(crate) fn is_short(&self) -> bool {
         self.is_short
@@ -123,8 +140,8 @@ impl<D: Disk, M: RawStateMachine> ApplyJob<D, M> {
 
     /// Runs the job. It may block on the disk, and has no time limit.
     pub fn run(self) -> ApplyDone<M> {
-        let Self { machine, task, awaited, has_digest, is_discarded, loads_values, .. } = self;
-        let mut worker = Worker { machine, awaited, is_discarded, loads_values };
+        let Self { machine, task, options, has_digest, is_discarded, .. } = self;
+        let mut worker = Worker { machine, options, is_discarded };
 
         // After a failure, the replies and digests of this job are lost with the state.
         let outcome = worker.run(task);
@@ -155,9 +172,8 @@ impl<D: Disk> Task<D> {
 /// A running [`ApplyJob`], whose fields it shares.
 struct Worker<M> {
     machine: Box<M>,
-    awaited: Awaited,
+    options: ApplyOptions,
     is_discarded: bool,
-    loads_values: bool,
 }
 
 impl<M: RawStateMachine> Worker<M> {
@@ -168,7 +184,8 @@ impl<M: RawStateMachine> Worker<M> {
                 Ok(blocks) => self.apply(blocks),
                 Err(error) => Outcome::Unreadable(error),
             },
-            Task::Capture(stored) => Outcome::Captured(self.machine.checkpoint(&stored)),
+            Task::Capture(capture) => Outcome::Captured(self.capture(&capture)),
+            Task::Lend => self.apply_no_entries(),
             Task::Adopt(Adoption { files, spares }) => {
                 self.machine.adopt(files, spares);
                 self.apply_no_entries()
@@ -201,7 +218,17 @@ impl<M: RawStateMachine> Worker<M> {
     }
 
     fn apply(&mut self, blocks: Vec<Block>) -> Outcome<M::Reply> {
-        Outcome::Applied(apply_blocks(&mut *self.machine, blocks, self.awaited, self.loads_values))
+        Outcome::Applied(apply_blocks(&mut *self.machine, blocks, self.options))
+    }
+
+    fn capture(&mut self, capture: &Capture) -> Checkpoint {
+        let checkpoint = self.machine.checkpoint(&capture.stored);
+        if !capture.is_for_peers {
+            return checkpoint;
+        }
+
+        // A state on disk has only synced its own files, which a peer does not have.
+        Checkpoint { head: self.machine.snapshot(), ..checkpoint }
     }
 
     fn restore<D: Disk>(
@@ -231,16 +258,15 @@ impl<M: RawStateMachine> Worker<M> {
     }
 }
 
-/// Applies consecutive blocks, in as few batches as possible. With `loads_values`, stops before a
-/// command whose values cannot be loaded.
+/// Applies consecutive blocks, in as few batches as possible.
 pub(crate) fn apply_blocks<M: RawStateMachine>(
     machine: &mut M,
     blocks: Vec<Block>,
-    awaited: Awaited,
-    loads_values: bool,
+    ApplyOptions { awaited, loads_values, first_checkpoint }: ApplyOptions,
 ) -> Applied<M::Reply> {
     let count = blocks.iter().map(|block| block.count() as usize).sum();
-    let mut batch = Batch { commands: Vec::with_capacity(count), replies: Vec::new() };
+    let commands = Vec::with_capacity(count);
+    let mut batch = Batch { commands, replies: Vec::new(), first_checkpoint };
     let mut digests = Vec::new();
 
     for entry in blocks.iter().flat_map(Block::entries) {
@@ -279,6 +305,7 @@ pub(crate) fn apply_blocks<M: RawStateMachine>(
 struct Batch<R> {
     commands: Vec<Command>,
     replies: Vec<R>,
+    first_checkpoint: Index,
 }
 
 impl<R> Batch<R> {
@@ -295,6 +322,7 @@ impl<R> Batch<R> {
 
     fn flush(&mut self, machine: &mut impl RawStateMachine<Reply = R>) {
         machine.apply(&self.commands, &mut self.replies);
+        machine.commit(self.first_checkpoint);
         self.commands.clear();
     }
 }

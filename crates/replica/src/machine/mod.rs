@@ -1,7 +1,8 @@
 //! The owner of the state machine. It knows where the state machine is, and whether it is usable.
 //!
 //! **Invariant.** Entries are recorded as applied only when their job has finished. Whenever the
-//! state machine is idle and not discarded, its state therefore reflects exactly `applied`.
+//! state machine is idle and not discarded, its state therefore reflects exactly `applied`. The
+//! only exception is a state on disk, which a start may find *ahead* of its checkpoint.
 
 pub(crate) mod apply_job;
 
@@ -12,13 +13,13 @@ use quorate_log::{Block, Disk, EntryKind};
 use quorate_raft::{EntryId, Index, Instant};
 
 use crate::context::{MachineStatus, Outbox};
-use crate::machine::apply_job::{ApplyDone, ApplyJob, BackupRequest, Outcome, Task};
+use crate::machine::apply_job::{ApplyDone, ApplyJob, ApplyOptions, BackupRequest, Outcome, Task};
 use crate::membership::Members;
 use crate::notice::Notice;
 use crate::proposals::dedup::AppliedProposals;
 use crate::proposals::own::Awaited;
 use crate::snapshot::meta::Meta;
-use crate::state_machine::RawStateMachine;
+use crate::state_machine::{OnDiskStatus, RawStateMachine};
 
 /// The state machine, with the replicated state that the replica keeps beside it.
 #[derive(Debug)]
@@ -40,6 +41,26 @@ pub(crate) struct Machine<M> {
     job_began: Instant,
     /// The backups that wait for a job.
     backups: VecDeque<BackupRequest>,
+    loan: Loan,
+    /// The status of a state on disk after its last job.
+    on_disk: Option<OnDiskStatus>,
+}
+
+/// The stage of a job that only lends the state machine to the application's queries.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Loan {
+    None,
+    Requested,
+    Running,
+}
+
+/// The facts about the retained checkpoints that a job needs.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Checkpoints {
+    /// The index of the oldest one that a start may need, or zero if it may need the whole log.
+    pub(crate) first_index: Index,
+    /// True if the newest one has any value file.
+    pub(crate) has_value_files: bool,
 }
 
 /// The location of the state machine.
@@ -78,8 +99,12 @@ impl<M: RawStateMachine> Machine<M> {
     /// Takes a state machine that reflects the entries up to `applied`.
     pub(crate) fn new(machine: M, applied: EntryId, meta: Meta) -> Self {
         let (members_index, members) = meta.membership;
+        let on_disk = machine.on_disk();
+        let is_usable = on_disk.is_none_or(|state| state.is_usable);
+        let condition = if is_usable { Condition::Ready } else { Condition::Discarded };
+
         Self {
-            state: State::Idle(Box::new(machine), Condition::Ready),
+            state: State::Idle(Box::new(machine), condition),
             applied,
             members,
             members_index,
@@ -89,6 +114,8 @@ impl<M: RawStateMachine> Machine<M> {
             report: Report::default(),
             job_began: Instant::default(),
             backups: VecDeque::new(),
+            loan: Loan::None,
+            on_disk,
         }
     }
 
@@ -122,6 +149,7 @@ impl<M: RawStateMachine> Machine<M> {
             membership: (self.members_index, self.members.clone()),
             applied_proposals: self.applied_proposals.clone(),
             deltas: Vec::new(),
+            is_local: false,
         }
     }
 
@@ -132,6 +160,8 @@ impl<M: RawStateMachine> Machine<M> {
             applied: self.applied,
             members: &self.members,
             lacks_state: self.lacks_state(base),
+            is_ahead: self.is_ahead(),
+            is_lent: self.loan == Loan::Running,
             failed_index: (applied < self.failed_index).then_some(self.failed_index),
             replacement_index_min: applied.max(base).max(self.failed_index),
             has_digest: self.report.has_digest,
@@ -144,6 +174,15 @@ impl<M: RawStateMachine> Machine<M> {
     /// started without a usable snapshot of the entries up to the log's `base`.
     pub(crate) fn lacks_state(&self, base: Index) -> bool {
         self.is_discarded() || self.applied.index < base
+    }
+
+    /// Returns whether the state has its own files.
+    pub(crate) fn is_on_disk(&self) -> bool {
+        self.on_disk.is_some()
+    }
+
+    fn is_ahead(&self) -> bool {
+        self.on_disk.is_some_and(|state| self.applied.index < state.last_index)
     }
 
     pub(crate) fn is_idle(&self) -> bool {
@@ -185,8 +224,20 @@ impl<M: RawStateMachine> Machine<M> {
         self.backups.push_back(request);
     }
 
-    pub(crate) fn has_backups(&self) -> bool {
-        !self.backups.is_empty()
+    /// Returns whether a backup waits, and the state is that of the last applied entry.
+    pub(crate) fn can_back_up(&self) -> bool {
+        !self.backups.is_empty() && !self.is_ahead()
+    }
+
+    /// Requests a loan. A request during a loan is ignored, so that entries get their turn.
+    pub(crate) fn request_loan(&mut self) {
+        if self.loan == Loan::None {
+            self.loan = Loan::Requested;
+        }
+    }
+
+    pub(crate) fn wants_loan(&self) -> bool {
+        self.loan == Loan::Requested
     }
 
     /// Returns the task for the oldest of the waiting backups.
@@ -209,25 +260,32 @@ impl<M: RawStateMachine> Machine<M> {
         now: Instant,
         task: Task<D>,
         awaited: Awaited,
-        has_value_files: bool,
+        checkpoints: Checkpoints,
     ) -> ApplyJob<D, M> {
         let State::Idle(machine, condition) = self.take_state() else {
             unreachable!("only an idle state machine gets a task")
         };
         self.state = State::InJob(condition);
         self.job_began = now;
+        if matches!(task, Task::Lend) {
+            self.loan = Loan::Running;
+        }
 
         // Deferred work follows each job, and would delay the driver.
         let is_short = !self.report.needs_maintenance && task.is_short(&*machine);
-        let can_repair = has_value_files && self.applied.index.next() != self.abandoned_index;
+        let can_repair =
+            checkpoints.has_value_files && self.applied.index.next() != self.abandoned_index;
         ApplyJob {
             machine,
             task,
-            awaited,
+            // A short job needs no file.
+            options: ApplyOptions {
+                awaited,
+                loads_values: can_repair && !is_short,
+                first_checkpoint: checkpoints.first_index,
+            },
             has_digest: self.report.has_digest,
             is_discarded: condition == Condition::Discarded,
-            // A short job needs no file.
-            loads_values: can_repair && !is_short,
             is_short,
         }
     }
@@ -236,6 +294,9 @@ impl<M: RawStateMachine> Machine<M> {
     pub(crate) fn finish_job(&mut self, done: ApplyDone<M>) -> Outcome<M::Reply> {
         let State::InJob(before) = self.state else { unreachable!("a job has the state machine") };
         let ApplyDone { machine, outcome, has_digest, needs_maintenance, is_discarded } = done;
+        if self.loan == Loan::Running {
+            self.loan = Loan::None;
+        }
 
         // A discarded state must not be used, not even for these questions.
         self.report = Report { has_digest, needs_maintenance, ..Report::default() };
@@ -247,6 +308,7 @@ impl<M: RawStateMachine> Machine<M> {
         self.report.retains_too_much = machine.retains_too_much();
         self.report.wants_checkpoint = machine.wants_checkpoint();
         self.report.is_full = machine.is_full();
+        self.on_disk = machine.on_disk();
 
         self.state = if matches!(outcome, Outcome::Restored(Ok(()))) {
             State::Installing(machine)

@@ -7,6 +7,7 @@ use quorate_log::{Block, Disk, EntryKind, ReadError, ReadJob};
 use quorate_raft::{EntryId, Index, Instant};
 
 use crate::error::Fatal;
+use crate::machine::Checkpoints;
 use crate::machine::apply_job::{Applied, ApplyDone, BackupRequest, Outcome, Task};
 use crate::marker;
 use crate::notice::Notice;
@@ -29,6 +30,15 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         receive: impl FnOnce(EntryId, Version, WriteSnapshot) + Send + 'static,
     ) {
         self.machine.request_backup(BackupRequest(Box::new(receive)));
+    }
+
+    /// Requests a job that only [lends](crate::ApplyJob::is_loan) the state machine, so that the
+    /// driver can run slow queries on another thread. Repeat the request until that job begins.
+    ///
+    /// Returns whether the next poll begins it.
+    pub fn request_loan(&mut self) -> bool {
+        self.machine.request_loan();
+        self.has_machine_work()
     }
 
     /// Prepares a read of the first applied entries in a range, for a continuous backup. It covers
@@ -76,8 +86,11 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         let Some(task) = self.next_task(now)? else { return Ok(()) };
 
         self.machine.set_sole_member(!self.has_peers());
-        let has_value_files = self.snapshots.has_value_files();
-        let job = self.machine.begin_job(now, task, self.proposer.own.awaited(), has_value_files);
+        let checkpoints = Checkpoints {
+            first_index: self.snapshots.first_needed().index,
+            has_value_files: self.snapshots.has_value_files(),
+        };
+        let job = self.machine.begin_job(now, task, self.proposer.own.awaited(), checkpoints);
         if is_blocking || job.is_short() {
             return self.apply_done(now, job.run());
         }
@@ -88,7 +101,8 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
 
     /// Returns whether the state machine is idle although it has work.
     pub(super) fn has_machine_work(&self) -> bool {
-        let needs_state = self.machine.has_backups()
+        let needs_state = self.machine.can_back_up()
+            || self.machine.wants_loan()
             || self.snapshots.can_adopt()
             || self.snapshots.needs_search();
         let has_work = self.can_apply()
@@ -132,7 +146,19 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
 
     fn can_apply(&self) -> bool {
         let must_wait = self.lacks_state() || self.machine.must_wait(self.snapshots.is_writing());
-        self.applied().index < self.raft().commit_index() && !must_wait
+        self.applied().index < self.last_applicable() && !must_wait
+    }
+
+    /// Returns the index up to which entries may be applied.
+    fn last_applicable(&self) -> Index {
+        let commit_index = self.raft().commit_index();
+        if !self.machine.is_on_disk() {
+            return commit_index;
+        }
+
+        // A crash could otherwise leave the state ahead of the log. A cluster that is then forced
+        // would give other commands the indexes of those that the state already includes.
+        commit_index.min(self.raft().status().durable_index)
     }
 
     /// Returns the next task. Entries come last, because a steady load would starve all others.
@@ -140,20 +166,23 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         if let Some(task) = self.next_snapshot_task(now) {
             return Ok(Some(task));
         }
-        if self.machine.has_backups() && !self.lacks_state() {
+        if self.machine.can_back_up() && !self.lacks_state() {
             return Ok(self.machine.next_backup());
+        }
+        if self.machine.wants_loan() && !self.lacks_state() {
+            return Ok(Some(Task::Lend));
         }
 
         let applied = self.applied().index;
-        let commit_index = self.raft().commit_index();
-        assert!(applied <= commit_index, "only committed entries are applied");
+        assert!(applied <= self.raft().commit_index(), "only committed entries are applied");
         if !self.can_apply() {
             return Ok(self.machine.needs_maintenance().then(|| Task::Apply(Vec::new())));
         }
 
         // The driver must not wait for the disk, so the job reads the entries that are not cached.
         let bytes_max = self.limits.apply_bytes_max;
-        let read = self.log().begin_read(applied.next(), commit_index.next(), bytes_max)?;
+        let end = self.last_applicable().next();
+        let read = self.log().begin_read(applied.next(), end, bytes_max)?;
         let task = if read.is_cached() { Task::Apply(read.run()?) } else { Task::Replay(read) };
         Ok(Some(task))
     }

@@ -3,12 +3,13 @@
 use std::io::{self, Read};
 
 use bytes::Bytes;
+use quorate_raft::Index;
 
 use super::envelope::{self, Envelope, RequestHeader};
 use super::{Limits, SavedReply, SessionError, SessionTable};
 use crate::state_machine::{
-    Checkpoint, Command, DeltaReader, Failure, LocalCopies, RawStateMachine, ReplyMode, ValueFile,
-    WriteSnapshot,
+    Checkpoint, Command, DeltaReader, Failure, LocalCopies, OnDiskStatus, RawStateMachine,
+    ReplyMode, ValueFile, WriteSnapshot,
 };
 use crate::version::Version;
 
@@ -52,6 +53,12 @@ impl<M: RawStateMachine<Reply: SavedReply>> Sessions<M> {
         &self.table
     }
 
+    /// Returns a digest that also covers the sessions, unlike [`RawStateMachine::digest`].
+    #[must_use]
+    pub fn full_digest(&self) -> u64 {
+        self.table.digest(self.machine.digest())
+    }
+
     /// Returns the table for [trimming](SessionTable::trim).
     pub fn table_mut(&mut self) -> &mut SessionTable {
         &mut self.table
@@ -76,6 +83,7 @@ impl<M: RawStateMachine<Reply: SavedReply>> Sessions<M> {
         header: &RequestHeader,
         begin: usize,
     ) -> Option<Result<M::Reply, SessionError>> {
+        let request = self.machine.repeated_part(&command.body[begin..]);
         let body = command.body.slice(begin..);
         let machine = &mut self.machine;
         let replies = &mut self.replies;
@@ -91,7 +99,7 @@ impl<M: RawStateMachine<Reply: SavedReply>> Sessions<M> {
             Attempt(reply)
         };
 
-        let result = self.table.apply_once(command, header, &command.body[begin..], apply)?;
+        let result = self.table.apply_once(command, header, request, apply)?;
         result.map(|attempt| attempt.0).transpose()
     }
 }
@@ -191,6 +199,18 @@ impl<M: RawStateMachine<Reply: SavedReply>> RawStateMachine for Sessions<M> {
         self.machine.set_version(version);
     }
 
+    fn open(&mut self, last_index: Index) -> io::Result<()> {
+        self.machine.open(last_index)
+    }
+
+    fn on_disk(&self) -> Option<OnDiskStatus> {
+        self.machine.on_disk()
+    }
+
+    fn commit(&mut self, first_checkpoint: Index) {
+        self.machine.commit(first_checkpoint);
+    }
+
     fn maintain(&mut self) -> bool {
         self.machine.maintain()
     }
@@ -253,8 +273,10 @@ impl<M: RawStateMachine<Reply: SavedReply>> RawStateMachine for Sessions<M> {
         is_discarded
     }
 
+    /// Omits the table, whose hash covers the length of each reply. A program that only rewords a
+    /// reply would otherwise stop as diverged.
     fn digest(&self) -> u64 {
-        self.table.digest(self.machine.digest())
+        self.machine.digest()
     }
 
     fn is_full(&self) -> bool {

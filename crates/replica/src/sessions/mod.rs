@@ -5,9 +5,9 @@
 //! and its reply is cached. A later command with the same client ID and sequence number receives
 //! the cached reply. Commands without a header reach the inner state machine unchanged.
 //!
-//! The session table is part of the replicated state. Only applied commands change it, snapshots
-//! contain it, and the digest covers it. It is therefore equal on all members, and survives leader
-//! changes, restarts and membership changes.
+//! The session table is part of the replicated state. Only applied commands change it, and
+//! snapshots contain it. It is therefore equal on all members, and survives leader changes,
+//! restarts and membership changes.
 //!
 //! # Client protocol
 //!

@@ -66,7 +66,7 @@ impl<D: Disk> Snapshots<D> {
 
         // An open file would keep its space.
         self.retained = Retained::new(None, None);
-        self.schedule.set_newest(self.retained.newest());
+        self.schedule.set_newest(self.retained.newest(), self.setup.is_on_disk);
         self.repair.spares.clear();
         self.needs_adoption = false;
 

@@ -10,6 +10,7 @@
 //! 7. The number of deltas (32 bits).
 //! 8. For each delta: its chain (8 bits), then the index, the term, both revisions and the file's
 //!    size (64 bits each). The chains ascend, and the value files are chain 255.
+//! 9. The byte 1, only if the checkpoint is local.
 //!
 //! No release moves the first three fields, so that every release can read the cluster version.
 
@@ -21,6 +22,9 @@ use crate::proposals::dedup::AppliedProposals;
 use crate::version::Version;
 
 const VERSION: u8 = 4;
+
+/// The last byte of a local checkpoint's metadata.
+const LOCAL: u8 = 1;
 
 /// The size of an encoded [`DeltaInfo`] without its chain.
 const DELTA_BYTES: usize = 40;
@@ -81,6 +85,8 @@ pub(crate) struct Meta {
     pub(crate) applied_proposals: AppliedProposals,
     /// The deltas of the checkpoint by chain, and oldest first within each chain.
     pub(crate) deltas: Vec<DeltaInfo>,
+    /// True if the checkpoint only refers to this member's state on disk, so no peer can use it.
+    pub(crate) is_local: bool,
 }
 
 impl Meta {
@@ -128,6 +134,7 @@ impl Meta {
             delta.encode(&mut out);
         }
 
+        out.extend(self.is_local.then_some(LOCAL));
         out
     }
 
@@ -149,7 +156,12 @@ impl Meta {
 
         let length = usize::try_from(u32::from_le_bytes(*count)).ok()?.checked_mul(24)?;
         let (incarnations, rest) = rest.split_at_checked(length)?;
-        let deltas = deltas(rest)?;
+        let (deltas, rest) = deltas(rest)?;
+        let is_local = match rest {
+            [] => false,
+            [LOCAL] => true,
+            _ => return None,
+        };
 
         for incarnation in incarnations.chunks(24) {
             let (incarnation, rest) = number(incarnation)?;
@@ -158,7 +170,7 @@ impl Meta {
             applied_proposals.incarnations.insert(incarnation, (sequence, Index::new(index)));
         }
 
-        Some(Self { membership, applied_proposals, deltas })
+        Some(Self { membership, applied_proposals, deltas, is_local })
     }
 }
 
@@ -171,8 +183,8 @@ fn membership(bytes: &[u8]) -> Option<((Index, Members), &[u8])> {
     Some(((Index::new(index), members), rest))
 }
 
-/// Decodes the deltas of all chains, with which the metadata ends.
-fn deltas(bytes: &[u8]) -> Option<Vec<DeltaInfo>> {
+/// Decodes the deltas of all chains.
+fn deltas(bytes: &[u8]) -> Option<(Vec<DeltaInfo>, &[u8])> {
     let (count, mut unread) = bytes.split_first_chunk::<4>()?;
     let mut deltas = Vec::new();
     for _ in 0..u32::from_le_bytes(*count) {
@@ -182,8 +194,8 @@ fn deltas(bytes: &[u8]) -> Option<Vec<DeltaInfo>> {
         unread = rest;
     }
 
-    let is_valid = unread.is_empty() && deltas.is_sorted_by_key(|delta| delta.chain);
-    is_valid.then_some(deltas)
+    let is_valid = deltas.is_sorted_by_key(|delta| delta.chain);
+    is_valid.then_some((deltas, unread))
 }
 
 fn number(bytes: &[u8]) -> Option<(u64, &[u8])> {
@@ -207,8 +219,10 @@ mod tests {
         let last_included = EntryId::new(Term::new(2), Index::new(6));
         let deltas =
             vec![DeltaInfo { chain: 0, last_included, after: 0, through: 4, file_bytes: 300 }];
-        let meta =
-            Meta { membership: (Index::new(5), membership.into()), applied_proposals, deltas };
+        let membership = (Index::new(5), membership.into());
+        let meta = Meta { membership, applied_proposals, deltas, is_local: false };
+        let local = Meta { is_local: true, ..meta.clone() };
+        assert_eq!(Meta::decode(&local.encode()), Some(local));
 
         let bytes = meta.encode();
         assert_eq!(Meta::decode(&bytes), Some(meta));
@@ -232,6 +246,7 @@ mod tests {
                 membership: (Index::new(5), Membership::of_voters([NodeId::new(1)]).into()),
                 applied_proposals: AppliedProposals::default(),
                 deltas: chains.iter().map(delta).collect(),
+                is_local: false,
             }
         };
 
@@ -248,7 +263,8 @@ mod tests {
             let applied_proposals = AppliedProposals::default();
             let deltas = Vec::new();
             let last_included = EntryId::new(Term::new(term), Index::new(index));
-            Meta { membership, applied_proposals, deltas }.is_valid_at(last_included)
+            Meta { membership, applied_proposals, deltas, is_local: false }
+                .is_valid_at(last_included)
         };
 
         assert!(is_valid(1, 1, 1) && is_valid(0, NUMBER_MAX, NUMBER_MAX));

@@ -5,6 +5,9 @@
 //! The next snapshot is postponed while a peer needs the older snapshot or the entries after it. A
 //! limit on the log size bounds this delay. A snapshot that flushes values cannot wait, so the
 //! older ones are *held* for the peer instead, within the same limit.
+//!
+//! A state on disk only syncs its own files, so its checkpoints are *local*. It writes a *complete*
+//! one only if a peer needs that.
 
 pub(crate) mod compression;
 pub(crate) mod fetch;
@@ -39,6 +42,7 @@ use crate::snapshot::meta::Meta;
 use crate::snapshot::repair::ValueRepair;
 use crate::snapshot::retained::{Retained, Succession};
 use crate::snapshot::schedule::{Schedule, SnapshotPolicy};
+use crate::snapshot::serve::Receivers;
 use crate::snapshot::stored::{Chains, Deltas, StoredCheckpoint};
 use crate::snapshot::values::handles;
 use crate::snapshot::verify::Verification;
@@ -75,6 +79,8 @@ pub(crate) struct SnapshotSetup<D> {
     pub(crate) supported: Version,
     /// The snapshot that a restore wrote. It has no history yet, so no peer may receive it.
     pub(crate) restored: Option<EntryId>,
+    /// True if the state has its own files.
+    pub(crate) is_on_disk: bool,
 }
 
 /// The snapshots that a start has found in the directory.
@@ -86,6 +92,15 @@ pub(crate) struct Existing<D: Disk> {
     pub(crate) partial: Option<EntryId>,
     /// True if further snapshots exist.
     pub(crate) needs_pruning: bool,
+}
+
+/// The request to capture the state for a checkpoint.
+#[derive(Debug)]
+pub(crate) struct Capture {
+    /// The revisions at which the stored chains end, after which their changes are needed.
+    pub(crate) stored: Vec<u64>,
+    /// True if a state on disk must write all its data, because a peer needs it.
+    pub(crate) is_for_peers: bool,
 }
 
 /// The value files that the state machine must use from now on.
@@ -122,6 +137,8 @@ pub(crate) struct Snapshots<D: Disk> {
     jobs: VecDeque<SnapshotJob<D>>,
     is_job_running: bool,
 
+    receivers: Receivers,
+
     /// The snapshot that is being received.
     fetch: Option<Fetch<D>>,
     next_fetch: NextFetch,
@@ -143,7 +160,7 @@ impl<D: Disk> Snapshots<D> {
     ) -> Self {
         let retained = Retained::new(existing.newest, existing.older);
         let mut schedule = Schedule::new(setup.policy);
-        schedule.set_newest(retained.newest());
+        schedule.set_newest(retained.newest(), setup.is_on_disk);
 
         let prune_before = existing.needs_pruning.then(|| retained.first_needed());
         let verification = Verification::new(election_timeout, retained.has_value_files());
@@ -159,6 +176,7 @@ impl<D: Disk> Snapshots<D> {
             is_pruning: false,
             jobs: VecDeque::new(),
             is_job_running: false,
+            receivers: Receivers::new(election_timeout),
             fetch: None,
             next_fetch: NextFetch::new(election_timeout, existing.partial),
             gives_way_to: None,
@@ -175,6 +193,11 @@ impl<D: Disk> Snapshots<D> {
     /// Returns the last entry of the newest snapshot, or zero without a snapshot.
     pub(crate) fn last_included(&self) -> EntryId {
         self.newest().map_or(EntryId::ZERO, StoredCheckpoint::last_included)
+    }
+
+    /// Returns the entry from which a start may have to replay the log.
+    pub(crate) fn first_needed(&self) -> EntryId {
+        self.retained.first_needed()
     }
 
     /// Returns the chains of the newest checkpoint by number, up to the last one that has deltas.
@@ -263,12 +286,15 @@ impl<D: Disk> Snapshots<D> {
         // Only a checkpoint frees the memory of new values, so it cannot wait for a peer.
         let has_new_entries = self.last_included().index < context.machine.applied.index;
         let is_urgent = context.machine.wants_checkpoint && has_new_entries;
-        is_urgent || (self.schedule.is_due() && !self.must_wait_for_peers(context, admission))
+        if is_urgent || self.receivers.are_waiting() {
+            return true;
+        }
+
+        self.schedule.is_due() && !self.must_wait_for_peers(context, admission)
     }
 
-    /// Begins a requested snapshot. Returns the revisions at which the stored chains end, from
-    /// which the state machine must now capture its changes.
-    pub(crate) fn begin_capture(&mut self, machine: &MachineStatus<'_>) -> Option<Vec<u64>> {
+    /// Begins a requested snapshot. Returns the request that the state machine must now fulfil.
+    pub(crate) fn begin_capture(&mut self, machine: &MachineStatus<'_>) -> Option<Capture> {
         // The request waits for the end of a prune, which would remove the new deltas.
         if !self.is_requested || self.is_pruning {
             return None;
@@ -277,15 +303,19 @@ impl<D: Disk> Snapshots<D> {
 
         let applied = machine.applied.index;
         let needs_repair = self.needs_repair() || self.repair.needs_checkpoint;
-        let is_current = applied <= self.last_included().index && !needs_repair;
-        if machine.lacks_state || self.is_writing() || is_current {
+        let is_for_peers = self.receivers.are_waiting();
+        let is_current = applied <= self.last_included().index && !needs_repair && !is_for_peers;
+        if machine.lacks_state || machine.is_ahead || self.is_writing() || is_current {
             return None;
         }
 
         self.writing = Some(self.schedule.cut(applied));
         self.repair.needs_checkpoint = false;
         self.schedule.on_taken();
-        Some(self.chains().iter().map(Deltas::revision).collect())
+        self.receivers.is_writing = is_for_peers;
+
+        let stored = self.chains().iter().map(Deltas::revision).collect();
+        Some(Capture { stored, is_for_peers })
     }
 
     /// Returns the job that writes a captured state, which ends with the entry `last_included`.
@@ -296,6 +326,7 @@ impl<D: Disk> Snapshots<D> {
         meta: Meta,
     ) -> SnapshotJob<D> {
         let verifies = self.schedule.begin_write();
+        let is_local = self.setup.is_on_disk && !self.receivers.is_writing;
 
         // Suspect deltas can be written again from memory. The value files have no such copy, so
         // they stay listed in any case.
@@ -306,7 +337,7 @@ impl<D: Disk> Snapshots<D> {
             identity: self.setup.identity,
             policy: self.setup.policy,
             last_included,
-            meta,
+            meta: Meta { is_local, ..meta },
             chains: reusable.map_or(Chains(Vec::new()), |previous| previous.chains.clone()),
             verifies,
             values: previous.map(|previous| previous.values.clone()).unwrap_or_default(),
@@ -441,7 +472,9 @@ impl<D: Disk> Snapshots<D> {
 
         match done {
             SnapshotDone::Written(written) => {
-                return self.on_written(context, admission, written, outbox);
+                let effect = self.on_written(context, admission, written, outbox);
+                self.maybe_send_complete(context, outbox);
+                return effect;
             }
             SnapshotDone::Finished(Ok(fetched)) => {
                 return self.on_received(context, fetched, outbox);
@@ -525,7 +558,7 @@ impl<D: Disk> Snapshots<D> {
     /// Makes `checkpoint` the newest snapshot.
     fn retain(&mut self, checkpoint: StoredCheckpoint<D>, succession: Succession) {
         self.needs_adoption |= !checkpoint.values.is_empty();
-        self.schedule.set_newest(Some(&checkpoint));
+        self.schedule.set_newest(Some(&checkpoint), self.setup.is_on_disk);
         self.retained.push(checkpoint, self.schedule.taken_bytes(), succession);
         self.prune();
     }

@@ -84,6 +84,8 @@ struct Sizes {
 pub(super) struct Schedule {
     policy: SnapshotPolicy,
     newest: Sizes,
+    /// The size of the last snapshot that had a whole state on disk.
+    complete_bytes: u64,
     /// The bytes of entries applied by this incarnation.
     applied_bytes: u64,
     /// The value of `applied_bytes` when the latest snapshot was started.
@@ -104,6 +106,7 @@ impl Schedule {
         Self {
             policy,
             newest: Sizes::default(),
+            complete_bytes: 0,
             applied_bytes: 0,
             taken_bytes: 0,
             verified_bytes: 0,
@@ -114,8 +117,18 @@ impl Schedule {
         }
     }
 
-    /// Adapts the intervals to the newest checkpoint.
-    pub(super) fn set_newest<D: Disk>(&mut self, newest: Option<&StoredCheckpoint<D>>) {
+    /// Adapts the intervals to the newest checkpoint, whose state may be on disk.
+    pub(super) fn set_newest<D: Disk>(
+        &mut self,
+        newest: Option<&StoredCheckpoint<D>>,
+        is_on_disk: bool,
+    ) {
+        // The next checkpoint is local again, so this size matters only for a peer's transfer.
+        if let Some(complete) = newest.filter(|newest| is_on_disk && !newest.is_local) {
+            self.complete_bytes = complete.file.file_bytes();
+            return;
+        }
+
         self.newest = newest.map_or_else(Sizes::default, |checkpoint| Sizes {
             snapshot_file: checkpoint.file.file_bytes(),
             first_chain: checkpoint.chains.get(0).bytes(),
@@ -234,7 +247,7 @@ impl Schedule {
     /// Returns an interval that grows with the whole state, for work that reads all deltas.
     fn long_interval(&self) -> u64 {
         let whole = self.newest.all_chains.saturating_add(self.newest.snapshot_file);
-        self.policy.log_bytes.max(whole / 2)
+        self.policy.log_bytes.max(whole.max(self.complete_bytes) / 2)
     }
 
     /// Lengthens a time of the policy like the interval, because a large snapshot file is costly.

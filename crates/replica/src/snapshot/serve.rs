@@ -1,16 +1,24 @@
 //! Sends the parts of a snapshot that a peer requests (§7). The peer drives the transfer.
 
+use std::collections::BTreeSet;
+use std::mem;
+use std::time::Duration;
+
 use bytes::Bytes;
 use quorate_codec::ValueFileBody;
 use quorate_log::Disk;
-use quorate_raft::{EntryId, NodeId, Term};
+use quorate_raft::{EntryId, Index, NodeId, Term};
 
 use crate::context::{Context, Outbox};
 use crate::message::{Body, SnapshotChunk};
+use crate::retry::Retry;
 use crate::snapshot::Snapshots;
 use crate::snapshot::fetch::SNAPSHOT_FILE;
 use crate::snapshot::fetch::window::WINDOW_MAX;
 use crate::snapshot::job::SnapshotJob;
+
+/// The pause after a complete checkpoint has failed, in election timeouts.
+const RETRY_TIMEOUTS: u32 = 10;
 
 /// The fields of a [`Body::SnapshotRequest`].
 #[derive(Clone, Copy, Debug)]
@@ -19,6 +27,37 @@ pub(crate) struct PartRequest {
     pub(crate) delta: u32,
     pub(crate) offset: u64,
     pub(crate) accepts_damage: bool,
+}
+
+impl PartRequest {
+    /// The request for the start of the newest snapshot.
+    const FIRST: Self = Self {
+        last_included: EntryId::ZERO,
+        delta: SNAPSHOT_FILE,
+        offset: 0,
+        accepts_damage: false,
+    };
+}
+
+/// The peers that wait for a complete checkpoint of a state on disk.
+#[derive(Debug)]
+pub(super) struct Receivers {
+    waiting: BTreeSet<NodeId>,
+    /// True if the checkpoint that is being written is complete.
+    pub(super) is_writing: bool,
+    /// The pause after a failure. Without it, each request would fill a small disk again.
+    retry: Retry,
+}
+
+impl Receivers {
+    pub(super) fn new(election_timeout: Duration) -> Self {
+        let retry = Retry::new(election_timeout * RETRY_TIMEOUTS);
+        Self { waiting: BTreeSet::new(), is_writing: false, retry }
+    }
+
+    pub(super) fn are_waiting(&self) -> bool {
+        !self.waiting.is_empty()
+    }
 }
 
 impl<D: Disk> Snapshots<D> {
@@ -45,7 +84,44 @@ impl<D: Disk> Snapshots<D> {
             self.request();
         }
 
+        let kept = self.retained.find_or_newest(wanted);
+        if self.setup.is_on_disk && kept.is_none_or(|kept| kept.checkpoint.is_local) {
+            return self.prepare_complete(context, from, outbox);
+        }
         self.send_part(context, from, request, outbox);
+    }
+
+    /// Makes the next checkpoint a complete one. If that is impossible now, the peer gets no
+    /// response, and so tries another member.
+    fn prepare_complete(&mut self, context: &Context<'_>, peer: NodeId, outbox: &mut Outbox) {
+        let machine = &context.machine;
+        let has_state = Index::ZERO < machine.applied.index && !machine.lacks_state;
+        if !has_state || machine.is_ahead || !self.receivers.retry.is_due(context.now) {
+            return;
+        }
+
+        // Without this response, the peer would make each member write its whole state.
+        self.receivers.waiting.insert(peer);
+        outbox.send(context, peer, Body::SnapshotChunk(SnapshotChunk::PREPARING));
+    }
+
+    /// Handles the end of a write. If peers have waited for it, sends them its first part.
+    pub(super) fn maybe_send_complete(&mut self, context: &Context<'_>, outbox: &mut Outbox) {
+        let was_complete = mem::take(&mut self.receivers.is_writing);
+        if !was_complete {
+            return;
+        }
+
+        let waiting = mem::take(&mut self.receivers.waiting);
+        if self.newest().is_none_or(|newest| newest.is_local) {
+            self.receivers.retry.start(context.now);
+            return;
+        }
+
+        // By the time of their next request, the newest checkpoint may be a local one again.
+        for peer in waiting {
+            self.send_part(context, peer, PartRequest::FIRST, outbox);
+        }
     }
 
     /// Queues the read of a part, or answers that its file is damaged.

@@ -26,12 +26,19 @@ pub struct StoredCheckpoint<D: Disk> {
     pub(crate) file: Arc<SnapshotFile<D>>,
     pub(crate) chains: Chains<D>,
     pub(crate) values: ValueFiles<D>,
+    /// True if the checkpoint only refers to this member's state on disk.
+    pub(crate) is_local: bool,
 }
 
 impl<D: Disk> From<SnapshotFile<D>> for StoredCheckpoint<D> {
     /// Returns a checkpoint without deltas.
     fn from(file: SnapshotFile<D>) -> Self {
-        Self { file: Arc::new(file), chains: Chains(Vec::new()), values: Vec::new() }
+        Self {
+            file: Arc::new(file),
+            chains: Chains(Vec::new()),
+            values: Vec::new(),
+            is_local: false,
+        }
     }
 }
 
@@ -70,7 +77,8 @@ impl<D: Disk> StoredCheckpoint<D> {
             }
         }
 
-        Ok(Self { file: Arc::new(file), chains, values })
+        let is_local = Meta::decode(file.meta()).is_some_and(|meta| meta.is_local);
+        Ok(Self { file: Arc::new(file), chains, values, is_local })
     }
 
     /// Returns the last entry that the checkpoint includes.
@@ -82,6 +90,12 @@ impl<D: Disk> StoredCheckpoint<D> {
     /// Returns the snapshot file, followed by the deltas and by the value files that are open.
     pub fn files(&self) -> impl Iterator<Item = &Arc<SnapshotFile<D>>> {
         self.listed_files().flatten()
+    }
+
+    /// Returns whether the checkpoint only refers to a state on disk, and has none of its data.
+    #[must_use]
+    pub const fn is_local(&self) -> bool {
+        self.is_local
     }
 
     /// Returns whether a listed value file could not be opened.

@@ -415,10 +415,12 @@ impl<D: Disk> CheckpointWrite<D> {
         let mut deltas = self.finished.infos();
         deltas.extend(self.values.iter().map(|file| file.info));
 
+        let is_local = self.meta.is_local;
         let meta = Meta { deltas, ..self.meta }.encode();
         let file =
             Arc::new(write(&self.disk, self.identity, self.last_included, &meta, self.head)?);
-        let checkpoint = StoredCheckpoint { file, chains: self.finished, values: self.values };
+        let checkpoint =
+            StoredCheckpoint { file, chains: self.finished, values: self.values, is_local };
         Ok(Written { checkpoint, damage: self.damage, rewrite_error: self.rewrite_error })
     }
 }

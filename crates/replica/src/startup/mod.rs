@@ -9,6 +9,8 @@
 //! - If every snapshot that covers the compacted entries is damaged, the state is fetched from a
 //!   peer. This requires that one of those snapshots still has a readable membership.
 //! - With any worse damage, the log is replaced (`replace_log.rs`) or the replica does not start.
+//! - A state on disk stays as it is, if it includes the snapshot. Otherwise that snapshot is
+//!   treated as damaged, unless it has the whole state.
 
 mod force_new_cluster;
 pub(crate) mod fork;
@@ -43,7 +45,7 @@ use crate::snapshot::{Existing, SnapshotSetup, Snapshots};
 use crate::start::check_markers;
 use crate::startup::fork::ClusterIds;
 use crate::startup::replace_log::LogOpener;
-use crate::state_machine::{Checkpoint, RawStateMachine, WriteSnapshot};
+use crate::state_machine::{Checkpoint, OnDiskStatus, RawStateMachine, WriteSnapshot};
 use crate::upgrade::Versions;
 use crate::upgrade::delay::Run;
 use crate::version::Version;
@@ -122,7 +124,11 @@ pub(crate) fn start<D: Disk, M: RawStateMachine>(
     let mut notices = Vec::new();
     let mut opener = LogOpener { disk: &disk, setup, may_rejoin, notices: &mut notices };
     let found = opener.recover(&mut machine, supported)?;
-    found.check_state(setup, &mut notices)?;
+    let on_disk = machine.on_disk();
+    if let Some(state) = on_disk {
+        found.check_not_ahead(state, setup, &disk)?;
+    }
+    found.check_state(on_disk, setup, &mut notices)?;
 
     // Forcing a cluster cannot be undone, so it follows the check that the state is complete.
     let Found { mut log, start, needs_pruning } = found;
@@ -149,22 +155,69 @@ pub(crate) fn start<D: Disk, M: RawStateMachine>(
         is_divergence_cleared,
     );
 
+    let snapshot_setup = SnapshotSetup {
+        disk,
+        identity: setup.identity,
+        policy: setup.snapshots,
+        supported,
+        restored: start.meta.members().is_restored().then_some(start.last_included),
+        is_on_disk: on_disk.is_some(),
+    };
     let machine = Machine::new(machine, start.applied(), start.meta.clone());
-    let snapshots = start.into_snapshots(disk, setup, supported, needs_pruning)?;
+    let snapshots = start.into_snapshots(snapshot_setup, setup, needs_pruning)?;
     Ok(Started { consensus, machine, snapshots, checks, versions, notices })
 }
 
 impl<D: Disk> Found<D> {
-    /// Fails if the state of the compacted entries is lost, and no peer can send it.
-    fn check_state(&self, setup: &Setup, notices: &mut Vec<Notice>) -> Result<(), OpenError> {
-        let base = self.log.recovered.base;
-        if base.index <= self.start.applied().index {
+    /// Fails if a state on disk includes commands that this member may never receive again.
+    fn check_not_ahead(
+        &self,
+        state: OnDiskStatus,
+        setup: &Setup,
+        disk: &D,
+    ) -> Result<(), OpenError> {
+        let last_index = self.log.log.last().index;
+        if state.last_index <= last_index {
             return Ok(());
         }
 
-        let has_peers = self.log.members().membership.members().any(|id| id != setup.raft.id);
-        if setup.force_new_cluster || !has_peers {
-            return Err(replace_log::missing(base, notices));
+        // After a quarantine, the peers send those commands again. Any other empty log may be the
+        // result of a wrong path, so the member must neither use nor replace the state.
+        let names = disk.list().map_err(marker::failed(disk, ""))?;
+        let has_quarantined = names.iter().any(|name| quorate_log::is_quarantined(name));
+        let is_new = last_index == Index::ZERO && !has_quarantined;
+        if is_new || !self.can_use_peers(setup) {
+            return Err(OpenError::StateWithoutLog { state: state.last_index, log: last_index });
+        }
+        Ok(())
+    }
+
+    /// Returns whether the member may catch up from other members.
+    fn can_use_peers(&self, setup: &Setup) -> bool {
+        // An empty log has no membership yet.
+        let mut members = self.log.members().membership.members();
+        let has_peers = members.any(|id| id != setup.raft.id);
+        (has_peers || self.log.log.last().index == Index::ZERO) && !setup.force_new_cluster
+    }
+
+    /// Fails if the state is lost, and no peer can send it.
+    fn check_state(
+        &self,
+        on_disk: Option<OnDiskStatus>,
+        setup: &Setup,
+        notices: &mut Vec<Notice>,
+    ) -> Result<(), OpenError> {
+        let base = self.log.recovered.base;
+        let is_usable = on_disk.is_none_or(|state| state.is_usable);
+        if is_usable && base.index <= self.start.applied().index {
+            return Ok(());
+        }
+
+        if !self.can_use_peers(setup) {
+            return Err(match on_disk {
+                Some(_) => OpenError::StateMismatch { reason: replace_log::problem(notices) },
+                None => replace_log::missing(base, notices),
+            });
         }
 
         notices.push(Notice::StateMissing { base });
@@ -242,6 +295,7 @@ impl<D: Disk> StartSnapshot<D> {
             membership: initial_membership(setup),
             applied_proposals: AppliedProposals::default(),
             deltas: Vec::new(),
+            is_local: false,
         };
         Self { last_included: EntryId::ZERO, meta, restored: None, older: None }
     }
@@ -253,22 +307,14 @@ impl<D: Disk> StartSnapshot<D> {
 
     fn into_snapshots(
         self,
-        disk: D,
+        snapshot_setup: SnapshotSetup<D>,
         setup: &Setup,
-        supported: Version,
         needs_pruning: bool,
     ) -> Result<Snapshots<D>, OpenError> {
-        let partial = partial_snapshot(&disk)?;
+        let partial = partial_snapshot(&snapshot_setup.disk)?;
         let existing =
             Existing { newest: self.restored, older: self.older, partial, needs_pruning };
 
-        let snapshot_setup = SnapshotSetup {
-            disk,
-            identity: setup.identity,
-            policy: setup.snapshots,
-            supported,
-            restored: self.meta.members().is_restored().then_some(self.last_included),
-        };
         Ok(Snapshots::new(snapshot_setup, existing, setup.raft.election_timeout_min))
     }
 }
@@ -290,6 +336,7 @@ impl<D: Disk> LogOpener<'_, D> {
         let needs_pruning = SNAPSHOTS_KEPT < found.len();
         let damage = replace_log::damage(&found, recovered.base.index);
 
+        machine.open(log.last().index).map_err(OpenError::StateUnreadable)?;
         let mut start = self.restore_newest(found, &log, machine)?;
         if recovered.base == EntryId::ZERO {
             // A log that has all its entries needs nothing from a damaged snapshot.
@@ -565,6 +612,7 @@ pub fn bootstrap_checkpoint<D: Disk>(
         membership: (Index::ZERO, members),
         applied_proposals: AppliedProposals::default(),
         deltas: Vec::new(),
+        is_local: false,
     };
     let destination = Destination {
         disk: disk.clone(),

@@ -163,11 +163,15 @@ impl<D: Disk> LogOpener<'_, D> {
 
 /// Returns the error for a log that starts after `base` and has no usable snapshot.
 pub(crate) fn missing(base: EntryId, notices: &[Notice]) -> OpenError {
+    OpenError::MissingSnapshot { base, reason: problem(notices) }
+}
+
+/// Returns the reason why the newest snapshot is unusable.
+pub(crate) fn problem(notices: &[Notice]) -> String {
     let damage = notices.iter().find_map(|notice| {
         if let Notice::SnapshotUnusable { error } = notice { Some(error.clone()) } else { None }
     });
-    let reason = damage.unwrap_or_else(|| "files are missing".to_owned());
-    OpenError::MissingSnapshot { base, reason }
+    damage.unwrap_or_else(|| "files are missing".to_owned())
 }
 
 /// Describes the damage if every snapshot that reaches `base` is damaged.

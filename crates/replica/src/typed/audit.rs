@@ -12,8 +12,9 @@ use quorate_raft::Index;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use super::StateMachine;
+use super::encoding::decode;
 use super::fingerprint::Fingerprint;
-use super::{StateMachine, decode};
 use crate::version::Version;
 
 /// The size of the state that each command pays for. A larger state is copied less often.

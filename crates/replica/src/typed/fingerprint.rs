@@ -8,7 +8,13 @@ use std::fmt;
 use quorate_codec::fnv1a;
 use serde::de::{Deserialize, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 
-use super::ron_text;
+use super::encoding::ron_text;
+
+/// Returns whether two encoded replies or states are equal, whatever the order of their elements.
+#[must_use]
+pub fn are_equivalent(one: &[u8], other: &[u8]) -> bool {
+    Fingerprint::of(one) == Fingerprint::of(other)
+}
 
 /// The hash of one value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

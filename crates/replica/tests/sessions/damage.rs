@@ -34,7 +34,7 @@ fn a_restored_machine_behaves_like_the_original() {
     new.machine.restore(&mut &bytes[..]).unwrap();
     new.at = old.at;
     assert_eq!(new.bytes(), bytes);
-    assert_eq!(new.machine.digest(), old.machine.digest());
+    assert_eq!(new.machine.full_digest(), old.machine.full_digest());
     assert_eq!(new.machine.table().reply_bytes(), old.machine.table().reply_bytes());
     let mut both = |header, body: &str| {
         let answer = old.send(header, body);
@@ -81,7 +81,7 @@ fn a_snapshot_ignores_later_commands() {
 
 #[test]
 fn the_digest_covers_table_and_machine() {
-    let digest = |rig: &Rig| rig.machine.digest();
+    let digest = |rig: &Rig| rig.machine.full_digest();
     let mut one = rich();
     let mut other = rich();
     assert_eq!(digest(&one), digest(&other));
@@ -143,7 +143,7 @@ fn the_digest_is_stable_across_releases() {
         rig.send(header(client, sequence, sequence - 1), &"x".repeat(30)).unwrap();
     }
     rig.send(header(client, 1, 0), "old").unwrap_err();
-    assert_eq!(rig.machine.digest(), 0xdbde_cf73_f731_5ff9);
+    assert_eq!(rig.machine.full_digest(), 0xdbde_cf73_f731_5ff9);
 }
 
 /// A session as its client, last use, floor and replies. A reply is a sequence number and a length.

@@ -52,7 +52,7 @@ fn a_restored_machine_remembers_the_same_keys() {
     assert_eq!(new.bytes(), bytes);
     for key in 3..=8 {
         assert_eq!(old.send(keyed(key), "f"), new.send(keyed(key), "f"));
-        assert_eq!(old.machine.digest(), new.machine.digest());
+        assert_eq!(old.machine.full_digest(), new.machine.full_digest());
         assert_eq!(old.bytes(), new.bytes());
     }
 }
@@ -64,5 +64,5 @@ fn keys_are_part_of_the_digest() {
     // The inner state machines receive the same command, but the key tables differ.
     one.send(keyed(1), "same").unwrap();
     other.send(keyed(2), "same").unwrap();
-    assert_ne!(one.machine.digest(), other.machine.digest());
+    assert_ne!(one.machine.full_digest(), other.machine.full_digest());
 }

@@ -220,10 +220,10 @@ impl Member {
         self.flush();
         let mut bytes = Vec::new();
         self.machine.snapshot()(&mut bytes).expect("writing to a vector succeeds");
-        let digest = self.machine.digest();
+        let digest = self.machine.full_digest();
         *self = Self::new();
         self.machine.restore(&mut &bytes[..]).expect("the snapshot is valid");
-        assert_eq!(self.machine.digest(), digest);
+        assert_eq!(self.machine.full_digest(), digest);
     }
 }
 
@@ -282,7 +282,7 @@ proptest! {
             bytes
         };
         prop_assert_eq!(snapshot(&one), snapshot(&other));
-        prop_assert_eq!(one.machine.digest(), other.machine.digest());
+        prop_assert_eq!(one.machine.full_digest(), other.machine.full_digest());
         prop_assert_eq!(one.machine.machine().entries.len(), naive.applied);
     }
 }

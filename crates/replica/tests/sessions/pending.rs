@@ -104,7 +104,7 @@ impl Rig {
         self.machine.snapshot()(&mut bytes).expect("writing to a vector succeeds");
         let mut other = Sessions::new(Mailbox::default());
         other.restore(&mut &bytes[..]).expect("the snapshot is valid");
-        assert_eq!(other.digest(), self.machine.digest());
+        assert_eq!(other.full_digest(), self.machine.full_digest());
         self.machine = other;
     }
 }
@@ -118,9 +118,9 @@ fn a_pending_request_is_reapplied_until_its_reply_is_final() {
         assert_eq!(rig.machine.table().reply_bytes(), 0, "a pending request has no cached reply");
         rig.restart();
     }
-    let before = rig.machine.digest();
+    let before = rig.machine.full_digest();
     assert_eq!(rig.send(waits, "take"), Ok(Taken(None)));
-    assert_ne!(rig.machine.digest(), before, "the digest covers every attempt");
+    assert_ne!(rig.machine.full_digest(), before, "the digest covers every attempt");
     rig.send(header(2, 1, 0), "put").expect("it is applied");
     assert_eq!(rig.send(waits, "take"), Ok(Taken(Some(1))));
     rig.send(header(2, 2, 1), "put").expect("it is applied");

@@ -99,12 +99,12 @@ fn a_reply_that_cannot_be_read_is_lost_alike_on_all_members() {
     let mut restarted = Sessions::with_limits(Counter::default(), SMALL);
     restarted.restore(&mut &bytes(&running)[..]).expect("the snapshot is valid");
     for (at, header) in (5..).zip([header(1, 1, 0), header(2, 1, 0), keyed(3), header(4, 1, 0)]) {
-        assert_eq!(restarted.digest(), running.digest());
+        assert_eq!(restarted.full_digest(), running.full_digest());
         assert_eq!(send(&mut restarted, at, header), send(&mut running, at, header));
     }
     assert_eq!(send(&mut restarted, 9, keyed(3)), lost);
     assert_eq!(send(&mut running, 9, keyed(3)), lost);
-    assert_eq!(restarted.digest(), running.digest());
+    assert_eq!(restarted.full_digest(), running.full_digest());
     assert_eq!(bytes(&restarted), bytes(&running));
     assert_eq!(running.machine().0, 4, "nothing was applied twice");
 }

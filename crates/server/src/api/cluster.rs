@@ -12,7 +12,8 @@ use std::time::Duration;
 use quorate_auth::Access;
 use quorate_backup::initial_cluster::check_url;
 use quorate_net::{Address, Url};
-use quorate_node::{Change, ChangeError, ChangeErrorKind, NodeId, Upgrade, random_bytes};
+use quorate_node::internal::{Change, NodeId, random_bytes};
+use quorate_node::{ChangeError, ChangeErrorKind, Upgrade};
 use quorate_proto::ErrorKind;
 use quorate_proto::etcdserverpb::{
     Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse,

@@ -82,7 +82,7 @@ pub(crate) async fn grant_for_txn(
 ///
 /// Without users, the ids of a connection share a prefix, which identifies their [`Grantee`].
 fn random(owner: Owner) -> u64 {
-    let random = u64::from_le_bytes(quorate_node::random_bytes());
+    let random = u64::from_le_bytes(quorate_node::internal::random_bytes());
     let suffix_mask = (1 << Grantee::SUFFIX_BITS) - 1;
 
     match owner {

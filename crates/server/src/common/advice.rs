@@ -7,7 +7,8 @@ use std::fmt::Display;
 
 use quorate_archive::EARLIER_RELEASE_ADVICE;
 use quorate_log::OpenError as LogError;
-use quorate_node::{Halted, JoinError, StartError};
+use quorate_node::internal::JoinError;
+use quorate_node::{Halted, StartError};
 use quorate_replica::{Fatal, OpenError, Precedence};
 
 const SALVAGE: &str = "To make a backup of the remaining data, run 'quorate snapshot salvage'";
@@ -96,6 +97,9 @@ const fn for_replica(error: &OpenError) -> Option<&'static str> {
         | OpenError::Version(_)
         | OpenError::Membership { .. }
         | OpenError::MissingSnapshot { .. }
+        | OpenError::StateUnreadable(_)
+        | OpenError::StateWithoutLog { .. }
+        | OpenError::StateMismatch { .. }
         | OpenError::Unfinished { .. }
         | OpenError::Mark { .. }
         | OpenError::Snapshots(_)

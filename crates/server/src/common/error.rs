@@ -3,7 +3,8 @@
 //! Its text is the one that gRPC clients receive. Each text that a program must recognise
 //! comes from the table of [`ErrorKind`].
 
-use quorate_node::{Error as NodeError, Impairment};
+use quorate_node::Error as NodeError;
+use quorate_node::internal::Impairment;
 use quorate_proto::ErrorKind;
 use quorate_replica::EnqueueError;
 use quorate_replica::sessions::{RequestHeader, SessionError};

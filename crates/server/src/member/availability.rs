@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use http::HeaderMap;
-use quorate_node::{Availability, Impairment, RawNode, RawStateMachine};
+use quorate_node::internal::{Availability, Impairment, RawNode, RawStateMachine};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
@@ -310,11 +310,13 @@ fn publish(availability: &watch::Sender<Availability>, next: Availability) {
 
 #[cfg(test)]
 mod tests {
+    use quorate_node::internal::StartRaw;
     use std::io::{self, Read};
     use std::net::TcpListener;
     use std::sync::mpsc;
 
-    use quorate_node::{Command, WriteSnapshot};
+    use quorate_node::WriteSnapshot;
+    use quorate_node::internal::Command;
 
     use super::*;
 

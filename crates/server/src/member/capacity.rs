@@ -3,7 +3,8 @@
 use std::sync::PoisonError;
 use std::sync::atomic::Ordering;
 
-use quorate_node::{MemberInfo, MemberKind, NodeId};
+use quorate_node::internal::NodeId;
+use quorate_node::{MemberInfo, MemberKind};
 use quorate_state::space::{VoterCapacity, majority_capacity};
 use quorate_state::tasks::Resource;
 

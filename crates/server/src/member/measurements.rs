@@ -14,7 +14,7 @@ use http_body_util::BodyExt;
 use hyper::body::Body;
 use parking_lot::Mutex;
 use quorate_net::RemoteAddress;
-use quorate_node::Stages;
+use quorate_node::internal::Stages;
 use quorate_proto::etcdserverpb::TxnRequest;
 use quorate_proto::v1::TransactRequest;
 use tokio::time::Instant;

@@ -25,7 +25,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::TryFutureExt;
-use quorate_node::{Error as NodeError, RawNode};
+use quorate_node::Error as NodeError;
+use quorate_node::internal::RawNode;
 use quorate_proto::etcdserverpb::{AlarmMember, AlarmType, Member as MemberRecord, ResponseHeader};
 use quorate_replica::EnqueueError;
 use tokio::time::{Instant, sleep, timeout};

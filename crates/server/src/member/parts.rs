@@ -7,7 +7,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use quorate_http::budget::Budgets;
 use quorate_http::delivery::Deliveries;
-use quorate_node::{Availability, Names};
+use quorate_node::internal::{Availability, Names};
 use quorate_proto::entry::Publish;
 use quorate_state::Attributes;
 use quorate_store::Reader;

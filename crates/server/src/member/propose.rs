@@ -19,7 +19,7 @@ impl Call {
     /// Proposes a request and waits until it is applied. In a session, the request is applied at
     /// most once across retries. The caller is checked now, and again in apply.
     ///
-    /// Dropping the future abandons the request, as in [`quorate_node::RawNode::propose`].
+    /// Dropping the future abandons the request, as in [`quorate_node::Node::propose`].
     pub(crate) fn propose<R: Request>(
         &self,
         session: Option<RequestHeader>,

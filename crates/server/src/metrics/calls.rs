@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::{HeaderMap, HeaderName};
-use quorate_node::metric_table;
-use quorate_node::metrics::{Counter, Histogram, doubling};
+use quorate_node::internal::metric_table;
+use quorate_node::internal::metrics::{Counter, Histogram, doubling};
 use tokio::time::Instant;
 use tonic::{Code, Status};
 

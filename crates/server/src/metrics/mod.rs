@@ -15,8 +15,8 @@ pub(crate) mod process;
 pub(crate) mod slow;
 pub(crate) mod syncs;
 
-use quorate_node::metric_table;
-use quorate_node::metrics::doubling;
+use quorate_node::internal::metric_table;
+use quorate_node::internal::metrics::doubling;
 
 metric_table! {
     /// The metrics that the server records. A new row appears on the page without other changes.

@@ -4,7 +4,7 @@ use prometheus::TextEncoder;
 use prometheus::proto::{
     Bucket, Counter, Gauge, Histogram, LabelPair, Metric, MetricFamily, MetricType,
 };
-use quorate_node::metrics::{self, Sample, Table};
+use quorate_node::internal::metrics::{self, Sample, Table};
 
 /// The content type of the page.
 pub(crate) const FORMAT: &str = prometheus::TEXT_FORMAT;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use parking_lot::Mutex;
-use quorate_node::metric_table;
+use quorate_node::internal::metric_table;
 
 use super::page::Page;
 

@@ -1,6 +1,6 @@
 //! The standard Prometheus process metrics. Values that the system does not provide are omitted.
 
-use quorate_node::metrics::Sample;
+use quorate_node::internal::metrics::Sample;
 use rustix::process::{Resource, getrlimit};
 
 use super::page::Page;

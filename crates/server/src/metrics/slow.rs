@@ -12,8 +12,8 @@ use http::header::CONTENT_TYPE;
 use http::{HeaderValue, Method, Request, Response, StatusCode};
 use parking_lot::Mutex;
 use quorate_net::RemoteAddress;
-use quorate_node::Stages;
-use quorate_node::metrics::Histogram;
+use quorate_node::internal::Stages;
+use quorate_node::internal::metrics::Histogram;
 use tokio::time::Instant;
 use tonic::{Code, Status};
 

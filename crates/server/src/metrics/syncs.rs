@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use quorate_node::metrics::Histogram;
+use quorate_node::internal::metrics::Histogram;
 
 /// The longest duration of a sync that is not slow. It is a bound of the histogram.
 const FAST_MAX: Duration = Duration::from_millis(128);

@@ -8,7 +8,7 @@ use quorate_backup::initial_cluster::Cluster;
 use quorate_backup::load_store;
 use quorate_http::listen::Scope;
 use quorate_net::Listener;
-use quorate_node::{Names, NodeConfig, RawNode};
+use quorate_node::internal::{Names, NodeConfig, RawNode};
 use quorate_queue::Topics;
 use quorate_state::{Attributes, ServerState};
 use quorate_store::Store;

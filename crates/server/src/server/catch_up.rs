@@ -28,7 +28,7 @@ pub(super) async fn run(
 
     let mut changes = member.data.own_attributes.subscribe();
     let Ok(()) = publish(&member).await else { return };
-    tracing::info!("{}", quorate_node::log_texts::PUBLISHED);
+    tracing::info!("{}", quorate_node::internal::log_texts::PUBLISHED);
 
     while changes.changed().await.is_ok() && publish(&member).await.is_ok() {}
 }

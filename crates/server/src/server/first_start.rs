@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use quorate_backup::initial_cluster::{Cluster, InitialMember};
 use quorate_backup::restored::Restored;
-use quorate_node::{Change, NodeId, Storage};
+use quorate_node::internal::{Change, NodeId, Storage};
 use quorate_replica::marker::{self, RESTORED};
 use quorate_state::{REVISION_BUMP, bump_at};
 use tokio::time::sleep;

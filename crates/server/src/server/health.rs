@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use quorate_node::{Availability, Impairment};
+use quorate_node::internal::{Availability, Impairment};
 use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
 

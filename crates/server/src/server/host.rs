@@ -7,9 +7,9 @@ use std::sync::Arc;
 
 use quorate_backup::data_dir::files;
 use quorate_http::connections::ConnectionTables;
-use quorate_node::Platform;
+use quorate_node::internal::Platform;
 #[cfg(feature = "testing")]
-use quorate_node::testing::MemoryHost;
+use quorate_node::internal::testing::MemoryHost;
 use rustix::process::{Resource, getrlimit};
 
 use super::ServerError;

@@ -23,8 +23,9 @@ use quorate_backup::data_dir::files;
 use quorate_backup::initial_cluster::{Cluster, ClusterError};
 use quorate_http::listen::{self, ClientListener, Scope};
 use quorate_net::Listener;
+use quorate_node::internal::Impairment;
 use quorate_node::{
-    Halted, Impairment, LeadershipTransferError, LeaseConfig, SnapshotPolicy, StartError, Timing,
+    Halted, LeadershipTransferError, LeaseConfig, SnapshotPolicy, StartError, Timing,
 };
 use quorate_proto::entry::Publish;
 use quorate_raft::{NodeId, TransferError};
@@ -136,7 +137,7 @@ pub struct ServerConfig {
     pub slow_request_threshold: Duration,
     /// True to replicate the remaining time of long leases, so that an election does not reset it.
     pub enable_lease_checkpoints: bool,
-    /// See [`quorate_node::UpgradePolicy::delay`].
+    /// See [`quorate_node::internal::UpgradePolicy::delay`].
     pub upgrade_delay: Option<Duration>,
     /// See [`quorate_node::NodeBuilder::leader_priority`].
     pub leader_priority: u32,
@@ -508,7 +509,7 @@ impl Server {
         timeout(self.stop_step_timeout, self.member.backup.flush()).await.ok();
     }
 
-    /// See [`quorate_node::RawNode::set_isolated`].
+    /// See [`quorate_node::internal::RawNode::set_isolated`].
     pub fn set_isolated(&self, is_isolated: bool) {
         self.member.node.set_isolated(is_isolated);
     }

@@ -1,7 +1,7 @@
 //! The settings of a server's node.
 
 use quorate_backup::data_dir::files;
-use quorate_node::{Bootstrap, NodeConfig, NodeId, Peer, Platform, UpgradePolicy};
+use quorate_node::internal::{Bootstrap, NodeConfig, NodeId, Peer, Platform, UpgradePolicy};
 use quorate_state::Attributes;
 
 use super::ServerConfig;

@@ -6,7 +6,7 @@ use axum::extract::State;
 use axum::response::Response;
 use bytes::Bytes;
 use futures_util::future::join_all;
-use quorate_node::NodeId;
+use quorate_node::internal::NodeId;
 use quorate_proto::etcdserverpb::Member as MemberRecord;
 use serde::Serialize;
 

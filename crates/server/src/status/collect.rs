@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::PoisonError;
 use std::time::Duration;
 
-use quorate_node::{
-    Availability, Impairment, MemberKind, NodeDetail, NodeId, PeerDetail, ReplicationState,
-    RoleName, TimerDetail,
+use quorate_node::internal::{
+    Availability, Impairment, NodeDetail, NodeId, PeerDetail, ReplicationState, TimerDetail,
 };
+use quorate_node::{MemberKind, RoleName};
 use quorate_state::Cause;
 use quorate_state::tasks::Resource;
 use tokio::time::timeout;

@@ -7,7 +7,8 @@ use std::sync::Arc;
 use axum::extract::{Extension, State};
 use axum::http::{StatusCode, Uri, header};
 use axum::response::{IntoResponse, Json, Response};
-use quorate_node::{Availability, Halted, Impairment, MemberKind};
+use quorate_node::internal::{Availability, Impairment};
+use quorate_node::{Halted, MemberKind};
 use serde_json::json;
 
 use super::{MayListTopics, Shared};

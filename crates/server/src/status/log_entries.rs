@@ -1,7 +1,7 @@
 //! Short, human-readable descriptions of log entries.
 
 use bytes::Bytes;
-use quorate_node::{EntryDetail, EntryKind};
+use quorate_node::internal::{EntryDetail, EntryKind};
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::{DeleteRangeRequest, RequestOp, TxnRequest};
 use quorate_proto::lessor::Expiry;

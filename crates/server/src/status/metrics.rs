@@ -13,7 +13,7 @@ use axum::response::{IntoResponse, Response};
 use http::StatusCode;
 use http::header::CONTENT_TYPE;
 use quorate_backup::continuous::ArchiveConfig;
-use quorate_node::metrics::{PeerMetrics, Sample};
+use quorate_node::internal::metrics::{PeerMetrics, Sample};
 use quorate_node::{MemberKind, NodeStatus, RoleName, Upgrade};
 use quorate_proto::etcdserverpb::AlarmType;
 use quorate_proto::v1::Topic;

@@ -4,7 +4,7 @@
 //! default, and a field that can gain values is a text. Only administrators see a field that
 //! `redaction.rs` does not list. Ids are hexadecimal, and sizes are in bytes.
 
-use quorate_node::Impairment;
+use quorate_node::internal::Impairment;
 use serde::{Deserialize, Serialize};
 
 pub use crate::member::backup_status::BackupStatus;

@@ -7,7 +7,7 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use bytes::Bytes;
 use quorate_auth::Access;
-use quorate_node::{EntryDetail, EntryKind};
+use quorate_node::internal::{EntryDetail, EntryKind};
 use quorate_state::{Entry, Operation, Principal};
 use serde::Deserialize;
 use serde_json::{Value, json};

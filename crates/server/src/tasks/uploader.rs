@@ -349,7 +349,7 @@ impl quorate_archive::Member for Leader<'_> {
     }
 
     fn random(&self) -> u64 {
-        u64::from_le_bytes(quorate_node::random_bytes())
+        u64::from_le_bytes(quorate_node::internal::random_bytes())
     }
 
     async fn sleep(&self, duration: Duration) {

@@ -148,7 +148,7 @@ fn a_removed_founder_starts_only_after_it_was_added_again() {
     assert_eq!(rejected.code, Some(1), "{}", rejected.stderr);
     let hint = "start it with '--initial-cluster-state existing'";
     assert!(rejected.stderr.contains(hint), "{}", rejected.stderr);
-    assert!(quorate_node::start::is_empty(&again.files()));
+    assert!(quorate_node::internal::start::is_empty(&again.files()));
     succeeds(&cluster.members, &["member", "add", "n3", "--peer-urls", &again.peer_url()]);
     again.start_slow();
     runtime().block_on(again.votes());

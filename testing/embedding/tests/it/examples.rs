@@ -142,6 +142,13 @@ fn locks_have_one_owner_and_growing_tokens() {
     assert_eq!(second.ask("lock gate ann 1000"), "granted 4");
     assert_eq!(second.ask("renew gate 3 1000"), "lost");
 
+    // A waiting client receives the lock after its release at another member, or after its expiry.
+    let mut third = Client::connect(&clients[2]);
+    let waiting = thread::spawn(move || third.ask("wait door ann 1"));
+    assert_eq!(second.ask("unlock door 2"), "free");
+    assert_eq!(waiting.join().unwrap(), "granted 5");
+    assert_eq!(second.ask("wait door bob 1000"), "granted 6");
+
     assert!(second.ask("lock door").starts_with("error lock NAME OWNER SECONDS"));
     assert_eq!(second.ask("lock door bob soon"), "error a number is expected");
 
@@ -151,31 +158,28 @@ fn locks_have_one_owner_and_growing_tokens() {
 }
 
 #[test]
-fn a_table_on_disk_skips_what_it_holds_already() {
+fn sqlite_keeps_its_file_across_a_restart_and_rebuilds_a_deleted_one() {
     let dir = tempfile::tempdir().unwrap();
     let addresses = addresses(3);
-    let start = |id| Process::start("disk_machine", dir.path(), &arguments(id, &addresses));
+    let start = |id| Process::start("sqlite", dir.path(), &arguments(id, &addresses));
     let mut members: Vec<_> = (1..=3).map(start).collect();
-    for (member, key) in members.iter_mut().zip(["a", "b", "c"]) {
-        assert!(member.ask(&format!("set {key} of {key}")).starts_with("set at "));
-    }
-    assert_eq!(members[0].ask("get b"), "of b");
-    assert_eq!(members[0].ask("get d"), "(nothing)");
-    assert_eq!(members[0].ask("applied"), "0 at the start");
+    assert_eq!(members[0].ask("CREATE TABLE t (n)"), "ok");
+    assert_eq!(members[0].ask("INSERT INTO t VALUES (1)"), "ok");
+
+    // A restore or a new file would lose this row, which only the first member has.
+    drop(members.remove(0));
+    let state = dir.path().join("sqlite-1/state");
+    let file = rusqlite::Connection::open(state.join("db")).unwrap();
+    file.execute_batch("INSERT INTO t VALUES ('local')").unwrap();
+    drop(file);
+
+    assert_eq!(members[0].ask("INSERT INTO t VALUES (2)"), "ok");
+    members.insert(0, start(1));
+    assert_eq!(members[0].ask("SELECT n FROM t"), "1; \"local\"; 2");
 
     drop(members.remove(0));
-    let state = dir.path().join("table-1").join("state");
-    let whole = std::fs::metadata(&state).unwrap().len();
-    assert!(members[0].ask("set a another").starts_with("set at "));
-    // Tear the last record, as a crash would. Replaying the log restores it.
-    let file = std::fs::OpenOptions::new().write(true).open(&state).unwrap();
-    file.set_len(whole - 1).unwrap();
-    members.insert(0, start(1));
-    assert_eq!(members[0].ask("get a"), "another");
-    assert_eq!(members[0].ask("get c"), "of c");
-    let applied = members[0].ask("applied");
-    assert!(applied != "0 at the start" && applied.ends_with(" at the start"), "{applied}");
-    assert!(whole < std::fs::metadata(&state).unwrap().len());
+    std::fs::remove_dir_all(state).unwrap();
+    assert_eq!(start(1).ask("SELECT n FROM t"), "1; 2");
 }
 
 #[test]
@@ -194,7 +198,10 @@ fn sqlite_refuses_what_is_not_deterministic_and_a_member_joins() {
         ("CREATE TABLE u (n INTEGER PRIMARY KEY AUTOINCREMENT)", "not authorized"),
         ("WITH c AS (SELECT 1 UNION ALL SELECT * FROM c) SELECT count(*) FROM c", "interrupted"),
         ("BEGIN", "not authorized"),
-        ("VACUUM", "authoriz"),
+        ("DELETE FROM raft", "not authorized"),
+        ("DROP TABLE RAFT", "not authorized"),
+        ("INSERT INTO t SELECT * FROM raft", "prohibited"),
+        ("VACUUM", "within a transaction"),
         ("INSERT INTO missing VALUES (1)", "no such table"),
         ("nonsense", "syntax error"),
     ] {

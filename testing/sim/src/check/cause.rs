@@ -99,6 +99,7 @@ pub(super) fn apply<M: RawStateMachine>(
         &[Command { index, term, incarnation: 1, body, reply_mode: ReplyMode::Reply }],
         &mut replies,
     );
+    machine.commit(index);
 
     replies
 }

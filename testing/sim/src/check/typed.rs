@@ -93,7 +93,7 @@ impl<M: StateMachine<Command: Debug>, A> Closures<'_, M, A> {
 
         let mut random = Random::new(0, 0);
         for operation in 0..AUDITED_COMMANDS {
-            let command = Encoded::of::<M>(&(self.command)(&mut random));
+            let command = Encoded::of::<M>(&(self.command)(&mut random), M::VERSION);
             cause::apply(&mut machine, operation, &command);
         }
     }
@@ -124,7 +124,7 @@ where
             return Request::Query(());
         }
 
-        Request::Command(Encoded::of::<M>(&command))
+        Request::Command(Encoded::of::<M>(&command, turn.version))
     }
 
     fn query(&self, machine: &Typed<M>, (): &()) -> A {
@@ -179,8 +179,8 @@ struct Encoded {
 }
 
 impl Encoded {
-    fn of<M: StateMachine<Command: Debug>>(command: &M::Command) -> Self {
-        let bytes = Typed::<M>::encode(command).unwrap_or_else(|reason| {
+    fn of<M: StateMachine<Command: Debug>>(command: &M::Command, version: u32) -> Self {
+        let bytes = Typed::<M>::encode(command, version).unwrap_or_else(|reason| {
             panic!("{command:?} cannot be encoded and decoded ({reason}); change its type")
         });
         Self { bytes, text: format!("{command:?}") }

@@ -59,7 +59,8 @@ pub(crate) struct ApplyReport<'a> {
     /// The response, if a client is waiting at this member.
     pub(crate) response: Option<Result<u64, SessionError>>,
     pub(crate) version: Version,
-    pub(crate) digest: u64,
+    /// The digest after the command. A state on disk has none while it is ahead of its log.
+    pub(crate) digest: Option<u64>,
 }
 
 impl<R: Clone + Debug + PartialEq> AppliedLog<R> {
@@ -125,13 +126,13 @@ impl<R: Clone + Debug + PartialEq> AppliedLog<R> {
             ensure!(
                 known.body == report.command.body
                     && known.term == report.command.term
-                    && known.digest == report.digest,
+                    && report.digest.is_none_or(|digest| digest == known.digest),
                 StateMachineSafety,
                 "member {} applied operation {} at {index} and reached digest {:016x}; another \
                  member applied operation {} and reached {:016x}",
                 report.member,
                 report.operation,
-                report.digest,
+                report.digest.unwrap_or_default(),
                 known.operation,
                 known.digest
             );
@@ -144,7 +145,9 @@ impl<R: Clone + Debug + PartialEq> AppliedLog<R> {
                 body: Bytes::copy_from_slice(&report.command.body),
                 verdict,
                 version: report.version,
-                digest: report.digest,
+                digest: report
+                    .digest
+                    .expect("a state is only ahead by commands that it has applied"),
             });
         }
 

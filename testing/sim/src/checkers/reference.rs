@@ -202,7 +202,7 @@ impl<'a, W: Workload> Reference<'a, W> {
         }
 
         let (index, applied) = &steps[steps.len() - 1];
-        let digest = self.machine.digest();
+        let digest = self.machine.full_digest();
         ensure!(
             digest == applied.digest,
             StateMachineSafety,
@@ -235,7 +235,7 @@ impl<'a, W: Workload> Reference<'a, W> {
         {
             let lag = usize::try_from(self.random.below(LAG_MAX + 1)).expect("small");
             let until = self.steps.len().min(at + lag);
-            let of = Captured { at, version: self.version, digest: self.machine.digest() };
+            let of = Captured { at, version: self.version, digest: self.machine.full_digest() };
             self.snapshot = NextSnapshot::Taken { of, until, write_out: self.machine.snapshot() };
         }
 
@@ -285,7 +285,7 @@ impl<'a, W: Workload> Reference<'a, W> {
         );
 
         self.machine.set_version(self.versions[version].1);
-        let digest = self.machine.digest();
+        let digest = self.machine.full_digest();
         ensure!(
             digest == known,
             StateMachineSafety,
@@ -306,7 +306,7 @@ impl<'a, W: Workload> Reference<'a, W> {
             return;
         }
 
-        let before = self.machine.digest();
+        let before = self.machine.full_digest();
         // Prefer failures near the end, where the workload's state is stored. The session table
         // comes first and often fills most of the snapshot.
         let length = u64::try_from(bytes.len()).expect("lengths fit");
@@ -319,7 +319,7 @@ impl<'a, W: Workload> Reference<'a, W> {
 
         let result =
             self.machine.restore(&mut TruncatedReader { bytes: &bytes[..end], breaks: true });
-        let after = self.machine.digest();
+        let after = self.machine.full_digest();
         ensure!(
             result.is_err() && after == before,
             StateMachineSafety,
@@ -433,6 +433,7 @@ impl<M: Tested> RawStateMachine for Standalone<M> {
         let given: Vec<Command> = commands.iter().zip(bodies).map(given).collect();
 
         self.machine.apply(&given, &mut self.replies);
+        self.machine.commit(Index::ZERO);
         ensure!(
             self.replies.len() == commands.len(),
             AtMostOnce,

@@ -10,7 +10,7 @@ use quorate_replica::Replica;
 use crate::runner::Mark;
 use crate::schedule::Random;
 use crate::workload::Workload;
-use crate::world::{Health, World, intact_checkpoints, setup};
+use crate::world::{Database, Health, World, intact_checkpoints, setup};
 
 /// The beginnings of the names of each kind of file. Each kind is lost equally often.
 const KINDS: [&str; 5] = ["identity", "sealed", "log-", "snapshot-", "delta-"];
@@ -46,6 +46,9 @@ impl<W: Workload> World<W> {
     pub(crate) fn lose_file(&mut self, member: usize, salt: u32) {
         let Some(disk) = self.stopped_disk(member) else { return };
         let mut random = Random::new(u64::from(salt), 14);
+        if W::ON_DISK.is_some() && random.below(3) == 0 {
+            return self.lose_database(member);
+        }
         let Some((name, _)) = choose_file(&disk, &mut random) else { return };
 
         let is_reset_durable = self.is_reset_durable(member, &disk);
@@ -69,6 +72,20 @@ impl<W: Workload> World<W> {
 
         self.members[member].broken_checkpoints = self.incomplete_checkpoints(member, &disk);
         self.members[member].disk = disk;
+    }
+
+    /// Empties a state on disk beside its intact log, if the cluster can survive that.
+    fn lose_database(&mut self, member: usize) {
+        if !self.may_damage(member) {
+            return;
+        }
+        self.trace.append(format_args!(" its database"));
+
+        let here = &mut self.members[member];
+        here.database = Database::default();
+        here.health = Health::Damaged;
+        here.lacks_only_a_file = true;
+        here.damages += 1;
     }
 
     /// Removes a file of a running member's checkpoints, and requests a snapshot that repairs them.
@@ -174,6 +191,13 @@ impl<W: Workload> World<W> {
         let last_included =
             intact_checkpoints(disk, identity).next().map(|newest| newest.last_included());
         let last_included = last_included.unwrap_or(EntryId::ZERO);
+
+        // The restore of a peer's checkpoint has made the older ones of a state on disk useless.
+        let mut newer = intact_checkpoints(&self.members[member].disk, identity)
+            .take_while(|checkpoint| last_included < checkpoint.last_included());
+        if W::ON_DISK.is_some() && newer.any(|checkpoint| !checkpoint.is_local()) {
+            return false;
+        }
 
         base.index <= last_included.index
             && (has_all || self.safety.seen[member].durable.last <= last_included)

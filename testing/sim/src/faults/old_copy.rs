@@ -19,7 +19,7 @@ use crate::checkers::ensure;
 use crate::faults::NEWEST;
 use crate::runner::Mark;
 use crate::workload::Workload;
-use crate::world::{Crash, Health, Machine, Tested, Time, World};
+use crate::world::{Crash, Database, Health, Machine, Tested, Time, World};
 
 /// The downtime in which a leader may reach the copy, in election timeouts.
 const DOWN_TIMEOUTS: Time = 3;
@@ -27,7 +27,7 @@ const DOWN_TIMEOUTS: Time = 3;
 /// The old copies of a run.
 pub(crate) struct OldCopies<M: Tested> {
     /// The copies that have not started yet, by the number of their fault.
-    stored: BTreeMap<usize, (NodeId, MemDisk)>,
+    stored: BTreeMap<usize, (NodeId, MemDisk, Database)>,
     /// The running copies, by member.
     running: BTreeMap<usize, OldCopy<M>>,
 }
@@ -41,6 +41,7 @@ impl<M: Tested> OldCopies<M> {
 struct OldCopy<M: Tested> {
     replica: Replica<MemDisk, Machine<M>>,
     disk: MemDisk,
+    database: Database,
     /// The member's last incarnation. The next one ends the copy.
     incarnation: u32,
     /// The term and the time of the first heartbeat with proof since the copy's last response.
@@ -55,13 +56,15 @@ impl<W: Workload> World<W> {
             let disk = here.disk.crash(&mut Choices::seeded(u64::from(salt)));
             disk.recover();
             disk.limit_space(None);
-            self.old_copies.stored.insert(number, (here.id, disk));
+            self.old_copies
+                .stored
+                .insert(number, (here.id, disk, here.database.crash(u64::from(salt))));
         }
     }
 
     /// Crashes a member, and starts its old copy.
     pub(crate) fn start_old_copy(&mut self, number: usize, member: usize, salt: u32) {
-        let Some((id, disk)) = self.old_copies.stored.remove(&number) else { return };
+        let Some((id, disk, database)) = self.old_copies.stored.remove(&number) else { return };
         if self.members[member].id != id || !self.members[member].is_up() {
             return;
         }
@@ -69,17 +72,19 @@ impl<W: Workload> World<W> {
         let down = DOWN_TIMEOUTS * self.schedule.settings.election_timeout;
         self.crash(member, Crash { steps: 0, down, salt });
 
-        let replica = self.open_old_copy(member, &disk).expect("the copy is undamaged");
+        let replica = self.open_old_copy(member, &disk, &database).expect("the copy is undamaged");
         let incarnation = self.members[member].incarnation;
-        self.old_copies.running.insert(member, OldCopy { replica, disk, incarnation, proof: None });
+        let copy = OldCopy { replica, disk, database, incarnation, proof: None };
+        self.old_copies.running.insert(member, copy);
     }
 
     fn open_old_copy(
         &self,
         member: usize,
         disk: &MemDisk,
+        database: &Database,
     ) -> Result<Replica<MemDisk, Machine<W::Machine>>, OpenError> {
-        let machine = self.machine_of(member, NEWEST, self.clients.workload().machine());
+        let machine = self.machine_of(member, NEWEST, self.machine_on(database));
         let mut setup = self.setup_of(member, self.members[member].id, NEWEST);
         setup.incarnation = !setup.incarnation;
 
@@ -127,8 +132,9 @@ impl<W: Workload> World<W> {
         assert!(matches!(fatal, Fatal::EntriesLost { .. }), "an old copy stops: {fatal}");
 
         let disk = copy.disk.crash(&mut Choices::first());
+        let opened = self.open_old_copy(member, &disk, &copy.database.synced());
         ensure!(
-            matches!(self.open_old_copy(member, &disk), Err(OpenError::Superseded { .. })),
+            matches!(opened, Err(OpenError::Superseded { .. })),
             Durability,
             "member {} starts under its old id, although it knows that it has lost entries",
             member + 1

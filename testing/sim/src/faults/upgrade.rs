@@ -118,7 +118,11 @@ impl<W: Workload> World<W> {
         let limits = limits(&self.schedule.settings);
         let log = Rc::clone(&self.applied_log);
         let supported = self.upgrades.supported(program);
-        Machine::new(member + 1, machine, limits, log, supported, self.upgrades.is_mixed)
+        let has_stamps = self.upgrades.is_mixed;
+
+        let mut machine = Machine::new(member + 1, machine, limits, log, supported, has_stamps);
+        machine.keeps_database = W::ON_DISK.is_some();
+        machine
     }
 
     /// Restarts a member with another program, after a crash or a clean shutdown.

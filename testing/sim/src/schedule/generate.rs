@@ -95,7 +95,7 @@ pub(crate) fn generate(profile: &Profile, seed: u64, duration: Option<Time>) -> 
     draw_requests(&mut generator.settings, &mut Random::new(seed, 29));
     generator.draw_slow_work(&mut Random::new(seed, 30));
     generator.draw_checkpoint_errors(profile, &mut Random::new(seed, 32));
-    if matches!(profile, Profile::Standard | Profile::Mixed | Profile::Values) {
+    if matches!(profile, Profile::Standard | Profile::Mixed | Profile::Values | Profile::OnDisk) {
         draw_clients(&mut generator.settings, &mut Random::new(seed, 52));
     }
 

@@ -119,6 +119,7 @@ pub(crate) fn draw_lease(
         | Profile::Backup
         | Profile::Values
         | Profile::Priorities
+        | Profile::OnDisk
         | Profile::Only(_) => {
             return Clocks::Any;
         }

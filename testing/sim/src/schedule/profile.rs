@@ -35,6 +35,8 @@ pub enum Profile {
     Values,
     /// Like `Standard`, but three to five members have leader priorities.
     Priorities,
+    /// Like `Standard`, but the state is in a database that loses its unsynced data at a crash.
+    OnDisk,
     /// One kind of fault at its maximum frequency.
     Only(Kind),
 }
@@ -57,8 +59,16 @@ impl Profile {
     pub fn names() -> Vec<&'static str> {
         let kinds = Kind::ALL.iter().map(|kind| kind.name());
         let general = ["standard", "mixed", "calm", "storm"];
-        let focused =
-            ["leases", "lease-drift", "coordination", "jobs", "backup", "values", "priorities"];
+        let focused = [
+            "leases",
+            "lease-drift",
+            "coordination",
+            "jobs",
+            "backup",
+            "values",
+            "priorities",
+            "on-disk",
+        ];
         general.into_iter().chain(focused).chain(kinds).collect()
     }
 
@@ -77,6 +87,7 @@ impl Profile {
             Self::Backup => "backup".to_owned(),
             Self::Values => "values".to_owned(),
             Self::Priorities => "priorities".to_owned(),
+            Self::OnDisk => "on-disk".to_owned(),
             Self::Only(kind) => kind.name().to_owned(),
         }
     }
@@ -112,7 +123,8 @@ impl Profile {
                 random.between(20, 100)
             }
             Self::Priorities if kind == Kind::Transfer => random.between(20, 100),
-            Self::Coordination | Self::Values | Self::Priorities => {
+            Self::OnDisk if kind == Kind::CrashInstalling => random.between(20, 100),
+            Self::Coordination | Self::Values | Self::Priorities | Self::OnDisk => {
                 Self::Standard.intensity(kind, random)
             }
             Self::Jobs => Self::Coordination.intensity(kind, random),
@@ -127,8 +139,8 @@ impl Profile {
     /// Focuses a third of the standard runs on a theme, and disables half of their other faults.
     pub(crate) fn maybe_focus(&self, intensities: &mut [u64], random: &mut Random) {
         let theme = THEMES.get(random.index(3 * THEMES.len()));
-        let Some(theme) =
-            theme.filter(|_| matches!(self, Self::Standard | Self::Mixed | Self::Values))
+        let Some(theme) = theme
+            .filter(|_| matches!(self, Self::Standard | Self::Mixed | Self::Values | Self::OnDisk))
         else {
             return;
         };
@@ -148,6 +160,7 @@ impl Profile {
             | Self::Coordination
             | Self::Jobs
             | Self::Values
+            | Self::OnDisk
             | Self::Only(_) => 5,
             Self::Mixed => 1 + random.index(7),
             Self::Priorities => 3 + random.index(3),
@@ -168,6 +181,7 @@ impl Profile {
             | Self::Jobs
             | Self::Values
             | Self::Priorities
+            | Self::OnDisk
             | Self::Only(_) => 60 * SECOND,
             Self::Backup => SECOND,
         }
@@ -190,6 +204,7 @@ impl FromStr for Profile {
             "jobs" => Ok(Self::Jobs),
             "values" => Ok(Self::Values),
             "priorities" => Ok(Self::Priorities),
+            "on-disk" => Ok(Self::OnDisk),
             _ => match name.parse() {
                 Ok(kind) => Ok(Self::Only(kind)),
                 Err(()) => Err(UnknownProfile(name.to_owned())),

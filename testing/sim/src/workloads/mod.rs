@@ -1,5 +1,7 @@
-//! The built-in workload. [`server`] combines the clients and models of the other modules.
+//! The built-in workloads. Except for `on_disk`, the modules are parts of [`server`].
 
+#[cfg(feature = "server")]
+pub(crate) mod on_disk;
 #[cfg(feature = "server")]
 pub(crate) mod requests;
 #[cfg(feature = "server")]

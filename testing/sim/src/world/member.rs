@@ -15,7 +15,7 @@ use crate::checkers::{Durable, SnapshotRecord};
 use crate::clients::Abandoned;
 use crate::faults::{Greetings, founders};
 use crate::schedule::{Settings, mix};
-use crate::world::{Clock, Machine, Tested, Time, slot_of};
+use crate::world::{Clock, Database, Machine, Tested, Time, slot_of};
 
 /// An upper bound on the ids of data directories.
 const DIRECTORY_MAX: u64 = 1 << 20;
@@ -39,6 +39,8 @@ pub(crate) struct Member<M: Tested> {
     pub(crate) program: usize,
     pub(crate) greetings: Greetings,
     pub(crate) disk: MemDisk,
+    /// The files of a state on disk. It stays empty with any other state.
+    pub(crate) database: Database,
     pub(crate) health: Health,
     /// The number of faults that have damaged the disk.
     pub(crate) damages: u32,
@@ -181,6 +183,7 @@ impl<M: Tested> Member<M> {
             program: 0,
             greetings: Greetings::default(),
             disk: MemDisk::unrecorded(),
+            database: Database::default(),
             health: Health::Healthy,
             damages: 0,
             was_damaged: false,
@@ -277,6 +280,7 @@ impl<M: Tested> Member<M> {
     pub(crate) fn replace_disk(&mut self) {
         self.on_quarantined();
         self.disk = MemDisk::unrecorded();
+        self.database = Database::default();
         self.fails_next = None;
         self.needs_older_snapshot = false;
     }

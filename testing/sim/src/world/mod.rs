@@ -7,6 +7,7 @@
 mod background;
 #[cfg(feature = "server")]
 mod coordination;
+mod database;
 pub(crate) mod member;
 pub(crate) mod network;
 pub(crate) mod observation;
@@ -38,12 +39,13 @@ use crate::runner::{EventSummary, Mark, Marks, MemberSummary, Trace};
 use crate::schedule::{Random, Schedule};
 use crate::workload::{Reply, Workload};
 
+pub use database::Database;
 pub(crate) use member::{
     CHECKS, Crash, Health, Job, Member, PendingSnapshotJob, Reader, has_timed_snapshots, id, setup,
 };
 pub(crate) use network::{Delivery, Network, SendResult, slot_of};
 pub(crate) use observation::Observation;
-pub(crate) use process::{RESTART, RETRY};
+pub(crate) use process::{RESTART, RESTORE_OPERATIONS, RETRY};
 pub(crate) use server::Coordination;
 pub(crate) use snapshot_io::intact_checkpoints;
 pub(crate) use state_machine::{

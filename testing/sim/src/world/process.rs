@@ -11,13 +11,16 @@ use crate::faults::fail;
 use crate::runner::Mark;
 use crate::schedule::{Random, mix};
 use crate::workload::Workload;
-use crate::world::{Crash, Event, Health, Job, Time, World, setup};
+use crate::world::{Crash, Database, Event, Health, Job, Time, World, setup};
 
 /// The delay before retrying a write to a full disk, or a failed start.
 pub(crate) const RETRY: Time = 200_000;
 
 /// The delay before restarting a process after a disk failure.
 pub(crate) const RESTART: Time = 500_000;
+
+/// The number of database operations in the restore of a state on disk.
+pub(crate) const RESTORE_OPERATIONS: u64 = 5;
 
 impl<W: Workload> World<W> {
     /// Starts a member's process, unless it is running or was removed.
@@ -65,8 +68,12 @@ impl<W: Workload> World<W> {
         let cut = here.crashes_starting.take().map(|salt| Random::new(u64::from(salt), 16));
         if let Some(mut random) = cut {
             disk.cut_power_after(random.magnitude(1, 40) - 1);
+            let seed = random.next();
+            here.database.cut_power_after(seed % RESTORE_OPERATIONS);
+
             drop(Replica::open_or_replace(setup, disk, machine, local, &mut may_rejoin));
-            here.disk = here.disk.crash(&mut Choices::seeded(random.next()));
+            here.disk = here.disk.crash(&mut Choices::seeded(seed));
+            here.database = here.database.crash(seed);
             self.marks.hit(Mark::CrashedRecovering);
             return self.start_later(member, RETRY);
         }
@@ -95,7 +102,16 @@ impl<W: Workload> World<W> {
 
     /// Returns the state machine of a starting member. `seed` selects the limits of its store.
     fn empty_machine(&mut self, member: usize, seed: u64) -> W::Machine {
-        self.server_machine(member, seed).unwrap_or_else(|| self.clients.workload().machine())
+        let server = self.server_machine(member, seed);
+        server.unwrap_or_else(|| self.machine_on(&self.members[member].database))
+    }
+
+    /// Returns the workload's state machine. If its state is on disk, it uses `database`.
+    pub(crate) fn machine_on(&self, database: &Database) -> W::Machine {
+        match W::ON_DISK {
+            Some(open) => open(database.clone()),
+            None => self.clients.workload().machine(),
+        }
     }
 
     /// Returns the configuration of a member's current incarnation, for the data directory in `id`.
@@ -321,14 +337,21 @@ impl<W: Workload> World<W> {
             drop(job.run());
         }
 
+        if let Some(job) = here.apply.take().filter(|_| W::ON_DISK.is_some()) {
+            here.database.cut_power_after(mix(u64::from(salt)) % (RESTORE_OPERATIONS + 1));
+            drop(job.run());
+        }
+
         here.forget();
         if salt.is_multiple_of(4) {
             // Only the process was killed, so the operating system still has its unsynced writes.
             self.marks.hit(Mark::Killed);
             here.disk = here.disk.fork();
+            here.database = here.database.fork();
         } else {
             let mut choices = Choices::seeded(mix(u64::from(salt)));
             here.disk = here.disk.crash(&mut choices);
+            here.database = here.database.crash(u64::from(salt));
         }
 
         if here.health == Health::Healthy {
@@ -343,6 +366,7 @@ impl<W: Workload> World<W> {
         let here = &mut self.members[member];
         here.forget();
         here.disk = here.disk.crash(&mut Choices::first());
+        here.database = here.database.synced();
         self.after_death(member, down);
     }
 

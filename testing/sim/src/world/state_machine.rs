@@ -14,10 +14,11 @@ use std::io::{self, Read};
 use std::rc::Rc;
 
 use bytes::{BufMut, Bytes, BytesMut};
+use quorate_raft::Index;
 use quorate_replica::sessions::{Limits, RequestHeader, SessionError, Sessions, plain};
 use quorate_replica::{
-    Checkpoint, Command, DeltaReader, Failure, LocalCopies, RawStateMachine, Release, ReplyMode,
-    ValueFile, Version, WriteSnapshot,
+    Checkpoint, Command, DeltaReader, Failure, LocalCopies, OnDiskStatus, RawStateMachine, Release,
+    ReplyMode, ValueFile, Version, WriteSnapshot,
 };
 
 use crate::checkers::{AppliedLog, ApplyReport, ensure};
@@ -41,6 +42,9 @@ pub(crate) struct Machine<M: Tested> {
     first: Option<u64>,
     /// True if snapshots begin with their cluster version.
     has_stamps: bool,
+    /// True if a state on disk survives a restart. A user's state on disk is new at each start, so
+    /// it runs like one in memory.
+    pub(crate) keeps_database: bool,
     /// A reusable buffer for the response to one command.
     responses: Vec<Result<Token, SessionError>>,
 }
@@ -83,7 +87,15 @@ impl<M: Tested> Machine<M> {
             replies: Vec::new(),
         };
         let sessions = Sessions::with_limits(inner, limits);
-        Self { member, sessions, applied_log, first: None, has_stamps, responses: Vec::new() }
+        Self {
+            member,
+            sessions,
+            applied_log,
+            first: None,
+            has_stamps,
+            keeps_database: false,
+            responses: Vec::new(),
+        }
     }
 
     /// Returns the workload's state machine.
@@ -96,9 +108,11 @@ impl<M: Tested> Machine<M> {
         self.sessions.machine().version
     }
 
-    /// Returns the digest of the sessions and the workload's state, without the version.
-    pub(crate) fn state_digest(&self) -> u64 {
-        self.sessions.digest()
+    /// Returns the digest of the sessions and the workload's state, without the version. Returns
+    /// `None` if a state on disk includes commands after `applied`.
+    pub(crate) fn state_digest(&self, applied: Index) -> Option<u64> {
+        let is_ahead = self.on_disk().is_some_and(|state| applied < state.last_index);
+        (!is_ahead).then(|| self.sessions.full_digest())
     }
 
     fn stamped(&self, write: WriteSnapshot) -> WriteSnapshot {
@@ -186,7 +200,7 @@ impl<M: Tested> RawStateMachine for Machine<M> {
                 took_effect,
                 response,
                 version: self.cluster_version(),
-                digest: self.state_digest(),
+                digest: self.state_digest(command.index),
             });
 
             self.first.get_or_insert(command.index.value());
@@ -210,6 +224,18 @@ impl<M: Tested> RawStateMachine for Machine<M> {
 
     fn set_version(&mut self, version: Version) {
         self.sessions.set_version(version);
+    }
+
+    fn open(&mut self, last_index: Index) -> io::Result<()> {
+        if self.keeps_database { self.sessions.open(last_index) } else { Ok(()) }
+    }
+
+    fn on_disk(&self) -> Option<OnDiskStatus> {
+        self.sessions.on_disk()
+    }
+
+    fn commit(&mut self, first_checkpoint: Index) {
+        self.sessions.commit(first_checkpoint);
     }
 
     /// Returns true for most commands, so that the simulation covers both kinds of jobs.
@@ -282,9 +308,14 @@ impl<M: Tested> RawStateMachine for Machine<M> {
     }
 
     fn digest(&self) -> u64 {
-        // An odd factor keeps a missing digest at 0, and all others distinct.
+        // A state on disk has no digest while it is ahead of its log.
+        if self.keeps_database && self.sessions.digest() == 0 {
+            return 0;
+        }
+
+        // An odd factor keeps the digests distinct.
         let distance = self.cluster_version().to_number() ^ Version::FIRST.to_number();
-        self.state_digest().wrapping_mul(distance << 1 | 1)
+        self.sessions.full_digest().wrapping_mul(distance << 1 | 1)
     }
 }
 
@@ -366,6 +397,18 @@ impl<M: Tested> RawStateMachine for Inner<M> {
         );
 
         self.machine.set_version(known_part(version, &self.machine));
+    }
+
+    fn open(&mut self, last_index: Index) -> io::Result<()> {
+        self.machine.open(last_index)
+    }
+
+    fn on_disk(&self) -> Option<OnDiskStatus> {
+        self.machine.on_disk()
+    }
+
+    fn commit(&mut self, first_checkpoint: Index) {
+        self.machine.commit(first_checkpoint);
     }
 
     fn maintain(&mut self) -> bool {

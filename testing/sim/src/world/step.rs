@@ -229,6 +229,9 @@ impl<W: Workload> World<W> {
                 self.marks.hit(Mark::DiskFullReported)
             }
             Body::Received { .. } => self.marks.hit(Mark::ReceivedUnsynced),
+            Body::SnapshotChunk(chunk) if chunk.is_preparing() => {
+                self.members[member].snapshots.was_requested = true;
+            }
             Body::SnapshotChunk(chunk) if 0 < chunk.offset => {
                 self.on_snapshot_part(member, slot_of(message.to.value()));
             }

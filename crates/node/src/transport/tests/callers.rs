@@ -21,8 +21,10 @@ use tower::ServiceExt;
 
 use super::certificates::{TIMEOUT, single, two_certificates};
 use super::*;
+use crate::internal::RawNode;
+use crate::internal::StartRaw;
 use crate::transport::services::raft_client::RaftClient;
-use crate::{Halted, NodeBuilder, RawNode, StartError};
+use crate::{Halted, NodeBuilder, StartError};
 
 /// The address that each caller advertises. Nothing listens there.
 const CALLER_ADDRESS: &str = "127.0.0.1:1";

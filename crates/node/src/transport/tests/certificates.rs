@@ -7,6 +7,7 @@ use quorate_tls::{HANDSHAKE_RECORD, Tls, TlsConfig};
 use tokio::time::timeout;
 
 use super::*;
+use crate::internal::StartRaw;
 use crate::{NodeBuilder, Timing};
 
 pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
@@ -37,7 +38,7 @@ async fn a_member_that_requires_certificates_sends_no_clear_text_to_a_clear_url(
 
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let urls = vec![format!("http://{}", listener.local_addr().unwrap())];
-    node.change(crate::Change::Add { id: PEER, urls, promote: false }).await.unwrap();
+    node.change(crate::internal::Change::Add { id: PEER, urls, promote: false }).await.unwrap();
 
     let (mut stream, _) = timeout(TIMEOUT, listener.accept()).await.unwrap().unwrap();
     assert_eq!(stream.read_u8().await.unwrap(), HANDSHAKE_RECORD);

@@ -16,7 +16,7 @@ use quorate_client::{
     Client, Code, Endpoint, Error, ErrorKind, MemberListOptions, Options, Tls, TlsConfig,
 };
 use quorate_net::{Url, is_tls_url};
-use quorate_node::EARLIER_RELEASE;
+use quorate_node::internal::EARLIER_RELEASE;
 use quorate_server::{Password, ServerConfig};
 use tokio::time::sleep;
 

@@ -95,7 +95,7 @@ fn restore_without_data(
                 cluster,
                 data_dir,
                 revision_bump: Some(0),
-                platform: quorate_node::Platform::Real,
+                platform: quorate_node::internal::Platform::Real,
                 consent: Consent::CompleteOnly,
             };
             restore_member(Backup::default(), &options).map_err(Problem::from_error)?;

@@ -35,7 +35,7 @@ const LINE_BYTES_MAX: usize = 512;
 /// The longest wait for the end of standard error, which a background process can keep open.
 const STDERR_WAIT: Duration = Duration::from_secs(1);
 
-/// That wait if no error text is needed. It counts against the time limit of a finished job.
+/// The same wait after a success. It is short, because the time limit of the job still runs.
 const STDERR_WAIT_AFTER_SUCCESS: Duration = Duration::from_millis(50);
 
 /// A started program. If it is dropped before its exit, its process group is killed.

@@ -9,7 +9,7 @@ use quorate_backup::continuous::{Point, Request};
 use quorate_backup::initial_cluster::Cluster;
 use quorate_backup::{Backup, Consent, RestoreOptions, Scratch};
 use quorate_config::Configuration;
-use quorate_node::Platform;
+use quorate_node::internal::Platform;
 use quorate_server::ServerConfig;
 
 use super::{BACKUP_HELP, ReadOptions, Source, load_remains, with_spinner};

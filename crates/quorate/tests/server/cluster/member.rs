@@ -16,7 +16,7 @@ use quorate_config::{Configuration, Environment, Invocation};
 use quorate_log::MemDisk;
 use quorate_net::{Address, Connector};
 use quorate_node::Halted;
-use quorate_node::testing::{MemoryHost, Network};
+use quorate_node::internal::testing::{MemoryHost, Network};
 use quorate_server::{Host, Memory, Server, ServerConfig, ServerError, Volume};
 use tokio::net::UnixStream;
 use tokio::time::timeout;

@@ -20,7 +20,7 @@ use std::time::Duration;
 use quorate_client::{Client, Options};
 use quorate_cluster::process::WAIT_MAX;
 use quorate_cluster::wait_for;
-use quorate_node::testing::{Checkpoints, Network};
+use quorate_node::internal::testing::{Checkpoints, Network};
 use tempfile::TempDir;
 use tokio::sync::{Mutex, MutexGuard};
 use tokio::task::JoinSet;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use quorate_client::{Client, PutOptions, RangeOptions};
 use quorate_cluster::wait_for;
-use quorate_node::testing::Checkpoints;
+use quorate_node::internal::testing::Checkpoints;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::lease_client::LeaseClient;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;

@@ -8,7 +8,7 @@ use quorate_cluster::process::WAIT_MAX;
 use quorate_cluster::quota::{fill, is_no_space, wait_for_alarm};
 use quorate_cluster::wait_for;
 use quorate_log::MemDisk;
-use quorate_node::Impairment;
+use quorate_node::internal::Impairment;
 use quorate_server::Volume;
 use quorate_server::report::Status;
 use tokio::time::sleep;

@@ -11,7 +11,7 @@ use quorate_client::{
 use quorate_cluster::process::WAIT_MAX;
 use quorate_cluster::quota::{RETAIN, delete_and_compact, fill, put, wait_for_alarm};
 use quorate_cluster::wait_for;
-use quorate_node::Impairment;
+use quorate_node::internal::Impairment;
 use quorate_proto::etcdserverpb::HashKvRequest;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_server::Volume;

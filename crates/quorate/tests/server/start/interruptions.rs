@@ -14,7 +14,8 @@ use quorate_client::{
 use quorate_cluster::process::WAIT_MAX;
 use quorate_cluster::{print_line, wait_for};
 use quorate_log::{Choices, MemDisk};
-use quorate_node::{Halted, Platform};
+use quorate_node::Halted;
+use quorate_node::internal::Platform;
 use quorate_server::{InitialRestore, ServerConfig};
 use tokio::time::timeout;
 

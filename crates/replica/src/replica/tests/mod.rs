@@ -118,6 +118,7 @@ fn installing_a_snapshot_restores_its_metadata() {
     applied_proposals.record(9, 4, Index::new(7));
     let meta = Meta {
         deltas: Vec::new(),
+        is_local: false,
         membership: (Index::new(6), members(&[1, 2, 3])),
         applied_proposals,
     };
@@ -184,6 +185,7 @@ fn fetching_follower_of(all: &[u64], now: Instant) -> Replica<MemDisk, Stateless
 fn large(index: u64) -> SnapshotFile<MemDisk> {
     let meta = Meta {
         deltas: Vec::new(),
+        is_local: false,
         membership: (Index::ZERO, members(&[1, 2])),
         applied_proposals: AppliedProposals::default(),
     };
@@ -416,6 +418,7 @@ fn an_older_snapshot_that_arrives_late_changes_nothing() {
 
     let meta = Meta {
         deltas: Vec::new(),
+        is_local: false,
         membership: (Index::ZERO, members(&[1, 2])),
         applied_proposals: AppliedProposals::default(),
     };

@@ -200,7 +200,7 @@ impl<D: Disk> Assembly<D> {
         let file = write(&self.disk, self.identity, self.file.last_included(), &meta, copy)?;
 
         let values = take_values(&mut self.chosen);
-        Ok(StoredCheckpoint { file: Arc::new(file), chains: self.chosen, values })
+        Ok(StoredCheckpoint { file: Arc::new(file), chains: self.chosen, values, is_local: false })
     }
 }
 

@@ -10,6 +10,7 @@
 pub(crate) mod assembly;
 pub(crate) mod window;
 
+use std::mem;
 use std::time::Duration;
 
 use quorate_log::{Disk, FileId, SnapshotDownload, SnapshotError, is_full};
@@ -52,6 +53,8 @@ pub(crate) struct Fetch<D: Disk> {
     retry: Retry,
     /// The number of consecutive timeouts.
     timeouts: u32,
+    /// True if the sender has answered the last request with [`SnapshotChunk::PREPARING`].
+    is_being_prepared: bool,
 }
 
 #[derive(Debug)]
@@ -149,6 +152,7 @@ impl<D: Disk> Fetch<D> {
             fits_after_removal: false,
             retry,
             timeouts: 0,
+            is_being_prepared: false,
         }
     }
 
@@ -281,6 +285,10 @@ impl<D: Disk> Snapshots<D> {
     /// Handles a response timeout. The link may be slow or broken, or the sender may be restarting.
     fn on_overdue(&mut self, context: &Context<'_>, outbox: &mut Outbox) {
         let Some(fetch) = &mut self.fetch else { return };
+        let was_answered = mem::take(&mut fetch.is_being_prepared);
+        if was_answered {
+            return self.request_parts(context, outbox);
+        }
         fetch.timeouts += 1;
 
         // On a slow link, even the first part may need more than an election timeout.
@@ -308,7 +316,7 @@ impl<D: Disk> Snapshots<D> {
         match &mut fetch.state {
             State::Requesting => {
                 // No peer may have a recent enough snapshot. One takes it if it sees the index.
-                let needs_recent = context.machine.failed_index.is_some() || fetch.is_repair();
+                let needs_recent = context.machine.needs_peer() || fetch.is_repair();
                 let index = if needs_recent { fetch.index_min } else { Index::ZERO };
                 let any = EntryId::new(Term::ZERO, index);
 
@@ -354,6 +362,14 @@ impl<D: Disk> Snapshots<D> {
         match &mut fetch.state {
             // No file can take the part. If it is needed, it is requested again after the job.
             State::Busy => {}
+            State::Requesting if chunk.is_preparing() => fetch.is_being_prepared = true,
+            State::Receiving(_) if chunk.is_preparing() => {
+                // Without a timeout, this is a late response. Otherwise the snapshot is gone.
+                if 0 < fetch.timeouts {
+                    fetch.is_being_prepared = true;
+                    self.restart_transfer(context.now, outbox);
+                }
+            }
             State::Requesting | State::Receiving(_) if chunk.is_damaged() => {
                 // Try another peer, and then this one again, which repairs its files meanwhile.
                 self.fetch = None;
@@ -412,6 +428,7 @@ impl<D: Disk> Snapshots<D> {
     fn begin_file(&mut self, id: FileId, file_bytes: u64, part_bytes: usize) {
         let Some(fetch) = &mut self.fetch else { return };
         fetch.state = State::Busy;
+        fetch.is_being_prepared = false;
         fetch.part_bytes = part_bytes as u64;
         self.jobs.push_back(SnapshotJob::Begin { disk: self.setup.disk.clone(), id, file_bytes });
     }

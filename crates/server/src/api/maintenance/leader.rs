@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::{Buf, BufMut, Bytes};
 use quorate_auth::Access;
 use quorate_node::LeadershipTransferError::{self, NotElected, Rejected, Stopped};
-use quorate_node::NodeId;
+use quorate_node::internal::NodeId;
 use quorate_proto::ErrorKind;
 use quorate_raft::TransferError;
 

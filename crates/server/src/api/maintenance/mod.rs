@@ -5,7 +5,7 @@ pub(crate) mod leader;
 pub(crate) mod snapshot;
 
 use quorate_auth::Access;
-use quorate_node::Impairment;
+use quorate_node::internal::Impairment;
 use quorate_proto::ErrorKind;
 use quorate_proto::entry::{ActivateAlarm, DeactivateAlarm};
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;

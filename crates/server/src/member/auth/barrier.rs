@@ -5,7 +5,7 @@
 //! resulting identity has the local revision, so any newer state with another password rejects it.
 
 use bytes::Bytes;
-use quorate_node::{Availability, Impairment};
+use quorate_node::internal::{Availability, Impairment};
 use tokio::time::sleep;
 
 use crate::common::Error;

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use quorate_backup::continuous::{self, Key, Moment, Request, is_archive};
 use quorate_backup::{Backup, Consent, HashCheck, Restore, RestoreOptions, Scratch};
-use quorate_node::start::Contacts;
-use quorate_node::{NodeConfig, Platform};
+use quorate_node::internal::start::Contacts;
+use quorate_node::internal::{NodeConfig, Platform};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 

@@ -16,8 +16,9 @@ use quorate_backup::etcd::import_directory;
 use quorate_backup::initial_cluster::Cluster;
 use quorate_backup::restored::Restored;
 use quorate_log::Disk;
-use quorate_node::start::{Ids, Progress, Start};
-use quorate_node::{NodeConfig, Platform, StartError, Storage};
+use quorate_node::StartError;
+use quorate_node::internal::start::{Ids, Progress, Start};
+use quorate_node::internal::{NodeConfig, Platform, Storage};
 use quorate_replica::marker::RESTORED;
 use quorate_replica::start::{
     Action, Delay, Directory, Force, Mode, Question, Refusal, Restore, Rule, Settings, select_rule,

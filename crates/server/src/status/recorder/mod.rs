@@ -9,7 +9,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_node::{Halted, Impairment, MemberInfo, NodeId, Version};
+use quorate_node::internal::{Impairment, NodeId};
+use quorate_node::{Halted, MemberInfo, Version};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout};
 

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use quorate_archive::Problem as BackupProblem;
-use quorate_node::Impairment;
+use quorate_node::internal::Impairment;
 use quorate_state::time::CLOCK_TOLERANCE;
 
 use super::{Check, Finding, Severity};

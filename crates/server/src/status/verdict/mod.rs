@@ -14,7 +14,7 @@ mod tests;
 use std::cmp::Reverse;
 use std::fmt;
 
-use quorate_node::Impairment;
+use quorate_node::internal::Impairment;
 use serde::Serialize;
 
 pub(super) use self::member::findings_of;

@@ -2,7 +2,7 @@
 
 use quorate_log::{Choices, SnapshotFile};
 use quorate_raft::EntryId;
-use quorate_replica::StoredCheckpoint;
+use quorate_replica::{RawStateMachine, StoredCheckpoint};
 
 use crate::checkers::ensure;
 use crate::faults::NEWEST;
@@ -38,7 +38,8 @@ impl<W: Workload> World<W> {
         let identity = setup(&self.schedule.settings, 0, here.id, 0).identity;
 
         let file = SnapshotFile::open_id(&disk, identity, last_included.into())?;
-        let mut machine = self.machine_of(member, NEWEST, self.clients.workload().machine());
+        let mut machine = self.machine_of(member, NEWEST, self.machine_on(&here.database.synced()));
+        machine.open(last_included.index)?;
         StoredCheckpoint::open(&disk, identity, file)?.restore(&mut machine)?;
 
         Self::check_restored_values(machine.inner())

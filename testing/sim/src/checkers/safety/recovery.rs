@@ -13,7 +13,7 @@ use crate::faults::{NEWEST, choose_file};
 use crate::runner::Mark;
 use crate::schedule::Random;
 use crate::workload::Workload;
-use crate::world::{Health, Machine, World};
+use crate::world::{Database, Health, Machine, RESTORE_OPERATIONS, World};
 
 /// An occasion for a rehearsal.
 #[derive(Clone, Copy, Debug)]
@@ -59,6 +59,19 @@ impl Rehearsals {
     }
 }
 
+/// The copy of a member's files.
+struct Files {
+    disk: MemDisk,
+    database: Database,
+}
+
+impl Files {
+    /// Returns the files that a power failure would leave.
+    fn crash(disk: &MemDisk, database: &Database, seed: u64) -> Self {
+        Self { disk: disk.crash(&mut Choices::seeded(seed)), database: database.crash(seed) }
+    }
+}
+
 /// A file that a rehearsal has removed or corrupted.
 struct Loss {
     name: String,
@@ -91,22 +104,26 @@ impl<W: Workload> World<W> {
             return;
         }
 
-        let mut disk = here.disk.crash(&mut Choices::seeded(random.next()));
-        let loss = if random.below(3) > 0 { self.lose_one(member, &disk, random) } else { None };
+        let mut copy = Files::crash(&here.disk, &here.database, random.next());
+        let loss =
+            if random.below(3) > 0 { self.lose_one(member, &copy.disk, random) } else { None };
         let may_rejoin = random.below(2) == 0;
         self.marks.hit(Mark::Rehearsed);
 
         if random.below(3) == 0 {
-            disk.cut_power_after(random.magnitude(1, 40) - 1);
-            drop(self.open_copy(member, &disk, may_rejoin));
-            disk = disk.crash(&mut Choices::seeded(random.next()));
+            copy.disk.cut_power_after(random.magnitude(1, 40) - 1);
+            let seed = random.next();
+            copy.database.cut_power_after(seed % RESTORE_OPERATIONS);
+
+            drop(self.open_copy(member, &copy, may_rejoin));
+            copy = Files::crash(&copy.disk, &copy.database, seed);
         }
 
         // The second start reads the records that the first one has written.
         for _ in 0..random.between(1, 2) {
-            let opened = self.open_copy(member, &disk, may_rejoin);
+            let opened = self.open_copy(member, &copy, may_rejoin);
             self.check_opened(member, &opened, loss.as_ref());
-            disk = disk.crash(&mut Choices::seeded(random.next()));
+            copy = Files::crash(&copy.disk, &copy.database, random.next());
         }
     }
 
@@ -126,14 +143,15 @@ impl<W: Workload> World<W> {
         Some(Loss { name, disk: disk.fork(), is_spare, is_traceless })
     }
 
-    fn open_copy(&self, member: usize, disk: &MemDisk, may_rejoin: bool) -> Opened<W::Machine> {
+    fn open_copy(&self, member: usize, copy: &Files, may_rejoin: bool) -> Opened<W::Machine> {
+        let Files { disk, database } = copy;
         let here = &self.members[member];
         let directory = identity(disk).ok().flatten().map(|found| found.directory);
         let id = directory.map_or(here.id, |directory| here.id.in_directory(directory));
         let next = (may_rejoin && id == here.id).then(|| here.next_id().directory());
 
         // The disk may hold a snapshot that the member's own program must reject.
-        let machine = self.machine_of(member, NEWEST, self.clients.workload().machine());
+        let machine = self.machine_of(member, NEWEST, self.machine_on(database));
         let setup = self.setup_of(member, id, NEWEST);
         let now = self.local(member);
         Replica::open_or_replace(setup, disk.clone(), machine, now, &mut |_, _| next)
@@ -144,7 +162,9 @@ impl<W: Workload> World<W> {
         let id = self.members[member].id;
         let name = loss.map(|loss| &loss.name);
         let is_complete = |(replica, _): &(Replica<_, _>, _)| {
-            replica.raft().id() == id && replica.log().base().index <= replica.applied().index
+            let has_state = replica.machine().is_some()
+                && replica.log().base().index <= replica.applied().index;
+            replica.raft().id() == id && has_state
         };
         ensure!(
             opened.as_ref().is_ok_and(is_complete)
@@ -214,7 +234,7 @@ impl<W: Workload> World<W> {
             memberships.check_held(member, memberships.key_in(raft), raft, replica.members());
         }
 
-        if applied.index == Index::ZERO {
+        if applied.index == Index::ZERO || replica.machine().is_none() {
             return;
         }
 
@@ -224,9 +244,10 @@ impl<W: Workload> World<W> {
         self.check_version_of(member, machine, applied.index);
 
         let digest = self.applied_log.borrow().digest_at(applied.index, machine.cluster_version());
+        let digests = digest.zip(machine.state_digest(applied.index));
         ensure!(
             self.safety.is_committed(applied)
-                && digest.is_none_or(|it| machine.state_digest() == it),
+                && digests.is_none_or(|(expected, recovered)| expected == recovered),
             StateMachineSafety,
             "member {id} recovers a state at {applied} that no member had there"
         );

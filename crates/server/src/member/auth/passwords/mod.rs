@@ -82,7 +82,7 @@ impl Passwords {
             new_passwords: Semaphore::new(THREADS_MAX),
             attempts: Attempts::default(),
             verified: Mutex::default(),
-            key: hmac::Key::new(hmac::HMAC_SHA256, &quorate_node::random_bytes::<32>()),
+            key: hmac::Key::new(hmac::HMAC_SHA256, &quorate_node::internal::random_bytes::<32>()),
         })
     }
 
@@ -226,7 +226,7 @@ impl fmt::Debug for Passwords {
 
 /// Returns a hash in etcd's format. The cost must be within [`AuthConfig::BCRYPT_COSTS`].
 pub(crate) fn hash(password: &str, cost: u32) -> String {
-    let parts = bcrypt::hash_with_salt(password, cost, quorate_node::random_bytes())
+    let parts = bcrypt::hash_with_salt(password, cost, quorate_node::internal::random_bytes())
         .expect("the cost is valid");
     parts.format_for_version(Version::TwoA)
 }

@@ -26,7 +26,7 @@ const CLOCK_SKEW_MAX: Duration = Duration::from_mins(1);
 
 /// Returns a new token.
 pub(super) fn generate() -> String {
-    quorate_node::random_bytes::<TOKEN_BYTES>().map(|byte| format!("{byte:02x}")).concat()
+    quorate_node::internal::random_bytes::<TOKEN_BYTES>().map(|byte| format!("{byte:02x}")).concat()
 }
 
 /// Returns the hash of a token, if it has the form of a simple token.

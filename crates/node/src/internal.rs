@@ -1,0 +1,82 @@
+//! The parts that only quorate's server and its tests need. Semantic versioning does not cover
+//! them, so any release may change them.
+
+#[cfg(not(feature = "testing"))]
+pub use quorate_log::RealDisk as Storage;
+pub use quorate_log::{EARLIER_RELEASE, EntryKind};
+pub use quorate_net::Listener;
+pub use quorate_raft::{Index, Membership, NodeId, ReplicationState, Term};
+use quorate_replica::sessions::Sessions;
+use quorate_replica::typed::Typed;
+pub use quorate_replica::{
+    Availability, Command, Impairment, Members, OpenError, RawStateMachine, ReplyMode,
+    UnsupportedVersion, UpgradePolicy,
+};
+
+pub use crate::config::{Bootstrap, Names, NodeConfig, Peer};
+pub use crate::driver::new_directory_id;
+pub use crate::driver::timeline::Stages;
+pub use crate::membership::change::Change;
+pub use crate::metric_table;
+pub use crate::node::RawNode;
+pub use crate::platform::Platform;
+pub use crate::start::join::JoinError;
+pub use crate::start::survivors::ForceError;
+pub use crate::status::{EntryDetail, NodeDetail, PeerDetail, TimerDetail};
+#[cfg(feature = "testing")]
+pub use crate::testing::storage::Storage;
+use crate::{Node, NodeBuilder, StartError, StateMachine};
+
+/// The texts that scripts wait for in etcd's log.
+pub mod log_texts {
+    pub use crate::log_texts::*;
+}
+
+/// The tables of metrics.
+pub mod metrics {
+    pub use crate::metrics::*;
+}
+
+/// The steps of a start.
+pub mod start {
+    pub use crate::start::*;
+}
+
+/// The network and the disks in memory.
+#[cfg(feature = "testing")]
+pub mod testing {
+    pub use crate::testing::hang::Checkpoints;
+    pub use crate::testing::host::MemoryHost;
+    pub use crate::testing::network::Network;
+}
+
+/// The start of a member whose state machine applies batches of bytes.
+pub trait StartRaw {
+    /// Works like [`NodeBuilder::start`].
+    fn start_raw<M>(self, machine: M) -> impl Future<Output = Result<RawNode<M>, StartError>>
+    where
+        M: RawStateMachine<Reply: Send + 'static> + Send + 'static;
+}
+
+impl StartRaw for NodeBuilder {
+    async fn start_raw<M>(self, machine: M) -> Result<RawNode<M>, StartError>
+    where
+        M: RawStateMachine<Reply: Send + 'static> + Send + 'static,
+    {
+        self.start_machine(machine).await
+    }
+}
+
+/// Returns the member that a typed node wraps.
+#[must_use]
+pub fn raw<M: StateMachine>(node: &Node<M>) -> &RawNode<Sessions<Typed<M>>> {
+    &node.raw
+}
+
+/// Returns bytes that no other process chooses or guesses, for ids and secrets.
+#[must_use]
+pub fn random_bytes<const N: usize>() -> [u8; N] {
+    let mut bytes = [0; N];
+    getrandom::fill(&mut bytes).expect("the operating system provides random bytes");
+    bytes
+}

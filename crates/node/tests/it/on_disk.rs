@@ -1,0 +1,302 @@
+//! A state on disk in real members. The simulator's profile `on-disk` covers the crashes.
+
+use std::collections::BTreeMap;
+use std::io::{self, Read};
+use std::path::Path;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use quorate_cluster::ports;
+use quorate_node::internal::OpenError;
+use quorate_node::testing::Cluster;
+use quorate_node::{
+    Error, Halted, Node, NodeBuilder, OnDisk, OnDiskStateMachine, Record, StartError, WriteSnapshot,
+};
+
+/// A sum in a database that outlives its member.
+#[derive(Clone, Debug, Default)]
+struct Sum(Arc<Mutex<Content>>);
+
+#[derive(Clone, Debug, Default)]
+struct Content {
+    sum: u64,
+    records: BTreeMap<u64, Vec<u8>>,
+    calls: Calls,
+    is_broken: bool,
+}
+
+/// The numbers of the calls that a restart should not repeat.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Calls {
+    applies: u64,
+    snapshots: u64,
+    restores: u64,
+}
+
+impl OnDiskStateMachine for Sum {
+    type Command = u64;
+    type Reply = u64;
+    /// The sum after the commands of the transaction.
+    type Transaction = u64;
+    type Error = io::Error;
+
+    fn begin(&mut self) -> io::Result<u64> {
+        Ok(self.0.lock().sum)
+    }
+
+    fn apply(&mut self, sum: &mut u64, amount: u64) -> io::Result<u64> {
+        self.0.lock().calls.applies += 1;
+        *sum += amount;
+        Ok(*sum)
+    }
+
+    fn commit(&mut self, sum: u64, record: Record<'_>) -> io::Result<()> {
+        let mut content = self.0.lock();
+        if content.is_broken {
+            return Err(io::Error::other("the volume is full"));
+        }
+
+        content.sum = sum;
+        content.records.insert(record.key, record.value.to_vec());
+        content.records.retain(|key, _| record.first_needed <= *key);
+        Ok(())
+    }
+
+    fn records(&self) -> io::Result<Vec<Vec<u8>>> {
+        Ok(self.0.lock().records.values().rev().cloned().collect())
+    }
+
+    fn sync(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn snapshot(&self) -> io::Result<WriteSnapshot> {
+        self.0.lock().calls.snapshots += 1;
+        let sum = self.0.lock().sum;
+        Ok(Box::new(move |out| out.write_all(&sum.to_le_bytes())))
+    }
+
+    fn restore(&mut self, from: &mut dyn Read) -> io::Result<()> {
+        let mut sum = [0; 8];
+        from.read_exact(&mut sum)?;
+
+        let mut content = self.0.lock();
+        content.calls.restores += 1;
+        content.sum = u64::from_le_bytes(sum);
+        Ok(())
+    }
+}
+
+async fn sum_at(node: &Node<OnDisk<Sum>>) -> u64 {
+    node.read(|database| database.0.lock().sum).await.expect("it runs")
+}
+
+/// Returns three members, with their databases.
+async fn cluster() -> (Cluster<OnDisk<Sum>>, [Sum; 3]) {
+    let databases: [Sum; 3] = Default::default();
+    let shared = databases.clone();
+    let open = move |id| OnDisk::new(shared[usize::try_from(id).expect("it is small") - 1].clone());
+    (Cluster::start_with_ids(3, open).await, databases)
+}
+
+/// The data directory of a single member.
+struct Single<'a> {
+    dir: &'a Path,
+    address: String,
+}
+
+impl<'a> Single<'a> {
+    fn at(dir: &'a Path) -> Self {
+        Self { dir, address: ports::free_address() }
+    }
+
+    fn builder(&self, name: &str) -> NodeBuilder {
+        NodeBuilder::new(1, self.dir.join(name)).members([(1, &self.address)])
+    }
+
+    async fn start(&self, name: &str, database: &Sum) -> Result<Node<OnDisk<Sum>>, StartError> {
+        self.builder(name).start(OnDisk::new(database.clone())).await
+    }
+
+    /// Adds 1 in a run that ends with a checkpoint. Returns the new sum.
+    async fn add_one(&self, name: &str, database: &Sum) -> u64 {
+        let node = self.start(name, database).await.expect("it starts");
+        let sum = node.client().propose(1).await.expect("it runs");
+        node.take_snapshot();
+        assert_eq!(node.stop().await, Halted::Requested);
+        sum
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_retry_gets_the_first_reply_although_a_restart_applies_nothing_again() {
+    let (cluster, databases) = cluster().await;
+
+    for key in 1..=6 {
+        let sum = u64::try_from(key).unwrap();
+        assert_eq!(cluster.client().propose_with_key(key, 1).await, Ok(sum));
+
+        for id in 1..=3 {
+            sum_at(&cluster.node(id)).await;
+            cluster.crash(id).await;
+            cluster.restart(id).await;
+
+            let client = cluster.node(id).client();
+            assert_eq!(client.propose_with_key(1, 1).await, Ok(1));
+            assert_eq!(client.propose_with_key(key, 1).await, Ok(sum));
+            if key % 3 == 2 {
+                cluster.node(id).take_snapshot();
+            }
+        }
+    }
+
+    for database in databases {
+        assert_eq!(database.0.lock().calls, Calls { applies: 6, snapshots: 0, restores: 0 });
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_reply_that_is_too_large_for_a_record_is_lost_at_every_member() {
+    /// Replies with as many letters as the sum.
+    struct Letters(Sum);
+
+    impl OnDiskStateMachine for Letters {
+        type Command = u64;
+        type Reply = String;
+        type Transaction = u64;
+        type Error = io::Error;
+
+        fn begin(&mut self) -> io::Result<u64> {
+            self.0.begin()
+        }
+
+        fn apply(&mut self, sum: &mut u64, amount: u64) -> io::Result<String> {
+            Ok("x".repeat(self.0.apply(sum, amount)?.try_into().unwrap()))
+        }
+
+        fn commit(&mut self, sum: u64, record: Record<'_>) -> io::Result<()> {
+            assert!(record.value.len() < 1000);
+            self.0.commit(sum, record)
+        }
+
+        fn records(&self) -> io::Result<Vec<Vec<u8>>> {
+            self.0.records()
+        }
+
+        fn sync(&mut self) -> io::Result<()> {
+            self.0.sync()
+        }
+
+        fn snapshot(&self) -> io::Result<WriteSnapshot> {
+            self.0.snapshot()
+        }
+
+        fn restore(&mut self, from: &mut dyn Read) -> io::Result<()> {
+            self.0.restore(from)
+        }
+    }
+
+    let database = Sum::default();
+    let cluster = Cluster::start(1, move || OnDisk::new(Letters(database.clone()))).await;
+    assert!(cluster.client().propose_with_key(7, 2 << 20).await.is_ok());
+
+    cluster.crash(1).await;
+    cluster.restart(1).await;
+    assert_eq!(cluster.client().propose_with_key(7, 2 << 20).await, Err(Error::ReplyLost));
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_one_member_writes_a_snapshot_for_a_peer_whose_state_is_foreign() {
+    let (cluster, databases) = cluster().await;
+    let (other_cluster, foreign) = self::cluster().await;
+    other_cluster.node(1).propose(1000).await.unwrap();
+
+    // After two checkpoints, a database no longer has the records of its first commands.
+    for _ in 0..4 {
+        for cluster in [&cluster, &other_cluster] {
+            cluster.client().propose(1).await.unwrap();
+            for id in 1..=3 {
+                sum_at(&cluster.node(id)).await;
+                cluster.node(id).take_snapshot();
+            }
+        }
+    }
+    assert!(databases.iter().all(|database| database.0.lock().records.len() < 4));
+
+    cluster.client().propose_with_key(7, 1).await.unwrap();
+    cluster.client().propose(0).await.unwrap();
+    sum_at(&cluster.node(1)).await;
+    cluster.crash(1).await;
+    *databases[0].0.lock() = foreign[0].0.lock().clone();
+    cluster.restart(1).await;
+
+    assert_eq!(sum_at(&cluster.node(1)).await, 5);
+    assert_eq!(cluster.node(1).client().propose_with_key(7, 1).await, Ok(5));
+    let snapshots = databases.iter().map(|database| database.0.lock().calls.snapshots);
+    assert_eq!(snapshots.sum::<u64>(), 1);
+
+    cluster.crash(1).await;
+    cluster.restart(1).await;
+    assert_eq!(sum_at(&cluster.node(1)).await, 5);
+    assert_eq!(databases[0].0.lock().calls.restores, 1, "a restart keeps the installed state");
+}
+
+#[tokio::test]
+async fn a_state_beside_another_log_is_neither_used_nor_changed() {
+    let dir = tempfile::tempdir().unwrap();
+    let single = Single::at(dir.path());
+    let [database, other] = [Sum::default(), Sum::default()];
+    for sum in 1..=4 {
+        assert_eq!(single.add_one("a", &database).await, sum);
+    }
+    for _ in 0..5 {
+        single.add_one("b", &other).await;
+    }
+
+    let before = format!("{database:?}");
+    let error = single.start("new", &database).await.unwrap_err();
+    assert!(matches!(error, StartError::Open(OpenError::StateWithoutLog { .. })), "{error}");
+    let error = single.start("b", &database).await.unwrap_err();
+    assert!(matches!(error, StartError::Open(OpenError::StateMismatch { .. })), "{error}");
+
+    assert_eq!(format!("{database:?}"), before);
+    assert_eq!(single.add_one("a", &database).await, 5);
+}
+
+#[tokio::test]
+async fn a_backup_replaces_the_later_state_of_the_old_cluster() {
+    let dir = tempfile::tempdir().unwrap();
+    let single = Single::at(dir.path());
+    let backup = dir.path().join("backup");
+    let database = Sum::default();
+
+    let node = single.start("old", &database).await.unwrap();
+    node.client().propose_with_key(7, 1).await.unwrap();
+    node.backup(&backup).await.unwrap();
+    node.propose(100).await.unwrap();
+    node.stop().await;
+
+    single.builder("new").restore(&backup).unwrap();
+    for sum in [2, 3] {
+        assert_eq!(single.add_one("new", &database).await, sum);
+    }
+    let node = single.start("new", &database).await.unwrap();
+    assert_eq!(node.client().propose_with_key(7, 1).await, Ok(1));
+    assert_eq!(database.0.lock().calls.restores, 1);
+}
+
+#[tokio::test]
+async fn a_failure_of_the_database_stops_the_member_and_loses_no_command() {
+    let dir = tempfile::tempdir().unwrap();
+    let single = Single::at(dir.path());
+    let database = Sum::default();
+    database.0.lock().is_broken = true;
+
+    let node = single.start("a", &database).await.unwrap();
+    assert_eq!(node.propose(10).await, Err(Error::Stopped));
+    let reason = node.stopped().await.to_string();
+    assert!(reason.contains("`commit`") && reason.contains("the volume is full"), "{reason}");
+
+    database.0.lock().is_broken = false;
+    assert_eq!(single.add_one("a", &database).await, 11);
+}

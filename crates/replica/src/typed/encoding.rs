@@ -1,0 +1,312 @@
+//! The encoding of commands, replies and states.
+//!
+//! All values are encoded as MessagePack, with the names of their fields and variants. A later
+//! version can therefore add variants, reorder them, and add named fields with a default.
+//!
+//! MessagePack writes `Some(None)` like `None`. A state with such a value is therefore saved in the
+//! slower text format RON. Commands and replies must not contain one.
+//!
+//! **Invariant.** A member never skips data that it does not understand. An unknown variant, an
+//! unknown field or a trailing byte stops it, because its state would otherwise diverge. The only
+//! exception is a field that is declared to have its default (`defaults.rs`).
+//!
+//! **Invariant.** A command or snapshot is stored only after it was decoded once.
+
+use std::borrow::Borrow;
+use std::io::{self, Write};
+
+use rmp_serde::encode::write_named;
+use serde::de::DeserializeOwned;
+use serde::{Deserializer, Serialize};
+use serde_ignored::Path;
+
+use super::defaults::DefaultFields;
+use super::validate::{DEPTH_MAX, Invalid, validate};
+
+/// The start of a state in RON. MessagePack never uses the first byte.
+const RON_PREFIX: &[u8] = b"\xc1quorate-ron\n";
+
+const TRAILING_BYTES: &str = "unknown bytes follow the value";
+
+/// The programs that may have to decode a value.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Readers {
+    /// This program, and later ones.
+    Current,
+    /// Also an older program, because the upgrade to this one is not finalized.
+    Older,
+}
+
+impl Readers {
+    /// Returns the readers of a program that supports the version `own`, at this cluster version.
+    #[must_use]
+    pub const fn of(own: u32, cluster: u32) -> Self {
+        if cluster < own { Self::Older } else { Self::Current }
+    }
+
+    /// Returns the bytes that must precede the encoding of `value`.
+    fn header<T: Serialize + DeserializeOwned>(self, value: &T) -> Vec<u8> {
+        match self {
+            Self::Current => Vec::new(),
+            Self::Older => DefaultFields::of(value).encode(),
+        }
+    }
+}
+
+/// Encodes a state as MessagePack, or as RON if MessagePack would change it.
+pub(super) fn encode_state<T: Serialize + DeserializeOwned>(
+    state: T,
+    readers: Readers,
+) -> Result<Vec<u8>, String> {
+    if !matches!(validate(&state), Err(Invalid::NestedNil)) {
+        return encode_checked::<T>(state, readers);
+    }
+
+    let text = ron_options().to_string(&state).map_err(|error| error.to_string())?;
+    let header = readers.header(&state);
+    drop(state);
+
+    let bytes = [&header, RON_PREFIX, text.as_bytes()].concat();
+    decode_state::<T>(&bytes)?;
+    Ok(bytes)
+}
+
+pub(super) fn decode_state<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
+    let (defaults, value) = DefaultFields::split(bytes)?;
+    let Some(text) = ron_text(value) else { return decode(bytes) };
+
+    exactly_if_possible(&defaults, |check| {
+        let from = ron::Deserializer::from_bytes_with_options(text, &ron_options());
+        let mut from = from.map_err(|error| error.to_string())?;
+        let state = check.deserialize(&mut from)?;
+        from.end().map_err(|_| TRAILING_BYTES)?;
+        Ok(state)
+    })
+}
+
+/// Returns the text of a state, if its format is RON.
+pub(super) fn ron_text(state: &[u8]) -> Option<&[u8]> {
+    state.strip_prefix(RON_PREFIX)
+}
+
+fn ron_options() -> ron::Options {
+    ron::Options::default().with_recursion_limit(DEPTH_MAX as usize)
+}
+
+/// Encodes a value that must not enter the log or replace it unless it can be decoded again.
+pub(super) fn encode_checked<T: Serialize + DeserializeOwned>(
+    value: impl Borrow<T>,
+    readers: Readers,
+) -> Result<Vec<u8>, String> {
+    let length = encoded_len(value.borrow())?;
+    let mut bytes = readers.header(value.borrow());
+
+    // A vector without spare capacity becomes `Bytes` without a second allocation.
+    bytes.reserve_exact(length);
+    write_named(&mut bytes, value.borrow()).map_err(|error| error.to_string())?;
+
+    // The value may be a copy of the whole state.
+    drop(value);
+    decode::<T>(&bytes)?;
+    Ok(bytes)
+}
+
+pub(super) fn encoded_len(value: &impl Serialize) -> Result<usize, String> {
+    validate(value).map_err(|error| error.to_string())?;
+    let mut length = Length(0);
+    write_named(&mut length, value).map_err(|error| error.to_string())?;
+    Ok(length.0)
+}
+
+/// Decodes a value from MessagePack.
+pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
+    let (defaults, value) = DefaultFields::split(bytes)?;
+    exactly_if_possible(&defaults, |check| check.decode(value))
+}
+
+/// Decodes a value from MessagePack, and skips the fields that its type lacks.
+pub(super) fn decode_leniently<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
+    UnknownFields::Ignored.decode(bytes)
+}
+
+/// The treatment of a field that the type does not have.
+#[derive(Clone, Copy)]
+enum UnknownFields<'a> {
+    /// It is rejected, unless it is one of these.
+    Rejected(&'a DefaultFields),
+    /// This is serde's default.
+    Ignored,
+}
+
+impl UnknownFields<'_> {
+    fn decode<T: DeserializeOwned>(self, mut bytes: &[u8]) -> Result<T, String> {
+        let value = self.deserialize(&mut rmp_serde::Deserializer::new(&mut bytes))?;
+        if bytes.is_empty() { Ok(value) } else { Err(TRAILING_BYTES.to_owned()) }
+    }
+
+    fn deserialize<'de, T: DeserializeOwned>(
+        self,
+        from: impl Deserializer<'de>,
+    ) -> Result<T, String> {
+        let Self::Rejected(defaults) = self else {
+            return T::deserialize(from).map_err(|error| error.to_string());
+        };
+
+        let mut unknown = None;
+        let value = serde_ignored::deserialize(from, |path| {
+            let has_default = matches!(&path, Path::Map { key, .. } if defaults.contains(key));
+            if !has_default {
+                unknown = Some(path.to_string());
+            }
+        });
+
+        if let Some(field) = unknown {
+            return Err(format!("unknown field `{field}`"));
+        }
+        value.map_err(|error| error.to_string())
+    }
+}
+
+/// Decodes a value, and fails at an unknown field.
+///
+/// `serde_ignored` gives up at a map whose keys are tuples or structs. Such a value is decoded
+/// again without it, so the fields after that key are not checked.
+fn exactly_if_possible<T>(
+    defaults: &DefaultFields,
+    decode: impl Fn(UnknownFields<'_>) -> Result<T, String>,
+) -> Result<T, String> {
+    match decode(UnknownFields::Rejected(defaults)) {
+        // The library reports this only in a text. `the_keys_of_a_map_may_be_tuples` checks it.
+        Err(reason) if reason.ends_with("non-string key") => decode(UnknownFields::Ignored),
+        result => result,
+    }
+}
+
+/// A writer that keeps only the number of bytes.
+struct Length(usize);
+
+impl Write for Length {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0 += bytes.len();
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde::Deserialize;
+
+    use super::*;
+    use crate::state_machine::RawStateMachine;
+    use crate::typed::{Snapshot, StateMachine, Typed};
+
+    #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+    enum Old {
+        Add { amount: u64 },
+    }
+
+    #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+    enum New {
+        Reset,
+        Add {
+            #[serde(default)]
+            times: u64,
+            amount: u64,
+        },
+    }
+
+    fn encoded(value: &impl Serialize) -> Vec<u8> {
+        rmp_serde::to_vec_named(value).unwrap()
+    }
+
+    #[test]
+    fn a_new_version_decodes_old_commands() {
+        let old = encoded(&Old::Add { amount: 7 });
+        assert_eq!(old, b"\x81\xa3Add\x81\xa6amount\x07", "logs contain this format");
+        assert_eq!(decode(&old), Ok(New::Add { times: 0, amount: 7 }));
+    }
+
+    #[test]
+    fn an_old_version_skips_nothing() {
+        let trailing = [encoded(&Old::Add { amount: 7 }), vec![0]].concat();
+        for (bytes, reason) in [
+            (encoded(&New::Reset), "unknown variant `Reset`"),
+            (encoded(&New::Add { times: 2, amount: 7 }), "unknown field `times`"),
+            (trailing, TRAILING_BYTES),
+        ] {
+            assert!(decode::<Old>(&bytes).unwrap_err().contains(reason), "{reason}");
+
+            let mut state = Old::Add { amount: 1 };
+            let error = state.restore(&mut &bytes[..]).unwrap_err();
+            assert!(error.to_string().contains(reason), "{error}");
+            assert_eq!(state, Old::Add { amount: 1 });
+        }
+    }
+
+    #[test]
+    fn the_keys_of_a_map_may_be_tuples() {
+        let grid = std::collections::BTreeMap::from([((1_u8, 2_u8), 3_u8)]);
+        assert_eq!(decode(&encoded(&grid)), Ok(grid));
+    }
+
+    #[derive(Clone, Serialize, Deserialize)]
+    struct Nested(Vec<Self>);
+
+    #[derive(Clone, Serialize, Deserialize)]
+    struct NoDefault {
+        #[serde(skip_serializing_if = "Vec::is_empty")]
+        list: Vec<u8>,
+    }
+
+    #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+    #[serde(rename_all = "kebab-case")]
+    struct Optional {
+        by_key: std::collections::BTreeMap<(u8, i128), Option<Option<String>>>,
+        last_change: Option<New>,
+        flag: Option<()>,
+    }
+
+    impl StateMachine for Optional {
+        type Command = ();
+        type Reply = ();
+
+        fn apply(&mut self, (): ()) {}
+    }
+
+    #[test]
+    fn a_state_with_some_none_gets_a_snapshot() {
+        let by_key =
+            [((1, i128::MIN), Some(None)), ((2, 0), None), ((3, 0), Some(Some("a".into())))];
+        let last_change = Some(New::Add { times: 1, amount: u64::MAX });
+        let state = Optional { by_key: by_key.into(), last_change, flag: Some(()) };
+        let typed = Typed::new(state.clone());
+
+        let mut bytes = Vec::new();
+        let mut restored = Optional::default();
+        RawStateMachine::snapshot(&typed)(&mut bytes).unwrap();
+        restored.restore(&mut &bytes[..]).unwrap();
+        assert_eq!(restored, state);
+    }
+
+    #[test]
+    fn a_state_that_would_not_be_restored_as_it_is_has_no_snapshot() {
+        let write = |state: &dyn Snapshot| state.snapshot()(&mut io::sink());
+        let nested = |depth| (0..depth).fold(Nested(Vec::new()), |inner, _| Nested(vec![inner]));
+
+        for (state, reason) in [
+            (&NoDefault { list: Vec::new() } as &dyn Snapshot, "missing field `list`"),
+            (&(Some(()), nested(129)), "recursion limit"),
+            (&nested(129), "levels of nesting"),
+        ] {
+            let error = write(state).unwrap_err().to_string();
+            assert!(error.contains(reason), "{error}");
+        }
+
+        write(&(nested(126), Some(Some(1)), None::<Option<u8>>, Some(Ok::<(), ()>(())))).unwrap();
+    }
+}
