@@ -27,9 +27,13 @@ pub struct Sessions<M: RawStateMachine> {
 
 impl<M: RawStateMachine<Reply: SavedReply>> Sessions<M> {
     /// Wraps a state machine, which must be in its initial state.
+    ///
+    /// The sizes of its replies never decide whether a command is applied, because they may differ
+    /// between two versions of a program. Above 64 MiB, the oldest replies are only dropped.
     #[must_use]
     pub fn new(machine: M) -> Self {
-        Self::with_limits(machine, Limits::STANDARD)
+        let limits = Limits { client_bytes_max: u64::MAX, bytes_max: u64::MAX, ..Limits::STANDARD };
+        Self::with_limits(machine, limits)
     }
 
     /// Wraps a state machine with custom [`Limits`], which must be equal on all members.
@@ -99,8 +103,9 @@ impl<M: RawStateMachine<Reply: SavedReply>> Sessions<M> {
             Attempt(reply)
         };
 
-        let result = self.table.apply_once(command, header, request, apply)?;
-        result.map(|attempt| attempt.0).transpose()
+        let result = self.table.apply_once(command, header, request, apply);
+        self.table.drop_replies_above(Limits::STANDARD.bytes_max);
+        result?.map(|attempt| attempt.0).transpose()
     }
 }
 
@@ -199,8 +204,8 @@ impl<M: RawStateMachine<Reply: SavedReply>> RawStateMachine for Sessions<M> {
         self.machine.set_version(version);
     }
 
-    fn open(&mut self, last_index: Index) -> io::Result<()> {
-        self.machine.open(last_index)
+    fn open(&mut self) -> io::Result<()> {
+        self.machine.open()
     }
 
     fn on_disk(&self) -> Option<OnDiskStatus> {

@@ -116,6 +116,11 @@ impl Lru {
         id
     }
 
+    /// Returns the slots of all sessions, beginning with the least recently used.
+    pub(super) fn oldest_first(&self) -> Vec<SlotId> {
+        std::iter::successors(self.oldest, |id| self.slots[id.at()].newer).collect()
+    }
+
     /// Removes the least recently used session.
     pub(super) fn pop_oldest(&mut self) -> Option<Arc<Session>> {
         let id = self.oldest?;

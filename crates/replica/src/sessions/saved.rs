@@ -12,8 +12,9 @@ use super::error::SessionError;
 
 /// A reply that sessions can cache in memory and store in snapshots.
 ///
-/// Equal replies must have identical encodings on every member, because snapshots are compared and
-/// reply sizes determine evictions. A retry receives the reply decoded from the saved bytes.
+/// Unless the table belongs to [`Sessions::new`](super::Sessions::new), reply sizes determine
+/// evictions, so equal replies must have identical encodings on every member. A retry receives the
+/// reply decoded from the saved bytes.
 pub trait SavedReply: Sized + Send + 'static {
     /// Returns the number of bytes that [`Self::save`] writes.
     fn saved_len(&self) -> usize;

@@ -76,6 +76,12 @@ impl SessionTable {
         self.keys.trim(bytes_max - self.table.usage());
     }
 
+    /// Drops the oldest replies of the sessions if all exceed `bytes_max`. Unlike an eviction, this
+    /// never changes whether a command is applied.
+    pub(super) fn drop_replies_above(&mut self, bytes_max: u64) {
+        self.table.drop_replies_above(bytes_max);
+    }
+
     /// Returns whether an earlier attempt of the request is known. Such a request is not applied
     /// again. This call does not change the replicated state.
     pub fn has_request(&mut self, header: RequestHeader) -> bool {

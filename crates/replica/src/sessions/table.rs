@@ -76,7 +76,7 @@ pub(super) struct CachedReply {
     pub(super) sequence: u64,
     /// The fingerprint of the request body.
     pub(super) fingerprint: u64,
-    /// The reply, or `None` if it was too large.
+    /// The reply, or `None` if it was too large or has been dropped.
     pub(super) reply: Option<Saved>,
 }
 
@@ -128,6 +128,21 @@ impl Table {
     pub(super) fn trim(&mut self, bytes_max: u64) {
         while bytes_max < self.usage() {
             self.evict();
+        }
+    }
+
+    /// Drops the oldest replies if all exceed `bytes_max`. Their requests remain known.
+    pub(super) fn drop_replies_above(&mut self, bytes_max: u64) {
+        if self.bytes <= bytes_max {
+            return;
+        }
+
+        // Freeing a quarter at once keeps the next commands from visiting all sessions again.
+        for slot in self.sessions.oldest_first() {
+            if self.bytes <= bytes_max / 4 * 3 {
+                return;
+            }
+            self.bytes -= self.sessions.session(slot).drop_replies();
         }
     }
 
@@ -302,6 +317,15 @@ impl Session {
             }
             Some(_) | None => Err(self.cached.len()),
         }
+    }
+
+    /// Keeps only the sequence numbers of the cached replies. Returns the number of bytes released.
+    fn drop_replies(&mut self) -> u64 {
+        self.cached.iter_mut().for_each(|cached| cached.reply = None);
+
+        let before = self.bytes;
+        self.bytes = self.cached.iter().map(CachedReply::charged_bytes).sum();
+        before - self.bytes
     }
 
     /// Discards the replies up to `through`. Returns the number of bytes released.

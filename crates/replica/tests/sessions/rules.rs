@@ -229,3 +229,30 @@ fn evicting_another_session_does_not_raise_the_floor() {
     rig.send(since(2, 2, 1, 0), "c").unwrap();
     assert_eq!(rig.send(since(2, 2, 1, 0), "c"), Ok(reply(3, b"c")));
 }
+
+#[test]
+fn the_size_of_replies_never_decides_whether_a_command_is_applied() {
+    for reply_bytes in [10, 1_000_000] {
+        let mut machine = Sessions::new(Ledger::default());
+        let body = vec![b'x'; reply_bytes];
+        let mut send = |index, client: u64| {
+            let body = since(u128::from(client), 1, 0, 0).encode(&body);
+            let (index, term, reply_mode) = (Index::new(index), Term::new(1), ReplyMode::Reply);
+
+            let mut replies = Vec::new();
+            machine
+                .apply(&[Command { index, term, incarnation: 1, body, reply_mode }], &mut replies);
+            replies.remove(0)
+        };
+
+        for client in 1..=70 {
+            assert!(send(client, client).is_ok(), "client {client}");
+        }
+        let dropped = (reply_bytes > 10).then_some(SessionError::ReplyTooLarge { sequence: 1 });
+        assert_eq!(send(71, 1).err(), dropped);
+        assert!(send(72, 70).is_ok());
+
+        assert_eq!(machine.machine().entries.len(), 70);
+        assert!(machine.table().reply_bytes() <= Limits::STANDARD.bytes_max);
+    }
+}
