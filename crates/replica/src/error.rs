@@ -79,6 +79,18 @@ pub enum OpenError {
         /// The index of the log's last entry.
         log: Index,
     },
+    /// A state on disk is newer than the restored backup that would replace it.
+    #[error(
+        "the state on disk includes the commands up to index {state}, but the restored backup ends \
+         at index {backup}. To continue from the backup, move the state away, and start this member \
+         with an empty one"
+    )]
+    StateAfterBackup {
+        /// The index of the state's last command.
+        state: Index,
+        /// The index of the backup's last entry.
+        backup: Index,
+    },
     /// A state on disk does not continue any checkpoint, and no peer can replace it.
     #[error(
         "the state on disk does not belong to this data directory, or is an older copy: {reason}. \

@@ -253,6 +253,10 @@ impl fmt::Display for Notice {
                 conflict.advice()
             ),
             Self::SnapshotUnusable { error } => write!(f, "a snapshot is unusable: {error}"),
+            Self::StateMissing { base: EntryId::ZERO } => f.write_str(
+                "the state on disk does not continue the log: this member cannot serve requests \
+                 until it has fetched the state from a peer",
+            ),
             Self::StateMissing { base } => write!(
                 f,
                 "the log begins after entry {base} and no valid snapshot reaches it: this member \

@@ -67,11 +67,10 @@ pub trait RawStateMachine {
     }
 
     /// Finds the position of a state that has its own files. This is the first call of a start.
-    /// `last_index` is the end of the log.
     ///
     /// # Errors
     /// Fails if those files are unreadable.
-    fn open(&mut self, _last_index: Index) -> io::Result<()> {
+    fn open(&mut self) -> io::Result<()> {
         Ok(())
     }
 
@@ -227,6 +226,8 @@ pub(crate) const NO_DIGEST: u64 = 0;
 pub struct OnDiskStatus {
     /// The last command in those files. After a start, it may follow the last applied entry.
     pub last_index: Index,
+    /// The incarnation that has proposed that command. It is random, so it identifies the log.
+    pub last_incarnation: u64,
     /// False unless the state continues the restored checkpoint. Without a checkpoint, it must
     /// continue the start of the log.
     pub is_usable: bool,

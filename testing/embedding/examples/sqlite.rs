@@ -16,6 +16,7 @@
 //! - Foreign keys are off, because a deferred one would fail the commit of a whole batch.
 //! - `AUTOINCREMENT` is refused, because its overflow looks like a full disk.
 //! - Use `ORDER BY`, also in `INSERT … SELECT`. Run the same SQLite version on all members.
+//! - Never store `rootpage` of `sqlite_schema`, because the members use different pages.
 //! - Never insert the largest rowid, because SQLite then chooses the next ones at random.
 #![expect(clippy::print_stdout, reason = "it is an interactive program")]
 
@@ -63,6 +64,15 @@ impl Database {
              PRAGMA journal_size_limit = 16000000;
              CREATE TABLE IF NOT EXISTS raft (key INTEGER PRIMARY KEY, value BLOB)",
         )?;
+
+        // The library sees only its records, so it would take such a database for an empty one.
+        let has_own_data =
+            "SELECT count(*) > 1 AND NOT EXISTS (SELECT * FROM raft) FROM sqlite_schema";
+        if connection.query_row(has_own_data, [], |row| row.get(0))? {
+            return Err(
+                "the first start needs an empty database; import its rows as commands".into()
+            );
+        }
 
         for name in FORBIDDEN.split(' ') {
             connection.create_scalar_function(name, -1, FunctionFlags::empty(), move |_| {
@@ -113,7 +123,7 @@ fn authorize(context: AuthContext<'_>) -> Authorization {
         | Action::Analyze { .. } => true,
         Action::CreateTable { table_name } => table_name == "sqlite_sequence",
         Action::Insert { table_name } => {
-            table_name == "raft" || context.database_name == Some("temp")
+            is_hidden(table_name) || context.database_name == Some("temp")
         }
         Action::Read { table_name, .. }
         | Action::Update { table_name, .. }
@@ -121,10 +131,15 @@ fn authorize(context: AuthContext<'_>) -> Authorization {
         | Action::DropTable { table_name }
         | Action::AlterTable { table_name, .. }
         | Action::CreateIndex { table_name, .. }
-        | Action::CreateTrigger { table_name, .. } => table_name == "raft",
+        | Action::CreateTrigger { table_name, .. } => is_hidden(table_name),
         _ => false,
     };
     if is_local { Authorization::Deny } else { Authorization::Allow }
+}
+
+/// Returns whether a table shows the records, or the pages and statements that they affect.
+fn is_hidden(table: &str) -> bool {
+    ["raft", "dbstat", "sqlite_stmt"].iter().any(|hidden| table.eq_ignore_ascii_case(hidden))
 }
 
 /// Opens a connection for queries. In WAL mode, they do not delay commands.

@@ -241,6 +241,25 @@ async fn only_one_member_writes_a_snapshot_for_a_peer_whose_state_is_foreign() {
     assert_eq!(databases[0].0.lock().calls.restores, 1, "a restart keeps the installed state");
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_foreign_state_is_replaced_whether_it_is_behind_or_ahead_of_the_log() {
+    for (own, foreign) in [(0, 1), (0, 9), (3, 1), (3, 3), (3, 9)] {
+        let (cluster, databases) = cluster().await;
+        let (other_cluster, others) = self::cluster().await;
+        for (cluster, count, amount) in [(&cluster, own, 1), (&other_cluster, foreign, 1000)] {
+            for _ in 0..count {
+                cluster.node(1).propose(amount).await.unwrap();
+            }
+            sum_at(&cluster.node(1)).await;
+        }
+
+        cluster.crash(1).await;
+        *databases[0].0.lock() = others[0].0.lock().clone();
+        cluster.restart(1).await;
+        assert_eq!(sum_at(&cluster.node(1)).await, own, "{foreign} foreign commands");
+    }
+}
+
 #[tokio::test]
 async fn a_state_beside_another_log_is_neither_used_nor_changed() {
     let dir = tempfile::tempdir().unwrap();
@@ -264,7 +283,7 @@ async fn a_state_beside_another_log_is_neither_used_nor_changed() {
 }
 
 #[tokio::test]
-async fn a_backup_replaces_the_later_state_of_the_old_cluster() {
+async fn a_backup_fills_an_empty_state_but_never_overwrites_a_later_one() {
     let dir = tempfile::tempdir().unwrap();
     let single = Single::at(dir.path());
     let backup = dir.path().join("backup");
@@ -277,6 +296,11 @@ async fn a_backup_replaces_the_later_state_of_the_old_cluster() {
     node.stop().await;
 
     single.builder("new").restore(&backup).unwrap();
+    let error = single.start("new", &database).await.unwrap_err();
+    assert!(matches!(error, StartError::Open(OpenError::StateAfterBackup { .. })), "{error}");
+    assert_eq!(database.0.lock().sum, 101);
+
+    let database = Sum::default();
     for sum in [2, 3] {
         assert_eq!(single.add_one("new", &database).await, sum);
     }

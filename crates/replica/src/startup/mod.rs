@@ -22,7 +22,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_log::{
-    Disk, FoundSnapshot, Identity, Log, Options, Recovered, SnapshotError, StagedFile,
+    Block, Disk, FoundSnapshot, Identity, Log, Options, Recovered, SnapshotError, StagedFile,
     partial_snapshot, snapshots, sweep_snapshots,
 };
 use quorate_raft::{EntryId, HardState, Index, Instant, Membership, Raft, Restored};
@@ -124,10 +124,18 @@ pub(crate) fn start<D: Disk, M: RawStateMachine>(
     let mut notices = Vec::new();
     let mut opener = LogOpener { disk: &disk, setup, may_rejoin, notices: &mut notices };
     let found = opener.recover(&mut machine, supported)?;
-    let on_disk = machine.on_disk();
-    if let Some(state) = on_disk {
-        found.check_not_ahead(state, setup, &disk)?;
+    if let Some(state) = machine.on_disk()
+        && !found.is_state_of_log(state, setup, &disk)?
+    {
+        machine.discard();
+        let error = format!(
+            "the log lacks the command at index {}, with which the state on disk ends",
+            state.last_index
+        );
+        notices.push(Notice::SnapshotUnusable { error });
     }
+
+    let on_disk = machine.on_disk();
     found.check_state(on_disk, setup, &mut notices)?;
 
     // Forcing a cluster cannot be undone, so it follows the check that the state is complete.
@@ -169,16 +177,26 @@ pub(crate) fn start<D: Disk, M: RawStateMachine>(
 }
 
 impl<D: Disk> Found<D> {
-    /// Fails if a state on disk includes commands that this member may never receive again.
-    fn check_not_ahead(
+    /// Returns whether the commands that a state on disk has after the checkpoint are those of the
+    /// log. Fails if it includes commands that this member may never receive again.
+    fn is_state_of_log(
         &self,
         state: OnDiskStatus,
         setup: &Setup,
         disk: &D,
-    ) -> Result<(), OpenError> {
-        let last_index = self.log.log.last().index;
+    ) -> Result<bool, OpenError> {
+        let log = &self.log.log;
+        if state.last_index <= log.base().index.max(self.start.applied().index) {
+            return Ok(true);
+        }
+
+        let last_index = log.last().index;
         if state.last_index <= last_index {
-            return Ok(());
+            // After a failed read, the replay reports that error or compares the command itself.
+            let blocks = log.read(state.last_index, state.last_index.next(), 1).unwrap_or_default();
+            let mut entries = blocks.iter().flat_map(Block::entries);
+            let last = entries.find(|entry| entry.id.index == state.last_index);
+            return Ok(last.is_none_or(|entry| entry.incarnation == state.last_incarnation));
         }
 
         // After a quarantine, the peers send those commands again. Any other empty log may be the
@@ -189,7 +207,7 @@ impl<D: Disk> Found<D> {
         if is_new || !self.can_use_peers(setup) {
             return Err(OpenError::StateWithoutLog { state: state.last_index, log: last_index });
         }
-        Ok(())
+        Ok(has_quarantined)
     }
 
     /// Returns whether the member may catch up from other members.
@@ -336,7 +354,7 @@ impl<D: Disk> LogOpener<'_, D> {
         let needs_pruning = SNAPSHOTS_KEPT < found.len();
         let damage = replace_log::damage(&found, recovered.base.index);
 
-        machine.open(log.last().index).map_err(OpenError::StateUnreadable)?;
+        machine.open().map_err(OpenError::StateUnreadable)?;
         let mut start = self.restore_newest(found, &log, machine)?;
         if recovered.base == EntryId::ZERO {
             // A log that has all its entries needs nothing from a damaged snapshot.
@@ -409,6 +427,19 @@ impl<D: Disk> LogOpener<'_, D> {
         // A quarantine has replaced that log with an empty one.
         if meta.members().is_restored() && last_included.index != log.base().index {
             return Ok(Attempt::Skipped);
+        }
+
+        // The restore would overwrite commands that no other member may have.
+        let end = last_included.index.max(log.last().index);
+        if let Some(state) = machine.on_disk().filter(|state| end < state.last_index) {
+            if meta.members().is_restored() {
+                return Err(OpenError::StateAfterBackup { state: state.last_index, backup: end });
+            }
+            if !meta.is_local
+                && (self.setup.force_new_cluster || self.is_only_voter(meta.members()))
+            {
+                return Ok(Attempt::Damaged(meta));
+            }
         }
 
         let identity = self.setup.identity;

@@ -118,7 +118,7 @@ impl<D: Disk> LogOpener<'_, D> {
         !self.is_only_voter(&members)
     }
 
-    fn is_only_voter(&self, members: &Members) -> bool {
+    pub(super) fn is_only_voter(&self, members: &Members) -> bool {
         let membership = &members.membership;
         !membership.is_joint() && membership.incoming.iter().eq([&self.setup.identity.node()])
     }

@@ -138,15 +138,15 @@ pub(super) struct Journal {
     next_key: u64,
     /// The transactions whose commands the replay has yet to pass, oldest first.
     replay: VecDeque<Transaction>,
-    /// The end of the log at the start. It is `None` if the database is only a part of a test.
-    log_end: Option<Index>,
+    /// False if the database is only a part of a test, which no start has opened.
+    is_open: bool,
     /// True if the replay begins at the restored checkpoint, or else at the start of the log.
     is_usable: bool,
 }
 
 impl Journal {
-    /// Reads the records of a database, beside a log that ends at `log_end`.
-    pub(super) fn open(database: &dyn Database, log_end: Index) -> io::Result<Self> {
+    /// Reads the records of a database.
+    pub(super) fn open(database: &dyn Database) -> io::Result<Self> {
         let mut replay = read_records(database)?;
         let next_key = replay.back().map_or(0, |newest| newest.key + 1);
 
@@ -167,7 +167,7 @@ impl Journal {
             committed,
             stored,
             next_key,
-            log_end: Some(log_end),
+            is_open: true,
             is_usable: first == Position::START,
             replay,
             ..Self::default()
@@ -177,7 +177,11 @@ impl Journal {
     /// Returns the status, unless the journal was never opened.
     pub(super) fn status(&self) -> Option<OnDiskStatus> {
         let last_index = Index::new(self.committed.index);
-        self.log_end.map(|_| OnDiskStatus { last_index, is_usable: self.is_usable })
+        self.is_open.then_some(OnDiskStatus {
+            last_index,
+            last_incarnation: self.committed.incarnation,
+            is_usable: self.is_usable,
+        })
     }
 
     /// Returns whether the database already has the next command.
@@ -239,13 +243,12 @@ impl Journal {
     /// Lets the replay begin after a checkpoint, if the database includes it. Returns whether it
     /// does. Otherwise nothing changes.
     pub(super) fn resume_after(&mut self, head: Head) -> bool {
-        let Some(log_end) = self.log_end else { return false };
+        if !self.is_open {
+            return false;
+        }
 
         let next = self.replay.iter().position(|one| one.previous == head.position);
         let passed = match next {
-            // After the restore of a backup, the database may still have the later commands of the
-            // old cluster, which the new log lacks.
-            Some(_) if head.is_complete && log_end.value() < self.committed.index => return false,
             Some(next) => next,
             None if self.committed == head.position => self.replay.len(),
             None => return false,
@@ -264,6 +267,14 @@ impl Journal {
             "the checkpoint needs the state on disk with the command at index {needed}, but that \
              state does not include it, and ends at index {found}"
         ))
+    }
+
+    /// Forgets the position, so that only the restore of a complete checkpoint makes the database
+    /// usable again. Its files stay unchanged until then.
+    pub(super) fn discard(&mut self) {
+        self.replay.clear();
+        self.committed = Position::UNKNOWN;
+        self.is_usable = false;
     }
 
     /// Marks the database as unusable before a restore. Otherwise a crash could leave the new data

@@ -300,9 +300,9 @@ impl<M: StateMachine> RawStateMachine for Typed<M> {
         DefaultFields::split(command).map_or(command, |(_, value)| value)
     }
 
-    fn open(&mut self, last_index: Index) -> io::Result<()> {
+    fn open(&mut self) -> io::Result<()> {
         if let Some(database) = self.machine.database() {
-            self.journal = Some(Journal::open(database, last_index)?);
+            self.journal = Some(Journal::open(database)?);
         }
         Ok(())
     }
@@ -346,9 +346,13 @@ impl<M: StateMachine> RawStateMachine for Typed<M> {
         if self.journal.is_some() { self.restore_on_disk(from) } else { self.machine.restore(from) }
     }
 
-    /// Frees nothing, but a state on disk is unusable after a failed restore.
+    /// Frees nothing, but makes a state on disk unusable until its next restore.
     fn discard(&mut self) -> bool {
-        self.on_disk().is_some()
+        let is_on_disk = self.on_disk().is_some();
+        if is_on_disk {
+            self.journal_and_database().0.discard();
+        }
+        is_on_disk
     }
 
     fn digest(&self) -> u64 {

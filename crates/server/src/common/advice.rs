@@ -99,6 +99,7 @@ const fn for_replica(error: &OpenError) -> Option<&'static str> {
         | OpenError::MissingSnapshot { .. }
         | OpenError::StateUnreadable(_)
         | OpenError::StateWithoutLog { .. }
+        | OpenError::StateAfterBackup { .. }
         | OpenError::StateMismatch { .. }
         | OpenError::Unfinished { .. }
         | OpenError::Mark { .. }

@@ -201,6 +201,7 @@ fn sqlite_refuses_what_is_not_deterministic_and_a_member_joins() {
         ("DELETE FROM raft", "not authorized"),
         ("DROP TABLE RAFT", "not authorized"),
         ("INSERT INTO t SELECT * FROM raft", "prohibited"),
+        ("CREATE TABLE u AS SELECT count(*) FROM RAFT", "not authorized"),
         ("VACUUM", "within a transaction"),
         ("INSERT INTO missing VALUES (1)", "no such table"),
         ("nonsense", "syntax error"),

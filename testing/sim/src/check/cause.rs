@@ -1,6 +1,6 @@
 //! The search for the likely cause of a failed run, by an experiment without a cluster.
 //!
-//! Three state machines receive the same requests. The *copy* is replaced by its own snapshot after
+//! Several state machines receive the same requests. The *copy* is replaced by its own snapshot after
 //! each command. The *twin* repeats the original a second later, which reveals even a coarse clock.
 
 use std::collections::BTreeSet;
@@ -60,6 +60,21 @@ fn experiment<W: Workload>(mut workload: W, schedule: &Schedule) -> Option<Strin
         ));
     }
 
+    // Only a state on disk has transactions. The original has committed after each command.
+    let mut batched = workload.machine();
+    batched.set_version(version);
+    for (operation, request) in requests.iter().enumerate() {
+        let Request::Command(command) = request else { continue };
+        let reply = Response::Reply(apply_without_commit(&mut batched, operation, command));
+        if reply != expected[operation].0 {
+            return Some(format!(
+                "the reply to {command:?} depends on where a transaction ends. `apply` must see \
+                 the earlier commands of its transaction"
+            ));
+        }
+    }
+    batched.commit(Index::ZERO);
+
     let mut lost = None;
     for (operation, request) in requests.iter().enumerate() {
         if run(&mut copy, operation) != expected[operation] {
@@ -90,6 +105,16 @@ pub(super) fn apply<M: RawStateMachine>(
     operation: usize,
     command: &(impl Clone + Into<bytes::Bytes>),
 ) -> Vec<M::Reply> {
+    let replies = apply_without_commit(machine, operation, command);
+    machine.commit(Index::ZERO);
+    replies
+}
+
+fn apply_without_commit<M: RawStateMachine>(
+    machine: &mut M,
+    operation: usize,
+    command: &(impl Clone + Into<bytes::Bytes>),
+) -> Vec<M::Reply> {
     let index = Index::new(operation as u64 + 1);
     let term = Term::new(1);
     let mut replies = Vec::new();
@@ -99,7 +124,6 @@ pub(super) fn apply<M: RawStateMachine>(
         &[Command { index, term, incarnation: 1, body, reply_mode: ReplyMode::Reply }],
         &mut replies,
     );
-    machine.commit(index);
 
     replies
 }

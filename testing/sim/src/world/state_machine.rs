@@ -226,8 +226,8 @@ impl<M: Tested> RawStateMachine for Machine<M> {
         self.sessions.set_version(version);
     }
 
-    fn open(&mut self, last_index: Index) -> io::Result<()> {
-        if self.keeps_database { self.sessions.open(last_index) } else { Ok(()) }
+    fn open(&mut self) -> io::Result<()> {
+        if self.keeps_database { self.sessions.open() } else { Ok(()) }
     }
 
     fn on_disk(&self) -> Option<OnDiskStatus> {
@@ -399,8 +399,8 @@ impl<M: Tested> RawStateMachine for Inner<M> {
         self.machine.set_version(known_part(version, &self.machine));
     }
 
-    fn open(&mut self, last_index: Index) -> io::Result<()> {
-        self.machine.open(last_index)
+    fn open(&mut self) -> io::Result<()> {
+        self.machine.open()
     }
 
     fn on_disk(&self) -> Option<OnDiskStatus> {

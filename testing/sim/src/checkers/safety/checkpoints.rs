@@ -39,7 +39,7 @@ impl<W: Workload> World<W> {
 
         let file = SnapshotFile::open_id(&disk, identity, last_included.into())?;
         let mut machine = self.machine_of(member, NEWEST, self.machine_on(&here.database.synced()));
-        machine.open(last_included.index)?;
+        machine.open()?;
         StoredCheckpoint::open(&disk, identity, file)?.restore(&mut machine)?;
 
         Self::check_restored_values(machine.inner())
