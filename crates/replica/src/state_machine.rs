@@ -226,6 +226,8 @@ pub(crate) const NO_DIGEST: u64 = 0;
 pub struct OnDiskStatus {
     /// The last command in those files. After a start, it may follow the last applied entry.
     pub last_index: Index,
+    /// The term of that command.
+    pub last_term: Term,
     /// The incarnation that has proposed that command. It is random, so it identifies the log.
     pub last_incarnation: u64,
     /// False unless the state continues the restored checkpoint. Without a checkpoint, it must

@@ -260,6 +260,21 @@ async fn a_foreign_state_is_replaced_whether_it_is_behind_or_ahead_of_the_log() 
     }
 }
 
+/// Without a quorum, the member could otherwise not apply its log, and so not write a snapshot.
+#[tokio::test(start_paused = true)]
+async fn a_start_treats_the_commands_of_the_database_as_committed() {
+    let (cluster, _databases) = cluster().await;
+    cluster.client().propose(1).await.unwrap();
+    sum_at(&cluster.node(1)).await;
+    let applied_index = cluster.node(1).status().applied_index;
+
+    cluster.partition([1]);
+    cluster.crash(1).await;
+    cluster.restart(1).await;
+    tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+    assert_eq!(cluster.node(1).status().applied_index, applied_index);
+}
+
 #[tokio::test]
 async fn a_state_beside_another_log_is_neither_used_nor_changed() {
     let dir = tempfile::tempdir().unwrap();

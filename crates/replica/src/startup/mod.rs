@@ -124,15 +124,22 @@ pub(crate) fn start<D: Disk, M: RawStateMachine>(
     let mut notices = Vec::new();
     let mut opener = LogOpener { disk: &disk, setup, may_rejoin, notices: &mut notices };
     let found = opener.recover(&mut machine, supported)?;
-    if let Some(state) = machine.on_disk()
-        && !found.is_state_of_log(state, setup, &disk)?
-    {
-        machine.discard();
-        let error = format!(
-            "the log lacks the command at index {}, with which the state on disk ends",
-            state.last_index
-        );
-        notices.push(Notice::SnapshotUnusable { error });
+
+    let mut commit_index = found.start.last_included.index;
+    if let Some(state) = machine.on_disk() {
+        match found.compare_with_log(state, setup, &disk)? {
+            // A state that is ahead of the commit index cannot be captured. Its leader could then
+            // send no snapshot to the very follower that it needs for a commit.
+            LastCommand::InLog => commit_index = commit_index.max(state.last_index),
+            LastCommand::Unchecked => {}
+            LastCommand::Foreign => {
+                machine.discard();
+                let index = state.last_index;
+                let error =
+                    format!("the log lacks the last command of the state on disk, at {index}");
+                notices.push(Notice::SnapshotUnusable { error });
+            }
+        }
     }
 
     let on_disk = machine.on_disk();
@@ -154,7 +161,7 @@ pub(crate) fn start<D: Disk, M: RawStateMachine>(
 
     // A forced cluster has a new id, so the id is saved only now.
     let consensus_setup = log.persist_cluster(&disk, setup, &cluster_ids)?;
-    let consensus = log.into_consensus(consensus_setup, setup, &start, now)?;
+    let consensus = log.into_consensus(consensus_setup, setup, &start, commit_index, now)?;
     let checks = Checks::new(
         setup.checks,
         setup.raft.heartbeat_interval,
@@ -176,18 +183,28 @@ pub(crate) fn start<D: Disk, M: RawStateMachine>(
     Ok(Started { consensus, machine, snapshots, checks, versions, notices })
 }
 
+/// The relation between the log and the last command of a state on disk.
+enum LastCommand {
+    /// The log has it. It was applied, so it is committed.
+    InLog,
+    /// A checkpoint covers it, or the replay will compare it.
+    Unchecked,
+    /// It belongs to another log.
+    Foreign,
+}
+
 impl<D: Disk> Found<D> {
-    /// Returns whether the commands that a state on disk has after the checkpoint are those of the
-    /// log. Fails if it includes commands that this member may never receive again.
-    fn is_state_of_log(
+    /// Looks for the last command of a state on disk. Fails if the state includes commands that this
+    /// member may never receive again.
+    fn compare_with_log(
         &self,
         state: OnDiskStatus,
         setup: &Setup,
         disk: &D,
-    ) -> Result<bool, OpenError> {
+    ) -> Result<LastCommand, OpenError> {
         let log = &self.log.log;
         if state.last_index <= log.base().index.max(self.start.applied().index) {
-            return Ok(true);
+            return Ok(LastCommand::Unchecked);
         }
 
         let last_index = log.last().index;
@@ -196,7 +213,11 @@ impl<D: Disk> Found<D> {
             let blocks = log.read(state.last_index, state.last_index.next(), 1).unwrap_or_default();
             let mut entries = blocks.iter().flat_map(Block::entries);
             let last = entries.find(|entry| entry.id.index == state.last_index);
-            return Ok(last.is_none_or(|entry| entry.incarnation == state.last_incarnation));
+            let Some(entry) = last else { return Ok(LastCommand::Unchecked) };
+
+            let is_same =
+                entry.id.term == state.last_term && entry.incarnation == state.last_incarnation;
+            return Ok(if is_same { LastCommand::InLog } else { LastCommand::Foreign });
         }
 
         // After a quarantine, the peers send those commands again. Any other empty log may be the
@@ -207,7 +228,7 @@ impl<D: Disk> Found<D> {
         if is_new || !self.can_use_peers(setup) {
             return Err(OpenError::StateWithoutLog { state: state.last_index, log: last_index });
         }
-        Ok(has_quarantined)
+        Ok(if has_quarantined { LastCommand::Unchecked } else { LastCommand::Foreign })
     }
 
     /// Returns whether the member may catch up from other members.
@@ -289,6 +310,7 @@ impl<D: Disk> OpenLog<D> {
         consensus_setup: ConsensusSetup<D>,
         setup: &Setup,
         start: &StartSnapshot<D>,
+        commit_index: Index,
         now: Instant,
     ) -> Result<Consensus<D>, OpenError> {
         let Self { log, recovered, memberships } = self;
@@ -298,7 +320,7 @@ impl<D: Disk> OpenLog<D> {
             runs: recovered.runs,
             memberships: without_contexts(&memberships),
             founders: founders(setup, start.meta.members(), &memberships),
-            commit_index: start.last_included.index,
+            commit_index,
         };
 
         let raft = Raft::new(setup.raft.clone(), restored, now)?;

@@ -16,7 +16,7 @@
 use std::collections::VecDeque;
 use std::io::{self, Read};
 
-use quorate_raft::Index;
+use quorate_raft::{Index, Term};
 
 use super::on_disk::{Database, Record};
 use crate::state_machine::{Command, OnDiskStatus};
@@ -176,9 +176,9 @@ impl Journal {
 
     /// Returns the status, unless the journal was never opened.
     pub(super) fn status(&self) -> Option<OnDiskStatus> {
-        let last_index = Index::new(self.committed.index);
         self.is_open.then_some(OnDiskStatus {
-            last_index,
+            last_index: Index::new(self.committed.index),
+            last_term: Term::new(self.committed.term),
             last_incarnation: self.committed.incarnation,
             is_usable: self.is_usable,
         })
