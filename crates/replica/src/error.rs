@@ -82,8 +82,8 @@ pub enum OpenError {
     /// A state on disk is newer than the restored backup that would replace it.
     #[error(
         "the state on disk includes the commands up to index {state}, but the restored backup ends \
-         at index {backup}. To continue from the backup, move the state away, and start this member \
-         with an empty one"
+         at index {backup}. To continue from the backup, move the state away, and start this \
+         member with an empty one"
     )]
     StateAfterBackup {
         /// The index of the state's last command.

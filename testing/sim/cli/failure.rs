@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
-use quorate_sim::{Batch, Checker, Failure, SHRINK_BUDGET, Schedule, SeedFailure, shrink};
+use quorate_sim::{Batch, Checker, Failure, Profile, SHRINK_BUDGET, Schedule, SeedFailure, shrink};
 use serde::Serialize;
 
 use crate::progress::ShrinkBar;
@@ -26,9 +26,9 @@ pub(crate) struct Report {
     event: Option<u64>,
     /// The command that reruns the seed with a trace.
     replay: String,
-    /// The command that opens the seed in the playground.
+    /// The command that opens the seed in the playground, which runs only the server's state.
     #[serde(skip)]
-    watch: String,
+    watch: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     shrunk: Option<Saved>,
 }
@@ -67,7 +67,8 @@ impl Report {
 
         let replay = replay(batch, seed);
         let run = replay.split(" --trace").next().unwrap_or_default();
-        let watch = run.replace("sim run", "playground");
+        let is_watchable = batch.profile != Profile::OnDisk;
+        let watch = is_watchable.then(|| run.replace("sim run", "playground"));
 
         Self { seed, checker, message, at_us, event, replay, watch, shrunk: None }
     }
@@ -122,7 +123,9 @@ impl Report {
 
         text += &indented(&self.message);
         text += &format!("  to run it again: {}\n", self.replay);
-        text += &format!("  to watch it:     {}\n", self.watch);
+        if let Some(watch) = &self.watch {
+            text += &format!("  to watch it:     {watch}\n");
+        }
 
         if let Some(Saved { play, description, .. }) = &self.shrunk {
             text += &format!("  {description}\n  to replay that:  {play}\n");
@@ -186,7 +189,7 @@ mod tests {
     use std::num::NonZero;
 
     use super::*;
-    use quorate_sim::{Profile, Script, run};
+    use quorate_sim::{Script, run};
 
     fn batch() -> Batch {
         Batch {

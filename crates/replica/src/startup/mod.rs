@@ -194,8 +194,8 @@ enum LastCommand {
 }
 
 impl<D: Disk> Found<D> {
-    /// Looks for the last command of a state on disk. Fails if the state includes commands that this
-    /// member may never receive again.
+    /// Looks for the last command of a state on disk. Fails if the state includes commands that
+    /// this member may never receive again.
     fn compare_with_log(
         &self,
         state: OnDiskStatus,

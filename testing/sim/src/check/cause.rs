@@ -1,6 +1,6 @@
 //! The search for the likely cause of a failed run, by an experiment without a cluster.
 //!
-//! Several state machines receive the same requests. The *copy* is replaced by its own snapshot after
+//! All instances receive the same requests. The *copy* is replaced by its own snapshot after
 //! each command. The *twin* repeats the original a second later, which reveals even a coarse clock.
 
 use std::collections::BTreeSet;
