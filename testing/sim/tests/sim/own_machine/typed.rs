@@ -82,5 +82,5 @@ impl StateMachine for Lossy {
 #[test]
 fn a_reply_that_a_retry_cannot_receive_is_found() {
     let report = report(|| _ = simulate(|| Lossy, |_| (), |_| ()));
-    assert!(report.contains("a retry cannot receive Reply(Some(()))"), "{report}");
+    assert!(report.contains("a retry cannot receive Value(Some(()))"), "{report}");
 }
