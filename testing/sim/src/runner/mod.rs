@@ -95,6 +95,7 @@ pub fn run_workload<W: Workload>(
 
     // A failed assertion may poison a store's lock. Each watch stream would then panic in its
     // destructor, and the second panic would abort the process.
+    #[cfg(feature = "server")]
     if outcome.failure.as_ref().is_some_and(|failure| failure.checker == Checker::Assertion) {
         std::mem::forget(world.coordination.take());
     }
