@@ -27,7 +27,7 @@ impl Shared {
     }
 }
 
-/// The totals over all topics. Only the waiting messages count.
+/// The totals over all topics. They include only the waiting messages.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Status {
     /// The number of topics.

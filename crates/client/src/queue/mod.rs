@@ -269,7 +269,7 @@ impl Client {
     }
 
     /// Gives back deliveries whose work has not begun. Each message keeps its position, and
-    /// this delivery does not count. Returns the invalid numbers, like [`Self::extend`].
+    /// uses up no delivery. Returns the invalid numbers, like [`Self::extend`].
     ///
     /// # Errors
     ///

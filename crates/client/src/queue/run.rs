@@ -194,7 +194,7 @@ impl<'a> Run<'a> {
         self.record_activity();
         let attempt = async {
             tokio::select! {
-                // A job that has finished counts, even if it is late.
+                // A job that has finished keeps its result, even if it is late.
                 biased;
                 result = handler(job) => Outcome::of(result),
                 // A busy handler can use up the task's whole budget, which must not stop the timer.
@@ -255,7 +255,7 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Acknowledges a delivery. A late acknowledgement still counts, so it retries during an
+    /// Acknowledges a delivery. A late acknowledgement is still valid, so it retries during an
     /// outage. If the worker is stopping, it gives up after the time for the acknowledgement.
     async fn ack(&self, delivery: u64) -> Result<Vec<u64>, Error> {
         let Worker { client, topic, ack_within, .. } = self.worker;

@@ -237,11 +237,16 @@ fn the_size_of_replies_never_decides_whether_a_command_is_applied() {
         let body = vec![b'x'; reply_bytes];
         let mut send = |index, client: u64| {
             let body = since(u128::from(client), 1, 0, 0).encode(&body);
-            let (index, term, reply_mode) = (Index::new(index), Term::new(1), ReplyMode::Reply);
+            let command = Command {
+                index: Index::new(index),
+                term: Term::new(1),
+                incarnation: 1,
+                body,
+                reply_mode: ReplyMode::Reply,
+            };
 
             let mut replies = Vec::new();
-            machine
-                .apply(&[Command { index, term, incarnation: 1, body, reply_mode }], &mut replies);
+            machine.apply(&[command], &mut replies);
             replies.remove(0)
         };
 

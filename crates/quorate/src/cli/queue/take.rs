@@ -201,7 +201,7 @@ impl Output {
         detail: Detail,
     ) -> Result<(), Failure> {
         if !self.raw {
-            // The simple format has no place for the details.
+            // The simple format omits the details.
             let format = session.printer.format.or(self.details.then_some(Format::Table));
             return Printer { format, ..session.printer }.print(&Messages { messages, detail });
         }
