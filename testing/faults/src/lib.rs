@@ -126,7 +126,7 @@ struct Options {
 #[derive(Debug, Subcommand)]
 enum Command {
     /// Injects the faults of hosts and networks, with TLS, users and a backup. Prints the share of
-    /// successful requests, also for etcd (docs/testing/host-faults.md)
+    /// successful requests, also for etcd (docs/testing/fault-tests.md)
     Hosts(hosts::Options),
 }
 

@@ -1,4 +1,4 @@
-//! Logs with forged numbers and correct checksums (`docs/testing/advisories.md`).
+//! Logs with forged numbers and correct checksums (`docs/testing/fuzzing.md`).
 
 use quorate_log::{
     Block, BlockBuilder, EntryKind, FormatError, Identity, Log, MemDisk, OpenError, Options,
