@@ -14,7 +14,7 @@ const CODE_LINES_MAX: usize = 700;
 const REASON: &str = "// tidy: long file: ";
 
 /// The suffixes of handwritten files, in which trailing whitespace has no meaning.
-const CLEAN: [&str; 10] = [
+const CLEAN: [&str; 11] = [
     ".rs",
     ".toml",
     ".md",
@@ -24,6 +24,7 @@ const CLEAN: [&str; 10] = [
     ".yaml",
     ".ci/run",
     ".ci/nightly",
+    ".ci/record",
     ".ci/tools",
 ];
 
