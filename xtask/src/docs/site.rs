@@ -69,7 +69,7 @@ pub(crate) fn run(root: &Path) -> Result<()> {
 
 /// Returns the files of mdBook's source folder, by their paths.
 fn sources(tree: &Tree) -> BTreeMap<String, Content> {
-    let chapters = markdown::chapters(tree.text(CONTENTS).unwrap_or_default());
+    let chapters = super::chapters(tree);
     let mut summary = format!("[Introduction]({HOME})\n[Contents]({CONTENTS})\n");
     for part in chapters.chunk_by(|a, b| a.part == b.part) {
         summary += &format!("\n# {}\n\n", part[0].part);
@@ -121,6 +121,17 @@ mod tests {
         let summary = "[Introduction](README.md)\n[Contents](docs/README.md)\n\n\
                        # One\n\n- [A](docs/a.md)\n- [B](docs/b.md)\n\n# Two\n\n- [C](C.md)\n";
         assert_eq!(sources(&Tree::sample([(CONTENTS, contents)]))["SUMMARY.md"], text(summary));
+    }
+
+    #[test]
+    fn the_pages_for_contributors_come_last() {
+        let tree = Tree::sample([
+            (crate::docs::CONTRIBUTORS, "## Code\n| | |\n|-|-|\n| [B](b.md) | |\n"),
+            (CONTENTS, "## Use\n| | |\n|-|-|\n| [A](a.md) | |\n"),
+        ]);
+        let summary = "[Introduction](README.md)\n[Contents](docs/README.md)\n\n\
+                       # Use\n\n- [A](docs/a.md)\n\n# Code\n\n- [B](docs/b.md)\n";
+        assert_eq!(sources(&tree)["SUMMARY.md"], text(summary));
     }
 
     #[test]

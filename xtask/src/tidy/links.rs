@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::Finding;
 use super::tree::Tree;
-use crate::docs::{CONTENTS, HOME, markdown};
+use crate::docs::{self, CONTENTS, CONTRIBUTORS, HOME, markdown};
 
 /// Finds relative links to missing files or headings. Ignores external links.
 pub(super) fn broken(tree: &Tree) -> Vec<Finding> {
@@ -53,10 +53,9 @@ pub(super) fn missing_in_code(tree: &Tree) -> Vec<Finding> {
 
 /// Finds the pages that the site would lack: those in `docs/`, and those that the site links to.
 pub(super) fn unlisted(tree: &Tree) -> Vec<Finding> {
-    let Some(contents) = tree.text(CONTENTS) else { return Vec::new() };
     let mut findings = Vec::new();
     let mut listed = BTreeSet::from([HOME.to_owned(), CONTENTS.to_owned()]);
-    for markdown::Chapter { path, .. } in markdown::chapters(contents) {
+    for markdown::Chapter { path, .. } in docs::chapters(tree) {
         if !path.ends_with(".md") || !listed.insert(path.clone()) {
             let cause = format!("{path} is not a page, or is listed twice");
             findings.push(Finding::new(CONTENTS, 0, cause, "move the link to the second column"));
@@ -67,7 +66,8 @@ pub(super) fn unlisted(tree: &Tree) -> Vec<Finding> {
     for (page, _) in tree.ending(".md") {
         if (page.starts_with("docs/") || linked.contains(page)) && !listed.contains(page) {
             let cause = "the page is missing from the table of contents";
-            findings.push(Finding::new(page, 0, cause, format!("add a row to {CONTENTS}")));
+            let fix = format!("add a row to {CONTENTS} or {CONTRIBUTORS}");
+            findings.push(Finding::new(page, 0, cause, fix));
         }
     }
     findings
