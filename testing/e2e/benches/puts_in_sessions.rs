@@ -1,4 +1,4 @@
-//! Measures the end-to-end cost of sessions (docs/reference/sessions.md) for puts to three local
+//! Measures the end-to-end cost of sessions (docs/using/sessions.md) for puts to three local
 //! members.
 //!
 //!     cargo bench -p quorate-e2e --bench puts_in_sessions

@@ -1,4 +1,4 @@
-//! The lease operations (`docs/reference/leases.md`).
+//! The lease operations (`docs/using/leases.md`).
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The operations that watch keys (`docs/reference/watches.md`).
+//! The operations that watch keys (`docs/using/watches.md`).
 
 use std::task::{Context, Poll, ready};
 

@@ -1,4 +1,4 @@
-//! Leases (`docs/reference/leases.md`).
+//! Leases (`docs/using/leases.md`).
 //!
 //! The replicated state has each lease's time to live and keys, but no time. Only the leader has
 //! timers ([`Lessor`]). It ends a lease by proposing an expiry.

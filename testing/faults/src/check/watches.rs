@@ -1,4 +1,4 @@
-//! Checks watch streams against the events of the writes (`docs/reference/watches.md`).
+//! Checks watch streams against the events of the writes (`docs/using/watches.md`).
 //!
 //! A notification must contain exactly the events since the previous notification. This rule covers
 //! gaps, duplicates, order, whole revisions and progress.

@@ -1,4 +1,4 @@
-//! A model that predicts the result of each command by the rules in `docs/reference/sessions.md`.
+//! A model that predicts the result of each command by the rules in `docs/using/sessions.md`.
 //!
 //! The model shares no logic with the session table under test. It must be called once for each
 //! index, in order.
