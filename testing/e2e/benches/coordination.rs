@@ -27,7 +27,7 @@ use support::paced::{PacedPuts, age};
 use support::statistics::latency_ms;
 use support::table::Table;
 use support::watches::watch;
-use support::{Cluster, Outcome, Server, key_bytes, number, print_line, put, random, servers};
+use support::{Cluster, MIB, Outcome, Server, key_bytes, number, print_line, put, random, servers};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tonic::Streaming;
@@ -166,10 +166,10 @@ async fn idle_memory(server: &Server) -> Outcome<Figures> {
             }
         }
         sleep(SETTLE).await;
-        let growth = (cluster.memory()? as f64 - before as f64) / 1e6;
+        let growth = (cluster.memory()? as f64 - before as f64) / MIB;
         let watches = streams.len() * per_stream;
         let count = streams.len();
-        figures.push((format!("{watches} watches on {count} streams, MB"), vec![growth]));
+        figures.push((format!("{watches} watches on {count} streams, MiB"), vec![growth]));
     }
     Ok(figures)
 }

@@ -27,7 +27,8 @@ use support::fill::Fill;
 use support::load::connect;
 use support::table::Table;
 use support::{
-    CLIENT_TLS, Cluster, Outcome, Server, key_bytes, noise, number, put, random, range, servers,
+    CLIENT_TLS, Cluster, GIB, MIB, Outcome, Server, key_bytes, noise, number, put, random, range,
+    servers,
 };
 
 const LARGE_VALUE_BYTES: usize = 10_000;
@@ -81,12 +82,12 @@ async fn measure_large_store(server: &Server, table: &mut Table) -> Outcome<()> 
     let fill = Fill::ascending(keys).with_revision_per_key().with_value_bytes(LARGE_VALUE_BYTES);
     fill.run(&cluster, &[0]).await?;
     sleep(SETTLE_TIME).await;
-    add("anonymous memory after the puts, MB", cluster.anonymous_memory()? as f64 / 1e6);
-    add("data directory, MB", cluster.disk()? as f64 / 1e6);
+    add("anonymous memory after the puts, MiB", cluster.anonymous_memory()? as f64 / MIB);
+    add("data directory, MiB", cluster.disk()? as f64 / MIB);
 
     add("random gets per second", read_randomly(&cluster, keys).await?);
     sleep(SETTLE_TIME).await;
-    add("anonymous memory after the gets, MB", cluster.anonymous_memory()? as f64 / 1e6);
+    add("anonymous memory after the gets, MiB", cluster.anonymous_memory()? as f64 / MIB);
 
     add("restart after kill -9, s", cluster.restart().await?.as_secs_f64());
 
@@ -154,7 +155,7 @@ async fn measure_quiet_cluster(server: &Server, pki: &Arc<Pki>, table: &mut Tabl
     let rates: Vec<_> = counts.map(|(now, before)| (now - before) / seconds).collect();
     let of_followers = (rates.iter().sum::<f64>() - rates[leader]) / (members - 1.0);
 
-    add("idle: anonymous memory, MB", cluster.anonymous_memory()? as f64 / 1e6);
+    add("idle: anonymous memory, MiB", cluster.anonymous_memory()? as f64 / MIB);
     add("idle: CPU ms per second", cpu * 1e3 / seconds / members);
     add("idle: wake-ups per second, follower", of_followers);
     add("idle: wake-ups per second, leader", rates[leader]);
@@ -162,7 +163,7 @@ async fn measure_quiet_cluster(server: &Server, pki: &Arc<Pki>, table: &mut Tabl
     let written_before = cluster.written_bytes()?;
     put_slowly(&cluster, time).await?;
     let bytes_per_second = (cluster.written_bytes()? - written_before) as f64 / seconds / members;
-    add("10 puts per second: GB written in a day", bytes_per_second * SECONDS_PER_DAY / 1e9);
+    add("10 puts per second: GiB written in a day", bytes_per_second * SECONDS_PER_DAY / GIB);
     Ok(())
 }
 

@@ -24,7 +24,9 @@ use support::failover::{SETTLE, failover};
 use support::fill::Fill;
 use support::statistics::{latency_ms, median};
 use support::table::Table;
-use support::{Cluster, Outcome, Server, number, print_line, put, servers, temporary_directory};
+use support::{
+    Cluster, MIB, Outcome, Server, number, print_line, put, servers, temporary_directory,
+};
 use tokio::task::JoinSet;
 
 fn main() -> Outcome<()> {
@@ -72,9 +74,9 @@ async fn recovery(server: &Server, keys: u64, restarts: u64, table: &mut Table) 
     print_line(&format!("{name}: {keys} keys loaded in {:.1} s", begun.elapsed().as_secs_f64()))?;
     table.add("load, us a key", server, &[per_key(begun.elapsed().as_secs_f64())]);
     table.add("processor time, us a key", server, &[per_key(cluster.cpu_seconds()? - cpu)]);
-    let mb = |bytes: u64| bytes as f64 / 1e6;
-    table.add("memory of a member, MB", server, &[mb(cluster.memory()?)]);
-    table.add("data directory of a member, MB", server, &[mb(cluster.disk()?)]);
+    let mib = |bytes: u64| bytes as f64 / MIB;
+    table.add("memory of a member, MiB", server, &[mib(cluster.memory()?)]);
+    table.add("data directory of a member, MiB", server, &[mib(cluster.disk()?)]);
     let mut took = Vec::new();
     for restart in 0..restarts {
         took.push(cluster.restart().await?.as_secs_f64() * 1e3);
@@ -86,7 +88,7 @@ async fn recovery(server: &Server, keys: u64, restarts: u64, table: &mut Table) 
         tokio::time::sleep(SETTLE).await;
     }
     table.add("all killed, start to the first put, ms", server, &took);
-    table.add("memory of a member after that, MB", server, &[mb(cluster.memory()?)]);
+    table.add("memory of a member after that, MiB", server, &[mib(cluster.memory()?)]);
     Ok(())
 }
 

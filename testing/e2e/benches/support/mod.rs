@@ -36,6 +36,9 @@ use tonic::transport::{Channel, Endpoint};
 
 pub(crate) type Outcome<T> = Result<T, Box<dyn Error + Send + Sync>>;
 
+pub(crate) const MIB: f64 = 1024.0 * 1024.0;
+pub(crate) const GIB: f64 = 1024.0 * MIB;
+
 pub(crate) const VALUE_BYTES: usize = 256;
 /// The threads of a member. The last name stands for all that are not listed.
 pub(crate) const THREADS: [&str; 5] = ["driver", "disk", "apply", "snapshot", "clients"];
