@@ -14,10 +14,24 @@ use serde_json::json;
 use tempfile::TempDir;
 
 const GUIDE: &str = include_str!("../../../../../docs/operating/secure.md");
+const FIRST_CLUSTER: &str = include_str!("../../../../../docs/deploying/first-cluster.md");
 
-/// Returns the guide with loopback addresses and free ports.
+/// The commands that start the cluster of [`FIRST_CLUSTER`] without systemd.
+const START: &str = "\
+quorate certs create n1=10.0.0.1 n2=10.0.0.2 n3=10.0.0.3
+quorate serve --config cluster.toml --member n1
+quorate serve --config cluster.toml --member n2
+quorate serve --config cluster.toml --member n3
+";
+
+/// Returns the guide, preceded by the start of its cluster, with loopback addresses and free ports.
 fn local_guide() -> String {
-    let mut guide = GUIDE.to_owned();
+    // All members share one directory here.
+    let cluster_file = blocks(FIRST_CLUSTER, "toml")
+        .replace("data-dir = \"/var/lib/quorate/data\"\n", "")
+        .replace("/etc/quorate/", "");
+
+    let mut guide = format!("```toml\n{cluster_file}```\n```sh\n{START}```\n{GUIDE}");
     for host in ["10.0.0.1", "10.0.0.2", "10.0.0.3"] {
         for port in [2379, 2380] {
             let local = format!("127.0.0.1:{}", ports::free());
