@@ -195,7 +195,9 @@ fn the_reference_has_one_row_for_each_rule() {
         if let ["", number, _, action, ""] = Vec::from_iter(line.split('|').map(str::trim))[..]
             && let Ok(number) = number.parse::<u8>()
         {
-            rows.push((number, first_word(action)));
+            // The page uses etcd's word for `Action::Found`.
+            let action = action.replace("bootstrap", "found");
+            rows.push((number, first_word(&action)));
         }
     }
 

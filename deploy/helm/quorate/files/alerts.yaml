@@ -9,7 +9,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The member cannot be scraped."
-          runbook_url: docs/recovering/unreachable-member.md
+          runbook_url: docs/recovering/member-exits.md
       - alert: QuorateNoLeader
         expr: etcd_server_has_leader{job="quorate"} == 0
         for: 1m
@@ -40,7 +40,7 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "The volume of {{ $labels.instance }} has only {{ $value | humanize }}B free."
+          summary: "The volume of {{ $labels.instance }} has only {{ $value | humanize1024 }}B free."
           runbook_url: docs/recovering/full-disk.md
       - alert: QuorateMemberNearlyFull
         expr: etcd_mvcc_db_total_size_in_bytes{job="quorate"} / quorate_disk_capacity_bytes{job="quorate"} > 0.9 or quorate_memory_used_bytes{job="quorate"} / quorate_memory_capacity_bytes{job="quorate"} > 0.9
@@ -83,12 +83,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The connection to another member is down."
-          runbook_url: docs/recovering/unreachable-member.md#the-member-runs-but-its-peers-cannot-reach-it
+          runbook_url: docs/recovering/member-exits.md#the-member-runs-but-its-peers-cannot-reach-it
       - alert: QuorateSnapshotsFail
         expr: increase(quorate_snapshots_failed_total{job="quorate"}[1h]) > 0
         labels: {severity: warning}
         annotations:
-          summary: "A snapshot could not be written."
+          summary: "A checkpoint could not be written."
           runbook_url: docs/recovering/symptoms.md#a-disk-fills-up
       - alert: QuorateBackupFails
         expr: max by (job) (quorate_backup_age_seconds{job="quorate"}) > 60 or max by (job) (quorate_backup_failing{job="quorate"}) == 1
@@ -130,8 +130,8 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "A topic has dead messages; quorate doctor names it."
-          runbook_url: docs/recovering/stuck-topic.md#a-topic-has-dead-messages
+          summary: "A topic has dead letters; quorate doctor names it."
+          runbook_url: docs/recovering/stuck-topic.md#a-topic-has-dead-letters
       - alert: QuorateBacklogOld
         expr: max by (job) (quorate_queue_backlog_age_seconds{job="quorate"}) > 3600
         for: 10m
@@ -144,11 +144,11 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "A certificate expires within 30 days."
-          runbook_url: docs/operating/renew-certificates.md
+          runbook_url: docs/operating/tls.md#renew-the-certificates
       - alert: QuorateStoreGrows
-        expr: predict_linear(process_resident_memory_bytes{job="quorate"}[4h], 86400) > 8e9
+        expr: predict_linear(process_resident_memory_bytes{job="quorate"}[4h], 86400) > 8 * 1024^3
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: "At this rate, the member needs more than 8 GB within a day."
+          summary: "At this rate, the member needs more than 8 GiB within a day."
           runbook_url: docs/operating/usage.md
