@@ -6,9 +6,10 @@
 #
 #   docker build -f deploy/Dockerfile -t quorate --target prebuilt target/release
 #
-# Both images contain only the base and the binary, and run as non-root. With `--build-arg
-# RUN_AS=0:0`, they run as root, as etcd's image does. A release uses the second form, on a base with
-# only BusyBox (deploy/packages/build.py). See docs/deploying/install.md.
+# Both images add the binary to the base, and the first also adds the documentation. They run as
+# non-root. With `--build-arg RUN_AS=0:0`, they run as root, as etcd's image does. A release uses the
+# second form, on a base with only BusyBox and the documentation (deploy/packages/build.py). See
+# docs/deploying/install.md.
 
 # The build image and the runtime image must have matching C library versions.
 ARG BUILD_BASE=rust:1-bookworm
@@ -32,6 +33,8 @@ ENV PATH=/usr/local/bin:/usr/bin:/bin \
       --listen-client-urls=http://0.0.0.0:2379 \
       --listen-peer-urls-default=http://0.0.0.0:2380 \
       --listen-metrics-urls=http://127.0.0.1:2381"
+# With this variable, `quorate dev` explains how to reach its members from the host.
+ENV QUORATE_IN_CONTAINER=true
 # The user ID is numeric so that Kubernetes can verify that it is not root.
 ARG RUN_AS=65532:65532
 USER ${RUN_AS}
@@ -57,4 +60,5 @@ RUN cargo build --release --locked -p quorate && cp target/release/quorate /quor
 FROM member
 # A continuous backup verifies its S3 server with these CAs. The pattern allows a base without them.
 COPY --from=build /etc/ssl/certs/ca-certificates.cr[t] /etc/ssl/certs/
+COPY --from=build /source/docs /usr/share/doc/quorate/docs
 COPY --from=build /quorate /usr/local/bin/quorate

@@ -96,6 +96,11 @@ def published_crates():
     return [name for (name, _), it in crates().items() if not it["source"] and it["publish"] != []]
 
 
+def pages():
+    """Returns the paths of the documentation. Errors and findings refer to pages by these paths."""
+    return run("git", "ls-files", "docs/*.md", "docs/*.svg").splitlines()
+
+
 def install_zig():
     if not (TOOLS / "bin/pip").exists():
         run(sys.executable, "-m", "venv", TOOLS)
@@ -150,7 +155,7 @@ def lay_out(prefix, binary, host_binary, target):
     for shell, path in COMPLETIONS.items():
         write(prefix / "share" / path, run(host_binary, "completion", shell))
     documents = prefix / "share/doc/quorate"
-    for name in ["LICENSE", "README.md", "CHANGELOG.md"]:
+    for name in ["LICENSE", "README.md", "CHANGELOG.md", *pages()]:
         install(ROOT / name, documents / name)
     write(documents / "THIRD-PARTY-NOTICES", notices(target))
     rust = Path(run("rustc", "--print=sysroot").strip())
@@ -197,7 +202,7 @@ def debian_package(prefix, architecture, work, is_optimised):
 
 
 def image_base(prefix, architecture, work):
-    """Returns a root directory with Debian's static BusyBox, its CAs and the licences."""
+    """Returns a root directory with Debian's static BusyBox, its CAs and the documents."""
     root, apt = work / f"image-{architecture}", work / f"apt-{architecture}"
     (apt / "lists/partial").mkdir(parents=True)
     write(apt / "list", f"deb [signed-by={DEBIAN_KEYRING}] {DEBIAN_MIRROR} {DEBIAN_SUITE} main\n")
@@ -232,7 +237,7 @@ def image_base(prefix, architecture, work):
     write(root / "etc/ssl/certs/ca-certificates.crt", bundle)
     notice = "usr/share/doc/ca-certificates/copyright"
     install(apt / "files" / notice, root / notice)
-    shutil.copytree(prefix / "share/doc", root / "usr/local/share/doc")
+    shutil.copytree(prefix / "share/doc/quorate", root / "usr/share/doc/quorate")
     (root / "tmp").mkdir()
     (root / "tmp").chmod(0o1777)
     return root

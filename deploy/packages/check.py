@@ -129,6 +129,13 @@ def expect_files(folder, names):
         expect((folder / name).is_file() and (folder / name).stat().st_size, f"the file {name}")
 
 
+def expect_documents(folder, licence):
+    """Checks the licences, and every page that the program or an alert refers to."""
+    sources = ["crates/*/src/*", "deploy/helm"]
+    pages = run("git", "grep", "-ohE", r"docs/[a-z0-9/-]+\.md", "--", *sources).split()
+    expect_files(folder, [licence, *DOCUMENTS, "docs/README.md", *pages])
+
+
 def expect_private(file):
     expect(stat.S_IMODE(file.stat().st_mode) == 0o600, f"the mode 0600 of {file.name}")
 
@@ -138,7 +145,7 @@ def check_archive(work):
     run("shasum", "--algorithm=256", "--check", "SHA256SUMS", cwd=OUTPUT)
     prefix = unpack(work, HOST, LINUX if IS_LINUX else MACOS)
     expect_files(prefix / "share", ["man/man1/quorate-serve.1", *build.COMPLETIONS.values()])
-    expect_files(prefix / "share/doc/quorate", ["LICENSE", *DOCUMENTS])
+    expect_documents(prefix / "share/doc/quorate", "LICENSE")
     notices = (prefix / "share/doc/quorate" / DOCUMENTS[0]).read_text(encoding="utf-8")
     for owner in ["Tokio Contributors", "OpenSSL", "Microsoft Corporation, Daan Leijen"]:
         expect(owner in notices, f"a notice of {owner}")
@@ -174,7 +181,7 @@ def check_debian(work):
     run("debootstrap", *options, build.DEBIAN_SUITE, root, build.DEBIAN_MIRROR)
     shutil.copy(OUTPUT / package, root)
     run("chroot", root, "dpkg", "--install", package)
-    expect_files(root / "usr/share/doc/quorate", ["copyright", *DOCUMENTS])
+    expect_documents(root / "usr/share/doc/quorate", "copyright")
     expect_private(root / "etc/default/quorate")
     analyse = ["chroot", root, "systemd-analyze"]
     warnings = run(*analyse, "verify", "--man=no", "quorate.service", stderr=subprocess.STDOUT)
@@ -229,7 +236,7 @@ def check_image(work):
     require("qemu-aarch64-static")
     for architecture, emulator in [("amd64", []), ("arm64", ["/qemu"])]:
         root, config = unpack_image(work, architecture)
-        expect_files(root / "usr/local/share/doc/quorate", ["LICENSE", *DOCUMENTS])
+        expect_documents(root / "usr/share/doc/quorate", "LICENSE")
         if emulator:
             shutil.copy(shutil.which("qemu-aarch64-static"), root / "qemu")
         expect(re.fullmatch(r"[1-9]\d*:[1-9]\d*", config["User"]), "a numeric user other than root")
