@@ -79,20 +79,19 @@ impl Problem {
                 "{member} has no --backup-url, so nothing is uploaded while it leads. Set it, or \
                  end the backup with --backup-url=none on all members."
             ),
-            Self::Target => format!(
-                "{member} cannot use the backup's target. Check that it may write to its \
-                 --backup-url, and that the target has space. Its log has the cause."
-            ),
+            Self::Target => {
+                format!("{member} cannot use the backup's target. Its log has the cause.")
+            }
             Self::KeyReplaced => format!(
-                "The --backup-key-file of {member} no longer has the archive's key. Put that key \
+                "The --backup-key-file of {member} no longer has the backup's key. Put that key \
                  back, or restart all members to begin a new archive."
             ),
             Self::Differs => format!(
                 "{member} and another member differ in --backup-url or in the key. Make them equal."
             ),
             Self::Lost => format!(
-                "The archive has lost objects, and {member} is replacing them. Read its log, and \
-                 check who else changes the target."
+                "The continuous backup has lost objects, and {member} is replacing them. Read its \
+                 log, and check who else changes the target."
             ),
             Self::Late => format!(
                 "{member} has waited over a minute for the backup's target. Check the target and \
@@ -100,7 +99,7 @@ impl Problem {
             ),
             Self::Pending => format!("{member} has not completed its first upload yet."),
             Self::Gap => format!(
-                "The archive does not reach back over the whole retention. Read the log of \
+                "The continuous backup does not cover the whole retention period. Read the log of \
                  {member}; 'quorate snapshot status' lists the periods that remain."
             ),
         }

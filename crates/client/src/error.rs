@@ -41,10 +41,9 @@ pub enum Error {
         message: String,
     },
     /// A write was sent, but no endpoint reported its result. It may or may not have been applied.
-    #[error(
-        "{endpoint}: {message} ({code:?}): the outcome is unknown, \
-         the write may or may not have been applied"
-    )]
+    ///
+    /// If the kind is [`ErrorKind::ReplyLost`], the write was applied, and only its result is lost.
+    #[error("{endpoint}: {message} ({code:?}){}", uncertainty(.message))]
     OutcomeUnknown {
         /// The last endpoint that the write was sent to.
         endpoint: Endpoint,
@@ -72,6 +71,15 @@ fn explanation(cause: Option<&str>) -> String {
     cause.map(|cause| format!(": {cause}")).unwrap_or_default()
 }
 
+/// Returns the warning about an unknown outcome, unless the server has confirmed the write.
+fn uncertainty(message: &str) -> &'static str {
+    if ErrorKind::of(message) == Some(ErrorKind::ReplyLost) {
+        return "";
+    }
+
+    ": the outcome is unknown, the write may or may not have been applied"
+}
+
 /// The reason why a lease, a lock or a leadership is lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Loss {
@@ -92,7 +100,7 @@ pub enum Loss {
 impl Error {
     /// Returns the cause that the server has reported, if it is a known one.
     ///
-    /// The kind does not reveal whether a write was applied; see [`Self::is_outcome_unknown`].
+    /// Most kinds do not reveal whether a write was applied; see [`Self::is_outcome_unknown`].
     ///
     /// ```no_run
     /// # use quorate_client::{Client, Error, ErrorKind};

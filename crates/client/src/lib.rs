@@ -29,7 +29,7 @@
 //! - Without sessions, a write is never sent twice. This is the case if the server is etcd, or if
 //!   sessions are disabled with [`Options::sessions`].
 //! - If the result of a write remains unknown, the client returns [`Error::OutcomeUnknown`]. The
-//!   caller can then read the key back, or retry if the write is idempotent.
+//!   write may still be applied later, so repeat it only if it is idempotent or conditional.
 //!
 //! [`Error::kind`] identifies the cause of a rejection, such as a compacted revision.
 //!
@@ -40,7 +40,7 @@
 //!
 //! # Queues
 //!
-//! A producer appends messages to a topic, and a [`Worker`] runs a handler for each of them.
+//! A producer sends messages to a topic, and a [`Worker`] runs a handler for each of them.
 //!
 //! ```no_run
 //! use quorate_client::{Client, TopicOptions, Worker};
@@ -61,7 +61,7 @@
 //! ```
 //!
 //! [`Job::transact`] changes keys and acknowledges the job in one step, so that the changes are
-//! applied exactly once. [`Client::take_with_ack`] serves a consumer with its own loop.
+//! applied exactly once. [`Client::take_with_ack`] serves a worker with its own loop.
 //!
 //! # TLS and users
 //!

@@ -80,8 +80,8 @@ impl Verb {
             Self::Get => "reads the value of the key",
             Self::Del => "removes the key",
             Self::Create => "creates a topic, a queue of messages",
-            Self::Append => "adds a message to the end of the topic",
-            Self::Pop => "removes and returns the oldest message of the topic",
+            Self::Append => "sends a message to the topic",
+            Self::Pop => "takes the oldest message from the topic",
             Self::Help => "lists the commands, or describes one",
         }
     }

@@ -63,7 +63,7 @@ pub struct Settings {
     #[arg(long, value_name = "URLS", env = "QUORATE_INITIAL_ADVERTISE_PEER_URLS")]
     pub initial_advertise_peer_urls: Option<String>,
 
-    /// The founding members, as NAME=PEER-URL,…; must be the same on each. To join a running
+    /// The initial members, as NAME=PEER-URL,…; must be the same on each. To join a running
     /// cluster, list this member and some running members [default: only this member]
     #[arg(long, value_name = "MEMBERS", env = "QUORATE_INITIAL_CLUSTER")]
     pub initial_cluster: Option<String>,
@@ -77,13 +77,13 @@ pub struct Settings {
     #[arg(long, value_name = "URLS", env = "QUORATE_JOIN")]
     pub join: Option<String>,
 
-    /// Backup file, or URL of a continuous backup, from which the founders start. A member with
+    /// Snapshot file, or URL of a continuous backup, from which a new cluster starts. A member with
     /// data ignores it, and an empty member of a running cluster joins
     #[arg(long, value_name = "FILE|URL", env = "QUORATE_INITIAL_RESTORE")]
     pub initial_restore: Option<String>,
 
     /// The point of a continuous backup in --initial-restore: a revision, or a time such as
-    /// 2027-01-15T08:00:00Z; must be the same on each founder [default: the end]
+    /// 2027-01-15T08:00:00Z; must be the same on all initial members [default: the end]
     #[arg(long, value_name = "TIME|REVISION", env = "QUORATE_INITIAL_RESTORE_AT")]
     pub initial_restore_at: Option<String>,
 
@@ -128,7 +128,7 @@ pub struct Settings {
     pub bump_revision: Option<u64>,
 
     /// Start a restored data directory even if --initial-cluster lists members that the restore
-    /// lacks
+    /// did not list
     #[arg(long, value_name = "BOOL", env = "QUORATE_KEEP_RESTORED_MEMBERS", num_args = 0..=1,
           require_equals = true, default_missing_value = "true")]
     pub keep_restored_members: Option<bool>,
@@ -200,14 +200,14 @@ pub struct Settings {
           value_parser = units::number_of::<u32>("calls"))]
     pub max_concurrent_streams: Option<u32>,
 
-    /// Log growth that triggers a snapshot; half the size of the topics and sessions is used if
+    /// Log growth that triggers a checkpoint; half the size of the topics and sessions is used if
     /// that is larger [default: 67108864]
     #[arg(long, value_name = "BYTES", env = "QUORATE_SNAPSHOT_LOG_BYTES",
           value_parser = units::parse_size::<u64>)]
     pub snapshot_log_bytes: Option<u64>,
 
-    /// Amount of log to retain after compaction, so that slow followers can catch up without a
-    /// snapshot [default: 16777216]
+    /// Amount of log to retain after compaction, so that slow followers can catch up without
+    /// receiving a checkpoint [default: 16777216]
     #[arg(long, value_name = "BYTES", env = "QUORATE_SNAPSHOT_TRAILING_BYTES",
           value_parser = units::parse_size::<u64>)]
     pub snapshot_trailing_bytes: Option<u64>,
@@ -404,12 +404,12 @@ pub struct Settings {
     pub backup_key_file: Option<PathBuf>,
 
     /// Period within which every point stays restorable, such as 36h. The longest one of all
-    /// members applies [default: the cluster's current one, at first 7d]
+    /// members applies [default: the cluster's current one, initially 7d]
     #[arg(long, value_name = "DURATION", env = "QUORATE_BACKUP_RETENTION", help_heading = BACKUP)]
     pub backup_retention: Option<String>,
 
-    /// Found a cluster although --backup-url has the archive of another, and begin a new archive
-    /// beside that one. Remove this flag after the first start
+    /// Bootstrap a cluster even if --backup-url holds another cluster's archive, and begin a new
+    /// archive beside that one. Remove this flag after the first start
     #[arg(long, value_name = "BOOL", env = "QUORATE_BACKUP_NEW_ARCHIVE", num_args = 0..=1,
           require_equals = true, default_missing_value = "true", help_heading = BACKUP)]
     pub backup_new_archive: Option<bool>,

@@ -5,7 +5,7 @@ use std::str::FromStr;
 
 use bytesize::ByteSize;
 
-const SIZE_FORM: &str = "use a whole number of bytes, or a size such as 64MiB or 2GB";
+const SIZE_FORM: &str = "use a whole number of bytes, or a size such as 64MiB or 2GiB";
 const SIZE_TOO_LARGE: &str = "use a size below 8EiB";
 
 /// Parses a number of bytes with an optional decimal or binary unit, such as `600MB` or `8GiB`.

@@ -26,7 +26,7 @@ pub struct Message {
     /// The reason why it is dead.
     #[prost(enumeration = "DeadReason", tag = "8")]
     pub dead_reason: i32,
-    /// True if the job may have killed its last consumer. Only a take with `is_shared` sets it.
+    /// True if the job may have killed its last worker. Only a take with `is_shared` sets it.
     #[prost(bool, tag = "9")]
     pub must_run_exclusively: bool,
 }
@@ -36,7 +36,7 @@ pub struct TopicSettings {
     /// The number of failed deliveries after which a message is dead. By default, there is no limit.
     #[prost(uint32, optional, tag = "1")]
     pub max_deliveries: ::core::option::Option<u32>,
-    /// The total size of the messages above which appends fail. Only root may raise or remove it. With
+    /// The total size of the messages above which sends fail. Only root may raise or remove it. With
     /// or without it, a topic may use only its part of the space that all topics share.
     #[prost(uint64, optional, tag = "3")]
     pub max_bytes: ::core::option::Option<u64>,
@@ -68,7 +68,7 @@ pub struct Topic {
     /// The number of delayed messages. `length` and `bytes` exclude them.
     #[prost(uint64, tag = "6")]
     pub delayed: u64,
-    /// The number of dead messages. `length` and `bytes` exclude them.
+    /// The number of dead letters. `length` and `bytes` exclude them.
     #[prost(uint64, tag = "7")]
     pub dead: u64,
     /// The total size of the messages in all states, which `max_bytes` limits.
@@ -86,7 +86,7 @@ pub struct Topic {
     /// The settings that differ from their defaults. It is absent if none does.
     #[prost(message, optional, tag = "12")]
     pub settings: ::core::option::Option<TopicSettings>,
-    /// The part of `usage` that the dead messages have.
+    /// The part of `usage` that the dead letters have.
     #[prost(uint64, tag = "13")]
     pub dead_usage: u64,
     /// The id of the message whose current delivery has run for the longest time, or 0.
@@ -164,7 +164,7 @@ pub struct DeleteTopicResponse {
     #[prost(uint64, tag = "1")]
     pub deleted: u64,
 }
-/// A request to append messages.
+/// A request to send messages.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AppendRequest {
     /// The topic.
@@ -173,7 +173,7 @@ pub struct AppendRequest {
     /// The payloads; at least one is required.
     #[prost(bytes = "bytes", repeated, tag = "2")]
     pub messages: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
-    /// The time before consumers can take the messages, in milliseconds; at most 365 days.
+    /// The time before workers can take the messages, in milliseconds; at most 365 days.
     #[prost(uint64, tag = "3")]
     pub delay_ms: u64,
 }
@@ -193,12 +193,12 @@ pub struct TakeRequest {
     /// The maximum number of messages; 0 means 1. The response may contain fewer if they are large.
     #[prost(uint32, tag = "2")]
     pub max: u32,
-    /// The time for the acknowledgement, in milliseconds; at most 24 hours. A message that is not
+    /// The visibility timeout, in milliseconds; at most 24 hours. A message that is not
     /// acknowledged in time is redelivered. With 0, the take removes the messages permanently.
     #[prost(uint64, tag = "3")]
     pub ack_within_ms: u64,
-    /// True if the consumer runs several jobs in one process, so that one job can kill the others. The
-    /// expiry of such a delivery never uses up `max_deliveries`. In return, the consumer must obey
+    /// True if the worker runs several jobs in one process, so that one job can kill the others. The
+    /// expiry of such a delivery never uses up `max_deliveries`. In return, the worker must obey
     /// `must_run_exclusively`: it lets its other jobs finish, extends with `is_exclusive`, and then runs the job.
     #[prost(bool, tag = "4")]
     pub is_shared: bool,
@@ -260,10 +260,10 @@ pub struct ExtendRequest {
     /// The delivery numbers of 1 to 10,000 messages. They stay the same.
     #[prost(uint64, repeated, tag = "2")]
     pub deliveries: ::prost::alloc::vec::Vec<u64>,
-    /// The new time for the acknowledgement, from now on, in milliseconds: 1 ms to 24 hours.
+    /// The new visibility timeout, from now on, in milliseconds: 1 ms to 24 hours.
     #[prost(uint64, tag = "3")]
     pub ack_within_ms: u64,
-    /// True if the consumer runs no other job from now on. That cancels the take's `is_shared`.
+    /// True if the worker runs no other job from now on. That cancels the take's `is_shared`.
     #[prost(bool, tag = "4")]
     pub is_exclusive: bool,
 }
@@ -274,7 +274,7 @@ pub struct ExtendResponse {
     #[prost(uint64, repeated, tag = "1")]
     pub unknown: ::prost::alloc::vec::Vec<u64>,
 }
-/// A request to give messages back.
+/// A request to nack deliveries.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct NackRequest {
     /// The topic.
@@ -286,7 +286,7 @@ pub struct NackRequest {
     /// The time before the messages wait again, behind all others, in milliseconds; at most 365 days.
     #[prost(uint64, tag = "3")]
     pub delay_ms: u64,
-    /// True if the consumer has not begun the work. Each message then keeps its place, and this
+    /// True if the worker has not begun the work. Each message then keeps its place, and this
     /// delivery does not count. It excludes the other options.
     #[prost(bool, tag = "4")]
     pub is_unprocessed: bool,
@@ -297,14 +297,14 @@ pub struct NackRequest {
     #[prost(bool, tag = "6")]
     pub is_permanent: bool,
 }
-/// The result of giving messages back.
+/// The result of a nack.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct NackResponse {
-    /// The requested deliveries that have ended or are not the newest. All others were given back.
+    /// The requested deliveries that have ended or are not the newest. All others were nacked.
     #[prost(uint64, repeated, tag = "1")]
     pub unknown: ::prost::alloc::vec::Vec<u64>,
 }
-/// A request to let dead messages wait again.
+/// A request to redrive dead letters.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RedriveRequest {
     /// The topic.
@@ -314,7 +314,7 @@ pub struct RedriveRequest {
     #[prost(uint32, tag = "2")]
     pub max: u32,
     /// The ids of up to 10,000 messages, of which only the dead ones are affected. An empty list
-    /// selects the dead messages with the lowest ids.
+    /// selects the dead letters with the lowest ids.
     #[prost(uint64, repeated, tag = "3")]
     pub ids: ::prost::alloc::vec::Vec<u64>,
     /// The id after which the selection begins. To redrive all messages once, pass each response's
@@ -328,7 +328,7 @@ pub struct RedriveResponse {
     /// The number of redriven messages.
     #[prost(uint64, tag = "1")]
     pub moved: u64,
-    /// The number of dead messages that are left.
+    /// The number of dead letters that are left.
     #[prost(uint64, tag = "2")]
     pub remaining: u64,
     /// The highest id among the redriven messages, or 0.
@@ -348,7 +348,7 @@ pub struct PurgeRequest {
     /// The state that a message must have.
     #[prost(enumeration = "MessageState", optional, tag = "3")]
     pub state: ::core::option::Option<i32>,
-    /// The ids of up to 10,000 messages. An id without a message is no error.
+    /// The ids of up to 10,000 messages. An id without a message is not an error.
     #[prost(uint64, repeated, tag = "4")]
     pub ids: ::prost::alloc::vec::Vec<u64>,
 }
@@ -448,7 +448,7 @@ pub enum MessageState {
     Waiting = 0,
     /// The message waits for the end of its delay.
     Delayed = 1,
-    /// A consumer has the message, and has not acknowledged it.
+    /// A worker has the message, and has not acknowledged it.
     Running = 2,
     /// No take returns the message. It stays until a redrive or a purge.
     Dead = 3,
@@ -487,7 +487,7 @@ pub enum DeadReason {
     MaxDeliveries = 1,
     /// It has exceeded the topic's maximum age.
     MaxAge = 2,
-    /// Its consumer has declared that a retry cannot help.
+    /// Its worker has declared that a retry cannot help.
     PermanentFailure = 3,
 }
 impl DeadReason {
@@ -696,7 +696,7 @@ pub mod queue_client {
                 .insert(GrpcMethod::new("quorate.v1.Queue", "DeleteTopic"));
             self.inner.unary(req, path, codec).await
         }
-        /// Appends messages to a topic, atomically and in order. Fails with NOT_FOUND if the topic does
+        /// Sends messages to a topic, atomically and in order. Fails with NOT_FOUND if the topic does
         /// not exist.
         pub async fn append(
             &mut self,
@@ -716,7 +716,7 @@ pub mod queue_client {
             req.extensions_mut().insert(GrpcMethod::new("quorate.v1.Queue", "Append"));
             self.inner.unary(req, path, codec).await
         }
-        /// Removes and returns messages from the front of a topic. No other consumer receives them. Fails
+        /// Removes and returns messages from the front of a topic. No other worker receives them. Fails
         /// with NOT_FOUND if the topic does not exist.
         pub async fn take(
             &mut self,
@@ -758,7 +758,7 @@ pub mod queue_client {
             self.inner.unary(req, path, codec).await
         }
         /// Acknowledges messages that were taken with `ack_within_ms`, so that they are not redelivered.
-        /// An expired delivery is valid too, even if another consumer has the message by now. Fails with
+        /// An expired delivery is valid too, even if another worker has the message by now. Fails with
         /// NOT_FOUND if the topic does not exist.
         pub async fn ack(
             &mut self,
@@ -778,7 +778,7 @@ pub mod queue_client {
             req.extensions_mut().insert(GrpcMethod::new("quorate.v1.Queue", "Ack"));
             self.inner.unary(req, path, codec).await
         }
-        /// Gives deliveries a new time for their acknowledgement, like ChangeMessageVisibility in SQS.
+        /// Extends the visibility timeout of deliveries, like ChangeMessageVisibility in SQS.
         pub async fn extend(
             &mut self,
             request: impl tonic::IntoRequest<super::ExtendRequest>,
@@ -797,7 +797,7 @@ pub mod queue_client {
             req.extensions_mut().insert(GrpcMethod::new("quorate.v1.Queue", "Extend"));
             self.inner.unary(req, path, codec).await
         }
-        /// Returns deliveries to their topic, like Nak in JetStream.
+        /// Reports that deliveries have failed, like Nak in JetStream.
         pub async fn nack(
             &mut self,
             request: impl tonic::IntoRequest<super::NackRequest>,
@@ -816,7 +816,7 @@ pub mod queue_client {
             req.extensions_mut().insert(GrpcMethod::new("quorate.v1.Queue", "Nack"));
             self.inner.unary(req, path, codec).await
         }
-        /// Lets dead messages wait again.
+        /// Moves dead letters back to the waiting state.
         pub async fn redrive(
             &mut self,
             request: impl tonic::IntoRequest<super::RedriveRequest>,
@@ -857,7 +857,7 @@ pub mod queue_client {
             req.extensions_mut().insert(GrpcMethod::new("quorate.v1.Queue", "Purge"));
             self.inner.unary(req, path, codec).await
         }
-        /// Changes keys, acknowledges deliveries and appends messages: all of that, or nothing. Fails with
+        /// Changes keys, acknowledges deliveries and sends messages: all of that, or nothing. Fails with
         /// FAILED_PRECONDITION if a delivery has ended, or is not the newest one of its message.
         pub async fn transact(
             &mut self,

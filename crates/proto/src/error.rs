@@ -107,12 +107,12 @@ error_kinds! {
     TooManyTopics: ResourceExhausted,
         "quorate: the limit of {} topics has been reached; delete a topic first";
     NoMessages: InvalidArgument,
-        "quorate: no messages to append; provide at least one, which may be empty";
+        "quorate: no messages to send; provide at least one, which may be empty";
     TooManyMessages: InvalidArgument,
-        "quorate: too many messages in one request; append at most {}";
+        "quorate: too many messages in one request; send at most {}";
     MessageTooLarge: InvalidArgument, "quorate: the message is too large; the limit is {} bytes";
     InvalidAckTime: InvalidArgument,
-        "quorate: the time for the acknowledgement is out of range; use 1 ms to 24 hours";
+        "quorate: the visibility timeout is out of range; use 1 ms to 24 hours";
     InvalidAckCount: InvalidArgument,
         "quorate: invalid number of deliveries; acknowledge 1 to {} per request";
     TooManyIds: InvalidArgument, "quorate: too many message ids in one request; list at most {}";
@@ -131,16 +131,16 @@ error_kinds! {
         "quorate: only root may raise or remove a topic's size limit, or delete a topic that root \
          has limited; ask an administrator, or purge the topic";
     TopicFull: ResourceExhausted,
-        "quorate: the topic is full, so nothing was sent; let its consumers catch up, purge its \
-         dead messages, or raise its maximum size";
+        "quorate: the topic is full, so nothing was sent; let its workers catch up, purge its \
+         dead letters, or raise its maximum size";
     TopicsFull: ResourceExhausted,
         "quorate: the topic has used its part of the space for topics, so nothing was sent; let \
-         the consumers catch up, purge dead messages, or raise the quota";
+         the workers catch up, purge dead letters, or raise the quota";
     DeliveryLost: FailedPrecondition,
         "quorate: a delivery is no longer valid, so nothing was changed; its message has been \
-         acknowledged, purged, given back or delivered again, so abandon this attempt";
+         acknowledged, purged, nacked or delivered again, so abandon this attempt";
     TooManyTopicOps: InvalidArgument,
-        "quorate: the transaction has too many operations on topics; use at most {} appends and \
+        "quorate: the transaction has too many operations on topics; use at most {} sends and \
          acknowledgements each";
 
     // Users and roles
@@ -197,11 +197,14 @@ error_kinds! {
     TimedOut: Unavailable, "etcdserver: request timed out";
     Stopped: Unavailable, "etcdserver: server stopped";
     LoadingSnapshot: Unavailable,
-        "quorate: this member is loading a snapshot; retry, or use another member";
+        "quorate: this member is loading a checkpoint; retry, or use another member";
     UnreadableValue: Unavailable,
         "quorate: a value is unreadable on this member's disk; retry, or use another member. If \
          there is none, the member's log names the lost keys";
     MalformedCommand: Internal, "quorate: cannot decode the command";
+    ReplyLost: FailedPrecondition,
+        "quorate: session: sequence {} was applied once, but its reply was not kept; read the data \
+         to see the result";
 
     // Errors that only etcd or its gRPC proxy sends
     NotCapable: FailedPrecondition, "etcdserver: not capable";

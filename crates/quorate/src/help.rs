@@ -46,8 +46,9 @@ const GROUPS: [Group; 9] = [
 const POINTER: &str = "'quorate options' lists the options that all client commands share.";
 
 /// The variables that no flag declares, and that a member may have. The client's serve `--join`.
-const OTHER_VARIABLES: [&str; 8] = [
+const OTHER_VARIABLES: [&str; 9] = [
     "QUORATE_DEFAULTS",
+    "QUORATE_IN_CONTAINER",
     "QUORATE_ENDPOINTS",
     "QUORATE_CLIENT_CERTS",
     "QUORATE_CACERT",
@@ -174,7 +175,7 @@ pub(crate) fn warn_of_misspelled_variables(program: &Command) {
         if let Some(name) = name.to_str()
             && let Some(meant) = intended_variable(name, &known)
         {
-            tracing::warn!("{name} is ignored, because it is no setting; did you mean {meant}?");
+            tracing::warn!("{name} is ignored, because it is not a setting; did you mean {meant}?");
         }
     }
 }

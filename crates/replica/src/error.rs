@@ -53,7 +53,7 @@ pub enum OpenError {
     },
     /// The first entries of the log are gone, and no usable snapshot covers them.
     #[error(
-        "the log begins after entry {base}, and no valid snapshot covers the earlier entries: \
+        "the log begins after entry {base}, and no valid checkpoint covers the earlier entries: \
          {reason}. Keep the data directory, and put the files back from a copy if you have one. If \
          other members serve, move the directory away and start this member again; otherwise \
          restore a backup"
@@ -137,7 +137,7 @@ pub enum OpenError {
         error: io::Error,
     },
     /// The snapshots cannot be listed or written.
-    #[error("the snapshots cannot be used: {0}; {remedy}", remedy = remedy(.0))]
+    #[error("the checkpoints cannot be used: {0}; {remedy}", remedy = remedy(.0))]
     Snapshots(#[from] io::Error),
     /// The process cannot open all files of its checkpoint.
     #[error("the checkpoint has too many files; raise the limit of open files ('ulimit -n')")]
@@ -226,9 +226,9 @@ pub enum Fatal {
     /// This member founded a cluster alone, but its cluster exists elsewhere. A marker file
     /// now prevents a restart.
     #[error(
-        "this member founded {own} alone, from an empty or outdated data directory, but member \
-         {:x} has {theirs} of the same cluster. It has stopped serving, so that clients do not see \
-         two stores. {SUPERSEDED_ADVICE}",
+        "this member bootstrapped {own} alone, from an empty or outdated data directory, but \
+         member {:x} has {theirs} of the same cluster. It has stopped serving, so that clients do \
+         not see two stores. {SUPERSEDED_ADVICE}",
         peer.value()
     )]
     Superseded {
@@ -242,7 +242,7 @@ pub enum Fatal {
     /// This member founded a cluster alone, but a cluster of etcd with its id exists. A marker file
     /// now prevents a restart.
     #[error(
-        "this member founded its cluster alone, but the etcd member at {urls:?} still runs a \
+        "this member bootstrapped its cluster alone, but the etcd member at {urls:?} still runs a \
          cluster with the same id. It has stopped serving, so that clients do not see two stores. \
          etcd's members cannot be replaced one at a time; move the data directory away, and \
          migrate all members at once"
@@ -255,9 +255,9 @@ pub enum Fatal {
     /// is stored, so the member can start again.
     #[error(
         "an unauthenticated caller reports that {statement}. This member has stopped, so that \
-         clients do not see two stores. It keeps its data. If the caller is no member of yours, \
-         block it or require peer certificates, and start this member again. Otherwise keep this \
-         member stopped until you know which cluster has the data that you need"
+         clients do not see two stores. It keeps its data. If the caller is not one of your \
+         members, block it or require peer certificates, and start this member again. Otherwise \
+         keep this member stopped until you know which cluster has the data that you need"
     )]
     Contradicted {
         /// The caller's statement, as a clause.

@@ -107,7 +107,7 @@ impl HistoryConflict {
     pub fn advice(self) -> &'static str {
         let both = [self.own, self.peer];
         if !both.into_iter().any(HistoryId::is_restored) {
-            "The data directories come from different foundings or restores, for example after a \
+            "The data directories come from different bootstraps or restores, for example after a \
              missing mount. Choose one history, and start the other members with their \
              directories of that history, or with empty ones"
         } else if both.iter().any(|history| matches!(history, HistoryId::Founded(_))) {

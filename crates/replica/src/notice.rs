@@ -236,7 +236,7 @@ impl fmt::Display for Notice {
             ),
             Self::DamageCovered { reason } => write!(
                 f,
-                "{reason}, but a snapshot covers those entries, so no data is lost. Check the \
+                "{reason}, but a checkpoint covers those entries, so no data is lost. Check the \
                  disk, and save a backup"
             ),
             Self::Rejoining { history } => write!(
@@ -252,14 +252,14 @@ impl fmt::Display for Notice {
                 conflict.own,
                 conflict.advice()
             ),
-            Self::SnapshotUnusable { error } => write!(f, "a snapshot is unusable: {error}"),
+            Self::SnapshotUnusable { error } => write!(f, "a checkpoint is unusable: {error}"),
             Self::StateMissing { base: EntryId::ZERO } => f.write_str(
                 "the state on disk does not continue the log: this member cannot serve requests \
                  until it has fetched the state from a peer",
             ),
             Self::StateMissing { base } => write!(
                 f,
-                "the log begins after entry {base} and no valid snapshot reaches it: this member \
+                "the log begins after entry {base} and no valid checkpoint reaches it: this member \
                  cannot serve requests until it has fetched the state from a peer"
             ),
             Self::NewClusterForced { removed, last, cluster } => {
@@ -292,46 +292,50 @@ impl fmt::Display for Notice {
             Self::Taken { last_included, bytes, written } => {
                 write!(
                     f,
-                    "took a snapshot of all entries up to {last_included} ({bytes} bytes, \
+                    "wrote a checkpoint of all entries up to {last_included} ({bytes} bytes, \
                      {written} new)"
                 )
             }
             Self::DeltaReplaced { error } => {
-                write!(f, "a new snapshot has replaced an unusable delta; check the disk ({error})")
+                write!(
+                    f,
+                    "a new checkpoint has replaced an unusable delta; check the disk ({error})"
+                )
             }
             Self::NotTaken { error } => {
                 write!(
                     f,
-                    "cannot write a snapshot, so the log grows until the next attempt: {error}"
+                    "cannot write a checkpoint, so the log grows until the next attempt: {error}"
                 )
             }
             Self::Installed { last_included } => {
-                write!(f, "installed a peer's snapshot of all entries up to {last_included}")
+                write!(f, "installed a peer's checkpoint of all entries up to {last_included}")
             }
             Self::NotReceived { error: error @ SnapshotError::Damaged { .. } } => write!(
                 f,
-                "failed to receive a peer's snapshot: {error}. The peer has verified its copy, so \
-                 check this member's disk if this repeats"
+                "failed to receive a peer's checkpoint: {error}. The peer has verified its copy, \
+                 so check this member's disk if this repeats"
             ),
             Self::NotReceived { error } => {
-                write!(f, "failed to receive a peer's snapshot and will retry: {error}")
+                write!(f, "failed to receive a peer's checkpoint and will retry: {error}")
             }
             Self::StartedOver { last_included, received, file_bytes } => write!(
                 f,
-                "snapshot transfer restarted after {received} of {file_bytes} bytes: the snapshot \
-                 up to {last_included} or the entries after it are no longer available. If \
-                 this repeats, writes arrive faster than this member can receive them; use a \
+                "checkpoint transfer restarted after {received} of {file_bytes} bytes: the \
+                 checkpoint up to {last_included} or the entries after it are no longer available. \
+                 If this repeats, writes arrive faster than this member can receive them; use a \
                  faster connection or disk"
             ),
             Self::NotUnderstood { last_included } => write!(
                 f,
-                "a peer's snapshot of the entries up to {last_included} has an unsupported \
+                "a peer's checkpoint of the entries up to {last_included} has an unsupported \
                  format; run the same version as the other members"
             ),
             Self::NotRestored { last_included, error } => {
                 write!(
                     f,
-                    "cannot restore a peer's snapshot of the entries up to {last_included}: {error}"
+                    "cannot restore a peer's checkpoint of the entries up to {last_included}: \
+                     {error}"
                 )
             }
             Self::SnapshotDamaged { error } => {
@@ -349,7 +353,7 @@ impl fmt::Display for Notice {
             ),
             Self::StateRemoved => f.write_str(
                 "removed this member's outdated data, because the volume has no space for a peer's \
-                 snapshot beside it; the transfer starts over",
+                 checkpoint beside it; the transfer starts over",
             ),
             Self::ValuesRepaired { remaining } => {
                 write!(f, "repaired a damaged value file; {remaining} remain")
@@ -360,16 +364,16 @@ impl fmt::Display for Notice {
             Self::StateFailed(Failure { index, cause }) => write!(
                 f,
                 "cannot apply entry {index}, because {cause}; this member serves again once it has \
-                 found a copy of that value, or a peer has sent a later snapshot"
+                 found a copy of that value, or a peer has sent a later checkpoint"
             ),
             Self::SenderDamaged { sender } => write!(
                 f,
-                "member {:x} cannot send its snapshot, because a file is damaged; check the disk \
+                "member {:x} cannot send its checkpoint, because a file is damaged; check the disk \
                  of that member. The transfer will be retried",
                 sender.value()
             ),
             Self::NotPruned { error } => {
-                write!(f, "cannot remove old snapshots, which still use disk space: {error}")
+                write!(f, "cannot remove old checkpoints, which still use disk space: {error}")
             }
             Self::SlowDisk { own, others } => write!(
                 f,

@@ -50,6 +50,7 @@ pub use tasks::root_reset::{ResetError, reset_root};
 
 /// The reports of a member to its operators, and the verdict on a cluster's health.
 pub mod report {
+    pub use crate::member::shortage::size;
     pub use crate::metrics::events::EventKind;
     pub use crate::status::events::{Event, Events};
     pub use crate::status::model::*;

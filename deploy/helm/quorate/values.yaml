@@ -78,9 +78,9 @@ backup:
   # To end a backup, set it to none.
   url: ""
   # The period within which every point stays restorable. The default is the cluster's
-  # current one, at first 7d.
+  # current one, initially 7d.
   retention: ""
-  # A new cluster refuses to start empty if the URL already has an archive. To begin another one
+  # A new cluster refuses to start empty if the URL already has a backup. To begin a new archive
   # beside it, set this for the installation, and unset it afterwards.
   newArchive: false
   # A Secret whose entries become variables, such as AWS_ACCESS_KEY_ID and AWS_ENDPOINT_URL.
@@ -92,7 +92,7 @@ backup:
 # a running cluster joins.
 startFromSnapshot:
   enabled: false
-  # A claim that all members can mount, at /init-snapshot, and the file of a backup in it.
+  # A claim that all members can mount, at /init-snapshot, and the snapshot file in it.
   existingClaim: ""
   snapshotFilename: ""
   # Instead of a file: the URL of a continuous backup. The Secrets under `backup` apply to it.

@@ -1,4 +1,4 @@
-"""A dictionary, a queue, locks and elections over a quorate cluster.
+"""A dictionary, a message queue, locks and elections over a quorate cluster.
 
 >>> from quorate import DistDict, Queue
 >>> d = DistDict(["127.0.0.1:2379", "127.0.0.1:22379", "127.0.0.1:32379"])  # doctest: +SKIP

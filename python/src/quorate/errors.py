@@ -1,6 +1,6 @@
 """Exceptions.
 
-A missing key raises :class:`KeyError`, and an empty queue raises :class:`queue.Empty`. Other
+A missing key raises :class:`KeyError`, and an empty topic raises :class:`queue.Empty`. Other
 failures raise a :class:`QuorateError`.
 """
 
@@ -21,8 +21,8 @@ class Unavailable(QuorateError, ConnectionError):
 class Timeout(QuorateError, TimeoutError):
     """The call timed out after it may have reached a member.
 
-    If ``maybe_applied`` is true, the write may have been applied or may be applied later. Read the
-    current state before you retry.
+    If ``maybe_applied`` is true, the write may have been applied or may be applied later, so a
+    read that does not show it proves nothing. Repeat it only if it is idempotent or conditional.
     """
 
     def __init__(self, text: str, *, maybe_applied: bool = False) -> None:
@@ -98,7 +98,7 @@ class CodecError(QuorateError, ValueError):
 
 
 class TopicNotFound(QuorateError, LookupError):
-    """The queue's topic does not exist."""
+    """The topic does not exist."""
 
 
 class PermanentFailure(Exception):

@@ -235,7 +235,8 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
         }
 
         if branches.is_empty() {
-            let no_archive = format!("{url} has no archive; use the members' --backup-url");
+            let no_archive =
+                format!("{url} has no continuous backup; use the members' --backup-url");
             return Err(Error::new(notes.last().unwrap_or(&no_archive)));
         }
 
@@ -395,7 +396,7 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
         if let Some((_, error)) = unreadable.first()
             && !self.is_tolerant
         {
-            let consequence = "the end of the archive is unknown without that folder";
+            let consequence = "the end of the backup is unknown without that folder";
             return Err(Error::new(format!("{error}; {consequence}; {PARTIAL_RESTORE}")));
         }
 

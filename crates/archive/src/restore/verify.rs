@@ -223,7 +223,7 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
         // Even if every fault is only a warning, the latest writes must be restorable.
         let restorable_end = result.periods.last().map(|[_, last]| last.index);
         if restorable_end != Some(branch.last_index()) && result.errors.is_empty() {
-            result.errors.push("the end of the archive has no usable checkpoint".to_owned());
+            result.errors.push("the end of the backup has no usable checkpoint".to_owned());
         }
         Ok(result)
     }

@@ -76,7 +76,7 @@ impl Directory {
             // Anyone who can write to the share could otherwise exhaust the memory.
             if LISTING_MAX < position {
                 return Err(io::Error::other(format!(
-                    "it has over {LISTING_MAX} entries; remove the files that are no part of the \
+                    "it has over {LISTING_MAX} entries; remove the files that are not part of the \
                      backup"
                 )));
             }

@@ -123,7 +123,7 @@ impl quorate_archive::Key for Key {
     }
 
     fn seal(&self, path: &str, mut content: Vec<u8>) -> Result<Bytes, Error> {
-        let failed = || Error::new("the library for cryptography has failed; restart this member");
+        let failed = || Error::new("the cryptography library failed; restart this member");
         let mut salt = [0; SALT_BYTES];
         rand::fill(&mut salt).map_err(|_| failed())?;
 

@@ -159,7 +159,7 @@ impl Salvage {
             let state = if self.content.auth.is_enabled() { "enabled" } else { "DISABLED" };
             warnings.push(format!(
                 "changes of users, roles and passwords may be lost too; access control is \
-                 {state} in this backup"
+                 {state} in this snapshot"
             ));
         }
 

@@ -14,7 +14,7 @@ use crate::message::Message;
 /// The reason why a job has failed. The operator `?` converts any error to it.
 pub type JobError = Box<dyn std::error::Error + Send + Sync>;
 
-/// The error of a job that no retry can help. Its message is dead at once.
+/// The error of a job that no retry can help. Its message becomes a dead letter at once.
 ///
 /// A handler returns it directly, or as the source of another error.
 ///

@@ -106,13 +106,13 @@ impl Client {
         Ok(self.pool.write(call).await?.deleted)
     }
 
-    /// Appends messages to a topic atomically and returns the id of the first. The ids are
+    /// Sends messages to a topic atomically and returns the id of the first. The ids are
     /// consecutive.
     ///
     /// # Errors
     ///
     /// See [`Error`]. If the [outcome is unknown](Error::is_outcome_unknown), either all messages
-    /// were appended or none.
+    /// were sent or none.
     pub async fn append<I>(&self, topic: impl Into<String>, messages: I) -> Result<u64, Error>
     where
         I: IntoIterator,
@@ -121,7 +121,7 @@ impl Client {
         self.append_delayed(topic, messages, Duration::ZERO).await
     }
 
-    /// Like [`Self::append`], but no consumer receives the messages before `delay` has passed.
+    /// Like [`Self::append`], but no worker receives the messages before `delay` has passed.
     ///
     /// # Errors
     ///
@@ -141,7 +141,7 @@ impl Client {
         Ok(self.pool.write(call).await?.first_id)
     }
 
-    /// Removes and returns up to `max` messages from the front of a topic. No other consumer
+    /// Removes and returns up to `max` messages from the front of a topic. No other worker
     /// receives them.
     ///
     /// # Errors
@@ -171,8 +171,8 @@ impl Client {
     }
 
     /// Takes messages like [`Self::take_wait`], but each needs an [`ack`](Self::ack) within
-    /// `ack_within`. Otherwise, the cluster delivers it again. With a `wait` of zero, the call does
-    /// not wait.
+    /// `ack_within`. After this visibility timeout, the cluster delivers it again. With a `wait` of
+    /// zero, the call does not wait.
     ///
     /// # Errors
     ///
@@ -192,9 +192,9 @@ impl Client {
     }
 
     /// Acknowledges messages by their [`delivery`](Message::delivery) numbers. An expired delivery
-    /// is valid too, even if another consumer has the message by now.
+    /// is valid too, even if another worker has the message by now.
     ///
-    /// Returns the deliveries that acknowledged nothing, because they were returned, or because
+    /// Returns the deliveries that acknowledged nothing, because they were nacked, or because
     /// their messages were redriven or are gone.
     ///
     /// # Errors
@@ -211,8 +211,8 @@ impl Client {
         Ok(self.pool.write(call).await?.unknown)
     }
 
-    /// Gives deliveries `ack_within` from now on for their acknowledgement. Returns those that have
-    /// ended, or are not the newest deliveries of their messages.
+    /// Extends the visibility timeout of deliveries to `ack_within` from now. Returns those that
+    /// have ended, or are not the newest deliveries of their messages.
     ///
     /// # Errors
     ///
@@ -238,8 +238,8 @@ impl Client {
         Ok(self.pool.write(call).await?.unknown)
     }
 
-    /// Gives failed deliveries back. After `delay`, their messages wait behind all others. Returns
-    /// the numbers that were not valid, like [`Self::extend`].
+    /// Reports that deliveries have failed. After `delay`, their messages wait behind all others.
+    /// Returns the numbers that were not valid, like [`Self::extend`].
     ///
     /// # Errors
     ///
@@ -268,7 +268,7 @@ impl Client {
         self.send_nack(options.into_request(topic.into(), Vec::from_iter(deliveries))).await
     }
 
-    /// Gives back deliveries whose work has not begun. Each message keeps its position, and
+    /// Releases deliveries whose work has not begun. Each message keeps its position, and
     /// uses up no delivery. Returns the invalid numbers, like [`Self::extend`].
     ///
     /// # Errors
@@ -293,8 +293,8 @@ impl Client {
         Ok(self.pool.write(call).await?.unknown)
     }
 
-    /// Lets up to `max` dead messages wait again, under the same ids. One call redrives at most
-    /// 10,000, which is also the meaning of 0.
+    /// Moves up to `max` dead letters back to the waiting state, under the same ids. One call
+    /// redrives at most 10,000, which is also the meaning of 0.
     ///
     /// The call selects the lowest ids above `after_id`. Begin with 0, and continue with the
     /// response's `last_id`, so that jobs which fail again are not selected twice.
@@ -313,7 +313,7 @@ impl Client {
         self.send_redrive(request).await
     }
 
-    /// Like [`Self::redrive`], for the dead messages among up to 10,000 ids. An empty list selects
+    /// Like [`Self::redrive`], for the dead letters among up to 10,000 ids. An empty list selects
     /// nothing.
     ///
     /// # Errors
@@ -324,7 +324,7 @@ impl Client {
         topic: impl Into<String>,
         ids: impl IntoIterator<Item = u64>,
     ) -> Result<RedriveResponse, Error> {
-        // In a request, an empty list would select all dead messages. No message has the id 0.
+        // In a request, an empty list would select all dead letters. No message has the id 0.
         let mut ids = Vec::from_iter(ids);
         if ids.is_empty() {
             ids.push(0);
@@ -339,7 +339,7 @@ impl Client {
     }
 
     /// Removes messages without delivering them, and returns their number. The topic, its settings
-    /// and its consumers stay.
+    /// and its workers stay.
     ///
     /// # Errors
     ///

@@ -31,7 +31,7 @@ impl TopicOptions {
         self
     }
 
-    /// Rejects appends that would raise the total size of the messages above `bytes`. With access
+    /// Rejects sends that would raise the total size of the messages above `bytes`. With access
     /// control, only root may raise or remove this limit.
     #[must_use]
     pub fn max_bytes(mut self, bytes: u64) -> Self {

@@ -32,7 +32,7 @@ use crate::retry::BACKOFF_MAX;
 /// even beyond the limit, a job loses the time of only one timer.
 const TIMEOUT_STEPS: u32 = 20;
 
-/// The number of extensions within the time for the acknowledgement. One of them may fail.
+/// The number of extensions within the visibility timeout. One of them may fail.
 const EXTENSIONS_PER_PERIOD: u32 = 3;
 
 /// The status codes of requests that fail again until a person intervenes.
@@ -256,7 +256,7 @@ impl<'a> Run<'a> {
     }
 
     /// Acknowledges a delivery. A late acknowledgement is still valid, so it retries during an
-    /// outage. If the worker is stopping, it gives up after the time for the acknowledgement.
+    /// outage. If the worker is stopping, it gives up after the visibility timeout.
     async fn ack(&self, delivery: u64) -> Result<Vec<u64>, Error> {
         let Worker { client, topic, ack_within, .. } = self.worker;
         let begun = Instant::now();

@@ -11,7 +11,7 @@ use crate::error::Error;
 use crate::message::TxnResponse;
 use crate::request::txn::Txn;
 
-/// A [`Txn`] that also acknowledges deliveries and appends messages, if its conditions hold.
+/// A [`Txn`] that also acknowledges deliveries and sends messages, if its conditions hold.
 ///
 /// ```
 /// use quorate_client::{Operation, PutOptions, QueueTxn, Txn};
@@ -28,9 +28,9 @@ pub struct QueueTxn {
 /// The result of a [`QueueTxn`].
 #[derive(Clone, Debug, PartialEq)]
 pub struct QueueTxnResponse {
-    /// The result of the keys. Unless it has `succeeded`, nothing was acknowledged or appended.
+    /// The result of the keys. Unless it has `succeeded`, nothing was acknowledged or sent.
     pub txn: TxnResponse,
-    /// The id of the first message of each append.
+    /// The id of the first message of each send.
     pub first_ids: Vec<u64>,
 }
 
@@ -53,7 +53,7 @@ impl QueueTxn {
         self
     }
 
-    /// Adds an append.
+    /// Adds messages to send.
     #[must_use]
     pub fn append<I>(self, topic: impl Into<String>, messages: I) -> Self
     where
@@ -63,7 +63,7 @@ impl QueueTxn {
         self.append_delayed(topic, messages, Duration::ZERO)
     }
 
-    /// Adds an append whose messages no consumer receives before `delay` has passed.
+    /// Adds messages that no worker receives before `delay` has passed.
     #[must_use]
     pub fn append_delayed<I>(
         mut self,
@@ -87,7 +87,7 @@ impl From<Txn> for QueueTxn {
 }
 
 impl Client {
-    /// Changes keys, acknowledges deliveries and appends messages atomically.
+    /// Changes keys, acknowledges deliveries and sends messages atomically.
     ///
     /// # Errors
     ///

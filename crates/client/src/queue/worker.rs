@@ -1,7 +1,7 @@
 //! The loop that takes the messages of a topic, and runs a handler for each.
 //!
 //! **Invariant:** a message is acknowledged only after its handler has succeeded. Every other path
-//! returns it to the topic, at the latest when its time for the acknowledgement ends.
+//! returns it to the topic, at the latest when its visibility timeout ends.
 
 use std::future::pending;
 use std::pin::pin;
@@ -18,14 +18,14 @@ use crate::error::Error;
 /// have received a message. An idle worker therefore stops within this time.
 const TAKE_WAIT: Duration = Duration::from_secs(1);
 
-/// A consumer that runs a handler for each message of a topic.
+/// A loop that runs a handler for each message of a topic.
 ///
-/// The worker extends a delivery while its handler runs. It acknowledges a success, and returns a
-/// failure to the topic with a growing delay. It outlasts outages, and logs through `tracing`.
+/// The worker extends a delivery while its handler runs. It acknowledges a success, and nacks a
+/// failure with a growing delay. It survives outages, and logs through `tracing`.
 ///
 /// A job fails if its handler returns an error, panics, or exceeds its
 /// [time limit](Self::job_timeout). The message keeps the text of that failure. After a
-/// [`PermanentFailure`](crate::PermanentFailure), the message is dead at once.
+/// [`PermanentFailure`](crate::PermanentFailure), the message becomes a dead letter at once.
 ///
 /// The worker installs no signal handlers. To finish the running jobs before an exit, pass the
 /// signal to [`Self::run_until`].
@@ -101,15 +101,15 @@ impl Worker {
     /// All handlers share the task that calls [`Self::run`]. A handler should therefore pass long
     /// computations to `spawn_blocking`.
     ///
-    /// If a job may have killed its previous workers, it runs alone. A crash therefore makes only
-    /// the message that caused it dead.
+    /// If a job may have killed its previous workers, it runs alone. That way, only
+    /// the message that causes the crashes becomes a dead letter.
     #[must_use]
     pub fn concurrency(self, jobs: usize) -> Self {
         Self { concurrency: jobs.max(1), ..self }
     }
 
-    /// Sets the time after which the job of a dead worker is delivered again. It does not limit the
-    /// duration of a job.
+    /// Sets the visibility timeout, after which the job of a crashed worker is delivered again. It
+    /// does not limit the duration of a job.
     #[must_use]
     pub fn ack_within(self, ack_within: Duration) -> Self {
         Self { ack_within: ack_within.max(Duration::from_millis(1)), ..self }

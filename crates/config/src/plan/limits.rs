@@ -63,8 +63,8 @@ pub(super) fn snapshots(settings: &Settings) -> Result<SnapshotPolicy, Problem> 
             "snapshot-log-bytes",
             format!("--snapshot-log-bytes is {log_bytes}"),
             format!(
-                "it must be at least {SNAPSHOT_LOG_BYTES_MIN}, or the member would create \
-                 snapshots continuously"
+                "it must be at least {SNAPSHOT_LOG_BYTES_MIN}, or the member would write \
+                 checkpoints continuously"
             ),
         ));
     }

@@ -58,7 +58,7 @@ pub fn prune<D: Disk>(disk: &D, keep: EntryId) -> io::Result<()> {
     if names.last().is_some_and(|(newest, ..)| sort_key(newest.last_included) < sort_key(keep)) {
         let directory = disk.path_of("");
         let what = format!(
-            "{directory} has no snapshot at or after entry {keep}, so the older ones are kept"
+            "{directory} has no checkpoint at or after entry {keep}, so the older ones are kept"
         );
         return Err(io::Error::new(io::ErrorKind::NotFound, what));
     }

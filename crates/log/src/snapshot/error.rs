@@ -82,7 +82,7 @@ pub enum SnapshotError {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SnapshotDamage {
     /// The magic number is wrong.
-    #[error("it does not start with a snapshot header")]
+    #[error("it does not start with a checkpoint header")]
     Magic,
     /// The checksum of the header is wrong.
     #[error("the checksum of the header is wrong")]
@@ -150,6 +150,6 @@ const fn remedy(is_removed: bool) -> &'static str {
     if is_removed {
         "it was removed and will be requested again"
     } else {
-        "keep the file and check the disk; a member uses an older snapshot or a peer's if it can"
+        "keep the file and check the disk; a member uses an older checkpoint or a peer's if it can"
     }
 }

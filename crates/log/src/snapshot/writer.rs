@@ -174,7 +174,7 @@ impl<D: Disk> SnapshotWriter<D> {
     /// Appends `bytes`. After an error, a retry overwrites any partial write.
     fn put(&mut self, bytes: &[u8]) -> io::Result<()> {
         if self.has_failed_sync {
-            let error = io::Error::other("an earlier sync failed; write a new snapshot");
+            let error = io::Error::other("an earlier sync failed; write a new checkpoint");
             return Err(SnapshotError::io(&self.path, self.end, error).into());
         }
 

@@ -356,7 +356,7 @@ enum Priority {
 fn lower_priority() {
     #[cfg(target_os = "linux")]
     if let Err(error) = rustix::process::setpriority_process(None, LOW_PRIORITY_NICE) {
-        tracing::debug!(%error, "cannot lower the priority of a snapshot thread");
+        tracing::debug!(%error, "cannot lower the priority of a checkpoint thread");
     }
 }
 

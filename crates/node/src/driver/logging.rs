@@ -53,7 +53,7 @@ pub(super) fn event(event: &Event, peers: &Peers) {
         | Event::PreVoteRefused { candidate, reason: Refusal::NotAFounder } => {
             tracing::info!(
                 candidate = %peers.name(candidate),
-                "a member that is not among this member's initial members wants to found the \
+                "a member that is not among this member's initial members wants to bootstrap the \
                  cluster"
             );
         }

@@ -227,7 +227,7 @@ impl<M: Machine> Driver<M> {
         } else if !config.listens_without_peers {
             tracing::warn!(
                 "this member has peers, but its settings name no peer URL. After the loss of its \
-                 disk, it would found an empty cluster; set its advertised peer URL"
+                 disk, it would bootstrap an empty cluster; set its advertised peer URL"
             );
         }
 

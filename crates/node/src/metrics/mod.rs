@@ -62,28 +62,28 @@ metric_table! {
         writes: Histogram(sync_bounds()) = "etcd_disk_wal_write_duration_seconds",
         /// The duration of whole checkpoints, including their deltas.
         checkpoints: Histogram(sync_bounds()) = "etcd_debugging_snap_save_total_duration_seconds",
-        /// The time to write and sync the snapshot file that commits a checkpoint.
+        /// The time to write and sync the file that commits a checkpoint.
         checkpoint_commits: Histogram(sync_bounds()) = "etcd_disk_backend_commit_duration_seconds",
-        /// The time to write and sync a snapshot file.
+        /// The time to write and sync a checkpoint file.
         snapshot_syncs: Histogram(sync_bounds()) = "etcd_snap_fsync_duration_seconds",
-        /// The time to download, sync and verify each file of a peer's snapshot.
+        /// The time to download, sync and verify each file of a peer's checkpoint.
         downloads: Histogram(doubling(100_000, 10)) = "etcd_snap_db_save_total_duration_seconds",
-        /// The time to sync and verify each downloaded file of a peer's snapshot.
+        /// The time to sync and verify each downloaded file of a peer's checkpoint.
         download_syncs: Histogram(sync_bounds()) = "etcd_snap_db_fsync_duration_seconds",
 
-        /// The last log index covered by the newest local snapshot.
+        /// The last log index covered by the newest local checkpoint.
         snapshot_index: Gauge = "quorate_snapshot_index",
-        /// The size of the last snapshot that this member wrote.
+        /// The size of the last checkpoint that this member wrote.
         snapshot_bytes: Gauge = "quorate_snapshot_size_bytes",
-        /// The number of snapshots that this member wrote.
+        /// The number of checkpoints that this member wrote.
         snapshots_taken: Counter = "quorate_snapshots_taken_total",
-        /// The number of snapshots that could not be written.
+        /// The number of checkpoints that could not be written.
         snapshots_failed: Counter = "quorate_snapshots_failed_total",
-        /// The number of snapshots installed from other members.
+        /// The number of checkpoints installed from other members.
         snapshots_installed: Counter = "quorate_snapshots_installed_total",
-        /// The number of snapshot downloads that restarted with a newer snapshot.
+        /// The number of checkpoint downloads that restarted with a newer checkpoint.
         snapshot_transfers_restarted: Counter = "quorate_snapshot_transfers_restarted_total",
-        /// 1 while the member restores a peer's snapshot.
+        /// 1 while the member restores a peer's checkpoint.
         restores_running: Gauge = "etcd_server_snapshot_apply_in_progress_total",
 
         /// The number of promotions that this member accepted as the leader.

@@ -211,7 +211,7 @@ fn verify_checksum(file: &File, content_bytes: u64) -> io::Result<u32> {
 }
 
 fn unknown_format() -> io::Error {
-    let reason = "the file is no backup of this version; use a file that `backup` wrote";
+    let reason = "the file is not a backup of this version; use a file that `backup` wrote";
     io::Error::new(io::ErrorKind::InvalidData, reason)
 }
 

@@ -293,7 +293,10 @@ impl Start {
         let contacts = Contacts::of(&self.config);
         let should_join = self.facts.settings.mode != Mode::New;
         if self.knows_cluster() && !should_join {
-            tracing::info!("continuing a join; to found a cluster instead, empty {}", self.path());
+            tracing::info!(
+                "continuing a join; to bootstrap a cluster instead, empty {}",
+                self.path()
+            );
         }
 
         // Only a member that has no other way to start waits long for its peers.

@@ -339,8 +339,8 @@ fn wrong_cluster(metadata: &MetadataMap, cluster: u64, local: &LocalIdentity) ->
 /// Returns the advice for the `side` of a call that has no data, while the other side has.
 fn explain_missing_join(side: &str) -> String {
     format!(
-        "the {side} has an empty data directory, and its settings would found a second cluster. If \
-         it is new or has lost its disk, let it join through a running member"
+        "the {side} has an empty data directory, and its settings would bootstrap a second \
+         cluster. If it is new or has lost its disk, let it join through a running member"
     )
 }
 
@@ -375,7 +375,7 @@ fn explain_cluster_mismatch(
         "cluster id {caller_cluster:x} of the caller is not {cluster:x}, the receiver's cluster \
          id: the caller's initial members are {caller_founders}, and the receiver's are \
          {founders}. The initial members and the cluster's name or token must be the same on all \
-         members that found a cluster"
+         members that bootstrap a cluster"
     )
 }
 

@@ -22,7 +22,7 @@ const NO_SPACE_HINT: &str = "if a quota is exceeded, delete keys and run 'quorat
     remove them; 'quorate doctor' shows what is short, and 'quorate du' shows the keys and topics \
     that use the quota";
 
-pub(super) const LOST_VALUES_HINT: &str = "see docs/recovering/lost-values.md";
+pub(super) const LOST_VALUES_HINT: &str = "see docs/recovering/damaged-files.md";
 
 const PERMISSION_HINT: &str = "check the user's roles with 'quorate user get NAME --detail'";
 const TOKEN_HINT: &str = "use --user, or a new token";
@@ -222,7 +222,12 @@ fn hint(error: &Error) -> Option<&'static str> {
             "is a member running there? List all members in --endpoints or QUORATE_ENDPOINTS, or \
              start a cluster with 'quorate dev'",
         ),
-        Error::OutcomeUnknown { .. } => Some("read the data back before you retry"),
+        // The member has confirmed the write, and has named the remedy.
+        Error::OutcomeUnknown { .. } if error.kind() == Some(ErrorKind::ReplyLost) => None,
+        Error::OutcomeUnknown { .. } => Some(
+            "it can still take effect later, so repeat it only if running it twice is safe \
+             (docs/using/sessions.md)",
+        ),
         Error::NoAnswer { .. } if error.kind() == Some(ErrorKind::UnreadableValue) => {
             Some(LOST_VALUES_HINT)
         }
@@ -260,6 +265,25 @@ mod tests {
         let text = Failure::from(error).to_string();
         assert!(text.starts_with("127.0.0.1:2380 does not serve clients"), "{text}");
         assert!(text.contains("its client port (2379 by default)"), "{text}");
+    }
+
+    #[test]
+    fn a_confirmed_write_is_not_reported_as_uncertain() {
+        let describe = |kind: ErrorKind, numbers: &[u64]| {
+            let error = Error::OutcomeUnknown {
+                endpoint: "n1:2379".parse().unwrap(),
+                code: kind.code(),
+                message: kind.text_with(numbers),
+            };
+            Failure::from(error).to_string()
+        };
+
+        let confirmed = describe(ErrorKind::ReplyLost, &[1]);
+        let uncertain = describe(ErrorKind::TimedOut, &[]);
+        for warning in ["may or may not have been applied", "can still take effect later"] {
+            assert!(!confirmed.contains(warning), "{confirmed}");
+            assert!(uncertain.contains(warning), "{uncertain}");
+        }
     }
 
     #[test]

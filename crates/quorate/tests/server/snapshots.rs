@@ -28,7 +28,7 @@ async fn a_member_that_was_down_receives_values_and_topics_and_restarts_with_the
         client.put(format!("k{number}"), large.clone(), PutOptions::new()).await.unwrap();
     }
     cluster.members[2].start().await;
-    logs::wait_for("installed a peer's snapshot").await;
+    logs::wait_for("installed a peer's checkpoint").await;
 
     let check = async |member: &Member, next_id: u64| {
         let client = member.client(WAIT_MAX);
@@ -47,7 +47,7 @@ async fn a_damaged_delta_is_not_backed_up_and_is_written_again() {
     let member = &cluster.members[0];
     let client = member.client(WAIT_MAX);
     overwrite(&client, 0..12).await;
-    logs::wait_for("took a snapshot").await;
+    logs::wait_for("wrote a checkpoint").await;
     assert!(has_copied_delta(&verified_backup(member, 0..12).await));
 
     let (name, bytes) = member.checkpoint_files("delta-").remove(0);

@@ -11,7 +11,7 @@ use quorate_node::internal::JoinError;
 use quorate_node::{Halted, StartError};
 use quorate_replica::{Fatal, OpenError, Precedence};
 
-const SALVAGE: &str = "To make a backup of the remaining data, run 'quorate snapshot salvage'";
+const SALVAGE: &str = "To save a snapshot of the remaining data, run 'quorate snapshot salvage'";
 
 const DIVERGED: &str = "See docs/recovering/diverged-states.md";
 
@@ -62,7 +62,7 @@ fn for_fatal(fatal: &Fatal) -> Option<&'static str> {
         }
         Fatal::SupersededByEtcd { .. } => Some("See docs/deploying/migration.md"),
         Fatal::Contradicted { .. } => Some("See docs/recovering/separate-clusters.md"),
-        Fatal::EntriesLost { .. } => Some("See docs/recovering/old-copy.md"),
+        Fatal::EntriesLost { .. } => Some("See docs/recovering/separate-clusters.md"),
         Fatal::Unmarked { cause, .. } => for_fatal(cause),
         Fatal::Read(_) | Fatal::Version(_) | Fatal::UnexpectedProposal { .. } => None,
     }
@@ -90,8 +90,8 @@ const fn for_replica(error: &OpenError) -> Option<&'static str> {
         // The marker has only the text of the earlier stop, so this covers each of its causes.
         OpenError::Superseded { .. } => Some(
             "To force a new cluster, start this member with --force-new-cluster. First see \
-             docs/recovering/old-copy.md for an old copy, docs/deploying/migration.md for a \
-             cluster of etcd, or else docs/recovering/separate-clusters.md",
+             docs/recovering/separate-clusters.md, or docs/deploying/migration.md if the other \
+             cluster runs etcd",
         ),
         OpenError::Restore(_)
         | OpenError::Version(_)
@@ -118,7 +118,7 @@ const fn for_log(error: &LogError) -> Option<&'static str> {
     match error {
         LogError::EarlierRelease { .. } => Some(EARLIER_RELEASE_ADVICE),
         LogError::Damaged { .. } => Some(
-            "List the other members in --initial-cluster, or make a backup of the remaining data \
+            "List the other members in --initial-cluster, or save a snapshot of the remaining data \
              with 'quorate snapshot salvage'",
         ),
         LogError::Unreadable { .. } => Some(SALVAGE),

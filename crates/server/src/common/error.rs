@@ -67,7 +67,7 @@ pub(crate) enum Error {
     #[error("{}", ErrorKind::TooManyRequests)]
     StreamOverloaded,
     #[error(
-        "quorate: snapshot download aborted: the client stopped reading, or the backup retained \
+        "quorate: snapshot download aborted: the client stopped reading, or the snapshot retained \
          more history than the quota allows; retry over a faster connection"
     )]
     SnapshotAborted,

@@ -102,6 +102,7 @@ fn with_metadata(mut status: Status, name: &'static str, value: &'static str) ->
 
 #[cfg(test)]
 mod tests {
+    use quorate_proto::ErrorKind;
     use quorate_raft::Index;
 
     use super::*;
@@ -116,6 +117,12 @@ mod tests {
         let back = of_session(SessionError::WentBack { sequence: 1, acknowledged: 2 });
         assert_eq!(back.code(), Code::FailedPrecondition);
         assert_eq!(back.metadata().get(session::OUTCOME).unwrap(), "went-back");
+    }
+
+    #[test]
+    fn a_client_can_recognise_a_lost_reply() {
+        let lost = of_session(SessionError::ReplyTooLarge { sequence: 12 });
+        assert_eq!(ErrorKind::of(lost.message()), Some(ErrorKind::ReplyLost));
     }
 
     #[test]

@@ -40,7 +40,7 @@ pub struct Memory {
 impl Memory {
     /// The remedy for an invalid limit.
     pub(crate) const FORM: &str =
-        "use a number of bytes or a size such as 600MB or 8GiB, from 128MiB to 1PiB";
+        "use a number of bytes or a size such as 512MiB or 8GiB, from 128MiB to 1PiB";
 
     /// Returns a limit of this number of bytes, unless it is below 128 MiB.
     pub fn new(bytes: u64) -> Option<Self> {

@@ -195,7 +195,9 @@ impl RawStateMachine for MeasuredState {
         let deadline = Instant::now() + VIEWS_WAIT_MAX;
         while self.state.store().has_replaced_versions() {
             if Instant::now() > deadline {
-                tracing::warn!("the old state is still in use, so the snapshot needs more memory");
+                tracing::warn!(
+                    "the old state is still in use, so the checkpoint needs more memory"
+                );
                 break;
             }
             thread::sleep(VIEWS_POLL_INTERVAL);

@@ -10,9 +10,9 @@ use super::LocalMember;
 use crate::limits::memory::Memory;
 use crate::limits::volume::Volume;
 
-/// Formats a size in the units of the commands.
-pub(crate) fn size(bytes: u64) -> String {
-    ByteSize(bytes).display().si().to_string()
+/// Formats a size in binary units, such as `1.5 MiB`.
+pub fn size(bytes: u64) -> String {
+    ByteSize(bytes).to_string()
 }
 
 impl LocalMember {

@@ -159,8 +159,8 @@ impl From<Error> for ApiError {
             // These errors get a text for REST clients, which also names the fix.
             Error::QuotaExceeded => {
                 let text = format!(
-                    "{error}: nothing was changed; delete data and compact the history, consume \
-                     messages, or raise the quota"
+                    "{error}: nothing was changed; delete data and compact the history, take \
+                     or purge messages, or raise the quota"
                 );
                 Self::new(StatusCode::INSUFFICIENT_STORAGE, text).with_kind(ErrorKind::NoSpace)
             }

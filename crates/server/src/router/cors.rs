@@ -228,7 +228,7 @@ fn check_without_origin<B>(request: &Request<B>) -> Result<(), ApiError> {
     if is_take && is_browser(headers) && !idempotency::has_request_id(headers) {
         return Err(ApiError::new(
             StatusCode::FORBIDDEN,
-            "this request consumes a message, and a browser may send it without its user's \
+            "this request takes a message, and a browser may send it without its user's \
              knowledge; use another client, or send an Idempotency-Key",
         ));
     }

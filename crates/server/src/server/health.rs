@@ -70,7 +70,10 @@ impl AvailabilityLog {
                 self.has_warned = true;
             }
             Availability::Draining(reason) => {
-                tracing::warn!("this member cannot serve, because {reason}; its clients must move");
+                tracing::warn!(
+                    "this member cannot serve, because {reason}; it sends its clients to the \
+                     other members"
+                );
                 self.has_warned = true;
             }
         }

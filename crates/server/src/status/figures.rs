@@ -69,7 +69,7 @@ pub(super) async fn show(
     let Parameters { span } = parameters::query(&uri)?;
     let span = span.map_or(SPAN_DEFAULT, |seconds| Duration::from_secs(seconds.get()));
     if span > SPAN_MAX {
-        let text = "the members keep the figures of one day; use a span of at most 86400";
+        let text = "the members keep these metrics for one day; use a span of at most 86400";
         return Err(ApiError::bad_request(text));
     }
 

@@ -247,7 +247,7 @@ fn caught_up_failure(member: &LocalMember) -> Option<String> {
         return Some("the log is still being applied".to_owned());
     }
     if *member.data.quota.is_loading.borrow() {
-        return Some("a snapshot is being loaded".to_owned());
+        return Some("a checkpoint is being loaded".to_owned());
     }
 
     None

@@ -147,8 +147,8 @@ fn describe_expiry(expiry: &Expiry) -> String {
 
 fn describe_append(append: &AppendRequest) -> String {
     match append.messages.len() {
-        1 => format!("append to {}", quote(&append.topic)),
-        count => format!("append {count} to {}", quote(&append.topic)),
+        1 => format!("send to {}", quote(&append.topic)),
+        count => format!("send {count} to {}", quote(&append.topic)),
     }
 }
 
@@ -158,7 +158,7 @@ fn describe_transact(transact: &TransactRequest) -> String {
     let acks: usize = transact.acks.iter().map(|ack| ack.deliveries.len()).sum();
     let appends: usize = transact.appends.iter().map(|append| append.messages.len()).sum();
 
-    format!("{keys}; ack {acks}, append {appends}")
+    format!("{keys}; ack {acks}, send {appends}")
 }
 
 /// Describes a transaction. If it has no conditions and begins with a put, the description shows
@@ -248,9 +248,9 @@ mod tests {
 
         let mut append =
             AppendRequest { topic: "t".into(), messages: vec!["m".into()], delay_ms: 0 };
-        assert_eq!(render(Operation::Append(append.clone())), "append to \"t\"");
+        assert_eq!(render(Operation::Append(append.clone())), "send to \"t\"");
         append.messages.push("n".into());
-        assert_eq!(render(Operation::Append(append)), "append 2 to \"t\"");
+        assert_eq!(render(Operation::Append(append)), "send 2 to \"t\"");
 
         let take = TakeRequest { topic: "t".into(), ..TakeRequest::default() };
         assert_eq!(render(Operation::Take(take.clone())), "take from \"t\"");
@@ -283,7 +283,7 @@ mod tests {
             (Operation::Nack(nack), "nack 1 in \"t\""),
             (Operation::Redrive(redrive), "redrive \"t\""),
             (Operation::Purge(purge), "purge \"t\""),
-            (Operation::Transact(transact), "put \"a\"; ack 1, append 0"),
+            (Operation::Transact(transact), "put \"a\"; ack 1, send 0"),
             (Operation::Tick(Tick {}), "update the delayed and old messages"),
         ] {
             assert_eq!(render(operation), expected);

@@ -383,10 +383,10 @@ fn add_topic_totals(page: &mut Page, survey: &Survey) {
     add_sum("quorate_queue_messages", "The number of waiting messages.", |topic| topic.length);
     add_sum("quorate_queue_bytes", "The size of the waiting messages.", |topic| topic.bytes);
     add_sum("quorate_queue_delayed", "The number of delayed messages.", |topic| topic.delayed);
-    add_sum("quorate_queue_dead", "The number of dead messages.", |topic| topic.dead);
+    add_sum("quorate_queue_dead", "The number of dead letters.", |topic| topic.dead);
     add_sum("quorate_queue_total_bytes", "The size of all messages.", |topic| topic.total_bytes);
 
-    let help = "The number of unacknowledged messages.";
+    let help = "The number of running messages.";
     add_sum("quorate_queue_in_flight", help, |topic| topic.in_flight);
 
     let help = "The part of the quota that the topics use.";
@@ -428,7 +428,7 @@ fn add_topic(page: &mut Page, survey: &Survey, topic: &Topic) {
     add("quorate_topic_messages", "The number of waiting messages", gauge(topic.length));
     add("quorate_topic_delayed", "The number of delayed messages", gauge(topic.delayed));
     add("quorate_topic_in_flight", "The number of running messages", gauge(topic.in_flight));
-    add("quorate_topic_dead", "The number of dead messages", gauge(topic.dead));
+    add("quorate_topic_dead", "The number of dead letters", gauge(topic.dead));
     add("quorate_topic_total_bytes", "The size of all messages", gauge(topic.total_bytes));
     add("quorate_topic_max_bytes", "The limit on the size, or 0,", gauge(max_bytes(topic)));
 
@@ -454,10 +454,10 @@ fn add_backup(page: &mut Page, member: &LocalMember) {
     page.gauge("quorate_backup_target_hash", "A hash of this member's backup URL and key.", hash);
 
     let is_failing = problems.iter().any(|problem| problem.is_failure(is_leader));
-    let help = "1 if this member knows a failure of the backup.";
+    let help = "1 if this member knows that the backup is failing.";
     page.gauge("quorate_backup_failing", help, u64::from(is_failing));
 
-    let help = "The time since the archive last had all applied entries. Leader only.";
+    let help = "The time since the continuous backup last had all applied entries. Leader only.";
     page.add("quorate_backup_age_seconds", help, &[], age_gauge(status.age_ms));
 
     let help = "The age of the newest checkpoint. Leader only.";
@@ -468,7 +468,7 @@ fn add_backup(page: &mut Page, member: &LocalMember) {
     page.gauge("quorate_backup_revision", "The latest revision that can be restored.", revision);
 
     for problem in quorate_archive::Problem::ALL {
-        let help = "1 if this member knows that problem of the backup.";
+        let help = "1 if this member reports the labelled backup problem.";
         let is_known = gauge(problems.contains(&problem));
         page.add("quorate_backup_problem", help, &[("problem", problem.name())], is_known);
     }
@@ -560,7 +560,7 @@ fn add_activity(page: &mut Page, member: &LocalMember) {
     );
     page.gauge(
         "etcd_mvcc_db_open_read_transactions",
-        "The number of open views, for long reads and snapshots.",
+        "The number of open views, for long reads, checkpoints and snapshots.",
         member.data.reader.open_views() as u64,
     );
     page.counter(

@@ -445,13 +445,16 @@ impl quorate_archive::Member for Leader<'_> {
             Notice::OmittedValues(count) => tracing::error!(
                 count,
                 "the continuous backup lacks the values that this member has lost, until they \
-                 are repaired. See docs/recovering/lost-values.md"
+                 are repaired. See docs/recovering/damaged-files.md"
             ),
             Notice::Expired(revision) => {
                 tracing::info!(revision, "deleted the part of the backup before a checkpoint");
             }
             Notice::Lost(object) => {
-                tracing::warn!(object, "objects have disappeared from the archive, or are damaged");
+                tracing::warn!(
+                    object,
+                    "objects have disappeared from the continuous backup, or are damaged"
+                );
             }
             Notice::Gap => {
                 tracing::warn!("the backup has a gap, because the log was compacted meanwhile");
@@ -463,7 +466,7 @@ impl quorate_archive::Member for Leader<'_> {
             Notice::UnknownName(name) => {
                 tracing::warn!(
                     name,
-                    "the archive has an object that is not authentic; ignoring it"
+                    "the continuous backup has an object that is not authentic; ignoring it"
                 );
             }
         }

@@ -36,7 +36,7 @@ probe() {
     done
 }
 
-# Finds the wanted pods that are no members, and the members that are not wanted.
+# Finds the wanted pods that are not members, and the members that are not wanted.
 compare() {
     missing='' surplus='' pod=0
     while [ "$pod" -lt "$MEMBERS_MAX" ]; do

@@ -1,4 +1,4 @@
-"""A queue stored in a cluster."""
+"""A message queue stored in a cluster."""
 
 from __future__ import annotations
 
@@ -29,20 +29,20 @@ V = TypeVar("V")
 
 
 class Queue(Generic[V]):
-    """A replicated queue whose ``put`` and ``get`` work as in :class:`queue.Queue`.
+    """A topic (message queue) whose ``put`` and ``get`` work as in :class:`queue.Queue`.
 
     >>> q = Queue("jobs")  # doctest: +SKIP
     >>> q.put({"build": 7})  # doctest: +SKIP
     >>> q.get()  # doctest: +SKIP
     {'build': 7}
 
-    Messages are delivered in FIFO order, each once and to one consumer, even if members or
-    connections fail. :meth:`get` removes a message, so it is lost if its consumer crashes. Use
+    Messages are delivered in FIFO order, each once and to one worker, even if members or
+    connections fail. :meth:`get` removes a message, so it is lost if its worker crashes. Use
     :meth:`work`, or :meth:`take` and :meth:`ack`, to prevent that. There is no ``task_done``.
 
     - ``endpoints``: the members or a :class:`Cluster`, as in ``Queue(members, "jobs")``. The
       default is ``QUORATE_ENDPOINTS``. A single argument is the topic.
-    - ``topic``: the queue's name, 1 to 255 bytes. The first call creates a missing topic.
+    - ``topic``: the topic's name, 1 to 255 bytes. The first call creates a missing topic.
     - ``codec``: the message encoding. The topic stores exactly the codec's bytes.
 
     This class is thread-safe.
@@ -122,7 +122,7 @@ class Queue(Generic[V]):
     def put(
         self, item: V, block: bool = True, timeout: Optional[float] = None, *, delay: float = 0.0
     ) -> int:
-        """Appends a message, which consumers receive after ``delay`` seconds. Returns its id.
+        """Sends a message, which workers receive after ``delay`` seconds. Returns its id.
 
         A full topic raises :class:`TopicFull` at once, so ``block`` is ignored. ``timeout``
         overrides the queue's timeout.
@@ -130,11 +130,11 @@ class Queue(Generic[V]):
         return run(self._topic.put([item], delay, timeout))[0]
 
     def put_nowait(self, item: V) -> int:
-        """Appends a message, like :meth:`put`."""
+        """Sends a message, like :meth:`put`."""
         return self.put(item)
 
     def put_many(self, items: Iterable[V], *, delay: float = 0.0) -> List[int]:
-        """Atomically appends up to 10,000 messages. Returns their ids."""
+        """Atomically sends up to 10,000 messages. Returns their ids."""
         return run(self._topic.put(items, delay, None))
 
     def message(self, item: V, *, delay: float = 0.0) -> Send:
@@ -167,7 +167,8 @@ class Queue(Generic[V]):
     ) -> Delivery[V]:
         """Returns the oldest message for processing. It waits and raises like :meth:`get`.
 
-        Unless :meth:`ack` follows within ``ack_within`` seconds, the message is delivered again.
+        ``ack_within`` is the visibility timeout in seconds. Unless :meth:`ack` follows within that
+        time, the message is delivered again.
         """
         return self.take_many(1, ack_within=ack_within, block=block, timeout=timeout)[0]
 
@@ -181,7 +182,7 @@ class Queue(Generic[V]):
     def ack(self, delivery: Delivery[V]) -> bool:
         """Removes a message that :meth:`take` returned.
 
-        A late call counts too. Returns ``False`` if the delivery was given back, or if its message
+        A late call counts too. Returns ``False`` if the delivery was nacked, or if its message
         was redriven or is gone.
         """
         return not self.ack_many([delivery])
@@ -191,7 +192,7 @@ class Queue(Generic[V]):
         return run(self._topic.settle(deliveries, self._topic.ack))
 
     def extend(self, delivery: Delivery[V], ack_within: float) -> bool:
-        """Allows ``ack_within`` seconds from now. Returns whether the delivery was valid."""
+        """Sets a new visibility timeout, from now. Returns whether the delivery was valid."""
         return not self.extend_many([delivery], ack_within)
 
     def extend_many(
@@ -203,7 +204,7 @@ class Queue(Generic[V]):
     def nack(
         self, delivery: Delivery[V], *, delay: float = 0.0, error: str = "", permanent: bool = False
     ) -> bool:
-        """Gives back a failed message. Returns whether the delivery was valid.
+        """Reports that a delivery has failed. Returns whether the delivery was valid.
 
         After ``delay`` seconds, the message waits behind all others. With ``permanent``, it is dead
         at once. ``error`` becomes its ``last_error``.
@@ -218,18 +219,18 @@ class Queue(Generic[V]):
         error: str = "",
         permanent: bool = False,
     ) -> List[Delivery[V]]:
-        """Gives back several failed messages. Returns the invalid deliveries."""
+        """Reports that several deliveries have failed. Returns the invalid deliveries."""
         return run(self._topic.give_back(deliveries, Nack(delay, error, permanent)))
 
     def release(self, delivery: Delivery[V]) -> bool:
-        """Gives back an unprocessed message. Returns whether the delivery was valid.
+        """Releases an unprocessed message. Returns whether the delivery was valid.
 
         The message keeps its place, and this delivery does not count.
         """
         return not self.release_many([delivery])
 
     def release_many(self, deliveries: Iterable[Delivery[V]]) -> List[Delivery[V]]:
-        """Gives back several unprocessed messages. Returns the invalid deliveries."""
+        """Releases several unprocessed messages. Returns the invalid deliveries."""
         return run(self._topic.give_back(deliveries, Nack(is_unprocessed=True)))
 
     def work(
@@ -242,14 +243,14 @@ class Queue(Generic[V]):
         job_timeout: Optional[float] = JOB_SECONDS,
         stop: Optional[Stop] = None,
     ) -> None:
-        """Calls ``handler`` for each job, and extends the job's time while it runs.
+        """Calls ``handler`` for each job, and extends its visibility timeout while it runs.
 
-        If the handler returns, the job is acknowledged. If it raises, the job is given back with a
+        If the handler returns, the job is acknowledged. If it raises, the job is nacked with a
         delay, or is dead after :class:`PermanentFailure`. The handler may also end the delivery
         itself, for example in a transaction. The worker survives outages, and reports failures to
         the logger ``quorate``.
 
-        - ``ack_within``: the seconds after which the job of a crashed worker returns.
+        - ``ack_within``: the visibility timeout in seconds. A crashed worker's job reruns after it.
         - ``concurrency``: the number of jobs that run at once. None runs on the calling thread.
         - ``backoff``: the first and the longest delay. It doubles with each delivery.
         - ``job_timeout``: the seconds after which an attempt fails, or ``None``. Its thread cannot
@@ -311,7 +312,7 @@ class Queue(Generic[V]):
         return run(self._topic.configure(changes))
 
     def redrive(self, *, count: Optional[int] = None, ids: Optional[Iterable[int]] = None) -> int:
-        """Lets dead messages wait again, and returns their number.
+        """Moves dead letters back to the waiting state, and returns their number.
 
         It selects all of them, unless ``count`` or ``ids`` limits the selection.
         """

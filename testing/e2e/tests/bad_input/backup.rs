@@ -77,7 +77,7 @@ async fn backups_are_verified_and_not_overwritten() {
         assert_eq!(fs::read(&file).unwrap(), bytes);
     };
     is_rejected_as(&valid[..valid.len() - 512], "is truncated");
-    is_rejected_as(b"something else", "is not a backup");
+    is_rejected_as(b"something else", "is not a snapshot");
     let mut damaged = valid.clone();
     damaged[valid.len() / 2] ^= 1;
     is_rejected_as(&damaged, "is damaged at offset ");

@@ -83,7 +83,7 @@ fn a_job_is_extended_returned_and_redriven() {
     assert_eq!(shell.fields("state"), ["running", "delayed"]);
     shell.fails("take t", 3, "there is no message in 't'");
     shell.succeeds(&format!("nack t {delivery} --unprocessed"));
-    shell.fails(&format!("nack t {delivery}"), 1, "are not in flight in 't'");
+    shell.fails(&format!("nack t {delivery}"), 1, "are not running in 't'");
 
     for _ in 0..2 {
         shell.succeeds(&format!("nack t {} --error broken", shell.take()));

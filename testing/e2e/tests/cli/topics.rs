@@ -102,7 +102,7 @@ fn topic_commands_and_their_errors() {
     let second = rest.strip_suffix(",\"delivery_count\":1}]}\n").unwrap();
     shell.finds_none(&["take", "jobs", "--ack-within", "1h"], "there is no message in 'jobs'");
 
-    let unknown = format!("the deliveries [{first}] are not in flight");
+    let unknown = format!("the deliveries [{first}] are not running");
     shell.fails(&["ack", "other", first], "topic not found");
     shell.fails(&["ack", "a", first], &unknown);
     shell.prints(0, &["ack", "jobs", first], "OK\n");

@@ -102,7 +102,7 @@ impl Load {
         let held = client.get("k", RangeOptions::new().prefix().count_only()).await.unwrap().count;
         assert_eq!(held.cast_unsigned(), self.scale.keys);
         let log = lagging.process().stderr.clone();
-        let installs = || log.text().matches("installed a peer's snapshot").count();
+        let installs = || log.text().matches("installed a peer's checkpoint").count();
         let before = installs();
         lagging.process().signal(Signal::STOP);
         self.until_eighths(6).await;

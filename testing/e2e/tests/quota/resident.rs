@@ -63,7 +63,8 @@ async fn an_install_holds_one_state_even_if_a_backup_uses_the_old_one() {
 
     // The leader's log loses the entries that the paused follower needs.
     follower.process().signal(Signal::STOP);
-    let snapshots = |it: &mut Member| it.process().stderr.text().matches("took a snapshot").count();
+    let snapshots =
+        |it: &mut Member| it.process().stderr.text().matches("wrote a checkpoint").count();
     let paused_at = Instant::now();
     let mut written = 0;
     let mut enough = usize::MAX;
@@ -79,7 +80,7 @@ async fn an_install_holds_one_state_even_if_a_backup_uses_the_old_one() {
         }
     }
     follower.process().signal(Signal::CONT);
-    follower.process().stderr.wait_for("installed a peer's snapshot");
+    follower.process().stderr.wait_for("installed a peer's checkpoint");
     let peak = memory(follower, "VmHWM");
     assert!(peak < before + STATE_MIB * 2 / 3, "the peak rose from {before} to {peak} MiB");
     let end = async {

@@ -172,7 +172,7 @@ async fn every_method_checks_the_cluster_the_member_and_its_certificate() {
         // A joining member knows neither its id nor that of the cluster. A survivor also asks
         // members that its log does not list.
         if path != LIST && !path.ends_with("/Survey") {
-            Claim { cluster: 9, ..claim }.expect(&own, path, "found a second cluster").await;
+            Claim { cluster: 9, ..claim }.expect(&own, path, "bootstrap a second cluster").await;
             Claim { to: 9, ..claim }.expect(&own, path, "not member 9").await;
             Claim { from: 9, ..claim }.expect(&non_member, path, "9 is not a member").await;
             claim.expect(&other, path, "belongs to member n3, not to member n2").await;
@@ -252,7 +252,7 @@ async fn a_member_joins_with_a_snapshot_and_is_disconnected_once_revoked() {
     let client = first.client(WAIT_MAX);
     let value = vec![7; 1 << 20];
     let snapshots =
-        |member: &mut Member| member.process().stderr.text().matches("took a snapshot").count();
+        |member: &mut Member| member.process().stderr.text().matches("wrote a checkpoint").count();
     for _ in 0..34 {
         client.put("k", value.clone(), PutOptions::new()).await.unwrap();
     }
@@ -265,7 +265,7 @@ async fn a_member_joins_with_a_snapshot_and_is_disconnected_once_revoked() {
     add_learner(first, &second.peer_url()).await;
     second.flags.push("--initial-cluster-state=existing".into());
     second.start();
-    second.process().stderr.wait_for("installed a peer's snapshot");
+    second.process().stderr.wait_for("installed a peer's checkpoint");
     wait_for_row(first, 1, "status", "Follower").await;
     wait_for_row(second, 0, "status", "Leader").await;
 

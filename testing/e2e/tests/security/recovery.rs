@@ -75,13 +75,13 @@ async fn users_survive_a_snapshot_transfer_and_a_crash_of_all_members() {
 
     // The log stays back to the older checkpoint, so the first segment needs further ones to go.
     let log = cluster.members[leader].process().stderr.clone();
-    let snapshots = || log.text().matches("took a snapshot").count();
+    let snapshots = || log.text().matches("wrote a checkpoint").count();
     let enough = snapshots() + 3;
     while snapshots() < enough {
         put().await;
     }
     cluster.members[late].start();
-    cluster.members[late].process().stderr.wait_for("installed a peer's snapshot");
+    cluster.members[late].process().stderr.wait_for("installed a peer's checkpoint");
     assert_protected(&cluster.members[late]);
     cluster.members.iter_mut().for_each(Member::kill);
     cluster.start_all();

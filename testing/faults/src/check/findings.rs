@@ -11,7 +11,7 @@ use crate::schedule::Kind;
 const GAP: &str = "the backup has a gap";
 
 /// A part of the finding that follows such a gap.
-const GAP_CAUSE: &str = "archive does not reach back";
+const GAP_CAUSE: &str = "backup does not cover";
 
 /// The part of `GET /cluster` that the checks need.
 #[derive(Deserialize)]

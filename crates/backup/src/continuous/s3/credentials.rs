@@ -30,7 +30,7 @@ impl CredentialsFile {
         // A secret may contain `#` or `;`.
         let mut file = Ini::new_cs();
         file.set_inline_comment_symbols(Some(&[]));
-        file.read(text).map_err(|_| self.failed("is no INI file"))?;
+        file.read(text).map_err(|_| self.failed("is not an INI file"))?;
 
         Ok(AwsCredential {
             key_id: self.required(&file, "aws_access_key_id")?,

@@ -119,7 +119,7 @@ impl Bucket {
         }
 
         Err(Error::new(format!(
-            "the listing of '{prefix}' does not end; remove the objects that are no part of the \
+            "the listing of '{prefix}' does not end; remove the objects that are not part of the \
              backup"
         )))
     }

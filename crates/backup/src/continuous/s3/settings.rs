@@ -191,10 +191,10 @@ fn check(name: &str, value: &str) -> Result<(), &'static str> {
 
     let needs_url = ENDPOINTS.contains(&name) || OTHER_URLS.contains(&name);
     if needs_url && parse_url(value).is_none() {
-        return Err("is no URL; use a form such as https://s3.example.com:9000");
+        return Err("is not a URL; use a form such as https://s3.example.com:9000");
     }
     if name.ends_with("_REGION") && !is_region(value) {
-        return Err("is no region; use a name such as eu-west-1");
+        return Err("is not a region; use a name such as eu-west-1");
     }
     Ok(())
 }

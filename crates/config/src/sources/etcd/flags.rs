@@ -267,7 +267,9 @@ const TABLE: &[(Rule, &[Flag])] = &[
         ],
     ),
     (
-        Ignored("--snapshot-log-bytes and --snapshot-trailing-bytes control snapshots and the log"),
+        Ignored(
+            "--snapshot-log-bytes and --snapshot-trailing-bytes control checkpoints and the log",
+        ),
         &[
             text("snapshot-count"),
             text("snapshot-catchup-entries"),

@@ -489,7 +489,7 @@ mod tests {
         let error = open_as(&caller, address).await.unwrap_err();
         let both = "2 has history 000000000000000b, but member 1 has history 000000000000000a";
         assert!(error.message().contains(both), "{error}");
-        assert!(error.message().contains("different foundings or restores"), "{error}");
+        assert!(error.message().contains("different bootstraps or restores"), "{error}");
 
         let mut events = Vec::new();
         inbox.take(&mut events);

@@ -28,7 +28,7 @@ Examples:
   quorate member show n2
   quorate member show http://10.0.0.4:2380 -w json
 
-Exit status: 0 if the cluster has this member, 3 if it has not, 1 if the cluster does not answer.";
+Exit status: 0 if the cluster has this member, 3 if it does not, 1 if the cluster does not answer.";
 
 /// The exit status of `member show` for a member that does not exist.
 const NOT_A_MEMBER: u8 = 3;

@@ -11,10 +11,11 @@ use quorate_client::message::{
     Load, Member, PrefixUsage, QuotaUsage, SlowWatcher, TopResponse, TopicUsage, UsageResponse,
 };
 use quorate_client::{Client, MemberListOptions};
+use quorate_server::report::size;
 use serde::Serialize;
 
 use super::move_leader;
-use super::status::{cause, size, valid_endpoints};
+use super::status::{cause, valid_endpoints};
 use crate::cli::failure::Failure;
 use crate::cli::output::json::Object;
 use crate::cli::output::{Format, Report, Style, Table, cell, text};
@@ -56,7 +57,7 @@ const PERIOD_MS_MIN: u64 = 1000;
 #[derive(Args, Debug)]
 #[command(after_help = DU_EXAMPLES)]
 pub(crate) struct Du {
-    /// The common start of the keys [default: all keys]
+    /// Count only the keys with this prefix [default: all keys]
     prefix: Option<OsString>,
 
     /// Number of levels below the prefix

@@ -147,8 +147,8 @@ impl Lock {
         let claim = format!("{prefix}{:x}", oldest.lease);
         (oldest.key != claim.as_bytes()).then(|| {
             format!(
-                "the lock '{}' waits for the key '{}', which is no claim of it; choose a name that \
-                 is no prefix of your keys",
+                "the lock '{}' waits for the key '{}', which is not one of its claims; choose a \
+                 name that is not a prefix of your keys",
                 self.name,
                 oldest.key.escape_ascii(),
             )

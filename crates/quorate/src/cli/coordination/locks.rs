@@ -24,7 +24,7 @@ In a pipe, a line has the holder's lease, its fencing token, the number of waite
 #[derive(Args, Debug)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Locks {
-    /// The common start of the names [default: all locks]
+    /// List only the names with this prefix [default: all locks]
     prefix: Option<OsString>,
 }
 

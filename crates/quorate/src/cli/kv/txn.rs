@@ -62,7 +62,7 @@ pub(crate) struct Txn {
     #[arg(long, num_args = 2, value_names = ["TOPIC", "DELIVERY"])]
     ack: Vec<String>,
 
-    /// Also append a message to a topic; may be repeated
+    /// Also send a message to a topic; may be repeated
     #[arg(long, num_args = 2, value_names = ["TOPIC", "MESSAGE"], allow_negative_numbers = true)]
     send: Vec<String>,
 

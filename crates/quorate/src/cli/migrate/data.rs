@@ -10,6 +10,7 @@ use quorate_client::message::{self, AlarmMember, StatusResponse};
 use quorate_client::{Endpoint, Error, MemberListOptions, SnapshotFormat};
 use quorate_config::Problem;
 use quorate_proto::etcdserverpb::AlarmType;
+use quorate_server::report::size;
 use quorate_server::{Memory, Volume};
 
 use super::Level::{Differs, Refused};
@@ -17,7 +18,7 @@ use super::member::Member;
 use super::process::Etcd;
 use super::{Check, Report};
 use crate::cli::Session;
-use crate::cli::cluster::status::{State, Statuses, fetch_statuses, size};
+use crate::cli::cluster::status::{State, Statuses, fetch_statuses};
 use crate::cli::failure::Failure;
 use crate::cli::options::ClientOptions;
 use crate::cli::snapshot::progress_bar;

@@ -54,7 +54,7 @@ pub(crate) enum Migrate {
 #[derive(Args, Debug)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Check {
-    /// Process of etcd, whose flags, variables and files are read [default: the only etcd]
+    /// The etcd process whose flags, variables and files are read [default: the only etcd]
     #[arg(long, conflicts_with = "flags")]
     pid: Option<i32>,
 
@@ -66,7 +66,7 @@ pub(crate) struct Check {
     #[arg(long = "client-cert", value_name = "FILE")]
     client_cert_files: Vec<PathBuf>,
 
-    /// Snapshot of etcd to measure, instead of downloading one
+    /// An existing etcd snapshot to measure, instead of downloading one
     #[arg(long, value_name = "FILE")]
     snapshot: Option<PathBuf>,
 
@@ -74,7 +74,7 @@ pub(crate) struct Check {
     #[arg(long, value_name = "DIR", env = "TMPDIR", default_value = "/var/tmp")]
     temp_dir: PathBuf,
 
-    /// Flags of etcd, instead of those of a process; ETCD_… variables also apply
+    /// etcd flags to check, instead of those of a running process; ETCD_… variables also apply
     #[arg(last = true, value_name = "ETCD-FLAGS")]
     flags: Vec<OsString>,
 }

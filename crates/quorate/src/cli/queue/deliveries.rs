@@ -16,8 +16,8 @@ Examples:
   quorate ack jobs 7                      remove that message permanently
   quorate ack jobs 8 9 10                 acknowledge several messages
 
-A late acknowledgement counts, even if another consumer has received the message. If a delivery was
-returned, or its message was redriven or is gone, the exit status is 1. The others still count.";
+A late acknowledgement counts, even if another worker has received the message. If a delivery was
+nacked, or its message was redriven or is gone, the exit status is 1. The others still count.";
 
 const EXTEND_EXAMPLES: &str = "\
 Examples:
@@ -34,7 +34,7 @@ Examples:
   quorate nack jobs 7 --permanent         it is dead at once
 
 After the topic's --max-deliveries, the message is dead instead of waiting. If a delivery is no
-longer valid, the exit status is 1. The other deliveries are still returned.";
+longer valid, the exit status is 1. The other deliveries are still nacked.";
 
 /// Acknowledge messages that were taken with --ack-within
 #[derive(Args, Debug)]
@@ -44,34 +44,34 @@ pub(crate) struct Ack {
     selection: Deliveries,
 }
 
-/// Give deliveries more time for their acknowledgement
+/// Extend the visibility timeout of deliveries
 #[derive(Args, Debug)]
 #[command(after_help = EXTEND_EXAMPLES)]
 pub(crate) struct Extend {
     #[command(flatten)]
     selection: Deliveries,
 
-    /// The new time for the acknowledgement, from now on (at most 24h)
+    /// The new visibility timeout, counted from now (at most 24h)
     #[arg(long, value_name = "DURATION", value_parser = duration::parse_with_unit)]
     ack_within: Duration,
 }
 
-/// Return deliveries to their topic
+/// Report that deliveries have failed, so that their messages are retried
 #[derive(Args, Debug)]
 #[command(after_help = NACK_EXAMPLES)]
 pub(crate) struct Nack {
     #[command(flatten)]
     selection: Deliveries,
 
-    /// Time before consumers can take the messages again, such as 1m (at most 365d)
+    /// Time before workers can take the messages again, such as 1m (at most 365d)
     #[arg(long, value_name = "DURATION", value_parser = duration::parse_period)]
     delay: Option<Duration>,
 
-    /// The text of the failure, of which each message keeps 512 bytes
+    /// Error text to store with each message; the first 512 bytes are kept
     #[arg(long, value_name = "TEXT")]
     error: Option<String>,
 
-    /// Declare that a retry cannot help, so that the messages are dead at once
+    /// Declare that a retry cannot help, so the messages become dead letters at once
     #[arg(long, conflicts_with = "delay")]
     permanent: bool,
 
@@ -128,8 +128,8 @@ impl Deliveries {
     fn report(&self, session: &Session, unknown: &[u64]) -> Result<(), Failure> {
         if !unknown.is_empty() {
             return Err(Failure::new(format!(
-                "the deliveries {unknown:?} are not in flight in '{}'; they have ended, or another \
-                 consumer has their messages. Pass the numbers that 'take --ack-within' prints",
+                "the deliveries {unknown:?} are not running in '{}'; they have ended, or another \
+                 worker has their messages. Pass the numbers that 'take --ack-within' prints",
                 self.topic
             )));
         }

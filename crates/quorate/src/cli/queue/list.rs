@@ -15,18 +15,18 @@ use crate::cli::output::{Report, Style, Table, cell, line, text};
 
 const EXAMPLES: &str = "\
 Examples:
-  quorate topic list                       on a terminal a table, and otherwise the names
+  quorate topic list                       a table on a terminal, or the names in a pipe
   quorate topic list --details             also the settings
-  quorate topic list --details --json      all numbers and settings
+  quorate topic list --details --json      all counts and settings
 
-A running message awaits its acknowledgement. A dead one stays until a redrive or a purge. BYTES
-covers the messages in all states, and OLDEST those that are not dead.";
+A running message awaits its acknowledgement. A dead letter stays until a redrive or a purge.
+BYTES covers the messages in all states, and OLDEST those that are not dead.";
 
 /// List the topics in order of creation, and count their messages
 #[derive(Args, Debug)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct List {
-    /// Print all numbers and the settings, in each format
+    /// Print all counts and settings, in any output format
     #[arg(long)]
     details: bool,
 }

@@ -12,7 +12,7 @@ use crate::cli::output::{confirm, is_interactive};
 const EXAMPLES: &str = "\
 Examples:
   quorate topic purge jobs                         remove all messages; prints their number
-  quorate topic purge jobs --state dead            remove only the dead ones
+  quorate topic purge jobs --state dead            remove only the dead letters
   quorate topic purge jobs --id 7 --id 9           remove these messages, in any state
   quorate topic purge jobs --id 7 --state delayed  cancel a job if it is still delayed
 

@@ -1,4 +1,4 @@
-//! `topic redrive`: lets dead messages wait again.
+//! `topic redrive`: lets dead letters wait again.
 
 use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
@@ -11,7 +11,7 @@ use crate::cli::failure::Failure;
 
 const EXAMPLES: &str = "\
 Examples:
-  quorate peek jobs --state dead -w table     look at a dead message and its error first
+  quorate peek jobs --state dead -w table     look at a dead letter and its error first
   quorate topic redrive jobs --id 7 --id 9    redrive these messages, if they are dead
   quorate topic redrive jobs --max 1          redrive the one with the lowest id
   quorate topic redrive jobs                  redrive all; prints their number
@@ -19,7 +19,7 @@ Examples:
 The messages keep their ids, but their deliveries and ages count from zero. The command redrives
 each message at most once, so it ends even if the jobs fail again.";
 
-/// Let the dead messages of a topic wait again
+/// Retry the dead letters of a topic
 #[derive(Args, Debug)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Redrive {

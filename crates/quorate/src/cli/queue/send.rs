@@ -15,15 +15,15 @@ use crate::cli::output::{Outcome, Table};
 const EXAMPLES: &str = "\
 Examples:
   quorate send jobs 'build main'      prints the id of the message
-  quorate send jobs one two three     append three messages atomically, in this order
+  quorate send jobs one two three     send three messages atomically, in this order
   quorate send jobs < file            send the exact contents of the file
-  quorate send jobs x --delay 10m     no consumer receives it within ten minutes
+  quorate send jobs x --delay 10m     no worker receives it within ten minutes
   quorate send jobs -- -x             use -- before an argument that begins with a dash
 
 Fails if the topic does not exist; create it with `quorate topic create jobs`. The maximum size of
 a message is 1,000,000 bytes.";
 
-/// Append messages to a topic
+/// Send messages to a topic
 #[derive(Args, Debug)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Send {
@@ -34,7 +34,7 @@ pub(crate) struct Send {
     #[arg(value_name = "MESSAGE", allow_negative_numbers = true)]
     messages: Vec<OsString>,
 
-    /// Time before consumers can take the messages, such as 10m (at most 365d)
+    /// Time before workers can take the messages, such as 10m (at most 365d)
     #[arg(long, value_name = "DURATION", value_parser = duration::parse_period)]
     delay: Option<Duration>,
 }

@@ -17,18 +17,18 @@ const CREATE_EXAMPLES: &str = "\
 Examples:
   quorate topic create jobs
   quorate topic create jobs --max-deliveries 5     after five failures, a job is dead
-  quorate topic create logs --max-bytes 100MB      reject further messages at this size
+  quorate topic create logs --max-bytes 100MiB     reject further messages at this size
   quorate topic create prices --max-age 10m --discard-dead    remove older messages
 
-A dead message stays in its topic, and counts toward its size, until a redrive or a purge.
+A dead letter stays in its topic, and counts toward its size, until a redrive or a purge.
 
 Fails if the topic already exists. The name must be 1 to 255 bytes long.";
 
 const UPDATE_EXAMPLES: &str = "\
 Examples:
-  quorate topic update jobs --max-bytes 1GB        prints all settings of the topic
+  quorate topic update jobs --max-bytes 1GiB       prints all settings of the topic
   quorate topic update jobs --max-age 0s           remove a limit
-  quorate topic update jobs --discard-dead=false   keep dead messages from now on
+  quorate topic update jobs --discard-dead=false   keep dead letters from now on
 
 The other settings stay unchanged. Zero restores the default. With access control, only root may
 raise or remove --max-bytes.";
@@ -57,19 +57,19 @@ pub(crate) struct Update {
 
 #[derive(Args, Debug)]
 struct Limits {
-    /// Make a message dead after this number of failed deliveries
+    /// Turn a message into a dead letter after this many failed deliveries
     #[arg(long, value_name = "COUNT")]
     max_deliveries: Option<u32>,
 
-    /// Reject messages that would raise the topic above this size, such as 100MB
+    /// Reject messages that would raise the topic above this size, such as 100MiB
     #[arg(long, value_name = "SIZE", value_parser = parse_size::<u64>)]
     max_bytes: Option<u64>,
 
-    /// Make a message dead at this age
+    /// Turn a message into a dead letter at this age
     #[arg(long, value_name = "DURATION", value_parser = duration::parse_period)]
     max_age: Option<Duration>,
 
-    /// Remove a message instead of making it dead
+    /// Remove a message instead of keeping it as a dead letter
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true)]
     #[arg(default_missing_value = "true")]
     discard_dead: Option<bool>,

@@ -16,7 +16,7 @@ use crate::output::note;
 
 const TAKE_EXAMPLES: &str = "\
 Examples:
-  quorate take jobs                       the oldest message; no other consumer receives it
+  quorate take jobs                       the oldest message; no other worker receives it
   quorate take jobs --wait                wait if the topic is empty
   quorate take jobs --wait --timeout 30s  wait for at most 30 seconds
   quorate take jobs --max 100             up to 100 messages, oldest first
@@ -32,7 +32,7 @@ also show how often the message was delivered.
 With --exec, the program reads the message from standard input. Its environment has QUORATE_TOPIC,
 QUORATE_MESSAGE_ID, QUORATE_DELIVERY and QUORATE_DELIVERY_COUNT. The delivery is extended while the
 program runs, up to --job-timeout. Exit status 0 acknowledges the message, and 65 makes it dead at
-once. Any other returns it with a delay. A failed message keeps the last line of standard error.
+once. Any other nacks it with a delay. A failed message keeps the last line of standard error.
 After SIGTERM or Ctrl-C, the running programs finish. A second signal kills them.
 
 Exit status: 0 on success, 3 if the topic has no waiting message, and 1 after an error.
@@ -45,7 +45,7 @@ Examples:
   quorate peek jobs --max 10 -w table           the ten oldest, with their ids
   quorate peek jobs --max 10 --all -w table     those in any state, in order of id
   quorate peek jobs --max 10 --all --after 10   the next page
-  quorate peek jobs --state dead --details      a dead message, with its last error
+  quorate peek jobs --state dead --details      a dead letter, with its last error
 
 Exit status: 0 on success, 3 if there is no message, and 1 after an error.";
 
@@ -67,8 +67,8 @@ pub(crate) struct Take {
     #[arg(long, value_name = "DURATION", value_parser = duration::parse, requires = "wait")]
     timeout: Option<Duration>,
 
-    /// Deliver the message again unless it is acknowledged within this time (at most 24h)
-    /// [default with --exec: 30s]
+    /// Visibility timeout: deliver the message again unless it is acknowledged within this time (at
+    /// most 24h) [default with --exec: 30s]
     #[arg(long, value_name = "DURATION", value_parser = duration::parse_with_unit)]
     ack_within: Option<Duration>,
 
@@ -113,7 +113,7 @@ struct Output {
     #[arg(long, conflicts_with_all = ["max", "details"])]
     raw: bool,
 
-    /// Also print the time of sending and the last error, as a table or in JSON
+    /// Also print when each message was sent and its last error, as a table or in JSON
     #[arg(long)]
     details: bool,
 }

@@ -17,7 +17,7 @@ Examples:
 
 On a terminal, the command asks first. To keep the topic and its workers, use 'quorate topic purge'.
 
-Fails if the topic does not exist. Consumers that are waiting on the topic receive an error.";
+Fails if the topic does not exist. Workers that are waiting on the topic receive an error.";
 
 /// Create, change, list and delete topics (message queues)
 #[derive(Debug, Subcommand)]
@@ -30,7 +30,7 @@ pub(crate) enum Topic {
     List(List),
     /// Delete a topic with all its messages
     Delete(Delete),
-    /// Let the dead messages of a topic wait again
+    /// Retry the dead letters of a topic
     Redrive(Redrive),
     /// Remove messages from a topic without delivering them
     Purge(Purge),

@@ -63,7 +63,7 @@ Examples:
     /// Create the folder of another client
     #[command(after_help = "Examples:\n  quorate certs add-client alice --days 90")]
     AddClient {
-        /// The user as which the client acts
+        /// The user that the client acts as
         name: String,
         #[command(flatten)]
         lifetime: Lifetime,

@@ -18,7 +18,7 @@ use crate::cli::output::{Outcome, Printer};
 
 #[derive(Args, Debug)]
 pub(in crate::cli) struct KeyFile {
-    /// File with the key of an encrypted archive
+    /// File with the key of an encrypted continuous backup
     #[arg(long, visible_alias = "backup-key-file", value_name = "FILE")]
     #[arg(env = "QUORATE_BACKUP_KEY_FILE")]
     pub(super) key_file: Option<PathBuf>,

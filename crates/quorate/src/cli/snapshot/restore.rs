@@ -81,7 +81,7 @@ pub(crate) struct Restore {
     #[arg(long)]
     name: Option<String>,
 
-    /// Data directory; must hold no data of quorate [default: NAME.quorate]
+    /// Data directory; must not contain quorate data [default: NAME.quorate]
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
 
@@ -314,7 +314,7 @@ impl Summary {
             lines.push("The cluster raises the revision further when it starts".to_owned());
         }
         if let Some(point) = point {
-            lines.push(format!("The state is that of {point} in the archive"));
+            lines.push(format!("The state is that of {point} in the backup"));
         }
         lines.extend(warnings.iter().map(|warning| format!("Warning: {warning}")));
         lines.extend(missing.iter().map(|loss| format!("Missing: {loss}")));

@@ -15,10 +15,10 @@ Examples:
   quorate snapshot restore rescued.snap --data-dir new
 
 Use this if a member no longer starts, and no other member or backup has its data. The command skips
-each damaged block, and lists what is missing. The restore of such a backup needs --allow-partial.
+each damaged block, and lists what is missing. Restoring such a snapshot needs --allow-partial.
 The directory's data is not changed. The command needs up to twice as much memory as the member.
 
-Exit status: 0 if nothing is missing, 3 if the backup lacks data, 1 if there is no backup.";
+Exit status: 0 if nothing is missing, 3 if some data is missing, 1 if no snapshot was written.";
 
 /// The exit status for a backup that lacks data.
 const INCOMPLETE: u8 = 3;
@@ -26,7 +26,7 @@ const INCOMPLETE: u8 = 3;
 /// The folders with a member's own files. Each of them may be a link to another disk.
 const MEMBER_FOLDERS: [&str; 3] = ["member", "member/snap", "member/snap/db"];
 
-/// Make a backup from the data directory of a stopped member, even a damaged one
+/// Save a snapshot from the data directory of a stopped member, even a damaged one
 #[derive(Args, Debug)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Salvage {
@@ -65,13 +65,13 @@ impl Salvage {
         } else if self.file.is_dir() {
             "is a directory"
         } else if self.file.as_os_str() == "-" {
-            "is no file, and a salvage cannot write to a pipe"
+            "is not a file, and a salvage cannot write to a pipe"
         } else {
             return Ok(());
         };
 
         let file = self.file.display();
-        Err(Failure::new(format!("'{file}' {problem}; name a new file for the backup")))
+        Err(Failure::new(format!("'{file}' {problem}; name a new file for the snapshot")))
     }
 
     /// Returns whether the file would be written below one of the [`MEMBER_FOLDERS`].
@@ -115,7 +115,7 @@ fn outcome(file: &Path, salvage: &quorate_backup::Salvage) -> Outcome {
     }
     lines.extend(missing.iter().map(|loss| format!("Missing: {loss}")));
     lines.extend(warnings.iter().map(|warning| format!("Warning: {warning}")));
-    lines.push("To restore it, see docs/recovering/salvage.md".to_owned());
+    lines.push("To restore it, see docs/recovering/damaged-files.md".to_owned());
 
     Outcome::new(None, lines)
         .field("file", file)

@@ -6,11 +6,12 @@ use std::path::{Path, PathBuf};
 use clap::{Args, ValueEnum};
 use indicatif::{ProgressBar, ProgressStyle};
 use quorate_client::{Endpoint, Error, SnapshotFormat, SnapshotStream};
+use quorate_server::report::size;
 use sha2::{Digest, Sha256};
 
 use super::part::PartFile;
 use crate::cli::Session;
-use crate::cli::cluster::status::{State, cause, fetch_statuses, size};
+use crate::cli::cluster::status::{State, cause, fetch_statuses};
 use crate::cli::failure::Failure;
 use crate::cli::output::Outcome;
 use crate::output::note;
@@ -23,8 +24,8 @@ Examples:
   quorate snapshot save - | gzip > backup.snap.gz
   quorate snapshot status backup.snap
 
-The backup comes from the first endpoint that a quorum confirms as current. It has all writes that
-were acknowledged before the command. Writes continue during the backup and are not included. The
+The snapshot comes from the first endpoint that a quorum confirms as current. It has all writes that
+were acknowledged before the command. Writes continue during the save and are not included. The
 file is not encrypted, and only its owner can read it.";
 
 /// Save all keys, history, leases and topics to a file
@@ -39,7 +40,8 @@ pub(crate) struct Save {
     #[arg(long)]
     force: bool,
 
-    /// If a quorum confirms no endpoint, save the newest state among them, which may lack writes
+    /// If no endpoint can confirm that it is current, save the newest state among them, which may
+    /// miss writes
     #[arg(long)]
     allow_stale: bool,
 
@@ -107,7 +109,7 @@ impl Request<'_> {
     /// Downloads the backup to standard output, unless that is a terminal.
     async fn write_stdout(&self) -> Result<Outcome, Failure> {
         if io::stdout().is_terminal() {
-            return Err(Failure::new("a backup is binary; redirect the output, or name a file"));
+            return Err(Failure::new("a snapshot is binary; redirect the output, or name a file"));
         }
 
         let snapshot = self.send().await?;
@@ -133,7 +135,7 @@ impl Request<'_> {
     async fn send(&self) -> Result<SnapshotStream, Failure> {
         let endpoint = choose_endpoint(self.session, self.allow_stale).await?;
         if self.format == SnapshotFormat::NativePartial {
-            note("Warning: the backup omits any lost values; its restore names their keys");
+            note("Warning: the snapshot omits any lost values; its restore names their keys");
         }
 
         Ok(self.session.client.snapshot(&endpoint, self.format).await?)
@@ -167,14 +169,14 @@ async fn choose_endpoint(session: &Session, allow_stale: bool) -> Result<Endpoin
 
     if !allow_stale {
         return Err(Failure::new(format!(
-            "no endpoint is known to be current, so the backup could lack acknowledged writes \
+            "no endpoint is known to be current, so the snapshot could miss acknowledged writes \
              ({}); use other --endpoints, or add --allow-stale",
             causes.join(", ")
         )));
     }
 
     let endpoint = newest_endpoint(session, unconfirmed).await?;
-    note(&format!("Warning: {endpoint} may be behind, so the backup may lack writes"));
+    note(&format!("Warning: {endpoint} may be behind, so the snapshot may miss writes"));
     Ok(endpoint)
 }
 
@@ -190,7 +192,7 @@ async fn newest_endpoint(session: &Session, endpoints: Vec<Endpoint>) -> Result<
     match newest {
         Some(State { endpoint, .. }) => Ok(endpoint),
         None => Err(Failure::new(
-            "no endpoint can send a backup; if a member has restarted without a quorum, stop it \
+            "no endpoint can send a snapshot; if a member has restarted without a quorum, stop it \
              and run 'quorate snapshot salvage'",
         )),
     }

@@ -20,7 +20,7 @@ Examples:
   quorate snapshot status /mnt/backups/quorate --max-age 15m    for a cron job
 
 A file is read and verified in full, which needs as much memory as a member with the same data.
-Large values wait in a temporary file, in TMPDIR or beside the backup.
+Large values wait in a temporary file, in TMPDIR or beside the snapshot.
 The output fields are: hash, revision, live keys, file size, cluster id. The hash matches that of
 `etcdctl endpoint hashkv --rev REVISION` on members with the same compacted revision. A file
 that etcd wrote has no cluster id.
@@ -31,7 +31,7 @@ newest one is used. This needs up to twice the memory of a member. The AWS_… v
 
 Exit status: 0 if the backup is intact, 1 if it is not.";
 
-/// Verify a backup file or a continuous backup, and summarize it
+/// Verify a snapshot file or a continuous backup, and summarize it
 #[derive(Args, Debug)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Status {
@@ -41,8 +41,8 @@ pub(crate) struct Status {
     #[command(flatten)]
     read: ReadOptions,
 
-    /// Fail if the last point of a continuous backup is older, such as 15m. An idle cluster adds
-    /// one every five minutes
+    /// Fail if the last point of a continuous backup is older than this, such as 15m. An idle
+    /// cluster adds one every five minutes
     #[arg(long, value_name = "DURATION", value_parser = duration::parse_period)]
     max_age: Option<Duration>,
 }

@@ -77,7 +77,7 @@ async fn a_member_keeps_its_values_if_their_removal_would_free_too_little() {
     // The snapshot has the whole history, and so includes the member's own values.
     member.start().await;
     member.limit_space(Some(FREE_BYTES));
-    logs::wait_for("failed to receive a peer's snapshot").await;
+    logs::wait_for("failed to receive a peer's checkpoint").await;
 
     member.limit_space(None);
     check_caught_up(member).await;

@@ -272,7 +272,7 @@ async fn an_idle_member_notices_the_end_of_a_read_error() {
     logs::wait_for("has lost the values").await;
 
     file.write_at(&sector, 512).unwrap();
-    logs::wait_for("no value is lost any more").await;
+    logs::wait_for("no lost values remain").await;
     wait_for_repair(member, 0).await;
 }
 

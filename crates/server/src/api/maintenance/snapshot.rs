@@ -91,7 +91,7 @@ pub(crate) async fn stream(
     call.authorize_read(Access::Admin).await?;
 
     if member.node.status().leader.is_none() {
-        tracing::warn!("sending a backup without a leader; it may lack the latest writes");
+        tracing::warn!("sending a snapshot without a leader; it may lack the latest writes");
     }
     let chunks = start(member, members, format, permit).await?;
 
@@ -169,7 +169,7 @@ fn spawn_writer(
         if let Err(error) = result
             && error.kind() != io::ErrorKind::BrokenPipe
         {
-            tracing::warn!(%error, "snapshot download aborted: the backup cannot be written");
+            tracing::warn!(%error, "snapshot download aborted: the snapshot cannot be written");
         }
 
         // The thread holds the permit, because the scan may outlast the download.
@@ -273,7 +273,7 @@ impl Download {
         tokio::select! {
             () = forward(written, sender, format, on_chunk, contended) => {}
             () = member.data.quota.until_loading(true) => {
-                tracing::warn!("snapshot download aborted: this member installs a peer's snapshot");
+                tracing::warn!("snapshot download aborted: this member is installing a checkpoint");
             }
             () = overdue(&member, compacted, remaining_bytes) => {
                 tracing::warn!(

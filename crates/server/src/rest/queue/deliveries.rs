@@ -23,11 +23,11 @@ const EXTEND_EXAMPLE: &str = r#"{"topic":"jobs","delivery":1,"ack_within_ms":300
 const NACK_EXAMPLE: &str = r#"{"topic":"jobs","delivery":1,"delay_ms":5000}"#;
 
 /// The advice after the acknowledgement of an invalid delivery.
-const ACK_ADVICE: &str = "it has been given back, or its message has been redriven or removed";
+const ACK_ADVICE: &str = "it has been nacked, or its message has been redriven or removed";
 
 /// The advice after any other use of an invalid delivery.
 const LOST_ADVICE: &str =
-    "its message has been removed, given back or delivered again, so abandon this attempt";
+    "its message has been removed, nacked or delivered again, so abandon this attempt";
 
 /// The body of `POST /ack`.
 #[derive(Deserialize)]
@@ -174,7 +174,7 @@ impl Arity {
         match (self, unknown.first().copied()) {
             (Self::One, None) => Ok(response::ok(&())),
             (Self::One, Some(delivery)) => Err(ApiError::not_found(format!(
-                "delivery {delivery} is not in flight in this topic; {advice}"
+                "delivery {delivery} is not running in this topic; {advice}"
             ))),
             (Self::List, _) => {
                 let body = response::fields(StatusCode::OK, |json| {

@@ -374,7 +374,7 @@ async function alarmList() {
   const { alarms = [] } = await liveCall("maintenance/alarm", { action: "GET" });
 
   // NOSPACE is the only alarm that a member raises.
-  const remedy = status()?.topics_fill_quota ? "Consume or delete large topics" : "Delete keys";
+  const remedy = status()?.topics_fill_quota ? "Empty or delete large topics" : "Delete keys";
   const meaning = `The member has no space for new data. ${remedy}, or add space.`;
   const rows = alarms.map(({ memberID = 0, alarm }) => [nameOf(memberID), alarm, meaning]);
   return table(["Member", "Alarm", "Meaning"], rows, "No alarm is active.");

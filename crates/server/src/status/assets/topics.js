@@ -110,7 +110,7 @@ function describeSettings(settings) {
     bytes && `max. size ${size(bytes)}`,
     age && `max. age ${duration(age)}`,
     deliveries && `max. deliveries ${count(deliveries)}`,
-    discardsDead && "discards dead messages",
+    discardsDead && "discards dead letters",
   ].filter(Boolean);
   return parts.length > 0 ? parts.map((part) => element("div", {}, part)) : "default";
 }
@@ -159,7 +159,7 @@ async function messageList(name) {
     code(message.body),
   ]);
   const headings = ["Id", "State", "#Deliveries", "Sent", "Last error", "Body"];
-  const noun = `${state} messages`.trim();
+  const noun = state === "dead" ? "dead letters" : `${state} messages`.trim();
   return [
     stateFilter(name, state),
     rows.length > 0 && await actions(name, `all ${noun}`, state ? { state } : { all: true }),

@@ -5,7 +5,7 @@ import { PAGE, bytesOf, encode, page, printable } from "./api.js";
 /** The event handlers that `patch` copies. They are properties, and have no attributes. */
 const HANDLERS = ["onclick", "onsubmit", "onkeydown"];
 
-const SIZE_UNITS = ["B", "kB", "MB", "GB", "TB"];
+const SIZE_UNITS = ["B", "KiB", "MiB", "GiB", "TiB"];
 
 /** The number of characters of a name that `code` shows. */
 const CODE_CHARACTERS_MAX = 500;
@@ -152,12 +152,12 @@ export function plural(value, noun) {
 
 /** Formats a number of bytes in the largest unit that fits. */
 export function size(bytes = 0) {
-  // Each unit is 1,000 times the previous one, as in the commands.
-  const digits = Math.log10(Math.max(1, bytes));
-  const power = Math.min(SIZE_UNITS.length - 1, Math.floor(digits / 3));
+  // Each unit is 1,024 times the previous one, as in the commands.
+  const bits = Math.log2(Math.max(1, bytes));
+  const power = Math.min(SIZE_UNITS.length - 1, Math.floor(bits / 10));
 
   const decimals = power === 0 ? 0 : 1;
-  return `${(bytes / 1000 ** power).toFixed(decimals)} ${SIZE_UNITS[power]}`;
+  return `${(bytes / 1024 ** power).toFixed(decimals)} ${SIZE_UNITS[power]}`;
 }
 
 // Parts

@@ -57,7 +57,7 @@ fn a_restarted_member_shows_its_log_but_no_old_state() {
         let status = &serde_json::from_str::<Value>(&json).unwrap()[0]["Status"];
         assert_eq!([&status["quorateLastTerm"], &status["quorateLastIndex"]], last);
         assert!(status["header"]["revision"].is_null() && status["dbSize"].is_null(), "{json}");
-        let line = succeeds(&["status", "--endpoints", &url]);
+        let line = succeeds(&["endpoint", "status", "--endpoints", &url]);
         let fields: Vec<_> = line.split(", ").collect();
         assert_eq!([fields[3], fields[7]], ["-", &last[1].to_string()], "{line}");
         assert!(line.contains("not caught up"), "{line}");
@@ -190,7 +190,7 @@ fn a_member_that_is_cut_off_sends_a_backup_only_on_request() {
     assert_eq!(saved.stderr, "");
 
     let stale = save(&cut_off, &["--allow-stale"]);
-    assert!(stale.code == Some(0) && stale.stderr.contains("may lack writes"), "{stale:?}");
+    assert!(stale.code == Some(0) && stale.stderr.contains("may miss writes"), "{stale:?}");
 
     // etcdctl has no such flag, and operators rely on it to rescue the data.
     runtime.block_on(async {

@@ -37,7 +37,7 @@ Examples:
   quorate import app.json --overwrite
   quorate export --prefix app/ | quorate import - --endpoints other:2379
 
-The whole file is checked first. The keys are then written in batches, so readers can see a part.
+The whole file is checked first. The keys are then written in batches, so an import is not atomic.
 You may repeat an interrupted import.
 
 Exit status: 0 on success, 3 if keys with other values were skipped, and 1 after an error.";

@@ -47,9 +47,9 @@ The old values are written at new revisions, in batches. If a key changes during
 is skipped. Keys with a lease are ignored by default, because they may be locks.
 
 If the writes need much of the quota, the cluster may compact its history for them. The command
-then first saves a backup, from which --from can still read the old state.
+then first saves a snapshot, from which --from can still read the old state.
 
-The command changes no topic.
+Topics are not changed.
 
 Exit status: 0 on success, 3 if keys were skipped because they changed, and 1 after an error.";
 
@@ -73,7 +73,7 @@ pub(crate) struct Revert {
     #[arg(long, alias = "at", value_name = "TIME|REVISION", required_unless_present = "from")]
     to: Option<Moment>,
 
-    /// Read the old state from a continuous backup, or from a file of `snapshot save`
+    /// Read the old state from a continuous backup, or from a snapshot file
     #[arg(long, value_name = "URL|FILE")]
     from: Option<String>,
 
@@ -88,12 +88,12 @@ pub(crate) struct Revert {
     #[arg(long)]
     with_leased: bool,
 
-    /// Save a backup to this file before the first write [default if the writes may cause a
+    /// Save a snapshot to this file before the first write [default if the writes may cause a
     /// compaction: before-revert-REVISION.snap]
     #[arg(long, value_name = "FILE")]
     backup: Option<PathBuf>,
 
-    /// Save no backup, even if the writes may cause a compaction
+    /// Do not save a snapshot, even if the writes may cause a compaction
     #[arg(long, conflicts_with = "backup")]
     no_backup: bool,
 
@@ -457,7 +457,7 @@ impl Revert {
             Some(Moment::Revision(revision)) => revision,
             Some(Moment::Time(_)) => {
                 return Err(Failure::new(
-                    "a backup file has no times; use a revision, or omit --to",
+                    "a snapshot file has no times; use a revision, or omit --to",
                 ));
             }
         };
@@ -479,12 +479,12 @@ impl Revert {
         let is_explicit = matches!(self.to, Some(Moment::Revision(_)));
         if point.revision <= 1 && !is_explicit {
             return Err(Failure::new(format!(
-                "{point} in the archive precedes the first write, so the revert would delete \
+                "{point} in the backup precedes the first write, so the revert would delete \
                  every key; use a later time, or another archive"
             )));
         }
 
-        note(&format!("Comparing with {point} in the archive."));
+        note(&format!("Comparing with {point} in the backup."));
         Ok(Restored { backup, point })
     }
 
@@ -570,13 +570,13 @@ fn unused_name(revision: i64) -> String {
 async fn save_backup(session: &Session, file: &Path) -> Result<(), Failure> {
     save::to_file(session, file).await.map_err(|cause| {
         Failure::new(format!(
-            "nothing was changed, because the backup failed: {cause}. Choose another file with \
+            "nothing was changed, because the snapshot failed: {cause}. Choose another file with \
              --backup, or continue without one with --no-backup"
         ))
     })?;
 
     note(&format!(
-        "Saved the backup. If a later revert finds its revision compacted, add --from {}",
+        "Saved the snapshot. If a later revert finds its revision compacted, add --from {}",
         file.display()
     ));
     Ok(())

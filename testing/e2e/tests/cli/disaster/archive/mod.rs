@@ -125,7 +125,7 @@ fn a_replaced_key_file_is_a_failure_until_a_restart_begins_a_new_archive() {
     let mut site = Site::start(flags);
     fs::write(site.path("key"), "another key ".repeat(4)).unwrap();
     site.wait_for_problem("key_replaced");
-    site.expect("doctor", 1, "no longer has the archive's key");
+    site.expect("doctor", 1, "no longer has the backup's key");
 
     site.restart(0, &format!("--backup-url @/backups {flags}"));
     site.put(1, "v");

@@ -65,7 +65,7 @@ fn an_unusable_target_prevents_no_start_and_a_lost_one_is_filled_on_request() {
 
     site.wait_for_upload();
     site.expect_restorable("", 3);
-    site.expect("doctor --skip disk,quorum", 3, "does not reach back over the whole retention");
+    site.expect("doctor --skip disk,quorum", 3, "does not cover the whole retention");
 }
 
 #[test]
@@ -217,5 +217,8 @@ fn a_self_signed_server_is_trusted_through_the_ca_bundle() {
     // The server answers with a page of HTML, which only a trusted connection can show.
     let [untrusted, trusted] = ["", "cert"].map(error_with);
     assert!(untrusted.contains("set AWS_CA_BUNDLE"), "{untrusted}");
-    assert!(trusted.contains("not that of S3") || trusted.contains("has no archive"), "{trusted}");
+    assert!(
+        trusted.contains("not that of S3") || trusted.contains("has no continuous backup"),
+        "{trusted}"
+    );
 }
