@@ -37,6 +37,12 @@ pub fn files(data_dir: &Path) -> PathBuf {
     data_dir.join(SNAP).join(FILES)
 }
 
+/// Returns whether `path` is the directory with a member's files. Users of etcd pass that path as a
+/// backup, because etcd has its database there.
+pub(crate) fn is_member_directory(path: &Path) -> bool {
+    path.ends_with(files(Path::new(""))) && path.is_dir()
+}
+
 /// Returns whether a member would start empty, without its own data or data to import.
 #[must_use]
 pub fn is_empty(data_dir: &Path) -> bool {
@@ -161,6 +167,16 @@ impl DataDir<'_> {
         }
 
         Ok(())
+    }
+
+    /// Durably removes [`Self::partial`], if it exists.
+    pub(crate) fn remove_partial(self) -> io::Result<()> {
+        if !self.has(PARTIAL)? {
+            return Ok(());
+        }
+
+        self.platform.remove_dir(&self.partial())?;
+        self.platform.create_dir(&self.path.join(SNAP))?.sync_dir()
     }
 
     /// Makes the durable files in [`Self::partial`] the member's data, and keeps etcd's database.

@@ -30,8 +30,15 @@ pub(crate) enum Problem {
     /// The volume for the large values has no space. The error has the remedy.
     #[error("cannot be loaded, because {0}")]
     NoSpace(io::Error),
-    #[error("is not a backup; use a file from `snapshot save` of quorate or etcdctl")]
+    #[error("is not a snapshot; use a file from `snapshot save` of quorate or etcdctl")]
     NotABackup,
+    #[error(
+        "holds the data of a member, and is not a backup; stop that member, and make a snapshot \
+         with 'quorate snapshot salvage'"
+    )]
+    MemberDirectory,
+    #[error("is a pipe, but a snapshot cannot be read as a stream; save it to a file first")]
+    NotSeekable,
     /// The file is an etcd database without a final SHA-256.
     #[error(
         "has no checksum; use --skip-hash-check if it is from etcd's data directory, or else use \
@@ -48,7 +55,7 @@ pub(crate) enum Problem {
     #[error("is from {EARLIER_RELEASE}. {EARLIER_RELEASE_ADVICE}")]
     EarlierRelease,
     /// The file is truncated, or is a snapshot file from a data directory.
-    #[error("is truncated: its {bytes} bytes do not end with a backup trailer; use another copy")]
+    #[error("is truncated: its {bytes} bytes do not end with a snapshot trailer; use another copy")]
     Truncated { bytes: u64 },
     #[error("is damaged at offset {offset} ({what}); use another copy")]
     Damaged { offset: u64, what: String },
@@ -59,6 +66,10 @@ pub(crate) enum Problem {
 
 impl From<io::Error> for Problem {
     fn from(error: io::Error) -> Self {
+        if error.kind() == io::ErrorKind::NotSeekable {
+            return Self::NotSeekable;
+        }
+
         if quorate_log::is_full(&error) { Self::NoSpace(error) } else { Self::Read(error) }
     }
 }

@@ -19,6 +19,7 @@ use quorate_state::tasks::Usage;
 use quorate_store::{Estimate, Store};
 
 use super::checksum::Hashing;
+use super::data_dir::is_member_directory;
 use super::error::{BackupError, Problem};
 use super::etcd::Keys;
 use super::{
@@ -86,6 +87,10 @@ impl Backup {
         scratch: &Scratch,
         wrap: impl FnOnce(File, u64) -> R,
     ) -> Result<Self, BackupError> {
+        if is_member_directory(path) {
+            return Err(BackupError::new(path, Problem::MemberDirectory));
+        }
+
         let unreadable = |error| BackupError::new(path, Problem::Read(error));
         let file = File::open(path).map_err(unreadable)?;
         let bytes = file.metadata().map_err(unreadable)?.len();

@@ -93,7 +93,7 @@ pub enum RestoreError {
     /// The volume is too small.
     #[error(
         "{path} has no space for about {} of data; use a larger volume",
-        ByteSize(*bytes).display().si()
+        ByteSize(*bytes)
     )]
     NoSpace {
         /// The data directory.
@@ -266,14 +266,12 @@ impl Restore {
 
         let first_start = FirstStart { name: name.clone(), contacts: Vec::new() };
         let write_files = |disk: &Storage| {
-            start::restore(disk, &first_start, || {
-                if self.source != Source::Etcd {
-                    restored.write(disk)?;
-                }
-                bootstrap(disk, identity, members, state)
-            })
+            if self.source != Source::Etcd {
+                restored.write(disk)?;
+            }
+            bootstrap(disk, identity, members, state)
         };
-        staging.install(|disk| write_files(disk).map_err(into_io)).map_err(failed)?;
+        staging.install(&first_start, write_files).map_err(failed)?;
 
         Ok(status)
     }

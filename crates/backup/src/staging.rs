@@ -4,6 +4,9 @@
 //! exists without data. The data directory itself is never renamed, so it may be a mount point, and
 //! its parent may be read-only.
 //!
+//! `db.part` exists in both cases while the backup is loaded. If the restore is killed, it keeps
+//! the member from starting an empty cluster.
+//!
 //! **Invariant.** Each value file is written in its final format and directory, and is removed with
 //! its last handle. A restore therefore needs no more space than a member with the same data.
 
@@ -16,7 +19,8 @@ use std::{fs, ptr};
 use parking_lot::Mutex;
 use quorate_log::{Disk, FileId, StagedFile, is_full, lock};
 use quorate_node::internal::{Platform, Storage};
-use quorate_replica::{ValueFile, ValueFileBody, start};
+use quorate_replica::start::{self, FirstStart};
+use quorate_replica::{OpenError, ValueFile, ValueFileBody};
 use quorate_store::{Spool, Store};
 
 use crate::Scratch;
@@ -49,10 +53,8 @@ impl Staging {
         // A directory without data may have other files, such as a quarantined log, so it stays.
         let existing = data_dir.open_files()?;
         directories.is_in_place = existing.is_some();
-        let disk = match existing {
-            Some(disk) => disk,
-            None => data_dir.platform.create_dir(&data_dir.partial())?,
-        };
+        let partial = data_dir.platform.create_dir(&data_dir.partial())?;
+        let disk = existing.unwrap_or(partial);
 
         let lock = start::prepare_restore(&disk).map_err(into_io)?;
         let spool = StagingSpool { disk, cluster, count: 0.into(), bodies: Mutex::default() };
@@ -75,13 +77,21 @@ impl Staging {
     /// Lets `write_files` add the other files, and makes all of them the member's data.
     pub(super) fn install(
         self,
-        write_files: impl FnOnce(&Storage) -> io::Result<()>,
+        first_start: &FirstStart,
+        write_files: impl FnOnce(&Storage) -> Result<(), OpenError>,
     ) -> io::Result<()> {
         let Self { spool, lock, mut directories } = self;
 
         // The log locks its directory itself.
         drop(lock);
-        write_files(&spool.disk)?;
+        let write = || {
+            // The member's directory now has its own marker, which cannot outlive the restore.
+            if directories.is_in_place {
+                directories.data_dir().remove_partial()?;
+            }
+            write_files(&spool.disk)
+        };
+        start::restore(&spool.disk, first_start, write).map_err(into_io)?;
 
         if !directories.is_in_place {
             directories.data_dir().install()?;

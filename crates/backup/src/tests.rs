@@ -1,5 +1,6 @@
 //! Tests of writing, loading and restoring valid and invalid backups.
 
+use std::os::fd::OwnedFd;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
@@ -22,8 +23,9 @@ use tempfile::TempDir;
 use super::error::Problem;
 use super::{
     Backup, BackupError, BackupInfo, Consent, Content, HashCheck, Restore, RestoreError,
-    RestoreOptions, write,
+    RestoreOptions, Scratch, write,
 };
+use crate::continuous::{self, Key, is_archive};
 use crate::data_dir::{files, is_empty};
 use crate::initial_cluster::Cluster;
 
@@ -246,6 +248,36 @@ fn other_files_are_rejected() {
     let directory = tempfile::tempdir().unwrap();
     let error = Backup::load(directory.path(), HashCheck::Verify).unwrap_err();
     assert!(matches!(error.problem, Problem::Read(_)), "{error}");
+}
+
+#[test]
+fn the_directory_of_a_member_is_neither_kind_of_backup() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = files(directory.path());
+    fs::create_dir_all(&path).unwrap();
+
+    assert!(!is_archive(path.to_str().unwrap()));
+    let error = Backup::load(&path, HashCheck::Skip).unwrap_err();
+    assert!(matches!(error.problem, Problem::MemberDirectory), "{error}");
+}
+
+#[test]
+fn a_pipe_is_not_reported_as_unreadable() {
+    let (reader, _writer) = io::pipe().unwrap();
+    let pipe = fs::File::from(OwnedFd::from(reader));
+
+    let loaded = Backup::read("pipe".as_ref(), pipe, HashCheck::Verify, &Scratch::default());
+    assert!(matches!(loaded.unwrap_err().problem, Problem::NotSeekable));
+}
+
+#[test]
+fn the_url_of_a_snapshot_file_is_explained() {
+    let (_directory, path) = file(&bytes(&store(3)));
+    let url = format!("file://{}", path.display());
+
+    let key = Key::load(None).unwrap();
+    let error = continuous::end(&url, &key).unwrap_err();
+    assert!(error.to_string().contains("without file://"), "{error}");
 }
 
 #[test]

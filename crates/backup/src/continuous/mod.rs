@@ -25,6 +25,7 @@ use tokio::runtime::{Builder, Runtime};
 use self::directory::Directory;
 pub use self::key::Key;
 use self::s3::Bucket;
+use super::data_dir::is_member_directory;
 use super::{Backup, Consent, Scratch};
 
 /// The number of hexadecimal digits in the name of a branch, which is its term.
@@ -262,6 +263,14 @@ fn read<T>(
     progress: Progress<'_>,
     work: impl FnOnce(&Reader<'_, Bypass<'_, Location>, Blocking>, &Source) -> Result<T, Error>,
 ) -> Result<T, Error> {
+    if let Some(path) = url.strip_prefix("file://")
+        && Path::new(path).is_file()
+    {
+        return Err(Error::new(format!(
+            "{url} is a file, not a continuous backup; pass a snapshot file without file://"
+        )));
+    }
+
     let SplitUrl { parent, source } = split_source(url);
     let location = Location::parse(parent)?;
     let target = Bypass::new(&location);
@@ -277,6 +286,10 @@ fn read<T>(
 /// Returns whether a path or a URL names an archive, and not a backup file.
 #[must_use]
 pub fn is_archive(location: &str) -> bool {
+    if is_member_directory(Path::new(location)) {
+        return false;
+    }
+
     // A branch has no directory of its own, so it would otherwise be reported as a missing file.
     let is_branch = split_source(location).source.term.is_some();
     location.contains("://") || Path::new(location).is_dir() || is_branch

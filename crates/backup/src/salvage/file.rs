@@ -61,6 +61,8 @@ fn describe_damage(problem: &Problem) -> Option<String> {
         | Problem::Incompatible { .. }
         | Problem::LaterRelease(_)
         | Problem::EarlierRelease
+        | Problem::MemberDirectory
+        | Problem::NotSeekable
         | Problem::Content(_) => None,
     }
 }

@@ -65,6 +65,15 @@ impl Volume {
         Log::open(self.directory(), identity, options).unwrap();
     }
 
+    /// Returns whether a start would find an unfinished restore.
+    fn is_marked(&self) -> bool {
+        let platform = Platform::Memory(self.0.clone());
+        let data_dir = DataDir { platform: &platform, path: DATA_DIR.as_ref() };
+
+        let remains = data_dir.remains("no-wal".as_ref()).unwrap();
+        remains.is_some() || start::is_restoring(&self.directory()).unwrap()
+    }
+
     /// Returns the bytes that were written to value files, whatever their names were.
     fn value_bytes_written(&self) -> u64 {
         let mut operations = self.0.root.operations();
@@ -216,6 +225,7 @@ fn an_incomplete_backup_needs_consent_and_otherwise_changes_nothing() {
     let text = restore(Consent::CompleteOnly).unwrap_err().to_string();
     assert!(text.contains("loss 20. It has 5 more") && text.contains("--allow-partial"), "{text}");
     assert_eq!(volume.directory().files(), before);
+    assert!(!volume.is_marked());
 
     restore(Consent::AllowPartial).unwrap();
     volume.check(&store);
@@ -231,6 +241,32 @@ fn a_second_restore_does_not_disturb_a_running_one() {
     volume.begin(Consent::CompleteOnly).unwrap_err();
     restore.finish(backup).unwrap();
     volume.check(&store);
+}
+
+#[test]
+fn an_interrupted_restore_over_a_blank_log_leaves_either_data_or_a_marker() {
+    let file = native(&filled(8));
+
+    for operations in 0.. {
+        let volume = Volume::of(MemDisk::new());
+        volume.create_blank_log();
+        let restore = volume.begin(Consent::CompleteOnly).unwrap();
+
+        let disk = &volume.0.root;
+        disk.cut_power_after(operations);
+        let finished = load(&file, &restore).map(|backup| restore.finish(backup));
+
+        for survivor in [disk.fork(), disk.crash(&mut Choices::first())].map(Volume::of) {
+            assert_eq!(
+                survivor.is_marked(),
+                start::is_empty(&survivor.directory()),
+                "{operations}"
+            );
+        }
+        if matches!(finished, Ok(Ok(_))) {
+            break;
+        }
+    }
 }
 
 #[test]

@@ -15,7 +15,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use indicatif::{ProgressBar, ProgressStyle};
 use quorate_backup::continuous::is_archive;
-use quorate_backup::{Backup, HashCheck, Scratch, data_dir};
+use quorate_backup::{Backup, HashCheck, Scratch};
 pub(super) use save::progress_bar;
 
 use self::replay::KeyFile;
@@ -25,12 +25,12 @@ use super::options::{ClientOptions, WithOptions};
 /// Back up and restore the cluster
 #[derive(Debug, Subcommand)]
 pub(crate) enum Snapshot {
-    /// Save all keys, history, leases, topics and users to a file
+    /// Save all keys, history, leases, topics and users to a snapshot file
     Save(WithOptions<save::Save>),
-    /// Verify a backup file or a continuous backup, and summarize it
+    /// Verify a snapshot file or a continuous backup, and summarize it
     #[command(alias = "verify")]
     Status(WithOptions<status::Status>),
-    /// Make a backup from the data directory of a stopped member, even a damaged one
+    /// Save a snapshot from the data directory of a stopped member, even a damaged one
     Salvage(WithOptions<salvage::Salvage>),
     /// Restore a backup into a data directory for a new cluster
     Restore(Box<WithOptions<restore::Restore>>),
@@ -42,7 +42,7 @@ const BACKUP_HELP: &str = "A file from `snapshot save` of quorate or etcdctl, th
 
 #[derive(Args, Debug)]
 struct ReadOptions {
-    /// Accept a file of etcd without a valid SHA-256, such as member/snap/db
+    /// Accept a file in etcd's format without a valid SHA-256, such as member/snap/db
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true)]
     #[arg(default_missing_value = "true")]
     skip_hash_check: Option<bool>,
@@ -65,17 +65,6 @@ impl ReadOptions {
         location: &'a Path,
         archive_flag: Option<&str>,
     ) -> Result<Source<'a>, Failure> {
-        // Users of etcd restore `member/snap/db`. Here it is a directory, which would pass for an
-        // archive.
-        let member_files = data_dir::files(Path::new(""));
-        if location.ends_with(member_files) && location.is_dir() {
-            return Err(Failure::new(format!(
-                "{} holds the data of a member, and is no backup; stop that member, and make a \
-                 backup with 'quorate snapshot salvage'",
-                location.display()
-            )));
-        }
-
         let skips_hash = self.skip_hash_check == Some(true);
 
         if let Some(url) = location.to_str()
@@ -83,7 +72,7 @@ impl ReadOptions {
         {
             if skips_hash {
                 return Err(Failure::new(
-                    "an archive is always verified; remove --skip-hash-check",
+                    "a continuous backup is always verified; remove --skip-hash-check",
                 ));
             }
             return Ok(Source::Archive { url });
