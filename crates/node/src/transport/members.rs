@@ -222,18 +222,20 @@ pub(crate) async fn list(
     url: &str,
 ) -> Result<MemberList, Status> {
     let request = anonymous_request(dialer, ListRequest {});
+    let too_late = |_| Status::deadline_exceeded("the member did not send the member list in time");
+
     let response = match &dialer.platform {
         Platform::Real => {
             let mut connection = Connection::open(dialer, peer, url).await?;
             let call = timeout(dialer.timeouts.list(), connection.client.list(request));
-            let Ok(result) = call.await else {
-                let text = "the member did not send the member list in time";
-                return Err(Status::deadline_exceeded(text));
-            };
+            let result = call.await.map_err(too_late)?;
             result.map_err(|status| connection.explain(status))?
         }
         #[cfg(feature = "testing")]
-        Platform::Memory(host) => host.network.service_at(url)?.list(request).await?,
+        Platform::Memory(host) => {
+            let service = host.network.service_at(url)?;
+            timeout(dialer.timeouts.list(), service.list(request)).await.map_err(too_late)??
+        }
     };
 
     let response = response.into_inner();
