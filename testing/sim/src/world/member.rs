@@ -46,7 +46,7 @@ pub(crate) struct Member<M: Tested> {
     pub(crate) damages: u32,
     /// True if any disk of this member was ever damaged. A quarantine keeps the value files.
     pub(crate) was_damaged: bool,
-    /// True if a fault has ever made its log's device fail. Only then may such an error stop it.
+    /// True from a fault of its log's device until the repair. Only then may such an error stop it.
     pub(crate) had_device_error: bool,
     /// True if the only damage is a lost file, or concerns value files.
     pub(crate) lacks_only_a_file: bool,
@@ -274,6 +274,12 @@ impl<M: Tested> Member<M> {
             self.health = Health::Healthy;
             self.lacks_only_a_file = false;
         }
+    }
+
+    /// Clears the faults of the disk, while the member is down.
+    pub(crate) fn repair_device(&mut self) {
+        self.disk.recover();
+        self.had_device_error = false;
     }
 
     /// Switches to a new, empty data directory.

@@ -53,6 +53,7 @@ impl<W: Workload> World<W> {
         here.is_fresh = true;
         if let Some(salt) = here.fails_next.take() {
             fail(&here.disk, 3, &mut Random::new(u64::from(salt), 9));
+            here.had_device_error = true;
         }
 
         // Let a member with a damaged log rejoin with a new data directory, without asking its
@@ -249,7 +250,7 @@ impl<W: Workload> World<W> {
     fn on_open_failed(&mut self, member: usize) {
         self.marks.hit(Mark::OpenFailed);
         // The disk is repaired before the next attempt.
-        self.members[member].disk.recover();
+        self.members[member].repair_device();
         self.start_later(member, RETRY);
     }
 
@@ -294,7 +295,7 @@ impl<W: Workload> World<W> {
 
         // The operator repairs the disk before the restart.
         if self.members[member].health == Health::Healthy {
-            self.members[member].disk.recover();
+            self.members[member].repair_device();
         }
 
         self.after_death(member, down);
@@ -355,7 +356,7 @@ impl<W: Workload> World<W> {
         }
 
         if here.health == Health::Healthy {
-            here.disk.recover();
+            here.repair_device();
         }
 
         self.after_death(member, down);
