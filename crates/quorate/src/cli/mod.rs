@@ -54,7 +54,7 @@ pub(crate) enum ClientCommand {
     Revert(WithOptions<revert::Revert>),
     /// Print keys and their values as readable JSON
     Export(WithOptions<export::Export>),
-    /// Write the keys in a file of `export`
+    /// Load the keys from a file that `export` wrote
     Import(WithOptions<export::Import>),
     /// Grant, renew and revoke leases, which make keys expire
     Lease(WithSubcommand<lease::Lease>),
@@ -68,15 +68,15 @@ pub(crate) enum ClientCommand {
     Compact(WithOptions<compact::Compact>),
     /// Create, change, list and delete topics (message queues)
     Topic(WithSubcommand<queue::Topic>),
-    /// Append messages to a topic
+    /// Send messages to a topic
     Send(WithOptions<queue::Send>),
     /// Remove and print the oldest message of a topic, or run a program for each
     Take(WithOptions<queue::Take>),
     /// Acknowledge messages that were taken with --ack-within
     Ack(WithOptions<queue::Ack>),
-    /// Give deliveries more time for their acknowledgement
+    /// Extend the visibility timeout of deliveries
     Extend(WithOptions<queue::Extend>),
-    /// Return deliveries to their topic
+    /// Report that deliveries have failed, so that their messages are retried
     Nack(WithOptions<queue::Nack>),
     /// Print the oldest message of a topic without removing it
     Peek(WithOptions<queue::Peek>),
@@ -176,7 +176,9 @@ async fn try_run(
         ClientCommand::Peek(args) => args.command.run(&connect(args.options)?).await,
 
         // Administration.
-        ClientCommand::Status(args) => args.command.run(&connect(args.options)?).await,
+        ClientCommand::Status(args) => {
+            args.command.run(&connect(args.options)?, output::Format::Table).await
+        }
         ClientCommand::Doctor(args) => args.command.run(&connect(args.options)?).await,
         ClientCommand::Events(args) => args.command.run(&connect(args.options)?).await,
         ClientCommand::Du(args) => args.command.run(&connect(args.options)?).await,

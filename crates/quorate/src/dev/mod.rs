@@ -45,6 +45,15 @@ const CLIENT_PORT_FACTOR: u16 = 10_000;
 const UNOPTIMISED: &str =
     "This build is unoptimised. For a fast one, run: cargo run --release -p quorate -- dev\n";
 
+/// The variable that the image sets.
+const CONTAINER_VARIABLE: &str = "QUORATE_IN_CONTAINER";
+
+/// The lines of the banner in a container, where a published port does not reach 127.0.0.1.
+const IN_CONTAINER: &str = "
+To reach these URLs from outside the container, run it with --network host.
+Publishing ports with -p does not work, because the members listen only on 127.0.0.1.
+";
+
 /// Run a durable cluster in this process.
 #[derive(Args, Debug)]
 #[command(
@@ -127,7 +136,7 @@ pub(crate) struct Dev {
     #[arg(long, value_name = "URL")]
     backup_url: Option<String>,
 
-    /// Found a cluster although --backup-url has the archive of another
+    /// Bootstrap a cluster even if --backup-url holds another cluster's archive
     #[arg(long, requires = "backup_url")]
     backup_new_archive: bool,
 
@@ -299,9 +308,9 @@ impl Dev {
             // The server's advice names a flag that only `serve` has.
             ensure!(
                 !matches!(started, Err(ServerError::FirstStart(FirstStartError::Archive(_)))),
-                "{directory} has no data, but --backup-url already has an archive. To restore it, \
-                 pass that URL to 'quorate serve --initial-restore'. For an empty cluster, choose \
-                 another --backup-url, or add --backup-new-archive"
+                "{directory} has no data, but --backup-url already has a continuous backup. To \
+                 restore it, pass that URL to 'quorate serve --initial-restore'. For an empty \
+                 cluster, choose another --backup-url, or add --backup-new-archive"
             );
             started.with_context(|| format!("cannot start the member in {directory}"))
         };
@@ -593,6 +602,9 @@ impl Dev {
             let Member { name, client_url, peer_url, .. } = member;
             let id = server.id();
             text += &format!("  {name:<8} {client_url:<24} {peer_url:<24} {id:x}\n");
+        }
+        if std::env::var_os(CONTAINER_VARIABLE).is_some() {
+            text += IN_CONTAINER;
         }
 
         text

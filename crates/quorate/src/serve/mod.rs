@@ -156,6 +156,7 @@ struct Summary {
     client_urls: String,
     listeners: Vec<ListenAddress>,
     has_client_tls: bool,
+    leader_lease_ms: Option<u128>,
     has_etcd_defaults: bool,
 }
 
@@ -166,11 +167,12 @@ impl Summary {
             client_urls: config.advertise_client_urls.join(","),
             listeners: listen_addresses(config),
             has_client_tls: config.client_tls.is_some(),
+            leader_lease_ms: config.lease.map(|lease| lease.duration.as_millis()),
             has_etcd_defaults,
         }
     }
 
-    /// Logs the addresses and the ids of a member that has started.
+    /// Logs the addresses, the leader lease and the ids of a member that has started.
     fn log_started(&self, server: &Server) {
         for &ListenAddress { serves, address } in &self.listeners {
             if serves != PEERS || server.listens_for_peers() {
@@ -179,6 +181,12 @@ impl Summary {
         }
         if !server.listens_for_peers() {
             tracing::info!("the peer port is closed, because no peer or peer URL is known");
+        }
+
+        if let Some(duration_ms) = self.leader_lease_ms {
+            tracing::info!(duration_ms, "leader leases are on");
+        } else {
+            tracing::info!("leader leases are off");
         }
 
         let name = self.name.as_str();
@@ -233,7 +241,7 @@ fn warn_of_risky_settings(config: &ServerConfig) {
     if config.begins_new_archive {
         tracing::warn!(
             "started with --backup-new-archive: remove this flag once the cluster runs, or a \
-             member without its disk may found another cluster"
+             member without its disk may bootstrap another cluster"
         );
     }
 
@@ -287,7 +295,7 @@ fn inherited_rejoin_urls() -> Vec<String> {
 fn on_halted(halted: &Halted, was_ready: bool) -> Result<()> {
     if let Halted::MustRejoin { urls } = halted {
         let message = format!(
-            "restarting to rejoin the cluster that called this member from {}; to found a new \
+            "restarting to rejoin the cluster that called this member from {}; to bootstrap a new \
              cluster instead, stop that cluster and empty the data directory",
             urls.join(",")
         );

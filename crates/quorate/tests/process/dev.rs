@@ -222,15 +222,51 @@ fn the_cluster_survives_the_removal_of_members() {
 }
 
 #[test]
+fn status_has_labels_the_release_and_the_leader_leases_also_in_a_pipe() {
+    for (flag, leases) in
+        [("--election-timeout=1s", "off"), ("--lease-duration=800ms", "on (800 ms)")]
+    {
+        let directory = tempfile::tempdir().unwrap();
+        let dev = Dev::start_with(&[ports::free_pair()], directory.path(), &["--members=1", flag]);
+
+        let status = dev.at(0, &["status"]);
+        for text in ["| MEMBER ", "| VERSION ", env!("CARGO_PKG_VERSION")] {
+            assert!(status.stdout.contains(text), "{status:?}");
+        }
+        assert!(status.stderr.contains(&format!("Leader leases are {leases}.")), "{status:?}");
+    }
+}
+
+#[test]
+fn the_banner_repeats_no_line_and_names_the_host_network_only_in_the_image() {
+    let image = include_str!("../../../../deploy/Dockerfile");
+    assert!(image.contains("ENV QUORATE_IN_CONTAINER=true"));
+
+    for variable in [None, Some(("QUORATE_IN_CONTAINER", "true"))] {
+        let directory = tempfile::tempdir().unwrap();
+        let port = ports::free_pair().to_string();
+        let mut command = quorate(&["dev", "--members=1", "--client-ports", &port, "--data-dir"]);
+        let dev = Process::spawn(command.arg(directory.path()).envs(variable));
+        dev.stdout.wait_for("Press Ctrl-C");
+
+        let banner = dev.stdout.text();
+        assert_eq!(banner.contains("--network host"), variable.is_some(), "{banner}");
+        for line in banner.lines().filter(|line| !line.is_empty()) {
+            assert_eq!(banner.lines().filter(|other| *other == line).count(), 1, "{banner}");
+        }
+    }
+}
+
+#[test]
 fn status_commands_and_common_errors() {
     let directory = tempfile::tempdir().unwrap();
     let dev = Dev::start(&three_ports(), directory.path());
     let all = dev.endpoints.join(",");
-    let status = run(&["status", "--endpoints", &all]);
+    let status = run(&["endpoint", "status", "--endpoints", &all]);
     assert_eq!(status.code, Some(0), "{status:?}");
     assert_eq!(status.stdout.lines().count(), 3, "{status:?}");
     assert_eq!(status.stdout.matches("true, false").count(), 1, "one leads: {status:?}");
-    let cluster = dev.prints(2, &["status", "--cluster"]);
+    let cluster = dev.prints(2, &["status", "--cluster", "-w", "simple"]);
     assert_eq!(cluster.lines().count(), 3, "{cluster}");
     let members = dev.prints(1, &["member", "list"]);
     for (index, endpoint) in dev.endpoints.iter().enumerate() {
@@ -258,7 +294,7 @@ fn status_commands_and_common_errors() {
     // A command needs only one working endpoint, but `status` reports the failed ones.
     let two = format!("{nobody},{}", dev.endpoints[0]);
     assert_eq!(run(&["get", "k", "--endpoints", &two]).stdout, "k\nthree\n");
-    let status = run(&["status", "--endpoints", &two]);
+    let status = run(&["endpoint", "status", "--endpoints", &two]);
     assert_eq!((status.code, status.stdout.lines().count()), (Some(1), 1), "{status:?}");
     assert!(status.stderr.contains(&nobody), "{status:?}");
     dev.stop();

@@ -1,4 +1,4 @@
-//! The verdict, the events and the figures (`docs/operating/events.md`).
+//! The verdict, the events and the figures (`docs/operating/health.md`).
 
 use quorate_client::{PutOptions, RangeOptions};
 use quorate_cluster::clients::caller::Caller;
@@ -8,7 +8,7 @@ use quorate_cluster::{tenants, wait_for};
 use quorate_server::report::{Event, EventKind, Events};
 use serde_json::{Value, json};
 
-use crate::cluster::{Cluster, Member};
+use crate::cluster::{Cluster, Member, logs};
 
 async fn get(member: &Member, path: &str) -> Value {
     member.send(&Request::new("GET", path)).await.json()
@@ -55,7 +55,7 @@ async fn a_lost_leader_leaves_an_election_with_its_true_gap() {
     let cut_off = verdict(&cluster.members[old], "no_leader").await;
     assert_eq!(
         cut_off["findings"][0]["cause"],
-        "1 of 3 voters are reachable. That is no majority."
+        "1 of 3 voters are reachable. That is not a majority."
     );
 
     cluster.heal();
@@ -101,12 +101,19 @@ async fn a_nearly_full_volume_is_an_event_and_a_finding_while_writes_still_work(
     cluster.members[2].resize();
 
     let other = &cluster.members[0];
-    event(other, "n3 has only 500.0 MB free").await;
+    event(other, "n3 has only 476.8 MiB free").await;
     assert_eq!(verdict(other, "degraded").await["findings"][0]["member"], "n3");
     cluster.members[2].client(WAIT_MAX).put("k", "", PutOptions::new()).await.unwrap();
 
+    logs::wait_for("this member has only").await;
+    assert_eq!(logs::text().matches("this member has only").count(), 1);
+
     let page = cluster.members[2].metrics().await;
     assert!(page.value("quorate_volume_free_bytes") < page.value("quorate_volume_free_min_bytes"));
+
+    cluster.members[2].volume = cluster.members[0].volume;
+    cluster.members[2].resize();
+    logs::wait_for("enough free space again").await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -155,7 +162,7 @@ async fn only_an_administrator_sees_the_changes_of_users() {
     let seen_by = async |user| nobody.login(user).await.http("GET /events", "").await.text().await;
 
     let all = seen_by("root").await;
-    assert!(all.contains("add user alice") && all.contains("enable users"), "{all}");
+    assert!(all.contains(" added user alice.") && all.contains(" enabled users."), "{all}");
     let public = seen_by("alice").await;
     assert!(public.contains("leads in term") && !public.contains("alice"), "{public}");
 }

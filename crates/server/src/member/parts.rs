@@ -45,6 +45,7 @@ pub(crate) struct MemberIdentity {
 pub(crate) struct Settings {
     pub(crate) request_timeout: Duration,
     pub(crate) election_timeout: Duration,
+    pub(crate) leader_lease: Option<Duration>,
     pub(crate) watch_progress_interval: Duration,
     pub(crate) strict_reconfig_check: bool,
     pub(crate) removal_delay: Duration,

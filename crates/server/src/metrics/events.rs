@@ -1,4 +1,4 @@
-//! A member's record of recent events (docs/operating/events.md).
+//! A member's record of recent events (docs/operating/health.md).
 //!
 //! The record is not replicated, because it must describe the times in which nothing commits.
 //!
@@ -15,6 +15,9 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+
+/// The event of the first root password. Several members may record it, but it happens only once.
+pub(crate) const ROOT_CREATED: &str = "The cluster created user root and enabled users.";
 
 /// The number of events that a member keeps.
 const EVENTS_MAX: usize = 1000;

@@ -172,6 +172,7 @@ fn settings(config: &ServerConfig) -> Settings {
     Settings {
         request_timeout: config.client_timeout,
         election_timeout: config.timing.election_timeout,
+        leader_lease: config.lease.map(|lease| lease.duration),
         watch_progress_interval: config.watch_progress_interval,
         strict_reconfig_check: config.strict_reconfig_check,
         removal_delay: config.removal_delay,
@@ -189,7 +190,7 @@ fn client_exposures(config: &ServerConfig) -> Vec<String> {
     // Metrics and probes reveal no keys, so their listeners need no protection.
     for client in &config.client_listeners {
         if client.accepts_clear_text && client.scope != Scope::Probes {
-            let risk = "serves clients in clear text; use an https URL";
+            let risk = "serves clients in clear text; use an https client URL";
             warnings.extend(exposure(&client.socket, risk));
         }
     }
@@ -202,7 +203,8 @@ fn peer_exposures(config: &ServerConfig) -> Vec<String> {
     let mut warnings = Vec::new();
 
     for peer in &config.peer_listeners {
-        let risk = "serves peers in clear text, so anyone can act as a member; use an https URL";
+        let risk =
+            "serves peers in clear text, so anyone can act as a member; use an https peer URL";
         warnings.extend(exposure(peer, risk));
     }
 

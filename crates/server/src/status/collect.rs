@@ -109,6 +109,7 @@ pub(super) fn health(member: &LocalMember) -> Status {
         priorities_suspended_ms: member.node.priorities_suspended_for().map(millis),
         uptime_ms: millis(member.telemetry.started_at.elapsed()),
         election_timeout_ms: millis(member.settings.election_timeout),
+        leader_lease_ms: Some(member.settings.leader_lease.map_or(0, millis)),
         revision: is_current.then(|| member.data.reader.revision()),
         auth_revision: member.access.auth_revision(),
 

@@ -1,4 +1,4 @@
-//! `GET /events`: the records of all members, merged into one (docs/operating/events.md).
+//! `GET /events`: the records of all members, merged into one (docs/operating/health.md).
 
 use std::collections::BTreeSet;
 use std::num::NonZeroUsize;
@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Shared, gather};
 use crate::member::{Call, LocalMember};
-use crate::metrics::events::{Circumstance, EventKind, Observation};
+use crate::metrics::events::{Circumstance, EventKind, Observation, ROOT_CREATED};
 use crate::rest::error::ApiError;
 use crate::rest::request::parameters;
 use crate::rest::response;
@@ -230,9 +230,10 @@ impl Group<'_> {
         let is_equal = (kind, member, subject)
             == (&observation.kind, &observation.member, &observation.subject);
 
-        is_equal
-            && *kind != EventKind::User
-            && self.observers.iter().all(|(own, _)| *own != observer)
+        // Only the member that receives a client's change records it, so an equal one is another.
+        let is_from_client = *kind == EventKind::User && subject != ROOT_CREATED;
+
+        is_equal && !is_from_client && self.observers.iter().all(|(own, _)| *own != observer)
     }
 
     /// Returns the duration that the best informed observer has measured.

@@ -90,6 +90,8 @@ pub struct Status {
     pub election_timer: Option<Timer>,
     /// The shortest election timeout.
     pub election_timeout_ms: u64,
+    /// The duration of the member's leader lease, or 0 if leader leases are off.
+    pub leader_lease_ms: Option<u64>,
     /// The replication progress of each peer, on a leader.
     pub peers: Vec<Peer>,
     /// The ids of the peers to which this member has no connection.

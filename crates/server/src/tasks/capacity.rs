@@ -18,7 +18,7 @@ const BUSY_INTERVAL: Duration = Duration::from_millis(250);
 /// The seconds between two measurements of an idle member.
 const IDLE_INTERVAL_SECONDS: u32 = 2;
 
-/// The divisor of a volume's size that yields the change which is worth a line in the log.
+/// The divisor of a size that yields the change which is worth a line in the log.
 const CHANGE_DIVISOR: u64 = 16;
 
 /// The number of lost keys that one line of the log names.
@@ -34,6 +34,7 @@ pub(crate) async fn run(
 ) {
     let mut reported_losses = Vec::new();
     let mut has_reported_need = false;
+    let mut has_reported_free_space = false;
     let mut applied_index = 0;
 
     loop {
@@ -51,6 +52,7 @@ pub(crate) async fn run(
         reserve_descriptors(member.data.reader.files_status().files);
 
         report_resize(earlier, host);
+        report_free_space(&member, host, &mut has_reported_free_space);
         report_need(&member, &mut has_reported_need);
         report_losses(&member, &mut reported_losses);
 
@@ -85,6 +87,28 @@ fn report_resize(earlier: HostResources, host: HostResources) {
     }
 }
 
+/// Warns once whenever the volume becomes nearly full, at the same threshold as `doctor`.
+fn report_free_space(member: &LocalMember, host: HostResources, has_reported: &mut bool) {
+    let free_bytes = host.volume.free_bytes;
+    let free_bytes_min = host.volume.free_bytes_min(member.data.quota.contents(host));
+
+    // Without this margin, a volume that stays near the threshold would flood the log.
+    let has_recovered = free_bytes > free_bytes_min + free_bytes_min / CHANGE_DIVISOR;
+
+    if free_bytes < free_bytes_min && !*has_reported {
+        tracing::warn!(
+            "this member has only {} free on its volume, and should have at least {}; remove other \
+             files from the volume, or enlarge it",
+            ByteSize(free_bytes),
+            ByteSize(free_bytes_min),
+        );
+        *has_reported = true;
+    } else if has_recovered && *has_reported {
+        tracing::info!(free = %ByteSize(free_bytes), "the volume has enough free space again");
+        *has_reported = false;
+    }
+}
+
 /// Logs once what this member needs, whenever it becomes unable to hold the data.
 fn report_need(member: &LocalMember, has_reported: &mut bool) {
     let need = member.describe_need();
@@ -107,7 +131,7 @@ fn report_losses(member: &LocalMember, reported: &mut Vec<LostValue>) {
     }
 
     if lost.is_empty() {
-        tracing::info!("no value is lost any more");
+        tracing::info!("no lost values remain");
     }
     for some in lost.chunks(LOST_KEYS_MAX) {
         let keys = some.iter().map(LostValue::to_string).collect::<Vec<_>>().join(" ");
@@ -115,7 +139,7 @@ fn report_losses(member: &LocalMember, reported: &mut Vec<LostValue>) {
             keys,
             "a damaged file has lost the values of these keys at these revisions. The member \
              looks for copies in its log and at its peers. Act only if 'quorate doctor' still \
-             reports the loss after a minute, and then follow docs/recovering/lost-values.md"
+             reports the loss after a minute, and then follow docs/recovering/damaged-files.md"
         );
     }
 

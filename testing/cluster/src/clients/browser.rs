@@ -231,9 +231,9 @@ impl Browser {
         self.call("Emulation.setDeviceMetricsOverride", metrics);
     }
 
-    /// Returns a screenshot as a base64-encoded PNG.
+    /// Returns a screenshot of the window as a base64-encoded PNG.
     pub fn picture(&mut self) -> String {
-        let shot = json!({ "format": "png", "captureBeyondViewport": true });
+        let shot = json!({ "format": "png" });
         self.call("Page.captureScreenshot", shot)["data"].as_str().unwrap().to_owned()
     }
 

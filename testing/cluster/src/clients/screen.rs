@@ -171,8 +171,6 @@ fn size(length: u16) -> NonZeroU16 {
 /// The colours of a terminal.
 #[derive(Debug)]
 pub struct Palette {
-    /// The name of the colour scheme.
-    pub name: &'static str,
     front: &'static str,
     back: &'static str,
     /// The eight ANSI colours, from black to white.
@@ -182,20 +180,10 @@ pub struct Palette {
 impl Palette {
     /// Light text on a dark background.
     pub const DARK: Self = Self {
-        name: "dark",
         front: "#e4e6eb",
         back: "#14171d",
         colours: [
             "#2a2f3a", "#ff7b72", "#56c98d", "#e8b04b", "#79a8ff", "#d2a0ff", "#5bd0d6", "#e4e6eb",
-        ],
-    };
-    /// Dark text on a light background.
-    pub const LIGHT: Self = Self {
-        name: "light",
-        front: "#1c2029",
-        back: "#ffffff",
-        colours: [
-            "#1c2029", "#b3261e", "#1a7f4b", "#9a6700", "#1f55c4", "#7b2fbf", "#0b7285", "#d8dbe2",
         ],
     };
 

@@ -2,6 +2,7 @@
 
 use std::io::Write;
 use std::net::TcpStream;
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use quorate_cluster::clients::browser::{Browser, Screenshots};
@@ -139,8 +140,8 @@ fn the_page_follows_the_death_of_a_leader() {
     let other = (leader + 2) % 3;
     let writer = Writer::start(&runtime, &cluster);
     let screenshots = Screenshots::open();
-    browser.size(1200, 1700);
-    let address = format!("{}/#?span=600", cluster.members[queried].client_url());
+    browser.size(1200, 1320);
+    let address = format!("{}/", cluster.members[queried].client_url());
     browser.open(&address);
 
     browser.wait_for(&format!(
@@ -160,16 +161,16 @@ fn the_page_follows_the_death_of_a_leader() {
     browser
         .wait_for(&format!("[...{cells}].slice(1).map((c) => c.textContent).join() === '1,0,0,2'"));
     is_usable_by_keyboard(&mut browser);
+    let span = browser.text("document.querySelector('#spans [aria-current]').textContent");
+    assert_eq!(span, "10 min", "the charts of a young cluster would be nearly empty");
     picture_of_console(&screenshots, &mut browser, &cluster.members[queried]);
     screenshots.settle(90);
-    pictures(&screenshots, &mut browser, "before");
 
     // Pause the leader first. After a kill, the failover would be too fast to observe.
     cluster.members[leader].process().signal(Signal::STOP);
     browser.wait_for(&format!("{ROLES}[{leader}] === 'down'"));
     browser.wait_for(&format!("{} === 'No leader'", text_of("health-word")));
-    screenshots.settle(1);
-    pictures(&screenshots, &mut browser, "during");
+    assert_banner_repeats_nothing(&mut browser);
     cluster.members[leader].kill();
     browser.wait_for(&format!(
         "{ROLES}.filter((role) => role === 'leader').length === 1 && {ROLES}[{leader}] === 'down'"
@@ -179,7 +180,8 @@ fn the_page_follows_the_death_of_a_leader() {
     browser.wait_for(&format!("{} !== ''", text_of("news")));
     is_explained_after_a_reload(&mut browser, &address, &cluster.members[leader].name);
     screenshots.settle(30);
-    pictures(&screenshots, &mut browser, "after");
+    browser.colours("dark");
+    screenshots.keep(&mut browser, "dashboard-after-dark");
 
     assert_eq!(browser.errors(), [""; 0]);
     writer.stop(&runtime);
@@ -306,22 +308,21 @@ fn picture_of_console(screenshots: &Screenshots, browser: &mut Browser, member: 
     browser.size(1200, 700);
     browser.value("location.hash = 'keys?prefix=shop/&key=shop/db'");
     browser.wait_for("document.querySelector('#history mark')");
+    let height = browser.value("document.documentElement.scrollHeight").as_u64().unwrap();
+    browser.size(1200, height.try_into().unwrap());
     screenshots.keep(browser, "console-keys-light");
 
-    browser.size(1200, 1700);
+    browser.size(1200, 1320);
     browser.value(&format!("location.hash = '{overview}'"));
 }
 
-/// Saves light and dark screenshots of the page, if they are enabled.
-fn pictures(screenshots: &Screenshots, browser: &mut Browser, moment: &str) {
-    if screenshots.folder().is_none() {
-        return;
+/// Asserts that no sentence of the banner appears again, even as the beginning of a longer one.
+fn assert_banner_repeats_nothing(browser: &mut Browser) {
+    let banner =
+        browser.text(&format!("{} + ' ' + {}", text_of("health-why"), text_of("health-cause")));
+    for sentence in banner.split_terminator(". ") {
+        assert_eq!(banner.matches(sentence).count(), 1, "{banner}");
     }
-    for colours in ["light", "dark"] {
-        browser.colours(colours);
-        screenshots.keep(browser, &format!("dashboard-{moment}-{colours}"));
-    }
-    browser.colours("light");
 }
 
 #[test]
@@ -330,30 +331,85 @@ fn serve_has_no_controls() {
     assert_eq!(status.unwrap().json().get("controls_url"), None);
 }
 
+/// A JavaScript expression for the name of the leader.
+const LEADER: &str = "document.querySelector('tr[data-role=leader] button')?.textContent";
+
+/// Returns a JavaScript expression that is true if the banner shows this health.
+fn health(state: &str) -> String {
+    format!("document.getElementById('health').dataset.health === '{state}'")
+}
+
+/// Starts `quorate dev` with a member at each port, and opens its dashboard.
+fn open_dev(browser: &mut Browser, ports: &[u16], data_dir: &Path) -> Process {
+    let list: Vec<_> = ports.iter().map(u16::to_string).collect();
+    let mut command = quorate(&["dev", "--election-timeout=2s", "--client-ports", &list.join(",")]);
+    command.arg(format!("--members={}", ports.len()));
+    let dev = Process::spawn(command.arg("--data-dir").arg(data_dir));
+    dev.stdout.wait_for("ready after");
+
+    browser.open(&format!("http://127.0.0.1:{}/", ports[0]));
+    dev.stdout.wait_for(&format!("open {} in a browser", browser.text("location.href")));
+    dev
+}
+
+/// Presses the button for a member's state, and waits until the member has it.
+fn set(browser: &mut Browser, name: &str, state: &str) {
+    let button = format!("document.getElementById('{name}-{state}')");
+    browser.wait_for(&button);
+    browser.value(&format!("{button}.click()"));
+    browser.wait_for(&format!("{button}.ariaPressed === 'true'"));
+}
+
+#[test]
+#[ignore = "needs Chromium"]
+fn the_first_screen_of_dev_follows_the_death_of_a_leader() {
+    let mut browser = Browser::start();
+    browser.size(1440, 900);
+    let directory = tempfile::tempdir().unwrap();
+    let ports = [(); 5].map(|()| ports::free_pair());
+    let _dev = open_dev(&mut browser, &ports, directory.path());
+    let screenshots = Screenshots::open();
+
+    browser.wait_for(&health("healthy"));
+    assert_eq!(browser.text(&text_of("leader-leases")), "Leader leases are off");
+    screenshots.settle(14);
+
+    let first = browser.text(LEADER);
+    set(&mut browser, &first, "stopped");
+    browser.wait_for(&format!("![undefined, '{first}'].includes({LEADER})"));
+    browser.wait_for(&health("degraded"));
+    assert_banner_repeats_nothing(&mut browser);
+
+    for id in ["member-table", "dev5-stopped", "timeline"] {
+        let is_on_screen = browser.value(&format!(
+            "(({{ height, bottom, right }}) => height > 0 && bottom <= 900 && right <= 1440) \
+             (document.getElementById('{id}').getBoundingClientRect())"
+        ));
+        assert_eq!(is_on_screen, true, "{id}");
+    }
+
+    // The picture shows the stopped member falling behind, and ends above the log.
+    browser.size(1440, 815);
+    let survivor = if first == "dev1" { ports[1] } else { ports[0] };
+    for body in [r#"{"x": 3}"#, r#"{"y": 7}"#, r#"{"greeting": "hello"}"#] {
+        Request::new("PUT", "/kv").body(body).send(survivor).unwrap();
+    }
+    screenshots.settle(10);
+    screenshots.keep(&mut browser, "dashboard-dev-light");
+    assert_eq!(browser.errors(), [""; 0]);
+}
+
 #[test]
 #[ignore = "needs Chromium"]
 fn the_dashboard_of_dev_stops_starts_and_isolates_members() {
     let mut browser = Browser::start();
     let directory = tempfile::tempdir().unwrap();
     let ports = [(); 3].map(|()| ports::free_pair());
-    let list = ports.map(|port| port.to_string()).join(",");
-    let mut command = quorate(&["dev", "--election-timeout=2s", "--client-ports", &list]);
-    let dev = Process::spawn(command.arg("--data-dir").arg(directory.path()));
-    dev.stdout.wait_for("ready after");
-    browser.open(&format!("http://127.0.0.1:{}/", ports[0]));
-    dev.stdout.wait_for(&format!("open {} in a browser", browser.text("location.href")));
-    let set = |browser: &mut Browser, name: &str, state: &str| {
-        let button = format!("document.getElementById('{name}-{state}')");
-        browser.wait_for(&button);
-        browser.value(&format!("{button}.click()"));
-        browser.wait_for(&format!("{button}.ariaPressed === 'true'"));
-    };
-    let leader = "document.querySelector('tr[data-role=leader] button')?.textContent";
-    let health = |state| format!("document.getElementById('health').dataset.health === '{state}'");
+    let _dev = open_dev(&mut browser, &ports, directory.path());
     browser.wait_for(&health("healthy"));
-    let first = browser.text(leader);
+    let first = browser.text(LEADER);
     set(&mut browser, &first, "isolated");
-    browser.wait_for(&format!("![undefined, '{first}'].includes({leader})"));
+    browser.wait_for(&format!("![undefined, '{first}'].includes({LEADER})"));
     browser.wait_for(&format!("{}.includes('{first} does not follow')", text_of("findings")));
     ["dev2", "dev1", "dev3"].into_iter().for_each(|name| set(&mut browser, name, "stopped"));
     assert!(ports.iter().all(|port| TcpStream::connect(("127.0.0.1", *port)).is_err()));

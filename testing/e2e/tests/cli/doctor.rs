@@ -63,8 +63,27 @@ fn the_exit_status_follows_the_worst_finding() {
 
     cluster.members[(leader + 2) % 3].kill();
     wait_for_doctor(&url, "do not respond");
-    expect("doctor --skip quorum", 1, "That is no majority.");
+    expect("doctor --skip quorum", 1, "That is not a majority.");
     fails("put k v --command-timeout 500ms", "1 of 3 voters");
+}
+
+#[test]
+fn advice_is_not_an_error_and_only_doctor_prints_it() {
+    let cluster = Cluster::start(1);
+    let url = cluster.members[0].client_url();
+
+    let doctor = run(&["doctor", "--skip", "disk", "--endpoints", &url]);
+    assert!(doctor.code == Some(0) && doctor.stdout.contains("\nadvice "), "{doctor:?}");
+    let status = run(&["status", "--endpoints", &url]);
+    assert!(status.code == Some(0) && !status.stderr.contains("advice"), "{status:?}");
+}
+
+#[test]
+fn a_member_logs_its_leader_lease() {
+    let mut cluster = Cluster::new(1);
+    cluster.members[0].flags.push("--lease-duration=300ms".to_owned());
+    cluster.start_all_slow();
+    cluster.members[0].process().stderr.wait_for("leader leases are on");
 }
 
 /// Waits until `doctor` prints a text. A member caches the statuses for a moment.
@@ -118,7 +137,7 @@ fn one_reachable_follower_is_enough_for_each_report() {
     wait_for_doctor(&url, &text);
     let doctor = at_follower("doctor --skip disk");
     assert!(doctor.code == Some(3) && doctor.stdout.contains(&text), "{doctor:?}");
-    let status = at_follower("status --cluster");
+    let status = at_follower("endpoint status --cluster");
     assert!(status.stdout.lines().count() == 2 && status.stderr.contains(&text), "{status:?}");
 }
 

@@ -51,22 +51,18 @@ fn the_screen_follows_the_death_of_a_leader() {
     screen.wait_for("a throughput", |text| text.contains(" entries/s"));
     let screenshots = Screenshots::open();
     screenshots.settle(25);
-    keep(&screenshots, &screen, "before");
+    keep(&screenshots, &screen);
 
     // Pause the leader first. After a kill, the failover would be too fast to observe.
     cluster.members[leader].process().signal(Signal::STOP);
     screen.wait_for("the dead leader", |text| {
         is(text, &cluster.members[leader], "Down") && text.contains("No leader:")
     });
-    screenshots.settle(1);
-    keep(&screenshots, &screen, "during");
     cluster.members[leader].kill();
     screen.wait_for("another leader", |text| {
         let leads = |index: usize| is(text, &cluster.members[index], "Leader");
         (leads(queried) || leads(other)) && text.contains("Degraded:")
     });
-    screenshots.settle(5);
-    keep(&screenshots, &screen, "after");
 
     // If the polled member also dies, the display fails over to the last one, which has no leader.
     cluster.members[queried].kill();
@@ -81,23 +77,21 @@ fn the_screen_follows_the_death_of_a_leader() {
     writer.stop(&runtime);
 }
 
-/// Saves screenshots, if they are enabled.
-fn keep(screenshots: &Screenshots, screen: &Screen, moment: &str) {
+/// Saves a screenshot, if screenshots are enabled.
+fn keep(screenshots: &Screenshots, screen: &Screen) {
     if screenshots.folder().is_none() {
         return;
     }
-    let pages = [Palette::DARK, Palette::LIGHT].map(|palette| (screen.html(&palette), palette));
+
+    let page = serde_json::to_string(&screen.html(&Palette::DARK)).unwrap();
     let mut browser = Browser::start();
-    for (page, palette) in pages {
-        let page = serde_json::to_string(&page).unwrap();
-        browser.value(&format!("document.documentElement.innerHTML = {page}; null"));
-        let size = browser.value(
-            "(({ offsetWidth: x, offsetHeight: y }) => [x, y])(document.querySelector('pre'))",
-        );
-        let side = |index: usize| u32::try_from(size[index].as_u64().unwrap()).unwrap();
-        browser.size(side(0), side(1));
-        screenshots.keep(&mut browser, &format!("watch-{moment}-{}", palette.name));
-    }
+    browser.value(&format!("document.documentElement.innerHTML = {page}; null"));
+
+    let size = browser
+        .value("(({ offsetWidth: x, offsetHeight: y }) => [x, y])(document.querySelector('pre'))");
+    let side = |index: usize| u32::try_from(size[index].as_u64().unwrap()).unwrap();
+    browser.size(side(0), side(1));
+    screenshots.keep(&mut browser, "watch-before-dark");
 }
 
 #[test]

@@ -48,6 +48,19 @@ fn each_variant_passes_the_lint() {
 
 #[test]
 #[ignore = "needs helm"]
+fn the_notes_of_a_restored_release_explain_its_password() {
+    for is_restored in [false, true] {
+        let outcome = helm(&format!(
+            "install quorate . --dry-run=client --set startFromSnapshot.enabled={is_restored} \
+             --set startFromSnapshot.url=s3://a,startFromSnapshot.at=end"
+        ));
+        assert_eq!(outcome.code, Some(0), "{}", outcome.stderr);
+        assert_eq!(outcome.stdout.contains("root keeps its old password"), is_restored);
+    }
+}
+
+#[test]
+#[ignore = "needs helm"]
 fn wrong_values_are_rejected() {
     for (value, reason) in [
         ("replicaCount=2", "replicaCount"),

@@ -64,7 +64,7 @@ async fn a_full_member_rejects_only_new_data_and_restarts() {
     assert_eq!(status["availability"], "serving", "{status}");
     assert!(status["problems"].to_string().contains("n1 exceeds its quota"), "{status}");
     let url = member.client_url();
-    let shown = run(&["status", "--endpoints", &url]);
+    let shown = run(&["endpoint", "status", "--endpoints", &url]);
     let id = member.status().await.unwrap().header.unwrap().member_id;
     let alarm = format!("member {id:x} has alarm NOSPACE: writes are rejected");
     assert!(shown.stdout.contains(&alarm), "{shown:?}");

@@ -58,7 +58,10 @@ fn refused_certificate(reason: &str) -> String {
 }
 
 fn unanswered(cause: &str) -> String {
-    format!("the server does not answer ({}); check it, and AWS_ENDPOINT_URL", printable(cause))
+    format!(
+        "the server does not answer ({}); check AWS_ENDPOINT_URL and the network",
+        printable(cause)
+    )
 }
 
 /// Returns the remedy for an error of the server. `code` is S3's name for it, and may be empty.

@@ -62,7 +62,7 @@ tokio::task_local! {
 pub(super) enum Attempt {
     /// No response has arrived, because TLS has failed.
     TlsFailed(rustls::Error),
-    /// No response has arrived, for another reason. The text is the innermost cause.
+    /// No response has arrived, for another reason. The text is the cause.
     Unanswered(String),
     /// The server has answered. `code` names its error, or is empty.
     Answered { status: StatusCode, code: String },
@@ -73,6 +73,9 @@ impl Attempt {
     fn of_failure(error: &HttpError) -> Self {
         match find_tls_error(error) {
             Some(tls_error) => Self::TlsFailed(tls_error.clone()),
+            None if error.kind() == HttpErrorKind::Timeout => {
+                Self::Unanswered("the request timed out".to_owned())
+            }
             None => Self::Unanswered(innermost_cause(error)),
         }
     }

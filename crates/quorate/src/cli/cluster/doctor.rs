@@ -6,9 +6,11 @@ use std::path::PathBuf;
 
 use clap::Args;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
-use quorate_server::report::{Check, ClusterStatus, Finding, Quota, Quotas, Severity, Verdict};
+use quorate_node::internal::Impairment;
+use quorate_server::report::{
+    Check, ClusterStatus, Finding, Quota, Quotas, Severity, Status, Verdict, size,
+};
 
-use super::status::size;
 use super::{bundle, survey};
 use crate::cli::Session;
 use crate::cli::failure::Failure;
@@ -24,12 +26,12 @@ Examples:
 One reachable member is enough; it collects the statuses of the others. 'quorate events' shows what
 has happened earlier.
 
-A bundle has the statuses, the findings, the events, a day of figures, and the metrics of the
+A bundle has the statuses, the findings, the events, a day of chart data, and the metrics of the
 endpoints. It has no values, passwords, tokens or log entries. It names hosts, topics and users.
 
-Exit status: 0 without findings, 1 after a failure, and 3 if there are only warnings or advice.";
+Exit status: 0 if the cluster is healthy, even with advice; 3 after a warning; 1 after a failure.";
 
-/// The exit status if there are findings, but no failure.
+/// The exit status if there are warnings, but no failure.
 const EXIT_WARNINGS: u8 = 3;
 
 /// The checks with their names, in the order of the output.
@@ -95,8 +97,8 @@ impl Doctor {
         }
 
         match findings.iter().map(|finding| finding.severity).max() {
-            None => Ok(()),
-            Some(Severity::Advice | Severity::Warning) => Err(Failure::silent(EXIT_WARNINGS)),
+            None | Some(Severity::Advice) => Ok(()),
+            Some(Severity::Warning) => Err(Failure::silent(EXIT_WARNINGS)),
             Some(Severity::Failure) => Err(Failure::silent(1)),
         }
     }
@@ -112,7 +114,7 @@ impl Doctor {
             |level: &str, check, text: &str| format!("{level:<8} {:<13} {text}", name_of(check));
 
         let mut lines = Vec::new();
-        for finding in findings {
+        for finding in merge_advice(findings) {
             lines.push(line(label(finding.severity), finding.check, &finding.to_string()));
         }
         if self.quiet {
@@ -121,8 +123,7 @@ impl Doctor {
 
         lines.insert(0, verdict.to_string());
         for (check, _) in CHECKS {
-            let has_finding = verdict.findings.iter().any(|finding| finding.check == check);
-            if has_finding || self.skip.contains(&check) {
+            if has_finding(check, cluster, verdict) || self.skip.contains(&check) {
                 continue;
             }
 
@@ -133,6 +134,52 @@ impl Doctor {
         }
         lines
     }
+}
+
+/// Merges the advice that several members share into one finding, which names them all.
+fn merge_advice(findings: &[&Finding]) -> Vec<Finding> {
+    let mut merged = Vec::new();
+
+    for (position, &first) in findings.iter().enumerate() {
+        if findings[..position].iter().any(|earlier| is_same_advice(earlier, first)) {
+            continue;
+        }
+
+        let same = findings.iter().filter(|other| is_same_advice(first, other));
+        let elsewhere = same.filter(|other| other.member != first.member);
+        let mut names: Vec<_> = elsewhere.filter_map(|other| other.member.as_deref()).collect();
+        names.dedup();
+
+        let mut finding = first.clone();
+        if !names.is_empty() {
+            finding.cause += &format!(" This also applies to {}.", names.join(", "));
+        }
+        merged.push(finding);
+    }
+
+    merged
+}
+
+/// Returns whether two findings give members the same advice. Addresses and numbers may differ.
+fn is_same_advice(one: &Finding, other: &Finding) -> bool {
+    // The advice about a topic or a client's certificate names it, and no name may get lost.
+    let is_about_member = |finding: &Finding| {
+        finding.severity == Severity::Advice
+            && !matches!(finding.check, Check::Topics | Check::Certificates)
+    };
+
+    is_about_member(one) && is_about_member(other) && one.remedy == other.remedy
+}
+
+/// Returns whether a finding contradicts the statement that a check has passed.
+fn has_finding(check: Check, cluster: &ClusterStatus, verdict: &Verdict) -> bool {
+    // A member can run out of space far below the cluster's quota. The check `members` reports it.
+    let mut impairments = cluster.statuses().filter_map(Status::impairment);
+    let is_out_of_space = impairments
+        .any(|impairment| matches!(impairment, Impairment::LacksSpace | Impairment::DiskFull));
+
+    (check == Check::Quota && is_out_of_space)
+        || verdict.findings.iter().any(|finding| finding.check == check)
 }
 
 /// Returns the word for a severity.
@@ -207,4 +254,56 @@ fn describe_space(cluster: &ClusterStatus) -> String {
         share(disk),
         share(memory)
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_server::report::Member;
+
+    use super::*;
+
+    /// Returns the output for three members, after a change to the status of each.
+    fn output(change: impl Fn(&mut Status)) -> String {
+        let quota = Quota { used: 11, limit: Some(100) };
+        let member = |name: &str| {
+            let mut status = Status {
+                name: name.to_owned(),
+                revision: Some(1),
+                quotas: Some(Quotas { memory: quota, disk: quota }),
+                ..Status::default()
+            };
+            change(&mut status);
+            Member { id: name.to_owned(), status: Some(status), ..Member::default() }
+        };
+
+        let members = ["n1", "n2", "n3"].map(member).into();
+        let cluster = ClusterStatus { members, ..ClusterStatus::default() };
+        let verdict = Verdict::of(&cluster);
+        let doctor = Doctor { skip: Vec::new(), quiet: false, bundle: None };
+        doctor.lines(&cluster, &verdict, &Vec::from_iter(&verdict.findings)).join("\n")
+    }
+
+    #[test]
+    fn each_kind_of_advice_has_one_line_that_names_all_its_members() {
+        let text = output(|status| {
+            let exposure = |port| format!("{}:{port} is open; protect {port}", status.name);
+            status.exposures = [2379, 2380].map(exposure).into();
+            status.warnings.clone_from(&status.exposures);
+        });
+
+        assert_eq!(text.matches("advice ").count(), 2, "{text}");
+        assert_eq!(text.matches("is open. This also applies to n2, n3.").count(), 2, "{text}");
+    }
+
+    #[test]
+    fn no_space_is_promised_beside_a_member_that_has_none() {
+        assert!(output(|_| {}).contains("There is space"));
+
+        for impairment in [Impairment::LacksSpace, Impairment::DiskFull] {
+            let text = output(|status| {
+                status.set_impairment((status.name == "n3").then_some(impairment));
+            });
+            assert!(text.contains("n3 cannot serve") && !text.contains("There is space"), "{text}");
+        }
+    }
 }

@@ -12,7 +12,7 @@ use quorate_net::is_tls_url;
 use super::status::Status;
 use crate::cli::Session;
 use crate::cli::failure::Failure;
-use crate::cli::output::Outcome;
+use crate::cli::output::{Format, Outcome};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -75,7 +75,7 @@ pub(crate) enum EndpointCommand {
     /// Check that each endpoint serves a linearizable read
     #[command(after_help = "Example:\n  quorate endpoint health --endpoints n1:2379,n2:2379")]
     Health,
-    /// Show the status of each endpoint, like 'quorate status'
+    /// Show the status of each endpoint, in etcdctl's format
     Status(Status),
 }
 
@@ -83,7 +83,7 @@ impl EndpointCommand {
     pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
         match self {
             Self::Health => check_endpoints(session).await,
-            Self::Status(status) => status.run(session).await,
+            Self::Status(status) => status.run(session, Format::Simple).await,
         }
     }
 }

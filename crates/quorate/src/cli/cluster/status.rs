@@ -20,7 +20,7 @@ use super::{display, doctor, survey};
 use crate::cli::Session;
 use crate::cli::failure::{Failure, TLS_HINT};
 use crate::cli::output::json::Object;
-use crate::cli::output::{Format, Report, Style, Table, text};
+use crate::cli::output::{Format, Printer, Report, Style, Table, text};
 use crate::output::note;
 
 const EXAMPLES: &str = "\
@@ -30,14 +30,16 @@ Examples:
   quorate status --endpoints 127.0.0.1:2379,127.0.0.1:22379
   quorate status --watch
 
-On a terminal the output is a table. LAST ENTRY is the term and the index, and VERSION is the
-release and the cluster version. In a pipe or with -w simple, each line has these fields:
-endpoint, id, etcd API version, data size, is leader, is learner, term, last index, applied index,
-errors. If a member does not respond, the others are still shown and the exit status is 1.
-It is also 1 if the endpoints belong to separate clusters. The last index is that of the member's
-log, and needs no quorum. The size is '-' until a restarted member has caught up.
-The cluster's health and the findings of 'quorate doctor' are printed to stderr. With --cluster, one
-reachable member is enough; it relays the statuses of the others.
+'quorate status' prints a table, also in a pipe. LAST ENTRY is the term and the index of the newest
+log entry, and VERSION is the release and the cluster version. SIZE is '-' until a restarted member
+has caught up. The cluster's health, its warnings, and whether leader leases are on go to stderr.
+
+'quorate endpoint status' and -w simple print etcdctl's lines: endpoint, id, etcd API version,
+data size, is leader, is learner, term, last index, applied index, errors.
+
+The command needs no quorum. With --cluster, one reachable member is enough; it relays the statuses
+of the others. The exit status is 1 if a member does not respond, or if the endpoints belong to
+separate clusters.
 
 --watch polls one endpoint for the whole cluster, and fails over to another if necessary.
 Keys: q or Esc quits, the arrows or Tab select a member, Enter shows only that member, p pauses.";
@@ -61,7 +63,12 @@ pub(crate) struct Status {
 }
 
 impl Status {
-    pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
+    /// Runs the command. `default_format` applies without `-w`, on a terminal and in a pipe.
+    pub(in crate::cli) async fn run(
+        self,
+        session: &Session,
+        default_format: Format,
+    ) -> Result<(), Failure> {
         if self.watch {
             if session.printer.format.is_some_and(|format| format != Format::Simple) {
                 let text = "--watch draws a live display and cannot use -w; remove one of them";
@@ -89,17 +96,18 @@ impl Status {
         // The endpoints that have responded are shown even if others have failed.
         let Statuses { states, errors } = statuses;
         let has_states = !states.is_empty();
-        let is_table = session.printer.shows_table();
+        let format = session.printer.format.unwrap_or(default_format);
+        let is_table = format == Format::Table;
         let mut rows = Rows { states, ..Rows::default() };
         if has_states {
             if is_table {
                 rows.complete(session, &endpoints, self.cluster).await;
             }
-            session.print(&rows)?;
+            Printer { format: Some(format), ..session.printer }.print(&rows)?;
         }
 
         match &cluster {
-            Some(cluster) => print_verdict(&Verdict::of(cluster), is_table),
+            Some(cluster) => print_verdict(cluster, is_table),
             None => rows.print_warnings(is_table),
         }
         rows.check_one_cluster()?;
@@ -109,18 +117,36 @@ impl Status {
 }
 
 /// Prints the findings to stderr, so that scripts still find their fields in stdout.
-fn print_verdict(verdict: &Verdict, is_table: bool) {
+fn print_verdict(cluster: &ClusterStatus, is_table: bool) {
+    if is_table && let Some(state) = leader_leases(cluster) {
+        note(&format!("Leader leases are {state}."));
+    }
+
+    let verdict = Verdict::of(cluster);
     if is_table || verdict.health != Health::Healthy {
         note(&verdict.to_string());
     }
 
     for finding in &verdict.findings {
-        // A script that uses a single member needs no advice about its size at each call.
-        let is_about_size = finding.check == Check::Quorum && finding.severity == Severity::Advice;
-        if is_table || !is_about_size {
+        // Advice would repeat at each call, so it is left to `doctor`. The progress of an upgrade
+        // is part of the status.
+        if finding.severity > Severity::Advice || finding.check == Check::Versions {
             note(&format!("{}: {finding}", doctor::label(finding.severity)));
         }
     }
+}
+
+/// Returns `off` or `on (800 ms)` for the leader, or for another member during an election.
+pub(super) fn leader_leases(cluster: &ClusterStatus) -> Option<String> {
+    let status = match cluster.leader() {
+        Some(leader) => leader.status,
+        None => cluster.statuses().next()?,
+    };
+
+    Some(match status.leader_lease_ms? {
+        0 => "off".to_owned(),
+        millis => format!("on ({millis} ms)"),
+    })
 }
 
 /// Combines the errors of several endpoints into one failure. `total` counts all endpoints.
@@ -445,12 +471,12 @@ impl State {
     }
 
     /// Formats the size of the data, which is unknown until a restarted member has caught up.
-    fn data_size(&self) -> String {
+    fn data_size(&self, format: fn(u64) -> String) -> String {
         if self.status.quorate_is_stale {
             return "-".to_owned();
         }
 
-        size(self.status.db_size.unsigned_abs())
+        format(self.status.db_size.unsigned_abs())
     }
 
     fn role(&self) -> &'static str {
@@ -475,7 +501,7 @@ impl State {
             self.endpoint.as_given().to_owned(),
             format!("{:x}", self.id()),
             status.version.clone(),
-            self.data_size(),
+            self.data_size(size),
             self.is_leader().to_string(),
             status.is_learner.to_string(),
             status.raft_term.to_string(),
@@ -536,15 +562,13 @@ impl State {
             status.raft_term.to_string(),
             last_entry,
             status.raft_applied_index.to_string(),
-            self.data_size(),
+            self.data_size(report::size),
             version,
         ]
     }
 }
 
 impl Report for Rows {
-    const IS_TABLE_ON_TERMINAL: bool = true;
-
     fn simple(&self, _: Style, out: &mut Vec<u8>) {
         for state in &self.states {
             text(out, state.cells().join(", "));
@@ -610,15 +634,14 @@ mod tests {
         };
         let rows = vec![State { endpoint: "h:1".parse().unwrap(), status }];
         let report = Rows { states: rows, ..Rows::default() };
-        let shown = |format, is_terminal: bool| {
-            let printer = Printer { format, style: Style::Plain };
-            String::from_utf8(printer.render(&report, is_terminal.then_some(100))).unwrap()
+        let shown = |format| {
+            let printer = Printer { format: Some(format), style: Style::Plain };
+            String::from_utf8(printer.render(&report, None)).unwrap()
         };
 
-        assert_eq!(shown(None, false), "h:1, 0, 3.6.4, 0 B, false, false, 0, 0, 0, \n");
-        let table = shown(None, true);
+        assert_eq!(shown(Format::Simple), "h:1, 0, 3.6.4, 0 B, false, false, 0, 0, 0, \n");
+        let table = shown(Format::Table);
         assert!(table.contains("| 0/0        | 0       | 0 B  | 0.1.0 (0.1) |"), "{table}");
-        assert_eq!(shown(Some(Format::Simple), true), shown(None, false));
     }
 
     #[test]

@@ -123,6 +123,17 @@ async fn the_root_password_applies_once_and_before_the_first_request() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_creation_of_root_is_one_event_that_names_no_client() {
+    let cluster = start(3).await;
+    let member = &cluster.members[0];
+    let token = token(member, "root", PASSWORD).await;
+
+    let events = member.send(&Request::new("GET", "/events").header("authorization", &token)).await;
+    assert_eq!(events.body.matches("The cluster created user root").count(), 1, "{events:?}");
+    assert!(!events.body.contains("client"), "{events:?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn wrong_passwords_are_logged_and_do_not_lock_out_a_fleet() {
     let _sockets = reserve_sockets().await;
     let mut cluster = configure(1);

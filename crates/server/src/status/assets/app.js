@@ -22,8 +22,8 @@ const PAST_INTERVAL = 3_000;
 /** The power of ten at which the gauge of a member's lag is full: 100,000 entries. */
 const LAG_EXPONENT_MAX = 5;
 
-/** The states that a member of `quorate dev` can have. */
-const MEMBER_STATES = ["running", "isolated", "stopped"];
+/** The states that a member of `quorate dev` can have, with the labels of their buttons. */
+const MEMBER_STATES = { running: "Run", isolated: "Isolate", stopped: "Stop" };
 
 /** The fields of a member's status that are the columns of the table of watchers. */
 const WATCHER_FIELDS = ["watchers", "slow_watchers", "watch_revisions_behind", "leases"];
@@ -165,6 +165,7 @@ function show() {
   if ($("overview").hidden) return;
   drawOverview();
   showMembers();
+  showLeaderLeases();
   showFaults();
   showWatchers();
   showLog();
@@ -209,6 +210,7 @@ class MemberRow {
   #button = element("button", { type: "button" });
   #lag = new Gauge("lag");
   #timer = new Gauge("timer");
+  #faults = element("td.faults", {});
 
   /** The cells that have only text, in the order of their columns. */
   #cells = {
@@ -227,6 +229,7 @@ class MemberRow {
       Object.values(this.#cells),
       element("td", {}, this.#lag.node),
       element("td", {}, this.#timer.node),
+      this.#faults,
     );
     labelCells($("member-table"), this.line);
   }
@@ -244,6 +247,12 @@ class MemberRow {
 
     // A member that is down keeps its last known values.
     this.#showStatus(member.status ?? model.last.get(member.id)?.status);
+  }
+
+  /** Shows the buttons, if `states` has the member's name. One that joined `dev` later has none. */
+  showFaults(states) {
+    const name = this.#button.textContent;
+    patch(this.#faults, states.has(name) && faultButtons(name, states.get(name)));
   }
 
   #showRole(member) {
@@ -300,20 +309,39 @@ function showMembers() {
   }
 }
 
+/** Shows the leader's setting, or that of the polled member during an election. */
+function showLeaderLeases() {
+  const member = model.leader() ?? memberOf(model.view.asked);
+  const millis = member?.status?.leader_lease_ms ?? null;
+
+  const state = millis ? `on (${millis} ms)` : "off";
+  setText($("leader-leases"), millis === null ? "" : `Leader leases are ${state}`);
+}
+
+/** Moves Raft to the top of the page, because users of `quorate dev` come to watch it. */
+function putRaftFirst() {
+  if ($("overview").hasAttribute("data-dev")) return;
+  $("overview").toggleAttribute("data-dev");
+
+  const sections = [$("raft"), $("role-history"), $("log")];
+  for (const section of sections) section.classList.remove("minor");
+  $("overview").prepend(...sections);
+}
+
 /** Shows the controls of `quorate dev`, after an optional `change` of the form `/NAME/STATE`. */
 async function showFaults(change = "") {
   const reportedUrls = model.view.members.map((member) => member.status?.controls_url);
   controlsUrl = reportedUrls.find(Boolean) ?? controlsUrl;
   if (!controlsUrl) return;
+  putRaftFirst();
 
   // Each poll also calls this function, and must not replace the outcome of the last change.
   try {
     const response = await fetch(controlsUrl + change, { method: change ? "POST" : "GET" });
     if (!response.ok) throw new Error(await response.text());
 
-    const states = await response.json();
-    patch($("fault-controls"), states.map(([name, state]) => faultControls(name, state)));
-    $("faults").hidden = false;
+    const states = new Map(await response.json());
+    for (const row of memberRows.values()) row.showFaults(states);
 
     if (change) setText($("fault-error"), "");
   } catch (error) {
@@ -321,19 +349,18 @@ async function showFaults(change = "") {
   }
 }
 
-/** Returns a member's name, with a button for each state. */
-function faultControls(name, currentState) {
-  const buttons = MEMBER_STATES.map((state) => {
+/** Returns a button for each state of a member. */
+function faultButtons(name, currentState) {
+  return Object.entries(MEMBER_STATES).map(([state, label]) => {
     const properties = {
       type: "button",
       id: `${name}-${state}`,
+      ariaLabel: `${label} ${name}`,
       ariaPressed: String(state === currentState),
       onclick: () => showFaults(`/${name}/${state}`),
     };
-    return element("button", properties, state);
+    return element("button", properties, label);
   });
-
-  return element("p.bar", { role: "group", ariaLabel: name }, element("strong", {}, name), buttons);
 }
 
 function showWatchers() {
@@ -434,7 +461,7 @@ function skipToContent(event) {
   // The address names the view, so it must not change.
   event.preventDefault();
 
-  const content = $("overview").hidden ? $("console") : $("figures-title");
+  const content = $("overview").hidden ? $("console") : $("overview");
   content.focus();
 }
 

@@ -35,9 +35,15 @@ export function drawBanner() {
   patch($("health-why"), element("span", {}, summary));
   if ($("health-word").textContent !== word) $("health-word").textContent = word;
 
-  const worst = findings.find(({ severity }) => severity !== "advice");
+  const worst = findings.find((finding) => finding.severity !== "advice" && !isSummarized(finding));
   const more = $("overview").hidden && link("#", "Findings");
   patch($("health-cause"), worst && element("span", {}, worst.cause, " ", more));
+}
+
+/** Returns true for the finding about an unreachable member, which the summary already names. */
+function isSummarized({ check, member }) {
+  const isUnreachable = ({ name, id, status }) => !status && [name, id].includes(member);
+  return check === "members" && page.model.view.members.some(isUnreachable);
 }
 
 /** Shows the findings and the members. */

@@ -8,7 +8,6 @@ import { $, address, button, element, hint, patch, route, short, size } from "./
 
 /** The periods that the visitor can select, in seconds. */
 const SPANS = [600, 3_600, 86_400];
-const SPAN_DEFAULT = 3_600;
 
 /** The timeout of a request, in milliseconds. */
 const TIMEOUT = 5_000;
@@ -107,7 +106,14 @@ export function drawPast() {
 }
 
 function selectedSpan() {
-  return SPANS.find((span) => String(span) === route().one("span")) ?? SPAN_DEFAULT;
+  return SPANS.find((span) => String(span) === route().one("span")) ?? defaultSpan();
+}
+
+/** Returns ten minutes until a member has recorded more than that, and then an hour. */
+function defaultSpan() {
+  const [tenMinutes, hour] = SPANS;
+  const uptimes = [...page.model.last.values()].map(({ status }) => status.uptime_ms / 1000);
+  return uptimes.some((uptime) => uptime > tenMinutes) ? hour : tenMinutes;
 }
 
 /** Returns a response of the polled member, or `null`. */

@@ -20,7 +20,7 @@ const QUOTA_PERCENT_MAX: u64 = 90;
 /// The number of slow syncs in a minute that never cause a finding.
 const SLOW_SYNCS_IGNORED: u64 = 10;
 
-const TOPICS_REMEDY: &str = "Consume or delete the largest topics, which 'quorate du' lists, or \
+const TOPICS_REMEDY: &str = "Empty or delete the largest topics, which 'quorate du' lists, or \
     raise --quota-backend-bytes.";
 const MEMORY_REMEDY: &str = "Delete keys and run 'quorate compact --all', or give the members \
     more memory; 'quorate du' shows the largest prefixes.";
@@ -39,7 +39,7 @@ pub(in crate::status) fn findings_of(status: &Status) -> Vec<Finding> {
     own.extend(check_free_space(status));
     own.extend(check_security(status));
     own.extend(check_clock(status));
-    own.extend(check_backup(status));
+    own.extend(check_backup(status, None));
 
     let mut findings: Vec<_> = own.into_iter().map(|finding| finding.at(&status.name)).collect();
     findings.extend(status.alarms.iter().map(|alarm| check_alarm(status, alarm)));
@@ -94,7 +94,7 @@ fn check_lost_values(status: &Status) -> Option<Finding> {
     let noun = if *lost_values == 1 { "value" } else { "values" };
 
     let cause = format!("{name} reports that a damaged file has lost {lost_values} {noun}.");
-    let remedy = "Its log names the keys; see docs/recovering/lost-values.md.";
+    let remedy = "Its log names the keys; see docs/recovering/damaged-files.md.";
     (*lost_values > 0).then(|| Finding::new(Check::Disk, Severity::Failure, cause, remedy))
 }
 
@@ -107,7 +107,7 @@ fn check_syncs(status: &Status) -> Option<Finding> {
     }
 
     let name = &status.name;
-    let cause = format!("{name} needed over 128 ms for {slow} of {all} syncs in a minute.");
+    let cause = format!("{name} took over 128 ms for {slow} of {all} syncs in a minute.");
     Some(Finding::new(Check::Disk, Severity::Advice, cause, "Give it its own SSD."))
 }
 
@@ -266,23 +266,35 @@ fn check_clock(status: &Status) -> Option<Finding> {
 }
 
 /// Checks that the archive can restore the cluster, whichever member leads.
-fn check_backup(status: &Status) -> Vec<Finding> {
+///
+/// `error` is the cause of a failure of the target, if the reader may see it.
+pub(super) fn check_backup(status: &Status, error: Option<&str>) -> Vec<Finding> {
     let Some(backup) = &status.backup else { return Vec::new() };
     let is_reported =
         |problem: &BackupProblem| backup.problems.iter().any(|own| own == problem.name());
 
     let mut findings = Vec::new();
     for problem in BackupProblem::ALL.into_iter().filter(is_reported) {
-        let text = problem.describe(&status.name);
+        let text = match error {
+            Some(error) if problem == BackupProblem::Target => describe_target(status, error),
+            Some(_) | None => problem.describe(&status.name),
+        };
 
-        findings.push(if problem.is_failure(status.role == Role::Leader) {
+        let finding = if problem.is_failure(status.role == Role::Leader) {
             let text = format!("The backup is failing. {text}");
             Finding::of_text(Check::Backup, Severity::Failure, &text)
         } else if problem == BackupProblem::Pending {
             Finding::of_text(Check::Backup, Severity::Advice, &text)
         } else {
             Finding::of_text(Check::Backup, Severity::Warning, &text)
-        });
+        };
+        findings.push(finding.at(&status.name));
     }
     findings
+}
+
+/// Turns an error of the backup's target into a cause and a remedy.
+fn describe_target(status: &Status, error: &str) -> String {
+    let (cause, remedy) = error.rsplit_once("; ").unwrap_or((error, "check its --backup-url"));
+    format!("{} cannot use the backup's target: {cause}. {}", status.name, as_sentence(remedy))
 }

@@ -31,7 +31,7 @@ const CONNECT_TIMEOUTS: u64 = 5;
 pub struct Verdict {
     /// The state in one word.
     pub health: Health,
-    /// A few sentences about the leader and the members.
+    /// A few sentences about the leader and the members. No finding repeats one of them.
     pub summary: String,
     /// The number of further voters that may fail, unless there is no serving majority.
     pub tolerated_failures: Option<usize>,
@@ -253,11 +253,11 @@ impl Quorum {
             } else {
                 "A majority still runs and has its data. Repair what the other findings name."
             };
-            return Some(finding(Severity::Failure, count + " That is no majority.", remedy));
+            return Some(finding(Severity::Failure, count + " That is not a majority.", remedy));
         }
         if !self.has_leader {
-            let cause = count + " An election is in progress.";
-            let remedy = "If it lasts over a few seconds, check the network between the members.";
+            let cause = count + " They have not elected a leader yet.";
+            let remedy = "If this lasts over a few seconds, check the network between the members.";
             return Some(finding(Severity::Failure, cause, remedy));
         }
 
@@ -326,6 +326,13 @@ fn check_member(
 
     // The findings about topics are the same on all members, and `check_topics` adds them.
     findings.retain(|finding| finding.check != Check::Topics);
+
+    // Unlike the events, a verdict is made for one caller. It can quote the backup's error, which
+    // only the statuses for an administrator have.
+    if let Some(error) = status.backup.as_ref().and_then(|backup| backup.error.as_deref()) {
+        findings.retain(|finding| finding.check != Check::Backup);
+        findings.extend(member::check_backup(status, Some(error)));
+    }
 
     if let Some(leader) = leader {
         findings.extend(check_follows(member, status, leader));

@@ -160,7 +160,7 @@ fn the_quorum_follows_the_lost_members() {
     cluster.members[2].status = None;
     assert!(Verdict::of(&cluster).findings[0].remedy.contains("lost-majority.md"));
     assert_eq!(Verdict::of(&cluster).health, Health::NoLeader);
-    assert_eq!(causes(&cluster)[0], "1 of 3 voters are reachable. That is no majority.");
+    assert_eq!(causes(&cluster)[0], "1 of 3 voters are reachable. That is not a majority.");
 }
 
 #[test]
@@ -247,14 +247,14 @@ fn a_member_with_little_space_is_named_with_its_free_bytes() {
     for (capacity, impairment, expected) in [
         (Capacity { free_bytes_min: 8_000_000, ..ample }, None, "n2 has only"),
         (Capacity { disk: 100_000_000, ..ample }, None, "n2 has less disk space"),
-        (Capacity { disk: 1000, ..ample }, Some(Impairment::CatchingUp), "n2 needs 336.9 MB"),
+        (Capacity { disk: 1000, ..ample }, Some(Impairment::CatchingUp), "n2 needs 321.3 MiB"),
     ] {
         status(&mut cluster, 2).capacity = Some(capacity);
         status(&mut cluster, 2).set_impairment(impairment);
 
         let causes = causes(&cluster);
         let cause = causes.iter().find(|cause| cause.starts_with(expected));
-        assert!(cause.is_some_and(|cause| cause.contains("7.0 MB free")), "{causes:?}");
+        assert!(cause.is_some_and(|cause| cause.contains("6.7 MiB free")), "{causes:?}");
     }
 }
 
@@ -264,7 +264,7 @@ fn a_full_topic_is_named_only_if_the_status_names_it() {
     status(&mut cluster, 3).has_full_topic = true;
     assert_eq!(causes(&cluster), ["A topic is full, so its producers fail."]);
 
-    let text = r#"Topic "a. b" is full. Add consumers."#.to_owned();
+    let text = r#"Topic "a. b" is full. Add workers."#.to_owned();
     let warning = TopicWarning { topic: "a. b".into(), kind: "full".into(), text };
     status(&mut cluster, 3).topic_warnings.push(warning);
     assert_eq!(causes(&cluster), [r#"Topic "a. b" is full."#]);
@@ -285,4 +285,50 @@ fn another_view_completes_the_statuses_and_reveals_a_separate_cluster() {
     status(&mut other, 1).cluster = "b".into();
     cluster.merge(other);
     assert!(causes(&cluster)[0].contains("separate clusters"), "{:?}", causes(&cluster));
+}
+
+/// A banner is the summary, followed by a finding.
+#[test]
+fn no_banner_repeats_a_sentence() {
+    let changes: [fn(&mut Option<Status>); 7] = [
+        |_| {},
+        |status| *status = None,
+        |status| status.as_mut().unwrap().role = Role::Candidate,
+        |status| status.as_mut().unwrap().is_learner = true,
+        |status| status.as_mut().unwrap().history = Some("b".into()),
+        |status| status.as_mut().unwrap().founders_missing.push("n3".into()),
+        |status| status.as_mut().unwrap().set_impairment(Some(Impairment::DiskFull)),
+    ];
+
+    for mut combination in 0..changes.len().pow(3) {
+        let mut cluster = healthy();
+        for member in &mut cluster.members {
+            changes[combination % changes.len()](&mut member.status);
+            combination /= changes.len();
+        }
+
+        let Verdict { summary, findings, .. } = Verdict::of(&cluster);
+        for finding in findings {
+            let banner = format!("{summary} {finding} ");
+            for sentence in banner.split_inclusive(". ") {
+                assert_eq!(banner.matches(sentence).count(), 1, "{banner}");
+            }
+        }
+    }
+}
+
+#[test]
+fn the_error_of_a_backup_is_in_the_verdict_but_not_in_the_public_findings() {
+    let error = Some("the server does not answer; check the network".to_owned());
+    let backup = BackupStatus { problems: vec!["target".into()], error, ..BackupStatus::default() };
+    let mut cluster = healthy();
+    status(&mut cluster, 3).backup = Some(backup);
+
+    let verdict = Verdict::of(&cluster);
+    let [finding] = &verdict.findings[..] else { panic!("{verdict:?}") };
+    assert!(finding.cause.ends_with("target: the server does not answer."), "{finding}");
+    assert_eq!(finding.remedy, "Check the network.");
+
+    let public = findings_of(status(&mut cluster, 3));
+    assert!(!public[0].to_string().contains("the server"), "{public:?}");
 }

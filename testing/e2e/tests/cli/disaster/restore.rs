@@ -129,7 +129,7 @@ fn hosts_that_were_restored_as_single_members_do_not_become_separate_clusters() 
     cluster.members[0].wait_until_ready();
 
     let urls: Vec<_> = cluster.members.iter().map(Member::client_url).collect();
-    let status = run(&["status", "--endpoints", &urls.join(",")]);
+    let status = run(&["endpoint", "status", "--endpoints", &urls.join(",")]);
     assert_eq!((status.code, status.stdout.lines().count()), (Some(1), 2), "{status:?}");
     assert!(status.stderr.contains("separate clusters, because their histories"), "{status:?}");
 }

@@ -146,7 +146,9 @@ fn a_full_member_moves_its_clients_and_remains_visible() {
         assert_eq!(paths.map(|path| get(full, path).status), [200, 200, 200, 200, 503, 503]);
         assert!(get(other, "/cluster").body.contains("n1 cannot serve, because its disk is full"));
         assert!(
-            run(&["status", "--endpoints", &full.client_url()]).stdout.contains("disk is full")
+            run(&["endpoint", "status", "--endpoints", &full.client_url()])
+                .stdout
+                .contains("disk is full")
         );
         let refused = run(&["move-leader", "n1", "--endpoints", &other.client_url()]);
         assert!(refused.stderr.contains("cannot serve"), "{refused:?}");

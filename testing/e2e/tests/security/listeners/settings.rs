@@ -131,9 +131,11 @@ async fn unprotected_listeners_cause_warnings() {
     log.wait_for(READY);
     log.wait_for(&format!("the TLS settings do not apply to {}", member.client_url()));
     let status = run(&["status", "--endpoints", &member.client_url()]);
+    assert!(!status.stderr.contains("advice"), "{status:?}");
+    let doctor = run(&["doctor", "--endpoints", &member.client_url()]);
     for text in ["clients in clear text", "peers in clear text", "does not authenticate peers"] {
         log.wait_for(text);
-        assert_eq!(status.stderr.matches(text).count(), 1, "{status:?}");
+        assert_eq!(doctor.stdout.matches(text).count(), 1, "{doctor:?}");
     }
     assert_eq!(Page::of(member).value("quorate_unprotected_listeners"), 3.0);
     assert!(member.status().await.unwrap().errors.is_empty());

@@ -122,7 +122,7 @@ impl Model {
     fn on_failure(&mut self, at: Duration, cause: String) {
         // A series of failed polls is one event.
         if self.failure.is_none() {
-            self.push_event(at, "no member answers".to_owned());
+            self.push_event(at, "lost contact with all members".to_owned());
         }
         self.failure = Some(cause);
 
@@ -140,7 +140,7 @@ impl Model {
             };
 
             match (earlier.status(), member.status()) {
-                (Some(_), None) => self.push_event(at, format!("{name} does not answer")),
+                (Some(_), None) => self.push_event(at, format!("{name} stopped responding")),
                 (None, Some(_)) => self.push_event(at, format!("{name} answers again")),
                 (Some(_), Some(_)) | (None, None) => {}
             }
@@ -161,8 +161,11 @@ impl Model {
         };
 
         let leadership = Leadership { id: member.id.clone(), term: status.term };
-        if self.leadership.as_ref() != Some(&leadership) {
-            let mut text = format!("{} leads in term {}", member.name(), status.term);
+
+        // The leader of the first sample was elected at an unknown time.
+        let is_first_sample = self.last.is_empty();
+        if !is_first_sample && self.leadership.as_ref() != Some(&leadership) {
+            let mut text = format!("{} was elected in term {}", member.name(), status.term);
             if let Some(lost_at) = self.leader_lost_at {
                 // The time is measured between samples, so it is an upper bound.
                 let seconds = at.saturating_sub(lost_at).as_secs_f64();
@@ -434,10 +437,9 @@ pub(super) mod tests {
         assert_eq!(
             events(&model),
             [
-                "n2 leads in term 7",
-                "n2 does not answer",
+                "n2 stopped responding",
                 // The time is measured from the last sample with the old leader.
-                "n3 leads in term 8, after less than 1.5 s without a leader",
+                "n3 was elected in term 8, after less than 1.5 s without a leader",
             ]
         );
 
@@ -478,7 +480,7 @@ pub(super) mod tests {
         assert_eq!(model.last_status(&id).unwrap().status.commit_index, 100);
         assert!(model.current_status(&id).is_none());
         assert_eq!(model.lag(&"1".repeat(16)), None);
-        assert_eq!(events(&model), ["n2 leads in term 7", "no member answers"]);
+        assert_eq!(events(&model), ["lost contact with all members"]);
     }
 
     #[test]
@@ -509,6 +511,6 @@ pub(super) mod tests {
         let mut model = model(&[cluster(HEALTHY, 7, 100)]);
         model.is_paused = true;
         model.record(Duration::from_secs(1), polled(cluster(NEW_LEADER, 8, 200)));
-        assert_eq!(events(&model), ["n2 leads in term 7"]);
+        assert_eq!(events(&model), [""; 0]);
     }
 }

@@ -7,18 +7,19 @@ use quorate_auth::{Command, TOPIC_PREFIX};
 use super::Text;
 use crate::common::{Error, NO_END, prefix_range};
 use crate::member::Call;
-use crate::metrics::events::{EventKind, Observation};
+use crate::metrics::events::{EventKind, Observation, ROOT_CREATED};
 
 /// Proposes a change, and writes it to the member's log. Its line in the audit log is never
 /// displaced. The caller must have passed the rule of its call.
 pub(crate) async fn propose_change(call: &Call, command: Command) -> Result<(), Error> {
     call.caller.audit(|audit| audit.record.lock().is_change = true);
-    let mut change = Change { call, description: describe(&command), result: None };
+    let description = describe(&command, Tense::Present);
+    let mut change = Change { call, description, result: None };
 
-    let is_login = matches!(command, Command::Authenticate { .. } | Command::Logout { .. });
+    let event = event_text(call, &command);
     let result = call.propose(None, command).await;
-    if result.is_ok() && !is_login {
-        change.record();
+    if let Some(text) = event.filter(|_| result.is_ok()) {
+        call.member.record(Observation::new(EventKind::User, None, text));
     }
 
     change.result = Some(match &result {
@@ -33,21 +34,6 @@ struct Change<'a> {
     call: &'a Call,
     description: String,
     result: Option<String>,
-}
-
-impl Change<'_> {
-    /// Adds the applied change to the member's events.
-    fn record(&self) {
-        let caller = &self.call.caller;
-        let author = match caller.user() {
-            Some(user) => format!("User {}", Text::of(&*user)),
-            None => "A client".to_owned(),
-        };
-
-        let host = caller.host();
-        let subject = format!("{author} at {host} has changed the users: {}.", self.description);
-        self.call.member.record(Observation::new(EventKind::User, None, subject));
-    }
 }
 
 impl Drop for Change<'_> {
@@ -66,40 +52,78 @@ impl Drop for Change<'_> {
     }
 }
 
+/// Returns the event of a command that succeeds. Logins are too frequent to be events.
+fn event_text(call: &Call, command: &Command) -> Option<String> {
+    if matches!(command, Command::Authenticate { .. } | Command::Logout { .. }) {
+        return None;
+    }
+    if matches!(command, Command::Bootstrap { .. }) {
+        return Some(ROOT_CREATED.to_owned());
+    }
+
+    let author = match call.caller.user() {
+        Some(user) => format!("User {}", Text::of(&*user)),
+        None => "A client".to_owned(),
+    };
+
+    // The client of a Unix socket has no host.
+    let host = call.caller.host();
+    let origin = if host.is_empty() { host } else { format!(" at {host}") };
+    Some(format!("{author}{origin} {}.", describe(command, Tense::Past)))
+}
+
+/// The tense of a description. The log has proposals, which may fail, and the events have results.
+#[derive(Clone, Copy)]
+enum Tense {
+    Present,
+    Past,
+}
+
 /// Describes a command without its secrets.
-fn describe(command: &Command) -> String {
+fn describe(command: &Command, tense: Tense) -> String {
     let name = |name: &str| Text::of(name);
+    let verb = |present: &'static str, past: &'static str| match tense {
+        Tense::Present => present,
+        Tense::Past => past,
+    };
+
+    let add = verb("add", "added");
+    let delete = verb("delete", "deleted");
+    let enable = verb("enable", "enabled");
+    let grant = verb("grant", "granted");
+    let revoke = verb("revoke", "revoked");
+    let log = verb("log", "logged");
 
     match command {
-        Command::Enable => "enable users".to_owned(),
-        Command::Disable => "disable users".to_owned(),
-        Command::Bootstrap { .. } => "add user root and enable users, unless done".to_owned(),
+        Command::Enable => format!("{enable} users"),
+        Command::Disable => format!("{} users", verb("disable", "disabled")),
+        Command::Bootstrap { .. } => format!("{add} user root and {enable} users"),
         Command::ResetRoot { .. } => "reset the password of user root".to_owned(),
-        Command::Authenticate { user, .. } => format!("log in as user {}", name(user)),
-        Command::Logout { .. } => "log out".to_owned(),
+        Command::Authenticate { user, .. } => format!("{log} in as user {}", name(user)),
+        Command::Logout { .. } => format!("{log} out"),
 
-        Command::UserAdd { user, .. } => format!("add user {}", name(user)),
-        Command::UserDelete { user } => format!("delete user {}", name(user)),
+        Command::UserAdd { user, .. } => format!("{add} user {}", name(user)),
+        Command::UserDelete { user } => format!("{delete} user {}", name(user)),
         Command::UserChangePassword { user, .. } => {
-            format!("change the password of user {}", name(user))
+            format!("{} the password of user {}", verb("change", "changed"), name(user))
         }
         Command::UserGrantRole { user, role } => {
-            format!("grant role {} to user {}", name(role), name(user))
+            format!("{grant} role {} to user {}", name(role), name(user))
         }
         Command::UserRevokeRole { user, role } => {
-            format!("revoke role {} from user {}", name(role), name(user))
+            format!("{revoke} role {} from user {}", name(role), name(user))
         }
 
-        Command::RoleAdd { role } => format!("add role {}", name(role)),
-        Command::RoleDelete { role } => format!("delete role {}", name(role)),
+        Command::RoleAdd { role } => format!("{add} role {}", name(role)),
+        Command::RoleDelete { role } => format!("{delete} role {}", name(role)),
         Command::RoleGrantPermission { role, permission } => {
             let permission = permission.clone().unwrap_or_default();
-            let access = permission.perm_type().as_str_name();
+            let access = permission.perm_type().as_str_name().to_lowercase();
             let keys = describe_keys(&permission.key, &permission.range_end);
-            format!("grant {access} on {keys} to role {}", name(role))
+            format!("{grant} role {} {access} access to {keys}", name(role))
         }
         Command::RoleRevokePermission { role, key, range_end } => {
-            format!("revoke {} from role {}", describe_keys(key, range_end), name(role))
+            format!("{revoke} access to {} from role {}", describe_keys(key, range_end), name(role))
         }
     }
 }

@@ -9,6 +9,7 @@ use ratatui::widgets::{Cell, Row, Table};
 
 use super::{Badge, bar, pane, quiet};
 use crate::cli::cluster::display::model::Model;
+use crate::cli::cluster::status::leader_leases;
 
 const WIDTHS: [Constraint; 8] = [
     Constraint::Fill(1),
@@ -49,7 +50,12 @@ pub(super) fn draw(frame: &mut Frame<'_>, area: Rect, model: &Model) {
     let bar_columns = area.width.saturating_sub(WIDTHS_SUM) / 2;
     let rows = cluster.members.iter().map(|member| row(model, cluster, member, bar_columns));
 
-    let block = pane("Members").title_bottom(watchers_and_leases(cluster).not_dim());
+    let mut block = pane("Members").title_bottom(watchers_and_leases(cluster).not_dim());
+    if let Some(state) = leader_leases(cluster) {
+        let title = format!(" leader leases {state} ").not_dim();
+        block = block.title(Line::from(title).right_aligned());
+    }
+
     let table = Table::new(rows, WIDTHS).header(heading).block(block);
     frame.render_widget(table, area);
 }

@@ -4,6 +4,7 @@
 mod members;
 mod panes;
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quorate_server::report::{
@@ -158,8 +159,16 @@ fn problem_texts(verdict: &Verdict, cluster: &ClusterStatus) -> Vec<String> {
             finding.check == Check::Quorum || finding.member.as_deref().is_some_and(is_silent);
         !is_summarized && (finding.severity > Severity::Advice || finding.check == Check::Versions)
     };
-    let shown = verdict.findings.iter().filter(is_shown);
-    let mut texts: Vec<String> = shown.map(|finding| format!("   {}", finding.cause)).collect();
+
+    // The causes of several members can share a sentence, such as "The backup is failing."
+    let mut seen = BTreeSet::new();
+    let mut texts = Vec::new();
+    for finding in verdict.findings.iter().filter(is_shown) {
+        let mut sentences: Vec<_> = finding.cause.split_inclusive(". ").map(str::trim).collect();
+        sentences.retain(|sentence| !seen.contains(sentence));
+        texts.push(format!("   {}", sentences.join(" ")));
+        seen.extend(sentences);
+    }
 
     if texts.len() > PROBLEMS_MAX {
         let hidden = texts.split_off(PROBLEMS_MAX - 1).len();

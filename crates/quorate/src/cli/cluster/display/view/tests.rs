@@ -1,4 +1,4 @@
-use quorate_server::report::TopicWarning;
+use quorate_server::report::{BackupStatus, TopicWarning};
 use ratatui::Terminal;
 use ratatui::backend::TestBackend;
 
@@ -39,7 +39,7 @@ fn a_healthy_cluster_in_the_smallest_usual_terminal() {
         r#"
  quorate   cluster cdf818194e3a8c32, seen by n1 (10.0.0.1:2379)
  ● Healthy: n2 leads in term 7. All 3 members respond.
-   5 s ago: n2 leads in term 7
+
 ┌ Members ─────────────────────────────────────────────────────────────────────┐
 │  MEMBER   ROLE          TERM VOTE     COMMITTED    APPLIED  BEHIND TIMER     │
 │▸ n1       ● Follower       7 n2             350        350       2 ██░░░░░░░░│
@@ -75,7 +75,7 @@ fn a_dead_leader_before_the_next_is_elected() {
         r#"
  quorate   cluster cdf818194e3a8c32, seen by n1 (10.0.0.1:2379)
  ✕ No leader: n2 does not respond. An election is in progress.
-   4 s ago: n2 does not answer
+   4 s ago: n2 stopped responding
 ┌ Members ─────────────────────────────────────────────────────────────────────┐
 │  MEMBER   ROLE          TERM VOTE     COMMITTED    APPLIED  BEHIND TIMER     │
 │  n1       ● Follower       8 –              100        100       – ██░░░░░░░░│
@@ -117,7 +117,7 @@ fn a_new_leader_in_the_single_member_view() {
         r#"
  quorate   cluster cdf818194e3a8c32, seen by n1 (10.0.0.1:2379)                             paused
  ▲ Degraded: n3 leads in term 8. n2 does not respond.
-   4 s ago: n3 leads in term 8, after less than 1.0 s without a leader
+   4 s ago: n3 was elected in term 8, after less than 1.0 s without a leader
 ┌ Throughput ────────────────────────────┐┌ n3 ────────────────────────────────────────── ◆ Leader ┐
 │3 entries/s, peak 3                     ││log      last 105, durable 105, snapshot 50             │
 │                                       █││term     8, committed 103, applied 103                  │
@@ -125,10 +125,10 @@ fn a_new_leader_in_the_single_member_view() {
 │                                       █││n2       replicate, 15 behind, heard 20 ms ago          │
 └────────────────────────────────────────┘└────────────────────────────────────────────────────────┘
 ┌ Latest log entries on n3 (* = committed) ──────┐┌ Events ────────────────────────────────────────┐
-│*  96  term 8  put "k96"                        ││   4 s ago  n3 leads in term 8, after less than │
-│*  97  term 8  put "k97"                        ││1.0 s without a leader                          │
-│*  98  term 8  put "k98"                        ││   4 s ago  n2 does not answer                  │
-│*  99  term 8  put "k99"                        ││   5 s ago  n2 leads in term 7                  │
+│*  96  term 8  put "k96"                        ││   4 s ago  n3 was elected in term 8, after less│
+│*  97  term 8  put "k97"                        ││than 1.0 s without a leader                     │
+│*  98  term 8  put "k98"                        ││   4 s ago  n2 stopped responding               │
+│*  99  term 8  put "k99"                        ││                                                │
 │* 100  term 8  put "k100"                       ││                                                │
 │* 101  term 8  put "k101"                       ││                                                │
 │* 102  term 8  put "k102"                       ││                                                │
@@ -152,7 +152,7 @@ fn the_leader_describes_a_pending_upgrade() {
     }
 
     let screen = screen(&model(&[sample]), 80, 24);
-    assert!(screen.contains("\n   It waits, says n2.\n   5 s ago"), "{screen}");
+    assert!(screen.contains("\n   It waits, says n2.\n\n"), "{screen}");
 }
 
 #[test]
@@ -183,7 +183,7 @@ fn problems_replace_the_word_healthy() {
     };
 
     let one = screen_with(&["A."]);
-    let expected = "▲ Degraded: n2 leads in term 7. All 3 members respond.\n   A.\n   5 s ago";
+    let expected = "▲ Degraded: n2 leads in term 7. All 3 members respond.\n   A.\n\n";
     assert!(one.contains(expected), "{one}");
 
     let five = screen_with(&["A.", "B.", "C.", "D.", "E."]);
@@ -230,4 +230,36 @@ fn a_learner_has_the_same_label_in_the_table_and_in_the_details() {
 
     let screen = screen(&model(&[sample]), 80, 24);
     assert_eq!(screen.matches("● Learner").count(), 2, "{screen}");
+}
+
+#[test]
+fn the_banner_repeats_no_sentence() {
+    let mut samples =
+        [cluster(HEALTHY, 7, 100), cluster(LEADER_DEAD, 8, 100), cluster(NEW_LEADER, 8, 103)];
+    for member in samples.iter_mut().flat_map(|sample| &mut sample.members) {
+        let Some(status) = &mut member.status else { continue };
+        status.name.clone_from(&member.name);
+        status.backup = Some(BackupStatus { problems: vec!["late".into()], ..Default::default() });
+    }
+
+    for count in 1..=samples.len() {
+        let screen = screen(&model(&samples[..count]), 200, 24);
+        let (banner, _) = screen.split_once('┌').unwrap();
+
+        let sentences = banner.split(['.', ':', '\n']).map(str::trim);
+        for sentence in sentences.filter(|sentence| sentence.contains(' ')) {
+            assert_eq!(banner.matches(sentence).count(), 1, "{banner}");
+        }
+    }
+}
+
+#[test]
+fn the_table_shows_whether_the_leader_uses_a_lease() {
+    for (millis, text) in [(0, " leader leases off ┐"), (800, " leader leases on (800 ms) ┐")] {
+        let mut sample = cluster(HEALTHY, 7, 100);
+        sample.members[1].status.as_mut().unwrap().leader_lease_ms = Some(millis);
+
+        let screen = screen(&model(&[sample]), 80, 24);
+        assert!(screen.contains(text), "{screen}");
+    }
 }
