@@ -272,7 +272,7 @@ mod tests {
         let describe = |kind: ErrorKind, numbers: &[u64]| {
             let error = Error::OutcomeUnknown {
                 endpoint: "n1:2379".parse().unwrap(),
-                code: kind.code(),
+                code: Code::from_i32(kind.code() as i32),
                 message: kind.text_with(numbers),
             };
             Failure::from(error).to_string()
