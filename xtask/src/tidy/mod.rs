@@ -5,6 +5,7 @@
 
 mod actions;
 mod crates;
+mod glossary;
 mod layers;
 mod layout;
 mod library;
@@ -82,6 +83,7 @@ fn check(tree: &Tree) -> Vec<Finding> {
         crates::reasons,
         crates::bare_core,
         crates::lints,
+        glossary::synonyms,
         layers::upward,
         library::server_names,
         words::forbidden,
@@ -122,7 +124,7 @@ mod tests {
             ("README.md", "[gone](gone.md)\n"),
             (".github/workflows/ci.yml", "- uses: a/b@v1\n"),
             ("docs/README.md", ""),
-            ("docs/unlisted.md", ""),
+            ("docs/unlisted.md", "A dead job.\n"),
             ("crates/raft/src/trail.rs", "/// What it is.\nstruct Roster;\n"),
         ]);
         let text: String = check(&tree).iter().map(|finding| format!("{finding}\n")).collect();
@@ -138,6 +140,7 @@ mod tests {
             "a/b@v1 can change",
             "gone.md",
             "unlisted.md",
+            "\"dead job\"",
             "`trail`",
             "`roster`",
             "begins with \"What\"",
