@@ -30,9 +30,9 @@ const QUOTA_PERCENT_MAX: u64 = 90;
 /// The factor by which a topic that is blamed for a full quota may be smaller than the largest.
 const BLAME_FACTOR: u64 = 10;
 
-const OWN_REMEDY: &str = "Add consumers, or raise its --max-bytes.";
-const SHARED_REMEDY: &str = "Add consumers, drain other topics, or raise the quota.";
-const DEAD_REMEDY: &str = "Redrive or purge its dead messages.";
+const OWN_REMEDY: &str = "Add workers, or raise its --max-bytes.";
+const SHARED_REMEDY: &str = "Add workers, empty other topics, or raise the quota.";
+const DEAD_REMEDY: &str = "Redrive or purge its dead letters.";
 
 /// The topics of this member's state at one time.
 #[derive(Default)]
@@ -218,9 +218,8 @@ impl Survey {
         let is_blamed = self.fills_quota && largest / BLAME_FACTOR <= topic.usage;
 
         match kind {
-            Kind::Quota => is_blamed.then(|| {
-                format!("fills the quota with {messages} messages. Consume or purge them.")
-            }),
+            Kind::Quota => is_blamed
+                .then(|| format!("fills the quota with {messages} messages. Take or purge them.")),
             Kind::Full => {
                 let fill = self.fill(topic).filter(|fill| !is_blamed && fill.is_full())?;
                 Some(format!("is full, so its producers fail. {}", fill.remedy))
@@ -244,13 +243,13 @@ impl Survey {
             }
             Kind::DeadMessages => (topic.dead > 0).then(|| {
                 let remedy = "Fix the cause, and run 'quorate topic redrive TOPIC'.";
-                format!("has dead messages: {}. {remedy}", topic.dead)
+                format!("has dead letters: {}. {remedy}", topic.dead)
             }),
             Kind::OldBacklog => {
                 let age = self.backlog_age(topic);
                 (age > BACKLOG_SECONDS_MAX).then(|| {
                     let hours = age / 3600;
-                    format!("has a waiting message that is {hours} h old. Check its consumers.")
+                    format!("has a waiting message that is {hours} h old. Check its workers.")
                 })
             }
         }

@@ -160,7 +160,7 @@ fn topics_show_their_figures_and_hostile_messages_stay_text() {
         "/nack",
         &json!({ "topic": topic, "delivery": delivery, "error": HOSTILE }),
     );
-    console.see("#findings", "has dead messages: 1");
+    console.see("#findings", "has dead letters: 1");
 
     console.go("usage");
     console.see("#quota", HOSTILE);
@@ -180,7 +180,7 @@ fn topics_show_their_figures_and_hostile_messages_stay_text() {
 
     console.activate("#message", "All messages");
     console.activate("#messages", "Dead");
-    console.see("#messages", "Purge all dead messages");
+    console.see("#messages", "Purge all dead letters");
     console.see("#messages", "Message 1 dead too many deliveries 1");
     console.see("#messages", &format!("{HOSTILE} poison"));
     fit_each_width(&mut console);

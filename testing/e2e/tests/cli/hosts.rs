@@ -181,7 +181,7 @@ async fn a_learner_that_is_too_small_gets_no_vote_until_the_data_fits() {
     let mut learner = added_to(voter);
     learner.flags.push("--quota-backend-bytes=2000000".into());
     learner.start();
-    learner.process().stderr.wait_for("its --quota-backend-bytes is 2.0 MB, and must exceed");
+    learner.process().stderr.wait_for("its --quota-backend-bytes is 1.9 MiB, and must exceed");
     put(voter, "key/later", 100_000).await;
     assert!(!is_ready(&learner));
 
@@ -254,7 +254,7 @@ async fn a_single_member_starts_if_a_checkpoint_covers_the_damage() {
     let member = &mut cluster.members[0];
     for start in 0..2 {
         member.start();
-        member.process().stderr.wait_for("a snapshot covers those entries");
+        member.process().stderr.wait_for("a checkpoint covers those entries");
         member.wait_until_ready();
         assert_eq!(count(member).await, 40 + start);
         put(member, "key/later", 1).await;

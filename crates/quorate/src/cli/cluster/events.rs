@@ -19,7 +19,7 @@ Examples:
   quorate events --limit 1000 -w json
 
 Each member records elections, outages, restarts, alarms, and changes of members, versions and
-users. It keeps its last 1,000 events, also over a restart. One reachable member is enough; it
+users. It keeps its last 1,000 events, even across a restart. One reachable member is enough; it
 merges the records of all. Only administrators see the changes of users.
 
 Times are in UTC, by the cluster's clock. A '!' marks a fault.";
@@ -31,7 +31,7 @@ const TIME_MAX_MS: u64 = 253_402_300_799_999;
 #[derive(Args, Debug)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct ShowEvents {
-    /// Show only the events of this last period, such as 30m
+    /// Show only the events within this period before now, such as 30m
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     since: Option<Duration>,
 

@@ -163,7 +163,7 @@ impl<'a> Access<'a> {
 
         if !may_log_in {
             return Err(Obstacle::Conflict(format!(
-                "{url} demands a user, but a member with TLS sends no credentials in clear text; \
+                "{url} requires a user, but a member with TLS sends no credentials in clear text; \
                  use an https URL"
             )));
         }

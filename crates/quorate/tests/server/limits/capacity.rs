@@ -130,7 +130,7 @@ async fn a_new_disk_gets_its_vote_only_once_it_can_hold_the_data() {
 
     sleep(Duration::from_secs(10)).await;
     assert!(status(member).await.is_learner);
-    logs::wait_for("has 33.6 MB free, and needs").await;
+    logs::wait_for("has 32.0 MiB free, and needs").await;
 
     // No write follows, so the member must notice the space by itself.
     member.volume = Volume::UNLIMITED;

@@ -49,7 +49,7 @@ async fn a_founder_without_its_disk_waits_for_a_peer_with_data() {
     third.stop().await;
 
     assert!(timeout(Duration::from_secs(10), lost.try_start()).await.is_err());
-    assert!(logs::text().contains("waiting for the other founders"));
+    assert!(logs::text().contains("waiting for the other initial members"));
 
     // One peer is no quorum, but it proves that the cluster exists.
     second.start().await;

@@ -63,11 +63,11 @@ async fn has_archive(location: &Location) -> Result<bool, ArchiveError> {
 
 fn advice_for_empty_cluster(url: &str) -> String {
     format!(
-        "this member would found an empty cluster, but its --backup-url already has an archive. \
-         Check that the data directory is mounted, and start any member that still has data. To \
-         restore that archive, start all founders with --initial-restore {url}. For an empty \
-         cluster, give them another --backup-url, or begin a new archive there with \
-         --backup-new-archive (in the chart: backup.newArchive)"
+        "this member would bootstrap an empty cluster, but its --backup-url already has a \
+         continuous backup. Check that the data directory is mounted, and start any member that \
+         still has data. To restore that backup, start all initial members with --initial-restore \
+         {url}. For an empty cluster, give them another --backup-url, or begin a new archive there \
+         with --backup-new-archive (in the chart: backup.newArchive)"
     )
 }
 

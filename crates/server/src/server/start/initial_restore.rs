@@ -93,14 +93,14 @@ impl InitialRestore {
         let report = |bytes: u64, total: u64| {
             if PROGRESS_INTERVAL <= reported_at.get().elapsed() {
                 reported_at.set(Instant::now());
-                tracing::info!(bytes, total, "reading the archive");
+                tracing::info!(bytes, total, "reading the continuous backup");
             }
         };
 
         let key = Key::load(self.key_file.as_deref())?;
         let request = Request { at: self.at, consent: self.consent };
         let restored = continuous::restore(&self.source, &key, request, scratch, &report)?;
-        tracing::info!("restoring {} from the archive", restored.point);
+        tracing::info!("restoring {} from the continuous backup", restored.point);
         Ok(restored.backup)
     }
 }

@@ -92,7 +92,7 @@ pub(super) async fn log_outcome(config: &ServerConfig, rule: Rule, member: &Loca
     let outcome = if rule.action == Action::Resume {
         "resuming with the identity and the members in the data directory"
     } else if rule.action == Action::Found {
-        "the data directory is empty; starting as a founder"
+        "the data directory is empty; starting as an initial member"
     } else {
         "the data directory is empty; joining the existing cluster"
     };
@@ -276,7 +276,7 @@ impl ServerStart<'_> {
             }
             Action::Wait(Delay::FoundersDown) => {
                 // The survey itself takes time, and the other founders need its answers.
-                let reason = "waiting for the other founders, which may have the data";
+                let reason = "waiting for the other initial members, which may have the data";
                 self.start.warn_once(format!("{reason}. Without them, {}", self.archive_advice));
                 self.start.facts.answers.founders = None;
             }

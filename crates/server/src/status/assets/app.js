@@ -394,7 +394,7 @@ function showLog() {
     setText($("log-hint"), "Only users with the role root can see log entries.");
   } else if (lastKnown && !isAnswering) {
     const age = seconds(performance.now() - lastKnown.at);
-    setText($("log-hint"), `${member.name} does not answer: last updated ${age} ago.`);
+    setText($("log-hint"), `${member.name} does not respond: last updated ${age} ago.`);
   } else {
     setText($("log-hint"), "Newest first; a star marks committed entries. Select a member above.");
   }
