@@ -202,7 +202,11 @@ impl FirstStage {
             let stage = self.clone();
             let permit = handshakes.admit_from(address.ip());
             tokio::spawn(async move {
-                if let Err(error) = permit.run(stage.pass(stream, address)).await {
+                // A caller that hangs up was not rejected. A starting member does that to all its
+                // peers, once one of them has answered.
+                if let Err(error) = permit.run(stage.pass(stream, address)).await
+                    && error.kind() != io::ErrorKind::UnexpectedEof
+                {
                     stage.rejections.log(Some(address), &error.to_string());
                 }
             });

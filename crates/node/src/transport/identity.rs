@@ -55,6 +55,10 @@ const UPGRADE_DELAY: &str = "quorate-upgrade-delay";
 
 /// Adds the identities of the caller and the receiver to a request.
 pub(super) fn introduce<T>(request: &mut Request<T>, local: &LocalIdentity, to: NodeId) {
+    // If the receiver's log lacks this member, it needs these to check the certificate, and to
+    // call back.
+    advertise_urls(request, &local.dialer.own_urls);
+
     let metadata = request.metadata_mut();
     put_number(metadata, CLUSTER, local.cluster);
     put_number(metadata, TOKEN, local.token);
@@ -398,6 +402,17 @@ mod tests {
         let mut request = Request::new(());
         introduce(&mut request, &local(cluster, cluster, from), NodeId::new(to));
         admit(request.metadata(), &local(0xc, 0xa, 1), |peer| peer.value() == 4)
+    }
+
+    #[test]
+    fn each_introduction_has_the_urls_for_the_check_of_the_certificate() {
+        let urls = ["https://n2:2380".to_owned()];
+        let mut caller = local(0xc, 0xc, 2);
+        caller.dialer.own_urls = urls.clone().into();
+
+        let mut request = Request::new(());
+        introduce(&mut request, &caller, NodeId::new(1));
+        assert_eq!(advertised_urls(request.metadata(), caller.member), urls);
     }
 
     #[test]

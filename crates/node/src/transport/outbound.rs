@@ -538,9 +538,6 @@ impl<M: Machine> Link<M> {
         if let Some(url) = self.state.urls.lock().first() {
             identity::name_url(&mut request, url);
         }
-
-        // The peer needs these to call back, if its log lacks this member.
-        identity::advertise_urls(&mut request, &self.local.dialer.own_urls);
         request
     }
 }
