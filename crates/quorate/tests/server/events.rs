@@ -92,6 +92,9 @@ async fn an_alarm_is_an_event_even_after_the_warning_about_its_quota() {
     // The alarm may already reject this put.
     client.put("b", vec![0; 200_000], PutOptions::new()).await.ok();
     event(member, "Alarm NOSPACE rejects new data, because n1 exceeds its quota").await;
+
+    let all = events(member).await.events;
+    assert!(all.iter().all(|event| event.kind != EventKind::Recovered), "{all:?}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -127,7 +130,7 @@ async fn a_full_topic_is_an_event_until_it_has_space_again() {
     event(member, "A topic is full").await;
 
     client.delete_topic("jobs").await.unwrap();
-    event(member, "Until then: A topic is full").await;
+    assert!(event(member, "Resolved after").await.text.contains("A topic is full"));
 }
 
 #[tokio::test(start_paused = true)]

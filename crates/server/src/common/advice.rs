@@ -20,7 +20,7 @@ const DIVERGED: &str = "See docs/recovering/diverged-states.md";
 pub fn explain_halt(halted: &Halted) -> String {
     let advice = match halted {
         Halted::Removed | Halted::NotAFounder => Some(
-            "Run 'quorate member add', and start the new member with \
+            "Start it with --join, or run 'quorate member add' and start it with \
              '--initial-cluster-state existing'",
         ),
         Halted::Failed(error) => error.of_replica().and_then(for_fatal),

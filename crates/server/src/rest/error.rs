@@ -172,8 +172,8 @@ impl From<Error> for ApiError {
             }
             Error::TooManyRequests | Error::StreamOverloaded => Self::too_many_requests(),
             Error::TimedOut => Self::unavailable(
-                "timed out: the cluster may have no leader. The change may still be applied. \
-                 Retry with an Idempotency-Key header to avoid applying it twice.",
+                "timed out: the cluster may have no leader. If this was a write, it may still be \
+                 applied. Send writes with an Idempotency-Key header, so that a retry is safe.",
             ),
             Error::Stopped => Self::unavailable("this member has stopped; try another one"),
             Error::CannotSign => {

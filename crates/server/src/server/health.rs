@@ -66,7 +66,10 @@ impl AvailabilityLog {
                 self.has_warned = false;
             }
             Availability::Impaired(reason) => {
-                tracing::warn!("this member cannot serve, because {reason}; its clients stay");
+                tracing::warn!(
+                    "this member cannot serve, because {reason}; it keeps the connections of its \
+                     clients open"
+                );
                 self.has_warned = true;
             }
             Availability::Draining(reason) => {

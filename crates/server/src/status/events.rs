@@ -287,7 +287,7 @@ fn describe(event: &Observation, observers: &[String], duration_ms: Option<u64>)
             "{member} did not run for at least {length}; its process was frozen, or its host was \
              overloaded."
         ),
-        EventKind::Recovered => format!("Resolved after {length}. Until then: {subject}"),
+        EventKind::Recovered => format!("Resolved after {length}: {subject}"),
         EventKind::Started | EventKind::Stopped | EventKind::Member => {
             format!("{member} {subject}.")
         }

@@ -26,7 +26,7 @@ fn the_exit_status_follows_the_worst_finding() {
     // The disk of a busy machine may be slow.
     let doctor = "doctor --skip disk";
     wait_until_published(&cluster);
-    expect(doctor, 0, "The cluster tolerates the failure of 1.");
+    expect(doctor, 0, "The cluster tolerates 1 failure.");
     assert_eq!(
         [expect("doctor --skip disk --quiet", 0, ""), expect("alarm list", 0, "")],
         ["", ""]

@@ -146,7 +146,7 @@ fn a_removed_founder_starts_only_after_it_was_added_again() {
     std::fs::remove_dir_all(&again.data_dir).unwrap();
     let rejected = process::run_command(&mut again.command());
     assert_eq!(rejected.code, Some(1), "{}", rejected.stderr);
-    let hint = "start the new member with '--initial-cluster-state existing'";
+    let hint = "start it with '--initial-cluster-state existing'";
     assert!(rejected.stderr.contains(hint), "{}", rejected.stderr);
     assert!(quorate_node::internal::start::is_empty(&again.files()));
     succeeds(&cluster.members, &["member", "add", "n3", "--peer-urls", &again.peer_url()]);

@@ -68,7 +68,7 @@ async fn a_full_member_rejects_only_new_data_and_restarts() {
     let id = member.status().await.unwrap().header.unwrap().member_id;
     let alarm = format!("member {id:x} has alarm NOSPACE: writes are rejected");
     assert!(shown.stdout.contains(&alarm), "{shown:?}");
-    assert!(shown.stderr.contains("disk space is short"), "{shown:?}");
+    assert!(shown.stderr.contains("exceeds its quota of disk space"), "{shown:?}");
     for advice in [shown.stderr, run(&["put", "k", "v", "--endpoints", &url]).stderr] {
         for text in ["quorate compact --all", "disk space", "quorate du"] {
             assert!(advice.contains(text), "{advice}");

@@ -210,7 +210,8 @@ fn result_of(check: Check, cluster: &ClusterStatus, verdict: &Verdict) -> CheckR
     match check {
         Check::Quorum => {
             let tolerated = verdict.tolerated_failures.unwrap_or(0);
-            CheckResult::Passed(format!("The cluster tolerates the failure of {tolerated}."))
+            let noun = if tolerated == 1 { "failure" } else { "failures" };
+            CheckResult::Passed(format!("The cluster tolerates {tolerated} {noun}."))
         }
         Check::Lag if cluster.leader().is_none() => CheckResult::Unknown("There is no leader."),
         Check::Quota | Check::Topics if !is_current => {

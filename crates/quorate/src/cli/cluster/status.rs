@@ -487,6 +487,9 @@ impl State {
             "waiting"
         } else if self.status.is_learner {
             "learner"
+        } else if self.status.leader == 0 {
+            // etcd's status does not tell a follower from a candidate.
+            "no leader"
         } else {
             "follower"
         }

@@ -369,25 +369,32 @@ impl Problems {
             Observation::new(kind, finding.member.as_deref(), finding.cause.clone())
         };
 
+        let mut begun = current.clone();
+        begun.retain(|finding| !self.active.iter().any(|(active, _)| is_same(finding, active)));
+
         let has_ended = |(active, _): &mut (Finding, Instant)| {
             !current.iter().any(|finding| is_same(finding, active))
         };
-        let is_impaired = current.iter().any(|finding| finding.check == Check::Members);
         for (finding, begun_at) in self.active.extract_if(.., has_ended) {
-            // A member whose impairment has only changed its cause has not recovered.
-            if is_impaired && finding.check == Check::Members {
+            if begun.iter().any(|successor| continues(successor, &finding)) {
                 continue;
             }
             member.record(event(EventKind::Recovered, &finding).after(begun_at.elapsed()));
         }
 
-        for finding in current {
+        for finding in begun {
             if !self.active.iter().any(|(active, _)| is_same(&finding, active)) {
                 member.record(event(EventKind::Problem, &finding));
                 self.active.push((finding, Instant::now()));
             }
         }
     }
+}
+
+/// Returns whether a new finding takes the place of one that has ended, so that nothing is
+/// resolved. A warning can become a failure, and an impairment can change its cause.
+fn continues(new: &Finding, ended: &Finding) -> bool {
+    new.check == ended.check && (new.check == Check::Members || new.severity > ended.severity)
 }
 
 /// Describes the voters that this member reaches, or nothing if it does not know them yet.

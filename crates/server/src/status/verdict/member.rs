@@ -25,7 +25,8 @@ const TOPICS_REMEDY: &str = "Empty or delete the largest topics, which 'quorate 
 const MEMORY_REMEDY: &str = "Delete keys and run 'quorate compact --all', or give the members \
     more memory; 'quorate du' shows the largest prefixes.";
 const DISK_REMEDY: &str = "Delete keys and run 'quorate compact --all'; 'quorate du' shows the \
-    largest prefixes. Or raise --quota-backend-bytes if it is set, and else enlarge the volumes.";
+    largest prefixes. To keep all data, raise --quota-backend-bytes if it is set; otherwise, \
+    enlarge the volumes.";
 const VOLUME_REMEDY: &str = "Remove other files from its volume, or enlarge the volume.";
 
 /// Returns the findings that follow from one status.
@@ -202,13 +203,13 @@ pub(super) fn check_space_to_catch_up(status: &Status, leader: &Status) -> Optio
 fn check_alarm(status: &Status, alarm: &Alarm) -> Finding {
     let name = &alarm.member;
     let exceeds = |resource: &str| {
-        let shortage = if status.topics_fill_quota { "topics fill it" } else { resource };
-        format!("{name} exceeds its quota: {shortage}")
+        let detail = if status.topics_fill_quota { ", which topics fill" } else { "" };
+        format!("{name} exceeds its quota of {resource}{detail}")
     };
 
     let (reason, remedy) = match alarm.cause.as_str() {
-        "memory" => (exceeds("memory is short"), space_remedy(status, MEMORY_REMEDY)),
-        "disk" => (exceeds("disk space is short"), space_remedy(status, DISK_REMEDY)),
+        "memory" => (exceeds("memory"), space_remedy(status, MEMORY_REMEDY)),
+        "disk" => (exceeds("disk space"), space_remedy(status, DISK_REMEDY)),
         _ => (format!("an operator raised it for {name}"), "Run 'quorate alarm disarm'."),
     };
 

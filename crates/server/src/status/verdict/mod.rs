@@ -499,18 +499,30 @@ fn summarize(cluster: &ClusterStatus, leader: Option<Leader<'_>>, quorum: &Quoru
     let members = match (&silent[..], cluster.members.len()) {
         ([], 1) => "The only member responds.".to_owned(),
         ([], count) => format!("All {count} members respond."),
-        ([name], _) => format!("{name} does not respond."),
-        (names, _) => format!("{} do not respond.", names.join(", ")),
+        ([_], _) => format!("{} does not respond.", subject(&silent)),
+        _ => format!("{} do not respond.", subject(&silent)),
     };
 
     match leader {
         Some(Leader { member, status }) => {
-            format!("{} leads in term {}. {members}", member.name(), status.term)
+            format!("{} leads in term {}. {members}", subject(&[member.name()]), status.term)
         }
         None if !quorum.founders_missing.is_empty() => format!("{members} The cluster is new."),
         None if quorum.available < quorum.majority() => {
             format!("{members} Start a majority of the voters.")
         }
         None => format!("{members} An election is in progress."),
+    }
+}
+
+/// Begins a sentence about members. A bare number would read as a count, as in "0 leads".
+fn subject(names: &[&str]) -> String {
+    let list = names.join(", ");
+    let has_number = names.iter().any(|name| name.parse::<u16>().is_ok());
+
+    match names {
+        [_] if has_number => format!("Member {list}"),
+        _ if has_number => format!("Members {list}"),
+        _ => list,
     }
 }

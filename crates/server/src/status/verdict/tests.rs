@@ -67,6 +67,19 @@ fn finding_at_n2(change: impl FnOnce(&mut Status)) -> (Check, Severity) {
 }
 
 #[test]
+fn a_member_with_a_number_for_its_name_is_not_read_as_a_count() {
+    let mut cluster = healthy();
+    for member in &mut cluster.members {
+        member.name.clone_from(&member.id);
+        member.status.as_mut().unwrap().name.clone_from(&member.id);
+    }
+
+    kill(&mut cluster, 2);
+    let summary = Verdict::of(&cluster).summary;
+    assert_eq!(summary, "Member 3 leads in term 4. Member 2 does not respond.");
+}
+
+#[test]
 fn a_healthy_cluster_has_no_finding() {
     let verdict = Verdict::of(&healthy());
     assert_eq!(verdict.to_string(), "Healthy: n3 leads in term 4. All 3 members respond.");
@@ -227,7 +240,7 @@ fn a_quota_warns_until_its_alarm_replaces_the_warning() {
     assert_eq!(Verdict::of(&cluster).health, Health::WritesFail);
     assert_eq!(
         causes(&cluster),
-        ["Alarm NOSPACE rejects new data, because n2 exceeds its quota: memory is short."]
+        ["Alarm NOSPACE rejects new data, because n2 exceeds its quota of memory."]
     );
 }
 
