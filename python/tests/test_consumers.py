@@ -59,6 +59,9 @@ def test_an_argument_of_the_wrong_type_is_explained(q: Queue[Any]) -> None:
         Queue([pair], "jobs")
 
     untyped: Any = q
+    for backoff in 5, (5,):
+        with pytest.raises(TypeError, match=r"longest delay, such as \(1, 300\)"):
+            untyped.work(print, backoff=backoff)
     for state in 1, [1]:
         with pytest.raises(TypeError, match=r"'dead'; to select by id, use ids=\["):
             untyped.purge(state)

@@ -70,9 +70,13 @@ class Options:
         if self.concurrency < 1:
             raise ValueError("'concurrency' must be at least 1")
 
-        first, longest = (check_seconds("backoff", delay) for delay in self.backoff)
-        if not 0 <= first <= longest < math.inf:
-            raise ValueError("'backoff' must be the first and the longest delay, such as (1, 300)")
+        usage = "'backoff' must be the first and the longest delay, such as (1, 300)"
+        try:
+            first, longest = self.backoff
+        except (TypeError, ValueError):
+            raise TypeError(usage) from None
+        if not 0 <= check_seconds("backoff", first) <= check_seconds("backoff", longest) < math.inf:
+            raise ValueError(usage)
 
         if self.job_timeout is not None and not check_seconds("job_timeout", self.job_timeout) > 0:
             raise ValueError("'job_timeout' must be a positive number of seconds, or None")
