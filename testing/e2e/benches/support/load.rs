@@ -65,7 +65,7 @@ impl Work {
             Self::WatchedPut => "put, 100 watchers",
             Self::Range => "range of 100 keys",
             Self::Txn => "txn",
-            Self::LargeTxn => "txn, 10 KB",
+            Self::LargeTxn => "large txn",
             Self::LeaseGrant => "lease grant",
             Self::KeepAlive => "lease keep-alive",
         }
