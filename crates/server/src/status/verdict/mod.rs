@@ -346,20 +346,21 @@ fn check_member(
 /// Describes a member whose status is missing.
 fn check_silent(cluster: &ClusterStatus, member: &Member, leader: Option<Leader<'_>>) -> Finding {
     let name = member.name();
+    let silent = subject(&[name]);
     let collector = cluster.name(&cluster.collected_by);
     let reason = member.error.as_ref().map(|error| format!(" ({error})")).unwrap_or_default();
 
     let finding = if leader.is_some_and(|leader| is_heard(member, leader)) {
         let cause =
-            format!("{name} follows the leader, but does not respond to {collector}{reason}.");
+            format!("{silent} follows the leader, but does not respond to {collector}{reason}.");
         let remedy = "Check the network between the two members, and their load.";
         Finding::new(Check::Network, Severity::Warning, cause, remedy)
     } else if leader.is_some() && member.client_urls.is_empty() {
         let cause =
-            format!("{name} was added at {}, but has not started.", member.peer_urls.join(","));
+            format!("{silent} was added at {}, but has not started.", member.peer_urls.join(","));
         Finding::new(Check::Members, Severity::Warning, cause, "Start it, or remove it.")
     } else {
-        let cause = format!("{name} does not respond to {collector}{reason}.");
+        let cause = format!("{silent} does not respond to {collector}{reason}.");
         let remedy = "Start it, or repair its network. Replace it only while a majority serves.";
         Finding::new(Check::Members, Severity::Warning, cause, remedy)
     };

@@ -77,6 +77,7 @@ fn a_member_with_a_number_for_its_name_is_not_read_as_a_count() {
     kill(&mut cluster, 2);
     let summary = Verdict::of(&cluster).summary;
     assert_eq!(summary, "Member 3 leads in term 4. Member 2 does not respond.");
+    assert!(causes(&cluster).contains(&"Member 2 does not respond to 1.".to_owned()));
 }
 
 #[test]
