@@ -37,8 +37,9 @@ async fn requests_without_details_keep_their_exact_bytes() {
 
     let delivered = r#"{"success":true,"message":"a","delivery":1,"delivery_count":1}"#;
     let not_in_flight = concat!(
-        r#"{"success":false,"error":"delivery 1 is not running in this topic; it has been "#,
-        "nacked, or its message has been redriven or removed\"}\n"
+        r#"{"success":false,"error":"delivery 1 is not running in this topic; pass the "#,
+        "'delivery' that /take returned, not the 'id'. If you did, it has been nacked, or its ",
+        "message has been redriven or removed\"}\n"
     );
     for (call, status, body, kind) in [
         (r#"PUT /topic {"topic":"t"}"#, 200, DONE, None),

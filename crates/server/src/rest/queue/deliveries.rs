@@ -23,8 +23,8 @@ const EXTEND_EXAMPLE: &str = r#"{"topic":"jobs","delivery":1,"ack_within_ms":300
 const NACK_EXAMPLE: &str = r#"{"topic":"jobs","delivery":1,"delay_ms":5000}"#;
 
 /// The advice after the acknowledgement of an invalid delivery.
-const ACK_ADVICE: &str = "it was nacked, or its message was redriven or removed, or this number is \
-    not the 'delivery' that /take returned";
+const ACK_ADVICE: &str = "pass the 'delivery' that /take returned, not the 'id'. If you did, it \
+    has been nacked, or its message has been redriven or removed";
 
 /// The advice after any other use of an invalid delivery.
 const LOST_ADVICE: &str =
