@@ -206,7 +206,7 @@ fn an_added_member_does_not_count_before_it_has_its_vote() {
     let added = Member { id: "4".into(), peer_urls, awaits_promotion: true, ..Member::default() };
     cluster.members.push(added);
 
-    assert_eq!(causes(&cluster), ["4 was added at http://n4:2380, but has not started."]);
+    assert_eq!(causes(&cluster), ["Member 4 was added at http://n4:2380, but has not started."]);
     assert_eq!(Verdict::of(&cluster).tolerated_failures, Some(1));
 }
 
