@@ -410,9 +410,8 @@ impl<W: Workload> World<W> {
     pub(crate) fn stop(&mut self, member: usize, down: Time) {
         let local = self.local(member);
         let here = &mut self.members[member];
-        if here.replica.as_ref().is_some_and(|replica| is_founding(replica.raft())) {
-            // The last write could advance the founding, which the checkers would not see. It could
-            // elect a candidate, which then replaces its founding entry, or it could commit one.
+        if here.replica.as_ref().is_some_and(|replica| may_append_membership(replica.raft())) {
+            // The checkers would not see the membership that follows from the last write.
             return self.die(member, down);
         }
 
@@ -440,7 +439,12 @@ impl<W: Workload> World<W> {
     }
 }
 
-/// Returns whether a member campaigns to found the cluster, or leads a founding that is incomplete.
-fn is_founding(raft: &Raft) -> bool {
-    raft.is_blank() && matches!(raft.status().role, RoleName::Candidate | RoleName::Leader)
+/// Returns whether a sync alone can make a member append a membership.
+fn may_append_membership(raft: &Raft) -> bool {
+    // The sync can elect a candidate, which then replaces its founding entry, or it can commit one.
+    let is_founding =
+        raft.is_blank() && matches!(raft.status().role, RoleName::Candidate | RoleName::Leader);
+
+    // Once a joint membership is committed, the leader appends the final one (§6).
+    is_founding || raft.is_leader() && raft.membership().is_joint()
 }
