@@ -380,7 +380,7 @@ impl<D: Disk> Snapshots<D> {
             return None;
         }
 
-        let cut = self.retained.release_held();
+        let cut = self.retained.release_held()?;
         self.prune();
         Some(SnapshotEffect::Compact(cut))
     }

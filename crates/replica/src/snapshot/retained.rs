@@ -18,8 +18,9 @@ pub(super) struct Retained<D: Disk> {
     older: Option<Kept<D>>,
     /// Even older snapshots that a peer still needs, oldest first. The log continues them too.
     held: Vec<Kept<D>>,
-    /// The index up to which the log may be compacted once no snapshot is held.
-    held_cut: Index,
+    /// The index of a compaction that waits for a peer. At the second checkpoint, only the log is
+    /// held, so `held` is empty.
+    held_cut: Option<Index>,
     /// The size of the deltas and value files that `older` lists, but `newest` does not.
     replaced_bytes: u64,
 }
@@ -50,13 +51,8 @@ impl<D: Disk> Retained<D> {
         newest: Option<StoredCheckpoint<D>>,
         older: Option<StoredCheckpoint<D>>,
     ) -> Self {
-        let mut retained = Self {
-            newest: None,
-            older: None,
-            held: Vec::new(),
-            held_cut: Index::ZERO,
-            replaced_bytes: 0,
-        };
+        let mut retained =
+            Self { newest: None, older: None, held: Vec::new(), held_cut: None, replaced_bytes: 0 };
 
         for checkpoint in older.into_iter().chain(newest) {
             retained.push(checkpoint, 0, Succession::Rotate);
@@ -74,10 +70,11 @@ impl<D: Disk> Retained<D> {
         match succession {
             Succession::Rotate => {
                 self.held.clear();
+                self.held_cut = None;
                 self.older = self.newest.take();
             }
             Succession::Hold { cut } => {
-                self.held_cut = cut;
+                self.held_cut = Some(cut);
                 self.held.extend(self.older.take());
                 self.older = self.newest.take();
             }
@@ -120,14 +117,15 @@ impl<D: Disk> Retained<D> {
         self.replaced_bytes
     }
 
+    /// Returns whether any checkpoints or entries stay only for a peer.
     pub(super) fn has_held(&self) -> bool {
-        !self.held.is_empty()
+        self.held_cut.is_some()
     }
 
     /// Closes the held checkpoints. Returns the index up to which the log may now be compacted.
-    pub(super) fn release_held(&mut self) -> Index {
+    pub(super) fn release_held(&mut self) -> Option<Index> {
         self.held.clear();
-        self.held_cut
+        self.held_cut.take()
     }
 
     /// Returns whether a peer has recently requested a part of an older snapshot, which the next
@@ -166,5 +164,36 @@ impl<D: Disk> Retained<D> {
     /// Returns the checkpoints before the newest one, oldest first.
     fn earlier(&self) -> impl Iterator<Item = &Kept<D>> {
         self.held.iter().chain(&self.older)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_log::{Identity, MemDisk, SnapshotWriter};
+    use quorate_raft::Term;
+
+    use super::*;
+
+    fn checkpoint(index: u64) -> StoredCheckpoint<MemDisk> {
+        let identity = Identity { cluster: 1, member: 1, directory: 1 };
+        let last_included = EntryId::new(Term::new(1), Index::new(index));
+        let writer = SnapshotWriter::create(&MemDisk::new(), identity, last_included, &[]);
+        writer.unwrap().finish().unwrap().into()
+    }
+
+    #[test]
+    fn a_compaction_that_waits_for_a_peer_is_made_up_after_any_number_of_checkpoints() {
+        for count in 1..=3 {
+            let mut retained = Retained::new(None, None);
+            for index in 1..=count {
+                retained.push(checkpoint(index), 0, Succession::Rotate);
+            }
+
+            let cut = Index::new(count);
+            retained.push(checkpoint(count + 1), 0, Succession::Hold { cut });
+            assert!(retained.has_held(), "{count}");
+            assert_eq!(retained.release_held(), Some(cut));
+            assert!(!retained.has_held());
+        }
     }
 }
