@@ -41,7 +41,7 @@ impl<W: Workload> World<W> {
             here.snapshots.on_disturbed();
         }
         if matches!(job, SnapshotJob::Read { .. }) {
-            here.snapshots.served_at = Some(self.now);
+            here.snapshots.served_at = Some(here.clock.now(self.now));
         }
 
         ensure!(

@@ -1,18 +1,20 @@
 //! The limits on the memory and the files of an idle member, and on the frequency of snapshots.
 
+use std::time::Duration;
+
 use quorate_log::{Block, Log, MemDisk};
-use quorate_raft::{EntryId, Index};
+use quorate_raft::{EntryId, Index, Instant};
 
 use crate::checkers::{Checker, ensure, violated};
 use crate::runner::Mark;
 use crate::workload::Workload;
-use crate::world::{Health, Time, World, has_timed_snapshots, intact_checkpoints, setup};
+use crate::world::{Health, World, has_timed_snapshots, intact_checkpoints, setup};
 
 /// The number of snapshot intervals by which a member may postpone a snapshot for a peer.
 const HELD_INTERVALS: u64 = 6;
 
 /// The number of election timeouts for which a member keeps a snapshot after a peer's last request
-/// for it, and a margin for slow clocks.
+/// for it, and a margin until the member's next event.
 const HELD_TIMEOUTS: u64 = 30 + 5;
 
 /// The snapshots of one incarnation.
@@ -24,8 +26,9 @@ pub(crate) struct SnapshotRecord {
     pub(crate) start: Index,
     /// True if the last attempt failed, so that the next one waits for another interval.
     pub(crate) has_failed: bool,
-    /// The time at which a peer last requested a snapshot, which postpones the next one.
-    pub(crate) served_at: Option<Time>,
+    /// The time at which a peer last requested a snapshot, which postpones the next one. It is read
+    /// from the member's own clock, which may stop while the world's time passes.
+    pub(crate) served_at: Option<Instant>,
     /// True if a snapshot was requested before it was due.
     pub(crate) was_requested: bool,
 }
@@ -106,9 +109,11 @@ impl<W: Workload> World<W> {
     /// only with value files, because it otherwise postpones the next snapshot.
     fn may_hold_snapshots(&self, member: usize) -> bool {
         let here = &self.members[member];
-        let held_time = HELD_TIMEOUTS * self.schedule.settings.election_timeout;
+        let election_timeout = self.schedule.settings.election_timeout;
+        let held_time = Duration::from_micros(HELD_TIMEOUTS * election_timeout);
 
-        let is_recent = here.snapshots.served_at.is_some_and(|at| self.now < at + held_time);
+        let now = self.local(member);
+        let is_recent = here.snapshots.served_at.is_some_and(|at| now < at.after(held_time));
         is_recent && here.disk.files().iter().any(|(name, _)| name.starts_with("values-"))
     }
 
