@@ -5,10 +5,10 @@
 //! so it can occur at exactly such a [`Moment`], even if the cluster could not survive the fault.
 
 use quorate_log::{Choices, Disk, MemDisk, identity};
-use quorate_raft::{EntryId, Index, NodeId};
+use quorate_raft::{EntryId, Index, NodeId, Raft};
 use quorate_replica::{Notice, OpenError, Replica};
 
-use crate::checkers::{Durable, SafetyChecker, ensure};
+use crate::checkers::{SafetyChecker, ensure};
 use crate::faults::{NEWEST, choose_file};
 use crate::runner::Mark;
 use crate::schedule::Random;
@@ -175,7 +175,7 @@ impl<W: Workload> World<W> {
             opened.as_ref().map(|(_, notices)| notices)
         );
 
-        let Ok((replica, _)) = opened else { return };
+        let Ok((replica, notices)) = opened else { return };
         let raft = replica.raft();
         let seen = &self.safety.seen[member];
         if raft.id() != id {
@@ -187,9 +187,16 @@ impl<W: Workload> World<W> {
                 raft.status()
             );
         } else if let Some(loss) = loss {
-            let last = if loss.is_traceless { EntryId::ZERO } else { seen.durable.last };
+            let mut required = seen.durable;
+            if loss.is_traceless {
+                required.last = EntryId::ZERO;
+            }
+            if is_vote_lost_harmlessly(raft, notices) {
+                required.hard_state.voted_for = None;
+            }
+
             ensure!(
-                SafetyChecker::has(Durable { last, ..seen.durable }, raft),
+                SafetyChecker::has(required, raft),
                 Durability,
                 "member {id} does not notice the loss of {}: it recovers {:?}, but {:?} was synced",
                 loss.name,
@@ -251,5 +258,73 @@ impl<W: Workload> World<W> {
             StateMachineSafety,
             "member {id} recovers a state at {applied} that no member had there"
         );
+    }
+}
+
+/// Returns whether the only voter has skipped damage that held its vote, and can do without it.
+///
+/// Its log has an entry of the current term. Each candidate of that term has an older log, so it
+/// cannot get a second vote (§5.4.1).
+fn is_vote_lost_harmlessly(raft: &Raft, notices: &[Notice]) -> bool {
+    let has_skipped = notices.iter().any(|notice| matches!(notice, Notice::DamageCovered { .. }));
+    let membership = raft.membership();
+    let is_only_voter = !membership.is_joint() && membership.incoming.iter().eq([&raft.id()]);
+
+    has_skipped
+        && is_only_voter
+        && raft.status().voted_for.is_none()
+        && raft.last().term == raft.term()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Script;
+    use crate::workloads::server::ServerWorkload;
+    use crate::world::SECOND;
+
+    /// A single member whose log keeps several segments before its newest snapshot.
+    const ONLY_VOTER: &str = "
+        reaches = []
+        faults = []
+
+        [settings]
+        members = 1
+        segment_bytes = 4_096
+        snapshot_bytes = 2_048
+        trailing_bytes = 8_192
+    ";
+
+    /// Starts a copy of the member that lacks the file `name`, and checks the result. Returns
+    /// whether the copy has started without its vote.
+    fn loses_vote_with(world: &mut World<ServerWorkload>, name: String) -> bool {
+        let here = &world.members[0];
+        let copy = Files::crash(&here.disk, &here.database, 1);
+        if copy.disk.remove(&name).and_then(|()| copy.disk.sync_dir()).is_err() {
+            // The crash has already lost this new file.
+            return false;
+        }
+
+        let loss = Loss { name, disk: copy.disk.fork(), is_spare: false, is_traceless: false };
+        let opened = world.open_copy(0, &copy, false);
+        world.check_opened(0, &opened, Some(&loss));
+        opened.is_ok_and(|(replica, _)| replica.raft().status().voted_for.is_none())
+    }
+
+    #[test]
+    fn the_only_voter_keeps_its_entries_or_reports_the_loss_of_any_segment() {
+        let schedule = Script::parse(ONLY_VOTER).unwrap().schedule(1);
+        let mut world = World::new(ServerWorkload::default(), schedule, None, 0);
+
+        let mut lost_votes = 0;
+        for time in (2 * SECOND..5 * SECOND).step_by(50_000) {
+            world.run_until(time);
+
+            let names = world.members[0].disk.files().into_iter().map(|(name, _)| name);
+            for name in names.filter(|name| name.starts_with("log-")) {
+                lost_votes += u32::from(loses_vote_with(&mut world, name));
+            }
+        }
+        assert!(0 < lost_votes, "no copy has skipped the segment with its vote");
     }
 }
