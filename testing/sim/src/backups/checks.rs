@@ -6,6 +6,7 @@ use std::time::Duration;
 use quorate_archive::{Bypass, Error, Key, Moment, Reader, Restored, Source};
 use quorate_proto::entry::ArchiveRecord;
 use quorate_replica::RawStateMachine;
+use quorate_state::salvage::Loss;
 use quorate_state::time::{CLOCK_TOLERANCE, Selection};
 
 use super::cluster::{Cluster, Committed, empty_state};
@@ -284,11 +285,35 @@ impl Site<'_> {
 
         let runner = self.leaders().pop().expect("the only cluster has a leader");
         let source = Source { term: None, ..source_of(&runner).expect("it has an archive") };
-        let verified = self.read(|reader| reader.verify(&source, u64::MAX));
-        let has_point = verified.as_ref().is_ok_and(|it| !it.periods.is_empty());
-        ensure!(has_point, Backup, "the last point of a full target is gone: {verified:?}");
+        let found = self.has_intact_checkpoint(&source);
+        ensure!(found.is_ok(), Backup, "the last point of a full target is gone: {found:?}");
 
         self.check_leftovers(&runner);
+    }
+
+    /// Fails unless a restore can load a whole checkpoint.
+    pub(super) fn has_intact_checkpoint(&self, source: &Source) -> Result<(), String> {
+        let refusal = match self.read(|reader| reader.verify(source, u64::MAX)) {
+            Ok(verified) if verified.periods.is_empty() => return Err(format!("{verified:?}")),
+            Ok(_) => return Ok(()),
+            Err(refusal) => refusal,
+        };
+
+        let bad_sector = self.world.storage.borrow().bad_sector.clone().unwrap_or_default();
+        let is_log_folder =
+            |name: Name<'_>| name.kind == Kind::Segment && name.folder == bad_sector;
+        if !Name::parse(&bad_sector).is_some_and(is_log_folder) {
+            return Err(refusal.to_string());
+        }
+
+        // Once the later log has expired, nothing shows where an unreadable folder ends. Only a
+        // partial restore accepts that, and it must lack nothing but entries of the log.
+        let salvaged = self.read(|reader| reader.salvage(source, None));
+        let missing = salvaged.map_err(|error| error.to_string())?.missing;
+        if missing.iter().all(|loss| matches!(loss, Loss::Entries { .. })) {
+            return Ok(());
+        }
+        Err(format!("a partial restore lacks {missing:?}"))
     }
 
     /// Checks that an intact and expired checkpoint has outlived all other uploads, even those that

@@ -9,6 +9,7 @@ use quorate_state::Request;
 use quorate_state::time::Selection;
 
 use super::cluster::Cluster;
+use super::names::{Kind, Name};
 use super::{FAULT_TIME, START, Site, TICK};
 use crate::runner::{Marks, Trace};
 use crate::world::{SECOND, Time};
@@ -101,6 +102,27 @@ fn a_value_file_that_loses_a_part_after_its_download_prevents_a_deletion() {
             assert_ne!(site.base_revision, deletion.base_revision, "seed {seed}");
         });
     }
+}
+
+#[test]
+fn a_checkpoint_counts_despite_an_unreadable_log_folder_but_only_if_it_is_intact() {
+    with_site(1, |site| {
+        run_until(site, 10 * SECOND);
+        let source = Source::default();
+
+        let paths = Vec::from_iter(site.world.storage.borrow().objects.keys().cloned());
+        let names = || paths.iter().map(|path| Name::of(path));
+        let segments = names().filter(|name| name.kind == Kind::Segment);
+        let last = segments.max_by_key(|name| name.index).expect("the log is uploaded");
+        site.world.storage.borrow_mut().bad_sector = Some(last.folder.to_owned());
+
+        assert!(site.read(|reader| reader.verify(&source, u64::MAX)).is_err());
+        assert_eq!(site.has_intact_checkpoint(&source), Ok(()));
+
+        let is_part = |name: Name<'_>| name.kind == Kind::Checkpoint && !name.is_manifest;
+        site.world.storage.borrow_mut().objects.retain(|path, _| !is_part(Name::of(path)));
+        assert!(site.has_intact_checkpoint(&source).is_err());
+    });
 }
 
 #[test]
