@@ -281,6 +281,7 @@ marks! {
     RehearsedQuarantine = "such a copy replaced its damaged log",
     KeyEvicted = "an idempotency key was evicted",
     SteadyFiles = "the files of an idle member were checked after two snapshots",
+    SnapshotHeld = "an idle member was still allowed to keep a snapshot for a peer",
     // Users, alarms and acknowledgements.
     WriteDenied = "apply denied an entry for lack of a permission",
     OldIdentity = "apply denied an entry because its credentials were obsolete",

@@ -234,6 +234,7 @@ impl<W: Workload> World<W> {
             return;
         }
         if self.may_hold_snapshots(member) {
+            self.marks.hit(Mark::SnapshotHeld);
             return;
         }
 
