@@ -14,6 +14,7 @@
 //! - If most of their disks stay slow, they get extra time for each write.
 //! - A member that lost its disk is in the membership again, with its new data directory.
 //! - A member whose value files were damaged has repaired them.
+//! - A member that waits for its own checkpoint gets extra time.
 //! - If all members are healed and support a higher version, the cluster version rises.
 //! - Once renewals stop, all leases end. All watchers reach the last revision.
 
@@ -35,6 +36,13 @@ use crate::world::{Coordination, Crash, Event, Health, Member, Time, World, slot
 /// The time within which the healed members must converge.
 pub(super) const CONVERGENCE_MAX: Time = 60_000_000;
 
+/// The most extra time for checkpoints. Without a limit, a member that repeats a useless checkpoint
+/// would keep the run from ending.
+const CHECKPOINT_TIME_MAX: Time = 10 * CONVERGENCE_MAX;
+
+/// The time between two checks of the healed members.
+const CHECK_INTERVAL: Time = 50_000;
+
 /// The extra time for an election with slow disks, in writes.
 const ELECTION_WRITES: Time = 30;
 
@@ -55,6 +63,8 @@ pub(crate) struct Healing {
     first_leader: Option<FirstLeader>,
     /// The healed members whose disks are still full.
     full: Vec<usize>,
+    /// The time during which a member may have waited for its checkpoint.
+    checkpoint_time: Time,
 }
 
 /// The state at the time when the healed members first had a leader.
@@ -125,7 +135,9 @@ impl<W: Workload> World<W> {
             }
         }
 
-        self.healing = Some(Healing { members, since: self.now, first_leader: None, full });
+        let since = self.now;
+        self.healing =
+            Some(Healing { members, since, first_leader: None, full, checkpoint_time: 0 });
         self.queue.push(self.now, Event::CheckHealing);
     }
 
@@ -351,9 +363,8 @@ impl<W: Workload> World<W> {
     /// Checks whether the cluster has recovered, and schedules the next check.
     pub(crate) fn check_healing(&mut self) {
         self.update_coordination();
-        let Some(Healing { members, since, first_leader, mut full }) = self.healing.take() else {
-            return;
-        };
+        let Some(healing) = self.healing.take() else { return };
+        let Healing { members, since, first_leader, mut full, mut checkpoint_time } = healing;
 
         let first_leader = first_leader.or_else(|| {
             let (leader, _) = self.agreed_leader(&members)?;
@@ -378,8 +389,15 @@ impl<W: Workload> World<W> {
             }
         }
 
+        // With small parts on a slow disk, a checkpoint takes minutes.
+        if members.iter().any(|member| self.members[*member].may_wait_for_checkpoint()) {
+            self.marks.hit(Mark::HealedDuringCheckpoint);
+            checkpoint_time += CHECK_INTERVAL;
+        }
+
         let convergence_max = CONVERGENCE_MAX
             + self.slow_allowance()
+            + checkpoint_time.min(CHECKPOINT_TIME_MAX)
             + first_leader.map_or(0, |it| it.catch_up + it.backlog);
         let elapsed = self.now - since;
 
@@ -428,7 +446,7 @@ impl<W: Workload> World<W> {
             self.describe_progress(&members)
         );
 
-        self.healing = Some(Healing { members, since, first_leader, full });
+        self.healing = Some(Healing { members, since, first_leader, full, checkpoint_time });
         if let Some((leader, _)) = upgrading {
             self.maybe_finalize(leader);
         }
@@ -437,7 +455,7 @@ impl<W: Workload> World<W> {
         }
 
         self.is_over = is_done && self.has_coordination_finished(convergence_max < elapsed);
-        self.queue.push(self.now + 50_000, Event::CheckHealing);
+        self.queue.push(self.now + CHECK_INTERVAL, Event::CheckHealing);
     }
 
     /// Returns the result of `agreed_leader` if the clients have stopped, no request is pending,

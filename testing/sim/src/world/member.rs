@@ -308,6 +308,18 @@ impl<M: Tested> Member<M> {
         self.replica.is_some()
     }
 
+    /// Returns whether the member is writing a checkpoint that it may need. Only a checkpoint
+    /// repairs a value file, or frees the memory for the large values of further entries.
+    pub(crate) fn may_wait_for_checkpoint(&self) -> bool {
+        let Some(replica) = &self.replica else { return false };
+        let is_behind = replica.applied().index < replica.raft().commit_index();
+
+        let mut jobs = self.snapshot_jobs.iter().map(|pending| &pending.job);
+        let is_writing =
+            jobs.any(|job| matches!(job, ControlFlow::Continue(SnapshotJob::Write(_))));
+        is_writing && (self.was_damaged || is_behind)
+    }
+
     /// Returns whether the member considers itself the leader.
     pub(crate) fn is_leader(&self) -> bool {
         self.replica.as_ref().is_some_and(|replica| replica.raft().is_leader())

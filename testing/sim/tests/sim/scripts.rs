@@ -70,6 +70,7 @@ scripts! {
     a_priority_cuts_off_no_voter = "priority-with-cut-link",
     a_healthy_leader_keeps_its_leadership_on_slow_links = "slow-links",
     a_member_whose_clock_stops_may_hold_its_snapshot_longer = "held-snapshot",
+    a_repair_on_a_slow_disk_may_take_minutes = "slow-repair",
 }
 
 /// Few random runs have these clients, so a short batch would not notice the loss of a situation.
