@@ -602,6 +602,23 @@ mod tests {
     }
 
     #[test]
+    fn only_a_sort_of_values_or_of_many_pairs_is_too_slow_for_the_lock() {
+        let many = i64::try_from(SLOW_SORT_PAIRS).unwrap();
+        for (target, limit, is_slow) in [
+            (SortTarget::Value, 1, true),
+            (SortTarget::Mod, many, true),
+            // A sort keeps one pair more than its limit.
+            (SortTarget::Mod, many - 1, false),
+            (SortTarget::Key, many, false),
+        ] {
+            let request = sorted(target, SortOrder::Descend, limit);
+            let collector = Collector::new(&request, sorting(&request).unwrap(), None);
+
+            assert_eq!(collector.is_slow(), is_slow, "{request:?}");
+        }
+    }
+
+    #[test]
     fn a_scan_stops_at_the_first_pair_that_exceeds_the_size_limit() {
         let fields = Fields { create_revision: 2, version: 1, lease: 0, value: b"" };
         let version = Version::set(2, 0, b"k", fields);

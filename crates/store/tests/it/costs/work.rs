@@ -186,6 +186,9 @@ fn the_count_is_frozen() {
         (read(RangeRequest { count_only: true, ..keys() }), 64),
         (read(RangeRequest { count_only: true, revision: 2, ..keys() }), 5_264),
         (read(sorted(SortTarget::Mod, 1, keys())), 5_014),
+        // Above a limit of 16, the sort needs one more round.
+        (read(sorted(SortTarget::Mod, 16, keys())), 5_014),
+        (read(sorted(SortTarget::Mod, 17, keys())), 5_239),
         (read(sorted(SortTarget::Mod, 0, keys())), 5_914),
         (read(sorted(SortTarget::Value, 0, range("k", "m"))), 7_622),
         (read(prefix("m")), 68),

@@ -180,6 +180,29 @@ fn a_renewal_counts_from_its_arrival_and_never_shortens_a_lease() {
 }
 
 #[test]
+fn the_deadline_is_the_time_from_which_a_tick_has_work() {
+    const TTL: u64 = 10;
+    const FIRST_TICK: u64 = 100;
+    let mut fixture = Fixture::new();
+    let lessor = elect(&fixture, 1, 0);
+    assert_eq!(lessor.deadline(), None);
+
+    // A new lease needs a tick, which starts its timer.
+    grant(&mut fixture, 1, TTL.cast_signed());
+    assert_eq!(lessor.deadline(), Some(Duration::ZERO));
+
+    tick(&mut fixture, &lessor, FIRST_TICK);
+    assert_eq!(lessor.deadline(), Some(Duration::from_secs(FIRST_TICK + TTL)));
+
+    // The proposal of an expiry may fail, so the work remains until the lease has ended.
+    let expiry = due(&lessor, FIRST_TICK + TTL).unwrap();
+    assert_eq!(lessor.deadline(), Some(Duration::ZERO));
+
+    commit(&mut fixture, 1, expiry);
+    assert_eq!(lessor.deadline(), None);
+}
+
+#[test]
 fn a_revoked_lease_leaves_no_timer() {
     let mut fixture = Fixture::new();
     let lessor = elect(&fixture, 1, 0);
@@ -330,6 +353,23 @@ fn the_remaining_time_of_a_checkpoint_survives_a_snapshot_and_an_election() {
     let second = elect(&fixture, 2, 0);
     assert_eq!(tick(&mut fixture, &second, 602), [1]);
     assert_eq!(tick(&mut fixture, &second, 603), [0; 0]);
+}
+
+#[test]
+fn a_snapshot_is_rejected_unless_each_checkpoint_shortens_its_lease() {
+    /// The offset of the first lease's remaining time.
+    const REMAINING_AT: usize = 74;
+    let mut fixture = Fixture::new();
+    let (_, checkpoint) = first_checkpoint(&mut fixture);
+    commit(&mut fixture, 1, checkpoint);
+    let (_, ttl) = fixture.store.snapshot().leases().next().unwrap();
+
+    for (remaining, is_valid) in [(0, false), (1, true), (ttl - 1, true), (ttl, false)] {
+        let mut snapshot = bytes(&fixture.store);
+        *snapshot[REMAINING_AT..].first_chunk_mut().unwrap() = remaining.to_le_bytes();
+
+        assert_eq!(restored(&snapshot).is_ok(), is_valid, "{remaining} s");
+    }
 }
 
 #[test]

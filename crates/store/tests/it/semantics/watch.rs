@@ -326,6 +326,20 @@ fn a_notification_has_as_many_revisions_as_fit() {
 }
 
 #[test]
+fn the_length_of_a_notification_counts_only_its_unread_events() {
+    let fixture = Fixture::with(&[("a", "1"), ("a", "2"), ("a", "3")]);
+    let mut stream = open(&fixture, &[watcher("a", "", 1)]);
+    let Some(Notification::Events { mut events, .. }) = next(&fixture.reader, &mut stream) else {
+        panic!("events")
+    };
+
+    for unread in [2, 1, 0] {
+        events.next().unwrap();
+        assert_eq!(events.len(), unread);
+    }
+}
+
+#[test]
 fn a_long_turn_ends_between_revisions() {
     let mut fixture = Fixture::new();
     let mut stream = open(&fixture, &[watcher("a", "z", 0)]);

@@ -176,6 +176,22 @@ fn a_key_has_less_than_two_gibibytes() {
 }
 
 #[test]
+fn an_omitted_value_has_less_than_two_gibibytes() {
+    /// The key `a` with one put at revision 2, up to the length of its value.
+    const PUT: &[u8] = &[1, 1, b'a', 4, 0, 0, 0];
+    /// The varint for an omitted value of 2^31 - 1 bytes.
+    const LONGEST: &[u8] = &[0xff, 0xff, 0xff, 0xff, 0x0f];
+    /// The varint for an omitted value of 2^31 bytes.
+    const TOO_LONG: &[u8] = &[0x81, 0x80, 0x80, 0x80, 0x10];
+
+    // The input ends after the length, so a valid one leads to the missing checksum.
+    let error = |length: &[u8]| restored(&snapshot(9, 3, &[PUT, length])).unwrap_err();
+
+    assert!(matches!(error(LONGEST), RestoreError::Truncated { .. }));
+    assert!(matches!(error(TOO_LONG), RestoreError::Damaged { .. }));
+}
+
+#[test]
 fn invalid_leases_are_rejected() {
     let mut fixture = Fixture::new();
     fixture.grant(1, 5).unwrap();

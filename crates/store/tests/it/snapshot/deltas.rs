@@ -92,6 +92,26 @@ proptest! {
 }
 
 #[test]
+fn the_estimate_of_a_base_omits_the_history_and_the_large_values() {
+    const SMALL_BYTES: usize = 500;
+    const LARGE_BYTES: usize = 10_000;
+    const LATER_PUTS: usize = 10;
+    let small = "v".repeat(SMALL_BYTES);
+    let mut fixture = Fixture::with(&[("small", &small)]);
+    let revision = fixture.put("large", &"v".repeat(LARGE_BYTES));
+    fixture.compact(revision).unwrap();
+    for _ in 0..LATER_PUTS {
+        fixture.put("small", &small);
+    }
+
+    let snapshot = fixture.store.snapshot();
+    let estimate = snapshot.base_bytes_estimate();
+    let bytes = std::io::copy(&mut snapshot.base().unwrap(), &mut std::io::sink()).unwrap();
+
+    assert!((bytes / 2..2 * bytes).contains(&estimate), "{estimate} of {bytes}");
+}
+
+#[test]
 fn a_compacted_tombstone_is_retained_until_a_delta_has_it() {
     let mut fixture = Fixture::with(&[("gone", "1")]);
     let mut deltas = Deltas::new();

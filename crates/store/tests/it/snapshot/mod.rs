@@ -10,6 +10,7 @@ mod import;
 mod random;
 mod records;
 mod restore;
+mod salvage;
 
 use bytes::Bytes;
 use quorate_proto::etcdserverpb::{RangeRequest, RangeResponse};

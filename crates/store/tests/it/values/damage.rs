@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
-use quorate_proto::etcdserverpb::range_request::SortOrder;
+use quorate_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use quorate_proto::etcdserverpb::{PutRequest, RangeRequest, TxnRequest};
 use quorate_store::{
     Error, IncompleteReply, LostValue, ReplyMode, Store, ValueFiles, WorkLimit, Write,
@@ -343,6 +343,21 @@ fn a_write_whose_reply_needs_a_lost_value_is_applied_like_on_other_members() {
     assert_eq!(peer.fixture.store.take_incomplete_reply(), None);
     assert_eq!(member.fixture.store.take_incomplete_reply(), Some(IncompleteReply::LacksValues));
     assert_eq!(member.fixture.store.take_incomplete_reply(), None);
+}
+
+#[test]
+fn a_write_that_sorts_a_lost_value_is_applied_and_reports_that_its_reply_lacks_pairs() {
+    let mut peer = Member::with_keys(10);
+    let mut member = Member::with_keys(10);
+    member.damage(0);
+
+    let sorted = RangeRequest { sort_target: SortTarget::Value.into(), ..range("k", "l") };
+    let request = txn(vec![op(sorted), op(put("other", ""))]);
+    peer.fixture.store.txn(&request).unwrap();
+    member.fixture.store.txn(&request).unwrap();
+
+    assert_eq!(member.fixture.store.state_hash(), peer.fixture.store.state_hash());
+    assert_eq!(member.fixture.store.take_incomplete_reply(), Some(IncompleteReply::LacksPairs));
 }
 
 #[test]

@@ -41,6 +41,22 @@ fn a_restart_reads_no_value_and_has_the_same_sizes() {
 }
 
 #[test]
+fn each_readable_large_value_counts_in_the_range_of_its_revision() {
+    // The first value is compacted, the next two are in a file, and the others are in memory.
+    let mut member = Member::with_keys(2);
+    let first_end = member.fixture.put(&key(0), &value(0));
+    member.compact();
+    member.flush();
+    member.fixture.put("small", "value");
+    let second_end = member.fixture.put(&key(2), &value(2));
+    member.fixture.put(&key(3), &value(3));
+
+    let sums = member.fixture.reader.view().large_bytes_by_range(&[first_end, second_end]);
+
+    assert_eq!(sums, [2 * VALUE_BYTES as u64, VALUE_BYTES as u64]);
+}
+
+#[test]
 fn a_deletion_empties_the_files_without_a_read() {
     let mut member = Member::with_keys(50);
     member.fixture.delete("k", "l");

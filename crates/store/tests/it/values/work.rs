@@ -137,6 +137,21 @@ fn known_damage_does_not_multiply_the_work_of_a_prefetch() {
 }
 
 #[test]
+fn known_damage_adds_no_read_of_an_intact_file_to_a_prefetch() {
+    const KEYS_PER_FILE: usize = 10;
+    let member = Member::with_keys(3 * KEYS_PER_FILE);
+    member.damage(0);
+    member.try_get(0).unwrap_err();
+
+    // The sort may select any key of the two intact files.
+    let read = RangeRequest { key: key(KEYS_PER_FILE).into(), ..first(SortTarget::Mod) };
+    let before = member.file_reads();
+    member.prefetch(&txn(vec![op(read)]), WorkLimit::Bounded).unwrap();
+
+    assert_eq!(member.file_reads() - before, 1, "only the first value is loaded");
+}
+
+#[test]
 fn only_the_values_of_a_reply_are_exempt_from_the_bound() {
     const KEYS: usize = 16_000;
     let mut fixture = Fixture::new();
