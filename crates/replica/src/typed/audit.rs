@@ -135,3 +135,54 @@ fn is_stable<R: Serialize + DeserializeOwned>(reply: &R) -> bool {
     let is_kept = |copy: R| fingerprint_of_reply(&copy) == Fingerprint::of(&bytes);
     (0..ROUND_TRIPS).all(|_| decode(&bytes).is_ok_and(is_kept))
 }
+
+#[cfg(test)]
+mod tests {
+    use std::io::{self, Read};
+
+    use super::*;
+    use crate::state_machine::WriteSnapshot;
+    use crate::typed::{Decoder, Snapshot};
+
+    /// A state whose snapshot omits `step`. It avoids serde, whose code is slow to compile.
+    struct Forgetful {
+        sum: u8,
+        step: u8,
+    }
+
+    impl StateMachine for Forgetful {
+        type Command = ();
+        type Reply = ();
+
+        fn apply(&mut self, (): ()) {
+            self.sum += self.step;
+        }
+    }
+
+    impl Snapshot for Forgetful {
+        fn snapshot(&self) -> WriteSnapshot {
+            // A small number is its own encoding in MessagePack.
+            let bytes = [self.sum];
+            Box::new(move |out| out.write_all(&bytes))
+        }
+
+        fn restore(&mut self, _: &mut dyn Read) -> io::Result<()> {
+            unreachable!("an audit uses the decoder")
+        }
+
+        fn decoder() -> Option<Decoder<Self>> {
+            Some(|bytes| {
+                let sum = *bytes.first().ok_or("the snapshot is empty")?;
+                Ok(Self { sum, step: 0 })
+            })
+        }
+    }
+
+    #[test]
+    #[should_panic(expected = "restored from a snapshot has a different state")]
+    fn an_audit_notices_a_field_that_the_snapshot_omits() {
+        let mut machine = Forgetful { sum: 0, step: 1 };
+
+        Audit::new(()).apply(&mut machine, Version::FIRST, Index::new(1), || ());
+    }
+}

@@ -350,3 +350,54 @@ fn read_u64(from: &mut dyn Read) -> io::Result<u64> {
 fn invalid(reason: impl Into<String>) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, reason.into())
 }
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+    use crate::state_machine::ReplyMode;
+
+    /// A database that has only records, and never deletes one.
+    #[derive(Default)]
+    struct Records(Vec<Vec<u8>>);
+
+    impl Database for Records {
+        fn commit(&mut self, record: Record<'_>) {
+            self.0.push(record.value.to_vec());
+        }
+
+        fn records(&self) -> io::Result<Vec<Vec<u8>>> {
+            Ok(self.0.clone())
+        }
+
+        fn sync(&mut self) {}
+    }
+
+    #[test]
+    fn a_reopened_database_reports_its_last_committed_command() {
+        let last = OnDiskStatus {
+            last_index: Index::new(5),
+            last_term: Term::new(2),
+            last_incarnation: 9,
+            is_usable: true,
+        };
+        let mut database = Records::default();
+        let mut journal = Journal::open(&database).unwrap();
+        for index in [Index::new(4), last.last_index] {
+            let command = Command {
+                index,
+                term: last.last_term,
+                incarnation: last.last_incarnation,
+                body: Bytes::new(),
+                reply_mode: ReplyMode::NoReply,
+            };
+            journal.on_applied(&command, None);
+            journal.commit(&mut database, Index::ZERO);
+        }
+
+        let reopened = Journal::open(&database).unwrap();
+
+        assert_eq!(reopened.status(), Some(last));
+    }
+}

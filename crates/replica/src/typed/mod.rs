@@ -394,3 +394,18 @@ impl<R: Serialize + DeserializeOwned + Send + 'static> SavedReply for Reply<R> {
         decode_leniently(bytes).ok().map(Self::Value)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_saved_reply_is_loaded_for_a_retry() {
+        let reply = Reply::Value(7_u8);
+        let mut saved = Vec::new();
+
+        reply.save(&mut saved);
+
+        assert_eq!(Reply::load(&saved), Some(reply));
+    }
+}

@@ -10,8 +10,8 @@ use quorate_raft::{
 };
 use quorate_replica::{
     Body, Command, HistoryId, Members, Notice, OpenError, PeerMessage, RawStateMachine, Release,
-    Replica, Setup, SnapshotChunk, SnapshotPolicy, StoppedMember, Version, WriteSnapshot,
-    bootstrap,
+    Replica, Setup, SnapshotChunk, SnapshotPolicy, StoppedMember, Survivor, Version, WriteSnapshot,
+    bootstrap, marker, start,
 };
 
 use crate::{IDENTITY, Stateless, options};
@@ -157,6 +157,55 @@ fn a_salvage_reports_a_log_that_ends_before_its_checkpoint() {
         let member = StoppedMember::open(disk, supported).expect("nothing is damaged");
         assert_eq!(member.last_index(), Index::new(index.max(20)));
         assert_eq!(member.may_lack_end(), !is_complete);
+    }
+}
+
+#[test]
+fn a_salvage_takes_no_members_from_a_checkpoint_after_its_last_entry() {
+    let checkpoint = EntryId::new(Term::new(1), Index::new(10));
+    let disk = snapshotted(checkpoint, sole_voter());
+    let supported = Version { release: Release::CURRENT, machine: 0 };
+    let member = StoppedMember::open(disk, supported).expect("nothing is damaged");
+
+    for (last, expected) in [(9, None), (10, Some(sole_voter())), (11, Some(sole_voter()))] {
+        let members = member.members(Index::new(last));
+        assert_eq!(members.map(|members| members.membership), expected, "up to entry {last}");
+    }
+}
+
+/// The survivors compare these entries, so a wrong one could select a log that lacks writes.
+#[test]
+fn a_survivor_reports_the_end_of_its_log_unless_a_snapshot_replaces_that_log() {
+    let entry = |term, index| EntryId::new(Term::new(term), Index::new(index));
+    let log_end = entry(1, 20);
+    let in_log = entry(1, 10);
+    let after_log = entry(1, 30);
+    let conflicting = entry(2, 10);
+
+    for (snapshot, last) in [(in_log, log_end), (after_log, after_log), (conflicting, conflicting)]
+    {
+        let disk = written();
+        let from = snapshotted(snapshot, sole_voter());
+        let (name, _) = from.files().into_iter().find(|(name, _)| name.ends_with(".snap")).unwrap();
+        disk.set_content(&name, from.content(&name).expect("it is there"));
+
+        let survivor = Survivor::read(&disk, IDENTITY, options(), &mut Vec::new());
+
+        let survivor = survivor.expect("the disk works").expect("the snapshot has members");
+        assert_eq!(survivor.last, last, "with a snapshot at {snapshot}");
+    }
+}
+
+/// Such a directory may have only a part of a log.
+#[test]
+fn a_directory_is_empty_during_an_unfinished_restore_or_discard() {
+    for name in ["restoring", "discarding"] {
+        let disk = written();
+        assert!(!start::is_empty(&disk));
+
+        marker::write(&disk, name, "").expect("the disk works");
+
+        assert!(start::is_empty(&disk), "{name}");
     }
 }
 

@@ -244,6 +244,28 @@ fn a_leader_that_does_not_apply_transfers_to_a_peer_that_does() {
     assert_eq!(member.replica.raft().transferring(), Some(node(3)));
 }
 
+/// Proposals wait during each transfer, so constant attempts would stop all writes.
+#[test]
+fn a_draining_leader_pauses_between_two_attempts_to_transfer() {
+    const PAUSE_MILLIS: u64 = 800;
+    let is_transferring = |member: &mut Member| {
+        member.report(FAST);
+        member.replica.raft().transferring().is_some()
+    };
+
+    let mut member = Member::leader(three());
+    member.holds_apply_job = true;
+    member.write("long", &[2, 3]);
+    member.time_until(is_transferring).expect("the first attempt begins");
+    let first_attempt = member.now;
+
+    // The successor never campaigns.
+    member.time_until(|member| !is_transferring(member)).expect("the first attempt ends");
+    member.time_until(is_transferring).expect("the second attempt begins");
+
+    assert_eq!(member.now.since(first_attempt), millis(PAUSE_MILLIS));
+}
+
 /// Such a leader commits the writes of others, but it cannot answer reads or renew leases.
 #[test]
 fn a_member_that_is_elected_during_its_replay_transfers_to_a_peer_that_is_up_to_date() {

@@ -290,6 +290,21 @@ fn a_promotion_needs_a_new_check_in_which_the_learner_agrees_with_a_majority() {
     }
 }
 
+/// No check could ever confirm such a learner.
+#[test]
+fn a_promotion_needs_no_check_if_the_state_has_no_digest() {
+    // A journal has no digest before its first command.
+    let learner = node(4);
+    let membership = Membership { learners: [learner].into(), ..three().bootstrap.membership };
+    let mut member = Member::leader(Setup { bootstrap: membership.into(), ..every(1) });
+    member.replicate_with(learner, 30);
+
+    let target = MembershipChange { voters: (1..=4).map(node).collect(), ..Default::default() };
+    let promoted = member.replica.change_membership(member.now, &target, [].into());
+
+    assert!(promoted.is_ok(), "{promoted:?}");
+}
+
 #[test]
 fn a_new_data_directory_gets_the_vote_only_if_its_state_is_equal() {
     let next = node(3).in_directory(2);

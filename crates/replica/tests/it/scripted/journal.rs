@@ -1,11 +1,12 @@
-//! A state machine with incremental checkpoints and deferred work.
+//! A state machine with incremental checkpoints, value files and deferred work.
 
 use std::collections::BTreeMap;
 use std::io::{self, Cursor, Read};
 
 use bytes::Bytes;
 use quorate_replica::{
-    Checkpoint, Command, DeltaReader, History, RawStateMachine, ReplyMode, ValueFile, WriteSnapshot,
+    Checkpoint, Command, DeltaReader, Failure, History, LocalCopies, NewValueFile, NewValueFiles,
+    OnDiskStatus, RawStateMachine, ReplyMode, ValueFile, WriteSnapshot,
 };
 
 /// A list of commands. Its revision, its digest and its reply are the number of applied commands.
@@ -16,7 +17,10 @@ use quorate_replica::{
 /// - `pad` adds 40,000 bytes to the head of each checkpoint.
 /// - `defer` leaves work for three calls of `maintain`.
 /// - `retain` makes a checkpoint retain too much memory.
-/// - `long` is the only command that is not short.
+/// - `long` is not short.
+/// - `value` as a prefix also stores the command in a value file of its own.
+/// - `rewrite` as the last command makes a checkpoint replace all value files.
+/// - `read` needs all values, and is not short either.
 /// - `+` as a prefix passes the rest to a second journal, which is stored in chain 1.
 /// - `-` removes the second journal.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -32,12 +36,71 @@ pub(super) struct Journal {
     /// True if the journal frees its commands before a restore.
     pub(super) discards: bool,
     pub(super) is_full: bool,
+    /// The status that the journal reports, if it stands for a state on disk.
+    pub(super) on_disk: Option<OnDiskStatus>,
+    values: Values,
+    failure: Option<Failure>,
 }
+
+/// The value files that a journal has received.
+#[derive(Clone, Debug, Default)]
+struct Values {
+    files: Vec<ValueFile>,
+    /// The files of earlier checkpoints, after a search for copies.
+    copies: Vec<ValueFile>,
+}
+
+impl Values {
+    fn is_lost(&self, file: &ValueFile) -> bool {
+        let has_copy = self.copies.iter().any(|copy| copy.through == file.through);
+        file.body.is_damaged() && !has_copy
+    }
+
+    /// Returns whether the value of `revision` needs a new file. A lost value gets none.
+    fn needs_file(&self, revision: u64, rewrites: bool) -> bool {
+        let file = self.files.iter().find(|file| file.through == revision);
+        file.is_none_or(|file| (rewrites || file.body.is_damaged()) && !self.is_lost(file))
+    }
+}
+
+/// Each member has its own files, so they do not distinguish two journals.
+impl PartialEq for Values {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}
+
+impl Eq for Values {}
 
 impl Journal {
     /// Returns a journal whose first restore fails.
     pub(super) fn failing_once() -> Self {
         Self { failures: 1, ..Self::default() }
+    }
+
+    /// Marks all value files as damaged, as a reader does after a wrong checksum.
+    pub(super) fn damage_values(&self) {
+        for file in &self.values.files {
+            file.body.mark_damaged("the test has damaged it");
+        }
+    }
+
+    /// Returns the value files that a checkpoint must write, or `None` if there is no value.
+    fn new_values(&self) -> Option<NewValueFiles> {
+        let rewrites = self.commands.values().next_back().is_some_and(|body| body == b"rewrite");
+        let values = self.commands.iter().filter(|(_, body)| body.starts_with(b"value"));
+
+        let mut files = Vec::new();
+        let mut after = 0;
+        for (&through, body) in values {
+            if self.values.needs_file(through, rewrites) {
+                let body = Box::new(Cursor::new(body.clone()));
+                files.push(NewValueFile { after, through, body });
+            }
+            after = through;
+        }
+
+        (0 < after).then(|| Box::new(files.into_iter()) as NewValueFiles)
     }
 
     /// Encodes the commands after `revision`, each behind its revision and its length.
@@ -93,7 +156,14 @@ impl RawStateMachine for Journal {
     type Reply = u64;
 
     fn apply(&mut self, commands: &[Command], replies: &mut Vec<u64>) {
-        for Command { body, reply_mode, .. } in commands {
+        for Command { index, body, reply_mode, .. } in commands {
+            if let Err(error) = self.load_values(body) {
+                self.failure.get_or_insert(Failure { index: *index, cause: error.to_string() });
+            }
+            if self.failure.is_some() {
+                return;
+            }
+
             if let Some(rest) = body.strip_prefix(b"+") {
                 let second = self.second.get_or_insert_default();
                 second.insert(second.revision + 1, rest);
@@ -128,11 +198,21 @@ impl RawStateMachine for Journal {
     }
 
     fn discard(&mut self) -> bool {
-        if self.discards {
+        if let Some(status) = &mut self.on_disk {
+            status.is_usable = false;
+        }
+
+        let discards = self.discards || self.on_disk.is_some() || self.failure.is_some();
+        if discards {
             self.revision = 0;
             self.commands = BTreeMap::new();
+            self.values = Values::default();
         }
-        self.discards
+        discards
+    }
+
+    fn on_disk(&self) -> Option<OnDiskStatus> {
+        self.on_disk
     }
 
     fn digest(&self) -> u64 {
@@ -144,7 +224,7 @@ impl RawStateMachine for Journal {
     }
 
     fn is_short(&self, command: &Bytes) -> bool {
-        command != "long"
+        command != "long" && command != "read"
     }
 
     fn retains_too_much(&self) -> bool {
@@ -161,13 +241,32 @@ impl RawStateMachine for Journal {
         let head: WriteSnapshot = Box::new(move |out| out.write_all(&vec![0; padding]));
         let from_memory = |history| History { merges_from_memory: true, ..history };
         let second = self.second.as_deref_mut().map(Self::history).map(from_memory);
-        Checkpoint { head, chains: vec![Some(self.history()), second], values: None }
+        Checkpoint { head, chains: vec![Some(self.history()), second], values: self.new_values() }
+    }
+
+    fn adopt(&mut self, files: Vec<ValueFile>, _spares: Vec<ValueFile>) {
+        self.values.files = files;
+    }
+
+    fn search_copies(&mut self, copies: LocalCopies<'_>) {
+        self.values.copies = copies.files;
+    }
+
+    fn load_values(&self, command: &Bytes) -> io::Result<()> {
+        if command == "read" && self.values.files.iter().any(|file| self.values.is_lost(file)) {
+            return Err(io::Error::other("a value is lost"));
+        }
+        Ok(())
+    }
+
+    fn failure(&self) -> Option<Failure> {
+        self.failure.clone()
     }
 
     fn restore_checkpoint(
         &mut self,
         chains: Vec<Vec<DeltaReader>>,
-        _values: Vec<ValueFile>,
+        values: Vec<ValueFile>,
         head: &mut dyn Read,
     ) -> io::Result<()> {
         let mut chains = chains.into_iter().map(concatenate);
@@ -182,6 +281,7 @@ impl RawStateMachine for Journal {
 
         self.restore(&mut first)?;
         self.second = second;
+        self.values.files = values;
         Ok(())
     }
 }

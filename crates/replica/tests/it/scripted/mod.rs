@@ -11,10 +11,12 @@ mod consistency;
 mod forwarding;
 mod journal;
 mod members;
+mod on_disk;
 mod priority;
 mod replication;
 mod slow_disk;
 mod transfer;
+mod values;
 
 use std::time::Duration;
 
@@ -316,7 +318,9 @@ impl Member {
                 self.replica.timeout(self.now);
             }
             self.settle();
-            assert!(self.now < self.replica.deadline(), "the driver would never sleep");
+            if self.fatal.is_none() {
+                assert!(self.now < self.replica.deadline(), "the driver would never sleep");
+            }
         }
     }
 

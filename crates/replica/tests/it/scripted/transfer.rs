@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use quorate_log::{EntryKind, Fault, OperationKind};
+use quorate_log::{BlockBuilder, EntryKind, Fault, OperationKind};
 use quorate_raft::{EntryId, Index, Message, Term};
 use quorate_replica::{
     Body, Fatal, Members, Notice, Release, Setup, SnapshotChunk, SnapshotPolicy, UpgradePolicy,
@@ -15,6 +15,9 @@ use super::{Journal, Member, PEER_INCARNATION, commands, internal, millis, three
 type Part = (EntryId, u32, u64);
 
 const PART_BYTES: usize = 50;
+
+/// The time for which a receiver first waits for a response.
+const TIMEOUT_MILLIS: u64 = 100;
 
 pub(super) fn small_parts() -> Setup {
     let snapshots =
@@ -37,7 +40,7 @@ fn request((last_included, delta, offset): Part) -> Body {
 }
 
 impl Member {
-    fn chunks(&mut self) -> Vec<(u64, SnapshotChunk)> {
+    pub(super) fn chunks(&mut self) -> Vec<(u64, SnapshotChunk)> {
         self.sent(|body| if let Body::SnapshotChunk(chunk) = body { Some(chunk) } else { None })
     }
 
@@ -325,6 +328,47 @@ fn silent_senders_are_tried_in_turn_with_the_leader_as_every_second() {
     }
 }
 
+/// Each other peer would have to write its whole state too.
+#[test]
+fn a_receiver_stays_with_a_sender_for_as_long_as_it_prepares_a_snapshot() {
+    let any_snapshot = (EntryId::ZERO, 0, 0);
+    let mut receiver = with_checkpoints(0);
+    receiver.require(EntryId::new(Term::new(1), Index::new(9)));
+    receiver.messages.clear();
+
+    for _ in 0..5 {
+        receiver.receive(2, Body::SnapshotChunk(SnapshotChunk::PREPARING));
+        receiver.wait(TIMEOUT_MILLIS);
+        assert_eq!(receiver.part_requests(), [(2, any_snapshot)]);
+    }
+
+    receiver.wait(TIMEOUT_MILLIS);
+    assert_eq!(receiver.part_requests(), [(3, any_snapshot)], "the sender has become silent");
+}
+
+#[test]
+fn a_transfer_starts_over_if_its_sender_prepares_another_snapshot_after_a_timeout() {
+    for has_timed_out in [false, true] {
+        let mut receiver = with_checkpoints(0);
+        let mut sender = with_checkpoints(1);
+        let begun = sender.replica.last_included();
+        receiver.require(begun);
+        receiver.fetch_with(&mut sender, |chunk| (chunk.delta == 0).then_some(chunk));
+        if has_timed_out {
+            receiver.wait(TIMEOUT_MILLIS);
+        }
+        receiver.messages.clear();
+
+        // The first timeout has doubled the next one.
+        receiver.receive(2, Body::SnapshotChunk(SnapshotChunk::PREPARING));
+        receiver.wait(2 * TIMEOUT_MILLIS);
+
+        // Before a timeout, the response may be a late one to the first request.
+        let expected = if has_timed_out { (EntryId::ZERO, 0, 0) } else { (begun, 1, 0) };
+        assert_eq!(receiver.part_requests(), [(2, expected)]);
+    }
+}
+
 #[test]
 fn parts_from_another_peer_and_early_deltas_are_ignored() {
     let mut receiver = with_checkpoints(0);
@@ -418,4 +462,24 @@ fn proposals_inside_a_snapshot_are_reported_as_unanswered() {
             assert_eq!((receiver.unanswered, &receiver.replies[..]), (Some(2), &[(3, 4)][..]));
         }
     }
+}
+
+/// The receiver would otherwise resend a proposal that the snapshot already includes.
+#[test]
+fn a_snapshot_has_the_last_proposal_of_each_member_that_shares_a_block() {
+    let mut receiver = with_checkpoints(0);
+    let own = receiver.setup.incarnation;
+    receiver.propose(&["a"; 3]).unwrap();
+
+    let mut builder = BlockBuilder::new();
+    for (incarnation, sequence) in [(own, 1), (own, 2), (PEER_INCARNATION, 1)] {
+        builder.push(EntryKind::Command, incarnation, sequence, b"a");
+    }
+    let mut sender = Member::follower(Setup { incarnation: own + 1, ..small_parts() });
+    sender.append(&builder.finish(Index::new(1), Term::ZERO));
+    sender.snapshot();
+
+    receiver.fetch(&mut sender);
+
+    assert_eq!(receiver.unanswered, Some(2));
 }

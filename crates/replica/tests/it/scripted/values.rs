@@ -1,0 +1,114 @@
+//! Tests of damaged value files, and of a disk that has no space for a peer's.
+
+use quorate_raft::Index;
+use quorate_replica::{Body, Fatal, Notice};
+
+use super::{Journal, Member, PEER_INCARNATION, commands, three};
+
+/// The time in which a member notices damage, and tries all its own copies.
+const REPAIR_MILLIS: u64 = 100;
+
+/// Returns a follower whose only value file is damaged. Its older checkpoint has an intact copy.
+fn with_damage_and_copy() -> Member {
+    let mut member = Member::follower(three());
+    member.checkpoint("value");
+    member.checkpoint("rewrite");
+    member.notices.clear();
+
+    member.journal().damage_values();
+    member
+}
+
+#[test]
+fn a_damaged_value_file_is_reported_and_repaired_from_the_older_checkpoint() {
+    let mut member = with_damage_and_copy();
+
+    member.wait(REPAIR_MILLIS);
+
+    let is_repaired = matches!(
+        member.notices[..],
+        [
+            Notice::ValuesDamaged { .. },
+            Notice::Taken { .. },
+            Notice::ValuesRepaired { remaining: 0 }
+        ]
+    );
+    assert!(is_repaired, "{:?}", member.notices);
+}
+
+#[test]
+fn the_commands_before_one_that_waits_for_a_value_are_applied_once() {
+    let mut member = with_damage_and_copy();
+    let revision = member.journal().revision;
+    let first = Index::new(member.last() + 1);
+
+    member.append(&commands(PEER_INCARNATION, member.last(), &["a", "read"]));
+    assert_eq!(member.replica.applied().index, first, "only the second command waits");
+
+    member.wait(REPAIR_MILLIS);
+    assert_eq!(member.replica.applied().index, first.next());
+    assert_eq!(member.journal().revision, revision + 2);
+}
+
+#[test]
+fn a_sole_member_stops_at_a_command_whose_value_it_cannot_repair() {
+    let mut member = Member::leader(crate::setup([1]));
+    member.write("value", &[]);
+    member.snapshot();
+    member.journal().damage_values();
+
+    member.write("read", &[]);
+    assert!(member.fatal.is_none(), "the member first searches for a copy");
+
+    member.time_until(|member| member.fatal.is_some());
+    let Some(Fatal::StateFailed(failure)) = &member.fatal else { panic!("{:?}", member.fatal) };
+    assert_eq!(failure.index.value(), member.last());
+}
+
+#[test]
+fn a_damaged_value_file_is_sent_only_to_a_peer_that_accepts_damage() {
+    // The snapshot file has the number 0, and the only delta has the number 1.
+    const VALUE_FILE: u32 = 2;
+
+    for accepts_damage in [false, true] {
+        let mut sender = Member::follower(three());
+        let last_included = sender.checkpoint("value");
+        sender.journal().damage_values();
+
+        let delta = VALUE_FILE;
+        sender
+            .receive(3, Body::SnapshotRequest { last_included, delta, offset: 0, accepts_damage });
+
+        let (_, chunk) = sender.chunks().pop().expect("the sender responds");
+        let is_sent = !chunk.bytes.is_empty();
+        assert_eq!(is_sent, accepts_damage);
+    }
+}
+
+/// The first missed value fills the disk. Nothing shows that a second one would ever fit.
+#[test]
+fn a_full_receiver_removes_its_state_only_if_the_snapshot_may_then_fit() {
+    const VALUE_BYTES: usize = 10_000;
+    let value = format!("value{}", "x".repeat(VALUE_BYTES));
+
+    for (missed_values, may_fit) in [(1, true), (2, false)] {
+        let mut journal = Journal::default();
+        journal.discards = true;
+        let mut receiver = Member::follower_with(three(), journal);
+        receiver.checkpoint(&value);
+        receiver.notices.clear();
+        receiver.disk.limit_space(Some(VALUE_BYTES as u64 / 2));
+
+        let mut sender = Member::follower(three());
+        for _ in 0..=missed_values {
+            sender.checkpoint(&value);
+        }
+
+        receiver.fetch(&mut sender);
+
+        let notices = &receiver.notices;
+        assert!(matches!(notices[..], [Notice::NotReceived { .. }, ..]), "{notices:?}");
+        let is_removed = receiver.replica.machine().is_none();
+        assert_eq!(is_removed, may_fit, "{missed_values} missed values");
+    }
+}
