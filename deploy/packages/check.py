@@ -57,7 +57,9 @@ class Member:
     def __init__(self, command, url, environment=None):
         self.url, self.log = url, tempfile.TemporaryFile("w+")
         words = [shutil.which(command[0]), *command[1:]]
-        self.process = subprocess.Popen(words, env=environment or {}, stderr=self.log)
+        # Most real members use the threaded runtime. Two cores would give them the other one.
+        variables = {"TOKIO_WORKER_THREADS": "3", **(environment or {})}
+        self.process = subprocess.Popen(words, env=variables, stderr=self.log)
 
     def __enter__(self):
         return self

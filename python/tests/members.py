@@ -74,8 +74,11 @@ class Member:
 
     def start(self) -> None:
         assert self._process is None, "the member is already running"
+
+        # Most real members use the threaded runtime. Two cores would give them the other one.
+        env = {"TOKIO_WORKER_THREADS": "3", **os.environ}
         with self._output.open("ab") as output:
-            self._process = subprocess.Popen(self._command, stdout=output, stderr=output)
+            self._process = subprocess.Popen(self._command, env=env, stdout=output, stderr=output)
 
     def wait_until_ready(self) -> None:
         """Waits for the ready message in the process's output."""

@@ -244,7 +244,7 @@ func (k *kubelet) run(ctx context.Context, p pod, number int, mounts []string) e
 			for _, argument := range arguments[1:] {
 				command.Args = append(command.Args, expand(argument, variables))
 			}
-			command.Env = []string{"PATH=" + k.path("image")}
+			command.Env = []string{"PATH=" + k.path("image"), "TOKIO_WORKER_THREADS=" + os.Getenv("TOKIO_WORKER_THREADS")}
 			for name, value := range variables {
 				command.Env = append(command.Env, name+"="+value)
 			}

@@ -187,7 +187,7 @@ func (h *host) startContainer(ctx context.Context, pod string, c container) (*ex
 	defer log.Close()
 	command := h.command(ctx, c.Command...)
 	command.Stdout, command.Stderr = log, log
-	command.Env = []string{"PATH=" + os.Getenv("PATH")}
+	command.Env = []string{"PATH=" + os.Getenv("PATH"), "TOKIO_WORKER_THREADS=" + os.Getenv("TOKIO_WORKER_THREADS")}
 	for _, variable := range c.Env {
 		command.Env = append(command.Env, variable.Name+"="+variable.Value)
 	}

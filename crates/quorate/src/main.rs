@@ -6,16 +6,15 @@ mod config;
 mod dev;
 mod help;
 mod output;
+mod runtime;
 mod serve;
 mod supervisor;
 
-use std::num::NonZero;
 use std::panic;
 use std::path::{Path, PathBuf};
 use std::process::{self, ExitCode};
-use std::thread::{self, available_parallelism};
 use std::time::Duration;
-use std::{env, fs};
+use std::{env, fs, thread};
 
 use anyhow::{Context, Result};
 use clap::error::ErrorKind;
@@ -325,9 +324,7 @@ fn without_empty_variables(command: clap::Command) -> clap::Command {
     command.mut_subcommands(without_empty_variables)
 }
 
-/// Runs a server command. The Tokio runtime that serves clients gets one thread per two cores,
-/// which leaves the other cores to the member's own threads. On two cores, a second runtime thread
-/// lowers performance.
+/// Runs a server command.
 fn serve(command: impl Future<Output = Result<()>>) -> Result<ExitCode> {
     abort_on_panic();
 
@@ -339,12 +336,7 @@ fn serve(command: impl Future<Output = Result<()>>) -> Result<ExitCode> {
 
     allocator::start_purging()?;
 
-    let threads = available_parallelism().map_or(1, NonZero::get).div_ceil(2);
-    let runtime = match threads {
-        1 => Builder::new_current_thread().enable_all().build()?,
-        _ => Builder::new_multi_thread().worker_threads(threads).enable_all().build()?,
-    };
-
+    let runtime = runtime::build()?;
     let result = runtime.block_on(async {
         // Tokio registers signal handlers only inside a runtime.
         supervisor::ignore_harmless_signals()?;

@@ -13,6 +13,13 @@ use crate::programs::program;
 /// The timeout for steps whose duration is not under test. It is generous even on a busy machine.
 pub const WAIT_MAX: Duration = Duration::from_secs(60);
 
+/// Tokio's variable for the number of a member's worker threads.
+pub const WORKERS_VARIABLE: &str = "TOKIO_WORKER_THREADS";
+
+/// The workers of each tested member, on any host. Most real members have several, but two cores
+/// would give only one. Three is the least that also starts several threads for TLS handshakes.
+const WORKERS: &str = "3";
+
 /// Returns a command for the program under test, without inherited settings.
 pub fn quorate(arguments: &[&str]) -> Command {
     let mut command = Command::new(program());
@@ -21,6 +28,7 @@ pub fn quorate(arguments: &[&str]) -> Command {
 }
 
 /// Removes the inherited variables of etcd and quorate from a command, and disables colours.
+/// A member gets the threaded runtime, unless the caller has set [`WORKERS_VARIABLE`].
 pub fn without_settings(command: &mut Command) -> &mut Command {
     for (variable, _) in std::env::vars_os() {
         let name = variable.to_string_lossy();
@@ -28,7 +36,18 @@ pub fn without_settings(command: &mut Command) -> &mut Command {
             command.env_remove(variable);
         }
     }
+
+    let workers = std::env::var_os(WORKERS_VARIABLE).filter(|value| !value.is_empty());
+    command.env(WORKERS_VARIABLE, workers.unwrap_or(WORKERS.into()));
     command.env("NO_COLOR", "1")
+}
+
+/// Gives a member the runtime that it would get outside of a test, as a measurement needs it.
+pub fn with_runtime_of_host(command: &mut Command) -> &mut Command {
+    match std::env::var_os(WORKERS_VARIABLE) {
+        Some(workers) => command.env(WORKERS_VARIABLE, workers),
+        None => command.env_remove(WORKERS_VARIABLE),
+    }
 }
 
 /// The exit code and output of a process.

@@ -17,7 +17,7 @@ mod support;
 use std::time::{Duration, Instant};
 
 use quorate_cluster::ports;
-use quorate_cluster::process::{Process, WAIT_MAX, quorate};
+use quorate_cluster::process::{Process, WAIT_MAX, quorate, with_runtime_of_host};
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use rustix::process::Signal;
 use support::failover::{SETTLE, failover};
@@ -154,7 +154,7 @@ fn start_and_stop_dev() -> Outcome<()> {
     let directory = temporary_directory()?;
     let ports = [(); 3].map(|()| ports::free_pair().to_string());
     let mut command = quorate(&["dev", "--client-ports", &ports.join(",")]);
-    command.current_dir(directory.path());
+    with_runtime_of_host(&mut command).current_dir(directory.path());
 
     print_line("\n| quorate dev | start, ms | stop, ms |\n|---|---|---|")?;
     for state in ["without data", "with data"] {

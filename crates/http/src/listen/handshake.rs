@@ -4,9 +4,7 @@
 //! threads, so that a flood of them does not delay connected clients.
 
 use std::io;
-use std::num::NonZero;
 use std::sync::LazyLock;
-use std::thread::available_parallelism;
 
 use quorate_tls::{HANDSHAKE_RECORD, Tls, TlsStream};
 use tokio::runtime::{Builder, Handle, Runtime};
@@ -24,14 +22,14 @@ const RECORD_PAYLOAD_MAX: usize = 16 * 1024;
 /// The maximum number of handshakes that begin together.
 const BATCH_MAX: usize = 32;
 
-/// The number of processors for each handshake thread.
-const PROCESSORS_PER_THREAD: usize = 4;
+/// The number of the runtime's workers for each handshake thread.
+const WORKERS_PER_THREAD: usize = 2;
 
-/// The handshake threads of this process.
+/// The handshake threads of this process. The runtime of the first listener decides their number.
 static THREADS: LazyLock<io::Result<Runtime>> = LazyLock::new(|| {
-    let processors = available_parallelism().map_or(1, NonZero::get);
+    let workers = Handle::current().metrics().num_workers();
     Builder::new_multi_thread()
-        .worker_threads(processors.div_ceil(PROCESSORS_PER_THREAD))
+        .worker_threads(workers.div_ceil(WORKERS_PER_THREAD))
         .thread_name("quorate-accept")
         .enable_time()
         .build()

@@ -5,4 +5,5 @@ mod crashes;
 mod dev;
 mod escapes;
 mod forced_cluster;
+mod runtimes;
 mod signals;

@@ -26,7 +26,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use quorate_cluster::Member;
 use quorate_cluster::pki::Pki;
-use quorate_cluster::process::Process;
+use quorate_cluster::process::{Process, with_runtime_of_host};
 use quorate_net::Connector;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
@@ -190,7 +190,9 @@ impl Cluster {
     /// Starts a member that does not run. Its errors appear on the terminal.
     pub(crate) fn start_again(&mut self, member: usize) -> Outcome<()> {
         let member = &mut self.local.members[member];
-        member.process = Some(Process::try_spawn(member.command().stdout(Stdio::null()))?);
+        let mut command = member.command();
+        with_runtime_of_host(&mut command).stdout(Stdio::null());
+        member.process = Some(Process::try_spawn(&mut command)?);
         Ok(())
     }
 

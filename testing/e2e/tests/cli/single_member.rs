@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::net::TcpListener;
 
 use quorate_cluster::clients::http::Request;
-use quorate_cluster::process::{Process, quorate, run_command};
+use quorate_cluster::process::{Process, quorate, run_command, without_settings};
 use quorate_cluster::programs::{program, require_user_namespaces};
 use quorate_cluster::{Cluster, Member, READY, ports};
 use quorate_proto::etcdserverpb::RangeRequest;
@@ -111,6 +111,6 @@ fn a_backup_is_restored_into_a_mount_point() {
 
     let mut command = std::process::Command::new("unshare");
     command.args(["-rm", "sh", "-c", &script, program()]).current_dir(&directory);
-    let output = command.output().unwrap();
+    let output = without_settings(&mut command).output().unwrap();
     assert!(output.status.success(), "{output:?}");
 }

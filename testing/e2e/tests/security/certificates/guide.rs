@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 
 use quorate_client::{Client, Code, Options, PutOptions};
 use quorate_cluster::clients::browser::Browser;
-use quorate_cluster::process::{Process, WAIT_MAX, run_command};
+use quorate_cluster::process::{Process, WAIT_MAX, run_command, without_settings};
 use quorate_cluster::programs::{program, python};
 use quorate_cluster::{READY, ports};
 use quorate_tls::{Tls, TlsConfig};
@@ -94,6 +94,7 @@ impl Secured {
         let mut shell = Command::new("/bin/sh");
         shell.arg("-c").arg(script).stdin(Stdio::null()).current_dir(&self.directory);
         shell.env_clear().env("PATH", Path::new(program()).parent().unwrap());
+        without_settings(&mut shell);
         shell
     }
 

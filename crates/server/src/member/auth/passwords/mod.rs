@@ -9,9 +9,9 @@
 mod attempts;
 
 use std::collections::HashSet;
+use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
-use std::{fmt, thread};
 
 use aws_lc_rs::hmac;
 use bcrypt::{HashParts, Version};
@@ -19,6 +19,7 @@ use parking_lot::Mutex;
 use quorate_auth::PasswordHash;
 use quorate_net::RemoteAddress;
 use quorate_proto::ErrorKind;
+use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
@@ -74,11 +75,11 @@ impl Passwords {
             cost = AuthConfig::BCRYPT_COST;
         }
 
-        let threads = thread::available_parallelism().map_or(1, |count| count.get() / 2);
+        let workers = Handle::current().metrics().num_workers();
         Arc::new(Self {
             cost,
             request_timeout,
-            threads: Arc::new(Semaphore::new(threads.clamp(1, THREADS_MAX))),
+            threads: Arc::new(Semaphore::new(workers.min(THREADS_MAX))),
             new_passwords: Semaphore::new(THREADS_MAX),
             attempts: Attempts::default(),
             verified: Mutex::default(),
@@ -270,8 +271,8 @@ mod tests {
         assert_eq!(passwords.threads.available_permits(), before - 1);
     }
 
-    #[test]
-    fn a_hostile_hash_is_not_computed() {
+    #[tokio::test]
+    async fn a_hostile_hash_is_not_computed() {
         let passwords = Passwords::new(4, Duration::MAX);
         let reason = |stored: &str| passwords.usable_hash(&guess("", stored)).unwrap_err();
         assert!(reason(&hash("", 4).replace("$04$", "$31$")).contains("too costly"));
