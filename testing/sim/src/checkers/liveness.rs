@@ -8,13 +8,10 @@
 //!
 //! - They elect a leader within ten election timeouts. A full disk may stay full until then, to
 //!   test the space that the log reserves for votes.
-//! - They serve writes and converge within a minute. If the settings allow few entries per round
-//!   trip, lagging members get extra time.
+//! - They serve writes and converge. Until then, they make progress (`progress.rs`).
 //! - They answer every read, even if no later read follows it.
-//! - If most of their disks stay slow, they get extra time for each write.
 //! - A member that lost its disk is in the membership again, with its new data directory.
 //! - A member whose value files were damaged has repaired them.
-//! - A member that waits for its own checkpoint gets extra time.
 //! - If all members are healed and support a higher version, the cluster version rises.
 //! - Once renewals stop, all leases end. All watchers reach the last revision.
 
@@ -24,21 +21,15 @@ use quorate_log::DiskSpace;
 use quorate_raft::{Index, Membership, NodeId};
 use quorate_replica::{RawStateMachine, Replica};
 
+use crate::checkers::progress::{Progress, STALL_MAX, Stall};
 use crate::checkers::{
     Checker, Reference, Verdict, ensure, has_number, is_quorum, real_time, slots, violated,
 };
 use crate::clients::limits;
 use crate::runner::Mark;
-use crate::schedule::{Action, Fault, Random, Settings, wide};
+use crate::schedule::{Action, Fault, Random, wide};
 use crate::workload::{History, Operation, Outcome, Request, Workload};
 use crate::world::{Coordination, Crash, Event, Health, Member, Time, World, slot_of};
-
-/// The time within which the healed members must converge.
-pub(super) const CONVERGENCE_MAX: Time = 60_000_000;
-
-/// The most extra time for checkpoints. Without a limit, a member that repeats a useless checkpoint
-/// would keep the run from ending.
-const CHECKPOINT_TIME_MAX: Time = 10 * CONVERGENCE_MAX;
 
 /// The time between two checks of the healed members.
 const CHECK_INTERVAL: Time = 50_000;
@@ -60,22 +51,11 @@ const WRITES_MIN: u64 = 3;
 pub(crate) struct Healing {
     pub(crate) members: Vec<usize>,
     since: Time,
-    first_leader: Option<FirstLeader>,
+    /// The number of writes that were answered when the healed members first had a leader.
+    writes_at_election: Option<u64>,
     /// The healed members whose disks are still full.
     full: Vec<usize>,
-    /// The time during which a member may have waited for its checkpoint.
-    checkpoint_time: Time,
-}
-
-/// The state at the time when the healed members first had a leader.
-#[derive(Clone, Copy, Debug)]
-struct FirstLeader {
-    /// The number of writes answered until then.
-    writes: u64,
-    /// The time that lagging members need to catch up.
-    catch_up: Time,
-    /// The time that the longest backlog of proposals since then needs.
-    backlog: Time,
+    progress: Progress,
 }
 
 impl<W: Workload> World<W> {
@@ -136,8 +116,8 @@ impl<W: Workload> World<W> {
         }
 
         let since = self.now;
-        self.healing =
-            Some(Healing { members, since, first_leader: None, full, checkpoint_time: 0 });
+        let progress = self.begin_progress(since);
+        self.healing = Some(Healing { members, since, writes_at_election: None, full, progress });
         self.queue.push(self.now, Event::CheckHealing);
     }
 
@@ -165,19 +145,11 @@ impl<W: Workload> World<W> {
         );
     }
 
-    /// Returns the extra time that slow disks need to converge.
-    pub(super) fn slow_allowance(&self) -> Time {
-        if self.has_slow_disks() {
-            10 * ELECTION_WRITES * self.schedule.settings.slow_writes
-        } else {
-            0
-        }
-    }
-
     /// Returns the time within which healed members must elect a leader.
     pub(super) fn election_time(&self) -> Time {
-        ELECTION_TIMEOUTS_MAX * 2 * self.schedule.settings.election_timeout
-            + self.slow_allowance() / 10
+        let settings = &self.schedule.settings;
+        let write_time = if self.has_slow_disks() { settings.slow_writes } else { 0 };
+        ELECTION_TIMEOUTS_MAX * 2 * settings.election_timeout + ELECTION_WRITES * write_time
     }
 
     /// Slows down the disks of all `members` except at most one, if the settings ask for that.
@@ -363,90 +335,46 @@ impl<W: Workload> World<W> {
     /// Checks whether the cluster has recovered, and schedules the next check.
     pub(crate) fn check_healing(&mut self) {
         self.update_coordination();
-        let Some(healing) = self.healing.take() else { return };
-        let Healing { members, since, first_leader, mut full, mut checkpoint_time } = healing;
+        let Some(mut healing) = self.healing.take() else { return };
+        self.check_election(&mut healing);
+        let Healing { members, since, writes_at_election, progress, .. } = &mut healing;
+        let elapsed = self.now - *since;
 
-        let first_leader = first_leader.or_else(|| {
-            let (leader, _) = self.agreed_leader(&members)?;
-            let catch_up = self.catch_up(leader, &members);
-            Some(FirstLeader { writes: self.clients.commands_answered, catch_up, backlog: 0 })
-        });
-        let backlog = self.backlog_time(&members);
-        let first_leader =
-            first_leader.map(|it| FirstLeader { backlog: it.backlog.max(backlog), ..it });
-
-        // A leader that has removed itself needs space to commit that, before it can step down.
-        let is_leaving = |member: &usize| {
-            let raft = self.members[*member].replica.as_ref().map(Replica::raft);
-            raft.is_some_and(|raft| raft.is_leader() && !raft.membership().is_voter(raft.id()))
-        };
-        if first_leader.is_some() || members.iter().any(is_leaving) {
-            if !full.is_empty() && since < self.now {
-                self.marks.hit(Mark::HealedFull);
-            }
-            for member in full.drain(..) {
-                self.members[member].disk.limit_space(None);
-            }
-        }
-
-        // With small parts on a slow disk, a checkpoint takes minutes.
-        if members.iter().any(|member| self.members[*member].may_wait_for_checkpoint()) {
-            self.marks.hit(Mark::HealedDuringCheckpoint);
-            checkpoint_time += CHECK_INTERVAL;
-        }
-
-        let convergence_max = CONVERGENCE_MAX
-            + self.slow_allowance()
-            + checkpoint_time.min(CHECKPOINT_TIME_MAX)
-            + first_leader.map_or(0, |it| it.catch_up + it.backlog);
-        let elapsed = self.now - since;
-
-        // Replayed heartbeats of an unhealed leader could prevent an election forever.
-        if first_leader.is_none() && self.election_time() / 4 < elapsed {
-            self.network.end_replays();
-        }
-
-        let longest = self.schedule.settings.election_timeout * 2;
-        ensure!(
-            first_leader.is_some() || elapsed <= self.election_time(),
-            Liveness,
-            "{}.{:03} s after members {} were healed, they have no leader; an election timeout is \
-             at most {longest} us",
-            elapsed / 1_000_000,
-            elapsed / 1000 % 1000,
-            names(&members)
-        );
-
-        let writes = first_leader
-            .map_or(0, |first_leader| self.clients.commands_answered - first_leader.writes);
+        let writes = writes_at_election.map_or(0, |before| self.clients.commands_answered - before);
         // All commands of the workload may need a version that the cluster has not reached.
         let can_write = self.clients.count() > 0 && self.upgrades.machine <= self.clients.version;
-        if first_leader.is_some() && (writes >= WRITES_MIN || !can_write) {
+        if writes_at_election.is_some() && (writes >= WRITES_MIN || !can_write) {
             self.is_closing = true;
         }
 
-        let mut converged = self.converged(&members);
+        let stall = self.find_stall(progress, members);
+        let mut converged = self.converged(members);
         let upgrading = converged.take_if(|(leader, here)| self.is_upgrade_due(*leader, here));
         ensure!(
-            upgrading.is_none() || elapsed <= convergence_max,
+            upgrading.is_none() || stall.is_none(),
             Version,
             "all members are healthy and support a higher version, but it is not raised"
         );
 
         let is_done = converged.is_some();
-        ensure!(
-            is_done || elapsed <= convergence_max,
-            Liveness,
-            "{} s after members {} were healed, they have not converged: {writes} writes were \
-             answered since the election, {} operations and {} requests are pending; members: {}",
-            elapsed / 1_000_000,
-            names(&members),
-            self.clients.outstanding(),
-            self.requests_left(&members),
-            self.describe_progress(&members)
-        );
+        if let Some(stall) = stall.filter(|_| !is_done) {
+            let message = format!(
+                "{} s after members {} were healed, they have not converged, and {stall}: {writes} \
+                 writes were answered since the election, {} operations and {} requests are \
+                 pending; members: {}",
+                elapsed / 1_000_000,
+                names(members),
+                self.clients.outstanding(),
+                self.requests_left(members),
+                self.describe_progress(members)
+            );
+            violated(Checker::Liveness, message);
+        }
+        if is_done && STALL_MAX < elapsed {
+            self.marks.hit(Mark::HealedAfterMinutes);
+        }
 
-        self.healing = Some(Healing { members, since, first_leader, full, checkpoint_time });
+        self.healing = Some(healing);
         if let Some((leader, _)) = upgrading {
             self.maybe_finalize(leader);
         }
@@ -454,8 +382,48 @@ impl<W: Workload> World<W> {
             return self.begin_steady(leader, here);
         }
 
-        self.is_over = is_done && self.has_coordination_finished(convergence_max < elapsed);
+        self.is_over = is_done && self.has_coordination_finished(stall);
         self.queue.push(self.now + CHECK_INTERVAL, Event::CheckHealing);
+    }
+
+    /// Checks that the healed members elect a leader in time, and then frees the full disks.
+    fn check_election(&mut self, healing: &mut Healing) {
+        let Healing { members, since, writes_at_election, full, .. } = healing;
+        if writes_at_election.is_none() && self.agreed_leader(members).is_some() {
+            *writes_at_election = Some(self.clients.commands_answered);
+        }
+        let has_elected = writes_at_election.is_some();
+
+        // A leader that has removed itself needs space to commit that, before it can step down.
+        let is_leaving = |member: &usize| {
+            let raft = self.members[*member].replica.as_ref().map(Replica::raft);
+            raft.is_some_and(|raft| raft.is_leader() && !raft.membership().is_voter(raft.id()))
+        };
+        if has_elected || members.iter().any(is_leaving) {
+            if !full.is_empty() && *since < self.now {
+                self.marks.hit(Mark::HealedFull);
+            }
+            for member in full.drain(..) {
+                self.members[member].disk.limit_space(None);
+            }
+        }
+
+        // Replayed heartbeats of an unhealed leader could prevent an election forever.
+        let elapsed = self.now - *since;
+        if !has_elected && self.election_time() / 4 < elapsed {
+            self.network.end_replays();
+        }
+
+        let longest = self.schedule.settings.election_timeout * 2;
+        ensure!(
+            has_elected || elapsed <= self.election_time(),
+            Liveness,
+            "{}.{:03} s after members {} were healed, they have no leader; an election timeout is \
+             at most {longest} us",
+            elapsed / 1_000_000,
+            elapsed / 1000 % 1000,
+            names(members)
+        );
     }
 
     /// Returns the result of `agreed_leader` if the clients have stopped, no request is pending,
@@ -473,55 +441,12 @@ impl<W: Workload> World<W> {
     }
 
     /// Returns whether all leases have ended and all watchers have caught up.
-    fn has_coordination_finished(&self, is_overdue: bool) -> bool {
+    fn has_coordination_finished(&self, stall: Option<Stall>) -> bool {
         let unfinished = self.coordination.as_ref().and_then(Coordination::unfinished);
         let Some(unfinished) = unfinished else { return true };
 
-        ensure!(!is_overdue, Liveness, "the healed members have converged, but {unfinished}");
+        ensure!(stall.is_none(), Liveness, "the healed members have converged, but {unfinished}");
         false
-    }
-
-    /// Returns the time that `members` need to catch up.
-    ///
-    /// The times of the members are added up, because the leader replaces lost data directories one
-    /// at a time. With the smallest flow-control limits, each entry and each snapshot part costs a
-    /// round trip.
-    pub(super) fn catch_up(&self, leader: usize, members: &[usize]) -> Time {
-        let settings = &self.schedule.settings;
-        let last = |member: usize| {
-            let replica = self.members[member].replica.as_ref();
-            replica.map_or(0, |replica| replica.raft().last().index.value())
-        };
-
-        let behind = members.iter().map(|member| last(leader).saturating_sub(last(*member)));
-        let entry_bytes = self.clients.command_bytes_max.max(1);
-        let at_once = (settings.append_bytes / entry_bytes).clamp(1, settings.append_entries);
-
-        let round_trip = 2 * (settings.latency + settings.jitter) + settings.disk;
-        let round_trip = round_trip + self.slow_allowance().min(settings.slow_writes);
-
-        let here = &self.members[leader];
-        let base = here.replica.as_ref().map_or(0, |replica| replica.raft().base().index.value());
-        let needs_snapshot = members.iter().any(|member| last(*member) < base);
-        let files = here.disk.files().into_iter().filter(|(name, _)| name.ends_with(".snap"));
-        // Creating and verifying a file costs about as much as two parts.
-        let cost = |(_, bytes): (String, u64)| bytes + 2 * settings.part_bytes;
-        let snapshot_bytes = needs_snapshot.then(|| files.map(cost).sum());
-        // Double the number of parts, because a snapshot transfer may restart once.
-        let parts = 2 * snapshot_bytes.unwrap_or(0) / settings.part_bytes;
-
-        // Double the time, because the jitter is only a mean and the leader has other work.
-        2 * round_trip * (behind.sum::<u64>() / at_once + parts)
-    }
-
-    /// Returns the time that `members` need to forward their pending proposals. If a link reorders
-    /// the batches, each may cost two round trips.
-    fn backlog_time(&self, members: &[usize]) -> Time {
-        let Settings { latency, limits, .. } = self.schedule.settings;
-        let at_once = limits.batch_bytes / self.clients.command_bytes_max.max(1);
-        let at_once = at_once.clamp(1, u64::from(limits.batch_entries));
-        // A message needs up to four times the latency.
-        16 * latency * (self.requests_left(members) / at_once)
     }
 
     /// Returns whether the leader's membership no longer lists any lost data directory of
@@ -560,7 +485,7 @@ impl<W: Workload> World<W> {
 
     /// Returns the number of unanswered proposals and reads at `members`. Each must eventually
     /// complete, even if its client has timed out.
-    fn requests_left(&self, members: &[usize]) -> u64 {
+    pub(super) fn requests_left(&self, members: &[usize]) -> u64 {
         let left = |here: &Member<W::Machine>| {
             let proposals = here.replica.as_ref().map_or(0, Replica::pending_proposals);
             let reads = here.readers.len() + usize::from(here.catching_up.is_some());

@@ -5,6 +5,7 @@ pub mod history;
 pub(crate) mod liveness;
 pub(crate) mod membership;
 mod per_step;
+mod progress;
 pub(crate) mod promises;
 pub(crate) mod real_time;
 pub(crate) mod reference;

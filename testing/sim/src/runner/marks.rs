@@ -273,7 +273,7 @@ marks! {
     HealedFull = "a leader was elected though a disk of the quorum was full",
     HealedWithoutLeader = "there was no leader when the healing began",
     HealedSlow = "a majority of the disks stayed slow after the healing",
-    HealedDuringCheckpoint = "a healed member that was damaged or behind was writing a checkpoint",
+    HealedAfterMinutes = "the healed members needed more than a minute to converge",
     SteadyOutage = "a follower of a healthy cluster was stopped or cut off",
     SteadyFailover = "the leader of a healthy cluster was replaced",
     RunningFileLost = "a running member lost a file of its checkpoints",

@@ -61,6 +61,8 @@ pub(crate) struct Member<M: Tested> {
     /// The snapshot jobs in progress, at most one of each kind.
     pub(crate) snapshot_jobs: Vec<PendingSnapshotJob>,
     pub(crate) snapshots: SnapshotRecord,
+    /// The number of parts of checkpoints that the member has received or written.
+    pub(crate) parts: u64,
     /// The job that owns the state machine.
     pub(crate) apply: Option<ApplyJob<MemDisk, Machine<M>>>,
     /// The log reads for peers, oldest first.
@@ -192,6 +194,7 @@ impl<M: Tested> Member<M> {
             has_only_given_way: false,
             broken_checkpoints: Vec::new(),
             snapshots: SnapshotRecord::default(),
+            parts: 0,
             write_delay: 0,
             crashes_starting: None,
             clock: Clock::new(),
@@ -306,18 +309,6 @@ impl<M: Tested> Member<M> {
 
     pub(crate) fn is_up(&self) -> bool {
         self.replica.is_some()
-    }
-
-    /// Returns whether the member is writing a checkpoint that it may need. Only a checkpoint
-    /// repairs a value file, or frees the memory for the large values of further entries.
-    pub(crate) fn may_wait_for_checkpoint(&self) -> bool {
-        let Some(replica) = &self.replica else { return false };
-        let is_behind = replica.applied().index < replica.raft().commit_index();
-
-        let mut jobs = self.snapshot_jobs.iter().map(|pending| &pending.job);
-        let is_writing =
-            jobs.any(|job| matches!(job, ControlFlow::Continue(SnapshotJob::Write(_))));
-        is_writing && (self.was_damaged || is_behind)
     }
 
     /// Returns whether the member considers itself the leader.

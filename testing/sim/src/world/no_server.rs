@@ -48,6 +48,10 @@ impl<W: Workload> World<W> {
         None
     }
 
+    pub(crate) fn has_found_damage(&self, _member: usize) -> bool {
+        false
+    }
+
     pub(crate) fn has_all_values(&self, _member: usize) -> bool {
         true
     }

@@ -52,6 +52,14 @@ impl<W: Workload> World<W> {
         Some(machine)
     }
 
+    /// Returns whether a member knows of a damaged value file.
+    pub(crate) fn has_found_damage(&self, member: usize) -> bool {
+        let here = &self.members[member];
+        let (Some(access), Some(machine)) = (W::SERVER, here.machine()) else { return false };
+        let store = (access.state)(machine.inner()).store().reader();
+        here.was_damaged && 0 < store.files_status().damaged_files
+    }
+
     /// Returns whether a member has every readable value. A search for them reveals any damage to
     /// the member, which then repairs it.
     pub(crate) fn has_all_values(&self, member: usize) -> bool {

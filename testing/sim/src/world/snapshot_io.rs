@@ -99,6 +99,11 @@ impl<W: Workload> World<W> {
             ControlFlow::Break(done) => return self.deliver_snapshot_result(member, done),
         };
 
+        // A verification is no progress, because it also recurs at a member that is stuck.
+        if matches!(job, SnapshotJob::Write(_) | SnapshotJob::WritePart { .. }) {
+            here.parts += 1;
+        }
+
         let delay = self.snapshot_delay(&job);
         if matches!(&job, SnapshotJob::Write(write) if write.is_merging()) {
             self.marks.hit(Mark::DeltasMerged);

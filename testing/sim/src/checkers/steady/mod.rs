@@ -14,8 +14,8 @@ mod traffic;
 use quorate_raft::{Event as CoreEvent, ReadTicket, Term};
 use quorate_replica::Availability;
 
-use crate::checkers::ensure;
-use crate::checkers::liveness::CONVERGENCE_MAX;
+use crate::checkers::progress::Progress;
+use crate::checkers::{Checker, ensure, violated};
 use crate::runner::Mark;
 use crate::schedule::{Random, Settings};
 use crate::workload::{Outcome, Workload};
@@ -39,8 +39,8 @@ const READS: usize = 24;
 #[derive(Debug)]
 pub(crate) struct Steady {
     stage: Stage,
-    /// The latest end of the stage.
-    deadline: Time,
+    /// The progress since the earliest end of the stage.
+    progress: Progress,
     leader: usize,
     term: Term,
     /// The healed members in the leader's membership.
@@ -61,8 +61,8 @@ pub(crate) struct Steady {
 enum Stage {
     /// The effects of earlier faults expire. No limits apply yet.
     Settle,
-    /// The leadership moves to a voter with the highest priority.
-    Prefer,
+    /// The leadership moves to a voter with the highest priority. The members may be idle until then.
+    Prefer { deadline: Time },
     /// That voter keeps the leadership.
     Stay,
     /// The clients send requests. One follower may be down or cut off.
@@ -102,7 +102,7 @@ impl<W: Workload> World<W> {
 
         self.steady = Some(Steady {
             stage: Stage::Settle,
-            deadline: 0,
+            progress: self.begin_progress(self.now),
             leader,
             term: Term::ZERO,
             members,
@@ -134,7 +134,7 @@ impl<W: Workload> World<W> {
                 self.enter(Stage::Probe { number, operation: None }, 0);
             }
             Stage::Failover => self.check_failover(),
-            Stage::Prefer => self.check_prefer(),
+            Stage::Prefer { deadline } => self.check_prefer(deadline),
             // The remaining stages end only once the cluster is quiet.
             _ if !self.is_quiet() => self.check_again(self.schedule.settings.heartbeat / 4 + 1),
             Stage::Settle if !self.schedule.settings.priorities.is_empty() => self.begin_prefer(),
@@ -172,14 +172,17 @@ impl<W: Workload> World<W> {
 
     /// Schedules the next check of an unfinished stage.
     fn check_again(&mut self, pause: Time) {
-        let Steady { stage, deadline, .. } = *self.steady();
-        let members = self.steady().members.clone();
-        ensure!(
-            self.now < deadline,
-            Liveness,
-            "the healthy members do not finish their work in the stage {stage:?}: {}",
-            self.describe_progress(&members)
-        );
+        let mut steady = self.steady.take().expect("the steady phase has begun");
+        if let Some(stall) = self.find_stall(&mut steady.progress, &steady.members) {
+            let message = format!(
+                "the healthy members do not finish their work in the stage {:?}, and {stall}: {}",
+                steady.stage,
+                self.describe_progress(&steady.members)
+            );
+            violated(Checker::Liveness, message);
+        }
+
+        self.steady = Some(steady);
         self.queue.push(self.now + pause, Event::CheckSteady);
     }
 
@@ -263,14 +266,9 @@ impl<W: Workload> World<W> {
 
     /// Starts a stage that lasts at least `duration`.
     fn enter(&mut self, stage: Stage, duration: Time) {
-        let leader = self.steady().leader;
-        let members = self.steady().members.clone();
-        let catch_up = if stage == Stage::Drain { self.catch_up(leader, &members) } else { 0 };
         let end = self.now + duration;
-        let deadline = end + CONVERGENCE_MAX + self.slow_allowance() + catch_up;
-
         self.steady().stage = stage;
-        self.steady().deadline = deadline;
+        self.steady().progress = self.begin_progress(end);
         self.queue.push(end, Event::CheckSteady);
     }
 
@@ -400,7 +398,7 @@ impl<W: Workload> World<W> {
 impl Steady {
     /// Returns whether the limits apply to `member` now.
     fn includes(&self, member: usize) -> bool {
-        !matches!(self.stage, Stage::Settle | Stage::Prefer | Stage::Failover)
+        !matches!(self.stage, Stage::Settle | Stage::Prefer { .. } | Stage::Failover)
             && self.members.contains(&member)
     }
 

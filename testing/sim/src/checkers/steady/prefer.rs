@@ -9,6 +9,7 @@ use quorate_raft::NodeId;
 
 use super::Stage;
 use crate::checkers::ensure;
+use crate::checkers::progress::STALL_MAX;
 use crate::runner::Mark;
 use crate::schedule::{SUSPENSION_TIMEOUTS_MAX, wide};
 use crate::workload::Workload;
@@ -26,12 +27,12 @@ impl<W: Workload> World<W> {
         let leader = self.steady().leader;
         self.steady().term = self.safety.seen[leader].term;
 
-        self.enter(Stage::Prefer, 0);
-        self.steady().deadline += PREFER_TIMEOUTS * self.schedule.settings.election_timeout;
+        let wait = PREFER_TIMEOUTS * self.schedule.settings.election_timeout;
+        self.enter(Stage::Prefer { deadline: self.now + wait + STALL_MAX }, 0);
     }
 
     /// Waits until no healthy voter has a higher priority than the leader.
-    pub(super) fn check_prefer(&mut self) {
+    pub(super) fn check_prefer(&mut self, deadline: Time) {
         let timeout = self.schedule.settings.election_timeout;
         if !self.is_quiet() {
             return self.check_again(timeout);
@@ -51,24 +52,24 @@ impl<W: Workload> World<W> {
 
         if let Some(preferred) = self.preferred_to(leader, &members) {
             ensure!(
-                self.now < self.steady().deadline,
+                self.now < deadline,
                 Priority,
                 "member {} still leads a healthy cluster, although voter {} has a higher priority",
                 leader + 1,
                 preferred + 1
             );
-            return self.check_again(timeout);
+            return self.enter(Stage::Prefer { deadline }, timeout);
         }
 
         // The members report their priorities until a suspension ends, even to the right leader.
         if let Some(member) = members.iter().copied().find(|member| self.is_suspended(*member)) {
             ensure!(
-                self.now < self.steady().deadline,
+                self.now < deadline,
                 Priority,
                 "the priorities are still suspended at member {}",
                 member + 1
             );
-            return self.check_again(timeout);
+            return self.enter(Stage::Prefer { deadline }, timeout);
         }
 
         if 0 < elections {
