@@ -1,4 +1,4 @@
-//! The schedule of a run that changes the members. It depends only on the seed.
+//! The schedule of the changes of the members. It depends only on the seed.
 
 use std::fmt;
 use std::time::Duration;
@@ -62,9 +62,16 @@ pub(crate) enum Entry {
 /// The end of a process, which then starts again with the same command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Stop {
-    pub(crate) victim: Victim,
-    pub(crate) signal: StopSignal,
+    pub(crate) cause: Cause,
     pub(crate) moment: Moment,
+}
+
+/// The cause of a stop. If the run cannot cut the power, SIGKILL replaces each loss of power.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Cause {
+    Signal(Victim, StopSignal),
+    PowerLoss(Victim),
+    PowerLossAll,
 }
 
 /// The process that a stop ends.
@@ -153,8 +160,13 @@ impl Action {
 impl Stop {
     fn draw(random: &mut Rng, moment: Moment) -> Self {
         let victim = if random.u8(..4) == 0 { Victim::Leader } else { Victim::Member };
-        let signal = if random.u8(..3) == 0 { StopSignal::Terminate } else { StopSignal::Kill };
-        Self { victim, signal, moment }
+        let cause = match random.u8(..8) {
+            0..3 => Cause::Signal(victim, StopSignal::Kill),
+            3..5 => Cause::Signal(victim, StopSignal::Terminate),
+            5..7 => Cause::PowerLoss(victim),
+            7.. => Cause::PowerLossAll,
+        };
+        Self { cause, moment }
     }
 
     fn draw_for_start(random: &mut Rng, action: Action) -> Self {

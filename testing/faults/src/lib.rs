@@ -17,6 +17,7 @@ mod report;
 mod run;
 mod schedule;
 
+use std::collections::BTreeSet;
 use std::io::{self, Write};
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -73,12 +74,17 @@ struct Options {
     seed: Option<u64>,
 
     /// The number of faults
-    #[arg(long, value_name = "N", default_value_t = 26)]
+    #[arg(long, value_name = "N", default_value_t = 30)]
     faults: u16,
 
     /// The kinds of faults, separated by commas [default: all]
     #[arg(long, value_enum, value_delimiter = ',')]
     kinds: Vec<Kind>,
+
+    /// Change the members during every Nth fault, or never for 0 [default: 5; with --upgrade, 0]
+    #[arg(long, value_name = "N", default_value_t = 5, hide_default_value = true)]
+    #[arg(default_value_if("upgrade", "true", "0"), conflicts_with_all = ["changes", "upgrade"])]
+    change_every: u16,
 
     /// Instead of the faults, add, remove, empty or move a member N times, and interrupt that
     #[arg(long, value_name = "N", conflicts_with_all = ["faults", "kinds", "upgrade", "members"])]
@@ -139,7 +145,15 @@ struct Plan {
     binaries: Vec<PathBuf>,
     /// The steps that this machine can inject.
     steps: Vec<Step>,
+    /// True if the members get disks that can lose their power.
+    cuts_power: bool,
     skipped: Vec<Skipped>,
+}
+
+impl Plan {
+    fn changes_members(&self) -> bool {
+        self.steps.iter().any(Step::changes_members)
+    }
 }
 
 /// Runs the program with the arguments of this process.
@@ -156,13 +170,22 @@ fn execute(options: Options) -> Result<ExitCode> {
     }
 
     let seed = options.seed.unwrap_or_else(|| fastrand::u64(..1_000_000_000));
-    let mut steps = draw_steps(&options, seed);
+    let mut faults = draw_faults(&options, seed);
     if options.dry_run {
+        let steps = draw_steps(&options, seed, faults);
         let lines: String = steps.iter().map(|step| format!("{step}\n")).collect();
         write!(io::stdout().lock(), "seed {seed}\n{lines}")?;
         return Ok(ExitCode::SUCCESS);
     }
-    let skipped = remove_unavailable(&mut steps);
+
+    // The stops of `--changes` include losses of power.
+    let mut kinds = BTreeSet::from_iter(faults.iter().filter_map(Step::kind));
+    kinds.extend(options.changes.map(|_| Kind::PowerLoss));
+    let skipped = remove_unavailable(&mut kinds);
+    faults.retain(|fault| fault.kind().is_some_and(|kind| kinds.contains(&kind)));
+    let cuts_power = Kind::POWER.iter().any(|kind| kinds.contains(kind));
+    let steps = draw_steps(&options, seed, faults);
+
     for skipped in &skipped {
         report::progress(format_args!("{skipped}"));
     }
@@ -170,7 +193,7 @@ fn execute(options: Options) -> Result<ExitCode> {
     ensure!(!steps.is_empty(), "no fault is left to inject; change --faults or --kinds");
     let binaries = binaries::prepare(&options)?;
 
-    let plan = Plan { options, seed, binaries, steps, skipped };
+    let plan = Plan { options, seed, binaries, steps, cuts_power, skipped };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let report = LocalSet::new().block_on(&runtime, run::run(&plan))?;
     match plan.options.json {
@@ -180,44 +203,51 @@ fn execute(options: Options) -> Result<ExitCode> {
     Ok(report.verdict.exit_code())
 }
 
-fn draw_steps(options: &Options, seed: u64) -> Vec<Step> {
+fn draw_faults(options: &Options, seed: u64) -> Vec<Step> {
+    let count = if options.changes.is_some() { 0 } else { options.faults };
+    schedule::faults(seed, count.into(), &options.kinds, options.members.into())
+}
+
+/// Returns all steps of a run that has these faults.
+fn draw_steps(options: &Options, seed: u64, mut steps: Vec<Step>) -> Vec<Step> {
     let members = options.members.into();
     if let Some(count) = options.changes {
         let changes = changes::schedule(seed, count.into(), members);
         return changes.into_iter().map(Step::Change).collect();
     }
-
-    let mut steps = schedule::faults(seed, options.faults.into(), &options.kinds, members);
     if options.upgrade {
         return schedule::with_upgrade(&steps, members);
     }
 
+    schedule::add_changes(&mut steps, seed, options.change_every.into(), members);
     steps.extend(schedule::failovers(seed, &steps, members));
     steps
 }
 
-/// Removes the faults that this machine cannot inject, and returns the reasons.
-fn remove_unavailable(steps: &mut Vec<Step>) -> Vec<Skipped> {
+/// Removes the kinds of faults that this machine cannot inject, and returns the reasons.
+fn remove_unavailable(kinds: &mut BTreeSet<Kind>) -> Vec<Skipped> {
     type Probe = fn() -> Result<()>;
-    // The first probe may restart this program in a new namespace.
-    let probes: [(&[Kind], Probe); 2] = [
-        (&[Kind::FullDisk], disk::enter_namespace),
+    // The first probe may restart this program in a new namespace, which the second one needs.
+    let probes: [(&[Kind], Probe); 3] = [
+        (&[Kind::FullDisk, Kind::PowerLoss, Kind::PowerLossAll], disk::enter_namespace),
+        (&Kind::POWER, disk::check_power_loss),
         (
             &[Kind::SlowDisk, Kind::HungDisk, Kind::FailingSync, Kind::FailingWrite],
             disk::check_strace,
         ),
     ];
+
     let mut skipped = Vec::new();
-    for (kinds, probe) in probes {
-        let is_used = |kind: &&Kind| steps.iter().any(|step| step.kind() == Some(**kind));
-        let kinds: Vec<Kind> = kinds.iter().filter(is_used).copied().collect();
-        if !kinds.is_empty()
-            && let Err(error) = probe()
-        {
-            steps.retain(|step| step.kind().is_none_or(|kind| !kinds.contains(&kind)));
-            let reason = format!("{error:#}");
-            let skip = |kind: &Kind| Skipped { name: kind.to_string(), reason: reason.clone() };
-            skipped.extend(kinds.iter().map(skip));
+    for (probed, probe) in probes {
+        let used = Vec::from_iter(probed.iter().copied().filter(|kind| kinds.contains(kind)));
+        if used.is_empty() {
+            continue;
+        }
+
+        let Err(error) = probe() else { continue };
+        for kind in used {
+            kinds.remove(&kind);
+            skipped.push(Skipped { name: kind.to_string(), reason: format!("{error:#}") });
         }
     }
     skipped

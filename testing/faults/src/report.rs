@@ -27,7 +27,7 @@ pub(crate) struct Report {
     pub(crate) services: Option<Counts>,
     /// The number of transfers that were sent.
     pub(crate) transfers: u32,
-    pub(crate) stops: Option<Stops>,
+    pub(crate) disruptions: Disruptions,
     pub(crate) failures: Vec<String>,
     /// The directory with the logs and the history, which remains after a failure.
     pub(crate) directory: Option<PathBuf>,
@@ -71,12 +71,17 @@ pub(crate) struct Totals {
     pub(crate) watch_events: usize,
 }
 
-/// The numbers of the stops that have interrupted changes of the members.
+/// The numbers of the events that one step may contain several times.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
-pub(crate) struct Stops {
-    pub(crate) total: usize,
+pub(crate) struct Disruptions {
+    /// The losses of power. One that affects all members counts once.
+    pub(crate) power_losses: usize,
+    /// The completed changes of the members.
+    pub(crate) changes: usize,
+    /// The stops that have interrupted those changes.
+    pub(crate) stops: usize,
     /// The stops that have left their victim with only a part of its first checkpoint.
-    pub(crate) during_download: usize,
+    pub(crate) stops_during_download: usize,
 }
 
 impl Verdict {
@@ -123,9 +128,13 @@ impl fmt::Display for Report {
                 "  checked: {expired_leases} expiries, {messages} messages, {users} users"
             )?;
         }
-        if let Some(Stops { total, during_download }) = self.stops {
-            writeln!(f, "  stops: {total}, of which {during_download} left a partial download")?;
-        }
+        let Disruptions { power_losses, changes, stops, stops_during_download } = self.disruptions;
+        writeln!(f, "  losses of power: {power_losses}")?;
+        writeln!(
+            f,
+            "  changes of the members: {changes}, with {stops} stops, of which \
+             {stops_during_download} left a partial download"
+        )?;
         for skipped in &self.skipped {
             writeln!(f, "  {skipped}")?;
         }

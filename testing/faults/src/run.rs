@@ -14,11 +14,12 @@ use tokio::time::{Instant, sleep, timeout_at};
 use crate::Plan;
 use crate::check::archive;
 use crate::cluster::{Cluster, name};
+use crate::inject::Changing;
 use crate::load::history::Ack;
 use crate::load::services::{Counts, Topics};
 use crate::load::transfers::Phase;
 use crate::load::{Credentials, Load};
-use crate::report::{Completed, Report, Stops, Verdict, progress};
+use crate::report::{Completed, Disruptions, Report, Verdict, progress};
 use crate::schedule::Step;
 
 /// The time between two tests of a condition.
@@ -30,7 +31,9 @@ pub(crate) struct Run<'a> {
     pub(crate) plan: &'a Plan,
     pub(crate) cluster: Cluster,
     pub(crate) load: Rc<Load>,
-    pub(crate) stops: Stops,
+    /// The change that accompanies the present fault.
+    pub(crate) changing: Option<Changing>,
+    pub(crate) disruptions: Disruptions,
     completed: Vec<Completed>,
 }
 
@@ -42,7 +45,14 @@ pub(crate) async fn run(plan: &Plan) -> Result<Report> {
     let ports: Vec<_> = cluster.members.iter().map(|member| member.client_port).collect();
     let credentials = if plan.options.upgrade { Credentials::Root } else { Credentials::Anonymous };
     let load = Load::new(&ports, credentials)?;
-    let mut run = Run { plan, cluster, load, stops: Stops::default(), completed: Vec::new() };
+    let mut run = Run {
+        plan,
+        cluster,
+        load,
+        changing: None,
+        disruptions: Disruptions::default(),
+        completed: Vec::new(),
+    };
     let seed = plan.seed;
     let steps = plan.steps.len();
     progress(format_args!("seed {seed}: {steps} steps in {}", directory.path().display()));
@@ -61,7 +71,7 @@ pub(crate) async fn run(plan: &Plan) -> Result<Report> {
         totals: run.load.history.borrow().totals(),
         services: plan.options.upgrade.then(|| *run.load.services.counts.borrow()),
         transfers: run.load.transfers.sent.get(),
-        stops: plan.options.changes.map(|_| run.stops),
+        disruptions: run.disruptions,
         failures: failures.iter().map(|error| format!("{error:#}")).collect(),
         directory: (verdict == Verdict::Failed).then(|| directory.path().to_owned()),
     };
@@ -108,9 +118,7 @@ impl Run<'_> {
             failures.extend(self.check_archive().await.context("the backup").err());
         }
         failures.extend(self.cluster.check_digests().err());
-        if self.plan.options.changes.is_some() {
-            failures.extend(self.cluster.check_no_damage().err());
-        }
+        failures.extend(self.cluster.check_no_damage().err());
         failures
     }
 
@@ -134,7 +142,7 @@ impl Run<'_> {
             self.load.start_deliveries(&mut clients);
         }
         self.recover().await.context("the cluster did not start")?;
-        if plan.options.changes.is_some() {
+        if plan.changes_members() {
             self.prepare_changes().await?;
         }
         self.run_steps(steps).await?;

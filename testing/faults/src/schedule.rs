@@ -7,7 +7,7 @@ use std::time::Duration;
 use clap::ValueEnum;
 use fastrand::Rng;
 
-use crate::changes::Change;
+use crate::changes::{self, Change};
 use crate::cluster::name;
 
 /// A kind of fault.
@@ -17,6 +17,10 @@ pub(crate) enum Kind {
     Kill,
     /// SIGKILL for all members at once
     KillAll,
+    /// One member loses its power, and with it its unsynced writes
+    PowerLoss,
+    /// All members lose their power at once
+    PowerLossAll,
     /// SIGSTOP for one member
     Pause,
     /// A member reaches its clients, but no peer
@@ -44,6 +48,27 @@ pub(crate) enum Kind {
 impl Kind {
     /// The faults of a disk that a member survives.
     pub(crate) const DISK: [Self; 3] = [Self::FullDisk, Self::HungDisk, Self::SlowDisk];
+
+    /// The losses of power.
+    pub(crate) const POWER: [Self; 2] = [Self::PowerLoss, Self::PowerLossAll];
+
+    /// Returns true if the fault affects all members, and so has no target.
+    pub(crate) const fn affects_all(self) -> bool {
+        matches!(self, Self::KillAll | Self::PowerLossAll)
+    }
+
+    /// Returns true if the affected member hears from no peer while the fault lasts.
+    pub(crate) const fn cuts_off(self) -> bool {
+        matches!(
+            self,
+            Self::Kill
+                | Self::PowerLoss
+                | Self::Pause
+                | Self::Isolate
+                | Self::FailingSync
+                | Self::FailingWrite
+        )
+    }
 }
 
 /// A fault and its parameters.
@@ -58,8 +83,17 @@ pub(crate) struct Fault {
     pub(crate) duration: Duration,
     /// The delay of the slow kinds.
     pub(crate) delay: Duration,
-    /// True if the second member is killed and restarted during the fault.
-    pub(crate) kills_other: bool,
+    pub(crate) meanwhile: Meanwhile,
+}
+
+/// The further event during a fault.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Meanwhile {
+    Nothing,
+    /// The second member is killed and restarted.
+    KillOther,
+    /// A change of the members begins. It must be complete after the fault has ended.
+    Change(Change),
 }
 
 /// A step of a run. The cluster must recover after each.
@@ -102,6 +136,10 @@ impl Step {
             Self::Upgrade(_) | Self::Change(_) => None,
         }
     }
+
+    pub(crate) const fn changes_members(&self) -> bool {
+        matches!(self, Self::Change(_) | Self::Fault(Fault { meanwhile: Meanwhile::Change(_), .. }))
+    }
 }
 
 /// Returns `count` faults. No kind repeats before all have occurred. Empty `kinds` selects all.
@@ -112,18 +150,36 @@ pub(crate) fn faults(seed: u64, count: usize, kinds: &[Kind], members: usize) ->
     while steps.len() < count {
         random.shuffle(&mut kinds);
         steps.extend(kinds.iter().map(|&kind| {
+            let kills_other = random.u8(..3) == 0 && !kind.affects_all();
             Step::Fault(Fault {
                 kind,
                 target: if random.bool() { 0 } else { random.usize(1..members) },
                 other: random.usize(1..members),
                 duration: Duration::from_millis(random.u64(0..=1000)),
                 delay: Duration::from_millis(random.u64(20..=100)),
-                kills_other: random.u8(..3) == 0 && kind != Kind::KillAll,
+                meanwhile: if kills_other { Meanwhile::KillOther } else { Meanwhile::Nothing },
             })
         }));
     }
     steps.truncate(count);
     steps
+}
+
+/// Adds a change of the members to one fault in every `interval`, or to none for 0.
+pub(crate) fn add_changes(steps: &mut [Step], seed: u64, interval: usize, members: usize) {
+    if interval == 0 {
+        return;
+    }
+
+    let changes = changes::schedule(seed, steps.len() / interval, members);
+    let chosen = steps.iter_mut().skip(interval - 1).step_by(interval);
+    for (step, change) in chosen.zip(changes) {
+        // The fault interrupts the first command, and a stop could end the faulty member.
+        let change = Change { command_stop: None, ..change };
+        if let Step::Fault(fault) = step {
+            fault.meanwhile = Meanwhile::Change(change);
+        }
+    }
 }
 
 /// Upgrades all members, rolls back, upgrades again, and finalizes. The faults are spread between
@@ -163,7 +219,7 @@ pub(crate) fn failovers(seed: u64, steps: &[Step], members: usize) -> Vec<Step> 
                 other: 1,
                 duration: Duration::ZERO,
                 delay,
-                kills_other: false,
+                meanwhile: Meanwhile::Nothing,
             };
             failovers.push(Step::Failover(fault));
         }
@@ -187,12 +243,22 @@ impl fmt::Display for Step {
             }
             Self::Upgrade(step) => step.fmt(f),
             Self::Change(change) => change.fmt(f),
-            Self::Fault(Fault { kind: Kind::KillAll, .. }) => write!(f, "{}", Kind::KillAll),
-            Self::Fault(Fault { kind, target, duration, kills_other, .. }) => {
-                let target = role(target);
-                let second = if kills_other { ", and kill another member" } else { "" };
-                write!(f, "{kind} at {target} for {} ms{second}", duration.as_millis())
+            Self::Fault(Fault { kind, meanwhile, .. }) if kind.affects_all() => {
+                write!(f, "{kind}{meanwhile}")
             }
+            Self::Fault(Fault { kind, target, duration, meanwhile, .. }) => {
+                write!(f, "{kind} at {} for {} ms{meanwhile}", role(target), duration.as_millis())
+            }
+        }
+    }
+}
+
+impl fmt::Display for Meanwhile {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Nothing => Ok(()),
+            Self::KillOther => f.write_str(", and kill another member"),
+            Self::Change(change) => write!(f, "; meanwhile, {change}"),
         }
     }
 }
@@ -229,6 +295,17 @@ mod tests {
             let mut kinds: Vec<_> = round.iter().filter_map(Step::kind).collect();
             kinds.sort();
             assert_eq!(kinds, all);
+        }
+    }
+
+    #[test]
+    fn the_members_change_during_the_last_fault_of_each_interval() {
+        for (interval, expected) in [(0, vec![]), (1, Vec::from_iter(1..=7)), (3, vec![3, 6])] {
+            let mut steps = faults(1, 7, &[], 3);
+            add_changes(&mut steps, 1, interval, 3);
+
+            let changing = (1..).zip(steps).filter(|(_, step)| step.changes_members());
+            assert_eq!(Vec::from_iter(changing.map(|(number, _)| number)), expected);
         }
     }
 

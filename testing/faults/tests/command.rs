@@ -1,4 +1,4 @@
-//! The command itself, with shell scripts as members. `.ci/run` runs it against real members.
+//! The command itself, with shell scripts as members. `.ci/run` runs it against correct members.
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use std::fs;
@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
-use quorate_cluster::programs::require_user_namespaces;
+use quorate_cluster::programs::{program, require_user_namespaces};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
@@ -70,8 +70,9 @@ fn a_failed_run_keeps_its_files_and_reports_skipped_faults() {
     assert!(failure.contains("exit status: 3") && failure.contains("on fire"), "{failure}");
     let skipped = report["skipped"].as_array().unwrap();
     let names: Vec<_> = skipped.iter().map(|it| it["name"].as_str().unwrap()).collect();
-    assert_eq!(names, ["full-disk", "slow-disk", "hung-disk", "failing-sync", "failing-write"]);
-    assert!(skipped[1]["reason"].as_str().unwrap().contains("install strace"));
+    assert_eq!(names[..3], ["full-disk", "power-loss", "power-loss-all"]);
+    assert_eq!(names[3..], ["slow-disk", "hung-disk", "failing-sync", "failing-write"]);
+    assert!(skipped[3]["reason"].as_str().unwrap().contains("install strace"));
     let directory = Path::new(report["directory"].as_str().unwrap());
     for file in ["n1.log", "history.txt", "watches.txt", "report.json"] {
         assert!(directory.join(file).exists(), "{file}");
@@ -124,4 +125,19 @@ fn an_interrupted_or_killed_run_leaves_no_process() {
 fn an_interrupted_or_killed_run_leaves_no_mount() {
     require_user_namespaces();
     interrupt_and_kill("kill,full-disk");
+}
+
+#[test]
+#[ignore = "needs loop devices, ptrace and xfs_io"]
+fn members_that_omit_their_syncs_fail_a_loss_of_power() {
+    // strace skips each call, and reports a success. With `-D`, the member keeps its process id.
+    let strace = "strace -Df -o /dev/null -e trace=fdatasync -e inject=fdatasync:retval=0";
+    let sandbox = Sandbox::new(&format!("exec {strace} '{}' serve \"$@\"", program()));
+    let mut command = sandbox.command(&["--kinds=power-loss-all", "--no-skip", "--json"]);
+
+    let output = command.args(["--faults=4", "--rate=30", "--timeout=20"]).output().unwrap();
+
+    let report: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
+    assert_eq!(report["verdict"], "failed");
+    assert_ne!(report["disruptions"]["power_losses"], 0, "it failed too early: {report}");
 }

@@ -99,6 +99,7 @@ impl Run<'_> {
 const fn expected_cause(kind: Kind) -> Option<&'static str> {
     match kind {
         Kind::Kill
+        | Kind::PowerLoss
         | Kind::Pause
         | Kind::Isolate
         | Kind::CutLink
@@ -107,6 +108,10 @@ const fn expected_cause(kind: Kind) -> Option<&'static str> {
         | Kind::FailingWrite => Some("does not respond"),
         Kind::HungDisk => Some("cannot serve, because its disk is slow or hung"),
         Kind::FullDisk => Some("cannot serve, because its disk is full"),
-        Kind::KillAll | Kind::SlowProcess | Kind::SlowNetwork | Kind::SlowDisk => None,
+        Kind::KillAll
+        | Kind::PowerLossAll
+        | Kind::SlowProcess
+        | Kind::SlowNetwork
+        | Kind::SlowDisk => None,
     }
 }

@@ -33,6 +33,9 @@ pub(crate) const WRITES: &str = "fdatasync,fsync,pwrite64,fallocate";
 /// The delay of a hung disk. It is longer than any step.
 pub(crate) const HANG: Duration = Duration::from_hours(1);
 
+/// The file that is written just before a loss of power, and never synced.
+const UNSYNCED: &str = "unsynced";
+
 /// The major number of Linux's loop devices.
 const LOOP_DEVICES: u32 = 7;
 
@@ -41,13 +44,20 @@ pub(crate) fn enter_namespace() -> Result<()> {
     if std::env::var_os(IN_NAMESPACE).is_some() {
         return Ok(());
     }
-    let mut probe = Command::new("unshare");
-    execute(probe.args(["-rm", "mount"]).args(TMPFS).arg(std::env::temp_dir())).context(
+
+    // Only the real root can mount a disk image, so a user namespace is the second choice.
+    let probe = |namespaces| {
+        let mut mount = Command::new("unshare");
+        mount.args([namespaces, "mount"]).args(TMPFS).arg(std::env::temp_dir());
+        execute(&mut mount).map(|()| namespaces)
+    };
+    let namespaces = probe("-m").or_else(|_| probe("-rm")).context(
         "cannot mount a tmpfs; install util-linux, and allow user namespaces or use a privileged \
          container",
     )?;
+
     let mut restart = Command::new("unshare");
-    restart.arg("-rm").arg(std::env::current_exe()?).args(std::env::args_os().skip(1));
+    restart.arg(namespaces).arg(std::env::current_exe()?).args(std::env::args_os().skip(1));
     Err(restart.env(IN_NAMESPACE, "1").exec()).context("cannot start unshare")
 }
 
@@ -63,7 +73,10 @@ pub(crate) fn check_power_loss() -> Result<()> {
     let path = directory.path().join("probe");
     fs::create_dir(&path)?;
 
-    let cut = Volume::mount_image(&path, 16).and_then(|volume| volume.cut_power());
+    let cut = Volume::mount_image(&path, 16).and_then(|volume| {
+        volume.cut_power()?;
+        volume.restore_power()
+    });
     cut.context("cannot cut the power of a disk; install e2fsprogs and xfsprogs, and run as root")
 }
 
@@ -95,16 +108,25 @@ impl Volume {
         let parent = stat(self.0.join(".."))?.st_dev;
         ensure!(major(own) == LOOP_DEVICES && own != parent, "{self:?} is no mounted image");
 
+        fs::write(self.0.join(UNSYNCED), "lost")?;
         execute(Command::new("xfs_io").args(["-x", "-c", "shutdown"]).arg(&self.0))?;
         ensure!(File::create(self.0.join("probe")).is_err(), "{self:?} still accepts writes");
         Ok(())
     }
 
-    /// Mounts an image again after [`Self::cut_power`]. No process may use it.
+    /// Mounts an image again after [`Self::cut_power`], and checks that it has lost an unsynced
+    /// write. No process may use the image.
     pub(crate) fn restore_power(&self) -> Result<()> {
         execute(Command::new("umount").arg(&self.0))?;
         let image = self.0.with_extension("img");
-        execute(Command::new("mount").args(["-o", "loop"]).arg(image).arg(&self.0))
+        execute(Command::new("mount").args(["-o", "loop"]).arg(image).arg(&self.0))?;
+
+        // The file itself may exist, because any sync also commits the journal.
+        let unsynced = self.0.join(UNSYNCED);
+        let content = fs::read(&unsynced).unwrap_or_default();
+        ensure!(content.is_empty(), "the fault had no effect: {self:?} kept an unsynced write");
+        fs::remove_file(unsynced).ok();
+        Ok(())
     }
 
     /// Allocates all free space.

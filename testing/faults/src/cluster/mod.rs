@@ -5,6 +5,7 @@ pub(crate) mod disk;
 pub(crate) mod launch;
 pub(crate) mod network;
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
@@ -44,7 +45,7 @@ const UPGRADE_SETTINGS: [(&str, &str); 3] = [
     ("QUORATE_BCRYPT_COST", "4"),
 ];
 
-/// The setting that overrides [`SETTINGS`] if the members change. Each checkpoint adds files, and a
+/// The setting that overrides [`SETTINGS`] with `--changes`. Each checkpoint adds files, and a
 /// download syncs each of them.
 const CHANGE_SETTING: (&str, &str) = ("QUORATE_SNAPSHOT_LOG_BYTES", "1048576");
 
@@ -56,6 +57,9 @@ const DAMAGED: &str = "damaged";
 
 /// The size of a volume. It leaves space for several log segments and checkpoints.
 const VOLUME_MB: u64 = 256;
+
+/// The size of a volume that can lose its power. Its journal and its tables need the difference.
+const IMAGE_MB: u64 = 320;
 
 /// The number of log lines in an error message.
 const EXCERPT_LINES: usize = 4;
@@ -92,42 +96,32 @@ pub(crate) struct Cluster {
     /// The member that may exit at any time, because its removal was requested.
     pub(crate) leaving: Option<usize>,
     pub(crate) network: Rc<Network>,
-    /// The file system of each data directory, if the run fills disks.
+    /// The file system of each data directory, if the run fills disks or cuts their power.
     pub(crate) volumes: Vec<Volume>,
     pub(crate) directory: PathBuf,
     settings: Vec<(&'static str, &'static str)>,
-    _proxies: JoinSet<()>,
+    /// The proxy in front of each peer port, if the run has faults.
+    proxies: BTreeMap<usize, JoinSet<()>>,
 }
 
 impl Cluster {
     /// Prepares the members in `directory`, without starting them.
     pub(crate) async fn new(plan: &Plan, directory: &Path) -> Result<Self> {
         let count = usize::from(plan.options.members);
-        let has_volumes = plan.steps.iter().any(|step| step.kind() == Some(Kind::FullDisk));
-        let has_changes = plan.options.changes.is_some();
-        let slots = if has_changes { count + GROWTH_MAX } else { count };
-        let network = Network::new(slots);
-        let mut proxies = JoinSet::new();
+        let fills_disks = plan.steps.iter().any(|step| step.kind() == Some(Kind::FullDisk));
+        let slots = if plan.changes_members() { count + GROWTH_MAX } else { count };
         let mut volumes = Vec::new();
         let mut members = quorate_cluster::Cluster::new_in(directory, count).members;
         members.extend((count..slots).map(|index| Member::new(&name(index), directory)));
 
-        for (index, member) in members.iter_mut().enumerate() {
-            // The proxy listens on the advertised peer port. Only the faults need it.
-            if !has_changes {
-                let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, member.peer_port)).await?;
-                member.peer_listener_port = ports::free();
-                proxies.spawn_local(network.clone().serve(
-                    listener,
-                    index,
-                    member.peer_listener_port,
-                ));
-            }
-
+        for member in &mut members {
             fs::create_dir(&member.data_dir)?;
-            if has_volumes {
+            if plan.cuts_power {
+                volumes.push(Volume::mount_image(&member.data_dir, IMAGE_MB)?);
+            } else if fills_disks {
                 volumes.push(Volume::mount(&member.data_dir, VOLUME_MB)?);
             }
+
             member.data_dir.push("data");
             member.server = Server::Quorate(plan.binaries[0].clone());
             member.timing = None;
@@ -139,20 +133,80 @@ impl Cluster {
         if plan.options.upgrade {
             settings.extend(UPGRADE_SETTINGS);
         }
-        if has_changes {
+        if plan.options.changes.is_some() {
             settings.push(CHANGE_SETTING);
         }
 
-        Ok(Self {
+        let mut cluster = Self {
             members,
             voters: (0..count).collect(),
             leaving: None,
-            network,
+            network: Network::new(slots),
             volumes,
             directory: directory.into(),
             settings,
-            _proxies: proxies,
-        })
+            proxies: BTreeMap::new(),
+        };
+
+        // Only the faults need the proxies.
+        if plan.options.changes.is_none() {
+            for index in 0..slots {
+                cluster.start_proxy(index).await?;
+            }
+        }
+        Ok(cluster)
+    }
+
+    /// Puts a proxy on the advertised peer port of a member, and ends its earlier one.
+    async fn start_proxy(&mut self, index: usize) -> Result<()> {
+        let member = &mut self.members[index];
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, member.peer_port)).await?;
+        member.peer_listener_port = ports::free();
+
+        let mut proxy = JoinSet::new();
+        proxy.spawn_local(self.network.clone().serve(listener, index, member.peer_listener_port));
+        self.proxies.insert(index, proxy);
+        Ok(())
+    }
+
+    /// Gives a stopped member another peer port. Nobody answers at its former one.
+    pub(crate) async fn move_peer_port(&mut self, index: usize, port: u16) -> Result<()> {
+        let member = &mut self.members[index];
+        member.initial_cluster = member.initial_cluster.replace(&member.peer_url(), &url(port));
+        member.peer_port = port;
+        member.peer_listener_port = port;
+
+        if self.proxies.contains_key(&index) {
+            self.start_proxy(index).await?;
+        }
+        Ok(())
+    }
+
+    /// Deletes the data directory of a stopped member.
+    pub(crate) fn remove_data(&self, member: usize) -> Result<()> {
+        let data_dir = &self.members[member].data_dir;
+        fs::remove_dir_all(data_dir)?;
+
+        // Otherwise a loss of power could bring some of the files back.
+        let parent = data_dir.parent().expect("it lies in the member's folder");
+        Ok(File::open(parent)?.sync_all()?)
+    }
+
+    /// Returns the voter that follows `voter` at this distance, in the list of voters.
+    pub(crate) fn voter_after(&self, voter: usize, distance: usize) -> Result<usize> {
+        let position = self.voters.iter().position(|other| *other == voter);
+        let position = position.with_context(|| format!("{} leads without a vote", name(voter)))?;
+        Ok(self.voters[(position + distance) % self.voters.len()])
+    }
+
+    /// Returns true if a member was started, and was not stopped since then.
+    pub(crate) fn is_started(&self, member: usize) -> bool {
+        self.members[member].process.is_some()
+    }
+
+    /// Returns the members that were started, including one that does not vote yet.
+    pub(crate) fn started(&self) -> Vec<usize> {
+        (0..self.members.len()).filter(|member| self.is_started(*member)).collect()
     }
 
     /// Starts a member, without waiting until it serves.

@@ -24,10 +24,14 @@ impl Run<'_> {
     /// Injects a fault of a disk under a new application, and checks the calls of that application.
     pub(crate) async fn check_failover(&mut self, fault: Fault) -> Result<String> {
         let active = self.choose_members(fault).await?;
-        let ports: Vec<_> = self.cluster.members.iter().map(|it| it.client_port).collect();
+        let voters = self.cluster.voters.clone();
+        let ports =
+            Vec::from_iter(voters.iter().map(|voter| self.cluster.members[*voter].client_port));
+        let faulty = voters.iter().position(|voter| *voter == active.member);
+        let faulty = faulty.expect("only a voter is chosen");
         let key = format!("failover-{}", self.load.now());
         let mut tasks = JoinSet::new();
-        let application = Application::start(&ports, active.member, key.into(), &mut tasks);
+        let application = Application::start(&ports, faulty, key.into(), &mut tasks);
         let is_ready = async |_: &mut Self| Ok(application.is_ready().await.then_some(()));
         self.wait_for("the client to use all members", is_ready).await?;
 
@@ -52,7 +56,7 @@ impl Run<'_> {
         }
         let recovery = recovery.with_context(|| format!("at {member}"))?;
         let effect = self.repair_disk(&mut disk).await?;
-        for member in 0..ports.len() {
+        for member in voters {
             let serves = async |run: &mut Self| Ok(run.load.serves(member).await.then_some(()));
             self.wait_for(&format!("{} to serve again", name(member)), serves).await?;
         }

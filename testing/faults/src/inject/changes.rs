@@ -3,11 +3,10 @@
 //! **Invariant.** The run does only what a supervisor and a script would do. It restarts a process
 //! that it has stopped, with the same command, and it repeats a `member` command that has failed.
 
-use std::fs;
-
 use anyhow::{Context, Result, ensure};
 use quorate_cluster::ports;
 
+use super::Active;
 use crate::changes::{Action, Change, Entry, StopSignal};
 use crate::cluster::{name, url};
 use crate::load::members::{BALLAST_VALUES, MemberCommand};
@@ -24,6 +23,21 @@ struct Listed {
     is_learner: bool,
 }
 
+/// A change with its member.
+#[derive(Debug)]
+pub(crate) struct Changing {
+    change: Change,
+    member: usize,
+    /// The member's id before the change, unless the change adds it.
+    id: Option<u64>,
+    /// The member's peer port after the change.
+    peer_port: u16,
+    /// The `member` command with which the change begins, if it needs one.
+    command: Option<MemberCommand>,
+    /// The answer to the first attempt of that command.
+    answer: Result<()>,
+}
+
 impl Run<'_> {
     /// Writes the ballast, and compacts it out of all logs. From then on, an empty member can catch
     /// up only by downloading a checkpoint with value files.
@@ -38,54 +52,150 @@ impl Run<'_> {
         self.compact_logs(&voters, voters[0]).await
     }
 
-    /// Applies a change, and waits until all members are ready voters.
+    /// Applies a change to a healthy cluster, and waits until all members are ready voters.
     pub(crate) async fn change(&mut self, change: Change) -> Result<String> {
+        let mut changing = self.plan_change(change, None).await?;
+
+        // The first attempt may go to the changing member itself.
+        self.begin_change(&mut changing, &self.cluster.voters.clone()).await?;
+        self.finish_change(changing).await
+    }
+
+    /// Chooses the member and the command of a change, which may have to begin during `fault`.
+    pub(super) async fn plan_change(
+        &mut self,
+        change: Change,
+        fault: Option<Active>,
+    ) -> Result<Changing> {
+        let action = change.action;
+        if let Action::Join | Action::Add | Action::AddLearner = action {
+            return Ok(self.plan_addition(change));
+        }
+
+        let member = self.choose_voter(change, fault).await?;
+        let id = self.id_of(member).await?;
+        let mut peer_port = self.cluster.members[member].peer_port;
+        let mut command = None;
+        if action == Action::Remove {
+            command = Some(MemberCommand::Remove { id });
+        } else if let Action::MoveStopped | Action::MoveRunning = action {
+            peer_port = ports::free();
+            command = Some(MemberCommand::Update { id, peer_url: url(peer_port) });
+        }
+        Ok(Changing { change, member, id: Some(id), peer_port, command, answer: Ok(()) })
+    }
+
+    /// Plans a new member. As in a `StatefulSet`, it may have the name and URLs of a removed one.
+    fn plan_addition(&self, change: Change) -> Changing {
+        let mut slots = 0..self.cluster.members.len();
+        let member = slots.find(|slot| !self.cluster.voters.contains(slot));
+        let member = member.expect("the schedule limits the size");
+
+        let peer_port = self.cluster.members[member].peer_port;
+        let is_learner = change.action == Action::AddLearner;
+        let add = MemberCommand::Add { peer_url: url(peer_port), is_learner };
+        let command = (change.action != Action::Join).then_some(add);
+        Changing { change, member, id: None, peer_port, command, answer: Ok(()) }
+    }
+
+    async fn choose_voter(&mut self, change: Change, fault: Option<Active>) -> Result<usize> {
+        let leader = self.leader().await?;
+        let member = self.cluster.voter_after(leader, change.target)?;
+        let Some(Active { fault, member: faulty, .. }) = fault else { return Ok(member) };
+
+        // The proof of a fault needs the process of its member. So that member can only be
+        // removed, and only if it cannot learn of that before the fault ends.
+        let may_be_faulty =
+            fault.kind.affects_all() || (change.action == Action::Remove && fault.kind.cuts_off());
+        if member == faulty && !may_be_faulty {
+            return self.cluster.voter_after(member, 1);
+        }
+        Ok(member)
+    }
+
+    /// Takes the steps of a change that need no healthy cluster. Its command goes to one of
+    /// `receivers` once, and may fail.
+    pub(super) async fn begin_change(
+        &mut self,
+        changing: &mut Changing,
+        receivers: &[usize],
+    ) -> Result<()> {
+        let Changing { change, member, .. } = *changing;
+        match change.action {
+            Action::Join => self.start_empty(member, Entry::Join)?,
+            Action::Empty(entry) => {
+                self.stop(member, StopSignal::Kill).await?;
+                self.cluster.remove_data(member)?;
+                self.start_empty(member, entry)?;
+            }
+            Action::Remove => self.cluster.leaving = Some(member),
+            Action::MoveStopped => self.stop(member, StopSignal::Terminate).await?,
+            Action::Add | Action::AddLearner | Action::MoveRunning => {}
+        }
+
+        let Some(command) = &changing.command else { return Ok(()) };
+        changing.answer = self.send_once(member, change, command, choose(receivers)).await?;
+
+        let is_added = matches!(command, MemberCommand::Add { .. }) && changing.answer.is_ok();
+        if is_added {
+            self.start_empty(member, Entry::Existing)?;
+        }
+        Ok(())
+    }
+
+    /// Completes a change that has begun, and waits until all members are ready voters.
+    pub(super) async fn finish_change(&mut self, changing: Changing) -> Result<String> {
+        let Changing { change, member, id, peer_port, command, answer } = changing;
+        if let Some(command) = command {
+            self.repeat_until_applied(member, command, answer).await?;
+        }
+
         let effect = match change.action {
-            Action::Join | Action::Add | Action::AddLearner => self.add(change).await?,
-            Action::Remove => self.remove(change).await?,
-            Action::Empty(entry) => self.empty(change, entry).await?,
-            Action::MoveStopped | Action::MoveRunning => self.move_member(change).await?,
+            Action::Join | Action::Add | Action::AddLearner => self.add(member, change).await?,
+            Action::Remove => self.remove(member).await?,
+            Action::Empty(_) => {
+                self.wait_for_ballast(member, change).await?;
+                format!("{} votes again", name(member))
+            }
+            Action::MoveStopped | Action::MoveRunning => {
+                self.move_member(member, change, peer_port).await?
+            }
         };
 
+        if let Some(id) = id.filter(|_| change.action != Action::Remove) {
+            self.check_id(member, id).await?;
+        }
         for member in self.cluster.voters.clone() {
             self.wait_until_ready(member).await?;
             self.check_list(member).await?;
         }
+
+        self.disruptions.changes += 1;
         Ok(effect)
     }
 
-    /// Adds a member. As in a `StatefulSet`, it may have the name and the URLs of a removed one.
-    async fn add(&mut self, change: Change) -> Result<String> {
-        let mut slots = 0..self.cluster.members.len();
-        let member = slots.find(|slot| !self.cluster.voters.contains(slot));
-        let member = member.expect("the schedule limits the size");
-        let is_learner = change.action == Action::AddLearner;
-
-        if change.action == Action::Join {
-            self.configure(member, Entry::Join);
-        } else {
-            let peer_url = self.cluster.members[member].peer_url();
-            self.execute(member, change, MemberCommand::Add { peer_url, is_learner }).await?;
-            self.configure(member, Entry::Existing);
+    /// Waits until a new member votes.
+    async fn add(&mut self, member: usize, change: Change) -> Result<String> {
+        // If the first attempt of its command has failed, the member has not started yet.
+        if !self.cluster.is_started(member) {
+            self.start_empty(member, Entry::Existing)?;
         }
-        self.start_with_stops(member, change).await?;
+        self.wait_for_ballast(member, change).await?;
 
         let id = self.id_of(member).await?;
-        if is_learner {
-            self.execute(member, change, MemberCommand::Promote { id }).await?;
+        if change.action == Action::AddLearner {
+            let promote = MemberCommand::Promote { id };
+            let receiver = choose(&self.cluster.voters);
+            let answer = self.send_once(member, change, &promote, receiver).await?;
+            self.repeat_until_applied(member, promote, answer).await?;
         }
 
         self.cluster.voters.push(member);
         Ok(format!("{} votes as {id:x}", name(member)))
     }
 
-    /// Removes a member, which must exit by itself, even if it was down during its removal.
-    async fn remove(&mut self, change: Change) -> Result<String> {
-        let member = self.choose_voter(change).await?;
-        let id = self.id_of(member).await?;
-
-        self.cluster.leaving = Some(member);
-        self.execute(member, change, MemberCommand::Remove { id }).await?;
+    /// Waits until a removed member exits by itself, even if it was down during its removal.
+    async fn remove(&mut self, member: usize) -> Result<String> {
         self.cluster.voters.retain(|voter| *voter != member);
         self.cluster.leaving = None;
 
@@ -99,59 +209,24 @@ impl Run<'_> {
             name(member)
         );
 
-        fs::remove_dir_all(&self.cluster.members[member].data_dir)?;
+        self.cluster.remove_data(member)?;
         Ok(format!("{} reported its removal, and exited", name(member)))
     }
 
-    async fn empty(&mut self, change: Change, entry: Entry) -> Result<String> {
-        let member = self.choose_voter(change).await?;
-        let id = self.id_of(member).await?;
-
-        self.stop(member, StopSignal::Kill).await?;
-        fs::remove_dir_all(&self.cluster.members[member].data_dir)?;
-        self.configure(member, entry);
-        self.start_with_stops(member, change).await?;
-
-        self.check_id(member, id).await?;
-        Ok(format!("{} votes again", name(member)))
-    }
-
-    /// Gives a member another peer port. Its other settings stay, however outdated they are.
-    async fn move_member(&mut self, change: Change) -> Result<String> {
-        let member = self.choose_voter(change).await?;
-        let id = self.id_of(member).await?;
-        let port = ports::free();
-        let update = MemberCommand::Update { id, peer_url: url(port) };
-
-        if change.action == Action::MoveStopped {
-            self.stop(member, StopSignal::Terminate).await?;
-            self.execute(member, change, update).await?;
-        } else {
-            self.execute(member, change, update).await?;
+    /// Starts a member at another peer port. Its other settings stay, however outdated they are.
+    async fn move_member(&mut self, member: usize, change: Change, port: u16) -> Result<String> {
+        if change.action == Action::MoveRunning {
             self.stop(member, StopSignal::Terminate).await?;
         }
 
-        let moved = &mut self.cluster.members[member];
-        moved.initial_cluster = moved.initial_cluster.replace(&moved.peer_url(), &url(port));
-        moved.peer_port = port;
-        moved.peer_listener_port = port;
-        self.start_with_stops(member, change).await?;
-
-        self.check_id(member, id).await?;
+        self.cluster.move_peer_port(member, port).await?;
+        self.cluster.start(member)?;
+        self.wait_for_ballast(member, change).await?;
         Ok(format!("{} votes at {}", name(member), url(port)))
     }
 
-    async fn choose_voter(&mut self, change: Change) -> Result<usize> {
-        let leader = self.leader().await?;
-        let voters = &self.cluster.voters;
-        let position = voters.iter().position(|voter| *voter == leader);
-        let position =
-            position.with_context(|| format!("{} leads without a vote", name(leader)))?;
-        Ok(voters[(position + change.target) % voters.len()])
-    }
-
-    /// Gives an empty member the settings with which it finds the present voters.
-    fn configure(&mut self, member: usize, entry: Entry) {
+    /// Starts an empty member, with the settings that let it find the present voters.
+    fn start_empty(&mut self, member: usize, entry: Entry) -> Result<()> {
         let others = self.other_voters(member);
         let members = &mut self.cluster.members;
         let mut flags = self.plan.options.flags.clone();
@@ -173,11 +248,11 @@ impl Run<'_> {
 
         members[member].initial_cluster = pairs.join(",");
         members[member].flags = flags;
+        self.cluster.start(member)
     }
 
-    /// Starts a member, interrupts it as `change` requires, and waits until it has the ballast.
-    async fn start_with_stops(&mut self, member: usize, change: Change) -> Result<()> {
-        self.cluster.start(member)?;
+    /// Interrupts a starting member as `change` requires, and waits until it has the ballast.
+    async fn wait_for_ballast(&mut self, member: usize, change: Change) -> Result<()> {
         for stop in change.start_stops.into_iter().flatten() {
             self.interrupt(member, stop).await?;
         }
@@ -187,24 +262,35 @@ impl Run<'_> {
         self.wait_for(&event, serves).await
     }
 
-    /// Sends a command that concerns `member`, and repeats it until the cluster lists its effect.
-    async fn execute(
+    /// Sends a command that concerns `member`, interrupts it as `change` requires, and returns its
+    /// answer.
+    async fn send_once(
         &mut self,
         member: usize,
         change: Change,
-        command: MemberCommand,
-    ) -> Result<()> {
-        // The first attempt may go to the changing member itself.
+        command: &MemberCommand,
+        receiver: usize,
+    ) -> Result<Result<()>> {
         let load = self.load.clone();
-        let receiver = choose(&self.cluster.voters);
         let interruption = async {
             let Some(stop) = change.command_stop else { return Ok(()) };
             self.interrupt(member, stop).await
         };
-        let (mut answer, interrupted) =
-            tokio::join!(load.send_command(receiver, &command), interruption);
-        interrupted?;
 
+        let (answer, interrupted) =
+            tokio::join!(load.send_command(receiver, command), interruption);
+        interrupted.map(|()| answer)
+    }
+
+    /// Repeats a command that concerns `member`, until the cluster lists its effect. `answer` is
+    /// the answer to its first attempt.
+    async fn repeat_until_applied(
+        &mut self,
+        member: usize,
+        command: MemberCommand,
+        mut answer: Result<()>,
+    ) -> Result<()> {
+        let load = self.load.clone();
         let others = self.other_voters(member);
         let repeat = async |_: &mut Self| {
             let receiver = choose(&others);

@@ -109,7 +109,7 @@ impl Run<'_> {
         self.wait_for("the member to report a full disk", is_full).await
     }
 
-    fn volume(&self, member: usize) -> Result<&Volume> {
+    pub(super) fn volume(&self, member: usize) -> Result<&Volume> {
         self.cluster.volumes.get(member).context("the member has no volume")
     }
 }

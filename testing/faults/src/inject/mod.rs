@@ -5,6 +5,7 @@
 
 mod changes;
 mod disk;
+mod power;
 mod stops;
 mod upgrade;
 
@@ -25,7 +26,9 @@ use crate::cluster::name;
 use crate::cluster::network::Condition;
 use crate::load::history::Ack;
 use crate::run::Run;
-use crate::schedule::{Fault, Kind};
+use crate::schedule::{Fault, Kind, Meanwhile};
+
+pub(crate) use self::changes::Changing;
 
 const SNAPSHOTS_INSTALLED: &str = "quorate_snapshots_installed_total";
 
@@ -46,16 +49,39 @@ pub(crate) struct Active {
 impl Run<'_> {
     pub(crate) async fn choose_members(&mut self, fault: Fault) -> Result<Active> {
         let leader = self.leader().await?;
-        let members = self.load.members();
-        let member = (leader + fault.target) % members;
-        Ok(Active { fault, member, other: (member + fault.other) % members })
+        let member = self.cluster.voter_after(leader, fault.target)?;
+        let other = self.cluster.voter_after(member, fault.other)?;
+        Ok(Active { fault, member, other })
     }
 
+    /// Injects a fault and removes it. Then completes the change that has begun during the fault.
     pub(crate) async fn inject(&mut self, fault: Fault) -> Result<String> {
-        let active @ Active { member, .. } = self.choose_members(fault).await?;
+        let active = self.choose_members(fault).await?;
+
+        // A faulty member may not answer, so the change learns the ids before the fault.
+        if let Meanwhile::Change(change) = fault.meanwhile {
+            self.changing = Some(self.plan_change(change, Some(active)).await?);
+        }
+        let effect = self.apply_fault(active).await?;
+
+        let Some(changing) = self.changing.take() else { return Ok(effect) };
+        let change = self.finish_change(changing).await?;
+        Ok(format!("{effect}; {change}"))
+    }
+
+    async fn apply_fault(&mut self, active: Active) -> Result<String> {
+        let Active { fault, member, .. } = active;
+
+        // These faults leave no member that could begin a change, so they hit one that has begun.
+        if fault.kind.affects_all() && self.maybe_begin_change(active).await? {
+            sleep(fault.delay).await;
+        }
+
         let effect = match fault.kind {
             Kind::KillAll => return self.kill_all().await,
+            Kind::PowerLossAll => return self.power_loss_all().await,
             Kind::Kill => self.kill(active).await,
+            Kind::PowerLoss => self.power_loss(active).await,
             Kind::Pause => self.pause(active).await,
             Kind::Isolate => self.isolate(active).await,
             Kind::CutLink => self.cut_link(active).await,
@@ -69,6 +95,14 @@ impl Run<'_> {
         Ok(format!("{} {}", name(member), effect.with_context(|| format!("at {}", name(member)))?))
     }
 
+    /// Begins the planned change through a healthy member. Returns false if none is planned.
+    async fn maybe_begin_change(&mut self, active: Active) -> Result<bool> {
+        let Some(mut changing) = self.changing.take() else { return Ok(false) };
+        self.begin_change(&mut changing, &self.other_voters(active.member)).await?;
+        self.changing = Some(changing);
+        Ok(true)
+    }
+
     async fn kill(&mut self, active: Active) -> Result<String> {
         self.kill_members(&[active.member]).await?;
         let ack = self.hold(active).await?;
@@ -77,7 +111,7 @@ impl Run<'_> {
     }
 
     async fn kill_all(&mut self) -> Result<String> {
-        let members = Vec::from_iter(0..self.load.members());
+        let members = self.cluster.started();
         self.kill_members(&members).await?;
         members.iter().try_for_each(|member| self.cluster.start(*member))?;
         Ok(format!("all {} members died of SIGKILL", members.len()))
@@ -219,13 +253,18 @@ impl Run<'_> {
     }
 
     /// Lets a fault continue. The other members must serve, also after one of them has restarted.
-    async fn hold(&mut self, Active { fault, member, other }: Active) -> Result<Ack> {
+    async fn hold(&mut self, active: Active) -> Result<Ack> {
+        let Active { fault, member, other } = active;
         let ack = self.wait_for_others(member).await?;
         self.check_diagnosis(fault.kind, member, other).await?;
+
+        // A change may take the last quorum away, so nobody has to serve again until the fault ends.
+        self.maybe_begin_change(active).await?;
         sleep(fault.duration).await;
-        if !fault.kills_other {
+        if fault.meanwhile != Meanwhile::KillOther {
             return Ok(ack);
         }
+
         self.kill_members(&[other]).await?;
         self.cluster.start(other)?;
         self.wait_for_others(member).await
@@ -245,7 +284,12 @@ impl Run<'_> {
         for (member, process) in members.iter().zip(&mut processes) {
             let status = self.wait_for_exit(process).await?;
             let is_killed = status.signal() == Some(Signal::KILL.as_raw());
-            ensure!(is_killed, "{} ended with {status} before it was killed", name(*member));
+            let may_exit = self.cluster.leaving == Some(*member);
+            ensure!(
+                is_killed || may_exit,
+                "{} ended with {status} before it was killed",
+                name(*member)
+            );
         }
         Ok(())
     }

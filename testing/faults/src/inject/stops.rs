@@ -10,7 +10,7 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use rustix::process::Signal;
 use tokio::time::sleep;
 
-use crate::changes::{Moment, Phase, Stop, StopSignal, Victim};
+use crate::changes::{Cause, Moment, Phase, Stop, StopSignal, Victim};
 use crate::cluster::name;
 use crate::report::progress;
 use crate::run::Run;
@@ -33,23 +33,48 @@ impl Run<'_> {
             }
         }
 
-        let is_running = self.cluster.members[member].process.is_some();
-        let victim = match stop.victim {
-            Victim::Member if is_running => member,
-            Victim::Member | Victim::Leader => self.first_leader().await?,
+        let victims = match stop.cause {
+            Cause::Signal(victim, _) | Cause::PowerLoss(victim) => {
+                vec![self.choose_victim(victim, member).await?]
+            }
+            Cause::PowerLossAll => self.cluster.started(),
         };
-        self.stop(victim, stop.signal).await?;
+        let cause = self.end(&victims, stop.cause).await?;
 
-        // The member may have passed the intended phase before the signal arrived.
+        // The member may have passed the intended phase before it was stopped.
         let phase = phase_of(&files);
-        self.stops.total += 1;
-        if victim == member && matches!(phase, Phase::Download | Phase::ValueDownload) {
-            self.stops.during_download += 1;
+        self.disruptions.stops += 1;
+        if victims.contains(&member) && matches!(phase, Phase::Download | Phase::ValueDownload) {
+            self.disruptions.stops_during_download += 1;
         }
 
-        let signal = stop.signal;
-        progress(format_args!("    {signal} for {}; {} has {phase}", name(victim), name(member)));
-        self.cluster.start(victim)
+        let names = Vec::from_iter(victims.iter().copied().map(name)).join(", ");
+        progress(format_args!("    {cause} for {names}; {} has {phase}", name(member)));
+        victims.into_iter().try_for_each(|victim| self.cluster.start(victim))
+    }
+
+    async fn choose_victim(&mut self, victim: Victim, changing: usize) -> Result<usize> {
+        match victim {
+            Victim::Member if self.cluster.is_started(changing) => Ok(changing),
+            Victim::Member | Victim::Leader => self.first_leader().await,
+        }
+    }
+
+    /// Ends the processes of `victims`, and returns the name of the means.
+    async fn end(&mut self, victims: &[usize], cause: Cause) -> Result<String> {
+        let signal = match cause {
+            Cause::Signal(_, signal) => signal,
+            Cause::PowerLoss(_) | Cause::PowerLossAll if self.plan.cuts_power => {
+                self.cut_power(victims).await?;
+                return Ok("a loss of power".to_owned());
+            }
+            Cause::PowerLoss(_) | Cause::PowerLossAll => StopSignal::Kill,
+        };
+
+        for &victim in victims {
+            self.stop(victim, signal).await?;
+        }
+        Ok(signal.to_string())
     }
 
     /// Sends a signal to a member, and waits for its exit.

@@ -11,7 +11,7 @@ use tonic::Code;
 use super::Active;
 use crate::cluster::name;
 use crate::run::Run;
-use crate::schedule::{Binary, Fault, Kind, Upgrade};
+use crate::schedule::{Binary, Fault, Kind, Meanwhile, Upgrade};
 
 impl Run<'_> {
     pub(crate) async fn upgrade(&mut self, step: Upgrade) -> Result<String> {
@@ -41,7 +41,7 @@ impl Run<'_> {
             other: 1,
             duration: Duration::ZERO,
             delay: Duration::ZERO,
-            kills_other: false,
+            meanwhile: Meanwhile::Nothing,
         };
         let other = (member + 1) % self.load.members();
         let effect = self.fall_behind(Active { fault, member, other }).await?;
