@@ -123,7 +123,6 @@ fn encode_if_small<T: Serialize + ?Sized>(value: &T) -> Option<Vec<u8>> {
 
 #[cfg(test)]
 mod tests {
-    use std::fmt::Debug;
     use std::time::Duration;
 
     use serde::Deserialize;
@@ -131,21 +130,43 @@ mod tests {
     use super::*;
     use crate::typed::encoding::{Readers, decode_state, encode_state};
 
-    #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-    enum Old {
-        Lock { name: String, note: Option<u8> },
+    #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+    struct OldLock {
+        name: String,
+        note: Option<u8>,
     }
 
-    /// The next version of [`Old`], with a new field of the type `T`.
-    #[derive(Clone, Debug, Serialize, Deserialize)]
-    enum New<T: Default> {
-        Lock {
-            name: String,
-            note: Option<u8>,
-            #[serde(default)]
-            added: T,
-        },
+    /// The next version of [`OldLock`], with a new field of each kind. A type for each kind would
+    /// double the time to build these tests.
+    #[derive(Clone, Debug, Default, Serialize, Deserialize)]
+    struct NewLock {
+        name: String,
+        note: Option<u8>,
+        #[serde(default)]
+        text: String,
+        #[serde(default)]
+        flag: bool,
+        #[serde(default)]
+        option: Option<u64>,
+        #[serde(default)]
+        list: Vec<u8>,
+        #[serde(default)]
+        map: BTreeMap<u8, u8>,
+        #[serde(default)]
+        duration: Duration,
+        #[serde(default)]
+        priority: Priority,
+        #[serde(default)]
+        retries: Retries,
     }
+
+    #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+    enum Command<T> {
+        Lock(T),
+    }
+
+    /// A state with several commands. The flag `Some(None)` makes its format RON.
+    type State<T> = (BTreeMap<String, Command<T>>, Option<Option<u8>>);
 
     #[derive(Clone, Debug, Default, Serialize, Deserialize)]
     enum Priority {
@@ -164,45 +185,56 @@ mod tests {
         }
     }
 
-    /// Checks that an old program accepts the default of a new field, and rejects `other`.
-    fn check<T: Clone + Debug + Default + Serialize + DeserializeOwned>(other: T) {
-        let new = |added| New::Lock { name: "a".to_owned(), note: None, added };
-        let old = Old::Lock { name: "a".to_owned(), note: None };
+    /// Encodes two locks in both formats, and decodes each result as an old program does.
+    fn read_as_old(locks: [NewLock; 2], readers: Readers) -> [Result<State<OldLock>, String>; 2] {
+        let names = ["x", "y"].map(String::from);
+        let by_name = BTreeMap::from_iter(names.into_iter().zip(locks.map(Command::Lock)));
 
-        // The flag `Some(None)` makes the format RON.
-        for flag in [None, Some(None::<u8>)] {
-            let read_as_old = |values: [T; 2], readers| {
-                let by_name = BTreeMap::from_iter(
-                    ["x", "y"].map(String::from).into_iter().zip(values.map(new)),
-                );
-                let bytes = encode_state((by_name, flag), readers).unwrap();
-                decode_state::<(BTreeMap<String, Old>, Option<Option<u8>>)>(&bytes)
-            };
+        [None, Some(None)].map(|flag| {
+            let state: State<NewLock> = (by_name.clone(), flag);
+            decode_state(&encode_state(state, readers).unwrap())
+        })
+    }
 
-            let (by_name, _) = read_as_old([T::default(), T::default()], Readers::Older).unwrap();
-            assert_eq!(Vec::from_iter(by_name.values()), [&old, &old], "{other:?}");
+    #[test]
+    fn an_old_program_skips_new_fields_that_have_their_defaults() {
+        let old = Command::Lock(OldLock::default());
 
-            for (values, readers) in [
-                ([T::default(), other.clone()], Readers::Older),
-                ([other.clone(), other.clone()], Readers::Older),
-                ([T::default(), T::default()], Readers::Current),
-            ] {
-                let error = read_as_old(values, readers).unwrap_err();
-                assert!(error.contains("unknown field") && error.contains("added"), "{error}");
-            }
+        for state in read_as_old(Default::default(), Readers::Older) {
+            let (by_name, _) = state.unwrap();
+            assert_eq!(Vec::from_iter(by_name.values()), [&old, &old]);
         }
     }
 
     #[test]
-    fn an_old_program_skips_a_new_field_exactly_if_it_has_its_default() {
-        check("text".to_owned());
-        check(true);
-        check(Some(0_u64));
-        check(vec![0_u8]);
-        check(BTreeMap::from([(1_u8, 2_u8)]));
-        check(Duration::from_nanos(1));
-        check(Priority::Low);
-        check(Retries(0));
+    fn an_old_program_skips_no_field_after_the_upgrade() {
+        for state in read_as_old(Default::default(), Readers::Current) {
+            assert!(state.unwrap_err().contains("unknown field"));
+        }
+    }
+
+    #[test]
+    fn an_old_program_rejects_a_new_field_that_has_another_value() {
+        let usual = NewLock::default;
+        for (field, changed) in [
+            ("text", NewLock { text: "text".to_owned(), ..usual() }),
+            ("flag", NewLock { flag: true, ..usual() }),
+            ("option", NewLock { option: Some(0), ..usual() }),
+            ("list", NewLock { list: vec![0], ..usual() }),
+            ("map", NewLock { map: BTreeMap::from([(1, 2)]), ..usual() }),
+            ("duration", NewLock { duration: Duration::from_nanos(1), ..usual() }),
+            ("priority", NewLock { priority: Priority::Low, ..usual() }),
+            ("retries", NewLock { retries: Retries(0), ..usual() }),
+        ] {
+            let in_one = read_as_old([usual(), changed.clone()], Readers::Older);
+            let in_both = read_as_old([changed.clone(), changed], Readers::Older);
+
+            for state in in_one.into_iter().chain(in_both) {
+                let error = state.unwrap_err();
+                assert!(error.contains("unknown field"), "{error}");
+                assert!(error.contains(field), "{error}");
+            }
+        }
     }
 
     #[test]

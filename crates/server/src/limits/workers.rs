@@ -10,11 +10,11 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, FutureExt};
 use parking_lot::Mutex;
 use quorate_http::budget::{Budget, Charge, Owner};
 use quorate_store::{Interrupt, Reader};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, oneshot};
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::sleep;
 
@@ -96,11 +96,24 @@ async fn work_in<T: Send + 'static>(
     turn: Charge,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, Error> {
-    let working = spawn_blocking(move || {
+    let working = on_blocking_thread(move || {
         let _turn = turn;
         work()
     });
-    working.await.map_err(|_| Error::Stopped)
+    working.await
+}
+
+/// Runs `work` on a blocking thread, without a turn. Fails only during a shutdown.
+pub(crate) async fn on_blocking_thread<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, Error> {
+    // The box and the channel give all work one type. Tokio compiles its task code for each type,
+    // which would lengthen the build by a quarter.
+    let (sender, result) = oneshot::channel();
+    let task: Box<dyn FnOnce() + Send> = Box::new(move || drop(sender.send(work())));
+    spawn_blocking(task);
+
+    result.await.map_err(|_| Error::Stopped)
 }
 
 /// The workers that poll the handler of one large request. Clones refer to the same handler.
@@ -222,13 +235,13 @@ async fn attempt<T: Send + 'static>(
     let interrupt = Interrupt::default();
     let _guard = RaiseOnDrop(interrupt.clone());
 
-    let reading = spawn_blocking(move || {
+    let reading = on_blocking_thread(move || {
         let _turn = turn;
         reader.until(&interrupt, &*read)
     });
 
     // The guard is still alive, so the answer is missing only if the runtime shuts down.
-    reading.await.ok().flatten().ok_or(Error::Stopped)
+    reading.await?.ok_or(Error::Stopped)
 }
 
 /// The turn of a running read.
@@ -278,15 +291,13 @@ impl Drop for Turn {
 async fn in_own_task<T: Send + 'static>(
     work: impl Future<Output = Result<T, Error>> + Send + 'static,
 ) -> Result<T, Error> {
-    // Unlike a plain handle, a set aborts its task on drop.
+    // Unlike a plain handle, a set aborts its task on drop. The box shortens the build.
+    let (sender, result) = oneshot::channel();
     let mut task = JoinSet::new();
-    task.spawn(work);
+    task.spawn(async move { drop(sender.send(work.await)) }.boxed());
 
     // A panic aborts the process, so the task is lost only if the runtime shuts down.
-    match task.join_next().await {
-        Some(Ok(result)) => result,
-        Some(Err(_)) | None => Err(Error::Stopped),
-    }
+    result.await.map_err(|_| Error::Stopped)?
 }
 
 #[cfg(test)]

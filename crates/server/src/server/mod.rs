@@ -17,6 +17,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use quorate_backup::ImportError;
 use quorate_backup::continuous::BackupConfig;
 use quorate_backup::data_dir::files;
@@ -278,7 +279,7 @@ impl Server {
         let mut server =
             Self { member, tasks, probe_thread: None, provisional_restore, stop_step_timeout };
 
-        server.tasks.spawn(recorder::run(server.member.clone(), start));
+        server.spawn(recorder::run(server.member.clone(), start));
         server.start_catching_up(&mut config, first_start);
         server.start_tasks(&config)?;
         let data_dir = config.data_dir.clone();
@@ -299,34 +300,40 @@ impl Server {
         });
 
         let root_password = config.auth.root_password.take();
-        self.tasks.spawn(catch_up::run(self.member.clone(), root_password, first_start));
+        self.spawn(catch_up::run(self.member.clone(), root_password, first_start));
     }
 
     /// Starts the work that the member does for its cluster and for its data directory.
     fn start_tasks(&mut self, config: &ServerConfig) -> Result<(), ServerError> {
-        let member = &self.member;
+        let member = self.member.clone();
         let directory = files(&config.data_dir);
 
-        self.tasks.spawn(marker::maintain(member.clone(), directory.clone()));
-        self.tasks.spawn(peer_calls::run(member.clone()));
-        self.tasks.spawn(tasks::runner::run_all(member.clone(), config.auto_compaction));
-        self.tasks.spawn(tasks::quota::run(member.clone()));
-        self.tasks.spawn(tasks::root_reset::run(member.clone(), directory.clone()));
+        self.spawn(marker::maintain(member.clone(), directory.clone()));
+        self.spawn(peer_calls::run(member.clone()));
+        self.spawn(tasks::runner::run_all(member.clone(), config.auto_compaction));
+        self.spawn(tasks::quota::run(member.clone()));
+        self.spawn(tasks::root_reset::run(member.clone(), directory.clone()));
 
-        self.tasks.spawn(tasks::uploader::announce_settings(member.clone()));
-        tasks::uploader::start(member, directory).map_err(ServerError::Backup)
+        self.spawn(tasks::uploader::announce_settings(member.clone()));
+        tasks::uploader::start(&member, directory).map_err(ServerError::Backup)
+    }
+
+    /// Starts a task that ends with the server. The box shortens the build, because Tokio compiles
+    /// its task code for each type.
+    fn spawn(&mut self, task: impl Future<Output = ()> + Send + 'static) {
+        self.tasks.spawn(task.boxed());
     }
 
     /// Starts the client listeners, and the tasks that publish whether the member can serve.
     fn start_listeners(&mut self, config: ServerConfig, host: &Host) -> Result<(), ServerError> {
-        let member = &self.member;
+        let member = self.member.clone();
 
         let current = member.lifecycle.availability.clone();
         let election_timeout = member.settings.election_timeout;
-        self.tasks.spawn(availability::track(member.node.clone(), current, election_timeout));
+        self.spawn(availability::track(member.node.clone(), current, election_timeout));
 
         let (reporter, _) = tonic_health::server::health_reporter();
-        self.tasks.spawn(health::report(member.clone(), reporter.clone()));
+        self.spawn(health::report(member.clone(), reporter.clone()));
 
         let mut web_access = config.web_access;
         for url in &config.advertise_client_urls {
@@ -334,7 +341,7 @@ impl Server {
         }
         let new_handler = || {
             let access = web_access.clone();
-            let router = Router::new(member, reporter.clone(), access, config.enable_gateway);
+            let router = Router::new(&member, reporter.clone(), access, config.enable_gateway);
             Arc::new(ClientHandler { router })
         };
 
@@ -353,7 +360,7 @@ impl Server {
 
         let handler = new_handler();
         for listener in for_clients {
-            self.tasks.spawn(listen::serve(listener, &settings, handler.clone())?);
+            self.spawn(listen::serve(listener, &settings, handler.clone())?);
         }
         if for_probes.is_empty() {
             return Ok(());
@@ -361,13 +368,13 @@ impl Server {
 
         // A socket belongs to the runtime in which it is registered.
         self.probe_thread = host.start_probe_thread()?;
-        let probe_runtime = self.probe_thread.as_ref().map(|thread| &thread.handle);
-        let _entered = probe_runtime.map(Handle::enter);
+        let probe_runtime = self.probe_thread.as_ref().map(|thread| thread.handle.clone());
+        let _entered = probe_runtime.as_ref().map(Handle::enter);
 
         // With a router of their own, these scrapes do not queue behind those at the client URLs.
         let handler = new_handler();
         for listener in for_probes {
-            self.tasks.spawn(listen::serve(listener, &settings, handler.clone())?);
+            self.spawn(listen::serve(listener, &settings, handler.clone())?);
         }
         Ok(())
     }
@@ -378,12 +385,12 @@ impl Server {
         let measure = move |last| measured.measure(&data_dir, last);
         let limited = host.clone();
         let reserve = move |value_files| limited.reserve_descriptors(value_files);
-        self.tasks.spawn(tasks::capacity::run(self.member.clone(), measure, reserve));
+        self.spawn(tasks::capacity::run(self.member.clone(), measure, reserve));
 
         let resident_bytes = move || host.resident_bytes();
-        self.tasks.spawn(tasks::memory::run(self.member.clone(), resident_bytes));
+        self.spawn(tasks::memory::run(self.member.clone(), resident_bytes));
 
-        self.tasks.spawn(self.member.security.clone().log_expiries());
+        self.spawn(self.member.security.clone().log_expiries());
     }
 
     /// Waits until the member has a leader and has applied all previously committed entries.

@@ -19,12 +19,11 @@ use quorate_http::delivery::{Delivery, FLIGHT_BYTES, PIECE_BYTES, PREPAID_BYTES}
 use quorate_http::upload::PREFIX_BYTES;
 use quorate_proto::ErrorKind;
 use tokio::task::coop::poll_proceed;
-use tokio::task::spawn_blocking;
 use tonic::Status;
 use tonic::body::Body;
 
 use self::parts::{Division, Parts, ResponseMessage};
-use crate::common::Error;
+use crate::limits::workers::on_blocking_thread;
 
 /// The size of a response's lists above which another thread measures it.
 const LONG_BYTES: usize = 1 << 20;
@@ -44,8 +43,7 @@ pub(super) async fn unary<M: ResponseMessage>(
     // Measuring a message visits each element of its lists, which must not block the runtime.
     let is_long = delivery.held() > LONG_BYTES;
     let begin = move || Encoder::with_message(delivery, message);
-    let encoder =
-        if is_long { spawn_blocking(begin).await.map_err(|_| Error::Stopped)?? } else { begin()? };
+    let encoder = if is_long { on_blocking_thread(begin).await?? } else { begin()? };
 
     // The encoder already has the only message, so the body never polls its stream.
     let messages = stream::empty::<Result<M, Status>>();
