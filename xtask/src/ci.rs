@@ -80,6 +80,7 @@ const STEPS: [Step; 7] = [
                 "--exclude=quorate-features",
                 "--exclude=quorate-fuzz",
                 "--exclude=quorate-playground",
+                "--exclude=quorate-servers",
                 "--no-verify",
                 "--allow-dirty",
                 "--quiet",

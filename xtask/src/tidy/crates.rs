@@ -5,7 +5,7 @@ use super::manifest::{Dependency, Role, dependencies, entries};
 use super::tree::Tree;
 
 /// The workspace crates that each crate may depend on; `*` allows all. Tests may use more.
-const ARROWS: [(&str, &[&str]); 32] = [
+const ARROWS: [(&str, &[&str]); 33] = [
     ("codec", &[]),
     ("raft", &[]),
     ("explore", &["raft"]),
@@ -51,12 +51,13 @@ const ARROWS: [(&str, &[&str]); 32] = [
     ("e2e", &[]),
     ("embedding", &[]),
     ("cluster", &["client", "proto", "tls", "net"]),
+    ("servers", &["*"]),
     ("playground", &["sim", "raft", "log", "replica", "state", "proto"]),
     ("faults", &["sim", "proto", "cluster", "tls", "net"]),
 ];
 
 /// The crates that may depend on an asynchronous runtime.
-const ASYNCHRONOUS: [&str; 15] = [
+const ASYNCHRONOUS: [&str; 16] = [
     "http",
     "tls",
     "net",
@@ -68,6 +69,7 @@ const ASYNCHRONOUS: [&str; 15] = [
     "fuzz",
     "faults",
     "cluster",
+    "servers",
     "playground",
     "features",
     "e2e",

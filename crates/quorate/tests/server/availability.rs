@@ -14,11 +14,10 @@ use quorate_proto::etcdserverpb::{
 };
 use quorate_proto::v3lockpb::LockRequest;
 use quorate_proto::v3lockpb::lock_client::LockClient;
+use quorate_servers::{Cluster, Member};
 use tokio::time::{Instant, sleep, timeout};
 use tonic::codegen::http;
 use tonic::{Request, Status};
-
-use crate::cluster::{Cluster, Member};
 
 /// Reads the local state, which needs a leader only because of the metadata.
 async fn read(mut kv: KvClient<tonic::transport::Channel>, has_leader: &str) -> Result<(), Status> {

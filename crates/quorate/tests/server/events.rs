@@ -6,9 +6,8 @@ use quorate_cluster::clients::http::Request;
 use quorate_cluster::process::WAIT_MAX;
 use quorate_cluster::{tenants, wait_for};
 use quorate_server::report::{Event, EventKind, Events};
+use quorate_servers::{Cluster, Member, logs};
 use serde_json::{Value, json};
-
-use crate::cluster::{Cluster, Member, logs};
 
 async fn get(member: &Member, path: &str) -> Value {
     member.send(&Request::new("GET", path)).await.json()

@@ -1,11 +1,12 @@
-//! Tests of whole servers that run inside the test, on a paused clock. See [`cluster`].
+//! Tests of whole servers that run inside the test, on a paused clock. `testing/servers` has their
+//! harness, and the slow tests of rare cases.
 #![cfg(test)]
 
 mod access;
 mod availability;
-mod cluster;
 mod coordination;
 mod events;
+mod first_start;
 mod gateway;
 mod hostile_clients;
 mod limits;
@@ -15,7 +16,6 @@ mod queue;
 mod rest;
 mod sessions;
 mod snapshots;
-mod start;
 mod timeouts;
 mod topic_reports;
 mod values;

@@ -17,10 +17,9 @@ use quorate_proto::etcdserverpb::{
     LeaseGrantRequest, LeaseKeepAliveRequest, LeaseRevokeRequest, WatchCreateRequest, WatchRequest,
 };
 use quorate_proto::v1::TopResponse;
+use quorate_servers::{Cluster, Member};
 use serde_json::json;
 use tokio::time::{Instant, sleep, sleep_until};
-
-use crate::cluster::{Cluster, Member};
 
 async fn status(member: &Member) -> serde_json::Value {
     member.send(&Request::new("GET", "/status")).await.json()

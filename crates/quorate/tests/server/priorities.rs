@@ -5,10 +5,9 @@ use std::time::Duration;
 use quorate_client::{ErrorKind, LeaderMove, LeaderMoved};
 use quorate_cluster::clients::http::Request;
 use quorate_cluster::process::WAIT_MAX;
+use quorate_servers::{Cluster, Member};
 use serde_json::Value;
 use tokio::time::sleep;
-
-use crate::cluster::{Cluster, Member};
 
 /// The election timeout.
 const TIMEOUT: Duration = Duration::from_millis(200);

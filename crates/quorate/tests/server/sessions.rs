@@ -3,9 +3,8 @@
 use quorate_client::{PutOptions, RangeOptions};
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::{PutRequest, PutResponse};
+use quorate_servers::{Cluster, Member};
 use tonic::{Code, Request, Response, Status};
-
-use crate::cluster::{Cluster, Member};
 
 #[tokio::test(start_paused = true)]
 async fn the_first_reply_outlives_all_members() {

@@ -7,9 +7,8 @@ use std::path::Path;
 use quorate_backup::{Backup, HashCheck, Scratch};
 use quorate_client::{Client, CompactOptions, PutOptions, RangeOptions, SnapshotFormat};
 use quorate_cluster::process::WAIT_MAX;
-
-use crate::cluster::{Cluster, Member, logs};
-use crate::values::value;
+use quorate_servers::values::value;
+use quorate_servers::{Cluster, Member, logs};
 
 const FLAGS: [&str; 2] = ["--snapshot-log-bytes=1000000", "--snapshot-trailing-bytes=0"];
 

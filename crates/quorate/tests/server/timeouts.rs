@@ -6,10 +6,9 @@ use quorate_cluster::clients::http::Request;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::lease_client::LeaseClient;
 use quorate_proto::etcdserverpb::{LeaseGrantRequest, LeaseKeepAliveRequest, PutRequest};
+use quorate_servers::Cluster;
 use tokio::time::{Instant, sleep};
 use tonic::Code;
-
-use crate::cluster::Cluster;
 
 #[tokio::test(start_paused = true)]
 async fn a_read_without_a_quorum_times_out() {

@@ -8,10 +8,9 @@ use quorate_cluster::process::WAIT_MAX;
 use quorate_cluster::quota::{RETAIN, fill};
 use quorate_proto::v1::queue_client::QueueClient;
 use quorate_proto::v1::{AppendRequest, CreateTopicRequest, NackRequest, TopicSettings};
+use quorate_servers::{Cluster, Member};
 use serde_json::{Value, json};
 use tokio::time::sleep;
-
-use crate::cluster::{Cluster, Member};
 
 const HOUR_MS: u64 = 3_600_000;
 

@@ -6,11 +6,10 @@ use futures_util::future::join_all;
 use quorate_client::{Client, Options, PutOptions};
 use quorate_cluster::clients::http::{Answer, Request};
 use quorate_cluster::clients::login::{auth_call, bearer, login, read};
+use quorate_servers::{Cluster, Member, logs, reserve_sockets};
 use serde_json::{Value, json};
 use tokio::net::TcpStream;
 use tokio::time::sleep;
-
-use crate::cluster::{Cluster, Member, logs, reserve_sockets};
 
 const PASSWORD: &str = "first secret";
 

@@ -16,9 +16,8 @@ use quorate_cluster::clients::caller::Caller;
 use quorate_cluster::tenants;
 use quorate_proto::authpb::permission::Type;
 use quorate_proto::v1::{Message, PeekResponse};
+use quorate_servers::Cluster;
 use serde_json::json;
-
-use crate::cluster::Cluster;
 
 /// A cluster with the [`tenants`], and callers at its first member.
 struct World {

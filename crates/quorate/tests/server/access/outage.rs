@@ -3,11 +3,11 @@
 use quorate_cluster::clients::caller::Caller;
 use quorate_cluster::clients::http::Request;
 use quorate_cluster::tenants::{ANONYMOUS, BAD_TOKEN};
+use quorate_servers::Cluster;
 use serde_json::json;
 use tonic::Code;
 
 use super::World;
-use crate::cluster::Cluster;
 
 #[tokio::test(start_paused = true)]
 async fn a_password_allows_a_status_and_a_backup_without_a_quorum() {

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use quorate_cluster::clients::caller::{Caller, PASSWORD, silence};
 use quorate_cluster::tenants::{ANONYMOUS, DENIED, close_shop};
+use quorate_servers::Cluster;
 use serde_json::json;
 use tokio::time::sleep;
 
 use super::World;
-use crate::cluster::Cluster;
 
 #[tokio::test(start_paused = true)]
 async fn a_revocation_ends_only_the_streams_that_need_the_permission() {

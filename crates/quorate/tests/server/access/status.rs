@@ -2,10 +2,10 @@
 
 use quorate_cluster::clients::caller::Caller;
 use quorate_cluster::clients::http::Request;
+use quorate_servers::Cluster;
 use serde_json::{Value, json};
 
 use super::World;
-use crate::cluster::Cluster;
 
 async fn fetch(caller: &Caller, line: &str) -> Value {
     serde_json::from_str(&caller.http(line, "").await.text().await).unwrap()

@@ -9,11 +9,11 @@ use quorate_cluster::tenants::DENIED;
 use quorate_proto::ErrorKind;
 use quorate_proto::authpb::permission::Type;
 use quorate_proto::v1::{MessageState, TakeResponse};
+use quorate_servers::Cluster;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use super::World;
-use crate::cluster::Cluster;
 
 const DAY_MS: u64 = 86_400_000;
 

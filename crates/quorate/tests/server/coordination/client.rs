@@ -7,8 +7,7 @@ use quorate_client::{
 };
 use quorate_cluster::clients::metrics::Page;
 use quorate_cluster::{in_time, wait_for};
-
-use crate::cluster::Cluster;
+use quorate_servers::Cluster;
 
 /// Waits until `count` clients hold or await the lock `l`.
 async fn wait_for_claims(client: &Client, count: i64) {

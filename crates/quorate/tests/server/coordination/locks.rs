@@ -5,11 +5,10 @@ use quorate_cluster::in_time;
 use quorate_cluster::process::WAIT_MAX;
 use quorate_proto::v3lockpb::lock_client::LockClient;
 use quorate_proto::v3lockpb::{LockRequest, UnlockRequest};
+use quorate_servers::Cluster;
 use tokio::task::JoinSet;
 use tonic::Code;
 use tonic::transport::Channel;
-
-use crate::cluster::Cluster;
 
 async fn lock(channel: Channel, lease: i64) -> Result<(), Code> {
     let request = LockRequest { name: "l".into(), lease };

@@ -1,9 +1,8 @@
 //! Unary calls: dialects, errors, limits and browsers.
 
 use quorate_cluster::clients::gateway::{Call, has_metric, large_put, post};
+use quorate_servers::Cluster;
 use serde_json::json;
-
-use crate::cluster::Cluster;
 
 #[tokio::test(start_paused = true)]
 async fn requests_of_all_dialects_are_accepted() {

@@ -9,12 +9,11 @@ use quorate_cluster::clients::gateway::{
     Call, WATCH, has_watchers, large_put, post, wait_for_no_watchers,
 };
 use quorate_cluster::{in_time, wait_for};
+use quorate_servers::Cluster;
 use serde_json::json;
 use tokio::time::Instant;
 use tonic::body::Body;
 use tonic::codegen::Service;
-
-use crate::cluster::Cluster;
 
 #[tokio::test(start_paused = true)]
 async fn each_response_is_one_line_in_one_chunk() {

@@ -7,12 +7,12 @@ use quorate_cluster::clients::http::{Request, receive_answer};
 use quorate_cluster::clients::http2::{self, DATA, END_HEADERS, END_STREAM, HEADERS, SETTINGS};
 use quorate_cluster::clients::wire::exchange;
 use quorate_cluster::process::WAIT_MAX;
+use quorate_servers::{Cluster, reserve_sockets};
 use tokio::io::AsyncWriteExt;
 use tokio::net::UnixStream;
 use tokio::time::{Instant, timeout};
 
 use super::{CROWD, FEW_DESCRIPTORS};
-use crate::cluster::{Cluster, reserve_sockets};
 
 /// The credentials `root:secret`.
 const ROOT: &str = "Basic cm9vdDpzZWNyZXQ=";

@@ -3,9 +3,8 @@
 use quorate_cluster::clients::http2;
 use quorate_cluster::clients::wire::{assert_serves, exchange};
 use quorate_cluster::process::WAIT_MAX;
+use quorate_servers::Cluster;
 use tokio::io::AsyncWriteExt;
-
-use crate::cluster::Cluster;
 
 /// Asserts that the server ends a connection with ENHANCE_YOUR_CALM after these frames.
 async fn ends_the_connection(frames: impl Iterator<Item = u8>) {

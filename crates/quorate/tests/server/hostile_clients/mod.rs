@@ -1,7 +1,6 @@
 //! Slow, silent and malformed clients end no call of another client, and make none wait.
 
 mod anonymous;
-mod costly;
 mod frames;
 mod probes;
 mod slow;

@@ -3,8 +3,7 @@
 use quorate_cluster::clients::http::Request;
 use quorate_cluster::ports;
 use quorate_server::Host;
-
-use crate::cluster::Cluster;
+use quorate_servers::Cluster;
 
 #[tokio::test]
 async fn a_probe_is_answered_while_the_client_thread_is_blocked() {

@@ -8,12 +8,12 @@ use quorate_cluster::clients::http::Request;
 use quorate_cluster::clients::http2::{self, PREFACE};
 use quorate_cluster::clients::wire::{SILENCE_MAX, assert_serves};
 use quorate_cluster::process::WAIT_MAX;
+use quorate_servers::{Cluster, Member, reserve_sockets};
 use tokio::io::AsyncWriteExt;
 use tokio::net::UnixStream;
 use tokio::time::{Instant, timeout};
 
 use super::{CROWD, FEW_DESCRIPTORS};
-use crate::cluster::{Cluster, Member, reserve_sockets};
 
 async fn start_with_few_descriptors() -> Cluster {
     let mut cluster = Cluster::new(1);

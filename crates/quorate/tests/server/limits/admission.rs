@@ -18,10 +18,10 @@ use quorate_proto::etcdserverpb::{
 };
 use quorate_proto::v3lockpb::lock_client::LockClient;
 use quorate_proto::v3lockpb::{LockRequest, UnlockRequest};
+use quorate_servers::{Cluster, Member};
 use tokio::time::timeout;
 
 use super::wait_until_published;
-use crate::cluster::{Cluster, Member};
 
 const MIB: u64 = 1 << 20;
 

@@ -11,10 +11,10 @@ use quorate_cluster::wait_for;
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType};
+use quorate_servers::Cluster;
 use tokio::time::timeout;
 
 use super::wait_until_published;
-use crate::cluster::Cluster;
 
 const QUOTA: i64 = 30_000;
 

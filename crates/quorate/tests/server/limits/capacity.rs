@@ -3,24 +3,15 @@
 use std::time::Duration;
 
 use quorate_client::{Client, DeleteOptions, Error, PutOptions};
-use quorate_cluster::clients::http::Request;
 use quorate_cluster::process::WAIT_MAX;
 use quorate_cluster::quota::{fill, is_no_space, wait_for_alarm};
-use quorate_cluster::wait_for;
 use quorate_log::MemDisk;
 use quorate_node::internal::Impairment;
 use quorate_server::Volume;
-use quorate_server::report::Status;
+use quorate_servers::capacity::{CROWDED, SMALL, status, wait_for_impairment};
+use quorate_servers::values::value;
+use quorate_servers::{Cluster, Member, logs};
 use tokio::time::sleep;
-
-use crate::cluster::{Cluster, Member, logs};
-use crate::values::value;
-
-/// A volume with a quota of 4 MiB.
-pub(super) const SMALL: Volume = Volume { bytes: 64 << 20, free_bytes: 64 << 20 };
-
-/// A large volume that other programs have nearly filled. It has space for 2 MiB of data.
-pub(super) const CROWDED: Volume = Volume { free_bytes: 32 << 20, ..Volume::UNLIMITED };
 
 async fn start_on(volumes: &[Volume]) -> (Cluster, Client) {
     let mut cluster = Cluster::new(volumes.len());
@@ -35,15 +26,6 @@ async fn start_on(volumes: &[Volume]) -> (Cluster, Client) {
 
 async fn put(client: &Client, number: u32) -> Result<(), Error> {
     client.put(format!("k{number}"), value(0), PutOptions::new()).await.map(drop)
-}
-
-pub(super) async fn status(member: &Member) -> Status {
-    serde_json::from_value(member.send(&Request::new("GET", "/status")).await.json()).unwrap()
-}
-
-pub(super) async fn wait_for_impairment(member: &Member, expected: Option<Impairment>) -> Status {
-    let look = async || Some(status(member).await).filter(|status| status.impairment() == expected);
-    wait_for(&format!("the impairment {expected:?}"), look).await
 }
 
 async fn wait_for_quota(member: &Member, metric: &str, holds: impl Fn(f64) -> bool) {

@@ -2,16 +2,13 @@
 
 mod admission;
 mod alarms;
-mod background;
 mod capacity;
-mod minority;
 mod responses;
 mod streams;
 mod watchers;
 
 use quorate_cluster::wait_for;
-
-use crate::cluster::{Cluster, logs};
+use quorate_servers::{Cluster, logs};
 
 /// Waits until all members have published their URLs. They then have no proposal of their own.
 async fn wait_until_published(cluster: &Cluster) {

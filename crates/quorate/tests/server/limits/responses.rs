@@ -9,8 +9,7 @@ use quorate_cluster::process::WAIT_MAX;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::request_op::Request::{RequestRange, RequestTxn};
 use quorate_proto::etcdserverpb::{RangeRequest, RangeResponse, RequestOp, TxnRequest};
-
-use crate::cluster::Cluster;
+use quorate_servers::Cluster;
 
 /// Starts a member with 8 MiB for responses, and 4 MiB for compacted values.
 async fn start(quota: &str) -> Cluster {

@@ -6,8 +6,7 @@ use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::watch_client::WatchClient;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_proto::etcdserverpb::{PutRequest, WatchCreateRequest, WatchRequest};
-
-use crate::cluster::Cluster;
+use quorate_servers::Cluster;
 
 async fn start(flags: &[&str]) -> Cluster {
     let mut cluster = Cluster::new(1).with_memory_limit(512 << 20).with_flags(flags);

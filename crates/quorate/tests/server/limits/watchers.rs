@@ -6,10 +6,9 @@ use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_proto::etcdserverpb::{
     WatchCancelRequest, WatchCreateRequest, WatchRequest, WatchResponse,
 };
+use quorate_servers::{Cluster, Member};
 use tokio::sync::mpsc;
 use tonic::Streaming;
-
-use crate::cluster::{Cluster, Member};
 
 /// A watch stream on its own connection.
 struct Stream(mpsc::Sender<WatchRequest>, Streaming<WatchResponse>);

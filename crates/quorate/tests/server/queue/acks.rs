@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use quorate_cluster::clients::http::{Answer, Request};
 use quorate_cluster::process::WAIT_MAX;
+use quorate_servers::{Cluster, Member};
 use tokio::time::{Instant, sleep};
 
 use super::bodies;
 use super::waits::ARRIVAL;
-use crate::cluster::{Cluster, Member};
 
 #[tokio::test(start_paused = true)]
 async fn a_message_survives_its_consumer_and_the_leader() {

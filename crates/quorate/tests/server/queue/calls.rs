@@ -8,10 +8,9 @@ use quorate_proto::v1::{
     AckRequest, AppendRequest, CreateTopicRequest, ExtendRequest, ListTopicsRequest, Message,
     NackRequest, TakeWaitRequest, Topic, TopicSettings,
 };
+use quorate_servers::Member;
 use tonic::transport::Channel;
 use tonic::{Request, Status};
-
-use crate::cluster::Member;
 
 /// A time that no test reaches, in milliseconds.
 pub(super) const NEVER_MS: u64 = 3_600_000;

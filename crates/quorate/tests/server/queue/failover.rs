@@ -6,10 +6,10 @@ use futures_util::future::join_all;
 use quorate_client::Client;
 use quorate_client::message::Message;
 use quorate_cluster::in_time;
+use quorate_servers::Cluster;
 use tokio::sync::watch;
 
 use super::bodies;
-use crate::cluster::Cluster;
 
 /// The number of clients. Each is a producer and a consumer.
 const CLIENTS: usize = 6;

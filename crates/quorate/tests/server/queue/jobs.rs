@@ -6,13 +6,13 @@ use quorate_cluster::wait_for;
 use quorate_proto::v1::{
     DeadReason, Message, MessageState, PeekRequest, RedriveRequest, TopicSettings,
 };
+use quorate_servers::Cluster;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 use tonic::Code;
 
 use super::calls::{Calls, NEVER_MS};
 use super::waits::ARRIVAL;
-use crate::cluster::Cluster;
 
 /// Starts a cluster with the topic `t`, and returns its calls at the first member.
 async fn start(size: usize, settings: TopicSettings) -> (Cluster, Calls) {

@@ -3,11 +3,11 @@
 use quorate_cluster::in_time;
 use quorate_proto::v1::queue_client::QueueClient;
 use quorate_proto::v1::{Message, TakeRequest, TakeResponse, TakeWaitRequest};
+use quorate_servers::{Cluster, Member};
 use tonic::{Code, Response, Status};
 
 use super::bodies;
 use super::calls::stamped;
-use crate::cluster::{Cluster, Member};
 
 async fn take(member: &Member, number: &'static str) -> Vec<Message> {
     let request = TakeRequest { topic: "t".into(), max: 1, ack_within_ms: 0, is_shared: false };

@@ -8,9 +8,9 @@ use quorate_proto::v1::{
     AckRequest, CreateTopicRequest, ListTopicsRequest, TopicSettings, TransactRequest,
     UpdateTopicRequest,
 };
+use quorate_servers::Cluster;
 
 use super::calls::{Calls, NEVER_MS, failure, stamped};
-use crate::cluster::Cluster;
 
 const QUOTA: u64 = 200_000;
 

@@ -6,11 +6,11 @@ use quorate_proto::etcdserverpb::compare::TargetUnion;
 use quorate_proto::etcdserverpb::request_op::Request::RequestPut;
 use quorate_proto::etcdserverpb::{Compare, PutRequest, RequestOp, TxnRequest};
 use quorate_proto::v1::{AckRequest, AppendRequest, Message, TopicSettings, TransactRequest};
+use quorate_servers::Cluster;
 use tokio::time::sleep;
 
 use super::calls::{Calls, NEVER_MS, failure, stamped};
 use super::waits::ARRIVAL;
-use crate::cluster::Cluster;
 
 /// A cluster with one job in the topic `in`, and the empty topic `out`.
 struct Pipeline {

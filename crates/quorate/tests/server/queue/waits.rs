@@ -6,13 +6,13 @@ use quorate_client::Error;
 use quorate_cluster::in_time;
 use quorate_proto::v1::queue_client::QueueClient;
 use quorate_proto::v1::{AppendRequest, TakeWaitRequest, TopicSettings};
+use quorate_servers::Cluster;
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{Instant, sleep};
 use tonic::Code;
 
 use super::bodies;
 use super::calls::{Calls, NEVER_MS, stamped};
-use crate::cluster::Cluster;
 
 /// The time after which a new consumer waits at its member.
 pub(super) const ARRIVAL: Duration = Duration::from_millis(100);

@@ -13,12 +13,12 @@ use quorate_client::{
 };
 use quorate_cluster::process::WAIT_MAX;
 use quorate_cluster::{in_time, wait_for};
+use quorate_servers::Cluster;
 use tokio::sync::{Barrier, Notify};
 use tokio::time::{Instant, advance, sleep};
 
 use super::bodies;
 use super::waits::ARRIVAL;
-use crate::cluster::Cluster;
 
 const SECOND: Duration = Duration::from_secs(1);
 const HOUR: Duration = Duration::from_hours(1);

@@ -2,11 +2,11 @@
 
 use quorate_cluster::clients::http::{Answer, Request, receive_answer};
 use quorate_cluster::in_time;
+use quorate_servers::Cluster;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 
 use super::client::{DONE, ask, check};
-use crate::cluster::Cluster;
 
 /// Returns a cross-site request that a browser sends without a preflight.
 fn of_a_page(method: &str, path: &str, host: &str) -> Request {

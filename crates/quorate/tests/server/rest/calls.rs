@@ -3,10 +3,10 @@
 use std::cell::Cell;
 
 use quorate_cluster::clients::http::{Answer, Request};
+use quorate_servers::{Cluster, Member};
 use serde_json::{Value, json};
 
 use super::client::{DONE, ask, check};
-use crate::cluster::{Cluster, Member};
 
 #[tokio::test(start_paused = true)]
 async fn with_one_member() {

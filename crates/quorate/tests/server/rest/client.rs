@@ -4,9 +4,8 @@ use std::time::Duration;
 
 use quorate_cluster::clients::http::{Answer, Request};
 use quorate_cluster::wait_for;
+use quorate_servers::{Cluster, Member};
 use serde_json::Value;
-
-use crate::cluster::{Cluster, Member};
 
 /// Sends a well-formed HTTP request and returns the response.
 pub(super) async fn ask(member: &Member, method: &str, path: &str, body: Option<&str>) -> Answer {

@@ -7,13 +7,13 @@ use quorate_client::CompactOptions;
 use quorate_cluster::clients::http::{Answer, Request};
 use quorate_cluster::in_time;
 use quorate_cluster::process::WAIT_MAX;
+use quorate_servers::{Cluster, Member};
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::UnixStream;
 use tokio::time::{Instant, sleep};
 
 use super::client::{DONE, ask, check};
-use crate::cluster::{Cluster, Member};
 
 fn tag(answer: &Answer) -> String {
     answer.header("etag").unwrap_or_else(|| panic!("no ETag: {answer:?}")).to_owned()

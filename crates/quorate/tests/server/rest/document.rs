@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use quorate_cluster::clients::http::Request;
+use quorate_servers::Cluster;
 
 use super::client::ask;
-use crate::cluster::Cluster;
 
 /// The methods to try. `OPTIONS` is excluded, because every path accepts it for load balancers.
 const METHODS: [&str; 7] = ["get", "head", "put", "post", "delete", "patch", "trace"];

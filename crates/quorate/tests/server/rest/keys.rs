@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use quorate_cluster::clients::http::{Answer, Request};
+use quorate_servers::{Cluster, Member};
 use tokio::io::AsyncWriteExt;
 use tokio::time::sleep;
 
 use super::client::{DONE, ask, check, retry};
-use crate::cluster::{Cluster, Member};
 
 fn with_key(method: &str, path: &str, key: &str, body: &str) -> Request {
     let request = Request::new(method, path).header("idempotency-key", key);

@@ -9,10 +9,10 @@ use quorate_cluster::clients::http::Request;
 use quorate_cluster::clients::rest::{connect, open};
 use quorate_cluster::in_time;
 use quorate_cluster::process::WAIT_MAX;
+use quorate_servers::Cluster;
 use serde_json::{Value, json};
 
 use super::client::ask;
-use crate::cluster::Cluster;
 
 /// Reads a response up to its end, or up to the end of a number of lines.
 async fn read(body: &mut RecvStream, mut lines: usize) -> String {

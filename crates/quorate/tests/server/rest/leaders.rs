@@ -8,12 +8,12 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use quorate_cluster::clients::http::Request;
 use quorate_cluster::in_time;
+use quorate_servers::Cluster;
 use tokio::net::UnixStream;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::client::{DONE, ask, check, retry};
-use crate::cluster::Cluster;
 
 /// The members that claimed to be the leader, by term.
 type Leaders = BTreeMap<u64, BTreeSet<String>>;

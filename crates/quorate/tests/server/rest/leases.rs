@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use quorate_cluster::clients::http::Request;
 use quorate_cluster::wait_for;
+use quorate_servers::{Cluster, Member};
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use super::client::{DONE, ask, check, retry};
-use crate::cluster::{Cluster, Member};
 
 const VALUE: Option<&str> = Some(r#"{"value":1}"#);
 

@@ -5,11 +5,11 @@ use std::time::Duration;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use quorate_cluster::process::WAIT_MAX;
+use quorate_servers::{Cluster, Member};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
 use super::client::{assert_fails, fields_of, send_line};
-use crate::cluster::{Cluster, Member};
 
 const DONE: &str = r#"{"success":true}"#;
 const REJECTED: &str = r#"{"success":false}"#;

@@ -5,12 +5,12 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use quorate_cluster::clients::http::{Request, receive_answer};
 use quorate_cluster::in_time;
+use quorate_servers::{Cluster, Member};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 use tokio::time::Instant;
 
 use super::client::{DONE, ask, check};
-use crate::cluster::{Cluster, Member};
 
 /// Invalid requests, each as call, body, expected status and a fragment of the error.
 const CASES: &[(&str, &str, u16, &str)] = &[

@@ -3,10 +3,10 @@
 use quorate_client::CompactOptions;
 use quorate_cluster::clients::http::Request;
 use quorate_cluster::process::WAIT_MAX;
+use quorate_servers::{Cluster, Member};
 use serde_json::{Value, json};
 
 use super::client::{assert_fails, fields_of, send_line};
-use crate::cluster::{Cluster, Member};
 
 async fn transact(member: &Member, txn: Value) -> Value {
     fields_of(member, &format!("POST /txn {txn}")).await

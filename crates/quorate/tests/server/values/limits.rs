@@ -7,9 +7,8 @@ use quorate_proto::etcdserverpb::request_op::Request::{RequestPut, RequestRange}
 use quorate_proto::etcdserverpb::{PutRequest, RangeRequest, RequestOp, TxnRequest};
 use quorate_proto::v1::queue_client::QueueClient;
 use quorate_proto::v1::{AppendRequest, CreateTopicRequest, TransactRequest};
-
-use super::{key, start_filled};
-use crate::cluster::Cluster;
+use quorate_servers::Cluster;
+use quorate_servers::values::{key, start_filled};
 
 /// The lowest memory limit of a member.
 const MEMORY_BYTES: u64 = 128 << 20;

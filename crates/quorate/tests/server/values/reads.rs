@@ -13,9 +13,8 @@ use quorate_cluster::process::WAIT_MAX;
 use quorate_cluster::wait_for;
 use quorate_proto::etcdserverpb::RangeRequest;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
-
-use super::{KEYS, VALUE_BYTES, file_reads, key, start_filled, value};
-use crate::cluster::Cluster;
+use quorate_servers::values::{KEYS, VALUE_BYTES, key, start_filled, value};
+use quorate_servers::{Cluster, Member};
 
 #[tokio::test(start_paused = true)]
 async fn ranges_return_values_from_files_also_after_a_restart() {
@@ -159,4 +158,9 @@ async fn an_idle_member_removes_the_files_of_compacted_values() {
     let deleted = client.delete("k", DeleteOptions::new().prefix()).await.unwrap();
     client.compact(deleted.header.unwrap().revision, CompactOptions::new()).await.unwrap();
     wait_for("empty files", async || (file_bytes() < 10_000).then_some(())).await;
+}
+
+/// Returns the number of values that a member has read from files.
+async fn file_reads(member: &Member) -> f64 {
+    member.metrics().await.value("quorate_value_file_reads_total")
 }

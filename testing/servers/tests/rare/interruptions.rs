@@ -17,11 +17,9 @@ use quorate_log::{Choices, MemDisk};
 use quorate_node::Halted;
 use quorate_node::internal::Platform;
 use quorate_server::{InitialRestore, ServerConfig};
+use quorate_servers::values::value;
+use quorate_servers::{Cluster, Member, logs};
 use tokio::time::timeout;
-
-use super::lose_disk;
-use crate::cluster::{Cluster, Member, logs};
-use crate::values::value;
 
 /// The distance between two sampled operations. It shares no factor with the number of [`STOPS`].
 const SAMPLE_DISTANCE: usize = 7;
@@ -86,7 +84,7 @@ async fn joining_from_a_snapshot() {
 async fn rejoining_with_an_empty_disk() {
     for state in ["new", "existing"] {
         let mut cluster = restored(3).await;
-        lose_disk(&mut cluster.members[0]).await;
+        cluster.members[0].lose_disk().await;
         cluster.members[0].flags.push(format!("--initial-cluster-state={state}"));
         sweep(cluster, Command::Start).await;
     }
@@ -138,7 +136,7 @@ async fn discarding_an_obsolete_restore() {
     halt_all(&mut cluster).await;
 
     let member = &mut cluster.members[0];
-    lose_disk(member).await;
+    member.lose_disk().await;
     member.configure = set_initial_restore;
     member.start().await;
     sweep(cluster, Command::Start).await;
@@ -199,7 +197,7 @@ async fn lost_with_backup(size: usize, format: SnapshotFormat) -> Cluster {
     fs::write(backup_path(first), first.backup(format).await).unwrap();
 
     for member in &mut cluster.members {
-        lose_disk(member).await;
+        member.lose_disk().await;
     }
     cluster
 }
@@ -217,7 +215,7 @@ async fn restored(size: usize) -> Cluster {
 /// Replaces the first member with a new one, which has not started yet.
 async fn with_newcomer(mut cluster: Cluster) -> Cluster {
     remove_and_add(&mut cluster).await;
-    lose_disk(&mut cluster.members[0]).await;
+    cluster.members[0].lose_disk().await;
     cluster.members[0].flags.push("--initial-cluster-state=existing".to_owned());
     cluster
 }

@@ -15,12 +15,11 @@ use quorate_node::internal::Impairment;
 use quorate_proto::etcdserverpb::HashKvRequest;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_server::Volume;
+use quorate_servers::capacity::{CROWDED, SMALL, status, wait_for_impairment};
+use quorate_servers::values::value;
+use quorate_servers::{Cluster, Member, logs};
 use tokio::sync::OnceCell;
 use tokio::time::sleep;
-
-use super::capacity::{CROWDED, SMALL, status, wait_for_impairment};
-use crate::cluster::{Cluster, Member, logs};
-use crate::values::value;
 
 /// The number of large values. They fit into [`SMALL`], but their history does not.
 const VALUES: u64 = 25;

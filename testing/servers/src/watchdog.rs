@@ -7,17 +7,17 @@ use std::{process, thread};
 use quorate_cluster::print_line;
 use tokio::runtime::Handle;
 
-use super::logs;
+use crate::logs;
 
 const REAL_TIME_MAX: Duration = Duration::from_mins(5);
 
 /// A guard that prints the test's log and ends the process, unless it is dropped in time.
-pub(super) struct Watchdog {
+pub(crate) struct Watchdog {
     _alive: mpsc::Sender<()>,
 }
 
 impl Watchdog {
-    pub(super) fn start() -> Self {
+    pub(crate) fn start() -> Self {
         let test = thread::current().name().unwrap_or("a test").to_owned();
         let runtime = Handle::current();
         let (alive, dropped) = mpsc::channel();

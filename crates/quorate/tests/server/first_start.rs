@@ -6,11 +6,9 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use quorate_client::{PutOptions, RangeOptions};
 use quorate_cluster::process::WAIT_MAX;
+use quorate_servers::{Cluster, Member, logs};
 use tempfile::TempDir;
 use tokio::time::timeout;
-
-use super::lose_disk;
-use crate::cluster::{Cluster, logs};
 
 /// Starts a cluster with one key. Its later starts have a backup URL with an archive.
 async fn start_beside_archive(size: usize) -> (Cluster, TempDir) {
@@ -26,7 +24,7 @@ async fn start_beside_archive(size: usize) -> (Cluster, TempDir) {
 async fn empty_founders_refuse_until_they_may_begin_a_new_archive() {
     for size in [1, 3] {
         let (mut cluster, _target) = start_beside_archive(size).await;
-        join_all(cluster.members.iter_mut().map(lose_disk)).await;
+        join_all(cluster.members.iter_mut().map(Member::lose_disk)).await;
 
         for result in join_all(cluster.members.iter_mut().map(|member| member.try_start())).await {
             let refusal = result.unwrap_err().to_string();
@@ -44,7 +42,7 @@ async fn empty_founders_refuse_until_they_may_begin_a_new_archive() {
 async fn a_founder_without_its_disk_waits_for_a_peer_with_data() {
     let (mut cluster, _target) = start_beside_archive(3).await;
     let [lost, second, third] = &mut cluster.members[..] else { unreachable!() };
-    lose_disk(lost).await;
+    lost.lose_disk().await;
     second.stop().await;
     third.stop().await;
 

@@ -22,33 +22,36 @@ use tokio::net::UnixStream;
 use tokio::time::timeout;
 use tonic::transport::Channel;
 
-use super::TOKEN;
+use crate::TOKEN;
 
 /// The settings of a member, and its server while it runs. Changes apply at the next start.
-pub(crate) struct Member {
-    pub(crate) name: String,
-    pub(crate) id: u64,
+pub struct Member {
+    /// The value of `--name`.
+    pub name: String,
+    /// The id that clients see.
+    pub id: u64,
     /// The flags of `quorate serve`. A later flag overrides an earlier one.
-    pub(crate) flags: Vec<String>,
+    pub flags: Vec<String>,
     /// The memory limit in bytes.
-    pub(crate) memory_limit: u64,
+    pub memory_limit: u64,
     /// The volume of the data directory. The disk in memory does not enforce it.
-    pub(crate) volume: Volume,
+    pub volume: Volume,
     /// The limit on file descriptors, from which the limit on connections follows.
-    pub(crate) descriptors: usize,
+    pub descriptors: usize,
     /// The path of the socket for clients.
-    pub(crate) socket: PathBuf,
-    pub(crate) data_dir: PathBuf,
+    pub socket: PathBuf,
+    /// The value of `--data-dir`.
+    pub data_dir: PathBuf,
     /// The disk and the peer network.
-    pub(crate) platform: MemoryHost,
+    pub platform: MemoryHost,
     /// The change of the configuration for settings whose flags need the program or real files.
-    pub(crate) configure: fn(&mut ServerConfig),
+    pub configure: fn(&mut ServerConfig),
     host: Option<Host>,
     server: Option<Server>,
 }
 
 impl Member {
-    pub(super) fn new(
+    pub(crate) fn new(
         founder: &InitialMember,
         initial_cluster: &str,
         directory: &Path,
@@ -83,7 +86,7 @@ impl Member {
     }
 
     /// Adds a TCP listener for the next start, and returns its port. Send only small requests.
-    pub(crate) fn listen_on_loopback(&mut self) -> u16 {
+    pub fn listen_on_loopback(&mut self) -> u16 {
         let port = ports::free();
         let urls = format!("{},http://127.0.0.1:{port}", self.client_url());
         self.flags.push(format!("--listen-client-urls={urls}"));
@@ -91,11 +94,12 @@ impl Member {
     }
 
     /// Starts the member from its disk, without waiting until it is ready.
-    pub(crate) async fn start(&mut self) {
+    pub async fn start(&mut self) {
         self.try_start().await.unwrap();
     }
 
-    pub(crate) async fn try_start(&mut self) -> Result<(), ServerError> {
+    /// Starts the member from its disk, and returns the error of a refused start.
+    pub async fn try_start(&mut self) -> Result<(), ServerError> {
         let memory = Memory::new(self.memory_limit).expect("the limit is at least 128 MiB");
         let host = Host::in_memory(self.platform.clone(), memory, self.descriptors);
 
@@ -105,25 +109,25 @@ impl Member {
     }
 
     /// Returns the directory of the log and the checkpoints.
-    pub(crate) fn disk(&self) -> MemDisk {
+    pub fn disk(&self) -> MemDisk {
         self.platform.open_dir(&files(&self.data_dir)).unwrap()
     }
 
     /// Applies the memory limit and the volume while the member runs.
-    pub(crate) fn resize(&self) {
+    pub fn resize(&self) {
         let memory = Memory::new(self.memory_limit).expect("the limit is at least 128 MiB");
         self.host.as_ref().expect("the member has started").resize(memory, self.volume);
     }
 
     /// Returns the names and the sizes of the complete checkpoint files that begin with `prefix`.
-    pub(crate) fn checkpoint_files(&self, prefix: &str) -> Vec<(String, u64)> {
+    pub fn checkpoint_files(&self, prefix: &str) -> Vec<(String, u64)> {
         let mut files = self.disk().files();
         files.retain(|(name, _)| name.starts_with(prefix) && name.ends_with(".snap"));
         files
     }
 
     /// Returns the names and the sizes of the member's value files, oldest revisions first.
-    pub(crate) fn value_files(&self) -> Vec<(String, u64)> {
+    pub fn value_files(&self) -> Vec<(String, u64)> {
         let mut files = self.checkpoint_files("values-");
 
         // The last part of a name is the file's last revision.
@@ -132,24 +136,24 @@ impl Member {
     }
 
     /// Limits the further growth of the member's files, in bytes.
-    pub(crate) fn limit_space(&self, bytes: Option<u64>) {
+    pub fn limit_space(&self, bytes: Option<u64>) {
         self.platform.root.limit_space(bytes);
     }
 
     /// Flips a bit in a file of the member.
-    pub(crate) fn rot(&self, name: &str, offset: u64) {
+    pub fn rot(&self, name: &str, offset: u64) {
         assert!(self.disk().rot(name, offset, 1));
     }
 
     /// Starts the member on a given host. A real one needs the real clock.
-    pub(crate) async fn start_on(&mut self, host: Host) -> Result<(), ServerError> {
+    pub async fn start_on(&mut self, host: Host) -> Result<(), ServerError> {
         assert!(!self.is_running(), "{} runs already", self.name);
         self.server = Some(Server::start(self.config(), host).await?);
         Ok(())
     }
 
     /// Reads the flags as `quorate serve` does, and binds the sockets for clients.
-    pub(crate) fn config(&self) -> ServerConfig {
+    pub fn config(&self) -> ServerConfig {
         let mut arguments: Vec<OsString> = vec!["quorate".into(), "serve".into()];
         arguments.extend(self.flags.iter().map(OsString::from));
         let Invocation::Member(line) = Invocation::of(arguments).unwrap() else {
@@ -168,31 +172,39 @@ impl Member {
     }
 
     /// Waits until the member has caught up and serves.
-    pub(crate) async fn wait_until_ready(&self) {
+    pub async fn wait_until_ready(&self) {
         let is_ready = timeout(WAIT_MAX, self.server().ready()).await;
         assert_eq!(is_ready, Ok(true), "{} is not ready", self.name);
     }
 
     /// Stops the member at once, without a transfer of its leadership. Its active calls fail.
-    pub(crate) async fn stop(&mut self) {
+    pub async fn stop(&mut self) {
         assert_eq!(self.halt().await, Some(Halted::Requested));
     }
 
     /// Stops the member if it has started, and returns the reason, which may be an earlier one.
-    pub(crate) async fn halt(&mut self) -> Option<Halted> {
+    pub async fn halt(&mut self) -> Option<Halted> {
         Some(self.server.take()?.stop().await)
     }
 
-    pub(crate) fn server(&self) -> &Server {
+    /// Stops the member, and gives it an empty disk.
+    pub async fn lose_disk(&mut self) {
+        self.halt().await;
+        self.platform.root = MemDisk::unrecorded();
+    }
+
+    /// Returns the server of a running member.
+    pub fn server(&self) -> &Server {
         self.server.as_ref().expect("the member runs")
     }
 
-    pub(crate) fn is_running(&self) -> bool {
+    /// Returns true if the member has started and was not stopped.
+    pub fn is_running(&self) -> bool {
         self.server.is_some()
     }
 
     /// Returns true if the member is the leader, and a majority confirms that.
-    pub(super) async fn is_confirmed_leader(&self) -> bool {
+    pub(crate) async fn is_confirmed_leader(&self) -> bool {
         let Some(server) = self.server.as_ref().filter(|server| server.is_leader()) else {
             return false;
         };
@@ -200,47 +212,50 @@ impl Member {
         is_ready == Ok(true) && server.is_leader()
     }
 
-    pub(crate) fn client_url(&self) -> String {
+    /// Returns the URL for clients.
+    pub fn client_url(&self) -> String {
         format!("unix://{}", self.socket.display())
     }
 
-    pub(crate) fn endpoint(&self) -> Endpoint {
+    /// Returns the URL for clients as an endpoint.
+    pub fn endpoint(&self) -> Endpoint {
         self.client_url().parse().unwrap()
     }
 
     /// Returns a client that connects only to this member.
-    pub(crate) fn client(&self, timeout: Duration) -> Client {
+    pub fn client(&self, timeout: Duration) -> Client {
         let options = Options::new().connect_timeout(timeout).request_timeout(timeout);
         Client::connect([self.client_url()], options).unwrap()
     }
 
     /// Returns a gRPC channel with its own connection, for calls without retries.
-    pub(crate) fn channel(&self) -> Channel {
+    pub fn channel(&self) -> Channel {
         Channel::from_static("http://localhost").connect_with_connector_lazy(self.connector())
     }
 
     /// Returns a connector that reaches this member, whatever the URL.
-    pub(crate) fn connector(&self) -> Connector {
+    pub fn connector(&self) -> Connector {
         Connector::new(None).at(Address::Unix(self.socket.to_str().unwrap()))
     }
 
     /// Opens a connection for raw bytes.
-    pub(crate) async fn connect(&self) -> UnixStream {
+    pub async fn connect(&self) -> UnixStream {
         UnixStream::connect(&self.socket).await.unwrap()
     }
 
     /// Sends an HTTP/1 request on a new connection, and returns the response.
-    pub(crate) async fn send(&self, request: &Request) -> Answer {
+    pub async fn send(&self, request: &Request) -> Answer {
         let answer = request.send_over(self.connect().await).await;
         answer.unwrap_or_else(|error| panic!("{} sent no response: {error}", self.name))
     }
 
-    pub(crate) async fn status(&self) -> Result<StatusResponse, Error> {
+    /// Sends etcd's `Status` request.
+    pub async fn status(&self) -> Result<StatusResponse, Error> {
         self.client(Duration::from_secs(1)).status(&self.endpoint()).await
     }
 
     /// Downloads a backup, and returns its bytes.
-    pub(crate) async fn backup(&self, format: SnapshotFormat) -> Vec<u8> {
+    pub async fn backup(&self, format: SnapshotFormat) -> Vec<u8> {
         let client = self.client(WAIT_MAX);
         let mut download = client.snapshot(&self.endpoint(), format).await.unwrap();
 
@@ -251,14 +266,15 @@ impl Member {
         file
     }
 
-    pub(crate) async fn metrics(&self) -> Page {
+    /// Returns the page `/metrics`.
+    pub async fn metrics(&self) -> Page {
         let answer = self.send(&Request::new("GET", "/metrics")).await;
         assert_eq!(answer.status, 200, "{answer:?}");
         Page::parse(&answer.body)
     }
 
     /// Polls the metrics until a condition holds.
-    pub(crate) async fn metrics_where(&self, what: &str, holds: impl Fn(&Page) -> bool) -> Page {
+    pub async fn metrics_where(&self, what: &str, holds: impl Fn(&Page) -> bool) -> Page {
         quorate_cluster::wait_for(what, async || Some(self.metrics().await).filter(&holds)).await
     }
 }

@@ -12,10 +12,10 @@ use tokio::runtime::{Handle, Id};
 static PANICKED: Mutex<Vec<Id>> = Mutex::new(Vec::new());
 
 /// A guard that fails the test on drop if one of its tasks has panicked.
-pub(super) struct PanicCheck(Id);
+pub(crate) struct PanicCheck(Id);
 
 impl PanicCheck {
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         static HOOK: Once = Once::new();
         HOOK.call_once(|| {
             let report = panic::take_hook();

@@ -9,10 +9,14 @@
 //! - Never block the thread, because the members run on it.
 //! - The clock stands still during `spawn_blocking`. A backup occupies such a thread until its
 //!   client has read it, so a test that stalls a backup must advance the clock itself.
+#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
+#![expect(missing_debug_implementations, reason = "a failed test prints the log instead")]
 
-pub(crate) mod logs;
+pub mod capacity;
+pub mod logs;
 mod member;
 mod panics;
+pub mod values;
 mod watchdog;
 
 use std::time::Duration;
@@ -26,7 +30,7 @@ use tokio::sync::{Mutex, MutexGuard};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-pub(crate) use self::member::Member;
+pub use self::member::Member;
 use self::panics::PanicCheck;
 use self::watchdog::Watchdog;
 
@@ -37,8 +41,9 @@ const LATENCY: Duration = Duration::from_millis(1);
 const TOKEN: &str = "test";
 
 /// The members `n1`, `n2`, … of one cluster.
-pub(crate) struct Cluster {
-    pub(crate) members: Vec<Member>,
+pub struct Cluster {
+    /// The members, in the order of their names.
+    pub members: Vec<Member>,
     network: Network,
     _clock: JoinSet<()>,
     _panics: PanicCheck,
@@ -49,19 +54,19 @@ pub(crate) struct Cluster {
 
 impl Cluster {
     /// Starts a cluster with the default settings, and waits until it is ready.
-    pub(crate) async fn start(size: usize) -> Self {
+    pub async fn start(size: usize) -> Self {
         Self::start_with(size, &[]).await
     }
 
     /// Starts a cluster with further flags of `quorate serve`, and waits until it is ready.
-    pub(crate) async fn start_with(size: usize, flags: &[&str]) -> Self {
+    pub async fn start_with(size: usize, flags: &[&str]) -> Self {
         let mut cluster = Self::new(size).with_flags(flags);
         cluster.start_all().await;
         cluster
     }
 
     /// Starts a member that also listens on loopback, where the `Host` header is checked strictly.
-    pub(crate) async fn start_on_loopback(flags: &[&str]) -> (Self, u16) {
+    pub async fn start_on_loopback(flags: &[&str]) -> (Self, u16) {
         let mut cluster = Self::new(1).with_flags(flags);
         let port = cluster.members[0].listen_on_loopback();
         cluster.start_all().await;
@@ -69,7 +74,7 @@ impl Cluster {
     }
 
     /// Configures the members without starting them.
-    pub(crate) fn new(size: usize) -> Self {
+    pub fn new(size: usize) -> Self {
         logs::capture();
 
         // The peer URLs only determine the ids of the members.
@@ -100,7 +105,7 @@ impl Cluster {
     }
 
     /// Adds flags of `quorate serve` for the next start of each member.
-    pub(crate) fn with_flags(mut self, flags: &[&str]) -> Self {
+    pub fn with_flags(mut self, flags: &[&str]) -> Self {
         for member in &mut self.members {
             member.flags.extend(flags.iter().map(|&flag| flag.to_owned()));
         }
@@ -108,7 +113,7 @@ impl Cluster {
     }
 
     /// Sets the memory limit that each member assumes at its next start.
-    pub(crate) fn with_memory_limit(mut self, bytes: u64) -> Self {
+    pub fn with_memory_limit(mut self, bytes: u64) -> Self {
         for member in &mut self.members {
             member.memory_limit = bytes;
         }
@@ -116,7 +121,7 @@ impl Cluster {
     }
 
     /// Starts all members, and waits until they are ready.
-    pub(crate) async fn start_all(&mut self) {
+    pub async fn start_all(&mut self) {
         for member in &mut self.members {
             member.start().await;
         }
@@ -126,7 +131,7 @@ impl Cluster {
     }
 
     /// Stops all members, starts them again, and waits until they are ready.
-    pub(crate) async fn restart_all(&mut self) {
+    pub async fn restart_all(&mut self) {
         for member in &mut self.members {
             member.stop().await;
         }
@@ -134,30 +139,30 @@ impl Cluster {
     }
 
     /// Begins an empty log and a new time limit, for a test with many independent cases.
-    pub(crate) fn begin_case(&mut self) {
+    pub fn begin_case(&mut self) {
         logs::capture();
         self._watchdog = Watchdog::start();
     }
 
     /// Returns the members that have started and not stopped.
-    pub(crate) fn running(&self) -> impl Iterator<Item = &Member> {
+    pub fn running(&self) -> impl Iterator<Item = &Member> {
         self.members.iter().filter(|member| member.is_running())
     }
 
     /// Returns a client of all members that tries the member at index `first` first.
-    pub(crate) fn client(&self, first: usize) -> Client {
+    pub fn client(&self, first: usize) -> Client {
         let mut urls = Vec::from_iter(self.members.iter().map(Member::client_url));
         urls.rotate_left(first);
         Client::connect(urls, Options::new().request_timeout(WAIT_MAX)).unwrap()
     }
 
     /// Returns one single-endpoint client for each member.
-    pub(crate) fn clients(&self, timeout: Duration) -> Vec<Client> {
+    pub fn clients(&self, timeout: Duration) -> Vec<Client> {
         self.members.iter().map(|member| member.client(timeout)).collect()
     }
 
     /// Waits for a leader that a majority follows, and returns its index.
-    pub(crate) async fn leader(&self) -> usize {
+    pub async fn leader(&self) -> usize {
         wait_for("a leader", async || {
             for (index, member) in self.members.iter().enumerate() {
                 if member.is_confirmed_leader().await {
@@ -170,17 +175,17 @@ impl Cluster {
     }
 
     /// Separates the members at these indexes from the others. Clients still reach all members.
-    pub(crate) fn partition(&self, group: &[usize]) {
+    pub fn partition(&self, group: &[usize]) {
         self.network.partition(group.iter().map(|&index| self.members[index].id));
     }
 
     /// Returns the control of each member's checkpoints.
-    pub(crate) fn checkpoints(&self) -> Vec<Checkpoints> {
+    pub fn checkpoints(&self) -> Vec<Checkpoints> {
         self.members.iter().map(|member| self.network.checkpoints_of(member.id)).collect()
     }
 
     /// Ends the partition.
-    pub(crate) fn heal(&self) {
+    pub fn heal(&self) {
         self.partition(&[]);
     }
 }
@@ -188,7 +193,7 @@ impl Cluster {
 /// Waits until this test may open up to 300 sockets. All tests together may have only 1,024.
 ///
 /// Call this before the cluster exists, because its clock would run during the wait.
-pub(crate) async fn reserve_sockets() -> MutexGuard<'static, ()> {
+pub async fn reserve_sockets() -> MutexGuard<'static, ()> {
     static SOCKETS: Mutex<()> = Mutex::const_new(());
     SOCKETS.lock().await
 }

@@ -13,18 +13,18 @@ use tracing_subscriber::fmt::TestWriter;
 static TEXTS: LazyLock<Mutex<HashMap<Id, String>>> = LazyLock::new(Mutex::default);
 
 /// Returns all lines so far.
-pub(crate) fn text() -> String {
+pub fn text() -> String {
     TEXTS.lock().unwrap().entry(Handle::current().id()).or_default().clone()
 }
 
 /// Waits for a line that contains `part`, and returns it.
-pub(crate) async fn wait_for(part: &str) -> String {
+pub async fn wait_for(part: &str) -> String {
     let find = async || text().lines().find(|line| line.contains(part)).map(str::to_owned);
     quorate_cluster::wait_for(&format!("the log has {part:?}"), find).await
 }
 
 /// Begins an empty log for this test.
-pub(super) fn capture() {
+pub(crate) fn capture() {
     static SUBSCRIBE: Once = Once::new();
     SUBSCRIBE.call_once(|| {
         tracing_subscriber::fmt().with_ansi(false).without_time().with_writer(|| Writer).init();

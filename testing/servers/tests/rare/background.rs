@@ -14,11 +14,10 @@ use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::{
     LeaseKeepAliveRequest, PutRequest, RequestOp, SnapshotRequest, TxnRequest,
 };
+use quorate_servers::values::value;
+use quorate_servers::{Cluster, Member, logs};
 use tokio::task::{JoinSet, yield_now};
 use tokio::time::{Instant, advance, sleep, timeout};
-
-use crate::cluster::{Cluster, Member, logs};
-use crate::values::value;
 
 /// The time for which the background work hangs.
 const HANG: Duration = Duration::from_mins(1);

@@ -5,9 +5,8 @@ use std::ops::Range;
 use quorate_client::{Client, CompactOptions, DeleteOptions, PutOptions, RangeOptions};
 use quorate_cluster::process::WAIT_MAX;
 use quorate_cluster::wait_for;
-
-use super::{KEYS, VALUE_BYTES, key, start_filled, value};
-use crate::cluster::{Cluster, Member, logs};
+use quorate_servers::values::{KEYS, VALUE_BYTES, key, start_filled, value};
+use quorate_servers::{Cluster, Member, logs};
 
 /// The number of times that each key is overwritten. That is more than the log keeps.
 const ROUNDS: u64 = 20;

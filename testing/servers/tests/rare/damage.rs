@@ -12,11 +12,10 @@ use quorate_log::{Disk, DiskFile};
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_proto::etcdserverpb::{PutRequest, RangeRequest, SnapshotRequest};
+use quorate_servers::values::{KEYS, VALUE_BYTES, key, start_filled, value};
+use quorate_servers::{Cluster, Member, logs};
 use tokio::time::Instant;
 use tonic::{Code, Status};
-
-use super::{KEYS, VALUE_BYTES, key, start_filled, value};
-use crate::cluster::{Cluster, Member, logs};
 
 /// The key before which the log loses its first segment, which has 32 MiB.
 const LAST_KEY: u64 = 400;
