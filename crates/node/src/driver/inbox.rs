@@ -246,7 +246,7 @@ impl<M: RawStateMachine> Inbox<M> {
 
     /// Swaps the queued events with `into`, which must be empty. Returns their timelines.
     pub(crate) fn take(&self, into: &mut Vec<Event<M>>) -> RoundTimelines {
-        debug_assert!(into.is_empty(), "the previous batch was processed");
+        assert!(into.is_empty(), "the previous batch was processed");
 
         let mut guard = self.queue.lock();
         let Some(queue) = guard.as_mut() else { return RoundTimelines::default() };
