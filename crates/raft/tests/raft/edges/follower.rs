@@ -240,6 +240,21 @@ fn repeated_heartbeats_prove_that_an_acknowledged_entry_is_lost() {
     }
 }
 
+/// The log knows the term of its base, but not the terms of earlier entries.
+#[test]
+fn an_acknowledged_entry_is_compared_with_the_base_of_the_log() {
+    let base = entry(2, 1);
+    for (acknowledged, is_missing) in [(entry(1, 1), false), (base, false), (entry(2, 3), true)] {
+        let restored = Restored { base, commit_index: base.index, ..disk(members(3, &[]), 0) };
+        let mut solo = Solo::new(restored);
+
+        solo.hear(2, 3, heartbeat_after(acknowledged));
+
+        let missing = Event::AcknowledgedEntryMissing { entry: acknowledged, is_proven: false };
+        assert_eq!(solo.events.contains(&missing), is_missing, "{acknowledged}");
+    }
+}
+
 #[test]
 fn forged_duplicated_and_late_heartbeats_prove_no_loss() {
     let mut solo = Solo::new(disk(members(3, &[]), 2));

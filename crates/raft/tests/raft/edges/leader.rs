@@ -1,7 +1,7 @@
 //! The leader.
 
 use quorate_raft::ReplicationState::{Probing, Replicating, Snapshot};
-use quorate_raft::{LeaseConfig, Misbehaviour};
+use quorate_raft::{ChangeError, LeaseConfig, Misbehaviour};
 
 use super::*;
 use crate::rig::{entry, target};
@@ -117,6 +117,23 @@ fn the_commit_of_an_earlier_entry_does_not_end_a_joint_membership() {
     solo.pull(2, 1);
     solo.accept(2, 2);
     assert_eq!((solo.raft.commit_index(), solo.raft.membership_index()), (index(2), index(3)));
+}
+
+#[test]
+fn the_check_of_a_change_returns_its_error_and_appends_nothing() {
+    let target = target(&[1, 2, 3], &[4]);
+    let check = |solo: &mut Solo| solo.act(|raft, now| raft.can_change_membership(now, &target));
+
+    let mut solo = Solo::new(disk(members(3, &[]), 0));
+    assert_eq!(check(&mut solo), Err(ChangeError::NotLeader { leader: None }));
+
+    let mut solo = solo.elected();
+    assert_eq!(check(&mut solo), Err(ChangeError::TermNotCommitted));
+
+    let mut solo = solo.replicated();
+    let last = solo.raft.last();
+    assert_eq!(check(&mut solo), Ok(()));
+    assert_eq!(solo.raft.last(), last);
 }
 
 #[test]

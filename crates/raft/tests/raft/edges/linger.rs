@@ -98,3 +98,17 @@ fn a_busy_round_asks_the_other_voters_only_if_the_prompt_ones_are_late() {
     solo.hear(2, 2, reply(2, solo.now));
     assert_eq!(solo.reads.len(), 1);
 }
+
+#[test]
+fn a_round_asks_all_voters_once_the_last_round_is_as_old_as_the_linger() {
+    for (pause, receivers) in [(1, &[3][..]), (2, &[2, 3])] {
+        let mut solo = leader(3, &[]);
+        solo.act(Raft::read);
+        solo.hear(3, 2, Message::HeartbeatReply { round: 1, sent_at: solo.now, support: ms(0) });
+
+        solo.pass(pause);
+        solo.act(Raft::read);
+
+        assert_eq!(solo.receivers(), receivers, "after {pause} ms");
+    }
+}

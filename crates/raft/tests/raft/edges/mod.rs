@@ -5,6 +5,7 @@ mod founding;
 mod leader;
 mod limits;
 mod linger;
+mod slow_disk;
 
 use quorate_raft::{
     Append, Config, EntryId, Envelope, Event, HardState, Index, Input, Instant, Membership,
