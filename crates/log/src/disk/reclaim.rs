@@ -141,6 +141,7 @@ fn shrink(directory: &File, removed: &mut Removed, pause: fn()) -> io::Result<()
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
     use std::sync::mpsc::Receiver;
 
     use super::*;
@@ -191,5 +192,69 @@ mod tests {
 
         disk.remove("file").unwrap();
         assert_eq!(length_after_shrinking(directory.path(), &removed), FILE_BYTES);
+    }
+
+    #[test]
+    fn the_reclaimer_remembers_exactly_the_open_files() {
+        let directory = tempfile::tempdir().unwrap();
+        let disk = RealDisk::at(directory.path()).unwrap().with_gradual_removal(|| ()).unwrap();
+        let number = |name| std::fs::metadata(disk.path_of(name)).unwrap().ino();
+
+        // If the reclaimer forgot an open file, a removal would shrink it under its reader.
+        let _first = disk.create("first").unwrap();
+        drop(disk.create("closed").unwrap());
+        let _last = disk.create("last").unwrap();
+
+        let inodes = disk.reclaimer.as_ref().unwrap().inodes.lock().unwrap();
+        let remembered: BTreeSet<_> = inodes.keys().copied().collect();
+        assert_eq!(remembered, BTreeSet::from([number("first"), number("last")]));
+    }
+
+    #[test]
+    fn a_file_that_is_removed_before_its_registration_is_opened_again() {
+        let directory = tempfile::tempdir().unwrap();
+        let disk = RealDisk::at(directory.path()).unwrap().with_gradual_removal(|| ()).unwrap();
+
+        thread::scope(|scope| {
+            // The lock stops the other thread after it has opened the file.
+            let inodes = disk.reclaimer.as_ref().unwrap().inodes.lock().unwrap();
+            let creator = scope.spawn(|| disk.create("file").unwrap());
+            while disk.list().unwrap().is_empty() && !creator.is_finished() {
+                thread::yield_now();
+            }
+
+            std::fs::remove_file(disk.path_of("file")).unwrap();
+            drop(inodes);
+            creator.join().unwrap().write_at(b"data", 0).unwrap();
+        });
+
+        assert_eq!(std::fs::read(disk.path_of("file")).unwrap(), b"data");
+    }
+
+    #[test]
+    fn a_removed_file_is_pending_until_it_is_closed() {
+        // All tests share the counter, so this sparse file is far larger than their files.
+        const SPARSE_BYTES: u64 = 100 * FILE_BYTES;
+        let file = tempfile::tempfile().unwrap();
+        file.set_len(SPARSE_BYTES).unwrap();
+
+        let removed = Removed::new(file);
+        assert!(SPARSE_BYTES <= RealDisk::pending_removal_bytes());
+
+        drop(removed);
+        assert!(RealDisk::pending_removal_bytes() < SPARSE_BYTES);
+    }
+
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn a_file_on_a_full_volume_is_freed_at_once() {
+        let (queue, removed) = sync_channel(QUEUE_MAX);
+        let inode = Inode { removed: OnceLock::new(), queue };
+
+        // This file system reports no free space.
+        inode.on_removed(File::open("/proc/self/status").unwrap());
+        drop(inode);
+
+        assert!(removed.try_recv().is_err());
     }
 }

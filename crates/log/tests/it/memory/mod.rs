@@ -418,3 +418,23 @@ fn a_log_notices_that_its_disk_lost_a_write() {
     let error = open(&crashed).map(|(log, _): (Log<MemDisk>, _)| log.last()).unwrap_err();
     assert!(error.to_string().contains("memory/log-"), "{error}");
 }
+
+#[test]
+fn a_boxed_file_forwards_its_operations() {
+    const ALLOCATED_BYTES: u64 = 6;
+    let disk = MemDisk::new();
+    let boxed: Box<dyn DiskFile> = Box::new(disk.create("file").unwrap());
+    disk.sync_dir().unwrap();
+
+    boxed.allocate(ALLOCATED_BYTES).unwrap();
+    boxed.write_at(b"data", 1).unwrap();
+    boxed.sync_data().unwrap();
+
+    let crashed = disk.crash(&mut Choices::first());
+    assert_eq!(crashed.content("file").unwrap(), b"\0data\0");
+    assert_eq!(boxed.length().unwrap(), ALLOCATED_BYTES);
+
+    let mut buffer = [0; 3];
+    assert_eq!(boxed.read_at(&mut buffer, 2).unwrap(), buffer.len());
+    assert_eq!(&buffer, b"ata");
+}

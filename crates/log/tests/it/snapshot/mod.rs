@@ -6,6 +6,8 @@ mod directory;
 mod download;
 mod faults;
 mod parts;
+mod raw_body;
+mod staged;
 mod stream;
 mod write;
 

@@ -8,10 +8,10 @@ use quorate_log::{
 
 use crate::snapshot::{IDENTITY, PAYLOAD, Sample};
 
-const BODY_BYTES: usize = 2 * PAYLOAD + 300;
+pub const BODY_BYTES: usize = 2 * PAYLOAD + 300;
 
 /// Parts of the body, as offset and length. Some end at a chunk's border, and some cross it.
-const PARTS: [(usize, usize); 7] = [
+pub const PARTS: [(usize, usize); 7] = [
     (0, 0),
     (7, 100),
     (PAYLOAD - 10, 10),
@@ -22,7 +22,7 @@ const PARTS: [(usize, usize); 7] = [
 ];
 
 /// Offsets at which two bytes exceed the body.
-const OUTSIDE: [u64; 2] = [BODY_BYTES as u64 - 1, u64::MAX];
+pub const OUTSIDE: [u64; 2] = [BODY_BYTES as u64 - 1, u64::MAX];
 
 #[test]
 fn a_part_has_the_bytes_of_the_body_without_the_headers_of_chunks() {

@@ -70,6 +70,19 @@ fn the_encoding_is_the_documented_one() {
 }
 
 #[test]
+fn a_file_records_the_size_of_its_body_before_compression() {
+    const PLAIN_BYTES: u64 = 5000;
+    let disk = MemDisk::new();
+    let mut writer = SnapshotWriter::create(&disk, IDENTITY, at(5, 2), &[]).unwrap();
+    writer.write_all(b"compressed").unwrap();
+
+    let written = writer.finish_compressed(PLAIN_BYTES).unwrap();
+
+    let opened = SnapshotFile::open(&disk, IDENTITY, written.name()).unwrap();
+    assert_eq!(opened.plain_bytes(), PLAIN_BYTES);
+}
+
+#[test]
 fn the_meta_part_has_a_bound() {
     let disk = MemDisk::new();
     for length in [0, 1, SNAPSHOT_META_BYTES_MAX] {
@@ -108,7 +121,10 @@ fn exactly_the_parts_around_a_damaged_byte_fail_their_verification() {
     let sample = Sample::new(9, 2 * PAYLOAD + 5);
     let file = sample.write(&disk).unwrap();
     let length = file.file_bytes();
-    for part in [61, 50_000, 1 << 20] {
+
+    // With this size, one part ends exactly where the first chunk begins.
+    let body_start = HEADER + sample.meta.len();
+    for part in [61, body_start, 50_000, 1 << 20] {
         let failed = || -> Vec<u64> {
             let offsets = (0..length).step_by(part);
             offsets.filter(|offset| file.verify_part(*offset, part as u64).is_err()).collect()
