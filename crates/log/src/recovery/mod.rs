@@ -769,6 +769,7 @@ mod tests {
     use std::sync::atomic::{AtomicU64, Ordering};
 
     use super::*;
+    use crate::MemDisk;
 
     /// A file that tracks the number of bytes read.
     #[derive(Debug)]
@@ -826,6 +827,23 @@ mod tests {
             assert_eq!(file.read.load(Ordering::Relaxed), wide(length), "records of {record}");
             assert!(window.bytes(wide(length), 1).unwrap().is_empty(), "nothing is beyond the end");
             assert_eq!(window.bytes(8, 64).unwrap(), &file.bytes[8..72], "a window can move back");
+        }
+    }
+
+    #[test]
+    fn an_unreadable_sector_costs_no_byte_of_its_neighbours() {
+        const SECTOR: usize = MemDisk::SECTOR_BYTES;
+        let disk = MemDisk::new();
+        disk.set_content("file", vec![1; 3 * SECTOR]);
+        disk.break_sector("file", 1);
+        let file = disk.open("file").unwrap();
+        let expected = [[1; SECTOR], [0xff; SECTOR], [1; SECTOR]].concat();
+
+        for start in [0, 8, SECTOR - 8, SECTOR + 8] {
+            let mut buffer = vec![0; expected.len() - start];
+            read_pieces(&file, &mut buffer, wide(start), wide(SECTOR));
+
+            assert_eq!(buffer, expected[start..], "from {start}");
         }
     }
 

@@ -1,10 +1,11 @@
 //! A snapshot can replace the damaged part of a log, but damage after it is never overlooked.
 
 use quorate_log::{
-    Disk, IDENTITY_FILE, Identity, Log, MemDisk, OpenError, Salvage, SnapshotWriter,
+    Block, Disk, IDENTITY_FILE, Identity, Log, MemDisk, OpenError, Salvage, SnapshotWriter,
 };
 use quorate_raft::{EntryId, Index, Term};
 
+use crate::headers::{Field, Stored};
 use crate::model::{Contents, IDENTITY, SMALL, block, open, state, sync};
 use crate::rot::{copy, segments};
 
@@ -42,7 +43,25 @@ fn damaged_copies(disk: &MemDisk) -> impl Iterator<Item = (MemDisk, String)> {
 }
 
 fn open_after(disk: &MemDisk) -> Option<Log<MemDisk>> {
-    Some(Log::open_after(disk.clone(), IDENTITY, SMALL, COVERED).unwrap()?.0)
+    open_after_entry(disk, COVERED)
+}
+
+fn open_after_entry(disk: &MemDisk, covered: EntryId) -> Option<Log<MemDisk>> {
+    Some(Log::open_after(disk.clone(), IDENTITY, SMALL, covered).unwrap()?.0)
+}
+
+/// Returns a closed log of term 1 with a vote, and four segments of one block with three entries.
+fn one_block_per_segment() -> (MemDisk, [Block; 4]) {
+    let blocks = [1, 4, 7, 10].map(|first| block(first, 1, 3, 450, first));
+    let disk = MemDisk::new();
+    let (mut log, _) = open(&disk).unwrap();
+    log.append(Some(state(1, 1)), &blocks);
+    log.close().unwrap();
+    (disk, blocks)
+}
+
+fn entry(index: u64) -> EntryId {
+    EntryId::new(Term::new(1), Index::new(index))
 }
 
 #[test]
@@ -93,6 +112,74 @@ fn an_unreadable_sector_is_skipped_only_if_the_snapshot_covers_it() {
         damaged.recover();
         assert_eq!(Contents::of(&open(&damaged).unwrap().0, u64::MAX).entries.len(), 36);
     }
+}
+
+#[test]
+fn the_last_block_may_be_damaged_only_if_the_snapshot_covers_all_of_it() {
+    for (covered, expected) in [(entry(11), None), (entry(12), Some(entry(12)))] {
+        let (disk, [.., last]) = one_block_per_segment();
+        Stored::find(&disk, &last).damage_body();
+
+        let log = open_after_entry(&disk, covered);
+
+        assert_eq!(log.map(|log| log.last()), expected);
+    }
+}
+
+#[test]
+fn a_restart_does_not_hide_an_anchor_in_the_last_segment() {
+    // The restart rewrites the marker that precedes the last segment.
+    let (disk, [.., last]) = one_block_per_segment();
+    drop(open(&disk).unwrap());
+
+    Stored::find(&disk, &last).damage_body();
+
+    assert!(open_after_entry(&disk, entry(12)).is_some());
+}
+
+#[test]
+fn a_skipped_vote_returns_with_the_header_of_the_next_segment() {
+    let (disk, [first, ..]) = one_block_per_segment();
+    Stored::find(&disk, &first).damage_body();
+
+    let log = open_after_entry(&disk, entry(5)).unwrap();
+
+    assert_eq!(log.hard_state(), state(1, 1));
+}
+
+#[test]
+fn a_compaction_removes_the_skipped_segments() {
+    let (disk, [_, damaged, anchor, _]) = one_block_per_segment();
+    Stored::find(&disk, &damaged).damage_body();
+    let covered = entry(8);
+    let mut log = open_after_entry(&disk, covered).unwrap();
+
+    log.compact(covered.index);
+    log.close().unwrap();
+
+    assert_eq!(segments(&disk)[0], Stored::find(&disk, &anchor).name);
+    assert_eq!(open(&disk).unwrap().0.last(), entry(12));
+}
+
+#[test]
+fn a_block_that_no_member_writes_is_no_anchor() {
+    for fields in [[Field::First(0), Field::Count(3)], [Field::First(1), Field::Count(0)]] {
+        let (disk, [.., last]) = one_block_per_segment();
+        for field in fields {
+            Stored::find(&disk, &last).forge(field);
+        }
+
+        // As an anchor, the last block would discard the entries after the snapshot.
+        assert!(open_after_entry(&disk, entry(5)).is_none(), "{fields:?}");
+    }
+}
+
+#[test]
+fn no_snapshot_replaces_a_lost_identity() {
+    let (disk, _) = closed_log();
+    disk.remove(IDENTITY_FILE).unwrap();
+
+    assert!(open_after(&disk).is_none());
 }
 
 #[test]

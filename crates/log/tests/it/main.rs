@@ -8,6 +8,7 @@ mod covered;
 mod crash;
 mod errors;
 mod faults;
+mod headers;
 mod memory;
 mod model;
 mod quarantine;

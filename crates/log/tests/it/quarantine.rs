@@ -1,10 +1,12 @@
 //! A damaged log is quarantined, and its replacement has a new directory id.
 
 use quorate_log::{
-    Choices, Contents, Disk, Identity, Log, MemDisk, OpenError, Recovered, contents, identity,
+    Choices, Contents, Disk, IDENTITY_FILE, Identity, Log, MemDisk, OpenError, QUARANTINE_FILE,
+    Recovered, contents, identity, is_log_file, is_quarantined,
 };
 use quorate_raft::EntryId;
 
+use crate::headers::Stored;
 use crate::model::{IDENTITY, SMALL, block, open, run, state, sync, workload};
 
 /// Returns a log with several segments, the first of which is damaged.
@@ -197,5 +199,72 @@ fn no_damaged_byte_makes_a_log_blank() {
             let found = contents(&damaged);
             assert!(matches!(found, Ok(Contents::Data(_)) | Err(_)), "{name} at {offset}");
         }
+    }
+}
+
+/// Returns a log with only the founding entry, a membership, and with a vote for member 2.
+fn founded() -> MemDisk {
+    let disk = MemDisk::new();
+    let (mut log, _) = open(&disk).unwrap();
+    log.append(Some(state(1, 2)), &[block(1, 1, 1, 10, 1)]);
+    assert!(sync(&mut log));
+    disk
+}
+
+#[test]
+fn a_founded_log_is_blank_unless_it_has_a_snapshot_or_another_segment() {
+    for (name, expected) in [
+        ("lost+found", Contents::Blank(IDENTITY)),
+        ("snapshot-0000000000000010-0000000000000002.part", Contents::Blank(IDENTITY)),
+        ("snapshot-0000000000000010-0000000000000002.snap", Contents::Data(IDENTITY)),
+        ("log-0000000000000002.seg", Contents::Data(IDENTITY)),
+    ] {
+        let disk = founded();
+        disk.set_content(name, Vec::new());
+
+        assert_eq!(contents(&disk).unwrap(), expected, "{name}");
+    }
+}
+
+#[test]
+fn a_log_is_not_blank_during_its_quarantine() {
+    let disk = founded();
+    disk.rename(IDENTITY_FILE, QUARANTINE_FILE).unwrap();
+
+    assert_eq!(contents(&disk).unwrap(), Contents::Data(IDENTITY));
+}
+
+#[test]
+fn a_log_is_not_blank_if_its_second_entry_looks_torn() {
+    let disk = founded();
+    let second = block(2, 1, 1, 10, 2);
+    let (mut log, _) = open(&disk).unwrap();
+    log.append(None, [&second]);
+    assert!(sync(&mut log));
+
+    // Without its marker, a damaged entry cannot be told from a torn one.
+    let record = Stored::find(&disk, &second);
+    record.erase_next_header();
+    record.damage_body();
+
+    assert_eq!(contents(&disk).unwrap(), Contents::Data(IDENTITY));
+}
+
+#[test]
+fn a_name_tells_whether_its_file_is_in_use_or_quarantined() {
+    let in_use = [
+        "identity",
+        "identity.new",
+        "identity.set-aside",
+        "sealed",
+        "log-0000000000000001.seg",
+        "snapshot-0000000000000010-0000000000000002.snap",
+    ];
+    let set_aside = ["log-0000000000000001.seg.damaged-1", "sealed.damaged-2"];
+    let unrelated = ["lost+found", "lock", "notes.snap"];
+
+    for name in in_use.iter().chain(&set_aside).chain(&unrelated) {
+        assert_eq!(is_log_file(name), in_use.contains(name), "{name}");
+        assert_eq!(is_quarantined(name), set_aside.contains(name), "{name}");
     }
 }

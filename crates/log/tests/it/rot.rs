@@ -308,6 +308,17 @@ fn a_truncated_or_lost_identity_is_damage_even_if_the_log_was_only_reopened() {
 }
 
 #[test]
+fn the_seal_of_a_deleted_log_does_not_make_a_new_log_look_cut() {
+    let (old, _) = closed_log();
+    let disk = MemDisk::new();
+    disk.set_content("sealed", old.content("sealed").unwrap());
+
+    drop(open(&disk).unwrap());
+
+    open(&disk.crash(&mut Choices::first())).unwrap();
+}
+
+#[test]
 fn no_log_is_created_next_to_existing_snapshots() {
     let name = "snapshot-0000000000000010-0000000000000002";
     for ending in [".snap", ".part", ".tmp"] {

@@ -1,14 +1,22 @@
 //! Damage costs a salvage only the records that it covers, and each loss is reported.
 
 use std::collections::BTreeMap;
-use std::ops::Range;
+use std::ops::{Range, RangeInclusive};
 
-use quorate_log::{Choices, Disk, Log, MemDisk, OpenError, Options, Salvage};
-use quorate_raft::{EntryId, Index, Term};
+use quorate_log::{
+    Block, Choices, Disk, Fault, Log, MemDisk, OpenError, OperationKind, Options, Salvage,
+};
+use quorate_raft::{EntryId, Index, NUMBER_MAX, Term};
 
+use crate::headers::{Field, HEADER_BYTES, Stored};
 use crate::model::{Change, Contents, IDENTITY, SMALL, Step};
 use crate::model::{block, open, run, state, sync, workload};
 use crate::rot::{copy, segments};
+
+/// The length of an entry that needs a segment of its own.
+const SEGMENT_FILLING: usize = 2000;
+
+const NO_DAMAGE: [&str; 0] = [];
 
 type Entries = BTreeMap<Index, (Term, Vec<u8>)>;
 
@@ -68,6 +76,21 @@ fn salvage(disk: &MemDisk) -> (Salvage<MemDisk>, Entries) {
 
     assert_eq!(disk.operations(), operations);
     (salvage, entries)
+}
+
+/// Returns a log without a seal, in which each block has a job of its own.
+fn log_of(blocks: &[Block]) -> MemDisk {
+    let disk = MemDisk::new();
+    let (mut log, _) = open(&disk).unwrap();
+    for block in blocks {
+        log.append(None, [block]);
+        assert!(sync(&mut log));
+    }
+    disk
+}
+
+fn ranges(salvage: &Salvage<MemDisk>) -> Vec<RangeInclusive<u64>> {
+    salvage.ranges().iter().map(|range| range.start().value()..=range.end().value()).collect()
 }
 
 /// Returns the entries of the records that some damage touches.
@@ -196,4 +219,239 @@ fn a_cut_segment_is_damage_even_without_a_seal() {
 #[test]
 fn a_log_without_segments_may_lack_its_end() {
     assert!(salvage(&MemDisk::new()).0.may_lack_end);
+}
+
+#[test]
+fn a_cut_is_reported_at_the_first_incomplete_record() {
+    let blocks = [block(1, 1, 3, 10, 1), block(4, 1, 3, 10, 2)];
+    let disk = log_of(&blocks);
+    let first = Stored::find(&disk, &blocks[0]);
+
+    first.edit(|bytes| bytes.truncate(first.end));
+
+    let Err(OpenError::Damaged { offset, .. }) = open(&disk) else { panic!("it is no damage") };
+    assert_eq!(offset, u64::try_from(first.end).unwrap());
+}
+
+#[test]
+fn a_cut_of_unused_space_is_no_damage_even_without_a_marker() {
+    let blocks = [block(1, 1, 3, 10, 1)];
+    let disk = log_of(&blocks);
+    let last = Stored::find(&disk, &blocks[0]);
+
+    last.erase_next_header();
+    last.edit(|bytes| bytes.truncate(last.end + HEADER_BYTES));
+
+    assert_eq!(open(&disk).unwrap().0.last().index, Index::new(3));
+}
+
+#[test]
+fn a_file_that_ends_within_a_record_is_damaged_only_below_its_durable_length() {
+    const DURABLE: u16 = 512;
+    for (length, is_damaged) in [(DURABLE - 1, true), (DURABLE, false)] {
+        // The record extends the file, and a crash may lose that growth.
+        let blocks = [block(1, 1, 1, DURABLE.into(), 1)];
+        let disk = log_of(&blocks);
+        let record = Stored::find(&disk, &blocks[0]);
+        record.forge(Field::LengthSynced(DURABLE.into()));
+
+        record.edit(|bytes| bytes.truncate(length.into()));
+
+        assert_eq!(salvage(&disk).0.may_lack_end, is_damaged, "{length}");
+        assert_eq!(open(&disk).is_err(), is_damaged, "{length}");
+    }
+}
+
+#[test]
+fn a_torn_body_at_the_durable_end_is_no_damage() {
+    let blocks = [block(1, 1, 3, 10, 1), block(4, 1, 3, 10, 2)];
+    let disk = log_of(&blocks);
+    let torn = Stored::find(&disk, &blocks[1]);
+    torn.erase_next_header();
+    torn.damage_body();
+
+    let (salvage, _) = salvage(&disk);
+
+    assert_eq!(ranges(&salvage), [1..=3]);
+    assert_eq!(salvage.damage, NO_DAMAGE);
+}
+
+#[test]
+fn a_salvage_continues_in_a_segment_whose_header_alone_proves_the_damage() {
+    let blocks = [block(1, 1, 1, 10, 1), block(2, 1, 1, SEGMENT_FILLING, 2)];
+    let disk = log_of(&blocks);
+    Stored::find(&disk, &blocks[0]).damage_header();
+    for block in &blocks {
+        Stored::find(&disk, block).erase_next_header();
+    }
+
+    let (salvage, _) = salvage(&disk);
+
+    assert_eq!(ranges(&salvage), [2..=2]);
+}
+
+#[test]
+fn a_dropped_write_past_the_end_of_a_segment_replaces_nothing() {
+    // A crash tears a job that would have replaced the only entry. The job's block stays intact.
+    let kept = block(1, 1, 1, 1000, 1);
+    let dropped = block(1, 2, 1, 10, 2);
+    let disk = MemDisk::new();
+    let (mut log, _) = open(&disk).unwrap();
+    log.append(None, [&kept]);
+    assert!(sync(&mut log));
+    log.append(Some(state(2, 0)), [&dropped]);
+    assert!(sync(&mut log));
+    drop(log);
+    Stored::find(&disk, &kept).erase_next_header();
+    Stored::find(&disk, &dropped).erase_next_header();
+
+    // The next incarnation starts a segment. Without the marker, only that header names the end.
+    let options = Options { segment_bytes: 1024, ..SMALL };
+    drop(Log::open(disk.clone(), IDENTITY, options).unwrap());
+    Stored::find(&disk, &kept).erase_next_header();
+
+    let (salvage, _) = salvage(&disk);
+    assert_eq!(salvage.term_at(Index::new(1)), Some(kept.term()));
+    assert_eq!(salvage.damage, NO_DAMAGE);
+}
+
+#[test]
+fn an_entry_is_unconfirmed_if_the_term_changes_across_the_lost_records_after_it() {
+    const LOST: usize = 1;
+
+    // Each block has three entries, and is given by its first index and its term.
+    let check = |case: &str, firsts_and_terms: &[(u64, u64)], expected: &[u64]| {
+        let blocks: Vec<_> = (1..)
+            .zip(firsts_and_terms)
+            .map(|(number, &(first, term))| block(first, term, 3, 10, number))
+            .collect();
+        let disk = log_of(&blocks);
+        Stored::find(&disk, &blocks[LOST]).damage_header();
+
+        let (salvage, _) = salvage(&disk);
+
+        let expected: Vec<_> = expected.iter().copied().map(Index::new).collect();
+        assert_eq!(salvage.unconfirmed, expected, "{case}");
+    };
+
+    check("the term stays", &[(1, 1), (4, 1), (7, 1)], &[]);
+    check("the term changes", &[(1, 1), (4, 2), (7, 2)], &[3]);
+    check("a later term adds no doubt", &[(1, 1), (4, 2), (7, 2), (10, 3)], &[3]);
+    check("the next entry is replaced", &[(1, 1), (4, 2), (7, 2), (4, 3)], &[3]);
+    check("the entry itself is replaced", &[(1, 1), (4, 2), (7, 2), (3, 3)], &[2]);
+    check("all entries are replaced", &[(1, 1), (4, 2), (7, 2), (1, 3)], &[]);
+}
+
+#[test]
+fn a_header_with_numbers_that_no_member_writes_counts_as_lost() {
+    for field in [Field::First(0), Field::Count(0), Field::BodyBytes(u32::MAX)] {
+        let blocks = [block(1, 1, 3, 10, 1), block(4, 1, 3, 10, 2)];
+        let disk = log_of(&blocks);
+        Stored::find(&disk, &blocks[1]).forge(field);
+
+        let (salvage, _) = salvage(&disk);
+
+        assert_eq!(ranges(&salvage), [1..=3], "{field:?}");
+        assert!(salvage.may_lack_end, "{field:?}");
+    }
+}
+
+#[test]
+fn a_block_may_end_at_the_highest_index_but_not_after_it() {
+    for (last, is_valid) in [(NUMBER_MAX, true), (NUMBER_MAX + 1, false)] {
+        let blocks = [block(1, 1, 3, 10, 1)];
+        let disk = log_of(&blocks);
+        Stored::find(&disk, &blocks[0]).forge(Field::First(last - 2));
+
+        let (salvage, _) = salvage(&disk);
+
+        assert_eq!(salvage.last_index.value(), if is_valid { last } else { 0 });
+    }
+}
+
+#[test]
+fn a_segment_may_begin_after_the_highest_index_but_not_later() {
+    for (base, is_valid) in [(NUMBER_MAX, true), (NUMBER_MAX + 1, false)] {
+        // The first segment is removed, so only the header of the second one names the base.
+        let disk = MemDisk::new();
+        let (mut log, _) = open(&disk).unwrap();
+        log.reset(EntryId::new(Term::new(1), Index::new(base)));
+        for term in 1..=SMALL.segment_bytes / 64 {
+            log.append(Some(state(term, 0)), []);
+        }
+        assert!(sync(&mut log));
+        disk.remove(&segments(&disk)[0]).unwrap();
+
+        let (salvage, _) = salvage(&disk);
+
+        assert_eq!(salvage.last_index.value(), if is_valid { base } else { 0 });
+    }
+}
+
+#[test]
+fn large_records_are_salvaged_far_into_a_segment() {
+    const LENGTH: usize = 64 << 10;
+    let options = Options { segment_bytes: 160 << 10, ..SMALL };
+    let disk = MemDisk::new();
+    let (mut log, _) = Log::open(disk.clone(), IDENTITY, options).unwrap();
+    log.append(None, &[block(1, 1, 1, LENGTH, 1), block(2, 1, 1, LENGTH, 2)]);
+    assert!(sync(&mut log));
+
+    let (salvage, _) = salvage(&disk);
+
+    assert_eq!(ranges(&salvage), [1..=2]);
+}
+
+#[test]
+fn a_log_that_is_compacted_to_its_end_lacks_nothing() {
+    let disk = MemDisk::new();
+    let (mut log, _) = open(&disk).unwrap();
+    log.append(None, &[block(1, 1, 1, SEGMENT_FILLING, 1)]);
+    log.append(Some(state(2, 0)), []);
+    assert!(sync(&mut log));
+    log.compact(Index::new(1));
+    assert!(sync(&mut log));
+    assert_eq!(log.base(), log.last());
+
+    // Segment numbers start at 1, so this file is not the start of the log.
+    disk.set_content("log-0000000000000000.seg", Vec::new());
+    let (salvage, _) = salvage(&disk);
+
+    assert_eq!(salvage.damage, NO_DAMAGE);
+    assert!(!salvage.may_lack_end);
+}
+
+#[test]
+fn a_report_tells_a_missing_segment_from_an_unreadable_one() {
+    let blocks = [block(1, 1, 1, SEGMENT_FILLING, 1), block(2, 1, 1, SEGMENT_FILLING, 2)];
+    let intact = log_of(&blocks);
+    let name = Stored::find(&intact, &blocks[0]).name;
+
+    let missing = copy(&intact);
+    missing.remove(&name).unwrap();
+    let unreadable = copy(&intact);
+    unreadable.break_sector(&name, 0);
+
+    for (disk, cause) in [(missing, "the file is missing"), (unreadable, "input/output error")] {
+        let expected = format!("memory/{name} is damaged at offset 0 ({cause})");
+        assert_eq!(salvage(&disk).0.damage, [expected]);
+    }
+}
+
+#[test]
+fn a_file_is_skipped_if_the_device_fails_but_not_if_descriptors_run_out() {
+    let intact = log_of(&[block(1, 1, 1, SEGMENT_FILLING, 1)]);
+
+    // The search opens each segment, and then the seal.
+    let files = u64::try_from(segments(&intact).len()).unwrap() + 1;
+    for file in 0..files {
+        for (fault, is_skipped) in [(Fault::Io, true), (Fault::Descriptors, false)] {
+            let disk = copy(&intact);
+            disk.fail(OperationKind::Open, file, fault);
+
+            let result = Salvage::open(disk, IDENTITY);
+
+            assert_eq!(result.is_ok(), is_skipped, "{fault:?} at file {file}");
+        }
+    }
 }
