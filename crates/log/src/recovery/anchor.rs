@@ -29,6 +29,8 @@ pub(super) struct Survey {
     term: Term,
     /// The highest incarnation so far. Records of earlier ones are left over from a torn write.
     incarnation: u32,
+    /// The last segment whose marker was found. Records after it are left over too.
+    finished_segment: Option<u32>,
 }
 
 /// The block at which recovery begins.
@@ -48,7 +50,13 @@ impl Survey {
         segments: &[u32],
         covered: EntryId,
     ) -> Result<Self, OpenError> {
-        let mut survey = Self { covered, anchor: None, term: Term::ZERO, incarnation: 0 };
+        let mut survey = Self {
+            covered,
+            anchor: None,
+            term: Term::ZERO,
+            incarnation: 0,
+            finished_segment: None,
+        };
         scan(disk, identity, segments, PAGE_BYTES, |header| match header {
             // The header may have the only intact copy of the term.
             Header::Segment(header) => survey.term = survey.term.max(header.hard_state.term),
@@ -58,7 +66,14 @@ impl Survey {
     }
 
     fn on_record(&mut self, header: RecordHeader) {
-        if header.incarnation < self.incarnation {
+        let segment = Some(header.position.segment());
+        if header.incarnation < self.incarnation || segment == self.finished_segment {
+            return;
+        }
+
+        // Each start rewrites the marker, so its incarnation would hide the next segment's records.
+        if header.kind == RecordKind::Marker {
+            self.finished_segment = segment;
             return;
         }
 

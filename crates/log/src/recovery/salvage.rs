@@ -295,7 +295,7 @@ impl<D: Disk> Walk<D> {
 
     fn check_body(&self, header: &RecordHeader) -> Result<Body, OpenError> {
         let start = header.position.plus(wide(RECORD_HEADER_BYTES));
-        let body = match self.read(start, narrow(u64::from(header.body_bytes))) {
+        let body = match self.read(start, narrow(u64::from(header.body_bytes)))? {
             Ok(body) => body,
             Err(error) => return Ok(Body::Lost(error)),
         };
@@ -363,7 +363,7 @@ impl<D: Disk> Walk<D> {
         let is_segment_start = self.next.offset() == 0;
         let length = if is_segment_start { SEGMENT_HEADER_BYTES } else { RECORD_HEADER_BYTES };
 
-        match self.read(self.next, length).map(|bytes| RecordHeader::decode(&bytes, self.next)) {
+        match self.read(self.next, length)?.map(|bytes| RecordHeader::decode(&bytes, self.next)) {
             Ok(Ok(_)) => self.report(self.next, FormatError::OutOfOrder),
             Ok(Err(FormatError::Kind)) => return Err(self.incompatible(self.next)),
             Ok(Err(what)) => self.report(self.next, what),
@@ -381,7 +381,7 @@ impl<D: Disk> Walk<D> {
     fn finish(mut self) -> Result<Salvage<D>, OpenError> {
         // Each log has a durable record, and only a successful read can show that none follows.
         let has_no_record = self.incarnation == 0;
-        let is_end_unreadable = self.read(self.next, RECORD_HEADER_BYTES).is_err();
+        let is_end_unreadable = self.read(self.next, RECORD_HEADER_BYTES)?.is_err();
         if has_no_record || is_end_unreadable || self.next < self.extent.durable {
             self.skip_to(self.next)?;
         }
@@ -392,13 +392,20 @@ impl<D: Disk> Walk<D> {
         Ok(self.found)
     }
 
-    /// Reads up to `length` bytes. Fails if the segment has provably lost any of them.
-    fn read(&self, position: Position, length: usize) -> io::Result<Vec<u8>> {
-        let bytes = read_bytes(&self.found.disk, position, length)?;
+    /// Reads up to `length` bytes. The inner error is damage: the device has failed, or the segment
+    /// has provably lost some of them. The outer error concerns only this process.
+    fn read(&self, position: Position, length: usize) -> Result<io::Result<Vec<u8>>, OpenError> {
+        let disk = &self.found.disk;
+        let bytes = match read_bytes(disk, position, length) {
+            Ok(bytes) => bytes,
+            Err(error) if is_of_device(&error) => return Ok(Err(error)),
+            Err(error) => return Err(io_error(disk, &segment_name(position.segment()))(error)),
+        };
+
         if bytes.len() < length && position.offset() + wide(bytes.len()) < self.length_synced {
-            return Err(io::Error::other(FormatError::Blank));
+            return Ok(Err(io::Error::other(FormatError::Blank)));
         }
-        Ok(bytes)
+        Ok(Ok(bytes))
     }
 
     fn report(&mut self, position: Position, cause: impl Display) {

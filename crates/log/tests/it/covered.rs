@@ -128,13 +128,17 @@ fn the_last_block_may_be_damaged_only_if_the_snapshot_covers_all_of_it() {
 
 #[test]
 fn a_restart_does_not_hide_an_anchor_in_the_last_segment() {
-    // The restart rewrites the marker that precedes the last segment.
-    let (disk, [.., last]) = one_block_per_segment();
-    drop(open(&disk).unwrap());
+    for restarts in 1..=3 {
+        // Each restart rewrites the marker that precedes the last segment.
+        let (disk, [.., last]) = one_block_per_segment();
+        for _ in 0..restarts {
+            drop(open(&disk).unwrap());
+        }
 
-    Stored::find(&disk, &last).damage_body();
+        Stored::find(&disk, &last).damage_body();
 
-    assert!(open_after_entry(&disk, entry(12)).is_some());
+        assert!(open_after_entry(&disk, entry(12)).is_some(), "after {restarts} restarts");
+    }
 }
 
 #[test]

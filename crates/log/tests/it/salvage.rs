@@ -455,3 +455,20 @@ fn a_file_is_skipped_if_the_device_fails_but_not_if_descriptors_run_out() {
         }
     }
 }
+
+#[test]
+fn a_lack_of_descriptors_is_never_reported_as_damage() {
+    // This exceeds the number of times that a salvage of this log opens a file.
+    const OPENS_MAX: u64 = 30;
+    let intact = log_of(&[block(1, 1, 1, SEGMENT_FILLING, 1)]);
+
+    for opens in 0..=OPENS_MAX {
+        let disk = copy(&intact);
+        disk.fail(OperationKind::Open, opens, Fault::Descriptors);
+
+        match Salvage::open(disk, IDENTITY) {
+            Ok(salvage) => assert_eq!(salvage.damage, [""; 0], "after {opens} opens"),
+            Err(error) => assert!(opens < OPENS_MAX, "the sweep ends too early: {error}"),
+        }
+    }
+}
