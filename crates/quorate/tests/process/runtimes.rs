@@ -30,7 +30,8 @@ async fn start_with_workers(workers: &str) -> Cluster {
 
 #[tokio::test]
 async fn the_variable_sizes_the_runtime_and_the_handshake_threads() {
-    for (workers, handshake_threads) in [("1", 1), ("12", 6)] {
+    // The clients get one such thread for every two workers, and the peers always get one.
+    for (workers, handshake_threads) in [("1", 1 + 1), ("12", 6 + 1)] {
         let mut cluster = start_with_workers(workers).await;
 
         let process = cluster.members[0].process();
