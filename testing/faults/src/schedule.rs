@@ -7,7 +7,7 @@ use std::time::Duration;
 use clap::ValueEnum;
 use fastrand::Rng;
 
-use crate::changes::{self, Change};
+use crate::changes::{self, Action, Change};
 use crate::cluster::name;
 
 /// A kind of fault.
@@ -58,7 +58,7 @@ impl Kind {
     }
 
     /// Returns true if the affected member hears from no peer while the fault lasts.
-    pub(crate) const fn cuts_off(self) -> bool {
+    const fn cuts_off(self) -> bool {
         matches!(
             self,
             Self::Kill
@@ -174,12 +174,23 @@ pub(crate) fn add_changes(steps: &mut [Step], seed: u64, interval: usize, member
     let changes = changes::schedule(seed, steps.len() / interval, members);
     let chosen = steps.iter_mut().skip(interval - 1).step_by(interval);
     for (step, change) in chosen.zip(changes) {
-        // The fault interrupts the first command, and a stop could end the faulty member.
-        let change = Change { command_stop: None, ..change };
         if let Step::Fault(fault) = step {
-            fault.meanwhile = Meanwhile::Change(change);
+            fault.meanwhile = Meanwhile::Change(fit_to_fault(change, *fault));
         }
     }
+}
+
+/// Keeps a change away from the process of the faulty member, which the proof of the fault needs.
+fn fit_to_fault(mut change: Change, fault: Fault) -> Change {
+    // The fault itself interrupts the first command.
+    change.command_stop = None;
+
+    // The faulty member may be removed, if it cannot learn of that before the fault ends.
+    let is_removed_unawares = change.action == Action::Remove && fault.kind.cuts_off();
+    if change.target == fault.target && !is_removed_unawares && !fault.kind.affects_all() {
+        change.target = if fault.target == 1 { 2 } else { 1 };
+    }
+    change
 }
 
 /// Upgrades all members, rolls back, upgrades again, and finalizes. The faults are spread between

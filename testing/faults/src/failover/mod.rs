@@ -23,7 +23,8 @@ use crate::schedule::Fault;
 impl Run<'_> {
     /// Injects a fault of a disk under a new application, and checks the calls of that application.
     pub(crate) async fn check_failover(&mut self, fault: Fault) -> Result<String> {
-        let active = self.choose_members(fault).await?;
+        let leader = self.leader().await?;
+        let active = self.choose_members(fault, leader)?;
         let voters = self.cluster.voters.clone();
         let ports =
             Vec::from_iter(voters.iter().map(|voter| self.cluster.members[*voter].client_port));

@@ -6,7 +6,6 @@
 use anyhow::{Context, Result, ensure};
 use quorate_cluster::ports;
 
-use super::Active;
 use crate::changes::{Action, Change, Entry, StopSignal};
 use crate::cluster::{name, url};
 use crate::load::members::{BALLAST_VALUES, MemberCommand};
@@ -54,25 +53,22 @@ impl Run<'_> {
 
     /// Applies a change to a healthy cluster, and waits until all members are ready voters.
     pub(crate) async fn change(&mut self, change: Change) -> Result<String> {
-        let mut changing = self.plan_change(change, None).await?;
+        let leader = self.leader().await?;
+        let mut changing = self.plan_change(change, leader).await?;
 
         // The first attempt may go to the changing member itself.
         self.begin_change(&mut changing, &self.cluster.voters.clone()).await?;
         self.finish_change(changing).await
     }
 
-    /// Chooses the member and the command of a change, which may have to begin during `fault`.
-    pub(super) async fn plan_change(
-        &mut self,
-        change: Change,
-        fault: Option<Active>,
-    ) -> Result<Changing> {
+    /// Chooses the member and the command of a change.
+    pub(super) async fn plan_change(&mut self, change: Change, leader: usize) -> Result<Changing> {
         let action = change.action;
         if let Action::Join | Action::Add | Action::AddLearner = action {
             return Ok(self.plan_addition(change));
         }
 
-        let member = self.choose_voter(change, fault).await?;
+        let member = self.cluster.voter_after(leader, change.target)?;
         let id = self.id_of(member).await?;
         let mut peer_port = self.cluster.members[member].peer_port;
         let mut command = None;
@@ -96,21 +92,6 @@ impl Run<'_> {
         let add = MemberCommand::Add { peer_url: url(peer_port), is_learner };
         let command = (change.action != Action::Join).then_some(add);
         Changing { change, member, id: None, peer_port, command, answer: Ok(()) }
-    }
-
-    async fn choose_voter(&mut self, change: Change, fault: Option<Active>) -> Result<usize> {
-        let leader = self.leader().await?;
-        let member = self.cluster.voter_after(leader, change.target)?;
-        let Some(Active { fault, member: faulty, .. }) = fault else { return Ok(member) };
-
-        // The proof of a fault needs the process of its member. So that member can only be
-        // removed, and only if it cannot learn of that before the fault ends.
-        let may_be_faulty =
-            fault.kind.affects_all() || (change.action == Action::Remove && fault.kind.cuts_off());
-        if member == faulty && !may_be_faulty {
-            return self.cluster.voter_after(member, 1);
-        }
-        Ok(member)
     }
 
     /// Takes the steps of a change that need no healthy cluster. Its command goes to one of

@@ -47,8 +47,7 @@ pub(crate) struct Active {
 }
 
 impl Run<'_> {
-    pub(crate) async fn choose_members(&mut self, fault: Fault) -> Result<Active> {
-        let leader = self.leader().await?;
+    pub(crate) fn choose_members(&self, fault: Fault, leader: usize) -> Result<Active> {
         let member = self.cluster.voter_after(leader, fault.target)?;
         let other = self.cluster.voter_after(member, fault.other)?;
         Ok(Active { fault, member, other })
@@ -56,11 +55,12 @@ impl Run<'_> {
 
     /// Injects a fault and removes it. Then completes the change that has begun during the fault.
     pub(crate) async fn inject(&mut self, fault: Fault) -> Result<String> {
-        let active = self.choose_members(fault).await?;
+        let leader = self.leader().await?;
+        let active = self.choose_members(fault, leader)?;
 
         // A faulty member may not answer, so the change learns the ids before the fault.
         if let Meanwhile::Change(change) = fault.meanwhile {
-            self.changing = Some(self.plan_change(change, Some(active)).await?);
+            self.changing = Some(self.plan_change(change, leader).await?);
         }
         let effect = self.apply_fault(active).await?;
 
@@ -304,7 +304,7 @@ impl Run<'_> {
     }
 
     /// Returns the member that leads the highest term.
-    async fn leader(&mut self) -> Result<usize> {
+    pub(crate) async fn leader(&mut self) -> Result<usize> {
         let find = async |run: &mut Self| {
             let states = join_all((0..run.load.members()).map(|it| run.load.status(it))).await;
             let leaders = states.into_iter().enumerate().filter_map(|(member, status)| {
