@@ -74,7 +74,7 @@ pub(crate) struct Totals {
 /// The numbers of the events that one step may contain several times.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
 pub(crate) struct Disruptions {
-    /// The losses of power. One that affects all members counts once.
+    /// The losses of power. A loss at all members is one loss.
     pub(crate) power_losses: usize,
     /// The completed changes of the members.
     pub(crate) changes: usize,

@@ -9,12 +9,13 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::Result;
+use futures_util::FutureExt;
 use procfs::process::{FDTarget, Process};
 use rustix::process::Pid;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, Interest};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{Mutex, mpsc, watch};
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -60,13 +61,15 @@ pub(crate) struct Network {
     pids: RefCell<Vec<Option<Pid>>>,
     /// The bytes that the current condition has held.
     held_bytes: Cell<usize>,
+    /// The turn to search for the owner of a socket.
+    search: Mutex<()>,
 }
 
 impl Network {
     pub(crate) fn new(members: usize) -> Rc<Self> {
         let condition = watch::Sender::default();
         let pids = RefCell::new(vec![None; members]);
-        Rc::new(Self { condition, pids, held_bytes: Cell::new(0) })
+        Rc::new(Self { condition, pids, held_bytes: Cell::new(0), search: Mutex::new(()) })
     }
 
     pub(crate) fn set(&self, condition: Condition) {
@@ -101,17 +104,30 @@ impl Network {
         let callee = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await?;
         caller.set_nodelay(true)?;
         callee.set_nodelay(true)?;
-        let local = caller.peer_addr()?;
-        let remote = caller.local_addr()?;
-        let pids = self.pids.borrow().clone();
-        let Some(from) = spawn_blocking(move || owner(local, remote, &pids)).await? else {
-            return Ok(());
-        };
+        let Some(from) = self.identify(&caller).await? else { return Ok(()) };
+
         let caller = caller.into_split();
         let callee = callee.into_split();
         let ends = [from, to];
         tokio::join!(self.copy(caller.0, callee.1, ends), self.copy(callee.0, caller.1, ends));
         Ok(())
+    }
+
+    /// Returns the member that has opened a connection, unless it has already closed it.
+    ///
+    /// A search is slow, and a member whose connection waits for too long opens another one. So
+    /// only one search runs at a time. On a busy machine, they would otherwise starve the members.
+    async fn identify(&self, caller: &TcpStream) -> Result<Option<usize>> {
+        let _turn = self.search.lock().await;
+        let readiness = caller.ready(Interest::READABLE).now_or_never().transpose()?;
+        if readiness.is_some_and(|ready| ready.is_read_closed()) {
+            return Ok(None);
+        }
+
+        let local = caller.peer_addr()?;
+        let remote = caller.local_addr()?;
+        let pids = self.pids.borrow().clone();
+        Ok(spawn_blocking(move || owner(local, remote, &pids)).await?)
     }
 
     /// Copies one direction of a connection until either side closes it.

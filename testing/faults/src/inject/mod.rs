@@ -258,7 +258,7 @@ impl Run<'_> {
         let ack = self.wait_for_others(member).await?;
         self.check_diagnosis(fault.kind, member, other).await?;
 
-        // A change may take the last quorum away, so nobody has to serve again until the fault ends.
+        // A change may cost the quorum, so no member has to serve again until the fault ends.
         self.maybe_begin_change(active).await?;
         sleep(fault.duration).await;
         if fault.meanwhile != Meanwhile::KillOther {
