@@ -242,7 +242,7 @@ fn a_log_is_not_blank_if_its_second_entry_looks_torn() {
     log.append(None, [&second]);
     assert!(sync(&mut log));
 
-    // Without its marker, a damaged entry cannot be told from a torn one.
+    // Without its marker, a damaged entry looks like a torn one.
     let record = Stored::find(&disk, &second);
     record.erase_next_header();
     record.damage_body();
@@ -251,7 +251,7 @@ fn a_log_is_not_blank_if_its_second_entry_looks_torn() {
 }
 
 #[test]
-fn a_name_tells_whether_its_file_is_in_use_or_quarantined() {
+fn a_name_shows_whether_its_file_is_in_use_or_quarantined() {
     let in_use = [
         "identity",
         "identity.new",
@@ -260,11 +260,11 @@ fn a_name_tells_whether_its_file_is_in_use_or_quarantined() {
         "log-0000000000000001.seg",
         "snapshot-0000000000000010-0000000000000002.snap",
     ];
-    let set_aside = ["log-0000000000000001.seg.damaged-1", "sealed.damaged-2"];
+    let quarantined = ["log-0000000000000001.seg.damaged-1", "sealed.damaged-2"];
     let unrelated = ["lost+found", "lock", "notes.snap"];
 
-    for name in in_use.iter().chain(&set_aside).chain(&unrelated) {
+    for name in in_use.iter().chain(&quarantined).chain(&unrelated) {
         assert_eq!(is_log_file(name), in_use.contains(name), "{name}");
-        assert_eq!(is_quarantined(name), set_aside.contains(name), "{name}");
+        assert_eq!(is_quarantined(name), quarantined.contains(name), "{name}");
     }
 }

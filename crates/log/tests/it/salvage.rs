@@ -277,7 +277,7 @@ fn a_torn_body_at_the_durable_end_is_no_damage() {
 }
 
 #[test]
-fn a_salvage_continues_in_a_segment_whose_header_alone_proves_the_damage() {
+fn a_salvage_continues_in_a_segment_if_only_its_header_proves_the_damage() {
     let blocks = [block(1, 1, 1, 10, 1), block(2, 1, 1, SEGMENT_FILLING, 2)];
     let disk = log_of(&blocks);
     Stored::find(&disk, &blocks[0]).damage_header();
@@ -422,7 +422,7 @@ fn a_log_that_is_compacted_to_its_end_lacks_nothing() {
 }
 
 #[test]
-fn a_report_tells_a_missing_segment_from_an_unreadable_one() {
+fn a_report_distinguishes_a_missing_segment_from_an_unreadable_one() {
     let blocks = [block(1, 1, 1, SEGMENT_FILLING, 1), block(2, 1, 1, SEGMENT_FILLING, 2)];
     let intact = log_of(&blocks);
     let name = Stored::find(&intact, &blocks[0]).name;

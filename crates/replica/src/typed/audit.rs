@@ -179,10 +179,13 @@ mod tests {
     }
 
     #[test]
-    #[should_panic(expected = "restored from a snapshot has a different state")]
     fn an_audit_notices_a_field_that_the_snapshot_omits() {
-        let mut machine = Forgetful { sum: 0, step: 1 };
+        let outcome = std::panic::catch_unwind(|| {
+            let mut machine = Forgetful { sum: 0, step: 1 };
+            Audit::new(()).apply(&mut machine, Version::FIRST, Index::new(1), || ());
+        });
 
-        Audit::new(()).apply(&mut machine, Version::FIRST, Index::new(1), || ());
+        let message = outcome.unwrap_err().downcast::<String>().unwrap();
+        assert!(message.contains("restored from a snapshot has a different state"), "{message}");
     }
 }

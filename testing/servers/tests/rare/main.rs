@@ -1,5 +1,5 @@
-//! The slow tests of whole servers, whose cases are rare. `cargo test` omits them, and has the usual
-//! cases in `crates/quorate/tests/server`.
+//! The slow tests of whole servers, whose cases are rare. `cargo test` omits them, and has the
+//! usual cases in `crates/quorate/tests/server`.
 #![cfg(test)]
 
 mod background;

@@ -61,7 +61,7 @@ pub(crate) struct Steady {
 enum Stage {
     /// The effects of earlier faults expire. No limits apply yet.
     Settle,
-    /// The leadership moves to a voter with the highest priority. The members may be idle until then.
+    /// The leadership moves to a voter with the highest priority. The members may idle before.
     Prefer { deadline: Time },
     /// That voter keeps the leadership.
     Stay,
