@@ -126,6 +126,12 @@ pub(crate) struct RecordHeader {
 }
 
 impl RecordHeader {
+    /// Returns true for the marker that ends a segment. No other header is written after the next
+    /// segment is durable.
+    pub(crate) fn is_final_marker(&self) -> bool {
+        self.position.segment() < self.synced.segment()
+    }
+
     /// Returns the header of a record without a body or a position.
     pub(crate) const fn blank(kind: RecordKind, incarnation: u32) -> Self {
         Self {

@@ -29,7 +29,7 @@ pub(super) struct Survey {
     term: Term,
     /// The highest incarnation so far. Records of earlier ones are left over from a torn write.
     incarnation: u32,
-    /// The last segment whose marker was found. Records after it are left over too.
+    /// The last segment whose final marker was found. Records after it are left over too.
     finished_segment: Option<u32>,
 }
 
@@ -71,8 +71,8 @@ impl Survey {
             return;
         }
 
-        // Each start rewrites the marker, so its incarnation would hide the next segment's records.
-        if header.kind == RecordKind::Marker {
+        // Each start rewrites a final marker, whose incarnation would then hide the next segment.
+        if header.is_final_marker() {
             self.finished_segment = segment;
             return;
         }

@@ -164,10 +164,7 @@ impl Extent {
                 let is_durable = Position::new(header.number, 0) < durable;
                 (is_durable && 1 < header.number).then_some(header.previous_end)
             }
-            // Only the last marker of a segment is written after the next segment.
-            Header::Record(header) => {
-                (header.position.segment() < header.synced.segment()).then_some(header.position)
-            }
+            Header::Record(header) => header.is_final_marker().then_some(header.position),
         });
         Self { durable, ends: ends.map(|end| (end.segment(), end)).collect() }
     }

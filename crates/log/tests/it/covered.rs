@@ -142,6 +142,36 @@ fn a_restart_does_not_hide_an_anchor_in_the_last_segment() {
 }
 
 #[test]
+fn a_stale_marker_does_not_hide_a_later_anchor_in_its_segment() {
+    const HEADER_BYTES: usize = 64;
+    const ALIGNMENT: usize = 8;
+    let blocks = [1, 2, 3].map(|first| block(first, 1, 1, 10, first));
+    let disk = MemDisk::new();
+    let (mut log, _) = open(&disk).unwrap();
+
+    // Each write ends with a marker, which the next one overwrites.
+    let mut versions = Vec::new();
+    for block in &blocks {
+        log.append(Some(state(1, 1)), [block]);
+        assert!(sync(&mut log));
+        versions.push(disk.content(&segments(&disk)[0]).unwrap());
+    }
+    log.close().unwrap();
+
+    // A lost write brings the first marker back.
+    let name = segments(&disk).remove(0);
+    let mut bytes = disk.content(&name).unwrap();
+    let differs_at = (0..).find(|at| bytes[*at] != versions[0][*at]).unwrap();
+    let start = differs_at - differs_at % ALIGNMENT;
+    let marker = start..start + HEADER_BYTES;
+    bytes[marker.clone()].copy_from_slice(&versions[0][marker]);
+    disk.set_content(&name, bytes);
+
+    assert!(open(&copy(&disk)).is_err(), "the log is damaged");
+    assert_eq!(open_after_entry(&disk, entry(2)).map(|log| log.last()), Some(entry(3)));
+}
+
+#[test]
 fn a_skipped_vote_returns_with_the_header_of_the_next_segment() {
     let (disk, [first, ..]) = one_block_per_segment();
     Stored::find(&disk, &first).damage_body();
