@@ -17,14 +17,13 @@ mod report;
 mod run;
 mod schedule;
 
-use std::collections::BTreeSet;
 use std::io::{self, Write};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::{Result, ensure};
 use clap::builder::ArgPredicate;
-use clap::{Parser, Subcommand, value_parser};
+use clap::{Parser, Subcommand, ValueEnum, value_parser};
 use tokio::task::LocalSet;
 
 use crate::cluster::{binaries, disk, launch};
@@ -81,9 +80,8 @@ struct Options {
     #[arg(long, value_enum, value_delimiter = ',')]
     kinds: Vec<Kind>,
 
-    /// Change the members during every Nth fault, or never for 0 [default: 5; with --upgrade, 0]
-    #[arg(long, value_name = "N", default_value_t = 5, hide_default_value = true)]
-    #[arg(default_value_if("upgrade", "true", "0"), conflicts_with_all = ["changes", "upgrade"])]
+    /// Change the members during every Nth fault; 0 means never. An upgrade changes none
+    #[arg(long, value_name = "N", default_value_t = 5, conflicts_with_all = ["changes", "upgrade"])]
     change_every: u16,
 
     /// Instead of the faults, add, remove, empty or move a member N times, and interrupt that
@@ -91,7 +89,7 @@ struct Options {
     #[arg(value_parser = value_parser!(u16).range(1..))]
     changes: Option<u16>,
 
-    /// The number of members [default: 3; with --upgrade, 5]
+    /// The number of members at the start, from 3 to 7 [default: 3; with --upgrade, 5]
     #[arg(long, value_name = "N", default_value_t = 3, hide_default_value = true)]
     #[arg(default_value_if("upgrade", "true", "5"))]
     #[arg(value_parser = value_parser!(u8).range(3..=7))]
@@ -170,21 +168,17 @@ fn execute(options: Options) -> Result<ExitCode> {
     }
 
     let seed = options.seed.unwrap_or_else(|| fastrand::u64(..1_000_000_000));
-    let mut faults = draw_faults(&options, seed);
+    let mut kinds = requested_kinds(&options);
     if options.dry_run {
-        let steps = draw_steps(&options, seed, faults);
+        let steps = draw_steps(&options, seed, &kinds);
         let lines: String = steps.iter().map(|step| format!("{step}\n")).collect();
         write!(io::stdout().lock(), "seed {seed}\n{lines}")?;
         return Ok(ExitCode::SUCCESS);
     }
 
-    // The stops of `--changes` include losses of power.
-    let mut kinds = BTreeSet::from_iter(faults.iter().filter_map(Step::kind));
-    kinds.extend(options.changes.map(|_| Kind::PowerLoss));
     let skipped = remove_unavailable(&mut kinds);
-    faults.retain(|fault| fault.kind().is_some_and(|kind| kinds.contains(&kind)));
     let cuts_power = Kind::POWER.iter().any(|kind| kinds.contains(kind));
-    let steps = draw_steps(&options, seed, faults);
+    let steps = draw_steps(&options, seed, &kinds);
 
     for skipped in &skipped {
         report::progress(format_args!("{skipped}"));
@@ -203,18 +197,29 @@ fn execute(options: Options) -> Result<ExitCode> {
     Ok(report.verdict.exit_code())
 }
 
-fn draw_faults(options: &Options, seed: u64) -> Vec<Step> {
-    let count = if options.changes.is_some() { 0 } else { options.faults };
-    schedule::faults(seed, count.into(), &options.kinds, options.members.into())
+/// Returns the kinds of faults that the options ask for.
+fn requested_kinds(options: &Options) -> Vec<Kind> {
+    if options.changes.is_some() {
+        // These interrupt the changes.
+        Kind::POWER.to_vec()
+    } else if options.faults == 0 {
+        Vec::new()
+    } else if options.kinds.is_empty() {
+        Kind::value_variants().to_vec()
+    } else {
+        options.kinds.clone()
+    }
 }
 
-/// Returns all steps of a run that has these faults.
-fn draw_steps(options: &Options, seed: u64, mut steps: Vec<Step>) -> Vec<Step> {
+/// Returns all steps of a run with these kinds of faults.
+fn draw_steps(options: &Options, seed: u64, kinds: &[Kind]) -> Vec<Step> {
     let members = options.members.into();
     if let Some(count) = options.changes {
         let changes = changes::schedule(seed, count.into(), members);
         return changes.into_iter().map(Step::Change).collect();
     }
+
+    let mut steps = schedule::faults(seed, options.faults.into(), kinds, members);
     if options.upgrade {
         return schedule::with_upgrade(&steps, members);
     }
@@ -225,7 +230,7 @@ fn draw_steps(options: &Options, seed: u64, mut steps: Vec<Step>) -> Vec<Step> {
 }
 
 /// Removes the kinds of faults that this machine cannot inject, and returns the reasons.
-fn remove_unavailable(kinds: &mut BTreeSet<Kind>) -> Vec<Skipped> {
+fn remove_unavailable(kinds: &mut Vec<Kind>) -> Vec<Skipped> {
     type Probe = fn() -> Result<()>;
     // The first probe may restart this program in a new namespace, which the second one needs.
     let probes: [(&[Kind], Probe); 3] = [
@@ -246,7 +251,7 @@ fn remove_unavailable(kinds: &mut BTreeSet<Kind>) -> Vec<Skipped> {
 
         let Err(error) = probe() else { continue };
         for kind in used {
-            kinds.remove(&kind);
+            kinds.retain(|other| *other != kind);
             skipped.push(Skipped { name: kind.to_string(), reason: format!("{error:#}") });
         }
     }

@@ -121,7 +121,7 @@ impl fmt::Display for Report {
         )?;
         let Totals { watch_events, watch_streams, .. } = totals;
         writeln!(f, "  watches: {watch_events} events on {watch_streams} streams")?;
-        writeln!(f, "  transfers: {}", self.transfers)?;
+        writeln!(f, "  transfers of money: {}", self.transfers)?;
         if let Some(Counts { expired_leases, messages, users, .. }) = self.services {
             writeln!(
                 f,
@@ -132,8 +132,8 @@ impl fmt::Display for Report {
         writeln!(f, "  losses of power: {power_losses}")?;
         writeln!(
             f,
-            "  changes of the members: {changes}, with {stops} stops, of which \
-             {stops_during_download} left a partial download"
+            "  changes of the members: {changes}, interrupted {stops} times \
+             ({stops_during_download} during a download)"
         )?;
         for skipped in &self.skipped {
             writeln!(f, "  {skipped}")?;

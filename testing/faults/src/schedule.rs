@@ -142,12 +142,12 @@ impl Step {
     }
 }
 
-/// Returns `count` faults. No kind repeats before all have occurred. Empty `kinds` selects all.
+/// Returns `count` faults. No kind repeats before all have occurred. Without kinds, there is none.
 pub(crate) fn faults(seed: u64, count: usize, kinds: &[Kind], members: usize) -> Vec<Step> {
     let mut random = Rng::with_seed(seed);
-    let mut kinds = if kinds.is_empty() { Kind::value_variants() } else { kinds }.to_vec();
+    let mut kinds = kinds.to_vec();
     let mut steps = Vec::new();
-    while steps.len() < count {
+    while steps.len() < count && !kinds.is_empty() {
         random.shuffle(&mut kinds);
         steps.extend(kinds.iter().map(|&kind| {
             let kills_other = random.u8(..3) == 0 && !kind.affects_all();
@@ -294,15 +294,24 @@ mod tests {
 
     #[test]
     fn the_seed_determines_the_faults() {
-        assert_eq!(faults(1, 30, &[], 3), faults(1, 30, &[], 3));
-        assert_ne!(faults(1, 30, &[], 3), faults(2, 30, &[], 3));
-        assert_eq!(faults(1, 5, &[], 3), faults(1, 30, &[], 3)[..5]);
+        assert_eq!(
+            faults(1, 30, Kind::value_variants(), 3),
+            faults(1, 30, Kind::value_variants(), 3)
+        );
+        assert_ne!(
+            faults(1, 30, Kind::value_variants(), 3),
+            faults(2, 30, Kind::value_variants(), 3)
+        );
+        assert_eq!(
+            faults(1, 5, Kind::value_variants(), 3),
+            faults(1, 30, Kind::value_variants(), 3)[..5]
+        );
     }
 
     #[test]
     fn no_kind_repeats_before_all_have_occurred() {
         let all = Kind::value_variants();
-        for round in faults(3, 3 * all.len(), &[], 3).chunks(all.len()) {
+        for round in faults(3, 3 * all.len(), all, 3).chunks(all.len()) {
             let mut kinds: Vec<_> = round.iter().filter_map(Step::kind).collect();
             kinds.sort();
             assert_eq!(kinds, all);
@@ -312,7 +321,7 @@ mod tests {
     #[test]
     fn the_members_change_during_the_last_fault_of_each_interval() {
         for (interval, expected) in [(0, vec![]), (1, Vec::from_iter(1..=7)), (3, vec![3, 6])] {
-            let mut steps = faults(1, 7, &[], 3);
+            let mut steps = faults(1, 7, Kind::value_variants(), 3);
             add_changes(&mut steps, 1, interval, 3);
 
             let changing = (1..).zip(steps).filter(|(_, step)| step.changes_members());
@@ -338,7 +347,7 @@ mod tests {
     #[test]
     fn an_upgrade_keeps_all_faults_and_sends_snapshots_between_the_binaries() {
         for (count, members) in [(0, 3), (1, 5), (40, 7)] {
-            let faults = faults(4, count, &[], members);
+            let faults = faults(4, count, Kind::value_variants(), members);
             let mut kept = Vec::new();
             let mut is_new = vec![false; members];
             let mut snapshots = Vec::new();

@@ -77,7 +77,7 @@ pub(crate) fn check_power_loss() -> Result<()> {
         volume.cut_power()?;
         volume.restore_power()
     });
-    cut.context("cannot cut the power of a disk; install e2fsprogs and xfsprogs, and run as root")
+    cut.context("cannot cut the power of a disk; run as root, with e2fsprogs and xfsprogs")
 }
 
 /// A small file system, which is unmounted on drop.
