@@ -4,15 +4,15 @@
 //! caller by the process that owns the socket.
 
 use std::cell::{Cell, RefCell};
-use std::net::{Ipv4Addr, SocketAddr};
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
 use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::Result;
-use futures_util::FutureExt;
 use procfs::process::{FDTarget, Process};
 use rustix::process::Pid;
-use tokio::io::{AsyncReadExt, AsyncWriteExt, Interest};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Mutex, mpsc, watch};
@@ -61,15 +61,31 @@ pub(crate) struct Network {
     pids: RefCell<Vec<Option<Pid>>>,
     /// The bytes that the current condition has held.
     held_bytes: Cell<usize>,
-    /// The turn to search for the owner of a socket.
-    search: Mutex<()>,
+    /// The result of the last search for the members' sockets.
+    sockets: Mutex<Sockets>,
+}
+
+/// The open TCP connections of the members at one time.
+#[derive(Debug, Default)]
+struct Sockets {
+    /// The time at which the search began.
+    searched_at: Option<Instant>,
+    /// The member that owns each socket.
+    owners: BTreeMap<Ports, usize>,
+}
+
+/// The two ports of a connection, as its socket's owner sees them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Ports {
+    local: u16,
+    remote: u16,
 }
 
 impl Network {
     pub(crate) fn new(members: usize) -> Rc<Self> {
         let condition = watch::Sender::default();
         let pids = RefCell::new(vec![None; members]);
-        Rc::new(Self { condition, pids, held_bytes: Cell::new(0), search: Mutex::new(()) })
+        Rc::new(Self { condition, pids, held_bytes: Cell::new(0), sockets: Mutex::default() })
     }
 
     pub(crate) fn set(&self, condition: Condition) {
@@ -115,19 +131,21 @@ impl Network {
 
     /// Returns the member that has opened a connection, unless it has already closed it.
     ///
-    /// A search is slow, and a member whose connection waits for too long opens another one. So
-    /// only one search runs at a time. On a busy machine, they would otherwise starve the members.
+    /// A search is slow, so one serves all waiting connections. Otherwise the members would give up
+    /// on a busy machine, and each new attempt would add another search.
     async fn identify(&self, caller: &TcpStream) -> Result<Option<usize>> {
-        let _turn = self.search.lock().await;
-        let readiness = caller.ready(Interest::READABLE).now_or_never().transpose()?;
-        if readiness.is_some_and(|ready| ready.is_read_closed()) {
-            return Ok(None);
-        }
+        let accepted_at = Instant::now();
+        let ports =
+            Ports { local: caller.peer_addr()?.port(), remote: caller.local_addr()?.port() };
 
-        let local = caller.peer_addr()?;
-        let remote = caller.local_addr()?;
-        let pids = self.pids.borrow().clone();
-        Ok(spawn_blocking(move || owner(local, remote, &pids)).await?)
+        let mut sockets = self.sockets.lock().await;
+        if sockets.searched_at < Some(accepted_at) {
+            let searched_at = Some(Instant::now());
+            let pids = self.pids.borrow().clone();
+            let owners = spawn_blocking(move || find_owners(&pids)).await??;
+            *sockets = Sockets { searched_at, owners };
+        }
+        Ok(sockets.owners.get(&ports).copied())
     }
 
     /// Copies one direction of a connection until either side closes it.
@@ -162,18 +180,39 @@ impl Network {
     }
 }
 
-/// Returns the index of the process that owns the socket with these addresses.
-fn owner(local: SocketAddr, remote: SocketAddr, pids: &[Option<Pid>]) -> Option<usize> {
-    // Parsing every line would be so slow that callers give up, which adds still more sockets.
-    let host = u32::from_le_bytes(Ipv4Addr::LOCALHOST.octets());
-    let ends = format!("{host:08X}:{:04X} {host:08X}:{:04X}", local.port(), remote.port());
-    let sockets = std::fs::read_to_string("/proc/self/net/tcp").ok()?;
-    let socket: u64 = sockets.split_once(&ends)?.1.split_whitespace().nth(6)?.parse().ok()?;
-    let is_socket = |target| matches!(target, FDTarget::Socket(inode) if inode == socket);
-    pids.iter().position(|pid| {
+/// Returns the connections of these processes, each with the index of its process.
+fn find_owners(pids: &[Option<Pid>]) -> Result<BTreeMap<Ports, usize>> {
+    let mut by_inode = BTreeMap::new();
+    for (member, pid) in pids.iter().enumerate() {
+        // A process may end at any time, and then has no files.
         let files = pid.and_then(|pid| Process::new(pid.as_raw_pid()).ok()?.fd().ok());
-        files.into_iter().flatten().flatten().any(|file| is_socket(file.target))
-    })
+        for file in files.into_iter().flatten().flatten() {
+            if let FDTarget::Socket(inode) = file.target {
+                by_inode.insert(inode, member);
+            }
+        }
+    }
+
+    let table = std::fs::read_to_string("/proc/self/net/tcp")?;
+    let connections = table.lines().filter_map(parse_connection);
+    Ok(connections.filter_map(|(ports, inode)| Some((ports, *by_inode.get(&inode)?))).collect())
+}
+
+/// Returns the ports and the inode in a line of `/proc/net/tcp`, if its connection is established.
+/// Most lines are of closed ones, and the parser of `procfs` would be too slow for them all.
+fn parse_connection(line: &str) -> Option<(Ports, u64)> {
+    const ESTABLISHED: &str = "01";
+    let port = |address: &str| u16::from_str_radix(address.split_once(':')?.1, 16).ok();
+
+    let mut fields = line.split_ascii_whitespace().skip(1);
+    let local = fields.next()?;
+    let remote = fields.next()?;
+    if fields.next()? != ESTABLISHED {
+        return None;
+    }
+
+    let inode = fields.nth(5)?.parse().ok()?;
+    Some((Ports { local: port(local)?, remote: port(remote)? }, inode))
 }
 
 #[cfg(test)]
