@@ -355,6 +355,7 @@ impl<W: Workload> World<W> {
 
         here.snapshots.on_disturbed();
         here.snapshots.was_requested = true;
+        self.count_repair(member);
         if matches!(note, Notice::StateFailed(_)) { Mark::StateFailed } else { Mark::ValuesDamaged }
     }
 

@@ -29,6 +29,8 @@ pub(super) struct Traffic {
     links: Vec<Vec<Link>>,
     /// The number of timers that fired and jobs that began, by member.
     wakes: Vec<u64>,
+    /// The number of damaged value files that were found, by member.
+    repairs: Vec<u64>,
     /// True if the leader has rejected proposals, which must then be resent.
     has_rejected: bool,
 }
@@ -56,6 +58,7 @@ impl<W: Workload> World<W> {
             attempts: self.clients.attempts(),
             links: vec![vec![Link { sent: last, ..Link::default() }; all]; all],
             wakes: vec![0; all],
+            repairs: vec![0; all],
             ..Traffic::default()
         };
     }
@@ -64,6 +67,13 @@ impl<W: Workload> World<W> {
     pub(crate) fn count_wake(&mut self, member: usize) {
         if let Some(steady) = self.steady.as_mut().filter(|steady| steady.includes(member)) {
             steady.traffic.wakes[member] += 1;
+        }
+    }
+
+    /// Counts a damaged value file that a member has found.
+    pub(crate) fn count_repair(&mut self, member: usize) {
+        if let Some(steady) = self.steady.as_mut().filter(|steady| steady.includes(member)) {
+            steady.traffic.repairs[member] += 1;
         }
     }
 
@@ -212,7 +222,13 @@ impl<W: Workload> World<W> {
                 // The age of the last entries may cause one more snapshot.
                 let is_timed = has_timed_snapshots(&self.schedule.settings, self.schedule.seed);
                 let aged = if is_timed { SLACK } else { 0 };
-                limit(wakes[from], beats * peers + steps + reports + aged + SLACK, subject);
+                // The verification may find an earlier fault's damage, whose repair is a snapshot.
+                let repairs = SLACK * steady.traffic.repairs[from];
+                limit(
+                    wakes[from],
+                    beats * peers + steps + reports + aged + repairs + SLACK,
+                    subject,
+                );
             }
         }
     }
