@@ -144,7 +144,6 @@ fn a_restart_does_not_hide_an_anchor_in_the_last_segment() {
 #[test]
 fn a_stale_marker_does_not_hide_a_later_anchor_in_its_segment() {
     const HEADER_BYTES: usize = 64;
-    const ALIGNMENT: usize = 8;
     let blocks = [1, 2, 3].map(|first| block(first, 1, 1, 10, first));
     let disk = MemDisk::new();
     let (mut log, _) = open(&disk).unwrap();
@@ -159,16 +158,42 @@ fn a_stale_marker_does_not_hide_a_later_anchor_in_its_segment() {
     log.close().unwrap();
 
     // A lost write brings the first marker back.
-    let name = segments(&disk).remove(0);
-    let mut bytes = disk.content(&name).unwrap();
-    let differs_at = (0..).find(|at| bytes[*at] != versions[0][*at]).unwrap();
-    let start = differs_at - differs_at % ALIGNMENT;
-    let marker = start..start + HEADER_BYTES;
-    bytes[marker.clone()].copy_from_slice(&versions[0][marker]);
-    disk.set_content(&name, bytes);
+    let first = Stored::find(&disk, &blocks[0]);
+    let marker = first.end..first.end + HEADER_BYTES;
+    first.edit(|bytes| bytes[marker.clone()].copy_from_slice(&versions[0][marker.clone()]));
 
     assert!(open(&copy(&disk)).is_err(), "the log is damaged");
     assert_eq!(open_after_entry(&disk, entry(2)).map(|log| log.last()), Some(entry(3)));
+}
+
+#[test]
+fn a_block_that_an_earlier_start_has_dropped_is_no_anchor() {
+    // The first start of another log writes a block far into its segment.
+    let dropped = block(2, 1, 1, 10, 7);
+    let earlier = MemDisk::new();
+    let (mut log, _) = open(&earlier).unwrap();
+    log.append(Some(state(1, 1)), &[block(1, 1, 1, 350, 8), dropped.clone()]);
+    log.close().unwrap();
+    let remains = Stored::find(&earlier, &dropped);
+
+    // The second start of this log writes less, so those bytes lie beyond its end.
+    let blocks = [1, 2].map(|first| block(first, 2, 1, 10, first));
+    let disk = MemDisk::new();
+    drop(open(&disk).unwrap());
+    let (mut log, _) = open(&disk).unwrap();
+    log.append(Some(state(2, 1)), &blocks);
+    log.close().unwrap();
+
+    let record = remains.start..remains.end;
+    let first = Stored::find(&disk, &blocks[0]);
+    assert_eq!(remains.name, first.name, "both lie in the first segment");
+    let old_bytes = earlier.content(&remains.name).unwrap();
+    first.edit(|bytes| bytes[record.clone()].copy_from_slice(&old_bytes[record.clone()]));
+    first.damage_body();
+
+    let log = open_after_entry(&disk, blocks[0].last()).unwrap();
+
+    assert_eq!(log.last(), blocks[1].last());
 }
 
 #[test]
