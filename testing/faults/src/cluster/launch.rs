@@ -53,7 +53,8 @@ pub(crate) fn execute(command: &mut Command) -> Result<()> {
     Ok(())
 }
 
-/// Returns true if a signal has stopped the process.
+/// Returns true if a signal has stopped the process. Under strace, that state has another letter.
 pub(crate) fn is_stopped(pid: Pid) -> Result<bool> {
-    Ok(procfs::process::Process::new(pid.as_raw_pid())?.stat()?.state == 'T')
+    let state = procfs::process::Process::new(pid.as_raw_pid())?.stat()?.state;
+    Ok(matches!(state, 'T' | 't'))
 }
