@@ -126,7 +126,10 @@ fn the_log_of_a_restart_shows_whether_the_member_still_belongs_to_the_cluster() 
     // The cluster now calls a new member at the URL of a directory that has the old one.
     succeeds(&site, "member add c --peer-urls http://c:2380");
     let c = start(&site, "c", THREE);
-    c.stderr.wait_for(ID_MISMATCH);
+
+    // If the leader's entries arrive before that call, the old member knows the new one, and only
+    // reports its own removal. Scripts delete the directory after either text.
+    c.stderr.wait_for_any(&[ID_MISMATCH, REMOVED]);
     for member in [&a, &b] {
         member.stderr.wait_for("a peer rejected this member");
         assert_kept(member);
