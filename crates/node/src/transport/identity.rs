@@ -504,7 +504,9 @@ mod tests {
     #[test]
     fn a_call_for_a_moved_or_removed_member_does_not_make_scripts_delete_the_data() {
         let is_mismatch = |(to, is_known)| {
-            reason_to_log(&call(0xc, 2, to).unwrap_err(), is_known).contains(ID_MISMATCH)
+            // Scripts search for exactly this text.
+            let reason = reason_to_log(&call(0xc, 2, to).unwrap_err(), is_known);
+            reason.contains("ignored streaming request; ID mismatch")
         };
         assert_eq!([(3, false), (3, true), (4, false)].map(is_mismatch), [true, false, false]);
     }
