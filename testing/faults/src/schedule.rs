@@ -142,7 +142,7 @@ impl Step {
     }
 }
 
-/// Returns `count` faults. No kind repeats before all have occurred. Without kinds, there is none.
+/// Returns `count` faults. No kind repeats before all have occurred. Empty `kinds` yield no fault.
 pub(crate) fn faults(seed: u64, count: usize, kinds: &[Kind], members: usize) -> Vec<Step> {
     let mut random = Rng::with_seed(seed);
     let mut kinds = kinds.to_vec();
