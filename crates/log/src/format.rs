@@ -77,6 +77,13 @@ impl Position {
     }
 }
 
+/// A random number that the log receives at its creation, and that no client can read.
+///
+/// The checksum of each record header is combined with it. After damage, recovery searches for the
+/// next header, and would otherwise accept one that a client has put into a value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Salt(pub(crate) u32);
+
 /// Returns the on-disk size of a record with a body of `body` bytes, including padding.
 pub(crate) const fn record_bytes(body: u64) -> u64 {
     (RECORD_HEADER_BYTES as u64 + body).next_multiple_of(ALIGNMENT)
@@ -102,6 +109,8 @@ pub(crate) enum RecordKind {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct RecordHeader {
+    /// The salt of the log. It is stored only as a part of the checksum.
+    pub(crate) salt: Salt,
     pub(crate) kind: RecordKind,
     /// The record's own position, stored to detect misdirected writes.
     pub(crate) position: Position,
@@ -133,8 +142,9 @@ impl RecordHeader {
     }
 
     /// Returns the header of a record without a body or a position.
-    pub(crate) const fn blank(kind: RecordKind, incarnation: u32) -> Self {
+    pub(crate) const fn blank(kind: RecordKind, incarnation: u32, salt: Salt) -> Self {
         Self {
+            salt,
             kind,
             position: Position::ZERO,
             synced: Position::ZERO,
@@ -171,21 +181,26 @@ impl RecordHeader {
         put_u64(&mut bytes, 56, self.term);
 
         let crc = crc32c::crc32c(&bytes[8..]);
-        put_u32(&mut bytes, 4, crc);
+        put_u32(&mut bytes, 4, crc ^ self.salt.0);
         bytes
     }
 
-    /// Decodes a header, and checks that it is valid and was written for `position`.
-    pub(crate) fn decode(bytes: &[u8], position: Position) -> Result<Self, FormatError> {
+    /// Decodes a header, and checks that it is valid and was written for `position` in the log
+    /// with this `salt`.
+    pub(crate) fn decode(
+        bytes: &[u8],
+        position: Position,
+        salt: Salt,
+    ) -> Result<Self, FormatError> {
         let bytes = &bytes[..bytes.len().min(RECORD_HEADER_BYTES)];
         if bytes.len() < RECORD_HEADER_BYTES || bytes[0..4] != RECORD_MAGIC {
             return Err(blank_or_bad(bytes));
         }
-        if u32_at(bytes, 4) != crc32c::crc32c(&bytes[8..]) {
+        if Self::implied_salt(bytes) != salt {
             return Err(FormatError::Checksum);
         }
 
-        // A misdirected write, or a header inside a stored value, has a valid checksum too.
+        // A misdirected write has a valid checksum too.
         if Position(u64_at(bytes, 16)) != position {
             return Err(FormatError::Misplaced);
         }
@@ -207,6 +222,7 @@ impl RecordHeader {
         }
 
         Ok(Self {
+            salt,
             kind,
             position,
             synced: Position(u64_at(bytes, 24)),
@@ -218,6 +234,11 @@ impl RecordHeader {
             first: u64_at(bytes, 48),
             term: u64_at(bytes, 56),
         })
+    }
+
+    /// Returns the only salt with which the 64 bytes of a header have the right checksum.
+    pub(crate) fn implied_salt(bytes: &[u8]) -> Salt {
+        Salt(u32_at(bytes, 4) ^ crc32c::crc32c(&bytes[8..]))
     }
 
     /// Returns the on-disk size of the record.
@@ -244,6 +265,8 @@ impl RecordHeader {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct SegmentHeader {
     pub(crate) identity: Identity,
+    /// A copy of the log's salt, for a salvage that lacks the identity file.
+    pub(crate) salt: Salt,
     pub(crate) number: u32,
     /// The incarnation that wrote the header.
     pub(crate) incarnation: u32,
@@ -274,6 +297,7 @@ impl SegmentHeader {
     const FLAGS_AT: usize = 88;
     const VOTE_DIRECTORY_AT: usize = 96;
     const DIRECTORY_AT: usize = 104;
+    const SALT_AT: usize = 112;
 
     pub(crate) fn encode(&self) -> [u8; SEGMENT_HEADER_BYTES] {
         let mut bytes = [0; SEGMENT_HEADER_BYTES];
@@ -294,6 +318,7 @@ impl SegmentHeader {
         put_u32(&mut bytes, Self::FLAGS_AT, hard_state_flags(self.hard_state));
         put_u64(&mut bytes, Self::VOTE_DIRECTORY_AT, vote.directory());
         put_u64(&mut bytes, Self::DIRECTORY_AT, self.identity.directory);
+        put_u32(&mut bytes, Self::SALT_AT, self.salt.0);
 
         let crc = crc32c::crc32c(&bytes[Self::VERSION_AT..]);
         put_u32(&mut bytes, Self::CHECKSUM_AT, crc);
@@ -328,6 +353,7 @@ impl SegmentHeader {
         };
         Ok(Self {
             identity,
+            salt: Salt(u32_at(bytes, Self::SALT_AT)),
             number,
             incarnation: u32_at(bytes, Self::INCARNATION_AT),
             previous_end: Position(u64_at(bytes, Self::PREVIOUS_END_AT)),
@@ -338,30 +364,41 @@ impl SegmentHeader {
     }
 }
 
-/// Encodes the content of the identity file.
-pub(crate) fn encode_identity(identity: Identity) -> [u8; IDENTITY_BYTES] {
-    let mut bytes = [0; IDENTITY_BYTES];
-    bytes[0..8].copy_from_slice(&IDENTITY_MAGIC);
-    put_u32(&mut bytes, 12, DIRECTORY_VERSION);
-    put_u64(&mut bytes, 16, identity.cluster);
-    put_u64(&mut bytes, 24, identity.member);
-    put_u64(&mut bytes, 32, identity.directory);
-
-    let crc = crc32c::crc32c(&bytes[12..]);
-    put_u32(&mut bytes, 8, crc);
-    bytes
+/// The content of the identity file.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct IdentityFile {
+    pub(crate) identity: Identity,
+    pub(crate) salt: Salt,
 }
 
-/// Decodes the identity file.
-pub(crate) fn decode_identity(bytes: &[u8]) -> Result<Identity, FormatError> {
-    if bytes.len() < IDENTITY_BYTES {
-        return Err(FormatError::Checksum);
+impl IdentityFile {
+    pub(crate) fn encode(self) -> [u8; IDENTITY_BYTES] {
+        let mut bytes = [0; IDENTITY_BYTES];
+        bytes[0..8].copy_from_slice(&IDENTITY_MAGIC);
+        put_u32(&mut bytes, 12, DIRECTORY_VERSION);
+        put_u64(&mut bytes, 16, self.identity.cluster);
+        put_u64(&mut bytes, 24, self.identity.member);
+        put_u64(&mut bytes, 32, self.identity.directory);
+        put_u32(&mut bytes, 40, self.salt.0);
+
+        let crc = crc32c::crc32c(&bytes[12..]);
+        put_u32(&mut bytes, 8, crc);
+        bytes
     }
 
-    let bytes = &bytes[..IDENTITY_BYTES];
-    check_file_header(bytes, IDENTITY_MAGIC, DIRECTORY_VERSION)?;
-    let [cluster, member, directory] = [16, 24, 32].map(|at| u64_at(bytes, at));
-    Ok(Identity { cluster, member, directory })
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, FormatError> {
+        if bytes.len() < IDENTITY_BYTES {
+            return Err(FormatError::Checksum);
+        }
+
+        let bytes = &bytes[..IDENTITY_BYTES];
+        check_file_header(bytes, IDENTITY_MAGIC, DIRECTORY_VERSION)?;
+        let [cluster, member, directory] = [16, 24, 32].map(|at| u64_at(bytes, at));
+        Ok(Self {
+            identity: Identity { cluster, member, directory },
+            salt: Salt(u32_at(bytes, 40)),
+        })
+    }
 }
 
 /// Checks the magic, checksum and version of a file. These three fields must have the same offsets

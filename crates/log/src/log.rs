@@ -13,8 +13,8 @@ use crate::block::Block;
 use crate::disk::Disk;
 use crate::error::CloseError;
 use crate::format::{
-    Position, RECORD_HEADER_BYTES, RecordHeader, RecordKind, SEGMENT_HEADER_BYTES, SegmentHeader,
-    field, hard_state_flags, narrow, record_bytes, wide,
+    Position, RECORD_HEADER_BYTES, RecordHeader, RecordKind, SEGMENT_HEADER_BYTES, Salt,
+    SegmentHeader, field, hard_state_flags, narrow, record_bytes, wide,
 };
 use crate::options::{Identity, Options};
 use crate::segments::Removal;
@@ -67,6 +67,7 @@ pub struct Log<D: Disk> {
     pub(crate) cache: Cache,
     hard_state: HardState,
     identity: Identity,
+    pub(crate) salt: Salt,
     options: Options,
     /// The current incarnation, which increases each time the log is opened.
     incarnation: u32,
@@ -91,6 +92,7 @@ pub struct Log<D: Disk> {
 /// The state of a log that was just created or recovered.
 #[derive(Debug)]
 pub(crate) struct InitialState {
+    pub(crate) salt: Salt,
     pub(crate) records: Records,
     pub(crate) hard_state: HardState,
     pub(crate) incarnation: u32,
@@ -114,6 +116,7 @@ impl<D: Disk> Log<D> {
             cache: Cache::new(options.cache_bytes),
             hard_state: initial.hard_state,
             identity,
+            salt: initial.salt,
             options,
             incarnation: initial.incarnation,
             tail: initial.tail,
@@ -372,6 +375,7 @@ impl<D: Disk> Log<D> {
 
         self.pending.push(Pending::Segment(SegmentHeader {
             identity: self.identity,
+            salt: self.salt,
             number,
             incarnation: self.incarnation,
             previous_end,
@@ -442,7 +446,7 @@ impl<D: Disk> Log<D> {
 
     /// Returns a header with only the kind and the incarnation set.
     pub(crate) fn blank_header(&self, kind: RecordKind) -> RecordHeader {
-        RecordHeader::blank(kind, self.incarnation)
+        RecordHeader::blank(kind, self.incarnation, self.salt)
     }
 }
 

@@ -30,6 +30,7 @@ fn header(bytes: &mut [u8]) -> Option<u32> {
 
 fn log_segment(bytes: &mut [u8]) -> Option<()> {
     header(bytes.get_mut(..128)?)?;
+    let salt = u32::from_le_bytes(*bytes[112..].first_chunk()?);
     for offset in (128..bytes.len()).step_by(8) {
         let (record, rest) = bytes[offset..].split_at_mut_checked(64)?;
         if record.starts_with(b"qRe\xc1") {
@@ -38,7 +39,7 @@ fn log_segment(bytes: &mut [u8]) -> Option<()> {
             if let Some(body) = rest.get(..length_at(record, 36)?) {
                 replace(record, 40, crc32c(body).to_le_bytes())?;
             }
-            replace(record, 4, crc32c(&record[8..]).to_le_bytes())?;
+            replace(record, 4, (crc32c(&record[8..]) ^ salt).to_le_bytes())?;
         }
     }
     Some(())

@@ -48,6 +48,9 @@ pub trait Disk: Clone + Debug + Send + Sync + 'static {
     /// Makes all changes to the directory durable.
     fn sync_dir(&self) -> io::Result<()>;
 
+    /// Returns the salt for the checksums of a new log. No client must be able to guess it.
+    fn new_salt(&self) -> io::Result<u32>;
+
     /// Returns the path of a file, for use in messages.
     fn path_of(&self, name: &str) -> String;
 }

@@ -144,6 +144,10 @@ impl Disk for RealDisk {
         if self.is_writable { self.directory.sync_all() } else { Ok(()) }
     }
 
+    fn new_salt(&self) -> io::Result<u32> {
+        getrandom::u32().map_err(|error| io::Error::other(error.to_string()))
+    }
+
     fn path_of(&self, name: &str) -> String {
         self.path.join(name).display().to_string()
     }

@@ -13,7 +13,7 @@ use super::scan::{Header, scan};
 use super::{Recovery, Window, open_segment};
 use crate::disk::Disk;
 use crate::error::OpenError;
-use crate::format::{RecordHeader, RecordKind};
+use crate::format::{IdentityFile, RecordHeader, RecordKind, Salt};
 use crate::options::Identity;
 use crate::segments::index::Records;
 use crate::segments::writer::PAGE_BYTES;
@@ -47,6 +47,7 @@ impl Survey {
     pub(super) fn run<D: Disk>(
         disk: &D,
         identity: Identity,
+        salt: Salt,
         segments: &[u32],
         covered: EntryId,
     ) -> Result<Self, OpenError> {
@@ -57,7 +58,7 @@ impl Survey {
             incarnation: 0,
             finished_segment: None,
         };
-        scan(disk, identity, segments, PAGE_BYTES, |header| match header {
+        scan(disk, IdentityFile { identity, salt }, segments, PAGE_BYTES, |header| match header {
             // The header may have the only intact copy of the term.
             Header::Segment(header) => survey.term = survey.term.max(header.hard_state.term),
             Header::Record(header) => survey.on_record(header),

@@ -6,13 +6,13 @@ use std::ops::ControlFlow;
 
 use quorate_raft::Index;
 
-use super::open::{identity, io_error};
-use super::{Recovery, Window, for_each_header, open_segment};
+use super::open::{identity_file, io_error};
+use super::{Recovery, Window, for_each_candidate, open_segment};
 use crate::disk::Disk;
 use crate::error::OpenError;
 use crate::format::{
-    IDENTITY_FILE, IDENTITY_FILE_NEW, QUARANTINE_FILE, RecordHeader, RecordKind, SEAL_FILE,
-    segment_name, segment_number,
+    IDENTITY_FILE, IDENTITY_FILE_NEW, IdentityFile, QUARANTINE_FILE, RecordHeader, RecordKind,
+    SEAL_FILE, Salt, segment_name, segment_number,
 };
 use crate::options::Identity;
 use crate::snapshot::format::{NameKind, parse_name};
@@ -38,7 +38,7 @@ pub fn contents<D: Disk>(disk: &D) -> Result<Contents, OpenError> {
     let names = disk.list().map_err(io_error(disk, ""))?;
     let segments: Vec<u32> = names.iter().filter_map(|name| segment_number(name)).collect();
 
-    let Some(identity) = identity(disk)? else {
+    let Some(IdentityFile { identity, salt }) = identity_file(disk)? else {
         let is_unused = is_unused(disk, &names, &segments)?;
         return Ok(if is_unused { Contents::Empty } else { Contents::Unidentified });
     };
@@ -49,7 +49,7 @@ pub fn contents<D: Disk>(disk: &D) -> Result<Contents, OpenError> {
     }
 
     // The member meets the same error when it opens the log, and may then be able to replace it.
-    let is_blank = is_blank(disk, identity).unwrap_or(false);
+    let is_blank = is_blank(disk, identity, salt).unwrap_or(false);
     Ok(if is_blank { Contents::Blank(identity) } else { Contents::Data(identity) })
 }
 
@@ -90,18 +90,21 @@ fn is_snapshot(name: &str) -> bool {
 }
 
 /// Returns whether a log of one segment has at most the founding entry.
-fn is_blank<D: Disk>(disk: &D, identity: Identity) -> Result<bool, OpenError> {
+fn is_blank<D: Disk>(disk: &D, identity: Identity, salt: Salt) -> Result<bool, OpenError> {
     // Nearly every start ends here after a few records, instead of reading the segment twice.
     if has_record(disk, |header| header.kind == RecordKind::Block && 1 < header.first)? {
         return Ok(false);
     }
 
-    let recovery = Recovery::run(disk, identity, &[1])?;
+    let recovery = Recovery::run(disk, identity, salt, &[1])?;
     let first_membership = recovery.memberships.first().map_or(Index::ZERO, |(index, _)| *index);
     Ok(recovery.records.last().index <= first_membership.min(Index::new(1)))
 }
 
-/// Returns whether any valid header in the first segment satisfies `is_wanted`.
+/// Returns whether any header in the first segment satisfies `is_wanted`.
+///
+/// The salt may be lost, so it is ignored. A forged header does no harm here: it lies inside a
+/// client's value, which shows just as well that the log has data.
 fn has_record<D: Disk>(
     disk: &D,
     is_wanted: impl Fn(RecordHeader) -> bool,
@@ -109,7 +112,7 @@ fn has_record<D: Disk>(
     let file = open_segment(disk, 1)?;
 
     let mut is_found = false;
-    let scanned = for_each_header(&mut Window::new(&file), 1, 0, |header| {
+    let scanned = for_each_candidate(&mut Window::new(&file), 1, 0, |header| {
         is_found = is_wanted(header);
         if is_found { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     });

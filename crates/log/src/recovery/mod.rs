@@ -23,7 +23,7 @@ use crate::disk::{Disk, DiskFile};
 use crate::error::{FormatError, OpenError};
 use crate::format::{
     ALIGNMENT, Position, RECORD_HEADER_BYTES, RecordHeader, RecordKind, SEAL_FILE,
-    SEGMENT_HEADER_BYTES, SegmentHeader, VERSION, field, narrow, segment_name, wide,
+    SEGMENT_HEADER_BYTES, Salt, SegmentHeader, VERSION, field, narrow, segment_name, wide,
 };
 use crate::options::Identity;
 use crate::recovery::open::{Note, io_error};
@@ -32,6 +32,7 @@ use crate::segments::index::{Record, Records};
 /// The state rebuilt from the records that have been read.
 #[derive(Debug)]
 struct Recovery {
+    salt: Salt,
     records: Records,
     hard_state: HardState,
     memberships: Vec<(Index, Bytes)>,
@@ -93,21 +94,26 @@ struct TailEvidence {
 
 impl Recovery {
     /// Reads a log whose segments have these numbers.
-    fn run<D: Disk>(disk: &D, identity: Identity, segments: &[u32]) -> Result<Self, OpenError> {
-        let mut recovery = Self::begin(disk, segments)?;
+    fn run<D: Disk>(
+        disk: &D,
+        identity: Identity,
+        salt: Salt,
+        segments: &[u32],
+    ) -> Result<Self, OpenError> {
+        let mut recovery = Self::begin(disk, salt, segments)?;
         recovery.read_segments(disk, identity, segments, EndReason::End(FormatError::Missing))?;
         Ok(recovery)
     }
 
     /// Returns the state before the first segment.
-    fn begin<D: Disk>(disk: &D, segments: &[u32]) -> Result<Self, OpenError> {
+    fn begin<D: Disk>(disk: &D, salt: Salt, segments: &[u32]) -> Result<Self, OpenError> {
         let first = segments.iter().copied().filter(|&number| number > 0).min().unwrap_or(1);
         if let Some(&number) = segments.iter().find(|&&number| SEGMENT_NUMBER_MAX < number) {
             return Err(damaged(disk, Position::new(number, 0), FormatError::OutOfRange));
         }
 
-        let mut recovery = Self::new(first);
-        recovery.synced = recovery.synced.max(read_seal(disk)?);
+        let mut recovery = Self::new(first, salt);
+        recovery.synced = recovery.synced.max(read_seal(disk, salt)?);
         Ok(recovery)
     }
 
@@ -156,8 +162,9 @@ impl Recovery {
         if is_valid { Ok(()) } else { Err(damaged(disk, self.tail, FormatError::OutOfRange)) }
     }
 
-    fn new(first: u32) -> Self {
+    fn new(first: u32, salt: Salt) -> Self {
         Self {
+            salt,
             records: Records::new(first, EntryId::ZERO),
             hard_state: HardState::default(),
             memberships: Vec::new(),
@@ -215,7 +222,7 @@ impl Recovery {
         // The end of a skipped segment is unknown. A marker at offset 0 would destroy its header.
         let [.., end @ 1..=u64::MAX, _] = self.ends[..] else { return Ok(()) };
         let position = Position::new(self.tail.segment() - 1, 0).plus(end);
-        let blank = RecordHeader::blank(RecordKind::Marker, self.next_incarnation() - 1);
+        let blank = RecordHeader::blank(RecordKind::Marker, self.next_incarnation() - 1, self.salt);
         let marker = RecordHeader { position, synced: self.tail, ..blank };
 
         let name = segment_name(position.segment());
@@ -320,7 +327,7 @@ impl Recovery {
             let offset = self.tail.offset();
             let bytes =
                 window.bytes(offset, RECORD_HEADER_BYTES).map_err(unreadable(disk, &name))?;
-            let header = match RecordHeader::decode(bytes, self.tail) {
+            let header = match RecordHeader::decode(bytes, self.tail, self.salt) {
                 Ok(header) => header,
                 // A later version wrote this intact record. Ending the log here would drop it.
                 Err(what @ FormatError::Kind) => return Err(self.record_error(disk, what)),
@@ -555,7 +562,8 @@ impl Recovery {
 
             let start = if is_tail { self.tail.offset() } else { 0 };
             let visit = |header| self.examine_past_tail(&header, &mut evidence);
-            for_each_header(&mut window, number, start, visit).map_err(unreadable(disk, &name))?;
+            let scanned = for_each_header(&mut window, number, start, self.salt, visit);
+            scanned.map_err(unreadable(disk, &name))?;
 
             if evidence.was_durable {
                 break;
@@ -583,7 +591,7 @@ impl Recovery {
 }
 
 /// Returns the durable end of the log at the last clean shutdown, or zero if it is unknown.
-fn read_seal<D: Disk>(disk: &D) -> Result<Position, OpenError> {
+fn read_seal<D: Disk>(disk: &D, salt: Salt) -> Result<Position, OpenError> {
     let file = match disk.open(SEAL_FILE) {
         Ok(file) => file,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Position::ZERO),
@@ -594,7 +602,7 @@ fn read_seal<D: Disk>(disk: &D) -> Result<Position, OpenError> {
     // helps to detect a lost tail.
     let mut bytes = [0; RECORD_HEADER_BYTES];
     let read = file.read_at(&mut bytes, 0).unwrap_or(0);
-    let seal = RecordHeader::decode(&bytes[..read], Position::ZERO);
+    let seal = RecordHeader::decode(&bytes[..read], Position::ZERO, salt);
     Ok(seal.map_or(Position::ZERO, |seal| seal.synced))
 }
 
@@ -632,6 +640,20 @@ fn for_each_header<F: DiskFile>(
     window: &mut Window<'_, F>,
     number: u32,
     start: u64,
+    salt: Salt,
+    mut visit: impl FnMut(RecordHeader) -> ControlFlow<()>,
+) -> io::Result<()> {
+    for_each_candidate(window, number, start, |header| {
+        if header.salt == salt { visit(header) } else { ControlFlow::Continue(()) }
+    })
+}
+
+/// Works like [`for_each_header`], but accepts any salt. A candidate may therefore be damaged, or
+/// forged by a client.
+fn for_each_candidate<F: DiskFile>(
+    window: &mut Window<'_, F>,
+    number: u32,
+    start: u64,
     mut visit: impl FnMut(RecordHeader) -> ControlFlow<()>,
 ) -> io::Result<()> {
     // A position has only 32 bits for its offset, so a longer file would overflow it.
@@ -654,7 +676,7 @@ fn for_each_header<F: DiskFile>(
         // Damage hides the boundaries of the records, so each aligned offset is a candidate. The
         // next read begins at the first candidate that does not fit into this one.
         for candidate in bytes.windows(RECORD_HEADER_BYTES).step_by(narrow(ALIGNMENT)) {
-            if let Some(header) = header_at(candidate, number, offset) {
+            if let Some(header) = candidate_at(candidate, number, offset) {
                 let flow = visit(header);
                 if flow.is_break() {
                     return Ok(());
@@ -673,13 +695,15 @@ fn is_all_zeros(bytes: &[u8]) -> bool {
     bytes.chunks(ZEROS.len()).all(|chunk| *chunk == ZEROS[..chunk.len()])
 }
 
-/// Decodes `bytes` if they are a valid record header for this offset of segment `number`.
+/// Decodes `bytes` if they are a record header for this offset of segment `number`, with any salt.
 #[inline]
-fn header_at(bytes: &[u8], number: u32, offset: u64) -> Option<RecordHeader> {
+fn candidate_at(bytes: &[u8], number: u32, offset: u64) -> Option<RecordHeader> {
     if !RecordHeader::may_begin(bytes) {
         return None;
     }
-    RecordHeader::decode(bytes, Position::new(number, 0).plus(offset)).ok()
+
+    let position = Position::new(number, 0).plus(offset);
+    RecordHeader::decode(bytes, position, RecordHeader::implied_salt(bytes)).ok()
 }
 
 /// A buffer for reading a file sequentially in large pieces, each byte only once.
@@ -851,19 +875,11 @@ mod tests {
     fn only_a_compacted_log_may_lack_its_opened_record() {
         for (first, expected) in [(1, Err(FormatError::OutOfOrder)), (2, Ok(()))] {
             let header = RecordHeader {
-                kind: RecordKind::Padding,
                 position: Position::new(first, field(SEGMENT_HEADER_BYTES)),
-                synced: Position::ZERO,
-                incarnation: 1,
-                body_bytes: 0,
-                length_synced: 0,
-                body_crc: 0,
-                count: 0,
-                first: 0,
-                term: 0,
+                ..RecordHeader::blank(RecordKind::Padding, 1, Salt(0))
             };
 
-            let mut recovery = Recovery { incarnation_min: 1, ..Recovery::new(first) };
+            let mut recovery = Recovery { incarnation_min: 1, ..Recovery::new(first, Salt(0)) };
             assert_eq!(recovery.apply_record(&header, &[]), expected);
         }
     }

@@ -13,8 +13,8 @@ use quorate_raft::{EntryId, HardState, Index, Run};
 use crate::disk::{Disk, DiskFile};
 use crate::error::{FormatError, OpenError};
 use crate::format::{
-    DIRECTORY_VERSION, IDENTITY_BYTES, IDENTITY_FILE, IDENTITY_FILE_NEW, Position, QUARANTINE_FILE,
-    SEAL_FILE, decode_identity, encode_identity, segment_number,
+    DIRECTORY_VERSION, IDENTITY_BYTES, IDENTITY_FILE, IDENTITY_FILE_NEW, IdentityFile, Position,
+    QUARANTINE_FILE, SEAL_FILE, Salt, segment_number,
 };
 use crate::log::{InitialState, Log};
 use crate::options::{Identity, Options};
@@ -89,8 +89,8 @@ impl<D: Disk> Log<D> {
 
         // The identity file is created last, so it proves that a complete log existed.
         if names.iter().any(|name| name == IDENTITY_FILE) {
-            check_identity(&disk, IDENTITY_FILE, identity)?;
-            let recovery = Recovery::run(&disk, identity, &segments)?;
+            let salt = check_identity(&disk, IDENTITY_FILE, identity)?;
+            let recovery = Recovery::run(&disk, identity, salt, &segments)?;
             return Self::resume(identity, options, recovery, writer);
         }
 
@@ -132,10 +132,10 @@ impl<D: Disk> Log<D> {
         if !names.iter().any(|name| name == IDENTITY_FILE) {
             return Ok(None);
         }
-        check_identity(&disk, IDENTITY_FILE, identity)?;
+        let salt = check_identity(&disk, IDENTITY_FILE, identity)?;
 
-        let survey = Survey::run(&disk, identity, &segments, covered)?;
-        let mut recovery = Recovery::begin(&disk, &segments)?;
+        let survey = Survey::run(&disk, identity, salt, &segments, covered)?;
+        let mut recovery = Recovery::begin(&disk, salt, &segments)?;
         match recovery.read_from_anchor(&disk, identity, &segments, &survey) {
             Ok(AnchorRead::Complete) => {}
             // Without an anchor, or with damage after it, entries beyond the snapshot may be lost.
@@ -155,8 +155,10 @@ impl<D: Disk> Log<D> {
         options: Options,
         writer: Writer<D>,
     ) -> Result<(Self, Recovered), OpenError> {
+        let salt = Salt(disk.new_salt().map_err(io_error(disk, IDENTITY_FILE))?);
         let hard_state = HardState::default();
         let initial = InitialState {
+            salt,
             records: Records::new(1, EntryId::ZERO),
             hard_state,
             incarnation: 1,
@@ -166,7 +168,7 @@ impl<D: Disk> Log<D> {
         // The segment is synced first. An identity file without one would look like a lost log.
         let mut log = Self::new(identity, options, initial, writer);
         log.begin_incarnation()?;
-        write_identity(disk, identity)?;
+        write_identity(disk, IdentityFile { identity, salt })?;
 
         let recovered = Recovered {
             hard_state,
@@ -204,6 +206,7 @@ impl<D: Disk> Log<D> {
         };
 
         let initial = InitialState {
+            salt: recovery.salt,
             records: recovery.records,
             hard_state: recovery.hard_state,
             incarnation,
@@ -230,6 +233,11 @@ impl<D: Disk> Log<D> {
 /// # Errors
 /// If the identity file is damaged or from another version, or if the disk fails.
 pub fn identity<D: Disk>(disk: &D) -> Result<Option<Identity>, OpenError> {
+    Ok(identity_file(disk)?.map(|file| file.identity))
+}
+
+/// Works like [`identity`], but also returns the salt.
+pub(super) fn identity_file<D: Disk>(disk: &D) -> Result<Option<IdentityFile>, OpenError> {
     let names = disk.list().map_err(io_error(disk, ""))?;
     let exists = |file: &&str| names.iter().any(|name| name == *file);
     let name = [IDENTITY_FILE, QUARANTINE_FILE].into_iter().find(exists);
@@ -255,24 +263,25 @@ pub fn lock<D: Disk>(disk: &D) -> Result<D::Lock, OpenError> {
     })
 }
 
-/// Checks that the identity file `name` holds `expected`.
+/// Checks that the identity file `name` holds `expected`, and returns its salt.
 pub(crate) fn check_identity<D: Disk>(
     disk: &D,
     name: &str,
     expected: Identity,
-) -> Result<(), OpenError> {
-    match read_identity(disk, name)? {
-        found if found == expected => Ok(()),
-        found => Err(OpenError::Foreign { file: disk.path_of(name), found, expected }),
+) -> Result<Salt, OpenError> {
+    let IdentityFile { identity: found, salt } = read_identity(disk, name)?;
+    if found != expected {
+        return Err(OpenError::Foreign { file: disk.path_of(name), found, expected });
     }
+    Ok(salt)
 }
 
-fn read_identity<D: Disk>(disk: &D, name: &str) -> Result<Identity, OpenError> {
+fn read_identity<D: Disk>(disk: &D, name: &str) -> Result<IdentityFile, OpenError> {
     let file = disk.open(name).map_err(io_error(disk, name))?;
     let mut bytes = [0; IDENTITY_BYTES];
     let read = file.read_at(&mut bytes, 0).map_err(io_error(disk, name))?;
 
-    decode_identity(&bytes[..read]).map_err(|what| {
+    IdentityFile::decode(&bytes[..read]).map_err(|what| {
         let file = disk.path_of(name);
         let offset = 0;
         match what {
@@ -290,10 +299,10 @@ fn read_identity<D: Disk>(disk: &D, name: &str) -> Result<Identity, OpenError> {
     })
 }
 
-fn write_identity<D: Disk>(disk: &D, identity: Identity) -> Result<(), OpenError> {
+fn write_identity<D: Disk>(disk: &D, content: IdentityFile) -> Result<(), OpenError> {
     let in_file = || io_error(disk, IDENTITY_FILE_NEW);
     let file = disk.create(IDENTITY_FILE_NEW).map_err(in_file())?;
-    file.write_at(&encode_identity(identity), 0).map_err(in_file())?;
+    file.write_at(&content.encode(), 0).map_err(in_file())?;
     file.sync_data().map_err(in_file())?;
 
     disk.rename(IDENTITY_FILE_NEW, IDENTITY_FILE).map_err(in_file())?;

@@ -11,15 +11,15 @@ use std::ops::{ControlFlow, RangeInclusive};
 
 use quorate_raft::{EntryId, Index, NUMBER_MAX, Term};
 
-use super::open::{identity, io_error, lock};
+use super::open::{identity, identity_file, io_error, lock};
 use super::read_seal;
-use super::scan::{Header, readable, scan, segment_header};
+use super::scan::{Header, last_salt, readable, scan, segment_header};
 use crate::block::{Block, Malformed};
 use crate::disk::{Disk, DiskFile};
 use crate::error::{FormatError, OpenError, ReadError, is_of_device};
 use crate::format::{
-    Position, RECORD_HEADER_BYTES, RecordHeader, RecordKind, SEGMENT_HEADER_BYTES, SegmentHeader,
-    narrow, segment_name, segment_number, wide,
+    IdentityFile, Position, RECORD_HEADER_BYTES, RecordHeader, RecordKind, SEGMENT_HEADER_BYTES,
+    Salt, SegmentHeader, narrow, segment_name, segment_number, wide,
 };
 use crate::options::Identity;
 use crate::segments::index::{Record, truncate};
@@ -33,6 +33,7 @@ const SECTOR_BYTES: u64 = 512;
 #[derive(Debug)]
 pub struct Salvage<D: Disk> {
     disk: D,
+    salt: Salt,
     /// The readable records, in ascending order and without overlaps.
     records: Vec<Record>,
     /// The last index that the log is known to have had. It may exceed the readable entries.
@@ -69,13 +70,8 @@ impl<D: Disk> Salvage<D> {
         }
 
         let names = disk.list().map_err(io_error(disk, ""))?;
-        for name in &names {
-            let Some(number) = segment_number(name) else { continue };
-            let read = read_bytes(disk, Position::new(number, 0), SEGMENT_HEADER_BYTES);
-            let Some(bytes) = readable(disk, name, read)? else { continue };
-            if let Some(header) = segment_header(disk, number, &bytes)? {
-                return Ok(Some(header.identity));
-            }
+        if let Some(header) = any_segment_header(disk, &names)? {
+            return Ok(Some(header.identity));
         }
 
         let snapshot = names.iter().rev().find_map(|name| SnapshotFile::open_any(disk, name).ok());
@@ -93,16 +89,18 @@ impl<D: Disk> Salvage<D> {
     pub fn open(disk: D, identity: Identity) -> Result<Self, OpenError> {
         let names = disk.list().map_err(io_error(&disk, ""))?;
         let segments: Vec<u32> = names.iter().filter_map(|name| segment_number(name)).collect();
+        let salt = find_salt(&disk, &names, &segments)?;
 
         let mut headers = Vec::new();
-        scan(&disk, identity, &segments, SECTOR_BYTES, |header| headers.push(header))?;
-        let seal = match read_seal(&disk) {
+        let owner = IdentityFile { identity, salt };
+        scan(&disk, owner, &segments, SECTOR_BYTES, |header| headers.push(header))?;
+        let seal = match read_seal(&disk, salt) {
             Err(OpenError::Io { error, .. }) if is_of_device(&error) => Position::ZERO,
             seal => seal?,
         };
 
         let first = segments.iter().copied().filter(|number| 0 < *number).min().unwrap_or(1);
-        let mut walk = Walk::new(disk, first, Extent::of(&headers, seal));
+        let mut walk = Walk::new(disk, salt, first, Extent::of(&headers, seal));
         for header in &headers {
             let flow = match header {
                 Header::Segment(header) => walk.on_segment(header)?,
@@ -133,13 +131,44 @@ impl<D: Disk> Salvage<D> {
     /// and continues after an error.
     pub fn read(&self, first: Index) -> impl Iterator<Item = Result<Vec<Block>, ReadError>> {
         let records = self.records_from(first).iter();
-        records.map(move |record| ReadJob::of_record(self.disk.clone(), *record, first).run())
+        records.map(move |record| {
+            ReadJob::of_record(self.disk.clone(), self.salt, *record, first).run()
+        })
     }
 
     fn records_from(&self, index: Index) -> &[Record] {
         let at = self.records.partition_point(|record| record.next() <= index);
         &self.records[at..]
     }
+}
+
+/// Returns the salt from any of its copies. If all are lost, the records still reveal it.
+fn find_salt<D: Disk>(disk: &D, names: &[String], segments: &[u32]) -> Result<Salt, OpenError> {
+    if let Some(header) = any_segment_header(disk, names)? {
+        return Ok(header.salt);
+    }
+    if let Ok(Some(file)) = identity_file(disk) {
+        return Ok(file.salt);
+    }
+
+    // Without any record, the salt makes no difference.
+    Ok(last_salt(disk, segments, SECTOR_BYTES)?.unwrap_or(Salt(0)))
+}
+
+/// Returns an intact header of a segment among the files `names`.
+fn any_segment_header<D: Disk>(
+    disk: &D,
+    names: &[String],
+) -> Result<Option<SegmentHeader>, OpenError> {
+    for name in names {
+        let Some(number) = segment_number(name) else { continue };
+        let read = read_bytes(disk, Position::new(number, 0), SEGMENT_HEADER_BYTES);
+        let Some(bytes) = readable(disk, name, read)? else { continue };
+        if let Some(header) = segment_header(disk, number, &bytes)? {
+            return Ok(Some(header));
+        }
+    }
+    Ok(None)
 }
 
 /// The part of the segments that is proven to belong to the log.
@@ -191,9 +220,10 @@ struct Walk<D: Disk> {
 }
 
 impl<D: Disk> Walk<D> {
-    fn new(disk: D, first_segment: u32, extent: Extent) -> Self {
+    fn new(disk: D, salt: Salt, first_segment: u32, extent: Extent) -> Self {
         let found = Salvage {
             disk,
+            salt,
             records: Vec::new(),
             last_index: Index::ZERO,
             damage: Vec::new(),
@@ -270,8 +300,8 @@ impl<D: Disk> Walk<D> {
         Ok(ControlFlow::Continue(()))
     }
 
-    /// Returns false for a marker, for the remains of a dropped write, for a header within a value,
-    /// and for numbers that no member writes.
+    /// Returns false for a marker, for the remains of a dropped write, and for numbers that no
+    /// member writes.
     fn is_in_log(&self, header: &RecordHeader) -> bool {
         let has_valid_indexes = match header.kind {
             RecordKind::Marker => return false,
@@ -360,7 +390,8 @@ impl<D: Disk> Walk<D> {
         let is_segment_start = self.next.offset() == 0;
         let length = if is_segment_start { SEGMENT_HEADER_BYTES } else { RECORD_HEADER_BYTES };
 
-        match self.read(self.next, length)?.map(|bytes| RecordHeader::decode(&bytes, self.next)) {
+        let decode = |bytes: Vec<u8>| RecordHeader::decode(&bytes, self.next, self.found.salt);
+        match self.read(self.next, length)?.map(decode) {
             Ok(Ok(_)) => self.report(self.next, FormatError::OutOfOrder),
             Ok(Err(FormatError::Kind)) => return Err(self.incompatible(self.next)),
             Ok(Err(what)) => self.report(self.next, what),

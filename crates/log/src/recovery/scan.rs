@@ -4,11 +4,12 @@ use std::io;
 use std::ops::ControlFlow;
 
 use super::open::io_error;
-use super::{SEGMENT_NUMBER_MAX, Window, check_owner, for_each_header};
+use super::{SEGMENT_NUMBER_MAX, Window, check_owner, for_each_candidate, for_each_header};
 use crate::disk::Disk;
 use crate::error::{FormatError, OpenError, is_of_device};
-use crate::format::{RecordHeader, SEGMENT_HEADER_BYTES, SegmentHeader, VERSION, segment_name};
-use crate::options::Identity;
+use crate::format::{
+    IdentityFile, RecordHeader, SEGMENT_HEADER_BYTES, Salt, SegmentHeader, VERSION, segment_name,
+};
 
 /// A header with a valid checksum, at the position for which it was written.
 #[derive(Clone, Copy, Debug)]
@@ -24,16 +25,12 @@ pub(super) enum Header {
 /// Fails if a segment has another owner or version, or if this process may not open it.
 pub(super) fn scan<D: Disk>(
     disk: &D,
-    identity: Identity,
+    IdentityFile { identity, salt }: IdentityFile,
     segments: &[u32],
     piece_bytes: u64,
     mut visit: impl FnMut(Header),
 ) -> Result<(), OpenError> {
-    let mut numbers = segments.to_vec();
-    numbers.retain(|number| (1..=SEGMENT_NUMBER_MAX).contains(number));
-    numbers.sort_unstable();
-
-    for number in numbers {
+    for number in ascending(segments) {
         let name = segment_name(number);
         let Some(file) = readable(disk, &name, disk.open(&name))? else { continue };
         let mut window = Window { piece_bytes: Some(piece_bytes), ..Window::new(&file) };
@@ -45,7 +42,7 @@ pub(super) fn scan<D: Disk>(
             visit(Header::Segment(header));
         }
 
-        let scanned = for_each_header(&mut window, number, 0, |header| {
+        let scanned = for_each_header(&mut window, number, 0, salt, |header| {
             visit(Header::Record(header));
             ControlFlow::Continue(())
         });
@@ -53,6 +50,39 @@ pub(super) fn scan<D: Disk>(
     }
 
     Ok(())
+}
+
+/// Returns the salt of the last record header, or `None` if no segment has one.
+///
+/// The first header after damage may lie inside a client's value. The last one is the log's own,
+/// because a marker follows the last record.
+pub(super) fn last_salt<D: Disk>(
+    disk: &D,
+    segments: &[u32],
+    piece_bytes: u64,
+) -> Result<Option<Salt>, OpenError> {
+    let mut last = None;
+    for number in ascending(segments) {
+        let name = segment_name(number);
+        let Some(file) = readable(disk, &name, disk.open(&name))? else { continue };
+        let mut window = Window { piece_bytes: Some(piece_bytes), ..Window::new(&file) };
+
+        let scanned = for_each_candidate(&mut window, number, 0, |header| {
+            last = Some(header.salt);
+            ControlFlow::Continue(())
+        });
+        readable(disk, &name, scanned)?;
+    }
+
+    Ok(last)
+}
+
+/// Sorts the numbers of segments, and omits those that no log has.
+fn ascending(segments: &[u32]) -> Vec<u32> {
+    let mut numbers = segments.to_vec();
+    numbers.retain(|number| (1..=SEGMENT_NUMBER_MAX).contains(number));
+    numbers.sort_unstable();
+    numbers
 }
 
 /// Decodes the header of segment `number`, unless it is damaged.

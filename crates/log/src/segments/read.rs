@@ -8,7 +8,9 @@ use quorate_raft::Index;
 use crate::block::Block;
 use crate::disk::{Disk, DiskFile};
 use crate::error::{FormatError, ReadError};
-use crate::format::{RECORD_HEADER_BYTES, RecordHeader, RecordKind, narrow, segment_name, wide};
+use crate::format::{
+    RECORD_HEADER_BYTES, RecordHeader, RecordKind, Salt, narrow, segment_name, wide,
+};
 use crate::log::Log;
 use crate::segments::index::Record;
 
@@ -17,6 +19,7 @@ use crate::segments::index::Record;
 #[derive(Debug)]
 pub struct ReadJob<D: Disk> {
     disk: D,
+    salt: Salt,
     /// The first entries, which are only on disk.
     stored: Vec<Record>,
     /// The entries after them.
@@ -83,7 +86,15 @@ impl<D: Disk> Log<D> {
             }
         }
 
-        Ok(ReadJob { disk: self.disk.clone(), stored, cached, from, to, bytes_max })
+        Ok(ReadJob {
+            disk: self.disk.clone(),
+            salt: self.salt,
+            stored,
+            cached,
+            from,
+            to,
+            bytes_max,
+        })
     }
 
     /// Checks that the log is running, and has all entries in `from..to`.
@@ -191,10 +202,10 @@ impl Selection {
 
 impl<D: Disk> ReadJob<D> {
     /// Prepares a read of one record, without the entries before `first`.
-    pub(crate) fn of_record(disk: D, record: Record, first: Index) -> Self {
+    pub(crate) fn of_record(disk: D, salt: Salt, record: Record, first: Index) -> Self {
         let from = record.first.max(first);
         let to = record.next();
-        Self { disk, stored: vec![record], cached: Vec::new(), from, to, bytes_max: u64::MAX }
+        Self { disk, salt, stored: vec![record], cached: Vec::new(), from, to, bytes_max: u64::MAX }
     }
 
     /// Returns whether the job runs without accessing the disk.
@@ -208,7 +219,7 @@ impl<D: Disk> ReadJob<D> {
     /// # Errors
     /// Fails if the disk fails or the log is damaged.
     pub fn run(self) -> Result<Vec<Block>, ReadError> {
-        let mut reader = RecordReader { disk: self.disk, open: None };
+        let mut reader = RecordReader { disk: self.disk, salt: self.salt, open: None };
         let stored = self.stored.iter().map(|record| reader.read(record));
 
         let mut blocks: Vec<Block> = Vec::new();
@@ -247,6 +258,7 @@ impl<D: Disk> ReadJob<D> {
 /// A reader that keeps the last segment open.
 struct RecordReader<D: Disk> {
     disk: D,
+    salt: Salt,
     open: Option<(u32, D::File)>,
 }
 
@@ -257,7 +269,8 @@ impl<D: Disk> RecordReader<D> {
         let bytes = self.read_bytes(record);
         let file = || self.disk.path_of(&segment_name(record.position.segment()));
         let bytes = bytes.map_err(|error| ReadError::Io { file: file(), offset, error })?;
-        check(&bytes, record).map_err(|what| ReadError::Damaged { file: file(), offset, what })?;
+        let checked = check(&bytes, record, self.salt);
+        checked.map_err(|what| ReadError::Damaged { file: file(), offset, what })?;
 
         let body = bytes.slice(RECORD_HEADER_BYTES..);
         let block = Block::new_unchecked(record.first, record.term, record.count_stored, body);
@@ -280,13 +293,13 @@ impl<D: Disk> RecordReader<D> {
 }
 
 /// Checks that `bytes` are an intact copy of `record`.
-fn check(bytes: &[u8], record: &Record) -> Result<(), FormatError> {
+fn check(bytes: &[u8], record: &Record, salt: Salt) -> Result<(), FormatError> {
     let length = RECORD_HEADER_BYTES + narrow(u64::from(record.body_bytes));
     if bytes.len() < length {
         return Err(FormatError::Blank);
     }
 
-    let header = RecordHeader::decode(bytes, record.position)?;
+    let header = RecordHeader::decode(bytes, record.position, salt)?;
     let body = &bytes[RECORD_HEADER_BYTES..];
     let is_same = header.kind == RecordKind::Block
         && header.first == record.first.value()

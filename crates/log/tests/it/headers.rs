@@ -64,7 +64,7 @@ impl Stored {
         self.edit(|bytes| {
             let header = &mut bytes[self.start..][..HEADER_BYTES];
             header[offset..][..value.len()].copy_from_slice(&value);
-            let checksum = crc32c::crc32c(&header[8..]);
+            let checksum = crc32c::crc32c(&header[8..]) ^ MemDisk::SALT;
             header[4..8].copy_from_slice(&checksum.to_le_bytes());
         });
     }

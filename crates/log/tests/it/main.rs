@@ -15,5 +15,6 @@ mod quarantine;
 mod reading;
 mod real;
 mod rot;
+mod salt;
 mod salvage;
 mod snapshot;

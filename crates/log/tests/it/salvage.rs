@@ -79,7 +79,7 @@ fn salvage(disk: &MemDisk) -> (Salvage<MemDisk>, Entries) {
 }
 
 /// Returns a log without a seal, in which each block has a job of its own.
-fn log_of(blocks: &[Block]) -> MemDisk {
+pub fn log_of(blocks: &[Block]) -> MemDisk {
     let disk = MemDisk::new();
     let (mut log, _) = open(&disk).unwrap();
     for block in blocks {

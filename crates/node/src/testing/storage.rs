@@ -56,6 +56,10 @@ impl Disk for Storage {
         either!(self, disk => disk.sync_dir())
     }
 
+    fn new_salt(&self) -> io::Result<u32> {
+        either!(self, disk => disk.new_salt())
+    }
+
     fn path_of(&self, name: &str) -> String {
         either!(self, disk => disk.path_of(name))
     }

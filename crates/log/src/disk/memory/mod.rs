@@ -50,6 +50,9 @@ impl MemDisk {
     /// The unit in which a crash keeps or loses written data.
     pub const SECTOR_BYTES: usize = SECTOR_BYTES;
 
+    /// The salt of each log on such a disk. It is fixed, so that a simulation can be repeated.
+    pub const SALT: u32 = 0x5a17_5a17;
+
     /// Creates an empty directory that records its operations.
     #[must_use]
     pub fn new() -> Self {
@@ -337,6 +340,10 @@ impl Disk for MemDisk {
         state.begin(OperationKind::SyncDir, "", 0, 0).map_err(Fault::error)?;
         state.directories[self.directory].make_durable();
         Ok(())
+    }
+
+    fn new_salt(&self) -> io::Result<u32> {
+        Ok(Self::SALT)
     }
 
     fn path_of(&self, name: &str) -> String {

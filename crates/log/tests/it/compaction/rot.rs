@@ -163,7 +163,8 @@ fn change(disk: &MemDisk, name: &str, at: usize, length: usize, edit: impl FnOnc
     edit(header);
     // `crc` is the offset of the checksum, which covers the bytes starting at `from`.
     let (crc, from) = if length == 64 { (4, 8) } else { (8, 12) };
-    let sum = crc32c::crc32c(&header[from..]);
+    let salt = if length == 64 { MemDisk::SALT } else { 0 };
+    let sum = crc32c::crc32c(&header[from..]) ^ salt;
     header[crc..crc + 4].copy_from_slice(&sum.to_le_bytes());
     disk.set_content(name, bytes);
 }

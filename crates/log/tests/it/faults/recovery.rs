@@ -71,7 +71,9 @@ fn segment_header(header: Header) -> Vec<u8> {
     for field in [IDENTITY.cluster, member, numbers, previous_end, synced, last_index, 0, term] {
         fields.extend(field.to_le_bytes());
     }
-    fields.extend([0, 0, 0, IDENTITY.directory, 0, 0].map(u64::to_le_bytes).concat());
+    fields.extend(
+        [0, 0, 0, IDENTITY.directory, MemDisk::SALT.into(), 0].map(u64::to_le_bytes).concat(),
+    );
     [b"quorlg\r\n", &crc32c::crc32c(&fields).to_le_bytes()[..], &fields].concat()
 }
 
@@ -93,7 +95,8 @@ fn encode(part: Part, position: u64) -> Vec<u8> {
         [first, length.min(1).into()].map(u64::to_le_bytes).concat(),
     ]
     .concat();
-    [b"qRe\xc1", &crc32c::crc32c(&fields).to_le_bytes()[..], &fields, &body].concat()
+    let checksum = crc32c::crc32c(&fields) ^ MemDisk::SALT;
+    [b"qRe\xc1", &checksum.to_le_bytes()[..], &fields, &body].concat()
 }
 
 /// Opens a directory that has a valid identity and these segments.
