@@ -16,8 +16,8 @@ use crate::start::survivors::ForceError;
 /// The reason why a request failed.
 ///
 /// After [`Error::Stopped`] or [`Error::Unknown`], the command may or may not be applied. After
-/// [`Error::ReplyLost`] or [`Error::KeyReused`], an earlier attempt was applied. After any other
-/// error, the command is never applied.
+/// [`Error::ReplyLost`], an earlier attempt was applied. After any other error, the command is
+/// never applied.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     /// The command was rejected; it will not be applied.
@@ -50,13 +50,6 @@ pub enum Error {
         /// The cluster version.
         current: Version,
     },
-    /// An earlier command with this idempotency key was applied, and had another encoding. It may
-    /// be an equal command with a `HashMap`, or from an older version. This one is not applied.
-    #[error(
-        "a command with this key was already applied, but its bytes differ; read the state before \
-         you use a new key"
-    )]
-    KeyReused,
     /// An earlier attempt applied the command. Its reply exceeded 1 MiB, or was evicted.
     #[error("the command was applied, but its reply was not kept; read the state instead")]
     ReplyLost,

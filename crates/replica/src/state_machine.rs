@@ -61,11 +61,6 @@ pub trait RawStateMachine {
     /// the first call, the version is [`Version::FIRST`].
     fn set_version(&mut self, _version: Version) {}
 
-    /// Returns the part of a command that each of its retries repeats. Sessions compare only that.
-    fn repeated_part<'a>(&self, command: &'a [u8]) -> &'a [u8] {
-        command
-    }
-
     /// Finds the position of a state that has its own files. This is the first call of a start.
     ///
     /// # Errors

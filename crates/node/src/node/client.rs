@@ -63,8 +63,11 @@ impl<M: StateMachine> Client<M> {
     /// Let the original caller choose a random key, such as a UUID. The cluster remembers the last
     /// million keys.
     ///
+    /// Only the key is compared. Another command with the same key is not applied, and receives the
+    /// first command's reply.
+    ///
     /// # Errors
-    /// As [`Self::propose`]. Also fails with [`Error::KeyReused`].
+    /// As [`Self::propose`].
     pub async fn propose_with_key(
         &self,
         key: u128,
@@ -151,7 +154,6 @@ impl<M: StateMachine> Client<M> {
                 // No attempt was applied, so the request can safely begin again from that index.
                 Ok(Err(SessionError::Expired { at })) if !may_be_applied => header.since = Some(at),
                 Ok(Err(SessionError::ReplyTooLarge { .. })) => return Err(Error::ReplyLost),
-                Ok(Err(SessionError::Reused { .. })) => return Err(Error::KeyReused),
                 Ok(Err(_)) => return Err(Error::Unknown),
 
                 // A retry is safe, because the session applies the command at most once.

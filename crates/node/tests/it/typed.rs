@@ -96,15 +96,17 @@ async fn more_calls_than_the_limits_admit_all_succeed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_key_returns_the_first_reply_at_every_member() {
+async fn a_key_returns_the_first_reply_at_every_member_whatever_its_command() {
     let cluster = Cluster::start(3, List::default).await;
     for id in 1..=3 {
         let client = cluster.node(id).client();
         assert_eq!(client.propose_with_key(7, Change::Push(5)).await.unwrap(), "1");
-        assert_eq!(client.propose_with_key(7, Change::Push(6)).await, Err(Error::KeyReused));
+        assert_eq!(client.propose_with_key(7, Change::Push(6)).await.unwrap(), "1");
         cluster.restart(id % 3 + 1).await;
     }
     let client = cluster.client();
+    assert_eq!(client.read(|list| list.0.clone()).await, Ok(vec![5]));
+
     assert!(client.propose_with_key(8, Change::Letters(2 << 20)).await.is_ok());
     assert_eq!(client.propose_with_key(8, Change::Letters(2 << 20)).await, Err(Error::ReplyLost));
 }

@@ -21,6 +21,8 @@ use crate::version::Version;
 pub struct Sessions<M: RawStateMachine> {
     machine: M,
     table: SessionTable,
+    /// True if a request with a known idempotency key must also repeat the first one's bytes.
+    compares_keyed_commands: bool,
     /// A reusable buffer for the replies of the inner state machine.
     replies: Vec<M::Reply>,
 }
@@ -30,19 +32,25 @@ impl<M: RawStateMachine<Reply: SavedReply>> Sessions<M> {
     ///
     /// The sizes of its replies never decide whether a command is applied, because they may differ
     /// between two versions of a program. Above 64 MiB, the oldest replies are only dropped.
+    ///
+    /// An idempotency key alone identifies its request. A retry may have other bytes, because its
+    /// proposer adds the current time, or runs another version.
     #[must_use]
     pub fn new(machine: M) -> Self {
         let limits = Limits { client_bytes_max: u64::MAX, bytes_max: u64::MAX, ..Limits::STANDARD };
-        Self::with_limits(machine, limits)
+        Self { compares_keyed_commands: false, ..Self::with_limits(machine, limits) }
     }
 
     /// Wraps a state machine with custom [`Limits`], which must be equal on all members.
+    ///
+    /// As in the server, each retry must repeat the bytes of its request.
     ///
     /// # Panics
     /// Panics if `sessions_max` or `keys_max` is 0.
     #[must_use]
     pub fn with_limits(machine: M, limits: Limits) -> Self {
-        Self { machine, table: SessionTable::new(limits), replies: Vec::new() }
+        let table = SessionTable::new(limits);
+        Self { machine, table, compares_keyed_commands: true, replies: Vec::new() }
     }
 
     /// Returns the inner state machine.
@@ -87,7 +95,9 @@ impl<M: RawStateMachine<Reply: SavedReply>> Sessions<M> {
         header: &RequestHeader,
         begin: usize,
     ) -> Option<Result<M::Reply, SessionError>> {
-        let request = self.machine.repeated_part(&command.body[begin..]);
+        let is_compared = self.compares_keyed_commands || !header.is_key();
+        let request = if is_compared { &command.body[begin..] } else { &[] };
+
         let body = command.body.slice(begin..);
         let machine = &mut self.machine;
         let replies = &mut self.replies;

@@ -59,7 +59,7 @@
 //! - A reply that is not [final](SavedReply::is_final) is not cached. The client may retry such a
 //!   request with the same sequence number until it has an effect.
 //! - A cached reply is returned only if the fingerprint of the request body matches
-//!   ([`SessionError::Reused`]).
+//!   ([`SessionError::Reused`]). [`Sessions::new`] omits this check for idempotency keys.
 //! - No input causes a panic, and a malformed envelope changes nothing.
 //!
 //! # Limitations

@@ -23,7 +23,6 @@ use serde::de::DeserializeOwned;
 
 use self::audit::Audit;
 pub use self::audit::Witness;
-use self::defaults::DefaultFields;
 pub use self::encoding::Readers;
 use self::encoding::{
     decode, decode_leniently, decode_state, encode_checked, encode_state, encoded_len,
@@ -293,11 +292,6 @@ impl<M: StateMachine> RawStateMachine for Typed<M> {
                 replies.push(reply);
             }
         }
-    }
-
-    fn repeated_part<'a>(&self, command: &'a [u8]) -> &'a [u8] {
-        // A retry may come from a member that runs another version, or follow the finalization.
-        DefaultFields::split(command).map_or(command, |(_, value)| value)
     }
 
     fn open(&mut self) -> io::Result<()> {

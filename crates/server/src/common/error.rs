@@ -148,9 +148,7 @@ impl From<NodeError> for Error {
             NodeError::Unknown => Self::TimedOut,
             NodeError::TooLarge { .. } => Self::TooLarge,
             // Only a typed node has these errors.
-            NodeError::Encoding(_) | NodeError::KeyReused | NodeError::ReplyLost => {
-                Self::Invalid(error.to_string())
-            }
+            NodeError::Encoding(_) | NodeError::ReplyLost => Self::Invalid(error.to_string()),
             NodeError::NeedsUpgrade { .. } => {
                 Self::Conflict(format!("quorate: {error} with 'quorate upgrade finalize'"))
             }
