@@ -8,6 +8,10 @@
 struct Guide;
 
 #[cfg(doctest)]
+#[doc = include_str!("../../../docs/using/embedding-disk.md")]
+struct DiskGuide;
+
+#[cfg(doctest)]
 #[doc = include_str!("../../../docs/using/embedding-production.md")]
 struct ProductionGuide;
 

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use quorate_raft::Index;
 use quorate_replica::EnqueueError;
 use quorate_replica::sessions::{ClientId, RequestHeader, SessionError};
-use quorate_replica::typed::StateMachine;
+use quorate_replica::typed::{StateMachine, Typed};
 use tokio::time::sleep;
 
 use super::typed::{Node, value_of};
@@ -133,7 +133,7 @@ impl<M: StateMachine> Client<M> {
         mut header: RequestHeader,
         command: M::Command,
     ) -> Result<M::Reply, Error> {
-        let body = self.target.node().encode(&command)?;
+        let body = Typed::<M>::encode(&command).map_err(Error::Encoding)?;
         let version = M::version_of(&command);
 
         let mut may_be_applied = false;

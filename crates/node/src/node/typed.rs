@@ -50,7 +50,7 @@ impl<M: StateMachine> Node<M> {
     /// error, the command is never applied.
     pub async fn propose(&self, command: M::Command) -> Result<M::Reply, Error> {
         let version = M::version_of(&command);
-        let command = self.encode(&command)?;
+        let command = Typed::<M>::encode(&command).map_err(Error::Encoding)?;
         self.require_machine_version(version).await?;
 
         let outcome = self.raw.propose(plain(command)).await?;
@@ -93,13 +93,6 @@ impl<M: StateMachine> Node<M> {
     /// As [`Self::read`].
     pub async fn linearize(&self) -> Result<(), Error> {
         self.raw.linearize().await
-    }
-
-    /// Encodes a command for the programs that the cluster may currently run.
-    pub(crate) fn encode(&self, command: &M::Command) -> Result<Bytes, Error> {
-        // No program is older than one of the version 0.
-        let version = if M::VERSION == 0 { 0 } else { self.status().cluster_version.machine };
-        Typed::<M>::encode(command, version).map_err(Error::Encoding)
     }
 
     /// Fails unless the cluster runs at least the version `machine` of the state machine.

@@ -1,5 +1,6 @@
 //! The test of a rolling upgrade between two types.
 
+use std::fmt::Debug;
 use std::future::Future;
 
 use bytes::Bytes;
@@ -14,6 +15,8 @@ use crate::{Error, Node};
 /// The ids of the members.
 const MEMBERS: [u64; 3] = [1, 2, 3];
 
+const NEW_FIELD_ADVICE: &str = "A new field needs #[serde(default, skip_serializing_if = \"…\")]";
+
 impl<Old: StateMachine> Cluster<Old> {
     /// Tests a rolling upgrade from this state machine to `New`, and its rollback.
     ///
@@ -22,19 +25,26 @@ impl<Old: StateMachine> Cluster<Old> {
     /// finalization, the others follow. `old` and `new` receive a member's id, as in
     /// [`Self::start_with_ids`]. Ids above 3 need a new, empty state.
     ///
+    /// List each variant with its new fields at their defaults, and also with them set. `query`
+    /// returns the part of the state to compare, such as all of it with `Clone::clone`. It receives
+    /// each member's snapshot, which the new program has restored.
+    ///
     /// # Panics
     /// Panics if a member stops, or if one program cannot read a command or a snapshot of the
-    /// other. Also panics if their replies or their states differ before the finalization.
-    pub async fn test_upgrade<New: StateMachine>(
+    /// other. Also panics if the members' replies or states differ, before or after the
+    /// finalization.
+    pub async fn test_upgrade<New: StateMachine, Answer: Debug + PartialEq>(
         old: impl Fn(u64) -> Old,
         new: impl Fn(u64) -> New,
         commands: impl IntoIterator<Item = New::Command>,
+        query: impl Fn(&New) -> Answer,
     ) {
         let mut test = UpgradeTest {
             network: Network::new(MEMBERS.len() as u64),
             members: Vec::new(),
             old: &old,
             new: &new,
+            phase: Phase::Rollout,
             last_key: 0,
             last_id: MEMBERS.len() as u64,
         };
@@ -51,17 +61,19 @@ impl<Old: StateMachine> Cluster<Old> {
                 test.restart(id, program).await;
                 test.propose(&commands.by_new).await;
                 test.propose(&commands.by_old).await;
-                test.compare_states().await;
+                test.compare_states(&query).await;
             }
         }
 
         test.finalize().await;
-        test.propose_as_new(&commands.all).await;
+        test.propose(&commands.all).await;
+        test.compare_states(&query).await;
 
         // The new program must also restore its own snapshots.
         for id in MEMBERS {
             test.restart(id, Program::New).await;
-            test.propose_as_new(&commands.all).await;
+            test.propose(&commands.all).await;
+            test.compare_states(&query).await;
         }
     }
 }
@@ -69,12 +81,11 @@ impl<Old: StateMachine> Cluster<Old> {
 /// The encoded commands of a test.
 #[derive(Default)]
 struct Commands {
-    /// Those that the old version allows, as each program encodes them during the upgrade.
-    /// Each has its position in the caller's list.
-    by_old: Vec<(usize, Bytes)>,
-    by_new: Vec<(usize, Bytes)>,
-    /// All commands, as the new program encodes them afterwards.
-    all: Vec<Bytes>,
+    /// Those that the old version allows, as each program encodes them.
+    by_old: Vec<Encoded>,
+    by_new: Vec<Encoded>,
+    /// All commands, as the new program encodes them.
+    all: Vec<Encoded>,
 }
 
 impl Commands {
@@ -84,29 +95,67 @@ impl Commands {
         let mut encoded = Self::default();
 
         for (position, command) in commands.into_iter().enumerate() {
-            encoded.all.push(encode::<New>(&command, New::VERSION));
+            let by_new = Encoded::of::<New>(position, &command);
+            encoded.all.push(by_new.clone());
             if Old::VERSION < New::version_of(&command) {
                 continue;
             }
 
-            let by_new = encode::<New>(&command, Old::VERSION);
-            let old_command = Typed::<Old>::decode(&by_new).unwrap_or_else(|reason| {
+            let old_command = Typed::<Old>::decode(&by_new.bytes).unwrap_or_else(|reason| {
                 panic!(
                     "the old program cannot decode the command at position {position} ({reason}), \
-                     and would stop. Raise VERSION, and let `version_of` return it for this command"
+                     and would stop. {NEW_FIELD_ADVICE}. For a new variant, or a new field that is \
+                     set, `version_of` must return the new VERSION"
                 )
             });
-            encoded.by_old.push((position, encode::<Old>(&old_command, Old::VERSION)));
-            encoded.by_new.push((position, by_new));
+            encoded.by_old.push(Encoded::of::<Old>(position, &old_command));
+            encoded.by_new.push(by_new);
         }
 
         encoded
     }
 }
 
-fn encode<M: StateMachine>(command: &M::Command, version: u32) -> Bytes {
-    let encoded = Typed::<M>::encode(command, version);
-    encoded.unwrap_or_else(|reason| panic!("{}", Error::Encoding(reason)))
+/// An encoded command.
+#[derive(Clone)]
+struct Encoded {
+    /// The position of the command in the caller's list.
+    position: usize,
+    bytes: Bytes,
+}
+
+impl Encoded {
+    fn of<M: StateMachine>(position: usize, command: &M::Command) -> Self {
+        match Typed::<M>::encode(command) {
+            Ok(bytes) => Self { position, bytes },
+            Err(reason) => panic!("{}", Error::Encoding(reason)),
+        }
+    }
+}
+
+/// The progress of the upgrade.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    /// The cluster has the old version, so both programs may run.
+    Rollout,
+    /// The cluster has the new version.
+    Finalized,
+}
+
+impl Phase {
+    /// Returns the end of a report that two members differ.
+    const fn advice(self) -> &'static str {
+        match self {
+            Self::Rollout => {
+                "before the finalization. Keep the effect and the reply of each old command, and \
+                 change the data only in a new command"
+            }
+            Self::Finalized => {
+                "after the finalization. `apply` must be deterministic, and neither a start nor a \
+                 restore may change the data"
+            }
+        }
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -137,6 +186,7 @@ struct UpgradeTest<'a, Old: StateMachine, New: StateMachine> {
     members: Vec<Member<Old, New>>,
     old: &'a dyn Fn(u64) -> Old,
     new: &'a dyn Fn(u64) -> New,
+    phase: Phase,
     /// The idempotency key of the last command.
     last_key: u128,
     /// The highest id that a state has received.
@@ -164,26 +214,20 @@ impl<Old: StateMachine, New: StateMachine> UpgradeTest<'_, Old, New> {
     }
 
     /// Applies each command once, and checks that all members have the same reply.
-    async fn propose(&mut self, commands: &[(usize, Bytes)]) {
-        for (position, command) in commands {
+    async fn propose(&mut self, commands: &[Encoded]) {
+        for Encoded { position, bytes } in commands {
+            let replies = self.replies_to(bytes).await;
+
             // The old program ignores the fields that the new one has added to a reply.
-            let replies = self.replies_to(command).await;
-            let as_old = replies.iter().map(|reply| Reply::<Old::Reply>::load(reply).map(saved));
-            let as_old: Option<Vec<_>> = as_old.collect();
-
-            let are_equal = |all: Vec<Vec<u8>>| all.iter().all(|one| are_equivalent(one, &all[0]));
+            let are_equal = match self.phase {
+                Phase::Rollout => are_equal_for::<Old>,
+                Phase::Finalized => are_equal_for::<New>,
+            };
             assert!(
-                as_old.is_some_and(are_equal),
-                "the two programs have different replies to the command at position {position}. \
-                 Keep the old reply until `set_version` receives the new version"
+                replies.windows(2).all(|pair| are_equal(&pair[0], &pair[1])),
+                "the members have different replies to the command at position {position}, {}",
+                self.phase.advice()
             );
-        }
-    }
-
-    /// Applies each command once, after the finalization.
-    async fn propose_as_new(&mut self, commands: &[Bytes]) {
-        for command in commands {
-            self.replies_to(command).await;
         }
     }
 
@@ -203,26 +247,30 @@ impl<Old: StateMachine, New: StateMachine> UpgradeTest<'_, Old, New> {
         replies
     }
 
-    /// Checks that each program restores each member's snapshot, and that the states are equal.
-    async fn compare_states(&mut self) {
-        let mut states = Vec::new();
+    /// Checks that `query` has the same answer for each member's snapshot.
+    async fn compare_states<Answer: Debug + PartialEq>(&mut self, query: impl Fn(&New) -> Answer) {
+        let mut answers = Vec::new();
 
         for position in 0..self.members.len() {
             let snapshot = either!(&self.members[position], node => self.snapshot_of(node).await);
-            self.last_id += 2;
-            let as_old = restored((self.old)(self.last_id - 1), &snapshot, "old");
-            restored((self.new)(self.last_id), &snapshot, "new");
 
-            // Only the snapshots of serde are equal for equal states.
-            if Old::decoder().is_some() {
-                states.push(written(as_old.machine().machine().snapshot()));
+            // Until the finalization, an old member may receive this snapshot.
+            if self.phase == Phase::Rollout {
+                self.last_id += 1;
+                restored((self.old)(self.last_id), &snapshot, "old");
             }
+
+            // The bytes of equal databases may differ, so only a query can compare them.
+            self.last_id += 1;
+            let copy = restored((self.new)(self.last_id), &snapshot, "new");
+            answers.push(query(copy.machine().machine()));
         }
 
         assert!(
-            states.iter().all(|state| are_equivalent(state, &states[0])),
-            "the two programs have different states after the same commands. Keep the old effect \
-             of each command until `set_version` receives the new version"
+            answers.iter().all(|answer| *answer == answers[0]),
+            "the members have different states after the same commands, {}. The query returns \
+             {answers:?}",
+            self.phase.advice()
         );
     }
 
@@ -232,11 +280,12 @@ impl<Old: StateMachine, New: StateMachine> UpgradeTest<'_, Old, New> {
         written(write)
     }
 
-    async fn finalize(&self) {
+    async fn finalize(&mut self) {
         let finalized = either!(&self.members[0], node => node.finalize_upgrade().await);
         if let Err(error) = finalized {
             panic!("the upgrade cannot be finalized: {error}");
         }
+        self.phase = Phase::Finalized;
     }
 
     /// Awaits a call. If it fails, reports the member whose stop is the likely cause.
@@ -254,14 +303,20 @@ impl<Old: StateMachine, New: StateMachine> UpgradeTest<'_, Old, New> {
     }
 }
 
+/// Returns whether the program `M` reads two encoded replies as the same one.
+fn are_equal_for<M: StateMachine>(one: &[u8], other: &[u8]) -> bool {
+    let Some(one) = Reply::<M::Reply>::load(one) else { return false };
+    let Some(other) = Reply::<M::Reply>::load(other) else { return false };
+    are_equivalent(&saved(one), &saved(other))
+}
+
 /// Returns `machine` with the state of a snapshot. `program` is its name in a report.
 fn restored<M: StateMachine>(machine: M, mut snapshot: &[u8], program: &str) -> Sessions<Typed<M>> {
     let mut sessions = Sessions::new(Typed::new(machine));
     if let Err(error) = sessions.restore(&mut snapshot) {
         panic!(
-            "the {program} program cannot restore a snapshot of the other one ({error}). A new \
-             field needs #[serde(default)], and must keep its default until `set_version` \
-             receives the new version"
+            "the {program} program cannot restore a member's snapshot ({error}). \
+             {NEW_FIELD_ADVICE}, and only a new command may set it"
         );
     }
     sessions

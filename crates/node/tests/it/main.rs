@@ -3,12 +3,16 @@
 mod audit;
 mod diverged;
 mod membership;
+mod migration;
 mod mistakes;
 mod node;
 mod on_disk;
 mod typed;
 mod upgrade;
 
+use std::panic::AssertUnwindSafe;
+
+use futures_util::FutureExt;
 use quorate_node::internal::{RawNode, RawStateMachine};
 use quorate_node::{LeadershipTransferError, TransferError};
 
@@ -23,4 +27,11 @@ async fn transfer<M: RawStateMachine<Reply = usize> + Send + 'static>(
             result => return result,
         }
     }
+}
+
+/// Runs a test that must panic, and returns the text of its panic.
+async fn failure_of(test: impl Future<Output = ()>) -> String {
+    let outcome = AssertUnwindSafe(test).catch_unwind().await;
+    let panic = outcome.expect_err("the test fails");
+    *panic.downcast().expect("the panic has a formatted text")
 }

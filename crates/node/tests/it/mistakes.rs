@@ -1,13 +1,13 @@
 //! The natural changes of a new version, and the test that finds the harmful ones.
 
 use std::collections::BTreeSet;
-use std::panic::AssertUnwindSafe;
 
-use futures_util::FutureExt;
 use quorate_node::StateMachine;
 use quorate_node::internal::testing::Network;
 use quorate_node::testing::Cluster;
 use serde::{Deserialize, Serialize};
+
+use crate::failure_of;
 
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct Old {
@@ -44,22 +44,27 @@ const FORGETS_VERSION_OF: u8 = 1;
 const COUNTS_TOO_EARLY: u8 = 2;
 const CHANGES_AN_EFFECT: u8 = 3;
 const REWORDS_A_REPLY: u8 = 4;
+const FORGETS_ATTRIBUTE_IN_COMMAND: u8 = 5;
+const FORGETS_ATTRIBUTE_IN_STATE: u8 = 6;
+
+/// Returns whether serde omits a new field. With the mistake `FORGETS`, it never does.
+fn is_omitted<const MISTAKE: u8, const FORGETS: u8>(value: &(impl Default + PartialEq)) -> bool {
+    MISTAKE != FORGETS && *value == Default::default()
+}
 
 /// The next version. It has a new field in its state, its command and its reply.
-#[derive(Clone, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 struct New<const MISTAKE: u8> {
     held: BTreeSet<String>,
-    #[serde(default)]
-    attempts: u64,
-    #[serde(skip)]
-    version: u32,
+    #[serde(default, skip_serializing_if = "is_omitted::<MISTAKE, FORGETS_ATTRIBUTE_IN_STATE>")]
+    shared_attempts: u64,
 }
 
 #[derive(Serialize, Deserialize)]
-struct NewLock {
+struct NewLock<const MISTAKE: u8> {
     name: String,
     seconds: Option<u64>,
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "is_omitted::<MISTAKE, FORGETS_ATTRIBUTE_IN_COMMAND>")]
     mode: Mode,
 }
 
@@ -78,13 +83,13 @@ struct NewReply {
 }
 
 impl<const MISTAKE: u8> StateMachine for New<MISTAKE> {
-    type Command = NewLock;
+    type Command = NewLock<MISTAKE>;
     type Reply = NewReply;
     const VERSION: u32 = 1;
 
-    fn apply(&mut self, lock: NewLock) -> NewReply {
-        if self.version == 1 || MISTAKE == COUNTS_TOO_EARLY {
-            self.attempts += 1;
+    fn apply(&mut self, lock: Self::Command) -> NewReply {
+        if lock.mode == Mode::Shared || MISTAKE == COUNTS_TOO_EARLY {
+            self.shared_attempts += 1;
         }
         if MISTAKE == CHANGES_AN_EFFECT {
             self.held.insert(lock.name.to_uppercase());
@@ -99,43 +104,44 @@ impl<const MISTAKE: u8> StateMachine for New<MISTAKE> {
         self.held.len() as u64 + 1
     }
 
-    fn version_of(lock: &NewLock) -> u32 {
+    fn version_of(lock: &Self::Command) -> u32 {
         (lock.mode == Mode::Shared && MISTAKE != FORGETS_VERSION_OF).into()
-    }
-
-    fn set_version(&mut self, version: u32) {
-        self.version = version;
     }
 }
 
-fn lock(name: &str, mode: Mode) -> NewLock {
+fn lock<const MISTAKE: u8>(name: &str, mode: Mode) -> NewLock<MISTAKE> {
     NewLock { name: name.to_owned(), seconds: None, mode }
 }
 
 async fn test_upgrade<const MISTAKE: u8>() {
     let commands = [lock("a", Mode::Exclusive), lock("b", Mode::Shared)];
-    Cluster::test_upgrade(|_| Old::default(), |_| New::<MISTAKE>::default(), commands).await;
-}
-
-async fn failure_of<const MISTAKE: u8>() -> String {
-    let outcome = AssertUnwindSafe(test_upgrade::<MISTAKE>()).catch_unwind().await;
-    let panic = outcome.expect_err("the test fails");
-    let literal = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
-    literal.unwrap_or_else(|| *panic.downcast().expect("the panic has a text"))
+    let new = |_| New::<MISTAKE>::default();
+    Cluster::test_upgrade(|_| Old::default(), new, commands, Clone::clone).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn new_fields_need_only_a_default() {
+async fn new_fields_that_are_omitted_at_their_defaults_allow_an_upgrade() {
     test_upgrade::<NO_MISTAKE>().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_test_of_an_upgrade_finds_a_forgotten_attribute() {
+    let in_command = failure_of(test_upgrade::<FORGETS_ATTRIBUTE_IN_COMMAND>()).await;
+    assert!(in_command.contains("position 0 (unknown field `mode`)"), "{in_command}");
+    assert!(in_command.contains("skip_serializing_if"), "{in_command}");
+
+    let in_state = failure_of(test_upgrade::<FORGETS_ATTRIBUTE_IN_STATE>()).await;
+    assert!(in_state.contains("unknown field `shared_attempts`"), "{in_state}");
+    assert!(in_state.contains("skip_serializing_if"), "{in_state}");
 }
 
 #[tokio::test(start_paused = true)]
 async fn the_test_of_an_upgrade_names_each_mistake() {
     for (failure, expected) in [
-        (failure_of::<FORGETS_VERSION_OF>().await, "position 1 (unknown field `mode`)"),
-        (failure_of::<COUNTS_TOO_EARLY>().await, "unknown field `attempts`"),
-        (failure_of::<CHANGES_AN_EFFECT>().await, "the state of this member differs"),
-        (failure_of::<REWORDS_A_REPLY>().await, "different replies"),
+        (failure_of(test_upgrade::<FORGETS_VERSION_OF>()).await, "position 1 (unknown field"),
+        (failure_of(test_upgrade::<COUNTS_TOO_EARLY>()).await, "unknown field `shared_attempts`"),
+        (failure_of(test_upgrade::<CHANGES_AN_EFFECT>()).await, "the state of this member differs"),
+        (failure_of(test_upgrade::<REWORDS_A_REPLY>()).await, "different replies"),
     ] {
         assert!(failure.contains(expected), "{expected}: {failure}");
     }

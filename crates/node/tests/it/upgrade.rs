@@ -16,18 +16,16 @@ use tokio::time::{sleep, timeout};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A counter. From version 1 on, it can be reset, and adds ten instead of one.
+/// A counter. From version 1 on, it can also add ten at once.
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct Counter<const VERSION: u32> {
     count: u64,
-    #[serde(skip)]
-    version: u32,
 }
 
 #[derive(Serialize, Deserialize)]
 enum Command {
     Count,
-    Reset,
+    CountTen,
 }
 
 impl<const VERSION: u32> StateMachine for Counter<VERSION> {
@@ -36,20 +34,16 @@ impl<const VERSION: u32> StateMachine for Counter<VERSION> {
     const VERSION: u32 = VERSION;
 
     fn apply(&mut self, command: Command) -> u64 {
-        assert!(self.version <= VERSION && Self::version_of(&command) <= self.version);
-        self.count = match command {
-            Command::Count => self.count + if self.version == 0 { 1 } else { 10 },
-            Command::Reset => 0,
+        assert!(Self::version_of(&command) <= VERSION);
+        self.count += match command {
+            Command::Count => 1,
+            Command::CountTen => 10,
         };
         self.count
     }
 
     fn version_of(command: &Command) -> u32 {
-        matches!(command, Command::Reset).into()
-    }
-
-    fn set_version(&mut self, version: u32) {
-        self.version = version;
+        matches!(command, Command::CountTen).into()
     }
 }
 
@@ -68,6 +62,15 @@ async fn count<const VERSION: u32>(node: &Node<Counter<VERSION>>) -> u64 {
         .expect("it runs")
 }
 
+/// Returns `None` if the cluster still has version 0.
+async fn count_ten(node: &Node<Counter<1>>) -> Option<u64> {
+    let result = timeout(TIMEOUT, node.client().propose(Command::CountTen)).await.expect("in time");
+    if matches!(result, Err(Error::NeedsUpgrade { .. })) {
+        return None;
+    }
+    Some(result.expect("it runs"))
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_new_version_takes_effect_only_once_it_is_finalized() {
     let network = Network::new(3);
@@ -76,8 +79,8 @@ async fn a_new_version_takes_effect_only_once_it_is_finalized() {
     let three = start::<0>(network.builder(3)).await;
     assert_eq!((count(&one).await, count(&three).await), (1, 2));
     let refused = Err(Error::NeedsUpgrade { needed: version(1), current: version(0) });
-    assert_eq!(one.client().propose(Command::Reset).await, refused);
-    assert_eq!(two.propose(Command::Reset).await, refused);
+    assert_eq!(one.client().propose(Command::CountTen).await, refused);
+    assert_eq!(two.propose(Command::CountTen).await, refused);
     assert_eq!(one.finalize_upgrade().await.unwrap_err().kind, ChangeErrorKind::NotUpgraded);
     assert_eq!(one.upgrade(), Upgrade::Waiting { target: version(1), members: vec![3] });
 
@@ -92,12 +95,12 @@ async fn a_new_version_takes_effect_only_once_it_is_finalized() {
     assert_eq!(count(&three).await, 5);
 
     assert_eq!(three.finalize_upgrade().await, Ok(version(1)));
-    assert_eq!((count(&one).await, two.propose(Command::Reset).await), (15, Ok(0)));
+    assert_eq!((count(&one).await, two.propose(Command::CountTen).await), (6, Ok(16)));
     three.stop().await;
     let three = start::<0>(network.builder(3)).await;
     let reason = timeout(TIMEOUT, three.stopped()).await.unwrap().to_string();
     assert!(reason.contains("with state machine 1 or later"), "{reason}");
-    assert_eq!(count(&start::<1>(network.builder(3)).await).await, 10);
+    assert_eq!(count(&start::<1>(network.builder(3)).await).await, 17);
 }
 
 #[tokio::test(start_paused = true)]
@@ -115,9 +118,9 @@ async fn the_leader_finalizes_after_the_delay() {
     sleep(delay).await;
     let node = start::<1>(network.builder(1).upgrade_delay(Some(delay))).await;
     sleep(delay * 4 / 10).await;
-    assert_eq!(count(&node).await, 2);
+    assert_eq!(count_ten(&node).await, None);
     sleep(delay * 2 / 10).await;
-    assert_eq!((count(&node).await, node.upgrade()), (12, Upgrade::None));
+    assert_eq!((count_ten(&node).await, node.upgrade()), (Some(11), Upgrade::None));
 }
 
 /// To save a new release, run this test with `QUORATE_SAVE_RELEASE=1`.
@@ -132,8 +135,8 @@ async fn the_backup_of_each_release_is_restored_with_its_sessions() {
         let text = "the current release is not saved; run this test with QUORATE_SAVE_RELEASE=1";
         assert!(env::var_os("QUORATE_SAVE_RELEASE").is_some(), "{text}");
         let node = start::<1>(builder(OsStr::new("new"))).await;
-        assert_eq!(node.client().propose_with_key(7, Command::Count).await, Ok(10));
-        assert_eq!(count(&node).await, 20);
+        assert_eq!(node.client().propose_with_key(7, Command::CountTen).await, Ok(10));
+        assert_eq!(count_ten(&node).await, Some(20));
         fs::create_dir_all(&saved).unwrap();
         node.backup(&current).await.unwrap();
         node.stop().await;
@@ -142,8 +145,8 @@ async fn the_backup_of_each_release_is_restored_with_its_sessions() {
         let name = file.file_name().unwrap();
         builder(name).restore(&file).unwrap();
         let node = start::<1>(builder(name)).await;
-        assert_eq!(node.client().propose_with_key(7, Command::Count).await, Ok(10));
-        assert_eq!(count(&node).await, 30);
+        assert_eq!(node.client().propose_with_key(7, Command::CountTen).await, Ok(10));
+        assert_eq!(count_ten(&node).await, Some(30));
         node.stop().await;
     }
 }
@@ -162,6 +165,7 @@ async fn a_backup_keeps_its_version() {
     builder("b").restore(&old).unwrap();
     let node = start::<1>(builder("b")).await;
     assert_eq!(count(&node).await, 2);
+    assert_eq!(count_ten(&node).await, None);
     node.finalize_upgrade().await.unwrap();
     node.backup(&new).await.unwrap();
     node.stop().await;
@@ -169,5 +173,5 @@ async fn a_backup_keeps_its_version() {
     builder("c").restore(&new).unwrap();
     let refused = builder("c").start(Counter::<0>::default()).await;
     assert!(matches!(refused, Err(StartError::Open(OpenError::Version(_)))), "{refused:?}");
-    assert_eq!(count(&start::<1>(builder("c")).await).await, 12);
+    assert_eq!(count_ten(&start::<1>(builder("c")).await).await, Some(12));
 }

@@ -15,7 +15,6 @@ use serde::de::DeserializeOwned;
 use super::StateMachine;
 use super::encoding::decode;
 use super::fingerprint::Fingerprint;
-use crate::version::Version;
 
 /// The size of the state that each command pays for. A larger state is copied less often.
 const BYTES_PER_COMMAND: usize = 1024;
@@ -48,7 +47,7 @@ impl<M: StateMachine> Audit<M> {
         Self { witness: Box::new(witness), copy: None }
     }
 
-    /// Discards the copy, because the state has changed without a command.
+    /// Discards the copy, because a snapshot has replaced the state.
     pub(super) fn discard_copy(&mut self) {
         self.copy = None;
     }
@@ -57,12 +56,11 @@ impl<M: StateMachine> Audit<M> {
     pub(super) fn apply(
         &mut self,
         machine: &mut M,
-        version: Version,
         index: Index,
         command: impl Fn() -> M::Command,
     ) -> M::Reply {
         // A new copy must be made before the command changes the state.
-        let copy = self.copy.take().or_else(|| restored_copy(machine, version));
+        let copy = self.copy.take().or_else(|| restored_copy(machine));
         let reply = machine.apply(command());
 
         // A difference proves nothing unless the fingerprint of this reply is stable.
@@ -99,11 +97,10 @@ impl<M: StateMachine> Audit<M> {
 }
 
 /// Returns a restored copy, with the number of commands to apply before the next one is made.
-fn restored_copy<M: StateMachine>(machine: &M, version: Version) -> Option<(M, usize)> {
+fn restored_copy<M: StateMachine>(machine: &M) -> Option<(M, usize)> {
     let decode = M::decoder()?;
     let snapshot = snapshot_of(machine)?;
-    let mut copy = decode(&snapshot).ok()?;
-    copy.set_version(version.machine);
+    let copy = decode(&snapshot).ok()?;
     Some((copy, snapshot.len() / BYTES_PER_COMMAND))
 }
 
@@ -182,7 +179,7 @@ mod tests {
     fn an_audit_notices_a_field_that_the_snapshot_omits() {
         let outcome = std::panic::catch_unwind(|| {
             let mut machine = Forgetful { sum: 0, step: 1 };
-            Audit::new(()).apply(&mut machine, Version::FIRST, Index::new(1), || ());
+            Audit::new(()).apply(&mut machine, Index::new(1), || ());
         });
 
         let message = outcome.unwrap_err().downcast::<String>().unwrap();

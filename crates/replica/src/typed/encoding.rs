@@ -1,14 +1,15 @@
 //! The encoding of commands, replies and states.
 //!
 //! All values are encoded as MessagePack, with the names of their fields and variants. A later
-//! version can therefore add variants, reorder them, and add named fields with a default.
+//! version can therefore add variants, reorder them, and add named fields with a default. It
+//! must omit such a field while that has its default, or an older version stops at it.
 //!
 //! MessagePack writes `Some(None)` like `None`. A state with such a value is therefore saved in the
 //! slower text format RON. Commands and replies must not contain one.
 //!
-//! **Invariant.** A member never skips data that it does not understand. An unknown variant, an
-//! unknown field or a trailing byte stops it, because its state would otherwise diverge. The only
-//! exception is a field that is declared to have its default (`defaults.rs`).
+//! **Invariant.** An unknown variant, a trailing byte or a visible unknown field stops a member,
+//! because its state would otherwise diverge. serde hides the fields behind `flatten`, `tag` and
+//! `untagged`, and those after a map with tuples as keys.
 //!
 //! **Invariant.** A command or snapshot is stored only after it was decoded once.
 
@@ -18,9 +19,7 @@ use std::io::{self, Write};
 use rmp_serde::encode::write_named;
 use serde::de::DeserializeOwned;
 use serde::{Deserializer, Serialize};
-use serde_ignored::Path;
 
-use super::defaults::DefaultFields;
 use super::validate::{DEPTH_MAX, Invalid, validate};
 
 /// The start of a state in RON. MessagePack never uses the first byte.
@@ -28,55 +27,24 @@ const RON_PREFIX: &[u8] = b"\xc1quorate-ron\n";
 
 const TRAILING_BYTES: &str = "unknown bytes follow the value";
 
-/// The programs that may have to decode a value.
-#[doc(hidden)]
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Readers {
-    /// This program, and later ones.
-    Current,
-    /// Also an older program, because the upgrade to this one is not finalized.
-    Older,
-}
-
-impl Readers {
-    /// Returns the readers of a program that supports the version `own`, at this cluster version.
-    #[must_use]
-    pub const fn of(own: u32, cluster: u32) -> Self {
-        if cluster < own { Self::Older } else { Self::Current }
-    }
-
-    /// Returns the bytes that must precede the encoding of `value`.
-    fn header<T: Serialize + DeserializeOwned>(self, value: &T) -> Vec<u8> {
-        match self {
-            Self::Current => Vec::new(),
-            Self::Older => DefaultFields::of(value).encode(),
-        }
-    }
-}
-
 /// Encodes a state as MessagePack, or as RON if MessagePack would change it.
-pub(super) fn encode_state<T: Serialize + DeserializeOwned>(
-    state: T,
-    readers: Readers,
-) -> Result<Vec<u8>, String> {
+pub(super) fn encode_state<T: Serialize + DeserializeOwned>(state: T) -> Result<Vec<u8>, String> {
     if !matches!(validate(&state), Err(Invalid::NestedNil)) {
-        return encode_checked::<T>(state, readers);
+        return encode_checked::<T>(state);
     }
 
     let text = ron_options().to_string(&state).map_err(|error| error.to_string())?;
-    let header = readers.header(&state);
     drop(state);
 
-    let bytes = [&header, RON_PREFIX, text.as_bytes()].concat();
+    let bytes = [RON_PREFIX, text.as_bytes()].concat();
     decode_state::<T>(&bytes)?;
     Ok(bytes)
 }
 
 pub(super) fn decode_state<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
-    let (defaults, value) = DefaultFields::split(bytes)?;
-    let Some(text) = ron_text(value) else { return decode(bytes) };
+    let Some(text) = ron_text(bytes) else { return decode(bytes) };
 
-    exactly_if_possible(&defaults, |check| {
+    exactly_if_possible(|check| {
         let from = ron::Deserializer::from_bytes_with_options(text, &ron_options());
         let mut from = from.map_err(|error| error.to_string())?;
         let state = check.deserialize(&mut from)?;
@@ -97,13 +65,11 @@ fn ron_options() -> ron::Options {
 /// Encodes a value that must not enter the log or replace it unless it can be decoded again.
 pub(super) fn encode_checked<T: Serialize + DeserializeOwned>(
     value: impl Borrow<T>,
-    readers: Readers,
 ) -> Result<Vec<u8>, String> {
     let length = encoded_len(value.borrow())?;
-    let mut bytes = readers.header(value.borrow());
 
     // A vector without spare capacity becomes `Bytes` without a second allocation.
-    bytes.reserve_exact(length);
+    let mut bytes = Vec::with_capacity(length);
     write_named(&mut bytes, value.borrow()).map_err(|error| error.to_string())?;
 
     // The value may be a copy of the whole state.
@@ -121,8 +87,7 @@ pub(super) fn encoded_len(value: &impl Serialize) -> Result<usize, String> {
 
 /// Decodes a value from MessagePack.
 pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
-    let (defaults, value) = DefaultFields::split(bytes)?;
-    exactly_if_possible(&defaults, |check| check.decode(value))
+    exactly_if_possible(|check| check.decode(bytes))
 }
 
 /// Decodes a value from MessagePack, and skips the fields that its type lacks.
@@ -132,14 +97,13 @@ pub(super) fn decode_leniently<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, S
 
 /// The treatment of a field that the type does not have.
 #[derive(Clone, Copy)]
-enum UnknownFields<'a> {
-    /// It is rejected, unless it is one of these.
-    Rejected(&'a DefaultFields),
+enum UnknownFields {
+    Rejected,
     /// This is serde's default.
     Ignored,
 }
 
-impl UnknownFields<'_> {
+impl UnknownFields {
     fn decode<T: DeserializeOwned>(self, mut bytes: &[u8]) -> Result<T, String> {
         let value = self.deserialize(&mut rmp_serde::Deserializer::new(&mut bytes))?;
         if bytes.is_empty() { Ok(value) } else { Err(TRAILING_BYTES.to_owned()) }
@@ -149,17 +113,12 @@ impl UnknownFields<'_> {
         self,
         from: impl Deserializer<'de>,
     ) -> Result<T, String> {
-        let Self::Rejected(defaults) = self else {
+        if matches!(self, Self::Ignored) {
             return T::deserialize(from).map_err(|error| error.to_string());
-        };
+        }
 
         let mut unknown = None;
-        let value = serde_ignored::deserialize(from, |path| {
-            let has_default = matches!(&path, Path::Map { key, .. } if defaults.contains(key));
-            if !has_default {
-                unknown = Some(path.to_string());
-            }
-        });
+        let value = serde_ignored::deserialize(from, |path| unknown = Some(path.to_string()));
 
         if let Some(field) = unknown {
             return Err(format!("unknown field `{field}`"));
@@ -173,10 +132,9 @@ impl UnknownFields<'_> {
 /// `serde_ignored` gives up at a map whose keys are tuples or structs. Such a value is decoded
 /// again without it, so the fields after that key are not checked.
 fn exactly_if_possible<T>(
-    defaults: &DefaultFields,
-    decode: impl Fn(UnknownFields<'_>) -> Result<T, String>,
+    decode: impl Fn(UnknownFields) -> Result<T, String>,
 ) -> Result<T, String> {
-    match decode(UnknownFields::Rejected(defaults)) {
+    match decode(UnknownFields::Rejected) {
         // The library reports this only in a text. `the_keys_of_a_map_may_be_tuples` checks it.
         Err(reason) if reason.ends_with("non-string key") => decode(UnknownFields::Ignored),
         result => result,
@@ -199,6 +157,8 @@ impl Write for Length {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use serde::Deserialize;
 
     use super::*;
@@ -237,6 +197,7 @@ mod tests {
         for (bytes, reason) in [
             (encoded(&New::Reset), "unknown variant `Reset`"),
             (encoded(&New::Add { times: 2, amount: 7 }), "unknown field `times`"),
+            (encoded(&New::Add { times: 0, amount: 7 }), "unknown field `times`"),
             (trailing, TRAILING_BYTES),
         ] {
             assert!(decode::<Old>(&bytes).unwrap_err().contains(reason), "{reason}");
@@ -250,8 +211,30 @@ mod tests {
 
     #[test]
     fn the_keys_of_a_map_may_be_tuples() {
-        let grid = std::collections::BTreeMap::from([((1_u8, 2_u8), 3_u8)]);
+        let grid = BTreeMap::from([((1_u8, 2_u8), 3_u8)]);
         assert_eq!(decode(&encoded(&grid)), Ok(grid));
+    }
+
+    /// The guide recommends this attribute for the shapes that hide unknown fields.
+    #[test]
+    fn deny_unknown_fields_rejects_a_hidden_field() {
+        #[derive(Debug, Deserialize)]
+        #[serde(deny_unknown_fields)]
+        struct Strict {}
+
+        #[derive(Debug, Deserialize)]
+        #[serde(deny_unknown_fields, tag = "kind")]
+        enum Tagged {
+            Add {},
+        }
+
+        let grid = BTreeMap::from([((1_u8, 2_u8), BTreeMap::from([("times", 2)]))]);
+        let error = decode::<BTreeMap<(u8, u8), Strict>>(&encoded(&grid)).unwrap_err();
+        assert!(error.contains("unknown field `times`"), "{error}");
+
+        let tagged = BTreeMap::from([("kind", "Add"), ("times", "2")]);
+        let error = decode::<Tagged>(&encoded(&tagged)).unwrap_err();
+        assert!(error.contains("unknown field `times`"), "{error}");
     }
 
     #[derive(Clone, Serialize, Deserialize)]
@@ -266,7 +249,7 @@ mod tests {
     #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
     #[serde(rename_all = "kebab-case")]
     struct Optional {
-        by_key: std::collections::BTreeMap<(u8, i128), Option<Option<String>>>,
+        by_key: BTreeMap<(u8, i128), Option<Option<String>>>,
         last_change: Option<New>,
         flag: Option<()>,
     }

@@ -4,9 +4,7 @@
 //! values, and `journal.rs` the rules for a state on disk.
 
 mod audit;
-mod defaults;
 mod encoding;
-mod fields;
 mod fingerprint;
 mod journal;
 mod on_disk;
@@ -23,7 +21,6 @@ use serde::de::DeserializeOwned;
 
 use self::audit::Audit;
 pub use self::audit::Witness;
-pub use self::encoding::Readers;
 use self::encoding::{
     decode, decode_leniently, decode_state, encode_checked, encode_state, encoded_len,
 };
@@ -34,12 +31,13 @@ use crate::sessions::{Limits, SavedReply};
 use crate::state_machine::{
     Checkpoint, Command, NO_DIGEST, OnDiskStatus, RawStateMachine, ReplyMode, WriteSnapshot,
 };
-use crate::version::Version;
 
 /// A deterministic state machine, of which each member has a copy (§2).
 ///
 /// Derive `Clone`, `Serialize` and `Deserialize` for the state. For a state in a database,
 /// implement [`OnDiskStateMachine`] instead.
+///
+/// Only a command may change the state. To convert your data in a new version, add a command.
 pub trait StateMachine: Snapshot + Send + 'static {
     /// A change of the state.
     type Command: Serialize + DeserializeOwned + Send;
@@ -51,8 +49,11 @@ pub trait StateMachine: Snapshot + Send + 'static {
     /// a thread switch.
     const IS_SHORT: bool = false;
 
-    /// The highest version that this program supports. Raise it with each change to the commands,
-    /// their effects or the state. A new version takes effect once all members support it.
+    /// The highest version that this program supports. Raise it with each change to the commands or
+    /// the state. A new version takes effect once all members support it.
+    ///
+    /// An old member stops at a field that it does not know. So give each new field of a command or
+    /// the state the attribute `#[serde(default, skip_serializing_if = "…")]`.
     const VERSION: u32 = 0;
 
     /// Applies a committed command.
@@ -72,10 +73,6 @@ pub trait StateMachine: Snapshot + Send + 'static {
     fn version_of(_command: &Self::Command) -> u32 {
         0
     }
-
-    /// Receives the version for all following commands, if their effects depend on it. It is also
-    /// called after each restore, so keep it in a field with `#[serde(skip)]`.
-    fn set_version(&mut self, _version: u32) {}
 }
 
 /// A state that can be saved and restored (§7).
@@ -92,12 +89,6 @@ pub trait Snapshot {
     /// # Errors
     /// Fails if `from` fails or has an unknown format. The state must then be unchanged.
     fn restore(&mut self, from: &mut dyn Read) -> io::Result<()>;
-
-    /// Works like [`Self::snapshot`], during an upgrade. An older program may restore the result.
-    #[doc(hidden)]
-    fn snapshot_for_older(&self) -> WriteSnapshot {
-        self.snapshot()
-    }
 
     /// Returns the database of a state on disk.
     #[doc(hidden)]
@@ -122,11 +113,8 @@ pub type Decoder<T> = fn(&[u8]) -> Result<T, String>;
 
 impl<T: Clone + Serialize + DeserializeOwned + Send + 'static> Snapshot for T {
     fn snapshot(&self) -> WriteSnapshot {
-        write_state(self.clone(), Readers::Current)
-    }
-
-    fn snapshot_for_older(&self) -> WriteSnapshot {
-        write_state(self.clone(), Readers::Older)
+        let state = self.clone();
+        Box::new(move |out| out.write_all(&encode_state(state).map_err(invalid_data)?))
     }
 
     fn restore(&mut self, from: &mut dyn Read) -> io::Result<()> {
@@ -141,13 +129,6 @@ impl<T: Clone + Serialize + DeserializeOwned + Send + 'static> Snapshot for T {
     }
 }
 
-fn write_state<T>(state: T, readers: Readers) -> WriteSnapshot
-where
-    T: Serialize + DeserializeOwned + Send + 'static,
-{
-    Box::new(move |out| out.write_all(&encode_state(state, readers).map_err(invalid_data)?))
-}
-
 fn invalid_data(reason: impl Display) -> io::Error {
     io::Error::new(
         io::ErrorKind::InvalidData,
@@ -158,7 +139,6 @@ fn invalid_data(reason: impl Display) -> io::Error {
 /// The adapter that runs a [`StateMachine`] as a [`RawStateMachine`].
 pub struct Typed<M> {
     machine: M,
-    version: Version,
     audit: Option<Audit<M>>,
     /// The position of a state on disk. Other states have none.
     journal: Option<Journal>,
@@ -184,7 +164,7 @@ impl<M: StateMachine> Typed<M> {
     /// Wraps a state machine in its initial state, or a state on disk.
     pub fn new(mut machine: M) -> Self {
         let journal = machine.database().map(|_| Journal::default());
-        Self { machine, version: Version::FIRST, audit: None, journal }
+        Self { machine, audit: None, journal }
     }
 
     /// Like [`Self::new`], for tests. Each command also runs on a copy that was restored from a
@@ -201,13 +181,12 @@ impl<M: StateMachine> Typed<M> {
         &self.machine
     }
 
-    /// Encodes a command for a cluster at `version`, and checks that it can be decoded.
+    /// Encodes a command, and checks that it can be decoded.
     ///
     /// # Errors
     /// Returns serde's description of the problem.
-    pub fn encode(command: &M::Command, version: u32) -> Result<Bytes, String> {
-        let readers = Readers::of(M::VERSION, version);
-        encode_checked::<M::Command>(command, readers).map(Bytes::from)
+    pub fn encode(command: &M::Command) -> Result<Bytes, String> {
+        encode_checked::<M::Command>(command).map(Bytes::from)
     }
 
     /// Decodes a command.
@@ -230,7 +209,7 @@ impl<M: StateMachine> Typed<M> {
 
         match &mut self.audit {
             None => self.machine.apply(command()),
-            Some(audit) => audit.apply(&mut self.machine, self.version, *index, command),
+            Some(audit) => audit.apply(&mut self.machine, *index, command),
         }
     }
 
@@ -325,10 +304,7 @@ impl<M: StateMachine> RawStateMachine for Typed<M> {
     }
 
     fn snapshot(&self) -> WriteSnapshot {
-        let write = match Readers::of(M::VERSION, self.version.machine) {
-            Readers::Current => self.machine.snapshot(),
-            Readers::Older => self.machine.snapshot_for_older(),
-        };
+        let write = self.machine.snapshot();
         let Some(journal) = &self.journal else { return write };
 
         let head = journal.head(true).encode();
@@ -357,12 +333,6 @@ impl<M: StateMachine> RawStateMachine for Typed<M> {
 
     fn version(&self) -> u32 {
         M::VERSION
-    }
-
-    fn set_version(&mut self, version: Version) {
-        self.audit.iter_mut().for_each(Audit::discard_copy);
-        self.version = version;
-        self.machine.set_version(version.machine);
     }
 
     fn is_short(&self, _: &Bytes) -> bool {

@@ -21,6 +21,7 @@ use crate::state_machine::WriteSnapshot;
 /// - No crash undoes a transaction that precedes a call of [`Self::sync`].
 ///
 /// The rules of [`StateMachine::apply`] hold here too, and only these methods may change the data.
+/// To change the schema, add a command.
 pub trait OnDiskStateMachine: Send + 'static {
     /// A change of the state.
     type Command: Serialize + DeserializeOwned + Send;
@@ -83,9 +84,6 @@ pub trait OnDiskStateMachine: Send + 'static {
     fn version_of(_command: &Self::Command) -> u32 {
         0
     }
-
-    /// Receives the version for all following commands. See [`StateMachine::set_version`].
-    fn set_version(&mut self, _version: u32) {}
 }
 
 /// The library's data for one transaction. Keep the records in a table of their own.
@@ -138,10 +136,6 @@ impl<M: OnDiskStateMachine> StateMachine for OnDisk<M> {
 
     fn version_of(command: &M::Command) -> u32 {
         M::version_of(command)
-    }
-
-    fn set_version(&mut self, version: u32) {
-        self.machine.set_version(version);
     }
 }
 

@@ -5,7 +5,6 @@ use std::fmt::{self, Debug};
 use bytes::Bytes;
 use quorate_replica::sessions::SavedReply;
 use quorate_replica::typed::{Reply, StateMachine, Typed};
-use quorate_replica::{RawStateMachine, Release, Version};
 
 use super::{Options, cause, check};
 use crate::runner::Summary;
@@ -89,11 +88,10 @@ impl<M: StateMachine<Command: Debug>, A> Closures<'_, M, A> {
     /// Panics if the state diverges from its restored copy, even where no reply or query shows it.
     fn audit(&self) {
         let mut machine = Typed::audited((self.new)(), ());
-        machine.set_version(Version { release: Release::CURRENT, machine: M::VERSION });
 
         let mut random = Random::new(0, 0);
         for operation in 0..AUDITED_COMMANDS {
-            let command = Encoded::of::<M>(&(self.command)(&mut random), M::VERSION);
+            let command = Encoded::of::<M>(&(self.command)(&mut random));
             cause::apply(&mut machine, operation, &command);
         }
     }
@@ -124,7 +122,7 @@ where
             return Request::Query(());
         }
 
-        Request::Command(Encoded::of::<M>(&command, turn.version))
+        Request::Command(Encoded::of::<M>(&command))
     }
 
     fn query(&self, machine: &Typed<M>, (): &()) -> A {
@@ -179,8 +177,8 @@ struct Encoded {
 }
 
 impl Encoded {
-    fn of<M: StateMachine<Command: Debug>>(command: &M::Command, version: u32) -> Self {
-        let bytes = Typed::<M>::encode(command, version).unwrap_or_else(|reason| {
+    fn of<M: StateMachine<Command: Debug>>(command: &M::Command) -> Self {
+        let bytes = Typed::<M>::encode(command).unwrap_or_else(|reason| {
             panic!("{command:?} cannot be encoded and decoded ({reason}); change its type")
         });
         Self { bytes, text: format!("{command:?}") }
