@@ -29,7 +29,8 @@ from members import TIMEOUT, Members, wait_for
 
 from quorate import Queue
 
-KINDS = ["threads", "asyncio", "rust", "exec"]
+PYTHON_KINDS = ["threads", "asyncio"]
+KINDS = [*PYTHON_KINDS, "rust", "exec"]
 HERE = Path(__file__).resolve().parent
 HOUR = 3600
 
@@ -75,6 +76,8 @@ class Cell:
         self.bad, *self.good = self.q.put_many(["bad", "good", "good"])
         self.succeeded: Set[int] = set()
         self.last_error: Optional[str] = None
+        self.ends_at_timeout = kind in PYTHON_KINDS and row.job_timeout < HOUR
+        self.restarts = 0
 
     def start(self) -> None:
         # With a new port, no handler of an earlier process can connect.
@@ -116,7 +119,11 @@ class Cell:
         """Yields the handlers as they begin, until all jobs are gone or dead."""
         end = time.monotonic() + TIMEOUT
         while True:
-            assert self.process.poll() is None, "the worker has ended"
+            if self.process.poll() is not None:
+                assert self.ends_at_timeout and self.process.returncode == 1, "the worker has ended"
+                self.restarts += 1
+                self.start()
+
             assert time.monotonic() < end, f"jobs remain: {self.q.peek(10, all_states=True)}"
             if run := self.poll(0.05):
                 yield run
@@ -183,6 +190,7 @@ def hang(cell: Cell) -> None:
         cell.record_error()
         cell.reply(run, "hang" if (run.id, run.count) == (cell.bad, 1) else "succeed")
     assert cell.bad in cell.succeeded
+    assert (cell.restarts > 0) == cell.ends_at_timeout
 
 
 def block(cell: Cell) -> None:

@@ -170,25 +170,6 @@ def test_the_last_transaction_decides_the_report(
     assert [route for route, _ in model.heard if route.endswith("ack")] == reports
 
 
-@in_loop
-async def test_the_limit_cancels_a_job_unless_it_has_finished(model: Model) -> None:
-    stop = asyncio.Event()
-
-    async def handle(job: Delivery[Any]) -> None:
-        if job.message == "blocks":
-            time.sleep(0.05)
-            return
-        try:
-            await asyncio.Event().wait()
-        finally:
-            stop.set()
-
-    model.add(b"blocks", b"hangs")
-    async with aio.Queue(model.endpoint, "jobs") as q:
-        await q.work(handle, job_timeout=0.01, stop=stop)
-    assert len(model.bodies("POST /ack")) == len(model.bodies("POST /nack")) == 1
-
-
 @pytest.mark.parametrize("event", ["none", "stop", "loss"])
 @in_loop
 async def test_a_suspect_job_waits_until_it_is_exclusive(model: Model, event: str) -> None:
@@ -275,25 +256,6 @@ def test_the_end_of_the_loop_gives_the_jobs_back(model: Model) -> None:
     model.add(b"1", b"2", b"3")
     asyncio.run(main())
     assert len(model.waiting) == 3
-
-
-def test_a_job_is_shared_while_an_abandoned_thread_runs(model: Model, q: Queue[Any]) -> None:
-    stop = threading.Event()
-    is_released = threading.Event()
-
-    def handle(job: Delivery[Any]) -> None:
-        if job.id == 1:
-            is_released.wait(TIMEOUT)
-        else:
-            stop.set()
-
-    model.add(b"hangs", b"suspect")
-    q.work(handle, job_timeout=0.2, stop=stop)
-    is_released.set()
-
-    first, *_, last = model.bodies("POST /take")
-    assert not first.get("shared") and last["shared"]
-    assert not any(body.get("exclusive") for body in model.bodies("POST /extend"))
 
 
 def test_an_invalid_transaction_grants_no_lease(model: Model, q: Queue[Any]) -> None:

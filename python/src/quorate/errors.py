@@ -101,5 +101,12 @@ class TopicNotFound(QuorateError, LookupError):
     """The topic does not exist."""
 
 
+class JobTimeout(QuorateError):
+    """A job exceeded its ``job_timeout``, so its worker has stopped. The text names the job.
+
+    The job's thread may still run and hold its locks. End the process, and start a new one.
+    """
+
+
 class PermanentFailure(Exception):
     """A failure that no retry can fix. If a worker's handler raises it, the job is dead at once."""

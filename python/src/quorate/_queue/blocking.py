@@ -253,12 +253,15 @@ class Queue(Generic[V]):
         - ``ack_within``: the visibility timeout in seconds. A crashed worker's job reruns after it.
         - ``concurrency``: the number of jobs that run at once. None runs on the calling thread.
         - ``backoff``: the first and the longest delay. It doubles with each delivery.
-        - ``job_timeout``: the seconds after which an attempt fails, or ``None``. Its thread cannot
-          be stopped, so another one replaces it.
+        - ``job_timeout``: the seconds after which a job fails and the worker ends, or ``None``.
         - ``stop``: an event. Once it is set, the running jobs finish, and the call returns.
 
         On the main thread, SIGINT and SIGTERM act like ``stop``, unless the program handles them
         itself. A second signal ends the process at once.
+
+        Python cannot stop a thread. So after a job's timeout, the worker takes no more jobs, lets
+        the others finish, and raises :class:`JobTimeout`. If the worker handles SIGTERM, it logs
+        that error and ends the process with status 1 instead. Let a service manager restart it.
         """
         options = Options(ack_within, concurrency, backoff, job_timeout, stop)
         with contextlib.closing(Threads(handler)) as threads:

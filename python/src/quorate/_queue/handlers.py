@@ -49,7 +49,7 @@ class Runner(Protocol):
 class Threads:
     """A pool of threads. They are reused, because handlers keep connections in thread-local data.
 
-    Unlike in ``ThreadPoolExecutor``, a thread that hangs blocks neither a later job nor the exit.
+    Unlike in ``ThreadPoolExecutor``, a thread that hangs does not block the exit.
     """
 
     def __init__(self, handler: Handler) -> None:

@@ -1,4 +1,4 @@
-"""SIGINT and SIGTERM for the workers on the main thread.
+"""SIGINT, SIGTERM and the end of the process, for the workers on the main thread.
 
 An event loop can run several workers, which end in any order. They therefore share the handlers.
 """
@@ -6,25 +6,33 @@ An event loop can run several workers, which end in any order. They therefore sh
 from __future__ import annotations
 
 import contextlib
+import logging
 import math
 import os
 import signal
+import sys
 import threading
 import time
 from dataclasses import dataclass
-from typing import Any, Dict, Iterator, List
+from typing import Any, Dict, Iterator, List, Optional
+
+from .topic import LOG
 
 
 @dataclass(eq=False)
 class Listener:
-    """A worker's flag. A signal handler must not take the lock of an event."""
+    """A worker's flags. A signal handler must not take the lock of an event."""
 
     has_signal: bool = False
+    #: The error with which the process ends once its last worker has stopped.
+    exit_reason: Optional[str] = None
 
 
 #: The time in which another SIGTERM is a copy of the first. The program ``timeout`` sends one to
 #: its child, and one to the process group.
 _COPY_SECONDS = 0.25
+#: The longest wait for buffered output before the process ends.
+_FLUSH_SECONDS = 5.0
 
 _terminated_at = -math.inf
 _listeners: List[Listener] = []
@@ -34,12 +42,16 @@ _replaced: Dict[int, Any] = {}
 
 @contextlib.contextmanager
 def listening(listener: Listener) -> Iterator[None]:
-    """Reports the first signal to ``listener``, and ends the process at the second."""
+    """Reports the first signal to ``listener``, and ends the process at the second.
+
+    After :func:`maybe_request_exit`, the last listener to leave also ends the process.
+    """
     if threading.current_thread() is not threading.main_thread():
         yield
         return
 
     listener.has_signal = _has_signal()
+    listener.exit_reason = _listeners[0].exit_reason if _listeners else None
     _listeners.append(listener)
     try:
         for number in signal.SIGINT, signal.SIGTERM:
@@ -49,7 +61,41 @@ def listening(listener: Listener) -> Iterator[None]:
     finally:
         _listeners[:] = [other for other in _listeners if other is not listener]
         if not _listeners:
+            if listener.exit_reason is not None:
+                _exit(listener.exit_reason)
             _restore()
+
+
+def maybe_request_exit(listener: Listener, reason: str) -> None:
+    """Stops all listening workers, after which the process ends with status 1.
+
+    It does nothing unless this module handles SIGTERM for ``listener``. Otherwise the worker is
+    part of a larger program, which decides when the process ends.
+    """
+    if listener in _listeners and signal.getsignal(signal.SIGTERM) is _on_signal:
+        for other in _listeners:
+            other.exit_reason = reason
+
+
+def _exit(reason: str) -> None:
+    """Ends the process. An orderly exit would wait for a hung thread of ``asyncio.to_thread``."""
+    try:
+        # The hung job may hold the lock of a stream, so the wait for the output needs a limit.
+        writer = threading.Thread(target=_write_output, args=(reason,), daemon=True)
+        writer.start()
+        writer.join(_FLUSH_SECONDS)
+    finally:
+        os._exit(1)
+
+
+def _write_output(reason: str) -> None:
+    """Logs the reason for the exit, and flushes the buffers that ``os._exit`` would discard."""
+    LOG.critical("ending the process: %s", reason)
+    logging.shutdown()
+    for stream in sys.stderr, sys.stdout:
+        # A stream may be closed or missing.
+        with contextlib.suppress(AttributeError, OSError, ValueError):
+            stream.flush()
 
 
 def _is_default(handler: object) -> bool:

@@ -6,6 +6,8 @@ Invariants:
 
 - A slot is busy from the start of its take until it has reported the job's result.
 - While a job waits to run alone, no take begins. While it runs, no other slot is busy.
+- After a job has timed out, no other job begins. Python cannot stop a thread, so that job may keep
+  its locks and connections, and later jobs would fail because of it.
 """
 
 from __future__ import annotations
@@ -18,10 +20,17 @@ from dataclasses import dataclass
 from typing import Generic, Iterator, List, Optional, Protocol, Set, Tuple, TypeVar
 
 from .._runtime import Deadline, Job, check_seconds
-from ..errors import OutcomeUnknown, PermanentFailure, QuorateError, Timeout, Unavailable
+from ..errors import (
+    JobTimeout,
+    OutcomeUnknown,
+    PermanentFailure,
+    QuorateError,
+    Timeout,
+    Unavailable,
+)
 from .handlers import Attempt, Runner
 from .messages import Delivery, describe
-from .signals import Listener, listening
+from .signals import Listener, listening, maybe_request_exit
 from .topic import LOG, Nack, Take, Topic
 
 V = TypeVar("V")
@@ -92,6 +101,8 @@ class Worker(Generic[V]):
         self._options = options
         self._listener = Listener()
         self._has_ended = False
+        #: The error for the first job that has exceeded its time limit.
+        self._timeout: Optional[JobTimeout] = None
 
         #: The slots that have not ended.
         self._live = set(range(options.concurrency))
@@ -101,11 +112,9 @@ class Worker(Generic[V]):
         #: The slots whose jobs run alone, or wait for that.
         self._exclusive: Set[int] = set()
         self._turn_ended = self._runtime.signal()
-        #: The attempts that have exceeded their time limit, and may still run.
-        self._abandoned: Set[Attempt] = set()
 
     async def run(self) -> None:
-        """Runs jobs until it is stopped, or until a slot fails."""
+        """Runs jobs until it is stopped, a job times out, or a slot fails."""
         slots: List[Job[None]] = []
         with listening(self._listener):
             try:
@@ -121,8 +130,17 @@ class Worker(Generic[V]):
                 await _join(slots)
                 raise
 
-            if errors := await _join(slots):
-                raise errors[0]
+            errors = await _join(slots)
+
+        if self._listener.exit_reason is not None:
+            # The last worker of this event loop will end the process. If this call ended first,
+            # its caller could cancel that worker's jobs.
+            await self._runtime.signal().wait(lambda: False, math.inf)
+
+        if self._timeout is not None:
+            raise self._timeout
+        if errors:
+            raise errors[0]
 
     async def _wait_for_slots(self) -> None:
         # The wait is short, because a signal that reaches another thread does not interrupt it.
@@ -133,8 +151,10 @@ class Worker(Generic[V]):
                 is_announced = True
 
     def _is_stopped(self) -> bool:
+        if self._has_ended or self._listener.has_signal or self._listener.exit_reason is not None:
+            return True
         stop = self._options.stop
-        return self._has_ended or self._listener.has_signal or (stop is not None and stop.is_set())
+        return stop is not None and stop.is_set()
 
     # Slots.
 
@@ -178,7 +198,7 @@ class Worker(Generic[V]):
         if self._is_stopped():
             return []
 
-        is_shared = self._options.concurrency > 1 or self._has_abandoned_jobs()
+        is_shared = self._options.concurrency > 1
         take = Take(1, self._options.ack_within, is_shared=is_shared)
         try:
             await self._topic.open()
@@ -189,13 +209,6 @@ class Worker(Generic[V]):
         await self._runtime.sleep(_PAUSE_SECONDS)
         return []
 
-    def _has_abandoned_jobs(self) -> bool:
-        """Returns whether a handler still runs after its time limit. It may kill the process."""
-        for attempt in self._abandoned.copy():
-            if attempt.has_ended:
-                self._abandoned.discard(attempt)
-        return bool(self._abandoned)
-
     async def _isolate(self, slot: int, delivery: Delivery[V]) -> bool:
         """Waits until a job is the only one. Returns ``False`` if the job must not run."""
         self._exclusive.add(slot)
@@ -205,10 +218,9 @@ class Worker(Generic[V]):
 
             # Without this extension, a crash could never make the job dead.
             ack_within = self._options.ack_within
-            is_exclusive = not self._has_abandoned_jobs()
             while not self._is_stopped():
                 with contextlib.suppress(*_OUTAGES):
-                    return not await self._topic.extend([delivery], ack_within, is_exclusive=is_exclusive)
+                    return not await self._topic.extend([delivery], ack_within, is_exclusive=True)
         except asyncio.CancelledError:
             self._has_ended = True
             self._report(delivery, Nack(is_unprocessed=True))
@@ -237,11 +249,26 @@ class Worker(Generic[V]):
             await self._interrupt(attempt, limit)
             raise
 
-        failure = self._failure(attempt)
-        if not attempt.has_ended:
-            self._abandoned.add(attempt)
-        attempt.cancel()
+        failure = self._failure(attempt) if attempt.has_ended else self._time_out(attempt)
         await self._report(delivery, failure).result()
+
+    def _time_out(self, attempt: Attempt) -> Nack:
+        """Stops the worker, cancels the attempt if it is a task, and returns its failure."""
+        job = attempt.delivery
+        exceeded = f"exceeded its job_timeout of {self._options.job_timeout:g} s"
+        self._has_ended = True
+        attempt.cancel()
+
+        if self._timeout is None:
+            self._timeout = JobTimeout(
+                f"job {job.id} of {job.topic!r} {exceeded}, and Python cannot stop a "
+                "thread; restart the process, and give the job's calls their own timeouts"
+            )
+            maybe_request_exit(self._listener, str(self._timeout))
+
+        failure = self._fail(job, f"the job {exceeded}")
+        LOG.warning("the worker takes no more jobs, and ends once its other jobs have finished")
+        return failure
 
     async def _interrupt(self, attempt: Attempt, limit: Deadline) -> None:
         """Cancels a job, waits for its cleanup, and gives it back."""
@@ -258,19 +285,17 @@ class Worker(Generic[V]):
             self._report(attempt.delivery, Nack(error="the worker was cancelled"))
 
     def _failure(self, attempt: Attempt) -> Optional[Nack]:
-        """Logs and returns the failure of an attempt. Returns ``None`` after a success."""
+        """Logs and returns the failure of an ended attempt. Returns ``None`` after a success."""
         job = attempt.delivery
-        error = None
-        if not attempt.has_ended:
-            text = f"the job exceeded its job_timeout of {self._options.job_timeout:g} s"
-        elif attempt.error is not None:
-            error = attempt.error
-            text = describe(error)
-        elif job._progress.transaction_error and not job._progress.is_settled:
+        if attempt.error is not None:
+            return self._fail(job, describe(attempt.error), attempt.error)
+        if job._progress.transaction_error and not job._progress.is_settled:
             text = f"the job ignored a failed transaction: {job._progress.transaction_error}"
-        else:
-            return None
+            return self._fail(job, text)
+        return None
 
+    def _fail(self, job: Delivery[V], text: str, error: Optional[BaseException] = None) -> Nack:
+        """Logs a failure, and returns its report."""
         line = "job %d of %r failed in delivery %d: %s"
         LOG.error(line, job.id, job.topic, job.count, text, exc_info=error)
         if isinstance(error, PermanentFailure):

@@ -153,7 +153,11 @@ class Queue(ClusterUser, Generic[V]):
         """Awaits ``handler`` for each job, in ``concurrency`` tasks.
 
         ``stop`` or a signal lets the running jobs finish. A cancellation cancels them, and gives
-        them back. A job is also cancelled after ``job_timeout`` seconds.
+        them back.
+
+        A job is also cancelled after ``job_timeout`` seconds, but that cannot stop a thread of
+        ``asyncio.to_thread``. So the worker then raises :class:`quorate.JobTimeout` or ends the
+        process, as :meth:`quorate.Queue.work` does.
         """
         options = Options(ack_within, concurrency, backoff, job_timeout, stop)
         worker = Worker(self._topic, Tasks(handler), options)
