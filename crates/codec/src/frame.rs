@@ -1,7 +1,7 @@
 //! Frames, which a reader can find and verify after any damage (`docs/internals/snapshots.md`).
 //!
-//! A frame has one [`Page`] of a *section*. Its header names its own offset in the stream. A frame
-//! inside a user's value, such as a stored backup, is therefore never mistaken for a real one.
+//! A frame has one [`Page`] of a *section*. Its header names its own offset in the stream. Its
+//! content is [escaped](Magic::escape), so no header can lie inside a user's value.
 //!
 //! **Invariant.** No input causes a panic, or an allocation that is unrelated to its own size.
 
@@ -9,9 +9,9 @@ use std::io::{self, BufReader, Read, Write};
 
 use bytes::{Buf, BufMut};
 
-use crate::{PAGE_BYTES, Page};
+use crate::{Magic, PAGE_BYTES, Page};
 
-const MAGIC: [u8; 4] = *b"qFr\xc1";
+const MAGIC: Magic = Magic(*b"qFr\xc1");
 
 const HEADER_BYTES: usize = 38;
 
@@ -48,17 +48,21 @@ impl<W: Write> FrameWriter<W> {
     /// # Errors
     /// Fails if the output fails, or if a part of the page has 4 GiB.
     pub fn write(&mut self, label: &[u8], page: &Page, is_last: bool) -> io::Result<()> {
+        // The parts are escaped together, because the magic bytes could span two of them.
+        let content = MAGIC.escape([label, &page.context, &page.data].concat());
+        let rest_bytes = content.len() - label.len() - page.context.len();
+
         let header = Header {
             start: self.section_bytes,
             is_last,
             label_bytes: label.len().try_into().map_err(io::Error::other)?,
             context_bytes: page.context.len().try_into().map_err(io::Error::other)?,
-            data_bytes: page.data.len().try_into().map_err(io::Error::other)?,
-            checksum: checksum(label, page),
+            rest_bytes: rest_bytes.try_into().map_err(io::Error::other)?,
+            checksum: crc32c::crc32c(&content),
         };
 
-        for part in [&header.encode(self.offset)[..], label, &page.context, &page.data] {
-            self.out.write_all(part)?;
+        for part in [header.encode(self.offset), content] {
+            self.out.write_all(&part)?;
             self.offset += part.len() as u64;
         }
 
@@ -141,7 +145,7 @@ impl<R: Read> FrameReader<R> {
             }
             self.has_skipped = true;
 
-            let candidate = (1..HEADER_BYTES).find(|at| window[*at] == MAGIC[0]);
+            let candidate = (1..HEADER_BYTES).find(|at| window[*at] == MAGIC.0[0]);
             let skipped = candidate.unwrap_or(HEADER_BYTES);
             window.drain(..skipped);
             window.extend(self.take(skipped)?);
@@ -151,13 +155,16 @@ impl<R: Read> FrameReader<R> {
 
     /// Consumes the rest of a frame. Returns `None` if it is damaged or incomplete.
     fn read_content(&mut self, header: &Header) -> io::Result<Option<Frame>> {
-        let label = self.take(header.label_bytes.into())?;
-        let context = self.take(header.context_bytes as usize)?;
-        let data = self.take(header.data_bytes as usize)?;
+        let label_bytes = usize::from(header.label_bytes);
+        let context_bytes = header.context_bytes as usize;
+        let content_bytes =
+            label_bytes.saturating_add(context_bytes).saturating_add(header.rest_bytes as usize);
 
-        let page = Page { context, data };
-        let is_intact = checksum(&label, &page) == header.checksum;
-        Ok(is_intact.then_some(Frame { label, start: header.start, is_last: header.is_last, page }))
+        let content = self.take(content_bytes)?;
+        if content.len() < content_bytes || crc32c::crc32c(&content) != header.checksum {
+            return Ok(None);
+        }
+        Ok(header.frame(&content))
     }
 
     /// Consumes `count` bytes, or fewer at the end of the input.
@@ -174,21 +181,22 @@ struct Header {
     is_last: bool,
     label_bytes: u8,
     context_bytes: u32,
-    data_bytes: u32,
-    /// The checksum of the label and the page.
+    /// The length of the data, plus the number of bytes that the escaping has inserted.
+    rest_bytes: u32,
+    /// The checksum of the escaped label and page.
     checksum: u32,
 }
 
 impl Header {
     fn encode(&self, offset: u64) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(HEADER_BYTES);
-        bytes.put_slice(&MAGIC);
+        bytes.put_slice(&MAGIC.0);
         bytes.put_u64_le(offset);
         bytes.put_u64_le(self.start);
         bytes.put_u8(self.is_last.into());
         bytes.put_u8(self.label_bytes);
         bytes.put_u32_le(self.context_bytes);
-        bytes.put_u32_le(self.data_bytes);
+        bytes.put_u32_le(self.rest_bytes);
         bytes.put_u32_le(self.checksum);
 
         bytes.put_u32_le(crc32c::crc32c(&bytes));
@@ -197,7 +205,7 @@ impl Header {
 
     /// Returns the header in `bytes`, if it is intact and was written at `offset`.
     fn decode(bytes: &[u8], offset: u64) -> Option<Self> {
-        let mut fields = bytes.strip_prefix(&MAGIC)?;
+        let mut fields = bytes.strip_prefix(&MAGIC.0)?;
         if bytes.len() != HEADER_BYTES || fields.get_u64_le() != offset {
             return None;
         }
@@ -207,17 +215,23 @@ impl Header {
             is_last: fields.get_u8() != 0,
             label_bytes: fields.get_u8(),
             context_bytes: fields.get_u32_le(),
-            data_bytes: fields.get_u32_le(),
+            rest_bytes: fields.get_u32_le(),
             checksum: fields.get_u32_le(),
         };
 
         // A reader fills the gap before `start` with zeros, so the stream must bound that number.
         (header.start <= offset && header.encode(offset) == bytes).then_some(header)
     }
-}
 
-fn checksum(label: &[u8], page: &Page) -> u32 {
-    [label, &page.context, &page.data].into_iter().fold(0, crc32c::crc32c_append)
+    /// Returns the frame with this escaped content, unless the content is invalid.
+    fn frame(&self, content: &[u8]) -> Option<Frame> {
+        let plain = MAGIC.unescape(content)?;
+        let (label, page) = plain.split_at_checked(self.label_bytes.into())?;
+        let (context, data) = page.split_at_checked(self.context_bytes as usize)?;
+
+        let page = Page { context: context.to_vec(), data: data.to_vec() };
+        Some(Frame { label: label.to_vec(), start: self.start, is_last: self.is_last, page })
+    }
 }
 
 #[cfg(test)]
@@ -243,6 +257,34 @@ mod tests {
     fn is_valid(bytes: &[u8]) -> bool {
         let mut reader = FrameReader::new(bytes);
         std::iter::from_fn(|| reader.next_frame().transpose()).all(|frame| frame.is_ok())
+    }
+
+    /// Returns a frame with the number 99, which is valid at `offset`.
+    fn forged_frame(offset: usize) -> Vec<u8> {
+        let mut writer = FrameWriter { offset: offset as u64, ..FrameWriter::new(Vec::new()) };
+        writer.write(b"forged", &Page { context: vec![99], data: Vec::new() }, true).unwrap();
+        writer.into_inner()
+    }
+
+    #[test]
+    fn a_page_cannot_forge_a_frame() {
+        for guessed_offset in 0..2 * HEADER_BYTES {
+            let forged = forged_frame(guessed_offset);
+
+            // The forged frame may begin in the context, and continue in the data.
+            for (context, data) in (0..=MAGIC.0.len()).map(|middle| forged.split_at(middle)) {
+                let page = Page { context: context.to_vec(), data: data.to_vec() };
+                let mut writer = FrameWriter::new(Vec::new());
+                writer.write(b"label", &page, true).unwrap();
+                let mut bytes = writer.into_inner();
+
+                let read = FrameReader::new(&bytes[..]).next_frame().unwrap();
+                assert_eq!(read.unwrap().page, page);
+
+                bytes[0] ^= 1;
+                assert_eq!(intact(&bytes), [], "a frame for the offset {guessed_offset}");
+            }
+        }
     }
 
     #[test]

@@ -9,10 +9,12 @@
 //!
 //! The hashes detect accidental differences between members. They are not cryptographic.
 
+mod escape;
 mod frame;
 mod page;
 mod value_file;
 
+pub use escape::Magic;
 pub use frame::{Frame, FrameReader, FrameWriter};
 pub use page::{PAGE_BYTES, Page, Pages};
 pub use value_file::{NewValueFile, NewValueFiles, ValueFile, ValueFileBody};

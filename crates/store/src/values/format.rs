@@ -11,7 +11,7 @@ use std::iter::Peekable;
 use std::ops::Range;
 
 use bytes::{Buf, BufMut};
-use quorate_codec::{ValueFileBody, encode_varint, take_varint};
+use quorate_codec::{Magic, ValueFileBody, encode_varint, take_varint};
 
 use crate::mvcc::history::Position;
 use crate::mvcc::version::Version;
@@ -22,8 +22,8 @@ const MAGIC: [u8; 4] = *b"qvf1";
 /// The size of the trailer: the offset of the table, its checksum, and [`MAGIC`].
 const TRAILER_BYTES: usize = 16;
 
-/// The first bytes of each block.
-const BLOCK_MAGIC: [u8; 4] = *b"qvb1";
+/// The first bytes of each block. Its content is escaped, so that no value can forge a header.
+const BLOCK_MAGIC: Magic = Magic(*b"qvb1");
 
 /// The size of an encoded [`BlockHeader`].
 const HEADER_BYTES: usize = 20;
@@ -66,7 +66,7 @@ struct BlockInfo {
     plain_bytes: u32,
 }
 
-/// The fields before the compressed bytes of a block.
+/// The fields before the compressed and escaped bytes of a block.
 #[derive(Clone, Copy, Debug)]
 struct BlockHeader {
     compressed_bytes: u32,
@@ -232,10 +232,10 @@ impl Table {
 
 impl BlockHeader {
     /// Encodes the header of the block at offset `start`. Its own checksum covers that offset, so a
-    /// search ignores a block that is only a part of some value.
+    /// search ignores a block that the disk has written to the wrong place.
     fn encode(self, start: u64) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(HEADER_BYTES);
-        bytes.extend(BLOCK_MAGIC);
+        bytes.extend(BLOCK_MAGIC.0);
         bytes.put_u32_le(self.compressed_bytes);
         bytes.put_u32_le(self.plain_bytes);
         bytes.put_u32_le(self.checksum);
@@ -246,7 +246,7 @@ impl BlockHeader {
     }
 
     fn decode(bytes: &[u8], start: u64) -> Option<Self> {
-        let mut fields = bytes.strip_prefix(&BLOCK_MAGIC)?;
+        let mut fields = bytes.strip_prefix(&BLOCK_MAGIC.0)?;
         let header = Self {
             compressed_bytes: fields.try_get_u32_le().ok()?,
             plain_bytes: fields.try_get_u32_le().ok()?,
@@ -297,7 +297,7 @@ impl Block {
         if !has_size || crc32c::crc32c(compressed) != header.checksum {
             return None;
         }
-        Self::decompress(compressed, header.plain_bytes)
+        Self::decompress(&BLOCK_MAGIC.unescape(compressed)?, header.plain_bytes)
     }
 
     fn decompress(compressed: &[u8], plain_bytes: u32) -> Option<Self> {
@@ -384,7 +384,7 @@ impl<I: Iterator<Item = io::Result<Version>>> Encoder<I> {
 
     /// Compresses the current block, and adds it to the table.
     fn finish_block(&mut self, first: Position) -> Vec<u8> {
-        let compressed = lz4_flex::block::compress(&self.plain);
+        let compressed = BLOCK_MAGIC.escape(lz4_flex::block::compress(&self.plain));
         let size_of = |bytes: &[u8]| bytes.len().try_into().expect("a request has less than 2 GiB");
         let compressed_bytes = size_of(&compressed);
         let plain_bytes = size_of(&self.plain);
@@ -480,4 +480,38 @@ fn take_range(unread: &mut &[u8], block_bytes: usize) -> Option<Range<usize>> {
 
 fn invalid(cause: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, cause)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::mvcc::version::Fields;
+
+    fn encode(value: &[u8]) -> Vec<u8> {
+        let fields = Fields { create_revision: 2, version: 1, lease: 0, value };
+        let versions = [Ok(Version::set(2, 0, b"key", fields))].into_iter();
+
+        let mut body = Vec::new();
+        Encoder::new(versions, 1).read_to_end(&mut body).unwrap();
+        body
+    }
+
+    #[test]
+    fn a_value_cannot_forge_a_header() {
+        for guessed_offset in 0..3 * HEADER_BYTES as u64 {
+            let header = BlockHeader { compressed_bytes: 0x0102, plain_bytes: 0x0304, checksum: 5 };
+            let value = header.encode(guessed_offset);
+
+            let body = encode(&value);
+
+            let candidates = (0..).zip(body.windows(HEADER_BYTES));
+            let found = candidates.filter(|(at, bytes)| BlockHeader::decode(bytes, *at).is_some());
+            assert_eq!(found.count(), 1, "a header for the offset {guessed_offset}");
+
+            let real = BlockHeader::decode(&body[..HEADER_BYTES], 0).unwrap();
+            let block_end = HEADER_BYTES + real.compressed_bytes as usize;
+            let block = Block::decode(&body[..block_end], 0).unwrap();
+            assert_eq!(block.records().next().unwrap().value, value);
+        }
+    }
 }
