@@ -95,6 +95,12 @@ impl Commands {
         let mut encoded = Self::default();
 
         for (position, command) in commands.into_iter().enumerate() {
+            assert!(
+                New::version_of(&command) <= New::VERSION,
+                "no cluster would ever accept the command at position {position}, because its \
+                 `version_of` exceeds the new program's VERSION. Raise VERSION"
+            );
+
             let by_new = Encoded::of::<New>(position, &command);
             encoded.all.push(by_new.clone());
             if Old::VERSION < New::version_of(&command) {
@@ -148,7 +154,7 @@ impl Phase {
         match self {
             Self::Rollout => {
                 "before the finalization. Keep the effect and the reply of each old command, and \
-                 change the data only in a new command"
+                 change the data only in a new command that `version_of` marks"
             }
             Self::Finalized => {
                 "after the finalization. `apply` must be deterministic, and neither a start nor a \
@@ -325,7 +331,7 @@ fn restored<M: StateMachine>(machine: M, mut snapshot: &[u8], program: &str) -> 
 fn written(write: crate::WriteSnapshot) -> Vec<u8> {
     let mut bytes = Vec::new();
     if let Err(error) = write(&mut bytes) {
-        panic!("a member cannot write a snapshot: {error}");
+        panic!("a member cannot write a snapshot: {error}. {NEW_FIELD_ADVICE}");
     }
     bytes
 }

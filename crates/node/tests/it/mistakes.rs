@@ -46,6 +46,7 @@ const CHANGES_AN_EFFECT: u8 = 3;
 const REWORDS_A_REPLY: u8 = 4;
 const FORGETS_ATTRIBUTE_IN_COMMAND: u8 = 5;
 const FORGETS_ATTRIBUTE_IN_STATE: u8 = 6;
+const FORGETS_TO_RAISE_VERSION: u8 = 7;
 
 /// Returns whether serde omits a new field. With the mistake `FORGETS`, it never does.
 fn is_omitted<const MISTAKE: u8, const FORGETS: u8>(value: &(impl Default + PartialEq)) -> bool {
@@ -85,7 +86,7 @@ struct NewReply {
 impl<const MISTAKE: u8> StateMachine for New<MISTAKE> {
     type Command = NewLock<MISTAKE>;
     type Reply = NewReply;
-    const VERSION: u32 = 1;
+    const VERSION: u32 = if MISTAKE == FORGETS_TO_RAISE_VERSION { 0 } else { 1 };
 
     fn apply(&mut self, lock: Self::Command) -> NewReply {
         if lock.mode == Mode::Shared || MISTAKE == COUNTS_TOO_EARLY {
@@ -139,6 +140,7 @@ async fn the_test_of_an_upgrade_finds_a_forgotten_attribute() {
 async fn the_test_of_an_upgrade_names_each_mistake() {
     for (failure, expected) in [
         (failure_of(test_upgrade::<FORGETS_VERSION_OF>()).await, "position 1 (unknown field"),
+        (failure_of(test_upgrade::<FORGETS_TO_RAISE_VERSION>()).await, "Raise VERSION"),
         (failure_of(test_upgrade::<COUNTS_TOO_EARLY>()).await, "unknown field `shared_attempts`"),
         (failure_of(test_upgrade::<CHANGES_AN_EFFECT>()).await, "the state of this member differs"),
         (failure_of(test_upgrade::<REWORDS_A_REPLY>()).await, "different replies"),

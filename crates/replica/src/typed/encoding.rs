@@ -129,8 +129,8 @@ impl UnknownFields {
 
 /// Decodes a value, and fails at an unknown field.
 ///
-/// `serde_ignored` gives up at a map whose keys are tuples or structs. Such a value is decoded
-/// again without it, so the fields after that key are not checked.
+/// `serde_ignored` gives up at a map whose keys are compound, such as tuples or vectors. Such a
+/// value is decoded again without it, so the fields after that key are not checked.
 fn exactly_if_possible<T>(
     decode: impl Fn(UnknownFields) -> Result<T, String>,
 ) -> Result<T, String> {
