@@ -323,7 +323,7 @@ impl ServerState {
     }
 
     /// Runs an entry, and records its time.
-    pub(crate) fn run_timed_entry(&mut self, command: &Command, entry: Entry) -> Option<Reply> {
+    fn run_timed_entry(&mut self, command: &Command, entry: Entry) -> Option<Reply> {
         // A mark records the time of a run of revisions. Most entries share the mark of their
         // second, and need not read the store's status.
         let needs_mark = self.times.on_command(command.index, entry.time);
@@ -417,20 +417,6 @@ impl ServerState {
 
     pub(crate) fn store_mut(&mut self) -> &mut Store {
         &mut self.data.store
-    }
-
-    pub(crate) fn topics_mut(&mut self) -> &mut Topics {
-        &mut self.data.topics
-    }
-
-    pub(crate) fn clear_alarms(&mut self) {
-        self.data.alarms = Alarms::default();
-    }
-
-    /// Lets a salvage continue after an entry that has needed a lost value.
-    pub(crate) fn clear_failure(&mut self) {
-        self.failure = None;
-        self.data.has_failed = false;
     }
 
     /// Captures everything except the `topics` and the `keys`.

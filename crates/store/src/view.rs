@@ -200,11 +200,6 @@ impl Reader {
         }
     }
 
-    /// Returns whether a lease exists.
-    pub fn has_lease(&self, id: i64) -> bool {
-        self.shared.read().leases.table.get(id).is_some()
-    }
-
     /// Returns the sorted keys of a lease, or `None` if the lease does not exist. The list may
     /// reflect only some changes of a concurrent command.
     pub fn lease_keys(&self, id: i64) -> Option<Vec<Bytes>> {

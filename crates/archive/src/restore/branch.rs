@@ -3,6 +3,8 @@
 //! The terms of an archive form a tree, because a copy of the cluster may have continued any of
 //! them. A *branch* is the path to one term. A *tip* is a term that no other one continues to its
 //! end. An archive with one writer has one tip.
+//!
+//! Every command reads the same tree. If damage hides a part of it, the branch has a [`Doubt`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +15,7 @@ use quorate_state::Lineage;
 
 use super::download::DOWNLOADS_MAX;
 use super::replay::Goal;
-use super::{End, Executor, PARTIAL_RESTORE, Point, Reader, Source};
+use super::{End, Executor, Point, Reader, Source};
 use crate::catalog::last_revision;
 use crate::objects::content::{Checkpoint, Summary};
 use crate::objects::names::{Folder, LogObject, key_of};
@@ -36,9 +38,31 @@ pub(super) struct Branch<'a, T> {
     pub(super) logs: Vec<LogObject>,
     /// The latest state that an intact object describes.
     pub(super) end: Summary,
-    /// True if a segment that cannot be listed may have later entries. Only a salvage accepts that.
-    pub(super) may_lack_end: bool,
+    pub(super) doubts: Vec<Doubt>,
     pub(super) unknown: Vec<String>,
+}
+
+/// A fact about a branch that damage has made unknown. A restore fails if a doubt affects its
+/// point. A verification and a salvage report each doubt.
+#[derive(Clone, Debug, thiserror::Error)]
+pub(super) enum Doubt {
+    /// A segment that cannot be listed may have later entries.
+    #[error("{0}; the end of the backup is unknown without that folder")]
+    End(Error),
+    /// The term that begins at this index may belong to another copy of the cluster.
+    #[error("a manifest is lost, so the log from entry {0} on may not continue the earlier log")]
+    Lineage(u64),
+}
+
+impl Doubt {
+    /// Returns whether the doubt affects the state after an entry, or else the end of the branch.
+    pub(super) fn affects(&self, index: Option<u64>) -> bool {
+        match (self, index) {
+            (_, None) => true,
+            (Self::End(_), Some(_)) => false,
+            (Self::Lineage(first), Some(index)) => *first <= index,
+        }
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -71,6 +95,11 @@ impl<T> Branch<'_, T> {
     pub(super) fn last_index(&self) -> u64 {
         let checkpoints = self.checkpoints.iter().map(|checkpoint| checkpoint.folder.index);
         checkpoints.chain(self.logs.iter().map(|log| log.last)).max().unwrap_or(0)
+    }
+
+    /// Returns the doubt that the branch ends at [`Self::last_index`], if it has that doubt.
+    pub(super) fn unknown_end(&self) -> Option<&Doubt> {
+        self.doubts.iter().find(|doubt| matches!(doubt, Doubt::End(_)))
     }
 
     /// Returns the log objects that have an entry after `start`, up to `end`.
@@ -128,7 +157,7 @@ struct Tree {
 struct ListedLogs {
     /// The objects, in the order of their first entries.
     objects: Vec<LogObject>,
-    may_lack_end: bool,
+    unknown_end: Option<Doubt>,
 }
 
 /// A term that has uploaded a log object or a checkpoint.
@@ -138,6 +167,19 @@ struct TermInfo {
     last: u64,
     /// The last command of each earlier term in its log, if that term is in the archive.
     ancestors: BTreeMap<u64, u64>,
+    source: AncestorSource,
+}
+
+/// The evidence for the ancestors of a term.
+#[derive(Clone, Copy, Default, PartialEq)]
+enum AncestorSource {
+    /// All manifests of the term are lost, and it has no ancestors.
+    #[default]
+    Lost,
+    /// A manifest has its lineage.
+    Manifest,
+    /// All its manifests are lost, and only the order of the folders suggests the ancestors.
+    Names,
 }
 
 impl TermInfo {
@@ -159,6 +201,35 @@ impl Tree {
         }
         tips
     }
+
+    /// Lets each tip without a lineage continue the terms before it. Otherwise it would be a branch
+    /// without a checkpoint, and the user would select the branch that lacks its writes.
+    fn attach_tips(&mut self) {
+        let tips = self.tips();
+        for (id, term) in &mut self.terms {
+            if term.source == AncestorSource::Lost && tips.contains(id) {
+                let earlier = earlier_terms(&self.listing, *id);
+                term.ancestors = earlier.map(|earlier| (earlier, u64::MAX)).collect();
+                term.source = AncestorSource::Names;
+            }
+        }
+    }
+
+    /// Returns the doubts about the branch that ends with `tip`.
+    fn doubts(&self, tip: &TermInfo) -> Vec<Doubt> {
+        let mut doubts = Vec::from_iter(self.logs.unknown_end.clone());
+
+        if tip.source == AncestorSource::Names && !tip.ancestors.is_empty() {
+            let is_attached = |folder: &Folder| {
+                self.terms
+                    .get(&folder.term)
+                    .is_some_and(|term| term.source == AncestorSource::Names)
+            };
+            let first = self.listing.folders().filter(is_attached).map(|folder| folder.index).min();
+            doubts.extend(first.map(Doubt::Lineage));
+        }
+        doubts
+    }
 }
 
 impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
@@ -177,22 +248,11 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
         let is_one_archive = notes.is_empty() && branches.iter().all(is_in_first);
         let what = if is_one_archive { "branches" } else { "archives" };
 
-        // The intact branch would silently lack the writes of a log whose manifest is lost.
-        let detached = branches.iter().find(|branch| branch.checkpoints.is_empty());
-        let advice = match detached.filter(|_| is_one_archive) {
-            Some(Branch { end, .. }) => format!(
-                "A manifest seems to be lost, because a log up to revision {} has no checkpoint; \
-                 {PARTIAL_RESTORE}. Otherwise pass",
-                end.revision
-            ),
-            None => "Pass".to_owned(),
-        };
-
         let choices = branches.iter().map(Branch::describe).chain(notes);
         let choices = (1..).zip(choices).map(|(number, choice)| format!("({number}) {choice}"));
         Err(Error::new(format!(
-            "{} has several {what}: {}. {advice} the URL of one; a running leader names its own \
-             in GET /status",
+            "{} has several {what}: {}. Pass the URL of one; a running leader names its own in \
+             GET /status",
             self.target.url(),
             Vec::from_iter(choices).join("; ")
         )))
@@ -251,8 +311,11 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
     /// Fails if the target fails, or has no archive that this reader can restore.
     pub fn end(&self, source: &Source) -> Result<End, Error> {
         let Found { branches, notes } = self.find(source)?;
-        let newest = branches.last().expect("a search finds a branch, or fails");
+        if let Some(doubt) = branches.iter().find_map(Branch::unknown_end) {
+            return Err(Error::new(doubt));
+        }
 
+        let newest = branches.last().expect("a search finds a branch, or fails");
         let Summary { index, revision, time, .. } = newest.end;
         let point = Point { index, revision, time };
         Ok(End { url: newest.url.clone(), point, notes })
@@ -331,7 +394,7 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
                 incomplete,
                 logs,
                 end,
-                may_lack_end: tree.logs.may_lack_end,
+                doubts: tree.doubts(info),
                 unknown,
             });
         }
@@ -339,10 +402,7 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
     }
 
     /// Lists all objects of an archive, and reads the ancestors of each term from its manifests.
-    fn read_tree(&self, archive: &Archive<'a, T>, mut listing: Listing) -> Result<Tree, Error> {
-        if self.is_tolerant && listing.checkpoints.is_empty() {
-            listing.checkpoints = std::mem::take(&mut listing.incomplete);
-        }
+    fn read_tree(&self, archive: &Archive<'a, T>, listing: Listing) -> Result<Tree, Error> {
         let logs = self.list_logs(archive, &listing.segments)?;
 
         let mut checkpoints = Vec::new();
@@ -352,20 +412,20 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
         }
 
         let mut terms = find_terms(&listing.checkpoints, &logs.objects);
-        let ids = BTreeSet::from_iter(terms.keys().copied());
+        let ids = BTreeSet::from_iter(listing.folders().map(|folder| folder.term));
         for (&id, term) in &mut terms {
             let lineage = self.read_lineage(archive, &listing, id)?;
             let earlier =
                 lineage.spans().iter().filter(|span| span.id != id && ids.contains(&span.id));
             term.ancestors = earlier.map(|span| (span.id, span.last.value())).collect();
-
-            // Without its lineage, a term would be a branch without a checkpoint. The digests in
-            // its log show whether it really continues the earlier terms.
-            if self.is_tolerant && lineage.spans().is_empty() {
-                term.ancestors = earlier_terms(&listing, id).map(|id| (id, u64::MAX)).collect();
+            if !lineage.spans().is_empty() {
+                term.source = AncestorSource::Manifest;
             }
         }
-        Ok(Tree { listing, checkpoints, logs, terms })
+
+        let mut tree = Tree { listing, checkpoints, logs, terms };
+        tree.attach_tips();
+        Ok(tree)
     }
 
     fn list_logs(
@@ -393,15 +453,10 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
         // A replay notices a gap within the log. Without the last segment, however, the archive
         // would only seem to end earlier.
         unreadable.retain(|(segment, _)| !logs.iter().any(|log| continues(*log, *segment)));
-        if let Some((_, error)) = unreadable.first()
-            && !self.is_tolerant
-        {
-            let consequence = "the end of the backup is unknown without that folder";
-            return Err(Error::new(format!("{error}; {consequence}; {PARTIAL_RESTORE}")));
-        }
+        let unknown_end = unreadable.into_iter().next().map(|(_, error)| Doubt::End(error));
 
         logs.sort();
-        Ok(ListedLogs { objects: logs, may_lack_end: !unreadable.is_empty() })
+        Ok(ListedLogs { objects: logs, unknown_end })
     }
 
     /// Returns the lineage of a term. It is empty if all manifests of that term are damaged.

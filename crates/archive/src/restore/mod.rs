@@ -24,7 +24,7 @@ use crate::{Error, Key, Target};
 
 /// The advice after damage.
 const PARTIAL_RESTORE: &str =
-    "'snapshot restore --allow-partial' or --initial-restore-allow-partial skips the damage";
+    "'snapshot restore --allow-partial' or --initial-restore-allow-partial restores the rest";
 
 /// The part of a target that a user has named.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -102,8 +102,6 @@ pub struct Reader<'a, T, E> {
     /// The bytes that were downloaded, and the most that will be.
     done: Cell<u64>,
     total: Cell<u64>,
-    /// True during a salvage, which also uses folders whose manifests are lost.
-    is_tolerant: bool,
 }
 
 impl<T: Target, E> fmt::Debug for Reader<'_, T, E> {
@@ -121,16 +119,7 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
         new_state: &'a dyn Fn() -> ServerState,
     ) -> Self {
         let on_progress = &|_, _| {};
-        Self {
-            target,
-            executor,
-            key,
-            new_state,
-            on_progress,
-            done: 0.into(),
-            total: 0.into(),
-            is_tolerant: false,
-        }
+        Self { target, executor, key, new_state, on_progress, done: 0.into(), total: 0.into() }
     }
 
     /// Sets the function that receives the bytes that were downloaded, and the most that will be.
@@ -146,14 +135,31 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
     /// archive cannot reproduce that state. The error names what can be restored instead.
     pub fn restore(&self, source: &Source, at: Option<Moment>) -> Result<Restored, Error> {
         let branch = self.only_branch(source)?;
-        let in_branch = |error| Error::new(format!("{}: {error}", branch.url));
+        let restored = self.restore_branch(&branch, at);
+        restored.map_err(|error| Error::new(format!("{}: {error}", branch.url)))
+    }
 
+    fn restore_branch(
+        &self,
+        branch: &Branch<'a, T>,
+        at: Option<Moment>,
+    ) -> Result<Restored, Error> {
         let replayed = match at {
-            None => self.replay(&branch, Goal::Index(branch.last_index())),
-            Some(Moment::Revision(revision)) => self.replay_revision(&branch, revision),
-            Some(Moment::Time(time)) => self.replay_time(&branch, time),
+            None => self.replay(branch, Goal::Index(branch.last_index())),
+            Some(Moment::Revision(revision)) => self.replay_revision(branch, revision),
+            Some(Moment::Time(time)) => self.replay_time(branch, time),
         };
-        replayed.and_then(|replay| self.confirm(&branch, replay)).map_err(in_branch)
+
+        // If the replay has failed, a doubt about any part of the branch may be the cause.
+        let index = at.and(replayed.as_ref().ok()).map(|replay| replay.point().index);
+        let Some(doubt) = branch.doubts.iter().find(|doubt| doubt.affects(index)) else {
+            return self.confirm(branch, replayed?);
+        };
+
+        Err(Error::new(match replayed {
+            Ok(_) => format!("{doubt}; {PARTIAL_RESTORE}"),
+            Err(error) => format!("{doubt}; {error}"),
+        }))
     }
 
     /// Reproduces the state directly after the write that created `revision`.

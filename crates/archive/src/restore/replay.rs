@@ -53,6 +53,9 @@ pub(super) enum Fault {
     Differs(String),
     #[error("{path} is unusable: {cause}")]
     Unusable { path: String, cause: String },
+    /// An intact entry that only a later release can apply.
+    #[error("{path} is unusable: {cause}")]
+    Unsupported { path: String, cause: String },
 }
 
 impl Fault {
@@ -219,8 +222,11 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
 }
 
 impl Replay {
-    /// Begins at a checkpoint whose digest has matched.
-    fn new(state: ServerState, point: Point) -> Self {
+    /// Begins at a checkpoint that lacks nothing, except perhaps for large values.
+    pub(super) fn new(mut state: ServerState, point: Point) -> Self {
+        // The replay ends exactly where a single member with these lost values would stop.
+        state.continue_without_peers();
+
         Self {
             state,
             index: point.index,
@@ -240,7 +246,7 @@ impl Replay {
     pub(super) fn last_good_point(&self, fault: &Fault) -> Point {
         match fault {
             Fault::Differs(_) => self.confirmed,
-            Fault::Gap(_) | Fault::Unusable { .. } => self.point(),
+            Fault::Gap(_) | Fault::Unusable { .. } | Fault::Unsupported { .. } => self.point(),
         }
     }
 
@@ -286,8 +292,7 @@ impl Replay {
                 continue;
             }
 
-            let unusable = |cause| Fault::Unusable { path: path.to_owned(), cause };
-            self.apply_entry(entry).map_err(unusable)?;
+            self.apply_entry(entry, path)?;
             self.index = index;
 
             // Of two digests ahead, the nearer one confirms this entry sooner.
@@ -304,10 +309,14 @@ impl Replay {
         Ok(())
     }
 
-    fn apply_entry(&mut self, entry: Entry) -> Result<(), String> {
+    fn apply_entry(&mut self, entry: Entry, path: &str) -> Result<(), Fault> {
+        let unsupported = |cause| Fault::Unsupported { path: path.to_owned(), cause };
+
         if entry.kind == EntryKind::Membership {
-            let members = Members::decode(&entry.body).ok_or("a membership is invalid")?;
-            self.state.set_version(supported(members.version)?);
+            let members = Members::decode(&entry.body);
+            let members =
+                members.ok_or_else(|| unsupported("a membership is unknown".to_owned()))?;
+            self.state.set_version(supported(members.version).map_err(unsupported)?);
         } else if entry.kind == EntryKind::Command {
             let command = Command {
                 index: entry.id.index,
@@ -317,11 +326,15 @@ impl Replay {
                 reply_mode: ReplyMode::NoReply,
             };
             if self.state.try_apply(&command).is_err() {
-                let cause = match self.state.failure() {
-                    Some(failure) => format!("cannot be applied, because {}", failure.cause),
-                    None => "has a command that is unknown".to_owned(),
+                let index = command.index;
+                let Some(failure) = self.state.failure() else {
+                    return Err(unsupported(format!(
+                        "entry {index} has a command that is unknown"
+                    )));
                 };
-                return Err(format!("entry {} {cause}", command.index));
+
+                let cause = format!("entry {index} cannot be applied, because {}", failure.cause);
+                return Err(Fault::Unusable { path: path.to_owned(), cause });
             }
             self.time = self.state.times().current().or(self.time);
         }

@@ -1,83 +1,117 @@
-//! The restore of whatever a damaged archive still has, through [`quorate_state::salvage`].
+//! The restore of whatever a damaged archive still has.
+//!
+//! It uses the same branch and the same replay as any restore. In addition, it can load a damaged
+//! checkpoint through [`quorate_state::salvage`], and it accepts a replay that ends early.
 
 use std::io::{self, Read};
 use std::ops::Range;
 
 use bytes::{Buf, Bytes};
-use quorate_log::Block;
 use quorate_raft::Index;
 use quorate_replica::{RawStateMachine, ValueFile, Version};
-use quorate_state::salvage::{Loss, Remains, Salvage, Salvaged};
+use quorate_state::salvage::{Loss, Remains, Salvage};
 use quorate_store::{Spool, identify_value_file};
 
-use super::branch::{Branch, StoredCheckpoint};
-use super::download::Logs;
-use super::replay::Goal;
+use super::branch::{Branch, Doubt, StoredCheckpoint};
+use super::replay::{Fault, Goal, Replay, ReplayError};
 use super::{Executor, Moment, Point, Reader, Restored, Source, too_early};
 use crate::objects::Archive;
-use crate::objects::content::{Content, Log};
+use crate::objects::content::Content;
 use crate::objects::names::Folder;
 use crate::{Error, Target};
 
+/// The state with which a salvage begins.
+enum Start {
+    /// A checkpoint that lacks nothing, except perhaps for large values.
+    Exact(Replay),
+    /// The readable part of a checkpoint, to which no entry may be applied.
+    Partial(Restored),
+}
+
 impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
-    /// Works like [`Self::restore`]. If that fails, skips the damaged objects, and lists the
-    /// consequences in [`Restored::missing`].
+    /// Works like [`Self::restore`]. If that fails, returns the last state before that point that
+    /// the archive still has, and lists the difference in [`Restored::missing`].
     ///
     /// # Errors
-    /// Fails if the whole target fails, if `source` has several archives or branches, or if the
-    /// moment lies outside of the archive.
+    /// Fails if the whole target fails, if `source` has several archives or branches, if the moment
+    /// lies outside of the archive, or if the archive needs a later release.
     pub fn salvage(&self, source: &Source, at: Option<Moment>) -> Result<Restored, Error> {
-        let refusal = match self.restore(source, at) {
-            Ok(restored) => return Ok(restored),
-            Err(error) => error,
+        let branch = self.only_branch(source)?;
+        let url = branch.url.clone();
+
+        let restored = match self.restore_branch(&branch, at) {
+            Err(_) if !follows_intact_end(&branch, at) => self.salvage_branch(branch, at),
+            restored => restored,
         };
-
-        let reader = Reader::new(self.target, self.executor, self.key, self.new_state);
-        let reader = Reader { is_tolerant: true, ..reader.with_progress(self.on_progress) };
-
-        let branch = reader.only_branch(source)?;
-        if at.is_some_and(|at| follows_intact_end(&branch, at)) {
-            return Err(refusal);
-        }
-
-        let salvaged = reader.salvage_branch(&branch, at);
-        salvaged.map_err(|error| Error::new(format!("{}: {error}", branch.url)))
+        restored.map_err(|error| Error::new(format!("{url}: {error}")))
     }
 
     fn salvage_branch(
         &self,
-        branch: &Branch<'a, T>,
+        mut branch: Branch<'a, T>,
         at: Option<Moment>,
     ) -> Result<Restored, Error> {
+        // If all manifests are lost, the oldest folder is the last resort, even if it is not whole.
+        if let ([], [folder, ..]) = (&branch.checkpoints[..], &branch.incomplete[..]) {
+            branch.checkpoints.push(StoredCheckpoint { folder: *folder, manifest: None });
+        }
+
         let (goal, is_certain) = match at {
-            None => (Goal::Index(branch.last_index()), !branch.may_lack_end),
+            None => (Goal::Index(branch.last_index()), branch.unknown_end().is_none()),
             Some(Moment::Revision(revision)) => (Goal::Revision(revision), true),
             Some(Moment::Time(time)) => {
-                let bounds = self.bounds_of(branch, time)?;
+                let bounds = self.bounds_of(&branch, time)?;
                 (Goal::Index(bounds.lower().unwrap_or(0)), bounds.lower() == bounds.upper())
             }
         };
 
+        let Restored { state, point, mut warnings, missing } = self.approach(&branch, goal)?;
+        warnings.extend(branch.doubts.iter().map(Doubt::to_string));
+
+        let mut salvage = Salvage { state, index: Index::new(point.index), missing };
+        let is_at_goal = match goal {
+            Goal::Index(index) => point.index == index,
+            Goal::Revision(revision) => point.revision == revision,
+        };
+        if !is_at_goal || !is_certain {
+            salvage.report_later_entries();
+        }
+
+        salvage.remove_lost_values();
+        Ok(Restored { state: salvage.state, point, warnings, missing: salvage.missing })
+    }
+
+    /// Loads the last checkpoint before `goal`. If it is exact, applies the log up to `goal`, or up
+    /// to the first entry that is lost or needs a lost value.
+    fn approach(&self, branch: &Branch<'a, T>, goal: Goal) -> Result<Restored, Error> {
         let checkpoint = last_checkpoint(branch, goal)?;
-        let mut salvage = match self.load_after_gap(branch, checkpoint.folder, goal) {
-            Some(salvage) => salvage,
+        let start = match self.load_after_gap(branch, checkpoint.folder, goal) {
+            Some(start) => start,
             None => self.load_or_replace(branch, checkpoint, goal)?,
         };
+        let mut replay = match start {
+            Start::Exact(replay) => replay,
+            Start::Partial(restored) => return Ok(restored),
+        };
 
-        let is_at_checkpoint =
-            matches!(goal, Goal::Revision(at) if at == checkpoint.folder.revision);
-        if !is_at_checkpoint {
-            self.apply_remains(branch, &mut salvage, goal)?;
-        }
-        if !is_certain {
-            salvage.skip_rest();
-        }
-
-        let index = salvage.index().value();
-        let Salvaged { state, missing } = salvage.finish();
-        let revision = state.store().status().revision;
-        let point = Point { index, revision, time: state.times().current() };
-        Ok(Restored { state, point, warnings: Vec::new(), missing })
+        let fault = match self.advance(branch, &mut replay, goal) {
+            Ok(()) => return self.confirm(branch, replay),
+            Err(ReplayError::Fault(fault)) => fault,
+            Err(ReplayError::Failed(error)) => return Err(error),
+        };
+        let mut restored = match fault {
+            Fault::Gap(_) | Fault::Unusable { .. } => self.confirm(branch, replay)?,
+            Fault::Unsupported { .. } => return Err(Error::new(fault)),
+            // The cluster has never had this state, so a second replay ends at the last digest that
+            // has matched. Two states may not fit into the memory.
+            Fault::Differs(_) => {
+                let confirmed = replay.last_good_point(&fault);
+                drop(replay);
+                self.approach(branch, Goal::Index(confirmed.index))?
+            }
+        };
+        restored.warnings.push(fault.to_string());
+        Ok(restored)
     }
 
     /// Loads a checkpoint that has lost only its manifest, if the log from `last_complete` does not
@@ -87,17 +121,17 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
         branch: &Branch<'a, T>,
         last_complete: Folder,
         goal: Goal,
-    ) -> Option<Salvage> {
+    ) -> Option<Start> {
         let later = branch.incomplete.iter().filter(|folder| last_complete.index < folder.index);
 
         for &folder in later.filter(|folder| goal.follows(**folder)).rev() {
-            if self.replay(branch, Goal::Index(folder.index)).is_ok() {
-                return None;
+            if let Ok(replay) = self.replay(branch, Goal::Index(folder.index)) {
+                return Some(Start::Exact(replay));
             }
 
             let loaded = self.load_remains(branch, &StoredCheckpoint { folder, manifest: None });
-            if let Some(salvage) = loaded.ok().filter(Salvage::is_complete) {
-                return Some(salvage);
+            if let Ok(start @ Start::Exact(_)) = loaded {
+                return Some(start);
             }
         }
         None
@@ -109,14 +143,13 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
         branch: &Branch<'a, T>,
         checkpoint: &StoredCheckpoint,
         goal: Goal,
-    ) -> Result<Salvage, Error> {
+    ) -> Result<Start, Error> {
         // An older checkpoint and its log may replace a damaged one without any loss.
-        let index = checkpoint.folder.index;
-        let intact = self.replay(branch, Goal::Index(index));
+        let intact = self.replay(branch, Goal::Index(checkpoint.folder.index));
 
         self.expect_downloads(branch.bytes_between(checkpoint, goal));
         match intact {
-            Ok(replay) => Ok(Salvage::new(replay.into_state(), Index::new(index))),
+            Ok(replay) => Ok(Start::Exact(replay)),
             Err(_) => self.load_remains(branch, checkpoint),
         }
     }
@@ -126,7 +159,7 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
         &self,
         branch: &Branch<'a, T>,
         checkpoint: &StoredCheckpoint,
-    ) -> Result<Salvage, Error> {
+    ) -> Result<Start, Error> {
         let StoredCheckpoint { folder, manifest } = checkpoint;
         let empty = (self.new_state)();
         let spool = empty.store().spool();
@@ -146,7 +179,23 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
         let version = manifest.as_ref().map_or(Version::FIRST, |manifest| manifest.version);
         salvage.set_version(version).map_err(Error::new)?;
         salvage.raise_revision(folder.revision);
-        Ok(salvage)
+
+        let digest = salvage.state.digest();
+        let differs = manifest.as_ref().is_some_and(|manifest| manifest.state.digest != digest);
+        if salvage.is_exact() && differs {
+            let text = "unknown data: the checkpoint differs from the leader's state";
+            salvage.missing.push(Loss::Recorded(text.to_owned()));
+        }
+
+        let point = Point { time: salvage.state.times().current(), ..checkpoint.point() };
+        if salvage.is_exact() {
+            return Ok(Start::Exact(Replay::new(salvage.state, point)));
+        }
+
+        let Salvage { state, missing, .. } = salvage;
+        let path = branch.archive.folder_path(*folder);
+        let warnings = vec![format!("{path} is damaged, so the log after it was not applied")];
+        Ok(Start::Partial(Restored { state, point, warnings, missing }))
     }
 
     /// Copies the value files of a checkpoint to a spool.
@@ -190,31 +239,6 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
         Ok(files)
     }
 
-    /// Applies the intact log objects up to `goal`.
-    fn apply_remains(
-        &self,
-        branch: &Branch<'a, T>,
-        salvage: &mut Salvage,
-        goal: Goal,
-    ) -> Result<(), Error> {
-        let objects = branch.logs_between(salvage.index().value(), u64::MAX);
-        let mut logs = Logs::new(self, &branch.archive, objects);
-
-        while let Some(downloaded) = logs.next()? {
-            let Some(log) = downloaded.log else { continue };
-            if !apply_log(salvage, &log, goal).map_err(Error::new)? {
-                break;
-            }
-        }
-
-        match goal {
-            Goal::Index(last) => salvage.skip_through(Index::new(last)),
-            Goal::Revision(revision) if salvage.exact_revision() == Some(revision) => {}
-            Goal::Revision(_) => salvage.skip_rest(),
-        }
-        Ok(())
-    }
-
     fn parts<'r>(&'r self, branch: &'r Branch<'a, T>, content: Content) -> Parts<'r, 'a, T, E> {
         let waiting = 0..content.size.parts();
         Parts { reader: self, archive: &branch.archive, content, waiting, unread: Bytes::new() }
@@ -223,12 +247,13 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
 
 /// Returns whether a moment is too late even without damage. A mistyped revision must not restore
 /// the end, which has the very mistake that the user wants to undo.
-fn follows_intact_end<T>(branch: &Branch<'_, T>, at: Moment) -> bool {
+fn follows_intact_end<T>(branch: &Branch<'_, T>, at: Option<Moment>) -> bool {
     let follows_end = match at {
-        Moment::Revision(revision) => branch.end.revision < revision,
-        Moment::Time(time) => branch.end.time < Some(time),
+        None => false,
+        Some(Moment::Revision(revision)) => branch.end.revision < revision,
+        Some(Moment::Time(time)) => branch.end.time < Some(time),
     };
-    follows_end && branch.last_index() <= branch.end.index && !branch.may_lack_end
+    follows_end && branch.last_index() <= branch.end.index && branch.unknown_end().is_none()
 }
 
 /// Returns the newest checkpoint that does not follow `goal`.
@@ -244,47 +269,6 @@ fn last_checkpoint<'b, T>(
         Some(checkpoint) => Ok(checkpoint),
         None if matches!(goal, Goal::Revision(at) if at == first.folder.revision) => Ok(first),
         None => Err(Error::new(too_early(first.point()))),
-    }
-}
-
-/// Applies the entries of one object. Returns false at the first one that may follow `goal`.
-fn apply_log(salvage: &mut Salvage, log: &Log, goal: Goal) -> io::Result<bool> {
-    for entry in log.blocks.iter().flat_map(Block::entries) {
-        let index = entry.id.index;
-        if index <= salvage.index() {
-            continue;
-        }
-
-        // After a loss, only the leader's summary shows that an entry precedes a revision. Going
-        // too far could repeat the very mistake that the user wants to undo.
-        let revision = salvage.exact_revision().filter(|_| index == salvage.index().next());
-        let is_wanted = match (goal, revision) {
-            (Goal::Index(last), _) => index.value() <= last,
-            (Goal::Revision(last), Some(revision)) => revision < last,
-            (Goal::Revision(last), None) => log.state.revision <= last,
-        };
-        if !is_wanted {
-            return Ok(false);
-        }
-
-        salvage.apply(entry)?;
-        if index.value() == log.state.index {
-            compare_with_leader(salvage, log);
-        }
-    }
-    Ok(true)
-}
-
-fn compare_with_leader(salvage: &mut Salvage, log: &Log) {
-    if salvage.is_complete() && salvage.state().digest() != log.state.digest {
-        let revision = log.state.revision;
-        let text =
-            format!("unknown data: the replay differs from the leader at revision {revision}");
-        salvage.add_loss(Loss::Recorded(text));
-    }
-
-    if salvage.exact_revision().is_none() {
-        salvage.raise_revision(log.state.revision);
     }
 }
 

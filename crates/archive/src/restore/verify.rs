@@ -3,7 +3,7 @@
 //! A fault is an error if it costs a point of the latest period. If the cluster has noticed it and
 //! has begun a new period, or if other objects replace the damaged one, it is only a warning.
 
-use super::branch::{Branch, Found, StoredCheckpoint};
+use super::branch::{Branch, Doubt, Found, StoredCheckpoint};
 use super::replay::{Fault, Goal, Replay, ReplayError};
 use super::{Executor, Point, Reader, Source};
 use crate::{Error, Target};
@@ -75,7 +75,9 @@ impl Verification {
     fn on_fault(&mut self, index: u64, fault: &Fault, text: String) {
         match fault {
             Fault::Differs(_) => self.result.errors.push(text),
-            Fault::Gap(_) | Fault::Unusable { .. } => self.losses.push(Loss { index, text }),
+            Fault::Gap(_) | Fault::Unusable { .. } | Fault::Unsupported { .. } => {
+                self.losses.push(Loss { index, text });
+            }
         }
     }
 }
@@ -100,7 +102,8 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
         // The latest archive may only seem so because of a fast clock, within that tolerance.
         let obsolete_before = latest.end.time.map(|time| time.saturating_sub(SKEW_MAX));
         for other in &branches {
-            if has_plausible_end(other, now) && other.end.time < obsolete_before {
+            let has_known_end = has_plausible_end(other, now) && other.unknown_end().is_none();
+            if has_known_end && other.end.time < obsolete_before {
                 notes.push(format!("{}; it is older, and not verified", other.describe()));
                 continue;
             }
@@ -219,6 +222,9 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
                 result.errors.push(text);
             }
         }
+
+        // Each doubt makes a restore of the end fail.
+        result.errors.extend(branch.doubts.iter().map(Doubt::to_string));
 
         // Even if every fault is only a warning, the latest writes must be restorable.
         let restorable_end = result.periods.last().map(|[_, last]| last.index);

@@ -8,7 +8,7 @@ use quorate_log::{RawBody, ReadAt, SnapshotSource};
 use quorate_proto::backup::Backup as Meta;
 use quorate_raft::Index;
 use quorate_replica::Version;
-use quorate_state::salvage::{Loss, Remains, Salvaged};
+use quorate_state::salvage::{Loss, Remains, Salvage};
 
 use crate::error::Problem;
 use crate::load::{Lengths, supported_version};
@@ -38,7 +38,8 @@ pub(crate) fn read(
 
     let mut salvage = remains.finish(Index::ZERO).map_err(Problem::of_content)?;
     salvage.raise_revision(revision);
-    let Salvaged { state, mut missing } = salvage.finish();
+    salvage.remove_lost_values();
+    let Salvage { state, mut missing, .. } = salvage;
 
     // Even if all data is there, a check of the file must fail.
     missing.insert(0, Loss::Recorded(format!("a part of the file, which {cause}")));

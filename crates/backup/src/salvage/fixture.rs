@@ -13,25 +13,18 @@ use quorate_archive::{
 };
 use quorate_log::{Block, Disk, DiskFile, Identity, MemDisk, Options};
 use quorate_proto::entry::{ArchiveRecord, BackupProgress};
-use quorate_proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
-use quorate_proto::etcdserverpb::request_op::Request;
-use quorate_proto::etcdserverpb::{
-    CompactionRequest, Compare, DeleteRangeRequest, LeaseGrantRequest, PutRequest, RangeRequest,
-    RequestOp, TxnRequest,
-};
-use quorate_proto::v1::{AppendRequest, CreateTopicRequest, TakeRequest};
+use quorate_proto::etcdserverpb::{LeaseGrantRequest, RangeRequest};
+use quorate_proto::mvccpb::KeyValue;
 use quorate_queue::Topics;
 use quorate_raft::{Config, Index, Instant, Membership, NodeId};
 use quorate_replica::{Replica, Setup, SnapshotPolicy};
 use quorate_state::{Entry, Operation, Principal, ServerState};
-use quorate_store::{Status, Store, ValueLimits};
+use quorate_store::{Store, ValueLimits};
 use tokio::time;
 
+use super::workload::{History, LEASE, TOPIC, Workload};
 use crate::continuous::Key;
 use crate::{BackupInfo, Content};
-
-pub(super) const TOPIC: &str = "jobs";
-const LEASE: i64 = 7;
 
 /// The name of an object that makes the listing of its folder fail.
 pub(super) const UNLISTABLE: &str = "unlistable";
@@ -42,7 +35,9 @@ const UNWRITABLE: &str = "unwritable";
 /// The data of a state that a user can see.
 #[derive(Debug, PartialEq)]
 pub(super) struct Data {
-    pub(super) keys: BTreeMap<Bytes, Bytes>,
+    pub(super) revision: i64,
+    pub(super) keys: BTreeMap<Bytes, KeyValue>,
+    pub(super) leases: Vec<i64>,
     /// The ID of the message with each body.
     pub(super) messages: BTreeMap<Bytes, u64>,
     pub(super) users: u64,
@@ -58,7 +53,9 @@ impl Data {
         let history = store.reader().view().content_hash(0).expect("the history is readable");
 
         Self {
-            keys: pairs.into_iter().map(|pair| (pair.key, pair.value)).collect(),
+            revision: store.status().revision,
+            keys: pairs.into_iter().map(|pair| (pair.key.clone(), pair)).collect(),
+            leases: store.reader().leases(),
             messages: messages.into_iter().map(|message| (message.body, message.id)).collect(),
             users: users.state_hash(),
             hashes: [store.state_hash(), history.into(), topics.state_hash()],
@@ -70,19 +67,10 @@ impl Data {
     }
 }
 
-/// The last write of a key, or the send of a message.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Change {
-    pub(super) index: Index,
-    pub(super) revision: i64,
-    /// True if the key did not exist before.
-    pub(super) creates: bool,
-}
-
 pub(super) struct Fixture {
+    /// The last state.
     pub(super) data: Data,
-    /// The changes by key, or by the body of the message.
-    pub(super) changes: BTreeMap<Bytes, Change>,
+    pub(super) history: History,
     pub(super) directory: MemDisk,
     /// The last entry of the directory's newest checkpoint.
     pub(super) checkpoint: Index,
@@ -95,8 +83,7 @@ impl Fixture {
     pub(super) async fn new() -> Self {
         let directory = MemDisk::unrecorded();
         let archive = Bucket(MemDisk::unrecorded());
-        let mut workload =
-            Workload { random: fastrand::Rng::with_seed(1), changes: BTreeMap::new() };
+        let mut workload = Workload::new(1);
 
         let leader = Leader::start(&directory, setup(1));
         workload.begin(&leader);
@@ -120,7 +107,7 @@ impl Fixture {
         leader.stop();
 
         let checkpoint = last_included.index;
-        Self { data, changes: workload.changes, directory, checkpoint, backup, archive: archive.0 }
+        Self { data, history: workload.history, directory, checkpoint, backup, archive: archive.0 }
     }
 }
 
@@ -149,12 +136,37 @@ pub(super) async fn add_checkpoint(directory: &MemDisk, bucket: &Bucket) {
     leader.stop();
 }
 
+/// Restarts the member of a [`Fixture`], and later a copy of it, which writes for longer. Neither
+/// sees the uploads of the other, and `bucket` then gets those of both. Returns their histories.
+#[tokio::main(flavor = "current_thread", start_paused = true)]
+pub(super) async fn diverge(directory: &MemDisk, bucket: &Bucket) -> [History; 2] {
+    let original = Leader::start(directory, setup(3));
+    let mut workload = Workload::new(3);
+    original.upload_during(bucket, workload.write_slowly(&original)).await;
+
+    let copy = Leader::start(&directory.fork(), setup(4));
+    let own_bucket = Bucket(bucket.0.fork());
+    original.upload_during(bucket, workload.write_slowly(&original)).await;
+
+    let mut own_workload = Workload::new(4);
+    let work = async {
+        own_workload.write_slowly(&copy).await;
+        own_workload.write_slowly(&copy).await;
+    };
+    copy.upload_during(&own_bucket, work).await;
+
+    for (name, _) in own_bucket.0.files() {
+        bucket.0.set_content(&name, own_bucket.0.content(&name).unwrap());
+    }
+    [workload.history, own_workload.history]
+}
+
 /// Restarts the member of a [`Fixture`], and lets its segment refuse all objects after the first
 /// ones. Returns the revision that the member then reaches.
 #[tokio::main(flavor = "current_thread", start_paused = true)]
 pub(super) async fn write_to_unwritable_segment(directory: &MemDisk, bucket: &Bucket) -> i64 {
     let leader = Leader::start(directory, setup(3));
-    let mut workload = Workload { random: fastrand::Rng::with_seed(2), changes: BTreeMap::new() };
+    let mut workload = Workload::new(2);
 
     let work = async {
         workload.write_slowly(&leader).await;
@@ -175,92 +187,8 @@ pub(super) async fn write_to_unwritable_segment(directory: &MemDisk, bucket: &Bu
     revision
 }
 
-/// Writes of each kind, with values that do not compress.
-struct Workload {
-    random: fastrand::Rng,
-    changes: BTreeMap<Bytes, Change>,
-}
-
-impl Workload {
-    fn begin(&mut self, leader: &Leader) {
-        let password_hash = quorate_auth::PasswordHash::from_bcrypt(b"hash");
-        leader.commit(Operation::Auth(quorate_auth::Command::Bootstrap { password_hash }.into()));
-        leader.commit(Operation::LeaseGrant(LeaseGrantRequest { id: LEASE, ttl: 60 }));
-
-        let topic = CreateTopicRequest { topic: TOPIC.to_owned(), settings: None };
-        leader.commit(Operation::CreateTopic(topic));
-
-        for _ in 0..800 {
-            self.write(leader);
-        }
-        leader.commit(Operation::Compact(CompactionRequest { revision: 300, physical: false }));
-        leader.take_checkpoint();
-    }
-
-    async fn write_slowly(&mut self, leader: &Leader) {
-        for _ in 0..80 {
-            time::sleep(Duration::from_millis(50)).await;
-            self.write(leader);
-        }
-    }
-
-    fn write(&mut self, leader: &Leader) {
-        let topic = TOPIC.to_owned();
-        let kind = self.random.u8(..20);
-        let key =
-            Bytes::from(format!("k{:04}", self.random.u32(..if kind < 4 { 12 } else { 2000 })));
-        let mut value = vec![0; if kind == 4 { 3000 } else { 500 }];
-        self.random.fill(&mut value);
-
-        let mut subject = key.clone();
-        let put = PutRequest { key: key.clone(), value: value.into(), ..Default::default() };
-        let operation = match kind {
-            0..=2 => Operation::Txn(update_by_revision(&leader.state(), put)),
-            3 => Operation::DeleteRange(DeleteRangeRequest { key, ..Default::default() }),
-            5 => Operation::Put(PutRequest { lease: LEASE, ..put }),
-            6..=8 => {
-                subject = put.value.clone();
-                Operation::Append(AppendRequest { topic, messages: vec![put.value], delay_ms: 0 })
-            }
-            9 => {
-                return leader.commit(Operation::Take(TakeRequest {
-                    topic,
-                    max: 1,
-                    ack_within_ms: 0,
-                    is_shared: false,
-                }));
-            }
-            _ => Operation::Put(put),
-        };
-
-        let before = leader.state().store().status();
-        leader.commit(operation);
-
-        let index = leader.replica.borrow().applied().index;
-        let Status { revision, keys, .. } = leader.state().store().status();
-        if before.revision < revision || !self.changes.contains_key(&subject) {
-            self.changes.insert(subject, Change { index, revision, creates: before.keys < keys });
-        }
-    }
-}
-
-/// Returns the transaction with which Kubernetes writes.
-fn update_by_revision(state: &ServerState, put: PutRequest) -> TxnRequest {
-    let get = RangeRequest { key: put.key.clone(), ..Default::default() };
-    let current = state.store().reader().range(&get).unwrap().kvs.pop().unwrap_or_default();
-
-    let compare = Compare {
-        key: put.key.clone(),
-        target: CompareTarget::Mod.into(),
-        target_union: Some(TargetUnion::ModRevision(current.mod_revision)),
-        ..Default::default()
-    };
-    let success = vec![RequestOp { request: Some(Request::RequestPut(put)) }];
-    TxnRequest { compare: vec![compare], success, failure: Vec::new() }
-}
-
 /// A single member, which completes all its work within each call.
-struct Leader {
+pub(super) struct Leader {
     replica: RefCell<Replica<MemDisk, ServerState>>,
     now: Instant,
     started: time::Instant,
@@ -295,24 +223,30 @@ impl Leader {
         self.replica.into_inner().into_log().close().unwrap();
     }
 
-    fn state(&self) -> Ref<'_, ServerState> {
+    pub(super) fn state(&self) -> Ref<'_, ServerState> {
         Ref::map(self.replica.borrow(), |replica| replica.machine().unwrap())
     }
 
-    fn term(&self) -> u64 {
+    pub(super) fn term(&self) -> u64 {
         self.replica.borrow().applied().term.value()
     }
 
-    fn commit(&self, operation: Operation) {
-        let entry = Entry { principal: Principal::System, ..operation.into() };
-        let before = self.replica.borrow().applied().index;
-        self.replica.borrow_mut().enqueue(self.now, [entry.encode()]).unwrap();
-
-        self.settle();
-        assert!(before < self.replica.borrow().applied().index, "the member does not lead");
+    pub(super) fn applied(&self) -> Index {
+        self.replica.borrow().applied().index
     }
 
-    fn take_checkpoint(&self) {
+    /// Commits and applies an operation. Returns the body of its entry.
+    pub(super) fn commit(&self, operation: Operation) -> Bytes {
+        let body = Entry { principal: Principal::System, ..operation.into() }.encode();
+        let before = self.applied();
+        self.replica.borrow_mut().enqueue(self.now, [body.clone()]).unwrap();
+
+        self.settle();
+        assert!(before < self.applied(), "the member does not lead");
+        body
+    }
+
+    pub(super) fn take_checkpoint(&self) {
         self.replica.borrow_mut().take_snapshot();
         self.settle();
     }
@@ -470,10 +404,14 @@ impl Bucket {
             folders.extend(folder.map(str::to_owned));
         }
 
-        // A name is `ARCHIVE-KEY|TERM-checkpoint-INDEX-…`.
-        folders.sort_by_key(|name| name.split('-').nth(3).unwrap().parse::<u64>().unwrap());
+        folders.sort_by_key(|name| index_of_checkpoint(name));
         folders
     }
+}
+
+/// Returns the last entry of the checkpoint with the name `ARCHIVE-KEY|TERM-checkpoint-INDEX-…`.
+pub(super) fn index_of_checkpoint(folder: &str) -> Index {
+    Index::new(folder.split('-').nth(3).unwrap().parse().unwrap())
 }
 
 impl Target for Bucket {

@@ -5,6 +5,8 @@ pub(crate) mod file;
 mod fixture;
 #[cfg(test)]
 mod tests;
+#[cfg(test)]
+mod workload;
 
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -13,9 +15,9 @@ use quorate_archive::EARLIER_RELEASE_ADVICE;
 use quorate_log::{Disk, EntryKind, Identity, RealDisk};
 use quorate_proto::etcdserverpb::Member;
 use quorate_raft::{EntryId, NodeId};
-use quorate_replica::{Members, OpenError, StoppedMember};
+use quorate_replica::{Members, OpenError, RawStateMachine, StoppedMember};
 use quorate_state::ServerState;
-use quorate_state::salvage::{self, Loss, Remains, Salvaged};
+use quorate_state::salvage::{self, Loss, Remains};
 use quorate_store::Status;
 
 use super::{BackupInfo, Content, SUPPORTED, Scratch, write};
@@ -54,7 +56,7 @@ pub enum SalvageError {
 pub struct Salvage {
     content: Content,
     missing: Vec<Loss>,
-    /// One line for each damaged file that was noticed.
+    /// One line for each damaged file that was noticed, and for its effect on the replay.
     damage: Vec<String>,
     identity: Identity,
     /// The last entry that was applied, and the members at that entry.
@@ -93,7 +95,9 @@ impl Salvage {
         let intact = member.restore(&mut empty);
         let checkpoint = intact.unwrap_or_else(|| member.best_damaged_checkpoint());
         let mut salvage = match intact {
-            Some(_) => salvage::Salvage::new(empty, checkpoint.index),
+            Some(_) => {
+                salvage::Salvage { state: empty, index: checkpoint.index, missing: Vec::new() }
+            }
             None => load_remains(&member, checkpoint, empty)?,
         };
 
@@ -101,31 +105,22 @@ impl Salvage {
         if let Some(members) = &members {
             salvage.set_version(members.version)?;
         }
-        recover_values(&member, salvage.state())?;
-
-        let mut last = checkpoint;
-        for entry in member.entries_after(checkpoint) {
-            if entry.kind == EntryKind::Membership {
-                members = Members::decode(&entry.body);
-            }
-            last = entry.id;
-            salvage.apply(entry)?;
+        recover_values(&member, &mut salvage.state)?;
+        if !salvage.is_exact() {
+            member.damage.push("no checkpoint is intact, so the log was not applied".to_owned());
         }
 
-        salvage.skip_through(member.last_index());
-        if member.may_lack_end() {
-            salvage.skip_rest();
+        let last = replay(&member, checkpoint, &mut salvage, &mut members)?;
+        if let Some(failure) = salvage.state.failure() {
+            let text = format!("log entry {} ends the replay: {}", failure.index, failure.cause);
+            member.damage.push(text);
+        }
+        if last.index < member.last_index() || member.may_lack_end() {
+            salvage.report_later_entries();
         }
 
-        // Nobody replaces the entries of an only voter.
-        if members.as_ref().is_none_or(|members| 1 < members.membership.incoming.len()) {
-            for index in member.unconfirmed().iter().filter(|index| checkpoint.index < **index) {
-                let text = format!("the proof that the log entries up to {index} were committed");
-                salvage.add_loss(Loss::Recorded(text));
-            }
-        }
-
-        let Salvaged { state, missing } = salvage.finish();
+        salvage.remove_lost_values();
+        let salvage::Salvage { state, missing, .. } = salvage;
         let lines = missing.iter().map(Loss::to_string).collect();
         Ok(Self {
             content: Content { missing: lines, ..Content::of(&state) },
@@ -216,6 +211,39 @@ fn load_remains(
     }
 
     Ok(remains.finish(checkpoint.index).map_err(io::Error::from)?)
+}
+
+/// Applies the log after a checkpoint for as long as the state is exact. Returns the last entry
+/// that the state then includes, and sets `members` to those at that entry.
+fn replay(
+    member: &StoppedMember<impl Disk>,
+    checkpoint: EntryId,
+    salvage: &mut salvage::Salvage,
+    members: &mut Option<Members>,
+) -> io::Result<EntryId> {
+    let mut last = checkpoint;
+    for entry in member.entries_after(checkpoint) {
+        let is_applied = salvage.apply(entry.clone())?;
+        if !is_applied {
+            break;
+        }
+
+        last = entry.id;
+        if entry.kind == EntryKind::Membership {
+            *members = Members::decode(&entry.body);
+        }
+
+        // The next entry may continue another leader's log, so this loss ends the replay. Nobody
+        // replaces the entries of an only voter.
+        let has_other_voters =
+            members.as_ref().is_none_or(|members| 1 < members.membership.incoming.len());
+        if has_other_voters && member.unconfirmed().contains(&last.index) {
+            let text =
+                format!("the proof that the log entries up to {} were committed", last.index);
+            salvage.missing.push(Loss::Recorded(text));
+        }
+    }
+    Ok(last)
 }
 
 /// Takes each unreadable value from another value file or from the log, if one of them has it.

@@ -1,22 +1,29 @@
-//! The rule that damage costs the damaged block, and no more.
+//! The rule that a damaged source yields a state that the cluster has had, except for what the
+//! result names.
 //!
 //! Each block of a stopped member, a backup and an archive gets each kind of damage.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read, Seek, SeekFrom};
 use std::path::Path;
 
 use bytes::Bytes;
-use quorate_archive::{Bypass, Moment, Reader, Source};
-use quorate_log::{Disk, DiskFile, MemDisk, MemFile};
-use quorate_raft::Index;
-use quorate_state::ServerState;
+use quorate_archive::{Bypass, Moment, Point, Reader, Source};
+use quorate_log::{
+    BlockBuilder, Disk, DiskFile, EntryKind, Identity, Log, MemDisk, MemFile, Options,
+};
+use quorate_proto::etcdserverpb::PutRequest;
+use quorate_proto::mvccpb::KeyValue;
+use quorate_raft::{HardState, Index, Term};
 use quorate_state::salvage::Loss;
+use quorate_state::{Entry, ServerState};
 
 use super::Salvage;
 use super::fixture::{
-    Bucket, Data, Fixture, UNLISTABLE, add_checkpoint, upload, write_to_unwritable_segment,
+    Bucket, Data, Fixture, UNLISTABLE, add_checkpoint, diverge, index_of_checkpoint, upload,
+    write_to_unwritable_segment,
 };
+use super::workload::Step;
 use crate::continuous::Key;
 use crate::{Backup, BackupError, HashCheck, Scratch};
 
@@ -88,7 +95,17 @@ impl Case {
         disk
     }
 
-    /// Returns the most data that the damage may cost.
+    /// Returns the start of the first block that may be damaged.
+    fn first_block(&self) -> u64 {
+        match self.damage {
+            Damage::Bit { offset }
+            | Damage::UnreadableBlock { offset }
+            | Damage::Cut { offset } => offset - offset % BLOCK_BYTES,
+            Damage::Deletion => 0,
+        }
+    }
+
+    /// Returns the most data that the damage may cost, apart from the end of the log.
     fn cost_max(&self) -> u64 {
         let damaged = match self.damage {
             Damage::Bit { .. } | Damage::UnreadableBlock { .. } => BLOCK_BYTES,
@@ -102,60 +119,165 @@ impl Case {
                 2 * COMPRESSED_BYTES + PAGES_BYTES
             }
             Some("delta") => damaged + COMPRESSED_BYTES + PAGES_BYTES,
-            Some("log" | "values") => damaged + 3 * BLOCK_BYTES,
+            Some("log") => 0,
+            Some("values") => damaged + 3 * BLOCK_BYTES,
             Some(BACKUP) => damaged + PAGES_BYTES,
             // An object of an archive is authenticated as a whole.
             Some(_) | None => self.file_bytes + PAGES_BYTES,
         }
     }
 
-    /// Checks that a result names all of its differences, and lacks no more than it must.
+    /// Checks that a result equals the state that it claims to be, apart from what it names. It may
+    /// lack no more of that state than the damage explains.
     fn check(&self, fixture: &Fixture, found: &Data, missing: &[Loss]) {
-        let expected = &fixture.data;
-        assert!(!missing.is_empty() || found == expected, "{self:?} is silent");
-
-        let mut cost = 0;
-        for key in BTreeSet::from_iter(expected.keys.keys().chain(found.keys.keys())) {
-            if found.keys.get(key) != expected.keys.get(key) {
-                let is_named = missing.iter().any(|loss| names_key(fixture, loss, key));
-                assert!(is_named, "{self:?}: {key:?} is wrong, but not in {missing:#?}");
-                cost += expected.keys.get(key).map_or(0, Bytes::len);
+        let expected = match first_missing_entry(missing) {
+            Some(first) => fixture.history.before(first),
+            None => &fixture.data,
+        };
+        for loss in missing {
+            if let Loss::Entries { revision, .. } = loss {
+                assert_eq!(*revision, expected.revision, "{self:?}: {missing:#?}");
             }
         }
 
-        for body in expected.messages.keys().filter(|body| !found.messages.contains_key(*body)) {
-            let is_named = missing.iter().any(|loss| names_message(fixture, loss, body));
-            assert!(is_named, "{self:?}: a message is lost, but not in {missing:#?}");
-            cost += body.len();
-        }
+        let lacks_only_entries = missing.iter().all(|loss| matches!(loss, Loss::Entries { .. }));
+        assert!(!lacks_only_entries || found == expected, "{self:?} is silent");
+
+        let cost = self.check_keys(expected, found, missing)
+            + self.check_messages(expected, found, missing);
         assert!(cost as u64 <= self.cost_max(), "{self:?} costs {cost} bytes: {missing:#?}");
 
-        let may_repeat =
-            |loss: &Loss| matches!(loss, Loss::Deliveries | Loss::Topics | Loss::Entries { .. });
-        let repeats = found.messages.keys().any(|body| !expected.messages.contains_key(body));
-        assert!(!repeats || missing.iter().any(may_repeat), "{self:?} repeats a job");
-
+        let has_leases = found.leases == expected.leases;
+        assert!(has_leases || missing.contains(&Loss::EmptyLeases), "{self:?}");
         let has_users = found.users == expected.users;
         assert_eq!(has_users, !missing.contains(&Loss::Users), "{self:?}");
     }
+
+    /// Checks that each wrong key is named. Returns the size of the values that are lost.
+    fn check_keys(&self, expected: &Data, found: &Data, missing: &[Loss]) -> usize {
+        let mut cost = 0;
+        for key in BTreeSet::from_iter(expected.keys.keys().chain(found.keys.keys())) {
+            let expected_pair = expected.keys.get(key);
+            let found_pair = found.keys.get(key);
+            if found_pair == expected_pair {
+                continue;
+            }
+
+            let is_named = missing.iter().any(|loss| names_key(loss, key, expected_pair));
+            assert!(is_named, "{self:?}: {key:?} is wrong, but not in {missing:#?}");
+
+            let value = expected_pair.map(|pair| &pair.value);
+            if found_pair.map(|pair| &pair.value) != value {
+                cost += value.map_or(0, Bytes::len);
+            }
+        }
+        cost
+    }
+
+    /// Checks that each wrong message is named. Returns the size of those that are lost.
+    fn check_messages(&self, expected: &Data, found: &Data, missing: &[Loss]) -> usize {
+        let lacks_topics = missing.contains(&Loss::Topics);
+        let repeats = found.messages.keys().any(|body| !expected.messages.contains_key(body));
+        assert!(!repeats || lacks_topics, "{self:?} repeats a job");
+
+        let mut cost = 0;
+        for (body, id) in &expected.messages {
+            if found.messages.get(body) != Some(id) {
+                let names =
+                    |loss: &Loss| matches!(loss, Loss::Messages(lost) if lost.ids.contains(id));
+                let is_named = lacks_topics || missing.iter().any(names);
+                assert!(is_named, "{self:?}: message {id} is lost, but not in {missing:#?}");
+                cost += body.len();
+            }
+        }
+        cost
+    }
+
+    /// Checks that an intact log is applied to its end, unless the result names a reason. Returns
+    /// that reason. `checkpoint` is the last entry of the newest checkpoint.
+    fn check_end(&self, fixture: &Fixture, checkpoint: Index, missing: &[Loss]) -> End {
+        let is_harmless = |loss: &Loss| matches!(loss, Loss::Value(_) | Loss::History);
+        let Some(first) = first_missing_entry(missing) else {
+            assert!(missing.iter().all(is_harmless), "{self:?} applies the log to {missing:#?}");
+            return if missing.is_empty() { End::Complete } else { End::DespiteLostValue };
+        };
+
+        if missing.iter().all(|loss| is_harmless(loss) || matches!(loss, Loss::Entries { .. })) {
+            let step = fixture.history.steps.get(&first);
+            let needed = step.and_then(|step| step.needed_key.clone()).map(Loss::Value);
+            assert!(needed.is_some_and(|loss| missing.contains(&loss)), "{self:?}: {missing:#?}");
+            return End::AtLostValue;
+        }
+
+        assert_eq!(first, checkpoint.next(), "{self:?} applies the log to {missing:#?}");
+        End::AtCheckpoint
+    }
 }
 
-fn names_key(fixture: &Fixture, loss: &Loss, key: &Bytes) -> bool {
-    let change = fixture.changes[key];
-    matches!(loss, Loss::Changes(gap) if gap.contains(key, change.revision))
-        || matches!(loss, Loss::Value(named) | Loss::Outcome { key: named, .. } if named == key)
-        || names_entry(loss, change.index)
+/// The point at which the replay of an intact log has ended.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum End {
+    /// The end of the log, and nothing is missing.
+    Complete,
+    /// The end of the log, although a large value is lost.
+    DespiteLostValue,
+    /// An entry that needs a lost value.
+    AtLostValue,
+    /// The checkpoint, which lacks more than large values.
+    AtCheckpoint,
 }
 
-fn names_message(fixture: &Fixture, loss: &Loss, body: &Bytes) -> bool {
-    matches!(loss, Loss::Messages(lost) if lost.ids.contains(&fixture.data.messages[body]))
-        || *loss == Loss::Topics
-        || names_entry(loss, fixture.changes[body].index)
+impl End {
+    /// The ends that each sweep must reach, or its workload would prove too little.
+    const ALL: [Self; 4] =
+        [Self::Complete, Self::DespiteLostValue, Self::AtLostValue, Self::AtCheckpoint];
 }
 
-fn names_entry(loss: &Loss, index: Index) -> bool {
-    let Loss::Entries { first, last, .. } = loss else { return false };
-    *first <= index && last.is_none_or(|last| index <= last)
+/// Returns whether a loss explains why a key differs from the `expected` pair.
+fn names_key(loss: &Loss, key: &Bytes, expected: Option<&KeyValue>) -> bool {
+    let Loss::Changes(gap) = loss else {
+        return matches!(loss, Loss::Value(named) if named == key);
+    };
+
+    // The deletion of a key may be at any revision of the gap.
+    gap.contains(key, expected.map_or(gap.after + 1, |pair| pair.mod_revision))
+}
+
+fn first_missing_entry(missing: &[Loss]) -> Option<Index> {
+    missing.iter().find_map(|loss| {
+        let Loss::Entries { first, .. } = loss else { return None };
+        Some(*first)
+    })
+}
+
+/// The end of an entry in the log of a directory. The order is that of the log.
+#[derive(PartialEq, PartialOrd)]
+struct LogPosition {
+    file: String,
+    offset: u64,
+}
+
+/// Finds the entries after the newest checkpoint in the files of the log.
+fn locate_entries(fixture: &Fixture) -> BTreeMap<Index, LogPosition> {
+    let mut files = fixture.directory.files();
+    files.retain(|(name, _)| name.starts_with("log"));
+
+    let mut positions = BTreeMap::new();
+    for (file, _) in files {
+        let content = fixture.directory.content(&file).unwrap();
+
+        // Only a body with a random value is unique.
+        for (&index, Step { body, .. }) in fixture.history.steps.range(fixture.checkpoint.next()..)
+        {
+            let start = content.windows(body.len()).position(|window| window == body);
+            if let Some(start) = start.filter(|_| 500 < body.len()) {
+                let offset = (start + body.len()) as u64;
+                positions.insert(index, LogPosition { file: file.clone(), offset });
+            }
+        }
+    }
+    assert!(50 < positions.len(), "the log has the bodies as they are");
+    positions
 }
 
 fn load(file: impl Read + Seek) -> Result<Backup, BackupError> {
@@ -173,26 +295,78 @@ fn salvage(directory: MemDisk, case: &Case) -> (Data, Vec<Loss>) {
 }
 
 #[test]
-fn damage_in_a_stopped_member_costs_only_its_block() {
+fn a_damaged_member_yields_the_last_state_that_it_can_prove() {
     let fixture = Fixture::new();
     let newest = format!("-{:016x}-", fixture.checkpoint.value());
+    let positions = locate_entries(&fixture);
+    let needed_keys = fixture.history.steps.values().filter_map(|step| step.needed_key.clone());
+    let needed_values = Vec::from_iter(needed_keys.map(Loss::Value));
 
+    let mut ends = BTreeSet::new();
     for case in Case::all(&fixture.directory) {
         let (found, missing) = salvage(case.apply(&fixture.directory), &case);
         case.check(&fixture, &found, &missing);
 
         // The older checkpoint and the log have a copy of whatever the newest checkpoint has added.
+        // The exception is a value that a put has kept, because that entry does not contain it.
         let is_shared = ["delta", "values", "log"].iter().any(|kind| case.file.starts_with(kind));
-        if !is_shared || case.file.contains(&newest) {
+        if !is_shared {
             assert_eq!(missing, [], "{case:?}");
+        } else if case.file.contains(&newest) {
+            let is_kept = |loss: &Loss| *loss == Loss::History || needed_values.contains(loss);
+            assert!(missing.iter().all(is_kept), "{case:?}: {missing:#?}");
         }
-        assert!(!missing.iter().any(|loss| names_entry(loss, fixture.checkpoint)), "{case:?}");
+
+        if !case.file.starts_with("log") {
+            ends.insert(case.check_end(&fixture, fixture.checkpoint, &missing));
+        } else if let Some(first) = first_missing_entry(&missing) {
+            // The result has the checkpoint, and each entry before the damage.
+            let damage = LogPosition { file: case.file.clone(), offset: case.first_block() };
+            let has_intact_rest = positions.range(first..).any(|(_, end)| *end < damage);
+            assert!(fixture.checkpoint < first && !has_intact_rest, "{case:?}: {missing:#?}");
+        }
     }
+    assert_eq!(ends, End::ALL.into());
+}
+
+/// The indexes have no gap here, but the last entry follows one that this log no longer has.
+#[test]
+fn no_entry_is_applied_after_one_that_a_lost_record_may_have_replaced() {
+    let disk = MemDisk::unrecorded();
+    let identity = Identity { cluster: 1, member: 1, directory: 0 };
+    let options =
+        Options { segment_bytes: 24 << 10, ahead_bytes: 8192, reserve_bytes: 2048, cache_bytes: 0 };
+    let (mut log, _) = Log::open(disk.clone(), identity, options).unwrap();
+
+    for (index, term, key) in [(1, 1, "kept"), (2, 1, "replaced"), (2, 2, "lost"), (3, 2, "later")]
+    {
+        let put = Entry::new(PutRequest { key: key.into(), ..Default::default() });
+        let mut block = BlockBuilder::new();
+        block.push(EntryKind::Command, 1, index, &put.encode());
+
+        let term = Term::new(term);
+        let hard_state = HardState { term, ..HardState::default() };
+        log.append(Some(hard_state), [&block.finish(Index::new(index), term)]);
+        let job = log.begin_sync().unwrap();
+        log.finish_sync(job.run().unwrap());
+    }
+    log.close().unwrap();
+
+    // The header of a record precedes its short entry.
+    let (file, file_bytes) =
+        disk.files().into_iter().find(|file| file.0.starts_with("log")).unwrap();
+    let key_start = disk.content(&file).unwrap().windows(4).position(|bytes| bytes == b"lost");
+    let damage = Damage::Bit { offset: key_start.unwrap() as u64 - 32 };
+    let case = Case { file, file_bytes, damage };
+
+    let (found, missing) = salvage(case.apply(&disk), &case);
+    assert_eq!(Vec::from_iter(found.keys.into_keys()), ["kept", "replaced"]);
+    assert!(matches!(missing[..], [Loss::Recorded(_), Loss::Entries { revision: 3, .. }]));
 }
 
 /// A restore or a download leaves a member with only one checkpoint.
 #[test]
-fn damage_in_the_only_head_costs_no_key_and_no_message() {
+fn damage_in_the_only_head_costs_no_key_and_no_message_of_its_checkpoint() {
     let fixture = Fixture::new();
     let names = fixture.directory.files().into_iter().map(|(name, _)| name);
     let [older, file] = &Vec::from_iter(names.filter(|name| name.starts_with("snapshot")))[..]
@@ -208,8 +382,12 @@ fn damage_in_the_only_head_costs_no_key_and_no_message() {
         let (found, missing) = salvage(case.apply(&fixture.directory), &case);
         case.check(&fixture, &found, &missing);
 
-        assert!(found.keys == fixture.data.keys, "{case:?}");
-        assert!(fixture.data.messages.keys().all(|body| found.messages.contains_key(body)));
+        let expected = match case.check_end(&fixture, fixture.checkpoint, &missing) {
+            End::AtCheckpoint => fixture.history.before(fixture.checkpoint.next()),
+            End::Complete | End::DespiteLostValue | End::AtLostValue => &fixture.data,
+        };
+        assert!(found.keys == expected.keys, "{case:?}");
+        assert!(expected.messages.keys().all(|body| found.messages.contains_key(body)));
     }
 }
 
@@ -252,11 +430,22 @@ fn lost_log_objects(archive: &MemDisk) -> Vec<Case> {
     files.into_iter().map(|(file, file_bytes)| Case { file, file_bytes, damage }).collect()
 }
 
+/// Returns the first entry of a log object, or `None` for any other file of an archive.
+fn first_entry_of(file: &str) -> Option<Index> {
+    let (_, name) = file.rsplit_once('|').filter(|(folder, _)| folder.contains("-log-"))?;
+    Some(Index::new(name.split('-').next()?.parse().unwrap()))
+}
+
 #[test]
-fn damage_in_an_archive_costs_only_its_object() {
+fn a_damaged_archive_yields_the_last_state_that_it_can_prove() {
     let fixture = Fixture::new();
     let lost_end = lost_log_objects(&fixture.archive).pop().unwrap();
+    let [checkpoint] = &Bucket(fixture.archive.fork()).checkpoints()[..] else {
+        panic!("the archive has one checkpoint")
+    };
+    let checkpoint = index_of_checkpoint(checkpoint);
 
+    let mut ends = BTreeSet::new();
     for case in Case::all(&fixture.archive) {
         // Without its last object, an archive looks as if its cluster had stopped earlier.
         if case.file == lost_end.file && case.damage == lost_end.damage {
@@ -268,24 +457,31 @@ fn damage_in_an_archive_costs_only_its_object() {
         if case.file.ends_with(".manifest") {
             assert_eq!(restored.missing, [], "{case:?}");
         }
+
+        let Some(first_damaged) = first_entry_of(&case.file) else {
+            ends.insert(case.check_end(&fixture, checkpoint, &restored.missing));
+            continue;
+        };
+        let first = first_missing_entry(&restored.missing);
+        assert!(first.is_none_or(|first| first_damaged <= first), "{case:?}: {first:?}");
     }
+    assert_eq!(ends, End::ALL.into());
 }
 
 /// A user restores a past revision to undo the writes after it.
 #[test]
 fn a_gap_never_moves_a_point_past_its_revision() {
     let fixture = Fixture::new();
-    let last = fixture.changes.values().map(|change| change.revision).max().unwrap();
-    let revision = last - 30;
+    let revision = fixture.data.revision - 30;
 
     for case in lost_log_objects(&fixture.archive) {
         let restored = restore(&fixture.archive, &case, Some(Moment::Revision(revision)));
-        let found = Data::of_state(&restored.state);
+        let Point { index, revision: reached, .. } = restored.point;
 
-        for (key, value) in &fixture.data.keys {
-            let is_later = revision < fixture.changes[key].revision;
-            assert!(!is_later || found.keys.get(key) != Some(value), "{case:?}: {key:?}");
-        }
+        let expected = fixture.history.before(Index::new(index).next());
+        assert!(Data::of_state(&restored.state) == *expected, "{case:?}");
+        assert!(expected.revision == reached && reached <= revision, "{case:?}: {reached}");
+        assert_eq!(restored.missing.is_empty(), reached == revision, "{case:?}");
     }
 }
 
@@ -297,24 +493,6 @@ fn a_point_after_an_intact_end_is_refused() {
     let reader = Reader::new(&bucket, &bucket, &key, &ServerState::default);
     let error = reader.salvage(&Source::default(), Some(Moment::Revision(99_999))).unwrap_err();
     assert!(error.to_string().contains("it ends before"), "{error}");
-}
-
-/// Otherwise one lost entry would cost each later update of Kubernetes.
-#[test]
-fn updates_by_revision_survive_a_gap() {
-    let fixture = Fixture::new();
-    let case = &lost_log_objects(&fixture.archive)[1];
-    let restored = restore(&fixture.archive, case, None);
-    let found = Data::of_state(&restored.state);
-
-    assert!(restored.missing.iter().any(|loss| matches!(loss, Loss::Outcome { .. })));
-
-    // A key whose deletion is lost still exists, so its next creation fails.
-    for (key, value) in fixture.data.keys.iter().filter(|(key, _)| !fixture.changes[*key].creates) {
-        let index = fixture.changes[key].index;
-        let is_in_gap = restored.missing.iter().any(|loss| names_entry(loss, index));
-        assert!(is_in_gap || found.keys.get(key) == Some(value), "{key:?}");
-    }
 }
 
 #[test]
@@ -396,7 +574,7 @@ fn a_checkpoint_without_its_manifest_bridges_a_gap_unless_it_is_unfinished() {
 
 /// Otherwise the user would select the branch before that log, and lose its writes.
 #[test]
-fn a_restore_that_lacks_any_one_manifest_is_complete_or_names_the_salvage() {
+fn a_restore_and_a_verification_agree_about_each_lost_manifest() {
     let fixture = Fixture::new();
     let key = Key::load(None).unwrap();
 
@@ -405,11 +583,73 @@ fn a_restore_that_lacks_any_one_manifest_is_complete_or_names_the_salvage() {
         bucket.0.remove(name).unwrap();
 
         let reader = Reader::new(&bucket, &bucket, &key, &ServerState::default);
-        match reader.restore(&Source::default(), None) {
+        let restored = reader.restore(&Source::default(), None);
+        let errors = reader.verify(&Source::default(), 0).unwrap().errors;
+        assert_eq!(restored.is_ok(), errors.is_empty(), "{name}: {errors:?}");
+
+        match restored {
             Ok(restored) => assert!(Data::of_state(&restored.state) == fixture.data, "{name}"),
             Err(error) => assert!(error.to_string().contains("--allow-partial"), "{name}: {error}"),
         }
     }
+}
+
+/// Removes the manifests of the term that has uploaded the last log object. Returns the first entry
+/// that this term has uploaded.
+fn remove_last_lineage(archive: &MemDisk) -> Index {
+    let objects = lost_log_objects(archive);
+    let (term, _) = objects.last().unwrap().file.split_once("-log-").unwrap();
+
+    for (name, _) in archive.files() {
+        if name.starts_with(term) && name.ends_with(".manifest") {
+            archive.remove(&name).unwrap();
+        }
+    }
+    let first = objects.iter().find(|object| object.file.starts_with(term)).unwrap();
+    first_entry_of(&first.file).unwrap()
+}
+
+#[test]
+fn a_term_without_its_lineage_puts_only_its_own_points_in_doubt() {
+    let fixture = Fixture::new();
+    let bucket = Bucket(fixture.archive.fork());
+    let earlier = fixture.history.before(remove_last_lineage(&bucket.0)).revision - 1;
+
+    let key = Key::load(None).unwrap();
+    let reader = Reader::new(&bucket, &bucket, &key, &ServerState::default);
+    let restore = |revision| reader.restore(&Source::default(), Some(Moment::Revision(revision)));
+    assert_eq!(restore(earlier).unwrap().point.revision, earlier);
+
+    let [doubt] = &reader.verify(&Source::default(), 0).unwrap().errors[..] else {
+        panic!("the archive has one fault")
+    };
+    let error = restore(fixture.data.revision).unwrap_err().to_string();
+    assert!(error.contains(doubt), "{error}");
+    assert!(reader.salvage(&Source::default(), None).unwrap().warnings.contains(doubt));
+}
+
+#[test]
+fn the_logs_of_two_copies_are_never_mixed_even_if_a_lineage_is_lost() {
+    let Fixture { directory, archive, .. } = Fixture::new();
+    let bucket = Bucket(archive);
+    let [original, copy] = diverge(&directory, &bucket);
+
+    // The copy's log is longer, so its end looks like the continuation of the original's.
+    assert!(original.steps.keys().last() < copy.steps.keys().last());
+    remove_last_lineage(&bucket.0);
+
+    let key = Key::load(None).unwrap();
+    let reader = Reader::new(&bucket, &bucket, &key, &ServerState::default);
+    let restored = reader.salvage(&Source::default(), None).unwrap();
+    assert!(
+        restored.warnings.iter().any(|text| text.contains("differs")),
+        "{:?}",
+        restored.warnings
+    );
+    assert!(matches!(restored.missing[..], [Loss::Entries { .. }]), "{:?}", restored.missing);
+
+    let found = Data::of_state(&restored.state);
+    assert!(original.steps.values().chain(copy.steps.values()).any(|step| step.data == found));
 }
 
 #[test]
@@ -426,15 +666,17 @@ fn a_last_segment_that_cannot_be_listed_costs_only_the_end() {
     let error = reader.restore(&Source::default(), None).unwrap_err();
     assert!(error.to_string().contains("--allow-partial"), "{error}");
 
-    let last = fixture.changes.values().map(|change| change.revision).max().unwrap();
-    for at in [None, Some(Moment::Revision(last))] {
+    let errors = reader.verify(&Source::default(), 0).unwrap().errors;
+    assert!(errors.iter().any(|error| error.contains("the end of the backup is unknown")));
+    reader.end(&Source::default()).unwrap_err();
+
+    for at in [None, Some(Moment::Revision(fixture.data.revision))] {
         let missing = reader.salvage(&Source::default(), at).unwrap().missing;
-        assert!(matches!(missing[..], [Loss::Entries { last: None, .. }]), "{missing:?}");
+        assert!(matches!(missing[..], [Loss::Entries { .. }]), "{missing:?}");
     }
 
-    let earlier = reader.salvage(&Source::default(), Some(Moment::Revision(660))).unwrap();
+    let earlier = reader.restore(&Source::default(), Some(Moment::Revision(660))).unwrap();
     assert_eq!(earlier.point.revision, 660);
-    assert_eq!(earlier.missing, []);
 }
 
 #[test]

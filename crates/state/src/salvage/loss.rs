@@ -12,24 +12,15 @@ use quorate_store::Gap;
 pub enum Loss {
     /// Changes of keys, in a checkpoint or a backup.
     Changes(Gap),
-    /// Entries of the log, which may have changed anything.
+    /// The end of the log, which may have changed anything.
     Entries {
-        /// The first lost entry.
+        /// The first entry that was not applied.
         first: Index,
-        /// The last one, or `None` if the end of the log is lost.
-        last: Option<Index>,
-        /// The revision before them.
+        /// The last revision that the state has from the cluster.
         revision: i64,
     },
     /// A key whose current value is unreadable.
     Value(Bytes),
-    /// The proof that a write to these keys had the same effect in the cluster.
-    Outcome {
-        /// The first key.
-        key: Bytes,
-        /// The end of the range as in a request, which is empty for one key.
-        range_end: Bytes,
-    },
     /// The leases and version numbers of the keys that were rebuilt from value files.
     Versions {
         /// The number of those keys.
@@ -43,10 +34,6 @@ pub enum Loss {
     EmptyLeases,
     /// The contents of messages.
     Messages(LostMessages),
-    /// The proof that the later sends to this topic had the same effect in the cluster.
-    Sends(String),
-    /// The takes and acknowledgements after another loss.
-    Deliveries,
     /// The list of the topics, with their settings and the progress of their messages.
     Topics,
     /// The users and roles.
@@ -61,22 +48,12 @@ impl fmt::Display for Loss {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Changes(gap) => write_gap(f, gap),
-            Self::Entries { first, last, revision } => {
-                match last {
-                    Some(last) if first == last => write!(f, "log entry {first}")?,
-                    Some(last) => write!(f, "log entries {first} to {last}")?,
-                    None => write!(f, "any log entries from {first} on")?,
-                }
-                write!(f, ", after revision {revision}; any key, topic or user may be affected")
-            }
+            Self::Entries { first, revision } => write!(
+                f,
+                "any writes after revision {revision}, also to topics and users (from log entry \
+                 {first} on)"
+            ),
             Self::Value(key) => write!(f, "the key '{}', whose value is lost", key.escape_ascii()),
-            Self::Outcome { key, range_end } => {
-                write!(f, "the result of a later write to '{}'", key.escape_ascii())?;
-                if !range_end.is_empty() {
-                    write!(f, " up to '{}'", range_end.escape_ascii())?;
-                }
-                f.write_str(", which may depend on lost data; check the value")
-            }
             Self::Versions { keys } => write!(
                 f,
                 "the leases and version numbers of {keys} of those keys, which were rebuilt from \
@@ -91,20 +68,11 @@ impl fmt::Display for Loss {
             Self::Messages(LostMessages { topic, ids }) => {
                 write!(f, "the messages {} to {} of the topic {topic:?}", ids.start(), ids.end())
             }
-            Self::Sends(topic) => {
-                write!(f, "the results of later sends to {topic:?}, which may depend on lost data")
-            }
-            Self::Deliveries => {
-                f.write_str("the later takes and acknowledgements, so finished jobs may run again")
-            }
             Self::Topics => f.write_str(
                 "the list of topics and their settings; messages may be missing, or come back",
             ),
             Self::Users => f.write_str("any users and roles; access control may now be DISABLED"),
-            Self::Sessions => f.write_str(
-                "any sessions, alarms and notes of an earlier salvage; a repeated or refused write \
-                 may have been applied",
-            ),
+            Self::Sessions => f.write_str("any sessions, alarms and notes of an earlier salvage"),
             Self::Recorded(text) => f.write_str(text),
         }
     }

@@ -127,6 +127,7 @@ impl Remains {
 
         let store = store.finish(state.store())?;
         parts.store = Some(store.loaded);
+        let has_history = store.gaps.is_empty() && store.unknown_leases.is_none();
         losses.extend(store.gaps.into_iter().map(Loss::Changes));
         if 0 < store.rebuilt_keys {
             losses.push(Loss::Versions { keys: store.rebuilt_keys });
@@ -135,13 +136,12 @@ impl Remains {
             losses.push(Loss::EmptyLeases);
             losses.extend(leases.into_iter().map(Loss::Lease));
         }
+        if !has_history {
+            losses.push(Loss::History);
+        }
 
         state.replace(parts.finish()?);
-        let mut salvage = Salvage::new(state, index);
-        for loss in losses {
-            salvage.add_loss(loss);
-        }
-        Ok(salvage)
+        Ok(Salvage { state, index, missing: losses })
     }
 }
 

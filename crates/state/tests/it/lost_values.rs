@@ -23,7 +23,7 @@ fn with_value(bytes: usize) -> ServerState {
 }
 
 /// Returns a state whose only value file has lost its only block.
-fn with_lost_value(bytes: usize) -> ServerState {
+pub(crate) fn with_lost_value(bytes: usize) -> ServerState {
     let mut state = with_value(bytes);
     let mut file = state.checkpoint(&[]).values.unwrap().next().unwrap();
 

@@ -272,7 +272,7 @@ async fn a_single_member_starts_if_a_checkpoint_covers_the_damage() {
 }
 
 #[tokio::test]
-async fn a_salvage_saves_the_keys_around_the_damage_and_its_restore_needs_consent() {
+async fn a_salvage_saves_the_keys_before_the_damage_and_its_restore_needs_consent() {
     let (mut cluster, segment) = stopped_member().await;
     let member = &mut cluster.members[0];
     let file = member.data_dir.with_extension("snap").display().to_string();
@@ -291,7 +291,7 @@ async fn a_salvage_saves_the_keys_around_the_damage_and_its_restore_needs_consen
     assert!(refused.stderr.contains("quorate snapshot salvage"), "{refused:?}");
     fs::write(member.files().join("identity"), "damaged too").unwrap();
     let partial = salvage();
-    assert!(partial.code == Some(3) && partial.stdout.contains("39 keys"), "{partial:?}");
+    assert!(partial.code == Some(3) && partial.stdout.contains("35 keys"), "{partial:?}");
     assert!(partial.stdout.contains("access control is DISABLED"), "{partial:?}");
 
     member.data_dir.set_extension("restored");
@@ -303,7 +303,7 @@ async fn a_salvage_saves_the_keys_around_the_damage_and_its_restore_needs_consen
     assert_eq!(run(&restore).code, Some(0));
     member.start();
     member.wait_until_ready();
-    assert_eq!(count(member).await, 39);
+    assert_eq!(count(member).await, 35);
 }
 
 #[tokio::test]

@@ -6,7 +6,6 @@ use std::time::Duration;
 use quorate_archive::{Bypass, Error, Key, Moment, Reader, Restored, Source};
 use quorate_proto::entry::ArchiveRecord;
 use quorate_replica::RawStateMachine;
-use quorate_state::salvage::Loss;
 use quorate_state::time::{CLOCK_TOLERANCE, Selection};
 
 use super::cluster::{Cluster, Committed, empty_state};
@@ -293,27 +292,9 @@ impl Site<'_> {
 
     /// Fails unless a restore can load a whole checkpoint.
     pub(super) fn has_intact_checkpoint(&self, source: &Source) -> Result<(), String> {
-        let refusal = match self.read(|reader| reader.verify(source, u64::MAX)) {
-            Ok(verified) if verified.periods.is_empty() => return Err(format!("{verified:?}")),
-            Ok(_) => return Ok(()),
-            Err(refusal) => refusal,
-        };
-
-        let bad_sector = self.world.storage.borrow().bad_sector.clone().unwrap_or_default();
-        let is_log_folder =
-            |name: Name<'_>| name.kind == Kind::Segment && name.folder == bad_sector;
-        if !Name::parse(&bad_sector).is_some_and(is_log_folder) {
-            return Err(refusal.to_string());
-        }
-
-        // Once the later log has expired, nothing shows where an unreadable folder ends. Only a
-        // partial restore accepts that, and it must lack nothing but entries of the log.
-        let salvaged = self.read(|reader| reader.salvage(source, None));
-        let missing = salvaged.map_err(|error| error.to_string())?.missing;
-        if missing.iter().all(|loss| matches!(loss, Loss::Entries { .. })) {
-            return Ok(());
-        }
-        Err(format!("a partial restore lacks {missing:?}"))
+        let verified = self.read(|reader| reader.verify(source, u64::MAX));
+        let verified = verified.map_err(|error| error.to_string())?;
+        if verified.periods.is_empty() { Err(format!("{verified:?}")) } else { Ok(()) }
     }
 
     /// Checks that an intact and expired checkpoint has outlived all other uploads, even those that

@@ -116,7 +116,7 @@ fn a_checkpoint_counts_despite_an_unreadable_log_folder_but_only_if_it_is_intact
         let last = segments.max_by_key(|name| name.index).expect("the log is uploaded");
         site.world.storage.borrow_mut().bad_sector = Some(last.folder.to_owned());
 
-        assert!(site.read(|reader| reader.verify(&source, u64::MAX)).is_err());
+        assert!(site.read(|reader| reader.restore(&source, None)).is_err());
         assert_eq!(site.has_intact_checkpoint(&source), Ok(()));
 
         let is_part = |name: Name<'_>| name.kind == Kind::Checkpoint && !name.is_manifest;

@@ -14,8 +14,9 @@ Examples:
   quorate snapshot salvage rescued.snap --data-dir /var/lib/quorate
   quorate snapshot restore rescued.snap --data-dir new
 
-Use this if a member no longer starts, and no other member or backup has its data. The command skips
-each damaged block, and lists what is missing. Restoring such a snapshot needs --allow-partial.
+Use this if a member no longer starts, and no other member or backup has its data. The command lists
+what is missing. A lost log entry or a damaged checkpoint also costs the writes after it.
+Restoring such a snapshot needs --allow-partial.
 The directory's data is not changed. The command needs up to twice as much memory as the member.
 
 Exit status: 0 if nothing is missing, 3 if some data is missing, 1 if no snapshot was written.";
