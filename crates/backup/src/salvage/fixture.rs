@@ -100,6 +100,21 @@ impl Fixture {
         };
         leader.upload_during(&archive, rest).await;
 
+        Self::after(leader, workload.history, directory, archive)
+    }
+
+    /// Returns a member that has put `value` between two others. It has only a log.
+    pub(super) fn with_value(value: &[u8]) -> Self {
+        let directory = MemDisk::unrecorded();
+        let mut workload = Workload::new(1);
+
+        let leader = Leader::start(&directory, setup(1));
+        workload.write_between_others(&leader, value);
+        Self::after(leader, workload.history, directory, Bucket(MemDisk::unrecorded()))
+    }
+
+    /// Takes a backup of the member, and stops it.
+    fn after(leader: Leader, history: History, directory: MemDisk, archive: Bucket) -> Self {
         let data = Data::of_state(&leader.state());
         let last_included = leader.replica.borrow().last_included();
         let info = BackupInfo { cluster: 1, member: 1, members: Vec::new(), last_included };
@@ -107,7 +122,7 @@ impl Fixture {
         leader.stop();
 
         let checkpoint = last_included.index;
-        Self { data, history: workload.history, directory, checkpoint, backup, archive: archive.0 }
+        Self { data, history, directory, checkpoint, backup, archive: archive.0 }
     }
 }
 

@@ -4,6 +4,8 @@ pub(crate) mod file;
 #[cfg(test)]
 mod fixture;
 #[cfg(test)]
+mod forgery;
+#[cfg(test)]
 mod tests;
 #[cfg(test)]
 mod workload;

@@ -23,6 +23,7 @@ use super::fixture::{
     Bucket, Data, Fixture, UNLISTABLE, add_checkpoint, diverge, index_of_checkpoint, upload,
     write_to_unwritable_segment,
 };
+use super::forgery::{self, FORGED_KEY, FRAME_MAGIC, RECORD_MAGIC, SEGMENT};
 use super::workload::Step;
 use crate::continuous::Key;
 use crate::{Backup, BackupError, HashCheck, Scratch};
@@ -72,6 +73,17 @@ impl Case {
             cases.extend(damages.into_iter().map(case));
         }
         cases
+    }
+
+    /// Returns a flipped bit in each header of a file that begins with `magic`.
+    fn in_headers(disk: &MemDisk, file: &str, magic: &[u8]) -> Vec<Self> {
+        let content = disk.content(file).unwrap();
+        let case = |offset: usize| Self {
+            file: file.to_owned(),
+            file_bytes: content.len() as u64,
+            damage: Damage::Bit { offset: offset as u64 },
+        };
+        forgery::offsets_of(magic, &content).map(case).collect()
     }
 
     /// Returns a damaged copy of a disk.
@@ -408,6 +420,47 @@ fn damage_in_a_backup_costs_only_its_block() {
                 assert!(matches!(case.damage, Damage::Cut { offset: ..256 }), "{case:?}: {error}");
             }
         }
+    }
+}
+
+#[test]
+fn a_record_inside_a_value_never_becomes_an_entry() {
+    let fixture = forgery::with_record(0);
+    let mut cases = Case::in_headers(&fixture.directory, SEGMENT, RECORD_MAGIC);
+
+    // The entries before the first write have no recorded state.
+    let first_write = &fixture.history.steps.values().next().unwrap().body;
+    let log = fixture.directory.content(SEGMENT).unwrap();
+    let start = forgery::offsets_of(first_write, &log).next().unwrap() as u64;
+    cases.retain(|case| matches!(case.damage, Damage::Bit { offset } if start < offset));
+
+    for case in cases {
+        let (found, missing) = salvage(case.apply(&fixture.directory), &case);
+        case.check(&fixture, &found, &missing);
+    }
+}
+
+/// This shows that only the salt keeps the record of the previous test out of the result.
+#[test]
+fn a_client_that_knew_the_salt_could_forge_an_entry() {
+    let fixture = forgery::with_record(MemDisk::SALT);
+    let cases = Case::in_headers(&fixture.directory, SEGMENT, RECORD_MAGIC);
+
+    let mut results = cases.iter().map(|case| salvage(case.apply(&fixture.directory), case));
+    assert!(results.any(|(found, _)| found.keys.contains_key(FORGED_KEY.as_bytes())));
+}
+
+#[test]
+fn a_frame_inside_a_value_never_replaces_the_users() {
+    let fixture = forgery::with_frame();
+    let disk = MemDisk::unrecorded();
+    disk.set_content(BACKUP, fixture.backup.clone());
+
+    for case in Case::in_headers(&disk, BACKUP, FRAME_MAGIC) {
+        let damaged = case.apply(&disk).content(BACKUP).unwrap();
+        let Backup { store, topics, auth, missing, .. } = load(io::Cursor::new(damaged)).unwrap();
+
+        case.check(&fixture, &Data::of(&store, &topics, &auth), &missing);
     }
 }
 

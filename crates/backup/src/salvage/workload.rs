@@ -60,8 +60,7 @@ impl Workload {
 
     /// Fills the store, and takes the first checkpoint.
     pub(super) fn begin(&mut self, leader: &Leader) {
-        let password_hash = quorate_auth::PasswordHash::from_bcrypt(b"hash");
-        leader.commit(Operation::Auth(quorate_auth::Command::Bootstrap { password_hash }.into()));
+        leader.commit(create_root());
         leader.commit(Operation::LeaseGrant(LeaseGrantRequest { id: LEASE, ttl: 60 }));
 
         let topic = CreateTopicRequest { topic: TOPIC.to_owned(), settings: None };
@@ -89,6 +88,16 @@ impl Workload {
                 40 => self.use_old_values(leader),
                 _ => {}
             }
+        }
+    }
+
+    /// Creates a user, and puts `value` between two random ones.
+    pub(super) fn write_between_others(&mut self, leader: &Leader, value: &[u8]) {
+        self.commit(leader, create_root());
+
+        let chosen = PutRequest { value: Bytes::copy_from_slice(value), ..self.put("b", 0) };
+        for put in [self.put("a", 500), chosen, self.put("c", 500)] {
+            self.commit(leader, Operation::Put(put));
         }
     }
 
@@ -204,6 +213,11 @@ impl Workload {
         assert_eq!(step.data.revision, revision, "the member has accepted the write");
         step
     }
+}
+
+fn create_root() -> Operation {
+    let password_hash = quorate_auth::PasswordHash::from_bcrypt(b"hash");
+    Operation::Auth(quorate_auth::Command::Bootstrap { password_hash }.into())
 }
 
 /// Returns the revision of a key's last put, or 0 if the key does not exist.
