@@ -501,7 +501,8 @@ fn a_backup_has_no_alarms() {
         index: Index::new(1),
         term: Term::new(1),
         incarnation: 1,
-        body: Entry::new(RaiseAlarm { member: 1, quota: 1, is_disk: false }).encode(),
+        body: Entry::new(RaiseAlarm { member: 1, quota: 1, is_disk: false, is_explicit: false })
+            .encode(),
         reply_mode: ReplyMode::NoReply,
     };
     state.apply(&[command], &mut Vec::new());

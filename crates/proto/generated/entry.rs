@@ -374,6 +374,9 @@ pub struct RaiseAlarm {
     /// True if that is its quota of stored data, and not of memory.
     #[prost(bool, required, tag = "3")]
     pub is_disk: bool,
+    /// True if the member's own setting makes that quota lower than the capacity of the majority.
+    #[prost(bool, required, tag = "4")]
+    pub is_explicit: bool,
 }
 /// Removes a member's alarm, unless an operator activated it.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

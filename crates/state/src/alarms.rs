@@ -24,6 +24,9 @@ const OPERATOR_TAG: u8 = 1;
 /// The tag of [`Cause::Disk`].
 const DISK_TAG: u8 = 2;
 
+/// The tag of [`Cause::Explicit`].
+const EXPLICIT_TAG: u8 = 3;
+
 /// The reason for an alarm.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cause {
@@ -31,6 +34,9 @@ pub enum Cause {
     Quota(u64),
     /// The member exceeded this quota of stored data.
     Disk(u64),
+    /// The member exceeded this quota of stored data, which is its own setting. Its peers may have
+    /// a higher one.
+    Explicit(u64),
     /// A client activated the alarm, so only a client removes it.
     Operator,
 }
@@ -39,17 +45,20 @@ impl Cause {
     /// Returns the cause that an entry names.
     #[must_use]
     pub fn of(alarm: RaiseAlarm) -> Self {
-        if alarm.is_disk { Self::Disk(alarm.quota) } else { Self::Quota(alarm.quota) }
+        match alarm {
+            RaiseAlarm { is_disk: false, quota, .. } => Self::Quota(quota),
+            RaiseAlarm { is_explicit: false, quota, .. } => Self::Disk(quota),
+            RaiseAlarm { is_explicit: true, quota, .. } => Self::Explicit(quota),
+        }
     }
 
     /// Returns the exceeded quota, if it is one of this resource.
     #[must_use]
     pub fn quota_of(self, resource: Resource) -> Option<u64> {
         match (self, resource) {
-            (Self::Quota(quota), Resource::Memory) | (Self::Disk(quota), Resource::Disk) => {
-                Some(quota)
-            }
-            (Self::Quota(_) | Self::Disk(_) | Self::Operator, _) => None,
+            (Self::Quota(quota), Resource::Memory)
+            | (Self::Disk(quota) | Self::Explicit(quota), Resource::Disk) => Some(quota),
+            (Self::Quota(_) | Self::Disk(_) | Self::Explicit(_) | Self::Operator, _) => None,
         }
     }
 }
@@ -117,6 +126,10 @@ impl Alarms {
                     bytes.put_u8(DISK_TAG);
                     bytes.put_u64_le(quota);
                 }
+                Cause::Explicit(quota) => {
+                    bytes.put_u8(EXPLICIT_TAG);
+                    bytes.put_u64_le(quota);
+                }
                 Cause::Operator => {
                     bytes.put_u8(OPERATOR_TAG);
                     bytes.put_u64_le(0);
@@ -141,6 +154,7 @@ impl Alarms {
             let cause = match tag {
                 QUOTA_TAG => Cause::Quota(quota),
                 DISK_TAG => Cause::Disk(quota),
+                EXPLICIT_TAG => Cause::Explicit(quota),
                 OPERATOR_TAG => Cause::Operator,
                 _ => return None,
             };
@@ -182,11 +196,12 @@ mod tests {
         (1..1000).for_each(|member| alarms.activate(member));
         alarms.raise(0, Cause::Quota(5));
         alarms.raise(1000, Cause::Disk(6));
-        assert_eq!(alarms.iter().count(), ALARMS_MAX + 2);
+        alarms.raise(1001, Cause::Explicit(7));
+        assert_eq!(alarms.iter().count(), ALARMS_MAX + 3);
 
         let bytes = alarms.encode();
         assert_eq!(Alarms::decode(&bytes), Some(alarms));
         assert_eq!(Alarms::decode(&bytes[1..]), None);
-        assert_eq!(Alarms::decode(&[3; ALARM_BYTES]), None);
+        assert_eq!(Alarms::decode(&[4; ALARM_BYTES]), None);
     }
 }

@@ -64,6 +64,12 @@ impl Limits {
         self.majority.min(self.configured.unwrap_or(u64::MAX))
     }
 
+    /// Returns whether this member's own setting makes its quota lower than that of its peers.
+    #[must_use]
+    pub fn is_quota_explicit(self) -> bool {
+        self.quota() < self.majority
+    }
+
     /// Returns whether a voter cannot hold `used` bytes, which its cluster may store.
     #[must_use]
     pub fn impairs_voter(self, used: u64) -> bool {
@@ -141,6 +147,8 @@ mod tests {
     fn an_explicit_quota_raises_the_alarm_of_a_voter_and_keeps_a_newcomer_out() {
         let limits = Limits { configured: Some(50), ..limits(50) };
         assert_eq!(limits.quota(), 50);
+        assert!(limits.is_quota_explicit());
+        assert!(!Limits { majority: 50, ..limits }.is_quota_explicit(), "all voters have it");
         assert!(!limits.impairs_voter(51));
         assert!(limits.impairs_newcomer(51));
     }

@@ -117,7 +117,7 @@ pub(crate) fn commands() -> Vec<Bytes> {
         Entry::new(LeasedTxn { ttl: 60, txn: txn(), random: 1 }),
         Entry::new(Publish::default()),
         Entry::new(TrimSessions { bytes_max: 1 << 20 }),
-        Entry::new(RaiseAlarm { member: 1, quota: 1, is_disk: false }),
+        Entry::new(RaiseAlarm { member: 1, quota: 1, is_disk: false, is_explicit: false }),
         Entry::new(ClearAlarm { member: 1 }),
     ];
     [key_commands(), others.iter().map(Entry::encode).collect(), user_commands()].concat()

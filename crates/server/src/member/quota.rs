@@ -207,10 +207,12 @@ impl Quota {
     /// Returns the last recorded usage, with the quota as its limit.
     pub(crate) fn usage_of(&self, resource: Resource) -> Usage {
         let meter = self.meter(resource);
+        let limits = self.limits(resource);
         Usage {
             resource,
             freed: self.freed.load(Ordering::Acquire),
-            limit: self.limits(resource).quota(),
+            limit: limits.quota(),
+            is_limit_explicit: limits.is_quota_explicit(),
             data: meter.data_bytes.load(Ordering::Relaxed),
             sessions: meter.session_bytes.load(Ordering::Relaxed),
             history: meter.history_bytes.load(Ordering::Relaxed),

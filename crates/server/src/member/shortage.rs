@@ -22,7 +22,7 @@ impl LocalMember {
             Cause::Quota(quota) => Some(format!(
                 "memory is short: the keys and the small values need more than {quota} bytes"
             )),
-            Cause::Disk(quota) => Some(format!(
+            Cause::Disk(quota) | Cause::Explicit(quota) => Some(format!(
                 "disk space is short: the stored data exceeds the quota of {quota} bytes, which \
                  --quota-backend-bytes or else the space on most volumes sets"
             )),

@@ -165,7 +165,7 @@ fn alarms(member: &LocalMember) -> Vec<Alarm> {
     let alarm = |(id, cause)| {
         let cause = match cause {
             Cause::Quota(_) => "memory",
-            Cause::Disk(_) => "disk",
+            Cause::Disk(_) | Cause::Explicit(_) => "disk",
             Cause::Operator => "operator",
         };
         Alarm { member: member.data.names.of(NodeId::new(id)), cause: cause.to_owned() }

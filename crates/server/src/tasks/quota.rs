@@ -155,6 +155,14 @@ fn log_changes(local: &LocalMember, before: &Alarms, now: &Alarms) {
                  new data; delete data and compact the history, enlarge the volume, or raise \
                  --quota-backend-bytes; 'quorate du' shows the keys and topics that use the quota"
             ),
+            Cause::Explicit(quota) => tracing::warn!(
+                %member,
+                used = used(Resource::Disk),
+                quota,
+                "alarm NOSPACE: a member exceeds its own quota of disk space, so the cluster \
+                 rejects new data; delete data and compact the history, or raise \
+                 --quota-backend-bytes there; if that member is gone, run 'quorate alarm disarm'"
+            ),
             Cause::Operator => tracing::warn!(
                 %member,
                 "alarm NOSPACE: a client activated it, so the cluster rejects new data; \

@@ -7,8 +7,8 @@ use quorate_node::MemberKind;
 use quorate_proto::etcdserverpb::CompactionRequest;
 use quorate_state::Operation;
 use quorate_state::tasks::{
-    AutoCompaction, Compaction, Context, Event, LeaseExpiry, MemberHealth, QuotaCheck, Redelivery,
-    Resource, Step, Task, Ticker,
+    AutoCompaction, Compaction, Context, Event, LeaseExpiry, QuotaCheck, Redelivery, Resource,
+    Step, Task, Ticker,
 };
 use tokio::sync::Notify;
 use tokio::task::spawn_blocking;
@@ -44,8 +44,7 @@ pub(crate) async fn run_all(member: Arc<LocalMember>, compaction_mode: Option<Au
         // A replay of the log passes old states, whose size must not change an alarm.
         member.lifecycle.caught_up.wait().await;
 
-        let election_timeout = member.settings.election_timeout;
-        let check = QuotaCheck::new(member.identity.id, election_timeout, compaction_mode);
+        let check = QuotaCheck::new(member.identity.id, compaction_mode);
         run_for(member, resource, check, &member.data.quota.meter(resource).exceeded).await;
     };
 
@@ -164,7 +163,6 @@ async fn execute(member: &LocalMember, step: Step, wake: &Notify) -> Result<Even
             member.telemetry.metrics.early_compactions.increment();
             Ok(Event::Applied)
         }
-        Step::ListMembers => health(member).await.map(Event::Members),
         Step::TakeSnapshot => {
             member.node.take_snapshot();
             Ok(Event::Woken)
@@ -193,21 +191,4 @@ fn log_compaction(revision: i64, result: &Result<(), Error>) {
             tracing::warn!(revision, %error, "automatic compaction failed and will be retried");
         }
     }
-}
-
-/// Returns the health of each member, as the leader sees it.
-async fn health(leader: &LocalMember) -> Result<Vec<MemberHealth>, Error> {
-    let members = leader.node.members().await?;
-    let peers = leader.node.detail(0).await?.peers;
-    let without_space = leader.node.members_without_space();
-
-    let health_of = |id: u64| {
-        let peer = peers.iter().find(|peer| peer.id.value() == id);
-        MemberHealth {
-            id,
-            silence: peer.map_or(Duration::MAX, |peer| peer.silence),
-            has_disk_space: without_space.iter().all(|full| full.value() != id),
-        }
-    };
-    Ok(members.iter().map(|member| health_of(member.id)).collect())
 }

@@ -46,7 +46,7 @@ impl Task for LeaseExpiry {
                 self.due = None;
                 self.paused_until = clock() + TICK;
             }
-            Event::Woken | Event::Applied | Event::Members(_) => {}
+            Event::Woken | Event::Applied => {}
         }
 
         if clock() < self.paused_until {

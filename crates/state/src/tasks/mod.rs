@@ -20,7 +20,7 @@ use quorate_store::Lessor;
 pub use self::compaction::{AutoCompaction, Compaction};
 pub use self::expiry::{LeaseExpiry, TimerRound};
 pub use self::memory::{MemoryCheck, MemorySample};
-pub use self::quota::{MemberHealth, PAUSE, QuotaCheck, Resource, Usage, WAIT_MAX};
+pub use self::quota::{PAUSE, QuotaCheck, Resource, Usage, WAIT_MAX};
 pub use self::redelivery::Redelivery;
 pub use self::ticker::Ticker;
 use crate::{Alarms, Operation};
@@ -88,14 +88,12 @@ pub enum Step {
     /// Proposes a compaction at this revision before the retention has passed, like
     /// [`Step::Propose`].
     CompactEarly(i64),
-    /// Lists the members as the leader sees them.
-    ListMembers,
     /// Starts a snapshot, without waiting for it.
     TakeSnapshot,
 }
 
 /// The result of a [`Step`].
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Event {
     /// The sleep has ended, or a step without a result of its own has finished.
     Woken,
@@ -105,8 +103,6 @@ pub enum Event {
     Applied,
     /// The earlier renewals were answered.
     RenewalsAnswered,
-    /// The current members.
-    Members(Vec<MemberHealth>),
     /// The step failed or was interrupted. A proposal may still be applied.
     Failed,
 }

@@ -2,7 +2,7 @@
 //!
 //! `space.rs` decides the quota of each [`Resource`], and a member runs a task for each.
 //! It has at most one alarm. Any voter clears that alarm once the data fits, because its owner may
-//! be too slow to do so.
+//! be slow, down or removed.
 //!
 //! A member that exceeds its quota raises the alarm only if it can free nothing. Until then, it
 //! compacts the history if the retention allows that, and delays its large writes (`throttle.rs`).
@@ -27,7 +27,7 @@ use super::compaction::early_target;
 use super::reclaim::{NO_CHANGE, Reclaim};
 use super::{AutoCompaction, Context, Event, Step, Task, next_idle_check};
 use crate::throttle::growth_max;
-use crate::{Operation, ServerState};
+use crate::{Cause, Operation, ServerState};
 
 /// The time between two checks of the usage.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
@@ -45,9 +45,6 @@ const REPEAT_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The time between two requests for a checkpoint, while compacted tombstones need much memory.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
-
-/// The number of election timeouts after which the leader manages a silent member's alarm.
-const SILENCE_MAX: u32 = 3;
 
 /// The usage of an empty state. It is not 0, because tools divide by it.
 const EMPTY_BYTES: u64 = 4096;
@@ -88,6 +85,8 @@ pub struct Usage {
     pub resource: Resource,
     /// The quota.
     pub limit: u64,
+    /// True if the member's own setting makes that quota lower than that of its peers.
+    pub is_limit_explicit: bool,
     /// The size of the store, the topics and the users.
     pub data: u64,
     /// The memory of the sessions.
@@ -107,6 +106,7 @@ impl Usage {
         Self {
             resource: Resource::Memory,
             limit,
+            is_limit_explicit: false,
             data: state.usage(),
             sessions: state.sessions().usage(),
             history: state.history_usage(),
@@ -195,24 +195,11 @@ impl Usage {
     }
 }
 
-/// A member, as its leader sees it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct MemberHealth {
-    /// The member's id.
-    pub id: u64,
-    /// The time since its last message, or [`Duration::MAX`] if the leader does not know it.
-    pub silence: Duration,
-    /// False if its disk is full. It then cannot propose.
-    pub has_disk_space: bool,
-}
-
 /// The task that manages the alarms and the size of the sessions. Each check changes at most one
 /// alarm. Its runner should wake it as soon as an alarm or a trim is due.
 #[derive(Debug)]
 pub struct QuotaCheck {
     member: u64,
-    /// The silence after which the leader manages a member's alarm.
-    silence_max: Duration,
     /// True if the history gives way to new data.
     compacts_early: bool,
     /// The size of the live data, plus that of deleted data which the history may still have.
@@ -256,7 +243,6 @@ impl Task for QuotaCheck {
             // Sessions may exceed their share at every check, so a trim must not end the check.
             // A compaction may have freed too little.
             Event::Applied if was_freeing => self.check_usage(context),
-            Event::Members(members) => self.clear_for_absent(context, &members),
             Event::Applied | Event::RenewalsAnswered | Event::Failed => None,
         };
 
@@ -267,10 +253,9 @@ impl Task for QuotaCheck {
 impl QuotaCheck {
     /// Returns the task of the member with this id.
     #[must_use]
-    pub fn new(member: u64, election_timeout: Duration, mode: Option<AutoCompaction>) -> Self {
+    pub fn new(member: u64, mode: Option<AutoCompaction>) -> Self {
         Self {
             member,
-            silence_max: SILENCE_MAX * election_timeout,
             compacts_early: matches!(mode, Some(AutoCompaction::UpTo(_))),
             live_peak: u64::MAX,
             waiting: None,
@@ -341,14 +326,7 @@ impl QuotaCheck {
         if let Some(step) = self.check_own_alarm(context) {
             return Some(step);
         }
-        if let Some(member) = self.obsolete_alarm(context) {
-            return Some(clear_alarm(member));
-        }
-
-        // Only the leader knows whether the other members can still clear their own alarms.
-        let has_other_alarms = self.alarms_of_others(context).next().is_some();
-        let is_leader = context.leader_term.is_some();
-        (has_other_alarms && is_leader).then_some(Step::ListMembers)
+        self.obsolete_alarm(context).map(clear_alarm)
     }
 
     /// Returns the next step of the wait for a compaction, which may make the alarm unnecessary.
@@ -427,45 +405,25 @@ impl QuotaCheck {
         }
     }
 
-    /// Returns another member with an alarm, although the data fits that alarm's quota again.
-    /// A slow checkpoint there may retain the deleted data for a long time.
+    /// Returns another member with an alarm, although the data fits again. That member may be
+    /// down, or a slow checkpoint there may retain the deleted data for a long time.
     fn obsolete_alarm(&self, context: &Context<'_>) -> Option<u64> {
         let usage = context.usage;
 
-        for (member, cause) in context.alarms.iter() {
-            let Some(quota) = cause.quota_of(usage.resource) else { continue };
-            let stricter = Usage { limit: quota.min(usage.limit), ..usage };
-            if member != self.member && stricter.can_clear() {
+        for member in quota_alarms(context).filter(|member| *member != self.member) {
+            // An explicit quota binds the whole cluster. Any other one was the capacity of the
+            // majority, of which this member has a newer figure.
+            let limit = match context.alarms.of(member) {
+                Some(Cause::Explicit(quota)) => quota.min(usage.limit),
+                Some(Cause::Quota(_) | Cause::Disk(_) | Cause::Operator) | None => usage.limit,
+            };
+
+            let governing = Usage { limit, ..usage };
+            if governing.can_clear() {
                 return Some(member);
             }
         }
         None
-    }
-
-    /// Clears the alarm of a removed member, or that of a silent member if the data fits again.
-    fn clear_for_absent(&self, context: &Context<'_>, members: &[MemberHealth]) -> Option<Step> {
-        for member in self.alarms_of_others(context) {
-            let health = members.iter().find(|health| health.id == member);
-            let is_obsolete = match health {
-                Some(health) => self.is_silent(health) && context.usage.can_clear(),
-                None => true,
-            };
-
-            if is_obsolete {
-                return Some(clear_alarm(member));
-            }
-        }
-        None
-    }
-
-    /// Returns whether a member cannot clear its own alarm. With a full disk, it cannot propose.
-    fn is_silent(&self, health: &MemberHealth) -> bool {
-        self.silence_max <= health.silence || !health.has_disk_space
-    }
-
-    /// Returns the other members that have raised an alarm.
-    fn alarms_of_others(&self, context: &Context<'_>) -> impl Iterator<Item = u64> {
-        quota_alarms(context).filter(|member| *member != self.member)
     }
 
     /// Returns the last step of a check: a checkpoint if one is due, or else the sleep.
@@ -514,8 +472,12 @@ fn quota_alarms(context: &Context<'_>) -> impl Iterator<Item = u64> {
 }
 
 fn raise_alarm(member: u64, usage: Usage) -> Step {
-    let is_disk = usage.resource == Resource::Disk;
-    Step::Propose(Operation::RaiseAlarm(RaiseAlarm { member, quota: usage.limit, is_disk }))
+    Step::Propose(Operation::RaiseAlarm(RaiseAlarm {
+        member,
+        quota: usage.limit,
+        is_disk: usage.resource == Resource::Disk,
+        is_explicit: usage.is_limit_explicit,
+    }))
 }
 
 fn clear_alarm(member: u64) -> Step {
@@ -537,11 +499,15 @@ mod tests {
 
     fn member_using(used: u64) -> (Member, QuotaCheck) {
         let usage = Usage { limit: QUOTA, data: used - EMPTY_BYTES, ..Usage::default() };
-        (Member { usage, ..Member::leader() }, QuotaCheck::new(1, SECOND, None))
+        (Member { usage, ..Member::leader() }, QuotaCheck::new(1, None))
     }
 
     fn raise(member: u64) -> Operation {
-        Operation::RaiseAlarm(RaiseAlarm { member, quota: QUOTA, is_disk: false })
+        raise_at(member, QUOTA)
+    }
+
+    fn raise_at(member: u64, quota: u64) -> Operation {
+        Operation::RaiseAlarm(RaiseAlarm { member, quota, ..RaiseAlarm::default() })
     }
 
     /// Returns the step that follows the read of a check.
@@ -582,7 +548,7 @@ mod tests {
                 ServerState::new(store, Default::default(), Default::default(), Default::default());
 
             let member = Member { leader_term: None, state, ..Member::leader() };
-            Self { member, task: QuotaCheck::new(1, SECOND, Some(mode)) }
+            Self { member, task: QuotaCheck::new(1, Some(mode)) }
         }
 
         fn apply(&mut self, operation: Operation) {
@@ -612,10 +578,9 @@ mod tests {
                     }
                     Step::Propose(operation) => operation,
                     Step::Sleep(_) => return proposals,
-                    step @ (Step::AnswerRenewals
-                    | Step::FreeTimers(_)
-                    | Step::ListMembers
-                    | Step::TakeSnapshot) => panic!("{step:?}"),
+                    step @ (Step::AnswerRenewals | Step::FreeTimers(_) | Step::TakeSnapshot) => {
+                        panic!("{step:?}")
+                    }
                 };
 
                 proposals.push(operation.clone());
@@ -720,21 +685,13 @@ mod tests {
     }
 
     #[test]
-    fn the_old_quota_of_a_silent_member_neither_shortens_the_history_nor_sustains_its_alarm() {
+    fn the_old_quota_of_a_peer_neither_shortens_the_history_nor_sustains_its_alarm() {
         let mut follower = Follower::new(AutoCompaction::default());
         (0..40).for_each(|_| follower.put(0));
         assert_eq!(follower.check(), []);
 
-        follower.apply(Operation::RaiseAlarm(RaiseAlarm {
-            member: 2,
-            quota: QUOTA / 4,
-            is_disk: false,
-        }));
-        assert_eq!(follower.check(), []);
-
-        let silent = MemberHealth { id: 2, silence: Duration::MAX, has_disk_space: true };
-        let step = follower.member.step(&mut follower.task, Event::Members(vec![silent]));
-        assert_eq!(step, clear_alarm(2));
+        follower.apply(raise_at(2, QUOTA / 4));
+        assert_eq!(follower.check(), [Operation::ClearAlarm(ClearAlarm { member: 2 })]);
     }
 
     #[test]
@@ -806,11 +763,7 @@ mod tests {
     #[test]
     fn a_full_member_proposes_entries_until_a_tenth_is_free() {
         let (mut member, mut task) = member_using(90_001);
-        member.apply(Operation::RaiseAlarm(RaiseAlarm {
-            member: 1,
-            quota: QUOTA / 2,
-            is_disk: false,
-        }));
+        member.apply(raise_at(1, QUOTA / 2));
         assert_eq!(check(&member, &mut task), Step::Propose(raise(1)), "the quota has changed");
 
         member.apply(raise(1));
@@ -835,41 +788,30 @@ mod tests {
     }
 
     #[test]
-    fn any_voter_clears_an_alarm_once_the_data_fits_its_quota() {
-        for (used, expected) in [(90_000, clear_alarm(2)), (90_001, sleep_until(100))] {
-            let (mut member, mut task) = member_using(used);
-            member.leader_term = None;
-            member.apply(raise(2));
-
-            assert_eq!(check(&member, &mut task), expected);
-        }
-    }
-
-    #[test]
-    fn the_leader_clears_the_alarm_of_a_member_that_cannot_do_so() {
-        let healthy = MemberHealth { id: 2, silence: 2 * SECOND, has_disk_space: true };
-        let silent = MemberHealth { silence: 3 * SECOND, ..healthy };
-        for (used, other, is_cleared) in [
-            (90_000, healthy, false),
-            (90_000, silent, true),
-            (90_000, MemberHealth { has_disk_space: false, ..healthy }, true),
-            (90_001, silent, false),
-            (90_001, MemberHealth { id: 3, ..healthy }, true),
+    fn any_voter_clears_an_alarm_once_the_data_fits_its_own_quota_and_an_explicit_one() {
+        for (quota, is_explicit, used_max) in [
+            (QUOTA / 2, false, 90_000),
+            (QUOTA * 2, false, 90_000),
+            (QUOTA / 2, true, 45_000),
+            (QUOTA * 2, true, 90_000),
         ] {
-            let (mut member, mut task) = member_using(used);
-            let alarm = RaiseAlarm { member: 2, quota: QUOTA / 2, is_disk: false };
-            member.apply(Operation::RaiseAlarm(alarm));
+            // The peer raises the alarm itself, so its entry must record the kind of its quota.
+            let (mut peer, _) = member_using(quota + 1);
+            peer.usage.resource = Resource::Disk;
+            peer.usage.limit = quota;
+            peer.usage.is_limit_explicit = is_explicit;
+            let Step::Propose(alarm) = check(&peer, &mut QuotaCheck::new(2, None)) else {
+                panic!("the peer raises no alarm");
+            };
 
-            assert_eq!(check(&member, &mut task), Step::ListMembers);
-            let step = member.step(&mut task, Event::Members(vec![other]));
-            assert_eq!(
-                step,
-                if is_cleared { clear_alarm(2) } else { sleep_until(100) },
-                "{other:?}"
-            );
+            for (used, expected) in [(used_max, clear_alarm(2)), (used_max + 1, sleep_until(100))] {
+                let (mut member, mut task) = member_using(used);
+                member.usage.resource = Resource::Disk;
+                member.leader_term = None;
+                member.apply(alarm.clone());
 
-            member.leader_term = None;
-            assert_eq!(check(&member, &mut task), sleep_until(100));
+                assert_eq!(check(&member, &mut task), expected, "{alarm:?}");
+            }
         }
     }
 
@@ -884,11 +826,7 @@ mod tests {
         assert_eq!(check(&member, &mut task), Step::Propose(trim));
 
         // The check continues after the trim.
-        member.apply(Operation::RaiseAlarm(RaiseAlarm {
-            member: task.member,
-            quota: 1,
-            is_disk: false,
-        }));
+        member.apply(raise_at(task.member, 1));
         assert_eq!(member.step(&mut task, Event::Applied), clear_alarm(task.member));
         assert_eq!(member.step(&mut task, Event::Applied), sleep_until(100));
     }

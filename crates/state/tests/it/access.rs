@@ -123,7 +123,7 @@ fn after_enabling_only_the_commands_of_members_need_no_user() {
         (plain(Expiry::default()), Ok(0)),
         (plain(Redelivery::default()), Ok(0)),
         (plain(Publish::default()), Ok(0)),
-        (plain(RaiseAlarm { member: 1, quota: 1, is_disk: false }), Ok(0)),
+        (plain(RaiseAlarm { member: 1, quota: 1, is_disk: false, is_explicit: false }), Ok(0)),
         (by("ann", put("k", 0)), Err(Error::Full)),
         add("despite the alarm"),
     ]);

@@ -27,7 +27,7 @@ use crate::fixture::{
 };
 use crate::format::entries;
 
-const RAISE: RaiseAlarm = RaiseAlarm { member: 1, quota: 1, is_disk: false };
+const RAISE: RaiseAlarm = RaiseAlarm { member: 1, quota: 1, is_disk: false, is_explicit: false };
 
 fn txn(request: quorate_proto::etcdserverpb::request_op::Request) -> TxnRequest {
     TxnRequest { success: vec![RequestOp { request: Some(request) }], ..TxnRequest::default() }

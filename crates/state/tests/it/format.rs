@@ -90,7 +90,10 @@ fn basic_entries() -> Vec<(Entry, &'static str)> {
             "f20112 080a 1200 1a0172 2a05080112016b 3000 3800",
         ),
         (Entry::new(Publish { id: 7, ..Default::default() }), "c20204 0807 1200"),
-        (Entry::new(RaiseAlarm { member: 7, quota: 9, is_disk: false }), "ca0206 0807 1009 1800"),
+        (
+            Entry::new(RaiseAlarm { member: 7, quota: 9, is_disk: true, is_explicit: false }),
+            "ca0208 0807 1009 1801 2000",
+        ),
         (Entry::new(ClearAlarm { member: 7 }), "d20202 0807"),
         (Entry::new(ActivateAlarm { member: 7 }), "da0202 0807"),
         (Entry::new(DeactivateAlarm { member: 7 }), "e20202 0807"),

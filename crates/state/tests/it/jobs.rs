@@ -134,7 +134,10 @@ fn topics_get_half_of_the_space_that_live_data_leaves_in_the_quota() {
 fn an_alarm_stops_only_producers() {
     let topic = || "t".to_owned();
     let mut state = running();
-    apply(&mut state, &[plain(RaiseAlarm { member: 1, quota: 1, is_disk: false })]);
+    apply(
+        &mut state,
+        &[plain(RaiseAlarm { member: 1, quota: 1, is_disk: false, is_explicit: false })],
+    );
 
     let storing = TransactRequest { appends: vec![], ..finish(txn(RequestPut(put("k", 0))), 1) };
     let rejected = [plain(append(1)), plain(finish(TxnRequest::default(), 1)), plain(storing)];
@@ -160,8 +163,11 @@ fn an_alarm_stops_only_producers() {
 #[test]
 fn an_alarm_does_not_hide_an_existing_topic() {
     let create = |topic: &str| plain(CreateTopicRequest { topic: topic.into(), settings: None });
-    let bodies =
-        [plain(RaiseAlarm { member: 1, quota: 1, is_disk: false }), create("t"), create("new")];
+    let bodies = [
+        plain(RaiseAlarm { member: 1, quota: 1, is_disk: false, is_explicit: false }),
+        create("t"),
+        create("new"),
+    ];
 
     let replies = apply(&mut running(), &bodies);
     assert_eq!(replies[1..], [Err(Error::Queue(Exists)), Err(Error::NoSpace)]);

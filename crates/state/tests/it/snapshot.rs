@@ -10,7 +10,10 @@ use crate::fixture::{apply, keyed, plain, put, with_messages, written};
 #[test]
 fn the_digest_covers_the_topics_and_the_alarms() {
     let mut alarmed = ServerState::default();
-    apply(&mut alarmed, &[plain(RaiseAlarm { member: 1, quota: 1, is_disk: false })]);
+    apply(
+        &mut alarmed,
+        &[plain(RaiseAlarm { member: 1, quota: 1, is_disk: false, is_explicit: false })],
+    );
     let one = with_messages(vec!["a".into(), "b".into()]);
     let other = with_messages(vec!["b".into(), "a".into()]);
     let digests = [ServerState::default(), alarmed, one, other].map(|state| state.digest());
@@ -21,7 +24,7 @@ fn the_digest_covers_the_topics_and_the_alarms() {
 fn a_snapshot_restores_the_whole_state_or_nothing() {
     let mut state = with_messages(vec!["a".into(), "b".into()]);
     let member = |id| plain(Publish { id, name: format!("n{id}"), ..Publish::default() });
-    let alarm = plain(RaiseAlarm { member: 7, quota: 1, is_disk: false });
+    let alarm = plain(RaiseAlarm { member: 7, quota: 1, is_disk: false, is_explicit: false });
     apply(&mut state, &[member(7), member(8), keyed(1, put("k", 0)), alarm]);
     let bytes = written(&state);
     let mut other = with_messages(vec!["before".into()]);

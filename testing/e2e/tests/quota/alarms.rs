@@ -86,19 +86,28 @@ async fn a_full_member_rejects_only_new_data_and_restarts() {
 }
 
 #[tokio::test]
-async fn the_alarm_of_a_dead_or_removed_member_is_cleared() {
+async fn the_alarm_of_a_dead_member_ends_once_the_data_fits_its_explicit_quota() {
     let (mut cluster, client) = start(&[LARGE, LARGE, SMALL]);
-    let id = cluster.members[2].status().await.unwrap().header.unwrap().member_id;
     fill(async |_| put(&client).await).await;
     cluster.members[2].kill();
-    wait_for_alarm(&cluster.members[0].client_url(), false).await;
-    delete_and_compact(&client).await;
 
-    cluster.members[2].start();
-    cluster.members[2].wait_until_ready();
+    // The dead member may have been the leader. A read waits for the next one.
+    client.get("k", RangeOptions::new()).await.unwrap();
+    delete_and_compact(&client).await;
+    wait_for_alarm(&cluster.members[0].client_url(), false).await;
+    put(&client).await.unwrap();
+}
+
+#[tokio::test]
+async fn the_alarm_of_a_removed_member_can_be_disarmed() {
+    let (cluster, client) = start(&[LARGE, LARGE, SMALL]);
+    let id = cluster.members[2].status().await.unwrap().header.unwrap().member_id;
     fill(async |_| put(&client).await).await;
     wait_for("the member is removed", async || client.member_remove(id).await.ok()).await;
-    wait_for_alarm(&cluster.members[0].client_url(), false).await;
+
+    let url = cluster.members[0].client_url();
+    let disarmed = run(&["alarm", "disarm", "--endpoints", &url]);
+    assert!(disarmed.stdout.contains("NOSPACE"), "{disarmed:?}");
     put(&client).await.unwrap();
 }
 

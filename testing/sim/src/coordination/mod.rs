@@ -247,9 +247,7 @@ impl Coordination {
         let model = &self.cluster.model;
         let lease = model.leases.ids().map(|id| format!("lease {id} has not ended"));
         let message = model.jobs.unfinished();
-        let running = (1..).zip(&self.cluster.servers).filter(|(_, it)| it.process.is_some());
-        let alarms = running.filter(|(id, _)| model.alarms.contains(id));
-        let alarms = alarms.map(|(id, _)| format!("member {id} has not cleared its alarm"));
+        let alarms = model.alarms.iter().map(|id| format!("member {id} still has its alarm"));
 
         let unfinished = lease.chain(message).chain(alarms).next();
         unfinished.or_else(|| self.watchers.iter().find_map(|watcher| watcher.unfinished(model)))

@@ -7,8 +7,8 @@ use quorate_proto::etcdserverpb::CompactionRequest;
 use quorate_proto::lessor::TimerQuery;
 use quorate_raft::ReadTicket;
 use quorate_state::tasks::{
-    AutoCompaction, Compaction, Context, Event, LeaseExpiry, MemberHealth, QuotaCheck, Redelivery,
-    Resource, Step, Task, TimerRound, Usage,
+    AutoCompaction, Compaction, Context, Event, LeaseExpiry, QuotaCheck, Redelivery, Resource,
+    Step, Task, TimerRound, Usage,
 };
 use quorate_state::{Alarms, Operation, ServerState, Ticker};
 use quorate_store::{Lessor, Reader};
@@ -36,8 +36,6 @@ pub(crate) struct Server {
     pub(crate) process: Option<Process>,
     pub(crate) reads: Reads,
     pub(crate) requests: Requests,
-    /// The last list of members that a task has requested.
-    pub(crate) members: Vec<MemberHealth>,
     /// The renewals that have arrived, and the moments at which they were sent.
     pub(super) renewals: Vec<(i64, Moment)>,
     /// The store's revision at the last dispatch.
@@ -60,7 +58,6 @@ pub(crate) struct Server {
 #[derive(Default)]
 pub(crate) struct Requests {
     pub(crate) read: bool,
-    pub(crate) members: bool,
     pub(crate) snapshot: bool,
 }
 
@@ -96,7 +93,6 @@ enum Wait {
     Read(usize, Event),
     /// The operation with this number.
     Call(usize),
-    Members,
     Finished(Event),
 }
 
@@ -118,7 +114,6 @@ impl Reads {
 
 impl Server {
     pub(super) fn start(cluster: &mut Cluster, member: usize, state: &ServerState) -> Self {
-        let election_timeout = Duration::from_micros(cluster.settings.election_timeout);
         let retention = cluster.retention.map(Duration::from_micros);
         let mode = if cluster.compacts_early {
             Some(retention.map_or_else(AutoCompaction::default, AutoCompaction::UpTo))
@@ -129,7 +124,7 @@ impl Server {
         let mut tasks: Vec<Box<dyn Task>> = vec![
             Box::new(LeaseExpiry::default()),
             Box::new(Redelivery::default()),
-            Box::new(QuotaCheck::new(wide(member) + 1, election_timeout, mode)),
+            Box::new(QuotaCheck::new(wide(member) + 1, mode)),
         ];
         if let Some(mode) = mode {
             tasks.push(Box::new(Compaction::new(mode)));
@@ -301,14 +296,13 @@ impl Tasks<'_> {
                 let is_due = deadline.is_some_and(|deadline| deadline <= self.clock);
                 (is_due || is_interrupted).then_some(Event::Woken)
             }
-            Wait::Read(read, event) => self.server.reads.is_finished(*read).then(|| event.clone()),
+            Wait::Read(read, event) => self.server.reads.is_finished(*read).then_some(*event),
             Wait::Call(call) if self.cluster.open.contains(call) => None,
             Wait::Call(call) => match self.cluster.calls[*call].reply {
                 Some(Ok(_)) => Some(Event::Applied),
                 Some(Err(_)) | None => Some(Event::Failed),
             },
-            Wait::Members => Some(Event::Members(self.server.members.clone())),
-            Wait::Finished(event) => Some(event.clone()),
+            Wait::Finished(event) => Some(*event),
         };
 
         event.or(is_interrupted.then_some(Event::Failed))
@@ -336,10 +330,6 @@ impl Tasks<'_> {
                     proposal.may_be_early = self.cluster.compacts_early && is_crowded;
                 }
                 Wait::Call(call)
-            }
-            Step::ListMembers => {
-                self.server.requests.members = true;
-                Wait::Members
             }
             Step::TakeSnapshot => {
                 self.server.requests.snapshot = true;

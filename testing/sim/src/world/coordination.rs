@@ -1,15 +1,8 @@
 //! Connects the tasks of [`Coordination`](crate::coordination::Coordination) to the members.
 
-use std::time::Duration;
-
-use quorate_log::MemDisk;
-use quorate_raft::Instant;
-use quorate_replica::Replica;
-use quorate_state::tasks::MemberHealth;
-
 use crate::coordination::{Process, Requests};
 use crate::workload::{Outcome, Request, Response, Workload};
-use crate::world::{Event, Machine, Tested, World};
+use crate::world::{Event, World};
 
 impl<W: Workload> World<W> {
     /// Runs the tasks, and then starts their commands and reads.
@@ -97,13 +90,10 @@ impl<W: Workload> World<W> {
         let local = self.local(member);
         let server = &mut self.coordination.as_mut()?.cluster.servers[member];
         let replica = self.members[member].replica.as_mut()?;
-        let Requests { read, members, snapshot } = std::mem::take(&mut server.requests);
+        let Requests { read, snapshot } = std::mem::take(&mut server.requests);
 
         if read {
             server.reads.tickets.push(replica.read(local));
-        }
-        if members {
-            server.members = health(replica, local);
         }
         if snapshot {
             self.request_snapshot(member);
@@ -111,18 +101,4 @@ impl<W: Workload> World<W> {
 
         Some(read || snapshot)
     }
-}
-
-/// Returns the members as a replica sees them.
-fn health<M: Tested>(replica: &Replica<MemDisk, Machine<M>>, now: Instant) -> Vec<MemberHealth> {
-    let peers = replica.raft().peer_views();
-    let health = |id: u64| {
-        let heard = peers.iter().filter(|peer| peer.id.value() == id).map(|peer| peer.heard_at);
-        MemberHealth {
-            id,
-            silence: heard.max().map_or(Duration::MAX, |at| now.since(at)),
-            has_disk_space: !replica.members_with_full_disk(now).any(|full| full.value() == id),
-        }
-    };
-    replica.raft().membership().members().map(|id| health(id.value())).collect()
 }

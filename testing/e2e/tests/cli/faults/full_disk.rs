@@ -65,33 +65,13 @@ async fn put(member: &Member) -> bool {
 #[test]
 #[ignore = "needs user namespaces"]
 fn a_full_disk_shows_until_there_is_space_again() {
-    on_small_disk(&[], fill_and_free);
-}
-
-#[test]
-#[ignore = "needs user namespaces"]
-fn a_member_with_a_full_disk_does_not_sustain_its_quota_alarm() {
-    on_small_disk(
-        &["--quota-backend-bytes=500000", "--auto-compaction-retention=0"],
-        async |full, other, _| {
-            let client = other.client(WAIT_MAX);
-            // Rejected writes in a session still fill the log.
-            wait_for("the disk is full", async || {
-                client.put("key", vec![b'x'; 1_000_000], PutOptions::new()).await.ok();
-                get(full, "/readyz").body.contains("[-]space failed").then_some(())
-            })
-            .await;
-
-            let write = async || client.put("key", "", PutOptions::new()).await.ok();
-            wait_for("the alarm is cleared", write).await;
-        },
-    );
+    on_small_disk(fill_and_free);
 }
 
 #[test]
 #[ignore = "needs user namespaces"]
 fn a_full_member_ends_its_watches_and_frees_the_locks_of_its_waiters_but_renews_leases() {
-    on_small_disk(&[], async |full, other, _| {
+    on_small_disk(async |full, other, _| {
         let lock = async |member: &Member, lease| {
             let grant = LeaseGrantRequest { id: lease, ttl: 600 };
             LeaseClient::new(member.channel()).lease_grant(grant).await.unwrap();
@@ -133,7 +113,7 @@ fn a_full_member_ends_its_watches_and_frees_the_locks_of_its_waiters_but_renews_
 #[test]
 #[ignore = "needs user namespaces"]
 fn a_full_member_moves_its_clients_and_remains_visible() {
-    on_small_disk(&[], async |full, other, ballast| {
+    on_small_disk(async |full, other, ballast| {
         let mut old = open_like_etcd(full);
         old.read_exact(&mut [0]).unwrap();
         fill_until_draining(full, other).await;
@@ -185,14 +165,13 @@ async fn fill_until_draining(full: &Member, other: &Member) {
     .await;
 }
 
-/// Runs `test` with a member that has `flags` and a small disk, another member, and the ballast.
-fn on_small_disk(flags: &[&str], test: impl AsyncFnOnce(&Member, &Member, &Path)) {
+/// Runs `test` with a member that has a small disk, another member, and the ballast.
+fn on_small_disk(test: impl AsyncFnOnce(&Member, &Member, &Path)) {
     require_user_namespaces();
 
     let mut cluster = Cluster::new(3);
     let volume = cluster.members[0].data_dir.with_file_name("volume");
     let small = &mut cluster.members[0];
-    small.flags.extend(flags.iter().map(|&flag| flag.to_owned()));
     small.data_dir = volume.join("n1");
     let wrapper = ["unshare", "-rm", "sh", "-c", ON_SMALL_DISK, volume.to_str().unwrap()];
     small.wrapper = wrapper.map(str::to_owned).to_vec();

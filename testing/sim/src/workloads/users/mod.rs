@@ -195,6 +195,7 @@ fn alarm(random: &mut Random) -> Operation {
             member,
             quota: random.between(1, 9),
             is_disk: false,
+            is_explicit: false,
         }),
         2 => Operation::ActivateAlarm(ActivateAlarm { member }),
         3..14 => Operation::ClearAlarm(ClearAlarm { member }),
