@@ -215,6 +215,15 @@ def test_final_errors_are_not_retried() -> None:
         d.pop("a")
 
 
+def test_clocks_that_disagree_end_a_call_unless_an_earlier_attempt_is_open() -> None:
+    refused: Response = (503, {"quorate-error-kind": "NoAgreedTime"}, {"error": "the clocks differ"})
+    done: Response = (200, {}, {"revision": 7, "succeeded": True})
+    with fakes([refused, HANG_UP, refused, done]) as (_, d):
+        with pytest.raises(Unavailable, match="the clocks differ"):
+            d.transact(set={"a": "1"})
+        assert d.transact(set={"a": "1"}) == 7
+
+
 def test_time_runs_out_with_a_reason() -> None:
     with fakes([BUSY], timeout=0.5) as ([member], d):
         with pytest.raises(Timeout, match="no leader") as error:

@@ -55,8 +55,9 @@ enum FailureKind {
 }
 
 /// The errors which prove that a write had no effect, even if their status code is ambiguous.
-const REJECTIONS: [ErrorKind; 5] = [
+const REJECTIONS: [ErrorKind; 6] = [
     ErrorKind::NoLeader,
+    ErrorKind::NoAgreedTime,
     ErrorKind::NotCapable,
     ErrorKind::NotSupportedForLearner,
     ErrorKind::TooManyRequests,

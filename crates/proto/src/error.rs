@@ -142,6 +142,9 @@ error_kinds! {
     TooManyTopicOps: InvalidArgument,
         "quorate: the transaction has too many operations on topics; use at most {} sends and \
          acknowledgements each";
+    NoAgreedTime: Unavailable,
+        "quorate: the members' clocks have not agreed on the time that a delay or a maximum age \
+         needs, so nothing was changed; synchronize the clocks, or start the missing members";
 
     // Users and roles
     RootUserNotFound: FailedPrecondition, "etcdserver: root user does not exist";

@@ -56,12 +56,14 @@ pub enum Error {
     /// A transaction exceeds [`TOPIC_OPS_MAX`].
     #[error("{}", self.kind().text_with(&[TOPIC_OPS_MAX]))]
     TooManyTopicOps,
+    /// A delay or a maximum age would begin at a time on which the voters have not agreed.
+    NoAgreedTime,
     /// A read arrived after [`Topics::discard`](crate::Topics::discard).
     Discarded,
 }
 
 impl Error {
-    /// All errors of writes. Sessions save their positions, so only append to the list.
+    /// The errors that sessions save. They save their positions, so only append to the list.
     pub const ALL: [Self; 20] = [
         Self::Exists,
         Self::NotFound,
@@ -108,6 +110,7 @@ impl Error {
             Self::TopicsFull => ErrorKind::TopicsFull,
             Self::DeliveryLost => ErrorKind::DeliveryLost,
             Self::TooManyTopicOps => ErrorKind::TooManyTopicOps,
+            Self::NoAgreedTime => ErrorKind::NoAgreedTime,
             Self::Discarded => ErrorKind::LoadingSnapshot,
         }
     }

@@ -100,7 +100,8 @@ impl Topics {
     /// Appends messages to a topic.
     ///
     /// # Errors
-    /// Fails if the topic does not exist or is full, or if the request exceeds a limit.
+    /// Fails if the topic does not exist or is full, if the request exceeds a limit, or if a delay
+    /// or a maximum age lacks an agreed time.
     pub fn append(
         &mut self,
         request: &AppendRequest,
@@ -157,7 +158,8 @@ impl Topics {
     /// Lets dead messages wait again.
     ///
     /// # Errors
-    /// Fails if the topic does not exist, or if the request exceeds a limit.
+    /// Fails if the topic does not exist, if the request exceeds a limit, or if a maximum age
+    /// lacks an agreed time.
     pub fn redrive(
         &mut self,
         request: &RedriveRequest,

@@ -49,7 +49,11 @@ impl Entry {
 
     /// Returns the facts that the proposer has added for the topics.
     pub(crate) fn proposal(&self) -> Proposal {
-        Proposal { time_ms: self.topics_time_ms.unwrap_or(0), usage_max: self.topics_usage_max }
+        Proposal {
+            time_ms: self.topics_time_ms.unwrap_or(0),
+            is_time_estimated: self.time.is_none(),
+            usage_max: self.topics_usage_max,
+        }
     }
 
     /// Returns whether the entry creates a topic that already exists. An alarm does not hide that

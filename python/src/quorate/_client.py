@@ -226,6 +226,9 @@ class Client:
             if call.sent == 1:
                 call.sent = 0
                 call.ticket.move_to_new_client()
+        elif answer.kind == "NoAgreedTime" and call.sent == 1:
+            # Nothing was changed, which a timeout after further attempts could not promise.
+            raise Unavailable(answer.refusal().args[0])
         elif answer.status not in RETRYABLE:
             return answer
         call.problem = f"{endpoint.text}: {answer.refusal()}"

@@ -143,14 +143,14 @@ pub(crate) fn job_commands() -> Vec<Bytes> {
         is_permanent: true,
         ..NackRequest::default()
     };
-    let at = |ms, entry| Entry { topics_time_ms: Some(ms), ..entry };
+    let at = |ms, entry| Entry { time: Some(7), topics_time_ms: Some(ms), ..entry };
 
     let entries = [
         Entry::new(LeaseGrantRequest { id: LEASE, ttl: 60 }),
         Entry::new(CreateTopicRequest { topic: topic(), settings }),
-        Entry { topics_usage_max: Some(1 << 20), time: Some(7), ..at(7, Entry::new(append(0))) },
+        Entry { topics_usage_max: Some(1 << 20), ..at(7, Entry::new(append(0))) },
         Entry::new(take(4)),
-        Entry::new(TransactRequest { txn: Some(txn()), acks, appends: vec![append(5)] }),
+        at(7, Entry::new(TransactRequest { txn: Some(txn()), acks, appends: vec![append(5)] })),
         Entry::new(ExtendRequest {
             topic: topic(),
             deliveries: vec![2],

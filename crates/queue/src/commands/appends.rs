@@ -39,7 +39,7 @@ impl State {
         proposal: Proposal,
     ) -> Result<AppendResponse, Error> {
         check::append(request)?;
-        self.check_delays(slice::from_ref(request))?;
+        self.check_times(slice::from_ref(request), proposal)?;
         self.check_space(slice::from_ref(request), &BTreeSet::new(), proposal)?;
         Ok(self.append_checked(request, proposal))
     }
@@ -61,7 +61,7 @@ impl State {
             }
         }
 
-        self.check_delays(&request.appends)?;
+        self.check_times(&request.appends, proposal)?;
         self.check_space(&request.appends, &acknowledged, proposal)?;
         Ok(acknowledged)
     }
@@ -113,11 +113,18 @@ impl State {
     }
 
     /// Fails unless all topics of `appends` exist, and each delay ends before its messages expire.
-    fn check_delays(&self, appends: &[AppendRequest]) -> Result<(), Error> {
+    /// A delay or a maximum age also needs an agreed time.
+    fn check_times(&self, appends: &[AppendRequest], proposal: Proposal) -> Result<(), Error> {
         for append in appends {
             let max_age_ms = self.topic_named(&append.topic)?.data.settings.max_age_ms;
             if (1..=append.delay_ms).contains(&max_age_ms) {
                 return Err(Error::Delay);
+            }
+
+            // With the date of a slow clock, the messages would be due or too old at once.
+            let needs_date = append.delay_ms > 0 || max_age_ms > 0;
+            if needs_date && proposal.is_time_estimated {
+                return Err(Error::NoAgreedTime);
             }
         }
         Ok(())

@@ -30,6 +30,12 @@ impl State {
         check::redrive(request)?;
         let topic = self.find(&request.topic)?;
 
+        // A redrive resets the ages, so a slow clock would make the messages too old at once.
+        let has_max_age = self.topic(topic).data.settings.max_age_ms > 0;
+        if has_max_age && proposal.is_time_estimated {
+            return Err(Error::NoAgreedTime);
+        }
+
         let count_max = match usize::try_from(request.max) {
             Ok(count @ 1..MESSAGES_MAX) => count,
             Ok(_) | Err(_) => MESSAGES_MAX,

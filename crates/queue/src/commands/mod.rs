@@ -14,6 +14,8 @@ use crate::snapshot::NUMBER_MAX;
 pub struct Proposal {
     /// The cluster's time, in milliseconds since 1970. A later entry may have an earlier time.
     pub time_ms: u64,
+    /// True if the voters have not agreed on that time, so it may be far too early.
+    pub is_time_estimated: bool,
     /// The usage that all topics together may reach.
     pub usage_max: Option<u64>,
 }

@@ -163,7 +163,7 @@ pub(crate) fn with_deliveries(max_deliveries: u32) -> TopicSettings {
 
 /// Returns a proposal with a time, and with unlimited space.
 pub(crate) const fn at(time_ms: u64) -> Proposal {
-    Proposal { time_ms, usage_max: None }
+    Proposal { time_ms, is_time_estimated: false, usage_max: None }
 }
 
 /// Returns a request that appends `count` messages of `bytes` each.

@@ -18,7 +18,8 @@ use crate::command::{
 /// The space that all topics share in these tests.
 const USAGE_MAX: u64 = 800_000;
 
-const SHARED: Proposal = Proposal { time_ms: 0, usage_max: Some(USAGE_MAX) };
+const SHARED: Proposal =
+    Proposal { time_ms: 0, is_time_estimated: false, usage_max: Some(USAGE_MAX) };
 
 fn create(topics: &mut Topics, name: &str) -> Result<u64, Error> {
     let request = CreateTopicRequest { topic: name.into(), settings: None };

@@ -211,7 +211,13 @@ fn append() -> impl Strategy<Value = AppendRequest> {
 fn proposal() -> impl Strategy<Value = Proposal> {
     let step_ms = select(vec![0_u64, 1, 1, 1, 1, 1, 1, 2, 20, 500, 501]);
     let usage_max = option::weighted(0.3, 1000_u64..20_000);
-    (step_ms, usage_max).prop_map(|(time_ms, usage_max)| Proposal { time_ms, usage_max })
+    let fields = (step_ms, prop::bool::weighted(0.1), usage_max);
+
+    fields.prop_map(|(time_ms, is_time_estimated, usage_max)| Proposal {
+        time_ms,
+        is_time_estimated,
+        usage_max,
+    })
 }
 
 fn settings() -> impl Strategy<Value = Option<TopicSettings>> {

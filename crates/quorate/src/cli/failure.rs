@@ -39,6 +39,7 @@ const HINTS: &[(ErrorKind, &str)] = &[
     (ErrorKind::TopicExists, "use it, or change its limits with 'quorate topic update'"),
     (ErrorKind::TopicFull, "see 'quorate topic list --details', 'topic purge' and 'topic update'"),
     (ErrorKind::TopicsFull, "see 'quorate topic list' and 'quorate topic purge'"),
+    (ErrorKind::NoAgreedTime, "'quorate doctor' shows the clocks that differ"),
     (ErrorKind::TooManyIds, "split the ids among several commands"),
     (ErrorKind::SizeLimitNeedsRoot, "use --user root, or free space with 'quorate topic purge'"),
     (

@@ -117,6 +117,8 @@ impl Error {
             // The write was applied, and only its reply is lost. It must not look rejected.
             Rejection::Store(error @ quorate_store::Error::Unreadable) => error.into(),
             Rejection::Store(error) => Self::Store(error).saved_in(session),
+            // No session saves this error, so a retry may succeed.
+            Rejection::Queue(error @ quorate_queue::Error::NoAgreedTime) => error.into(),
             Rejection::Queue(error) => Self::Queue(error).saved_in(session),
             Rejection::NoSpace => Self::QuotaExceeded.saved_in(session),
             Rejection::Auth(error) | Rejection::Denied(error) => error.into(),

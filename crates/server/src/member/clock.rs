@@ -6,9 +6,9 @@ use bytes::{Buf, Bytes};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use parking_lot::RwLock;
-use quorate_node::MemberInfo;
-use quorate_state::time::{CLOCK_TOLERANCE, Clock, Reading};
+use quorate_state::time::{CLOCK_TOLERANCE, Clock, Reading, Voters};
 use rustix::time::{ClockId, clock_gettime};
+use tokio::sync::SetOnce;
 use tokio::time::{sleep, timeout};
 
 use super::LocalMember;
@@ -38,6 +38,8 @@ const MONOTONIC_CLOCK: ClockId = ClockId::Monotonic;
 pub(crate) struct SharedClock {
     clock: RwLock<Clock>,
     host: HostClock,
+    /// The signal for [`Clock::has_compared`].
+    pub(super) compared: SetOnce<()>,
 }
 
 /// The source of a member's wall clock and monotonic clock.
@@ -51,7 +53,7 @@ pub(crate) enum HostClock {
 
 impl SharedClock {
     pub(crate) fn new(host: HostClock) -> Self {
-        Self { clock: RwLock::default(), host }
+        Self { clock: RwLock::default(), host, compared: SetOnce::new() }
     }
 
     /// Returns the time since 1970, if this member knows it.
@@ -59,7 +61,7 @@ impl SharedClock {
         self.clock.read().now(self.host.uptime())
     }
 
-    /// Returns the time for the delays and the ages of messages. See [`Clock::estimate`].
+    /// Returns the time for takes, retries and expiries. See [`Clock::estimate`].
     pub(crate) fn estimate(&self) -> Option<Duration> {
         self.clock.read().estimate(self.host.uptime())
     }
@@ -114,16 +116,21 @@ impl SharedClock {
     }
 
     /// Returns true if these readings would give a time to a member that has none.
-    fn can_know_time(&self, peers: &[Reading], members: usize) -> bool {
+    fn can_know_time(&self, peers: &[Reading], voters: Voters) -> bool {
         let mut trial = Clock::default();
-        trial.compare(self.read(), peers, members);
+        trial.compare(self.read(), peers, voters);
         trial.now(self.host.uptime()).is_some()
     }
 
     /// Updates the cluster's time from the readings of `peers`.
-    fn compare(&self, peers: &[Reading], members: usize) {
+    fn compare(&self, peers: &[Reading], voters: Voters) {
         let own = self.read();
-        self.clock.write().compare(own, peers, members);
+        let mut clock = self.clock.write();
+        clock.compare(own, peers, voters);
+
+        if clock.has_compared() {
+            self.compared.set(()).ok();
+        }
     }
 }
 
@@ -146,26 +153,32 @@ impl LocalMember {
         }
     }
 
-    /// Asks all peers for their clocks, and adopts the time that a majority shares.
+    /// Asks the voters for their clocks, and adopts the time on which they agree.
     pub(crate) async fn compare_clocks(&self) {
-        let Ok(members) = self.node.members().await else { return };
+        let Ok(mut members) = self.node.members().await else { return };
+        members.retain(|member| member.is_voter);
 
-        let readings = self.read_peer_clocks(&members).await;
-        self.clock.compare(&readings, members.len());
+        let mut peers = Vec::from_iter(members.iter().map(|member| member.id));
+        let includes_self = peers.contains(&self.identity.id);
+        let voters = Voters { count: peers.len(), includes_self };
+        peers.retain(|peer| *peer != self.identity.id);
+
+        let readings = self.read_peer_clocks(&peers, voters).await;
+        self.clock.compare(&readings, voters);
     }
 
-    /// Returns the clocks of the peers that answer in time.
-    async fn read_peer_clocks(&self, members: &[MemberInfo]) -> Vec<Reading> {
+    /// Returns the clocks of the `peers` that answer in time.
+    async fn read_peer_clocks(&self, peers: &[u64], voters: Voters) -> Vec<Reading> {
         let is_first = self.clock.now().is_none();
-        let peers = members.iter().filter(|member| member.id != self.identity.id);
-        let mut calls: FuturesUnordered<_> = peers.map(|peer| self.read_clock(peer.id)).collect();
+        let mut calls: FuturesUnordered<_> =
+            peers.iter().map(|peer| self.read_clock(*peer)).collect();
 
         let mut readings = Vec::new();
         while let Some(reading) = calls.next().await {
             readings.extend(reading);
 
             // Clients wait for the first comparison, so it must not wait for a peer that is down.
-            if is_first && self.clock.can_know_time(&readings, members.len()) {
+            if is_first && self.clock.can_know_time(&readings, voters) {
                 break;
             }
         }

@@ -49,7 +49,8 @@ impl Call {
     }
 
     /// Authorizes the caller, and proposes the entry on its behalf. If apply denies an anonymous
-    /// entry, or finds its reservation too small, authorizes and proposes it again.
+    /// entry, finds its reservation too small, or needs the first comparison of the clocks,
+    /// authorizes and proposes it again.
     async fn propose_for_caller(
         &self,
         mut entry: Entry,
@@ -62,8 +63,19 @@ impl Call {
             let identity = self.authorize(entry.access()).await?;
             entry.principal = identity.map_or(Principal::Anonymous, Principal::User);
 
+            let has_compared = self.member.clock.compared.initialized();
             let reply = self.propose_entry(&mut entry, cancellation).await?;
             self.await_vote().await?;
+
+            // Just after a start, the time may be unknown only because no voter has answered yet.
+            let lacks_time =
+                matches!(reply, Err(Rejection::Queue(quorate_queue::Error::NoAgreedTime)));
+            if lacks_time && !has_compared {
+                // The box keeps the future of every other write small.
+                let comparison = Box::pin(self.member.clock.compared.wait());
+                let Ok(_) = self.member.in_time(comparison).await else { return Ok(reply) };
+                continue;
+            }
 
             // Each attempt reserves more, and the last one has no reservation to exceed.
             if matches!(reply, Err(Rejection::Store(quorate_store::Error::Underestimated))) {

@@ -56,7 +56,8 @@ pub struct Entry {
     /// The steps that the proposer's admission has reserved for a transaction. Apply rejects it if
     /// it needs more, so that no client can cheat the estimate.
     pub steps_reserved: Option<u64>,
-    /// The cluster's time in seconds since 1970, if the proposer knows it.
+    /// The cluster's time in seconds since 1970, if the proposer knows it. Without it, apply
+    /// rejects a send that has a delay or a maximum age.
     pub time: Option<u64>,
     /// The proposer's [estimate](crate::time::Clock::estimate) of that time in milliseconds, if
     /// the operation begins or ends a delay or an age.

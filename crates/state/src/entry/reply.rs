@@ -82,7 +82,10 @@ impl SavedReply for Saved {
         // The proposer repeats this transaction with a larger reservation.
         let is_underestimated =
             matches!(self.0, Err(Error::Store(quorate_store::Error::Underestimated)));
-        !must_wait && !is_underestimated
+
+        // The same request succeeds once the clocks agree, or at a member that knows the time.
+        let lacks_time = matches!(self.0, Err(Error::Queue(quorate_queue::Error::NoAgreedTime)));
+        !must_wait && !is_underestimated && !lacks_time
     }
 }
 

@@ -161,8 +161,9 @@ mod fixture {
         }
 
         pub(super) fn apply(&mut self, operation: Operation) {
-            let mut entry = Entry::from(operation);
-            entry.set_topics_time(|| self.time.unwrap_or_default());
+            let time = self.time.unwrap_or_default();
+            let mut entry = Entry { time: Some(time.as_secs()), ..operation.into() };
+            entry.set_topics_time(|| time);
 
             let command = Command {
                 index: Index::new(1),

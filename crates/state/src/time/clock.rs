@@ -1,8 +1,8 @@
 //! A member's view of the cluster's time.
 //!
-//! The member compares its wall clock with those of its peers every few seconds, and adopts the
+//! The member compares its wall clock with those of the voters every few seconds, and adopts their
 //! median. In between, its monotonic clock carries that time forward. A jump of one wall clock
-//! therefore changes the time of no entry, unless the cluster has only one member.
+//! therefore changes the time of no entry, unless the cluster has only one voter.
 
 use std::time::Duration;
 
@@ -20,12 +20,23 @@ pub struct Reading {
     pub shared: Option<Duration>,
 }
 
+/// The voters at a comparison, which ignores the wall clocks of learners.
+#[derive(Clone, Copy, Debug)]
+pub struct Voters {
+    /// Their number, including those that have not answered.
+    pub count: usize,
+    /// False if the comparing member is a learner.
+    pub includes_self: bool,
+}
+
 /// The cluster's time, as one member knows it. It begins unknown.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Clock {
     shared: Option<Offset>,
     /// The earliest wall clock of the last comparison that a peer has answered.
     earliest: Option<Offset>,
+    /// True once another voter has answered.
+    has_answer: bool,
     deviation_ms: i64,
 }
 
@@ -37,13 +48,20 @@ impl Clock {
         self.shared.map(|shared| shared.time(at))
     }
 
-    /// Returns the time for the delays and the ages of messages, or `None` before any comparison.
+    /// Returns the time for takes, retries and expiries, or `None` before any comparison.
     ///
-    /// Two members whose clocks differ have no common time, but must still retry their jobs. Both
-    /// then use the earlier clock, by which no existing message is due early.
+    /// Two voters whose clocks differ have no common time, but must still retry their jobs. Both
+    /// then use the earlier clock, by which no existing message is due early. A new message would
+    /// be, so its delay or maximum age needs [`Self::now`].
     #[must_use]
     pub fn estimate(&self, at: Duration) -> Option<Duration> {
         self.shared.or(self.earliest).map(|offset| offset.time(at))
+    }
+
+    /// Returns whether a comparison has given this member a time, or another voter's clock.
+    #[must_use]
+    pub fn has_compared(&self) -> bool {
+        self.shared.is_some() || self.has_answer
     }
 
     /// Returns the milliseconds by which this member's wall clock was ahead of its peers at the
@@ -53,11 +71,14 @@ impl Clock {
         self.deviation_ms
     }
 
-    /// Compares this member's clock with those of the peers that have answered. `members` is the
-    /// size of the cluster.
-    pub fn compare(&mut self, own: Reading, peers: &[Reading], members: usize) {
+    /// Compares this member's clock with `peers`, which are the other voters that have answered.
+    pub fn compare(&mut self, own: Reading, peers: &[Reading], voters: Voters) {
         let wall = Offset::of(own.wall, own.at);
-        let agreed = agreed_time(wall, peers, members);
+        self.has_answer |= !peers.is_empty();
+
+        let mut walls = Vec::from_iter(voters.includes_self.then_some(wall));
+        walls.extend(peers.iter().map(|peer| Offset::of(peer.wall, peer.at)));
+        let agreed = agreed_time(&walls, voters.count);
 
         // Without a majority, a peer that knew the time before its clock differed is still right.
         let inherited = peers.iter().find_map(|peer| Some(Offset::of(peer.shared?, peer.at)));
@@ -65,8 +86,7 @@ impl Clock {
 
         // Without answers, an earlier comparison is better than the own clock, which may be wrong.
         if !peers.is_empty() || self.earliest.is_none() {
-            let peer_walls = peers.iter().map(|peer| Offset::of(peer.wall, peer.at));
-            self.earliest = peer_walls.chain([wall]).min();
+            self.earliest = walls.iter().copied().min().or(Some(wall));
         }
 
         // If the cluster's time is still unknown, the deviation is measured against a peer's clock.
@@ -77,15 +97,16 @@ impl Clock {
 }
 
 /// Returns a time that one wrong wall clock cannot have chosen, unless it is the only one.
-fn agreed_time(own: Offset, peers: &[Reading], members: usize) -> Option<Offset> {
-    let mut walls = Vec::from_iter(peers.iter().map(|peer| Offset::of(peer.wall, peer.at)));
-    walls.push(own);
-    walls.sort_unstable();
-
-    match walls[..] {
-        [_] => (members == 1).then_some(own),
-        [one, other] => one.agrees_with(other).then_some(own),
-        _ => Some(walls[walls.len() / 2]),
+fn agreed_time(walls: &[Offset], voter_count: usize) -> Option<Offset> {
+    match *walls {
+        [] => None,
+        [only] => (voter_count == 1).then_some(only),
+        [first, second] => first.agrees_with(second).then_some(first),
+        _ => {
+            let mut sorted = walls.to_vec();
+            sorted.sort_unstable();
+            Some(sorted[sorted.len() / 2])
+        }
     }
 }
 
@@ -120,6 +141,10 @@ mod tests {
         Reading { at: Duration::ZERO, wall: Duration::from_secs(seconds), shared: None }
     }
 
+    fn voters(count: usize) -> Voters {
+        Voters { count, includes_self: true }
+    }
+
     fn now(clock: &Clock) -> Option<u64> {
         clock.now(Duration::ZERO).map(|time| time.as_secs())
     }
@@ -127,7 +152,7 @@ mod tests {
     #[test]
     fn one_wrong_clock_is_outvoted_and_reported() {
         let mut clock = Clock::default();
-        clock.compare(wall(8000), &[wall(1000), wall(1000)], 3);
+        clock.compare(wall(8000), &[wall(1000), wall(1000)], voters(3));
         assert_eq!(now(&clock), Some(1000));
         assert_eq!(clock.deviation_ms(), 7_000_000);
     }
@@ -135,14 +160,14 @@ mod tests {
     #[test]
     fn two_clocks_that_differ_give_no_time_unless_one_member_knew_it() {
         let mut clock = Clock::default();
-        clock.compare(wall(8000), &[wall(1000)], 3);
+        clock.compare(wall(8000), &[wall(1000)], voters(3));
         assert_eq!(now(&clock), None);
 
         let shared = Some(Duration::from_secs(1000));
-        clock.compare(wall(8000), &[Reading { shared, ..wall(1000) }], 3);
+        clock.compare(wall(8000), &[Reading { shared, ..wall(1000) }], voters(3));
         assert_eq!(now(&clock), Some(1000));
 
-        clock.compare(wall(9000), &[], 3);
+        clock.compare(wall(9000), &[], voters(3));
         assert_eq!(now(&clock), Some(1000));
     }
 
@@ -154,9 +179,37 @@ mod tests {
 
             // The second comparison has no answer.
             for peers in [&[wall(peer)][..], &[]] {
-                clock.compare(wall(own), peers, 2);
+                clock.compare(wall(own), peers, voters(2));
                 assert_eq!(clock.estimate(Duration::ZERO), Some(Duration::from_secs(1000)));
             }
+        }
+    }
+
+    #[test]
+    fn a_learner_takes_the_time_of_the_voters() {
+        let knowing = Reading { shared: Some(Duration::from_secs(1000)), ..wall(5000) };
+        for (peers, count, expected) in [
+            (&[][..], 1, None),
+            (&[wall(1000)], 1, Some(1000)),
+            (&[wall(1000), wall(1001)], 3, Some(1000)),
+            (&[knowing], 3, Some(1000)),
+            // The learner's own clock would confirm that of one voter.
+            (&[wall(8000)], 3, None),
+            (&[wall(8000), wall(1000)], 3, None),
+        ] {
+            let mut clock = Clock::default();
+            clock.compare(wall(8000), peers, Voters { count, includes_self: false });
+            assert_eq!(now(&clock), expected, "{peers:?} of {count}");
+        }
+    }
+
+    #[test]
+    fn a_comparison_without_answers_has_no_result_unless_the_voter_is_alone() {
+        for (peers, count, expected) in [(&[][..], 1, true), (&[], 3, false), (&[wall(9)], 3, true)]
+        {
+            let mut clock = Clock::default();
+            clock.compare(wall(1000), peers, voters(count));
+            assert_eq!(clock.has_compared(), expected, "{peers:?} of {count}");
         }
     }
 
@@ -164,7 +217,7 @@ mod tests {
     fn a_single_member_follows_its_own_clock() {
         let mut clock = Clock::default();
         for time in [1000, 8000, 500] {
-            clock.compare(wall(time), &[], 1);
+            clock.compare(wall(time), &[], voters(1));
             assert_eq!(now(&clock), Some(time));
         }
     }

@@ -7,9 +7,9 @@ use quorate_proto::etcdserverpb::request_op::Request::{RequestDeleteRange, Reque
 use quorate_proto::etcdserverpb::{Compare, DeleteRangeRequest, RequestOp, TxnRequest, request_op};
 use quorate_proto::v1::{
     AckRequest, AppendRequest, CreateTopicRequest, ExtendRequest, NackRequest, PurgeRequest,
-    RedriveRequest, TakeRequest, Tick, TransactRequest, UpdateTopicRequest,
+    RedriveRequest, TakeRequest, Tick, TopicSettings, TransactRequest, UpdateTopicRequest,
 };
-use quorate_queue::Error::{DeliveryLost, Exists, TopicsFull};
+use quorate_queue::Error::{DeliveryLost, Exists, NoAgreedTime, TopicsFull};
 use quorate_replica::sessions::{ClientId, RequestHeader};
 use quorate_replica::{RawStateMachine, ReplyMode};
 use quorate_state::tasks::Usage;
@@ -118,6 +118,53 @@ fn the_space_and_the_time_for_topics_are_no_part_of_a_request() {
     let replies = apply(&mut running(), &attempts);
     assert!(replies[0].is_ok() && replies.iter().all(|reply| *reply == replies[0]));
     assert!(attempts.iter().all(|attempt| Entry::time_of(attempt) == Some(7)));
+}
+
+#[test]
+fn only_a_new_delay_or_age_needs_an_agreed_time() {
+    let topic = || "t".to_owned();
+    let delayed = AppendRequest { delay_ms: 5, ..append(1) };
+    let write = || txn(RequestPut(put("k", 0)));
+    let redrive = || plain(RedriveRequest { topic: topic(), ..RedriveRequest::default() });
+    let refused = Err(Error::Queue(NoAgreedTime));
+
+    // No entry of this test has the cluster's time.
+    let mut state = running();
+    let transact = TransactRequest { appends: vec![delayed.clone()], ..finish(write(), 1) };
+    let replies = apply(&mut state, &[plain(delayed), plain(transact)]);
+    assert_eq!(replies, vec![refused.clone(); 2]);
+
+    let settings = Some(TopicSettings { max_age_ms: Some(1000), ..TopicSettings::default() });
+    let limit = plain(UpdateTopicRequest { topic: topic(), settings });
+    assert!(apply(&mut state, &[plain(append(1)), redrive(), limit]).iter().all(Result::is_ok));
+
+    let replies = apply(&mut state, &[plain(append(1)), plain(finish(write(), 1)), redrive()]);
+    assert_eq!(replies, vec![refused; 3]);
+    let shown = state.topics().reader().topic("t").unwrap();
+    assert_eq!((shown.length, shown.in_flight, shown.delayed), (1, 1, 0));
+    assert_eq!(state.store().status().revision, 1);
+
+    let retry =
+        NackRequest { topic: topic(), deliveries: vec![1], delay_ms: 5, ..Default::default() };
+    let others = [plain(retry), plain(take(1)), plain(Tick::default())];
+    assert!(apply(&mut state, &others).iter().all(Result::is_ok));
+}
+
+#[test]
+fn a_send_without_an_agreed_time_can_be_retried_and_is_applied_once() {
+    let key = RequestHeader::of_key(ClientId::new(1));
+    for header in [key, RequestHeader { sequence: 1, ..key }] {
+        let attempts = [None, Some(7), None].map(|time| {
+            let delayed = Entry::new(AppendRequest { delay_ms: 5, ..append(1) });
+            Entry { session: Some(header), time, ..delayed }.encode()
+        });
+
+        let mut state = running();
+        let replies = apply(&mut state, &attempts);
+        assert_eq!(replies[0], Err(Error::Queue(NoAgreedTime)));
+        assert!(replies[1].is_ok() && replies[2] == replies[1], "{replies:?}");
+        assert_eq!(state.topics().reader().topic("t").unwrap().delayed, 1);
+    }
 }
 
 #[test]

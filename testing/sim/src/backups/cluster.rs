@@ -12,7 +12,7 @@ use quorate_proto::v1::{AppendRequest, CreateTopicRequest};
 use quorate_queue::Topics;
 use quorate_raft::{Index, Term};
 use quorate_replica::{Command, RawStateMachine, ReplyMode, Version};
-use quorate_state::time::{Clock, Reading};
+use quorate_state::time::{Clock, Reading, Voters};
 use quorate_state::{Attributes, Entry, Operation, RELEASE, Request, ServerState};
 use quorate_store::{MemorySpool, Store, ValueLimits};
 
@@ -219,7 +219,11 @@ impl Cluster {
             let others = (0..size).filter(|peer| *peer != host && !world.one_in(4));
             let peers = Vec::from_iter(others.map(|peer| self.hosts[peer].read(world)));
             let own = self.hosts[host].read(world);
-            self.hosts[host].clock.compare(own, &peers, size);
+            self.hosts[host].clock.compare(
+                own,
+                &peers,
+                Voters { count: size, includes_self: true },
+            );
 
             let pause = if own.shared.is_some() { COMPARISON_INTERVAL } else { SECOND };
             self.hosts[host].compares_at = world.now.get() + pause;

@@ -111,6 +111,7 @@ impl Call {
 
         entry.topics_usage_max = self.topics_usage_max.filter(|_| entry.grows_topics());
         entry.set_topics_time(|| Duration::from_millis(self.timestamp.ms));
+        entry.time = self.timestamp.is_agreed.then_some(self.timestamp.ms / 1000);
         entry
     }
 }

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use quorate_state::time::{CLOCK_TOLERANCE, Clock, Reading};
+use quorate_state::time::{CLOCK_TOLERANCE, Clock, Reading, Voters};
 
 use super::{Cluster, Server};
 use crate::runner::Mark;
@@ -44,6 +44,10 @@ pub(super) struct WallClocks {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Timestamp {
     pub(super) ms: u64,
+    /// True if the proposer claims that the voters agree on it.
+    pub(super) is_agreed: bool,
+    /// Its distance from the true time, beyond the error that no comparison can detect.
+    pub(super) error_ms: u64,
     /// The lowest value that the product's promise allows. It follows from the true time.
     pub(super) min_ms: u64,
     /// The highest such value.
@@ -59,7 +63,7 @@ struct MemberClock {
 
 impl Timestamp {
     pub(super) fn exact(ms: u64) -> Self {
-        Self { ms, min_ms: ms, max_ms: ms }
+        Self { ms, is_agreed: true, error_ms: 0, min_ms: ms, max_ms: ms }
     }
 }
 
@@ -73,7 +77,7 @@ pub(super) fn tick(cluster: &mut Cluster) {
     let is_down = servers.iter().all(|server| server.process.is_none());
     if is_down && !clocks.is_down {
         model.jobs.on_outage();
-        clocks.skipped_ms += clocks.random.magnitude(1, YEAR_MS);
+        clocks.pass_outage();
     }
     clocks.is_down = is_down;
     clocks.now_ms = START_MS + clocks.skipped_ms + now.at / 1000;
@@ -120,8 +124,9 @@ impl WallClocks {
         self.members[member] = MemberClock::default();
     }
 
+    /// Returns the time of a call that needs no comparison of the clocks.
     pub(super) fn true_time(&self) -> Timestamp {
-        Timestamp::exact(self.now_ms)
+        Timestamp { is_agreed: false, ..Timestamp::exact(self.now_ms) }
     }
 
     /// Returns a member's time for topics, once it has compared the clocks.
@@ -133,11 +138,14 @@ impl WallClocks {
     pub(super) fn timestamp(&self, member: usize) -> Timestamp {
         let Reading { wall, shared, .. } = self.read(member);
         let estimate = self.estimate(member);
+        let ms = u64::try_from(estimate.unwrap_or(wall).as_millis()).expect("a time fits");
 
         // Without a majority's time, a member uses the earliest clock, which may be far behind.
         // Before its first comparison, it has only its own.
         Timestamp {
-            ms: u64::try_from(estimate.unwrap_or(wall).as_millis()).expect("a time fits"),
+            ms,
+            is_agreed: shared.is_some(),
+            error_ms: ms.abs_diff(self.now_ms).saturating_sub(self.tolerated_ms),
             min_ms: if shared.is_some() { self.now_ms - self.tolerated_ms } else { 0 },
             max_ms: if estimate.is_some() { self.now_ms + self.tolerated_ms } else { u64::MAX },
         }
@@ -151,6 +159,18 @@ impl WallClocks {
 
         let member = serving.get(self.random.index(serving.len()))?;
         Some(self.timestamp(*member))
+    }
+
+    /// Lets the time of an outage pass. The wrong clock usually stands still meanwhile, as it does
+    /// with an empty battery.
+    fn pass_outage(&mut self) {
+        let outage_ms = self.random.magnitude(1, YEAR_MS);
+        self.skipped_ms += outage_ms;
+
+        let is_detectable = CLOCK_TOLERANCE < Duration::from_millis(outage_ms);
+        if is_detectable && self.random.below(4) > 0 {
+            self.error_ms = -outage_ms.cast_signed();
+        }
     }
 
     /// Gives the wrong clock a new error. Few are within the tolerance, as those weaken the checks.
@@ -171,10 +191,10 @@ impl WallClocks {
 
         let own = self.read(member);
         let readings = Vec::from_iter(peers.iter().map(|peer| self.read(*peer)));
-        let member_count = self.members.len();
+        let voters = Voters { count: self.members.len(), includes_self: true };
 
         let MemberClock { clock, compare_at_ms } = &mut self.members[member];
-        clock.compare(own, &readings, member_count);
+        clock.compare(own, &readings, voters);
         let interval_ms = if clock.now(own.at).is_some() { INTERVAL_MS } else { RETRY_INTERVAL_MS };
         *compare_at_ms = self.now_ms + interval_ms;
     }

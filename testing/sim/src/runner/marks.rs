@@ -321,6 +321,7 @@ marks! {
     DelayEnded = "a tick ended the delay of a message",
     DelayAcrossOutage = "a delay ended after an outage of the whole cluster",
     WallClockDiffered = "a member found that its wall clock differed from the others",
+    NoAgreedTime = "a delay or an age was refused, because the voters had no common time",
     AgeExceeded = "a message exceeded the maximum age of its topic",
     Extended = "a worker extended its deliveries",
     GivenBack = "a worker gave its deliveries back",

@@ -2,6 +2,7 @@
 //!
 //! - Each message is in exactly one state of its topic, until a request or a setting removes it.
 //! - No delay, time for an acknowledgement or maximum age ends early.
+//! - A new message with a delay or a maximum age is dated by the true time.
 //! - A transaction changes the topics only together with its keys, and only with valid deliveries.
 //!
 //! A member times an acknowledgement on its own monotonic clock. A delay or an age must pass in
@@ -11,6 +12,7 @@ mod ledger;
 mod requests;
 
 use std::collections::BTreeMap;
+use std::slice;
 
 use bytes::Bytes;
 use quorate_proto::v1::{PurgeRequest, TransactRequest};
@@ -74,6 +76,7 @@ impl Jobs {
     ) {
         if let Some(Ok(response)) = reply {
             self.ledger.record(&call.operation, response);
+            self.check_date(call, response);
         }
         if let Some(mark) = self.mark_of_delivery(&call.operation) {
             marks.hit(mark);
@@ -155,6 +158,28 @@ impl Jobs {
         })
     }
 
+    /// Checks the date of the messages that `call` has sent, whatever its proposer claims to know.
+    fn check_date(&self, call: &Call, response: &Response) {
+        let appends = match (&call.operation, response) {
+            (Operation::Append(append), _) => slice::from_ref(append),
+            (Operation::Transact(request), Response::Transact(done))
+                if !done.appends.is_empty() =>
+            {
+                &request.appends
+            }
+            _ => return,
+        };
+
+        let needs_date = appends.iter().any(|append| self.model.needs_date(append));
+        let error_ms = call.timestamp.error_ms;
+        ensure!(
+            !needs_date || error_ms == 0,
+            Workload,
+            "{:?} was accepted with a date that is {error_ms} ms from the true time",
+            call.operation
+        );
+    }
+
     /// Checks the real duration of a wait that `call` has ended.
     fn check_ended(&self, Wait { kind, command, ms }: Wait, call: &Call, marks: &mut Marks) {
         let began = &self.sent[command];
@@ -202,7 +227,11 @@ impl Jobs {
 
 /// Returns all facts of the proposer, so that the model differs if the entry lacks a needed one.
 fn proposal_of(call: &Call) -> quorate_queue::Proposal {
-    quorate_queue::Proposal { time_ms: call.timestamp.ms, usage_max: call.topics_usage_max }
+    quorate_queue::Proposal {
+        time_ms: call.timestamp.ms,
+        is_time_estimated: !call.timestamp.is_agreed,
+        usage_max: call.topics_usage_max,
+    }
 }
 
 /// Returns the coverage mark for an operation on jobs and its reply.
@@ -231,6 +260,7 @@ fn mark_of(operation: &Operation, reply: &Result<Response, Error>) -> Option<Mar
         (_, Err(Error::DeliveryLost)) => Mark::TransactionTooLate,
         (_, Err(Error::TopicFull)) => Mark::TopicFull,
         (_, Err(Error::TopicsFull)) => Mark::TopicsFull,
+        (_, Err(Error::NoAgreedTime)) => Mark::NoAgreedTime,
         (_, Ok(_) | Err(_)) => return None,
     })
 }
@@ -238,8 +268,8 @@ fn mark_of(operation: &Operation, reply: &Result<Response, Error>) -> Option<Mar
 #[cfg(test)]
 mod tests {
     use quorate_proto::v1::{
-        AckRequest, AppendRequest, CreateTopicRequest, ExtendRequest, Redelivery, TakeRequest,
-        Tick, TopicSettings, TransactResponse,
+        AckRequest, AppendRequest, AppendResponse, CreateTopicRequest, ExtendRequest, Redelivery,
+        TakeRequest, Tick, TopicSettings, TransactResponse,
     };
     use quorate_queue::{Caller, Topics};
 
@@ -311,6 +341,21 @@ mod tests {
 
             assert_eq!(tick_at(1000), "");
             assert!(tick_at(999).contains(kind));
+        }
+    }
+
+    #[test]
+    fn a_wrong_date_is_refused_if_a_delay_or_an_age_depends_on_it() {
+        for (max_age_ms, delay_ms, is_refused) in
+            [(None, 5, true), (Some(1000), 0, true), (None, 0, false)]
+        {
+            let mut send = call(0, Operation::Append(message(delay_ms)));
+            send.timestamp.error_ms = 1;
+            let reply = Ok(Response::Append(AppendResponse { first_id: 1 }));
+
+            let mut jobs = after(max_age_ms, Vec::new());
+            let text = violation(|| jobs.apply(&send, true, Some(&reply), &mut Marks::default()));
+            assert_eq!(text.contains("from the true time"), is_refused, "{text}");
         }
     }
 

@@ -257,9 +257,13 @@ impl<R: Read> Read for Observed<R> {
     }
 }
 
-/// Checks that a reply survives its encoding, as it must in a session.
+/// Checks that a final reply survives its encoding, as it must in a session.
 fn check_saved(reply: &Reply) {
     let saved = Saved(reply.clone());
+    if !saved.is_final() {
+        return;
+    }
+
     let mut bytes = Vec::new();
     saved.save(&mut bytes);
 

@@ -46,6 +46,39 @@ fn writes_through_a_member_with_a_wrong_clock_have_the_time_of_the_majority() {
 
 #[test]
 #[ignore = "needs libfaketime"]
+fn a_delay_is_refused_until_a_third_voter_outvotes_a_slow_clock() {
+    let mut site = Site::new(3, "");
+    site.set_clock(1, 0);
+    let mut site = site.started();
+    site.expect("topic create jobs", 0, "");
+    for member in &mut site.cluster.members {
+        member.stop();
+    }
+
+    site.set_clock(1, -86_400);
+    site.cluster.members[0].start();
+    site.cluster.members[1].start();
+    runtime().block_on(site.cluster.members[0].wait_until_serving());
+    site.expect("send jobs plain", 0, "");
+    site.expect("send jobs late --delay 1h", 1, "clocks have not agreed");
+
+    site.cluster.members[2].start();
+    let is_sent = async || (site.run("send jobs late --delay 1h").code == Some(0)).then_some(());
+    runtime().block_on(wait_for("the send", is_sent));
+}
+
+#[test]
+fn a_sole_voter_has_the_time_although_its_learner_is_absent() {
+    let mut site = Site::start("");
+    site.expect("topic create jobs", 0, "");
+    site.expect("member add absent --learner --peer-urls http://127.0.0.1:1", 0, "");
+
+    site.restart(0, "");
+    site.expect("send jobs late --delay 1h", 0, "");
+}
+
+#[test]
+#[ignore = "needs libfaketime"]
 fn the_fast_clock_of_a_single_member_makes_commands_ask_for_a_revision() {
     let mut site = Site::start("");
     site.put(1, "old");

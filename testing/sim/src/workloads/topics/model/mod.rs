@@ -182,6 +182,9 @@ impl Model {
     pub(crate) fn redrive(&mut self, request: &RedriveRequest) -> Result<RedriveResponse, Error> {
         check::redrive(request)?;
         let topic = self.find(&request.topic)?;
+        if self.proposal.is_time_estimated && self.has_max_age(&request.topic) {
+            return Err(Error::NoAgreedTime);
+        }
 
         let mut keys = self.select(topic, Some(MessageState::Dead), &request.ids);
         keys.retain(|key| request.after_id < key.id);

@@ -74,6 +74,9 @@ impl Model {
             if max_age_ms.is_some_and(|max| max <= append.delay_ms) {
                 return Err(Error::Delay);
             }
+            if self.proposal.is_time_estimated && self.needs_date(append) {
+                return Err(Error::NoAgreedTime);
+            }
         }
 
         let change_of = |topic: &u64| self.change_of(*topic, appends, acknowledged);

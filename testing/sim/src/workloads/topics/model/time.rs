@@ -1,6 +1,6 @@
 //! The ends of delays and ages.
 
-use quorate_proto::v1::DeadReason;
+use quorate_proto::v1::{AppendRequest, DeadReason};
 
 use super::{Key, Model, Stage, Wait, WaitKind};
 
@@ -27,6 +27,15 @@ impl Model {
         for key in Vec::from_iter(queued.map(|(key, _)| *key)) {
             self.maybe_end_age(key);
         }
+    }
+
+    /// Returns whether the date of these messages decides when they are due or too old.
+    pub(crate) fn needs_date(&self, append: &AppendRequest) -> bool {
+        append.delay_ms > 0 || self.has_max_age(&append.topic)
+    }
+
+    pub(super) fn has_max_age(&self, name: &str) -> bool {
+        self.find(name).is_ok_and(|topic| self.topics[&topic].settings.max_age_ms.is_some())
     }
 
     /// Makes a message dead if it is too old. Returns whether it was.
