@@ -9,6 +9,7 @@
 
 use crate::clients::{BYTES_ENOUGH, SESSIONS_ENOUGH, TOKEN_BYTES_END};
 use crate::faults::ChangeKind;
+use crate::schedule::outages::draw_outages;
 use crate::schedule::priorities::draw_priorities;
 use crate::schedule::upgrades::draw_upgrades;
 use crate::schedule::values::draw_values;
@@ -71,6 +72,7 @@ pub(crate) fn generate(profile: &Profile, seed: u64, duration: Option<Time>) -> 
         first_victim: Random::new(seed, 26).index(MEMBERS_MAX),
     };
     generator.settings.duration = duration.unwrap_or(profile.duration());
+    generator.faults = draw_outages(profile, &mut generator.settings, seed);
     draw_snapshots(profile, &mut generator.settings, &mut Random::new(seed, 7));
 
     if generator.intensity(Kind::Membership) > 0 {

@@ -7,6 +7,7 @@
 pub(crate) mod fault;
 mod generate;
 pub(crate) mod leases;
+mod outages;
 mod priorities;
 pub(crate) mod profile;
 pub(crate) mod random;
