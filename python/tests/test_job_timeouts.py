@@ -68,6 +68,30 @@ def work(kind: str, model: Model, handle: Callable[[Delivery[Any]], None], slots
         pool.shutdown(wait=False)
 
 
+def test_a_task_that_has_timed_out_can_clean_up(model: Model) -> None:
+    steps: List[str] = []
+
+    async def handle(job: Delivery[Any]) -> None:
+        try:
+            await asyncio.Event().wait()
+        finally:
+            # The cleanup lasts beyond the report, which is the worker's last step.
+            while not model.bodies("POST /nack"):
+                await asyncio.sleep(0.01)
+            await asyncio.sleep(0.2)
+            steps.append("cleaned up")
+
+    async def main() -> None:
+        with pytest.raises(JobTimeout):
+            await aio.Queue(model.endpoint, "jobs", timeout=TIMEOUT).work(handle, job_timeout=0.05)
+        steps.append("worker ended")
+
+    model.add(b"hangs")
+    asyncio.run(main())
+
+    assert steps == ["cleaned up", "worker ended"]
+
+
 @pytest.mark.parametrize("unstarted", ["in_flight", "suspect"])
 @pytest.mark.parametrize("kind", KINDS)
 def test_a_timeout_stops_the_worker_and_fails_only_its_job(

@@ -26,8 +26,8 @@ class Attempt:
         self.has_ended = False
         #: The exception of the handler.
         self.error: Optional[BaseException] = None
-        #: The function that cancels the handler. It has no effect on a thread.
-        self.cancel: Callable[[], object] = lambda: None
+        #: The function that cancels the handler. For a thread, it only returns ``False``.
+        self.cancel: Callable[[], bool] = lambda: False
         self._ended = ended
 
     def end(self, error: Optional[BaseException]) -> None:

@@ -48,6 +48,8 @@ _INTERVAL = 1 / 3
 _ATTEMPT_SECONDS_MIN = 0.5
 #: The number of waits that form a time limit.
 _TIMEOUT_STEPS = 20
+#: The time in which a task that has timed out may clean up.
+_CLEANUP_SECONDS = 5.0
 #: The errors of an outage.
 _OUTAGES = Unavailable, Timeout, OutcomeUnknown
 
@@ -249,15 +251,20 @@ class Worker(Generic[V]):
             await self._interrupt(attempt, limit)
             raise
 
-        failure = self._failure(attempt) if attempt.has_ended else self._time_out(attempt)
-        await self._report(delivery, failure).result()
+        if attempt.has_ended:
+            await self._report(delivery, self._failure(attempt)).result()
+            return
 
-    def _time_out(self, attempt: Attempt) -> Nack:
-        """Stops the worker, cancels the attempt if it is a task, and returns its failure."""
-        job = attempt.delivery
+        is_cancelled = attempt.cancel()
+        await self._report(delivery, self._time_out(delivery)).result()
+        if is_cancelled:
+            # The end of the process would cut off the task's `finally` blocks.
+            await attempt.wait(_CLEANUP_SECONDS)
+
+    def _time_out(self, job: Delivery[V]) -> Nack:
+        """Stops the worker, and returns the failure of the job."""
         exceeded = f"exceeded its job_timeout of {self._options.job_timeout:g} s"
         self._has_ended = True
-        attempt.cancel()
 
         if self._timeout is None:
             self._timeout = JobTimeout(
