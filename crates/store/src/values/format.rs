@@ -17,12 +17,12 @@ use crate::mvcc::history::Position;
 use crate::mvcc::version::Version;
 
 /// The last bytes of a body. They name the format and its version.
-const MAGIC: [u8; 4] = *b"qvf1";
+const MAGIC: Magic = Magic(*b"qvf1");
 
 /// The size of the trailer: the offset of the table, its checksum, and [`MAGIC`].
 const TRAILER_BYTES: usize = 16;
 
-/// The first bytes of each block. Its content is escaped, so that no value can forge a header.
+/// The first bytes of each block.
 const BLOCK_MAGIC: Magic = Magic(*b"qvb1");
 
 /// The size of an encoded [`BlockHeader`].
@@ -117,7 +117,7 @@ impl Table {
         let mut fields = &trailer[..];
         let table_start = fields.get_u64_le();
         let checksum = fields.get_u32_le();
-        if fields != MAGIC || table_end < table_start {
+        if fields != MAGIC.0 || table_end < table_start {
             return Err(invalid("the trailer is invalid"));
         }
 
@@ -297,7 +297,9 @@ impl Block {
         if !has_size || crc32c::crc32c(compressed) != header.checksum {
             return None;
         }
-        Self::decompress(&BLOCK_MAGIC.unescape(compressed)?, header.plain_bytes)
+
+        let once_escaped = MAGIC.unescape(compressed)?;
+        Self::decompress(&BLOCK_MAGIC.unescape(&once_escaped)?, header.plain_bytes)
     }
 
     fn decompress(compressed: &[u8], plain_bytes: u32) -> Option<Self> {
@@ -384,7 +386,11 @@ impl<I: Iterator<Item = io::Result<Version>>> Encoder<I> {
 
     /// Compresses the current block, and adds it to the table.
     fn finish_block(&mut self, first: Position) -> Vec<u8> {
-        let compressed = BLOCK_MAGIC.escape(lz4_flex::block::compress(&self.plain));
+        let compressed = lz4_flex::block::compress(&self.plain);
+
+        // A value could otherwise forge a header, or the trailer of a file that is cut off there.
+        let compressed = MAGIC.escape(BLOCK_MAGIC.escape(compressed));
+
         let size_of = |bytes: &[u8]| bytes.len().try_into().expect("a request has less than 2 GiB");
         let compressed_bytes = size_of(&compressed);
         let plain_bytes = size_of(&self.plain);
@@ -405,7 +411,7 @@ impl<I: Iterator<Item = io::Result<Version>>> Encoder<I> {
 
         out.extend(self.table.end().to_le_bytes());
         out.extend(checksum.to_le_bytes());
-        out.extend(MAGIC);
+        out.extend(MAGIC.0);
     }
 }
 
@@ -494,6 +500,14 @@ mod tests {
         let mut body = Vec::new();
         Encoder::new(versions, 1).read_to_end(&mut body).unwrap();
         body
+    }
+
+    #[test]
+    fn a_value_cannot_forge_a_trailer() {
+        let body = encode(&MAGIC.0);
+
+        let trailers = body.windows(MAGIC.0.len()).filter(|bytes| *bytes == MAGIC.0);
+        assert_eq!(trailers.count(), 1);
     }
 
     #[test]
