@@ -194,7 +194,14 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
 
         let Salvage { state, missing, .. } = salvage;
         let path = branch.archive.folder_path(*folder);
-        let warnings = vec![format!("{path} is damaged, so the log after it was not applied")];
+        let mut warnings = vec![format!("{path} is damaged, so the log after it was not applied")];
+
+        // Only the user can know whether an older, complete state is the better choice.
+        if branch.checkpoints.iter().any(|other| other.folder.index < folder.index) {
+            let text = "an earlier point may be complete, and may have more data; 'snapshot \
+                        status' lists the points, and --at selects one";
+            warnings.push(text.to_owned());
+        }
         Ok(Start::Partial(Restored { state, point, warnings, missing }))
     }
 

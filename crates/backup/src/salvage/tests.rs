@@ -604,6 +604,19 @@ fn an_older_checkpoint_replaces_a_damaged_one_although_the_later_log_has_a_gap()
 }
 
 #[test]
+fn a_damaged_checkpoint_after_a_gap_refers_to_the_earlier_points() {
+    let Fixture { directory, archive, .. } = Fixture::new();
+    let gap = lost_log_objects(&archive).remove(1);
+    let bucket = Bucket(archive);
+    add_checkpoint(&directory, &bucket);
+    bucket.0.remove(&format!("{}|000001", bucket.checkpoints()[1])).unwrap();
+
+    let warnings = restore(&bucket.0, &gap, None).warnings;
+
+    assert!(warnings.iter().any(|warning| warning.contains("--at")), "{warnings:?}");
+}
+
+#[test]
 fn a_checkpoint_without_its_manifest_bridges_a_gap_unless_it_is_unfinished() {
     let Fixture { directory, archive, data, .. } = Fixture::new();
     let gap = lost_log_objects(&archive).remove(1);
