@@ -68,15 +68,13 @@ impl SharedClock {
 
     /// Returns the cluster's time, or else that of this host. It never selects a past state.
     pub(crate) fn best_time(&self) -> Duration {
-        let Reading { wall, shared, .. } = self.read();
-        shared.unwrap_or(wall)
+        self.now().unwrap_or_else(|| self.host.wall())
     }
 
     /// Returns the milliseconds by which the cluster's time is ahead of this host, if it is known.
     pub(crate) fn offset_ms(&self) -> Option<i64> {
-        let Reading { wall, shared, .. } = self.read();
         let signed_millis = |time: Duration| i64::try_from(time.as_millis()).ok();
-        Some(signed_millis(shared?)? - signed_millis(wall)?)
+        Some(signed_millis(self.now()?)? - signed_millis(self.host.wall())?)
     }
 
     /// Returns the later one of this host's clock and that of its only peer.
@@ -109,10 +107,11 @@ impl SharedClock {
         [encode_millis(wall), encode_millis(shared.unwrap_or_default())].concat().into()
     }
 
-    /// Reads this host's clocks, and the cluster's time.
+    /// Reads this host's clocks, and the cluster's time if a peer may adopt it.
     fn read(&self) -> Reading {
         let wall = self.host.wall();
-        Reading { at: self.host.uptime(), wall, shared: self.now() }
+        let at = self.host.uptime();
+        Reading { at, wall, shared: self.clock.read().confirmed(at) }
     }
 
     /// Returns true if these readings would give a time to a member that has none.

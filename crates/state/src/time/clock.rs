@@ -16,7 +16,7 @@ pub struct Reading {
     pub at: Duration,
     /// The member's wall clock, since 1970.
     pub wall: Duration,
-    /// The member's [`Clock::now`].
+    /// The member's [`Clock::confirmed`].
     pub shared: Option<Duration>,
 }
 
@@ -33,6 +33,8 @@ pub struct Voters {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Clock {
     shared: Option<Offset>,
+    /// True if that time rests only on the clock of a sole voter.
+    is_unconfirmed: bool,
     /// The earliest wall clock of the last comparison that a peer has answered.
     earliest: Option<Offset>,
     /// True once another voter has answered.
@@ -46,6 +48,13 @@ impl Clock {
     #[must_use]
     pub fn now(&self, at: Duration) -> Option<Duration> {
         self.shared.map(|shared| shared.time(at))
+    }
+
+    /// Works like [`Self::now`], but returns only a time that several wall clocks have confirmed.
+    /// A peer without a time may adopt it.
+    #[must_use]
+    pub fn confirmed(&self, at: Duration) -> Option<Duration> {
+        if self.is_unconfirmed { None } else { self.now(at) }
     }
 
     /// Returns the time for takes, retries and expiries, or `None` before any comparison.
@@ -79,6 +88,14 @@ impl Clock {
         let mut walls = Vec::from_iter(voters.includes_self.then_some(wall));
         walls.extend(peers.iter().map(|peer| Offset::of(peer.wall, peer.at)));
         let agreed = agreed_time(&walls, voters.count);
+
+        // A sole voter's clock may be wrong, so its time ends once another voter contradicts it.
+        if self.is_unconfirmed && 1 < walls.len() {
+            self.shared = None;
+        }
+        if agreed.is_some() || self.shared.is_none() {
+            self.is_unconfirmed = agreed.is_some() && walls.len() == 1;
+        }
 
         // Without a majority, a peer that knew the time before its clock differed is still right.
         let inherited = peers.iter().find_map(|peer| Some(Offset::of(peer.shared?, peer.at)));
@@ -182,6 +199,23 @@ mod tests {
                 clock.compare(wall(own), peers, voters(2));
                 assert_eq!(clock.estimate(Duration::ZERO), Some(Duration::from_secs(1000)));
             }
+        }
+    }
+
+    #[test]
+    fn the_time_of_a_sole_voter_ends_if_a_second_voter_contradicts_it() {
+        for (second_wall, expected) in [(1000, Some(1000)), (8000, None)] {
+            let mut clock = Clock::default();
+            clock.compare(wall(1000), &[], voters(1));
+
+            // Until the new voter answers, the time stays, but no peer inherits it.
+            clock.compare(wall(1000), &[], voters(2));
+            assert_eq!(now(&clock), Some(1000));
+            assert_eq!(clock.confirmed(Duration::ZERO), None);
+
+            clock.compare(wall(1000), &[wall(second_wall)], voters(2));
+            assert_eq!(now(&clock), expected);
+            assert_eq!(clock.confirmed(Duration::ZERO), expected.map(Duration::from_secs));
         }
     }
 

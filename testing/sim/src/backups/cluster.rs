@@ -243,7 +243,7 @@ impl Host {
 
     fn read(&self, world: &World) -> Reading {
         let at = world.monotonic();
-        Reading { at, wall: self.wall(world), shared: self.clock.now(at) }
+        Reading { at, wall: self.wall(world), shared: self.clock.confirmed(at) }
     }
 }
 

@@ -204,7 +204,7 @@ impl WallClocks {
         let wall = Duration::from_millis(self.now_ms.saturating_add_signed(error_ms));
 
         let at = self.uptime();
-        Reading { at, wall, shared: self.members[member].clock.now(at) }
+        Reading { at, wall, shared: self.members[member].clock.confirmed(at) }
     }
 
     fn uptime(&self) -> Duration {
