@@ -143,7 +143,7 @@ async fn saved_replies_are_trimmed_and_sustain_no_alarm() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_explicit_quota_of_one_member_stops_all_writes_while_that_member_runs() {
+async fn the_explicit_quota_of_one_member_stops_all_writes_until_its_alarm_is_disarmed() {
     let mut cluster = Cluster::new(3).with_flags(&[RETAIN]);
     cluster.members[0].flags.push(format!("--quota-backend-bytes={QUOTA}"));
     cluster.start_all().await;
@@ -151,7 +151,13 @@ async fn the_explicit_quota_of_one_member_stops_all_writes_while_that_member_run
     let client = cluster.members[1].client(WAIT_MAX);
     fill(async |_| put(&client).await).await;
 
+    let member_id = cluster.members[0].status().await.unwrap().header.unwrap().member_id;
     cluster.members[0].stop().await;
-    wait_for_alarm(&cluster.members[1].client_url(), false).await;
+    cluster.leader().await;
+    assert!(is_no_space(&put(&client).await));
+
+    let alarm = AlarmType::Nospace.into();
+    let disarm = AlarmRequest { action: AlarmAction::Deactivate.into(), member_id, alarm };
+    MaintenanceClient::new(cluster.members[1].channel()).alarm(disarm).await.unwrap();
     put(&client).await.unwrap();
 }

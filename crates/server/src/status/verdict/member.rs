@@ -214,7 +214,13 @@ fn check_alarm(status: &Status, alarm: &Alarm) -> Finding {
     };
 
     let cause = format!("Alarm NOSPACE rejects new data, because {reason}.");
-    Finding::new(Check::Quota, Severity::Failure, cause, remedy).at(name)
+    let mut remedy = remedy.to_owned();
+
+    // Only its own member clears the alarm of an explicit quota, which is reported as "disk" too.
+    if alarm.cause == "disk" {
+        remedy.push_str(" If that member is gone, run 'quorate alarm disarm'.");
+    }
+    Finding::new(Check::Quota, Severity::Failure, cause, &remedy).at(name)
 }
 
 /// Returns the `remedy` of a quota, unless deleting keys would not help.
