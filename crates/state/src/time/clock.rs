@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn a_comparison_without_answers_has_no_result_unless_the_voter_is_alone() {
+    fn a_comparison_without_answers_has_no_result_except_for_a_sole_voter() {
         for (peers, count, expected) in [(&[][..], 1, true), (&[], 3, false), (&[wall(9)], 3, true)]
         {
             let mut clock = Clock::default();

@@ -232,7 +232,7 @@ impl Table {
 
 impl BlockHeader {
     /// Encodes the header of the block at offset `start`. Its own checksum covers that offset, so a
-    /// search ignores a block that the disk has written to the wrong place.
+    /// search ignores a block that the disk has written at another offset.
     fn encode(self, start: u64) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(HEADER_BYTES);
         bytes.extend(BLOCK_MAGIC.0);
