@@ -135,13 +135,13 @@ mod message;
 mod notice;
 mod proposals;
 mod reads;
+mod recovery;
 mod replacement;
 mod replica;
 mod retry;
 pub mod sessions;
 mod snapshot;
 pub mod start;
-mod startup;
 mod state_machine;
 pub mod typed;
 mod upgrade;
@@ -165,6 +165,9 @@ pub use message::{
 pub use notice::{CheckOutcome, Notice};
 pub use proposals::progress::RequestProgress;
 pub use reads::BoundedRead;
+pub use recovery::salvage::StoppedMember;
+pub use recovery::survivor::{Precedence, Survivor};
+pub use recovery::{FirstCheckpoint, bootstrap, bootstrap_checkpoint};
 pub use replica::Replica;
 pub use replica::pull::{AppendJob, AppendRead, Pulled};
 pub use snapshot::fetch::assembly::{Assembly, Fetched, Purpose, Spares};
@@ -172,9 +175,6 @@ pub use snapshot::job::{SnapshotDone, SnapshotJob};
 pub use snapshot::schedule::SnapshotPolicy;
 pub use snapshot::stored::{Deltas, StoredCheckpoint};
 pub use snapshot::write::{CheckpointWrite, Written};
-pub use startup::salvage::StoppedMember;
-pub use startup::survivor::{Precedence, Survivor};
-pub use startup::{FirstCheckpoint, bootstrap, bootstrap_checkpoint};
 pub use state_machine::{
     Base, Checkpoint, Command, DeltaReader, EncodeDelta, Failure, History, LocalCopies,
     NewValueFile, NewValueFiles, OnDiskStatus, RawStateMachine, ReplyMode, ValueFile,

@@ -35,7 +35,7 @@ const REPLICA: Layers = Layers {
     root: "crates/replica/src",
     rows: &[
         &["replica"],
-        &["startup", "effects"],
+        &["recovery", "effects"],
         &["machine", "config", "start"],
         &["consensus", "snapshot", "consistency", "availability"],
         &["proposals", "reads", "upgrade", "replacement"],

@@ -17,9 +17,9 @@ use crate::proposals::admission::Admission;
 use crate::proposals::own::OwnProposals;
 use crate::proposals::slow_disk::SlowDiskDetector;
 use crate::reads::Reads;
+use crate::recovery::{self, Started};
 use crate::replacement::PeerDirectories;
 use crate::replica::Replica;
-use crate::startup::{self, Started};
 use crate::state_machine::RawStateMachine;
 
 impl<D: Disk, M: RawStateMachine> Replica<D, M> {
@@ -61,7 +61,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         may_rejoin: &mut dyn FnMut(u64, &str) -> Option<u64>,
     ) -> Result<(Self, Vec<Notice>), OpenError> {
         let Started { consensus, machine, snapshots, checks, versions, notices } =
-            startup::start(&mut setup, disk, machine, now, may_rejoin)?;
+            recovery::start(&mut setup, disk, machine, now, may_rejoin)?;
 
         let election_timeout = setup.raft.election_timeout_min;
         let own = OwnProposals::new(setup.incarnation, setup.limits);

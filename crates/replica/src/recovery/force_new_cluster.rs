@@ -30,7 +30,7 @@ use crate::history::derive_id;
 use crate::marker::{self, FORCED, SUPERSEDED};
 use crate::membership::{Fork, Members};
 use crate::notice::Notice;
-use crate::startup::{OpenLog, sync};
+use crate::recovery::{OpenLog, sync};
 use crate::state_machine::RawStateMachine;
 use crate::version::Version;
 

@@ -15,11 +15,11 @@ use quorate_raft::{EntryId, Index};
 use crate::error::OpenError;
 use crate::marker::SUPERSEDED;
 use crate::membership::Members;
+use crate::recovery::check_versions;
 use crate::snapshot::compression::decompress_remains;
 use crate::snapshot::meta::{DeltaInfo, Meta};
 use crate::snapshot::stored::StoredCheckpoint;
 use crate::snapshot::values::StoredValueFile;
-use crate::startup::check_versions;
 use crate::state_machine::{DeltaReader, RawStateMachine, ValueFile};
 use crate::version::Version;
 
