@@ -22,6 +22,7 @@
 
 mod alarms;
 mod authorize;
+mod backups;
 mod entry;
 mod growth;
 mod jobs;
@@ -29,7 +30,6 @@ pub mod locks;
 mod machine;
 #[cfg_attr(not(feature = "next-release"), path = "next_release_stub.rs")]
 pub mod next_release;
-mod recovery;
 pub mod salvage;
 pub mod snapshot;
 pub mod space;
@@ -38,6 +38,9 @@ pub mod throttle;
 pub mod time;
 
 pub use alarms::{ALARMS_MAX, Alarms, Cause};
+pub use backups::{
+    Backups, Lineage, REVISION_BUMP, REVISION_FLOOR_MAX, Span, bump_at, forced_bump_at,
+};
 pub use entry::reply::{Error, Reply, Saved};
 pub use entry::request::{Request, TakeWait};
 pub use entry::{Entry, Principal};
@@ -45,9 +48,6 @@ pub use growth::{REQUEST_BYTES_MAX, can_copy, can_grant, cost_of_txn};
 pub use machine::{Attributes, Changes, ServerState};
 pub use quorate_proto::entry::entry::Operation;
 pub use quorate_proto::entry::reply::Response;
-pub use recovery::{
-    Backups, Lineage, REVISION_BUMP, REVISION_FLOOR_MAX, Span, bump_at, forced_bump_at,
-};
 pub use tasks::Ticker;
 pub use time::Times;
 

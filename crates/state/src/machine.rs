@@ -19,9 +19,9 @@ use quorate_replica::{
 use quorate_store::{IncompleteReply, SearchScope, Store, WorkLimit};
 
 use crate::authorize::{Decision, authorize};
+use crate::backups::apply_bump;
 use crate::entry::reply::{Executed, Saved};
 use crate::next_release::Proposers;
-use crate::recovery::apply_bump;
 use crate::snapshot::{self, Contents, Files, Head, Keys, LoadStore, Loaded};
 use crate::throttle::is_backlog_full;
 use crate::{
