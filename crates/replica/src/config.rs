@@ -3,10 +3,10 @@
 use quorate_log::{Identity, Options};
 use quorate_raft::Config;
 
+use crate::checkpoint::schedule::SnapshotPolicy;
 use crate::consistency::CheckPolicy;
 use crate::limits::Limits;
 use crate::membership::Members;
-use crate::snapshot::schedule::SnapshotPolicy;
 use crate::upgrade::UpgradePolicy;
 
 /// The settings for opening a replica.

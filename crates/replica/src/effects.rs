@@ -3,10 +3,10 @@
 use quorate_log::{Disk, SyncJob};
 use quorate_raft::{Event, ReadTicket};
 
+use crate::checkpoint::job::SnapshotJob;
 use crate::machine::apply_job::ApplyJob;
 use crate::message::PeerMessage;
 use crate::notice::Notice;
-use crate::snapshot::job::SnapshotJob;
 use crate::state_machine::RawStateMachine;
 
 /// The work that a replica requests from its driver.

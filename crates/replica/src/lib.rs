@@ -120,6 +120,7 @@
 //! [`sessions`] wraps a state machine so that each client request is applied only once.
 
 mod availability;
+mod checkpoint;
 mod config;
 mod consensus;
 mod consistency;
@@ -140,7 +141,6 @@ mod replacement;
 mod replica;
 mod retry;
 pub mod sessions;
-mod snapshot;
 pub mod start;
 mod state_machine;
 pub mod typed;
@@ -149,6 +149,11 @@ mod version;
 
 pub use availability::priority::PriorityStatus;
 pub use availability::{Availability, Impairment};
+pub use checkpoint::fetch::assembly::{Assembly, Fetched, Purpose, Spares};
+pub use checkpoint::job::{SnapshotDone, SnapshotJob};
+pub use checkpoint::schedule::SnapshotPolicy;
+pub use checkpoint::stored::{Deltas, StoredCheckpoint};
+pub use checkpoint::write::{CheckpointWrite, Written};
 pub use config::Setup;
 pub use consistency::CheckPolicy;
 pub use effects::Effects;
@@ -170,11 +175,6 @@ pub use recovery::survivor::{Precedence, Survivor};
 pub use recovery::{FirstCheckpoint, bootstrap, bootstrap_checkpoint};
 pub use replica::Replica;
 pub use replica::pull::{AppendJob, AppendRead, Pulled};
-pub use snapshot::fetch::assembly::{Assembly, Fetched, Purpose, Spares};
-pub use snapshot::job::{SnapshotDone, SnapshotJob};
-pub use snapshot::schedule::SnapshotPolicy;
-pub use snapshot::stored::{Deltas, StoredCheckpoint};
-pub use snapshot::write::{CheckpointWrite, Written};
 pub use state_machine::{
     Base, Checkpoint, Command, DeltaReader, EncodeDelta, Failure, History, LocalCopies,
     NewValueFile, NewValueFiles, OnDiskStatus, RawStateMachine, ReplyMode, ValueFile,

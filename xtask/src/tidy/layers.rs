@@ -37,7 +37,7 @@ const REPLICA: Layers = Layers {
         &["replica"],
         &["recovery", "effects"],
         &["machine", "config", "start"],
-        &["consensus", "snapshot", "consistency", "availability"],
+        &["consensus", "checkpoint", "consistency", "availability"],
         &["proposals", "reads", "upgrade", "replacement"],
         &["context", "marker", "typed"],
         &["message", "notice", "error", "sessions"],

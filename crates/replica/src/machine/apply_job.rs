@@ -8,11 +8,11 @@ use bytes::Bytes;
 use quorate_log::{Block, Disk, Entry, EntryKind, ReadError, ReadJob};
 use quorate_raft::{EntryId, Index};
 
+use crate::checkpoint::stored::StoredCheckpoint;
+use crate::checkpoint::{Adoption, Capture};
 use crate::consistency::CheckEntry;
 use crate::membership::Members;
 use crate::proposals::own::Awaited;
-use crate::snapshot::stored::StoredCheckpoint;
-use crate::snapshot::{Adoption, Capture};
 use crate::state_machine::{
     Checkpoint, Command, Failure, LocalCopies, NO_DIGEST, RawStateMachine, ReplyMode, ValueFile,
     WriteSnapshot,

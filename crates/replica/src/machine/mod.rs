@@ -12,13 +12,13 @@ use std::mem;
 use quorate_log::{Block, Disk, EntryKind};
 use quorate_raft::{EntryId, Index, Instant};
 
+use crate::checkpoint::meta::Meta;
 use crate::context::{MachineStatus, Outbox};
 use crate::machine::apply_job::{ApplyDone, ApplyJob, ApplyOptions, BackupRequest, Outcome, Task};
 use crate::membership::Members;
 use crate::notice::Notice;
 use crate::proposals::dedup::AppliedProposals;
 use crate::proposals::own::Awaited;
-use crate::snapshot::meta::Meta;
 use crate::state_machine::{OnDiskStatus, RawStateMachine};
 
 /// The state machine, with the replicated state that the replica keeps beside it.

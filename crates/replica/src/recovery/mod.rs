@@ -27,6 +27,11 @@ use quorate_log::{
 };
 use quorate_raft::{EntryId, HardState, Index, Instant, Membership, Raft, Restored};
 
+use crate::checkpoint::meta::Meta;
+use crate::checkpoint::schedule::SnapshotPolicy;
+use crate::checkpoint::stored::{Chains, Delta, StoredCheckpoint};
+use crate::checkpoint::write::{CheckpointWrite, Destination, Progress};
+use crate::checkpoint::{Existing, SnapshotSetup, Snapshots};
 use crate::config::Setup;
 use crate::consensus::{Consensus, ConsensusSetup, without_contexts};
 use crate::consistency::Checks;
@@ -39,11 +44,6 @@ use crate::notice::Notice;
 use crate::proposals::dedup::AppliedProposals;
 use crate::recovery::fork::ClusterIds;
 use crate::recovery::replace_log::LogOpener;
-use crate::snapshot::meta::Meta;
-use crate::snapshot::schedule::SnapshotPolicy;
-use crate::snapshot::stored::{Chains, Delta, StoredCheckpoint};
-use crate::snapshot::write::{CheckpointWrite, Destination, Progress};
-use crate::snapshot::{Existing, SnapshotSetup, Snapshots};
 use crate::start::check_markers;
 use crate::state_machine::{Checkpoint, OnDiskStatus, RawStateMachine, WriteSnapshot};
 use crate::upgrade::Versions;

@@ -13,12 +13,12 @@ use quorate_log::{
 };
 use quorate_raft::{EntryId, Index, Term};
 
+use crate::checkpoint::meta::Meta;
 use crate::config::Setup;
 use crate::error::OpenError;
 use crate::marker;
 use crate::membership::Members;
 use crate::notice::Notice;
-use crate::snapshot::meta::Meta;
 
 /// The context for opening or replacing a log.
 pub(crate) struct LogOpener<'a, D> {

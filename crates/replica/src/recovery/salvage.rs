@@ -12,14 +12,14 @@ use quorate_log::{
 };
 use quorate_raft::{EntryId, Index};
 
+use crate::checkpoint::compression::decompress_remains;
+use crate::checkpoint::meta::{DeltaInfo, Meta};
+use crate::checkpoint::stored::StoredCheckpoint;
+use crate::checkpoint::values::StoredValueFile;
 use crate::error::OpenError;
 use crate::marker::SUPERSEDED;
 use crate::membership::Members;
 use crate::recovery::check_versions;
-use crate::snapshot::compression::decompress_remains;
-use crate::snapshot::meta::{DeltaInfo, Meta};
-use crate::snapshot::stored::StoredCheckpoint;
-use crate::snapshot::values::StoredValueFile;
 use crate::state_machine::{DeltaReader, RawStateMachine, ValueFile};
 use crate::version::Version;
 

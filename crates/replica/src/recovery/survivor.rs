@@ -6,11 +6,11 @@
 use quorate_log::{Disk, Identity, Log, Options, snapshots};
 use quorate_raft::{EntryId, NodeId};
 
+use crate::checkpoint::meta::Meta;
 use crate::error::OpenError;
 use crate::marker;
 use crate::membership::Members;
 use crate::notice::Notice;
-use crate::snapshot::meta::Meta;
 
 /// The state of a member's log, as far as the choice of a survivor depends on it.
 #[derive(Clone, Debug, PartialEq, Eq)]

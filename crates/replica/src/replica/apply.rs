@@ -6,13 +6,13 @@ use std::vec;
 use quorate_log::{Block, Disk, EntryKind, ReadError, ReadJob};
 use quorate_raft::{EntryId, Index, Instant};
 
+use crate::checkpoint::install::Install;
 use crate::error::Fatal;
 use crate::machine::Checkpoints;
 use crate::machine::apply_job::{Applied, ApplyDone, BackupRequest, Outcome, Task};
 use crate::marker;
 use crate::notice::Notice;
 use crate::replica::{Replica, context};
-use crate::snapshot::install::Install;
 use crate::state_machine::{Failure, RawStateMachine, WriteSnapshot};
 use crate::version::Version;
 

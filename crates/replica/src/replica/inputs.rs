@@ -6,14 +6,14 @@ use bytes::Bytes;
 use quorate_log::{Disk, Synced};
 use quorate_raft::{Envelope, Input, Instant, Message, NodeId, ReadTicket, Term};
 
+use crate::checkpoint::job::SnapshotDone;
+use crate::checkpoint::serve::PartRequest;
 use crate::consistency::Digest;
 use crate::error::EnqueueError;
 use crate::message::{Append, Body, PeerMessage, Proposals, RejectReason};
 use crate::proposals::slow_disk::maybe_report_received;
 use crate::reads::BoundedRead;
 use crate::replica::{Replica, context};
-use crate::snapshot::job::SnapshotDone;
-use crate::snapshot::serve::PartRequest;
 use crate::state_machine::RawStateMachine;
 
 /// The sender, the receiver and the term of a message.

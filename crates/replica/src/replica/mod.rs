@@ -16,6 +16,8 @@ use quorate_raft::{EntryId, Instant, NodeId, Raft, Status, WantedSnapshot};
 
 use crate::availability::Monitor;
 use crate::availability::priority::Priorities;
+use crate::checkpoint::Snapshots;
+use crate::checkpoint::stored::Deltas;
 use crate::consensus::Consensus;
 use crate::consistency::Checks;
 use crate::context::{Context, Outbox};
@@ -27,8 +29,6 @@ use crate::proposals::progress::RequestProgress;
 use crate::proposals::slow_disk::SlowDiskDetector;
 use crate::reads::Reads;
 use crate::replacement::PeerDirectories;
-use crate::snapshot::Snapshots;
-use crate::snapshot::stored::Deltas;
 use crate::state_machine::RawStateMachine;
 use crate::upgrade::Versions;
 

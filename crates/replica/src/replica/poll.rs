@@ -5,12 +5,12 @@ use std::mem;
 use quorate_log::{Block, Disk};
 use quorate_raft::{Envelope, Instant, Ready};
 
+use crate::checkpoint::SnapshotEffect;
 use crate::context::Outbox;
 use crate::effects::Effects;
 use crate::error::Fatal;
 use crate::message::{Body, PeerMessage};
 use crate::replica::{Replica, context};
-use crate::snapshot::SnapshotEffect;
 use crate::state_machine::RawStateMachine;
 
 impl<D: Disk, M: RawStateMachine> Replica<D, M> {

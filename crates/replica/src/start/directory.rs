@@ -9,10 +9,10 @@ use quorate_log::{
 };
 
 use super::Markers;
+use crate::checkpoint::meta::Meta;
 use crate::error::OpenError;
 use crate::marker::{self, DISCARDING, DIVERGED, FORCED, REMOVED, RESTORING, SUPERSEDED};
 use crate::membership::Members;
-use crate::snapshot::meta::Meta;
 
 /// Returns the state of the log in a directory, and changes nothing.
 ///

@@ -3,8 +3,8 @@
 use quorate_log::{BlockBuilder, EntryKind, FileId, SnapshotDownload, SnapshotWriter, deltas};
 
 use super::*;
-use crate::snapshot::stored::{Chains, Delta};
-use crate::snapshot::write::{CheckpointWrite, Destination};
+use crate::checkpoint::stored::{Chains, Delta};
+use crate::checkpoint::write::{CheckpointWrite, Destination};
 use crate::state_machine::{Checkpoint, DeltaReader, History};
 use crate::{Append, Assembly, Pulled, Purpose, SnapshotPolicy};
 
@@ -71,7 +71,7 @@ fn a_checkpoint_does_not_reuse_a_deleted_delta() {
     };
 
     let mut write = CheckpointWrite::new(checkpoint, destination);
-    while write.step().unwrap() == crate::snapshot::write::Progress::Unfinished {}
+    while write.step().unwrap() == crate::checkpoint::write::Progress::Unfinished {}
     assert!(write.finish().unwrap().damage.is_some());
 }
 

@@ -10,12 +10,12 @@ use quorate_log::{Identity, MemDisk, Options, SnapshotError, SnapshotFile};
 use quorate_raft::{Config, Index, Membership, Message, Term};
 
 use super::*;
+use crate::checkpoint::fetch::REQUESTS_MAX;
+use crate::checkpoint::job::{SnapshotDone, write};
+use crate::checkpoint::meta::Meta;
+use crate::checkpoint::write::Written;
 use crate::history::HistoryId;
 use crate::proposals::dedup::AppliedProposals;
-use crate::snapshot::fetch::REQUESTS_MAX;
-use crate::snapshot::job::{SnapshotDone, write};
-use crate::snapshot::meta::Meta;
-use crate::snapshot::write::Written;
 use crate::state_machine::{Command, ReplyMode, WriteSnapshot};
 use crate::{
     Body, CheckPolicy, Fetched, Members, Notice, PeerMessage, Setup, SnapshotChunk, SnapshotPolicy,

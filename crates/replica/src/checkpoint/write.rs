@@ -17,14 +17,14 @@ use quorate_codec::ValueFileBody;
 use quorate_log::{Disk, FileId, Identity, SnapshotError, SnapshotWriter};
 use quorate_raft::{EntryId, Term};
 
+use crate::checkpoint::compression::Compressor;
+use crate::checkpoint::job::write;
+use crate::checkpoint::meta::Meta;
+use crate::checkpoint::schedule::SnapshotPolicy;
+use crate::checkpoint::stored::{Chains, Delta, Deltas, StoredCheckpoint};
+use crate::checkpoint::values::{StoredValueFile, ValueFiles};
 use crate::context::Outbox;
 use crate::notice::Notice;
-use crate::snapshot::compression::Compressor;
-use crate::snapshot::job::write;
-use crate::snapshot::meta::Meta;
-use crate::snapshot::schedule::SnapshotPolicy;
-use crate::snapshot::stored::{Chains, Delta, Deltas, StoredCheckpoint};
-use crate::snapshot::values::{StoredValueFile, ValueFiles};
 use crate::state_machine::{
     Base, Checkpoint, DeltaReader, History, NewValueFile, NewValueFiles, WriteSnapshot,
 };

@@ -15,12 +15,12 @@ use quorate_codec::ValueFileBody;
 use quorate_log::{Disk, SnapshotError, SnapshotFile};
 use quorate_raft::Instant;
 
+use crate::checkpoint::Snapshots;
+use crate::checkpoint::job::SnapshotJob;
+use crate::checkpoint::stored::StoredCheckpoint;
 use crate::context::{Context, Outbox};
 use crate::notice::Notice;
 use crate::retry::Retry;
-use crate::snapshot::Snapshots;
-use crate::snapshot::job::SnapshotJob;
-use crate::snapshot::stored::StoredCheckpoint;
 
 /// The bytes that the timer verifies in one step. An election timeout separates two steps.
 pub(super) const STEP_BYTES: u64 = 8 << 20;

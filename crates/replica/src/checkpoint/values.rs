@@ -11,8 +11,8 @@ use std::sync::{Arc, OnceLock};
 use quorate_codec::{ValueFile, ValueFileBody};
 use quorate_log::{Disk, DiskFile, Identity, RawBody, SnapshotError, SnapshotFile};
 
-use crate::snapshot::meta::DeltaInfo;
-use crate::snapshot::stored::Delta;
+use crate::checkpoint::meta::DeltaInfo;
+use crate::checkpoint::stored::Delta;
 
 /// The value files of a checkpoint, in the order of their revisions.
 pub(crate) type ValueFiles<D> = Vec<Arc<StoredValueFile<D>>>;

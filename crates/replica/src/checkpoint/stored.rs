@@ -15,9 +15,9 @@ use quorate_log::{
 };
 use quorate_raft::{EntryId, Index};
 
-use crate::snapshot::compression::decompress;
-use crate::snapshot::meta::{DeltaInfo, Meta};
-use crate::snapshot::values::{StoredValueFile, ValueFiles, handles};
+use crate::checkpoint::compression::decompress;
+use crate::checkpoint::meta::{DeltaInfo, Meta};
+use crate::checkpoint::values::{StoredValueFile, ValueFiles, handles};
 use crate::state_machine::{DeltaReader, RawStateMachine};
 
 /// A durable snapshot file with its deltas and its value files.

@@ -11,11 +11,11 @@ use quorate_log::{
 };
 use quorate_raft::{EntryId, Index, NodeId};
 
+use crate::checkpoint::fetch::assembly::{Assembly, Fetched, Purpose};
+use crate::checkpoint::stored::prune_checkpoints;
+use crate::checkpoint::verify::STEP_BYTES;
+use crate::checkpoint::write::{CheckpointWrite, Progress, Written};
 use crate::message::SnapshotChunk;
-use crate::snapshot::fetch::assembly::{Assembly, Fetched, Purpose};
-use crate::snapshot::stored::prune_checkpoints;
-use crate::snapshot::verify::STEP_BYTES;
-use crate::snapshot::write::{CheckpointWrite, Progress, Written};
 use crate::state_machine::WriteSnapshot;
 
 /// The maximum size of a snapshot file accepted from a peer.

@@ -9,13 +9,13 @@ use quorate_codec::ValueFileBody;
 use quorate_log::Disk;
 use quorate_raft::{EntryId, Index, NodeId, Term};
 
+use crate::checkpoint::Snapshots;
+use crate::checkpoint::fetch::SNAPSHOT_FILE;
+use crate::checkpoint::fetch::window::WINDOW_MAX;
+use crate::checkpoint::job::SnapshotJob;
 use crate::context::{Context, Outbox};
 use crate::message::{Body, SnapshotChunk};
 use crate::retry::Retry;
-use crate::snapshot::Snapshots;
-use crate::snapshot::fetch::SNAPSHOT_FILE;
-use crate::snapshot::fetch::window::WINDOW_MAX;
-use crate::snapshot::job::SnapshotJob;
 
 /// The pause after a complete checkpoint has failed, in election timeouts.
 const RETRY_TIMEOUTS: u32 = 10;

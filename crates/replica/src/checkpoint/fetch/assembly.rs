@@ -16,10 +16,10 @@ use std::sync::Arc;
 use quorate_log::{Disk, FileId, Identity, SnapshotDownload, SnapshotError, SnapshotFile, deltas};
 use quorate_raft::EntryId;
 
-use crate::snapshot::job::write;
-use crate::snapshot::meta::{DeltaInfo, Meta};
-use crate::snapshot::stored::{Chains, Delta, StoredCheckpoint, invalid_meta};
-use crate::snapshot::values::{StoredValueFile, ValueFiles};
+use crate::checkpoint::job::write;
+use crate::checkpoint::meta::{DeltaInfo, Meta};
+use crate::checkpoint::stored::{Chains, Delta, StoredCheckpoint, invalid_meta};
+use crate::checkpoint::values::{StoredValueFile, ValueFiles};
 
 /// The state of a transfer after one file was received.
 #[derive(Debug)]

@@ -13,12 +13,12 @@ use std::io;
 use quorate_log::Disk;
 use quorate_raft::{Instant, Raft};
 
+use crate::checkpoint::meta::Meta;
+use crate::checkpoint::retained::Succession;
+use crate::checkpoint::stored::StoredCheckpoint;
+use crate::checkpoint::{SnapshotEffect, Snapshots};
 use crate::context::{Context, Outbox};
 use crate::notice::Notice;
-use crate::snapshot::meta::Meta;
-use crate::snapshot::retained::Succession;
-use crate::snapshot::stored::StoredCheckpoint;
-use crate::snapshot::{SnapshotEffect, Snapshots};
 
 /// A received checkpoint that is not installed yet.
 #[derive(Debug)]

@@ -19,11 +19,11 @@ use std::time::Duration;
 use quorate_log::Disk;
 use quorate_raft::NodeId;
 
+use crate::checkpoint::values::{ValueFiles, handles};
+use crate::checkpoint::{SnapshotEffect, Snapshots};
 use crate::context::{Context, Outbox};
 use crate::notice::Notice;
 use crate::retry::Retry;
-use crate::snapshot::values::{ValueFiles, handles};
-use crate::snapshot::{SnapshotEffect, Snapshots};
 use crate::state_machine::ValueFile;
 
 /// The number of searches for new damage in one election timeout. Each one visits all files.

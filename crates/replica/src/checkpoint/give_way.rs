@@ -15,12 +15,12 @@ use std::collections::BTreeMap;
 use quorate_log::Disk;
 use quorate_raft::Index;
 
+use crate::checkpoint::Snapshots;
+use crate::checkpoint::fetch::assembly::Assembly;
+use crate::checkpoint::job::SnapshotJob;
+use crate::checkpoint::retained::Retained;
 use crate::context::{Context, Outbox};
 use crate::notice::Notice;
-use crate::snapshot::Snapshots;
-use crate::snapshot::fetch::assembly::Assembly;
-use crate::snapshot::job::SnapshotJob;
-use crate::snapshot::retained::Retained;
 
 impl<D: Disk> Snapshots<D> {
     /// Returns whether a peer's checkpoint may fit once this member's own files are gone.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use quorate_log::Disk;
 use quorate_raft::{Index, Instant};
 
-use crate::snapshot::stored::StoredCheckpoint;
+use crate::checkpoint::stored::StoredCheckpoint;
 
 /// The maximum log size while snapshots are postponed for a peer, in multiples of
 /// [`Schedule::long_interval`].

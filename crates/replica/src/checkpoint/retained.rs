@@ -7,8 +7,8 @@ use quorate_codec::ValueFileBody;
 use quorate_log::{Disk, FileId};
 use quorate_raft::{EntryId, Index, Instant};
 
-use crate::snapshot::stored::StoredCheckpoint;
-use crate::snapshot::values::ValueFiles;
+use crate::checkpoint::stored::StoredCheckpoint;
+use crate::checkpoint::values::ValueFiles;
 
 /// The checkpoints that a member retains.
 #[derive(Debug)]

@@ -16,15 +16,15 @@ use std::time::Duration;
 use quorate_log::{Disk, FileId, SnapshotDownload, SnapshotError, is_full};
 use quorate_raft::{EntryId, Index, Instant, NodeId, Raft, Term};
 
+use crate::checkpoint::fetch::assembly::{Assembly, Fetched, Purpose, Spares};
+use crate::checkpoint::fetch::window::ReceiveWindow;
+use crate::checkpoint::job::SnapshotJob;
+use crate::checkpoint::meta::DeltaInfo;
+use crate::checkpoint::{SnapshotEffect, Snapshots};
 use crate::context::{Context, Outbox};
 use crate::message::{Body, SnapshotChunk};
 use crate::notice::Notice;
 use crate::retry::Retry;
-use crate::snapshot::fetch::assembly::{Assembly, Fetched, Purpose, Spares};
-use crate::snapshot::fetch::window::ReceiveWindow;
-use crate::snapshot::job::SnapshotJob;
-use crate::snapshot::meta::DeltaInfo;
-use crate::snapshot::{SnapshotEffect, Snapshots};
 
 /// The number by which messages name the snapshot file. Its deltas have the numbers from 1.
 pub(super) const SNAPSHOT_FILE: u32 = 0;
