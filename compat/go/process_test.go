@@ -39,7 +39,7 @@ func program(t *testing.T, variable string) string {
 	return path
 }
 
-// freeAddress reserves a TCP port until the test ends, as the crate quorate-cluster does.
+// freeAddress reserves a TCP port until the test ends, as the crate quorate-harness does.
 // It holds the UDP port with the same number, which is below the ephemeral range.
 func freeAddress(t *testing.T) string {
 	for range 1000 {

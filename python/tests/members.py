@@ -32,7 +32,7 @@ def binary() -> Optional[Path]:
 
 #: These ports are below the ephemeral range, so outgoing connections cannot occupy them.
 _PORTS = range(12_000, 30_000)
-#: A test reserves a TCP port by holding the same UDP port: see ``testing/cluster/src/ports.rs``.
+#: A test reserves a TCP port by holding the same UDP port: see ``testing/harness/src/ports.rs``.
 _signs: List[socket.socket] = []
 
 

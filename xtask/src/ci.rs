@@ -71,7 +71,7 @@ const STEPS: [Step; 7] = [
                 "package",
                 "--workspace",
                 "--exclude=xtask",
-                "--exclude=quorate-cluster",
+                "--exclude=quorate-harness",
                 "--exclude=quorate-codegen",
                 "--exclude=quorate-e2e",
                 "--exclude=quorate-embedding",

@@ -23,7 +23,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::stream::poll_fn;
-use quorate_cluster::pki::Pki;
+use quorate_harness::pki::Pki;
 use quorate_proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
@@ -218,7 +218,7 @@ impl ControlPlane {
         compaction_interval: Duration,
     ) -> Outcome<Self> {
         let mut local =
-            quorate_cluster::Cluster::new_owning(temporary_directory()?, 3).with_tls(pki);
+            quorate_harness::Cluster::new_owning(temporary_directory()?, 3).with_tls(pki);
         for member in &mut local.members {
             server.configure(member);
             member.wrapper = wrapper.iter().map(|&word| word.to_owned()).collect();

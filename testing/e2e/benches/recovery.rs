@@ -16,8 +16,8 @@ mod support;
 
 use std::time::{Duration, Instant};
 
-use quorate_cluster::ports;
-use quorate_cluster::process::{Process, WAIT_MAX, quorate, with_runtime_of_host};
+use quorate_harness::ports;
+use quorate_harness::process::{Process, WAIT_MAX, quorate, with_runtime_of_host};
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use rustix::process::Signal;
 use support::failover::{SETTLE, failover};

@@ -20,8 +20,8 @@ mod support;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use quorate_cluster::clients::flood::{Attack, Attacker};
-use quorate_cluster::pki::Pki;
+use quorate_harness::clients::flood::{Attack, Attacker};
+use quorate_harness::pki::Pki;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_tls::Tls;
 use rustix::process::{Resource, Rlimit, getrlimit, setpriority_process, setrlimit};

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
-use quorate_cluster::programs::{program, require_user_namespaces};
+use quorate_harness::programs::{program, require_user_namespaces};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 

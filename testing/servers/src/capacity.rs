@@ -1,7 +1,7 @@
 //! Volumes that impair their member (`docs/reference/quota.md`).
 
-use quorate_cluster::clients::http::Request;
-use quorate_cluster::wait_for;
+use quorate_harness::clients::http::Request;
+use quorate_harness::wait_for;
 use quorate_node::internal::Impairment;
 use quorate_server::Volume;
 use quorate_server::report::Status;

@@ -22,8 +22,8 @@ mod watchdog;
 use std::time::Duration;
 
 use quorate_client::{Client, Options};
-use quorate_cluster::process::WAIT_MAX;
-use quorate_cluster::wait_for;
+use quorate_harness::process::WAIT_MAX;
+use quorate_harness::wait_for;
 use quorate_node::internal::testing::{Checkpoints, Network};
 use tempfile::TempDir;
 use tokio::sync::{Mutex, MutexGuard};

@@ -20,7 +20,7 @@ pub fn text() -> String {
 /// Waits for a line that contains `part`, and returns it.
 pub async fn wait_for(part: &str) -> String {
     let find = async || text().lines().find(|line| line.contains(part)).map(str::to_owned);
-    quorate_cluster::wait_for(&format!("the log has {part:?}"), find).await
+    quorate_harness::wait_for(&format!("the log has {part:?}"), find).await
 }
 
 /// Begins an empty log for this test.

@@ -8,11 +8,11 @@ use quorate_backup::data_dir::files;
 use quorate_backup::initial_cluster::InitialMember;
 use quorate_client::message::StatusResponse;
 use quorate_client::{Client, Endpoint, Error, Options, SnapshotFormat};
-use quorate_cluster::clients::http::{Answer, Request};
-use quorate_cluster::clients::metrics::Page;
-use quorate_cluster::ports;
-use quorate_cluster::process::WAIT_MAX;
 use quorate_config::{Configuration, Environment, Invocation};
+use quorate_harness::clients::http::{Answer, Request};
+use quorate_harness::clients::metrics::Page;
+use quorate_harness::ports;
+use quorate_harness::process::WAIT_MAX;
 use quorate_log::MemDisk;
 use quorate_net::{Address, Connector};
 use quorate_node::Halted;
@@ -275,6 +275,6 @@ impl Member {
 
     /// Polls the metrics until a condition holds.
     pub async fn metrics_where(&self, what: &str, holds: impl Fn(&Page) -> bool) -> Page {
-        quorate_cluster::wait_for(what, async || Some(self.metrics().await).filter(&holds)).await
+        quorate_harness::wait_for(what, async || Some(self.metrics().await).filter(&holds)).await
     }
 }

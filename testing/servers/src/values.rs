@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use quorate_client::{Client, PutOptions};
-use quorate_cluster::process::WAIT_MAX;
+use quorate_harness::process::WAIT_MAX;
 
 use crate::Cluster;
 

@@ -4,7 +4,7 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 use std::{process, thread};
 
-use quorate_cluster::print_line;
+use quorate_harness::print_line;
 use tokio::runtime::Handle;
 
 use crate::logs;

@@ -50,10 +50,10 @@ const ARROWS: [(&str, &[&str]); 33] = [
     ("codegen", &[]),
     ("e2e", &[]),
     ("embedding", &[]),
-    ("cluster", &["client", "proto", "tls", "net"]),
+    ("harness", &["client", "proto", "tls", "net"]),
     ("servers", &["*"]),
     ("playground", &["sim", "raft", "log", "replica", "state", "proto"]),
-    ("faults", &["sim", "proto", "cluster", "tls", "net"]),
+    ("faults", &["sim", "proto", "harness", "tls", "net"]),
 ];
 
 /// The crates that may depend on an asynchronous runtime.
@@ -68,7 +68,7 @@ const ASYNCHRONOUS: [&str; 16] = [
     "quorate",
     "fuzz",
     "faults",
-    "cluster",
+    "harness",
     "servers",
     "playground",
     "features",

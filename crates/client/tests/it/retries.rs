@@ -8,7 +8,7 @@ use std::time::Duration;
 use quorate_client::{
     Choice, Client, Code, DeleteOptions, Error, Operation, Options, PutOptions, RangeOptions, Txn,
 };
-use quorate_cluster::{in_time, ports};
+use quorate_harness::{in_time, ports};
 use quorate_proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
     PutResponse, RangeRequest, RangeResponse, RangeStreamResponse, TxnRequest, TxnResponse,

@@ -127,7 +127,7 @@ mod tests {
     #[tokio::test(flavor = "multi_thread")]
     async fn only_the_sought_member_of_the_own_cluster_is_found() {
         let dir = tempfile::tempdir().unwrap();
-        let address = quorate_cluster::ports::free_address();
+        let address = quorate_harness::ports::free_address();
         let builder = NodeBuilder::new(2, dir.path()).members([(2, &address)]);
         let node = builder.start_raw(EmptyMachine).await.unwrap();
         let own = node.cluster();

@@ -4,7 +4,7 @@ use std::io::{self, Read};
 use std::net::TcpListener;
 use std::time::Duration;
 
-use quorate_cluster::ports;
+use quorate_harness::ports;
 use quorate_node::internal::{
     Change, Command, NodeId, RawNode, RawStateMachine, ReplyMode, StartRaw,
 };

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::Barrier;
 use std::time::Duration;
 
-use quorate_cluster::ports;
+use quorate_harness::ports;
 use quorate_node::internal::{
     Command, EntryKind, NodeId, RawNode, RawStateMachine, ReplyMode, StartRaw,
 };

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use quorate_cluster::ports;
+use quorate_harness::ports;
 use quorate_node::internal::OpenError;
 use quorate_node::testing::Cluster;
 use quorate_node::{

@@ -6,7 +6,7 @@ use std::time::Duration;
 use axum::routing::get;
 use futures_util::StreamExt;
 use futures_util::future::join_all;
-use quorate_cluster::ports;
+use quorate_harness::ports;
 use quorate_node::internal::raw;
 use quorate_node::testing::Cluster;
 use quorate_node::{

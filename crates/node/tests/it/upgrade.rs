@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 use std::{env, fs};
 
-use quorate_cluster::ports;
+use quorate_harness::ports;
 use quorate_node::internal::OpenError;
 use quorate_node::internal::testing::Network;
 use quorate_node::{

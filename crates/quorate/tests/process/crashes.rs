@@ -1,8 +1,8 @@
 //! Members that die by SIGKILL, and restart from their files.
 
 use quorate_client::{Client, Operation, Options, PutOptions, RangeOptions, Txn};
-use quorate_cluster::process::WAIT_MAX;
-use quorate_cluster::{Cluster, Member};
+use quorate_harness::process::WAIT_MAX;
+use quorate_harness::{Cluster, Member};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 

@@ -4,9 +4,9 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::path::Path;
 
-use quorate_cluster::clients::http::Request;
-use quorate_cluster::process::{Outcome, Process, WAIT_MAX, quorate, run};
-use quorate_cluster::{ports, wait_for};
+use quorate_harness::clients::http::Request;
+use quorate_harness::process::{Outcome, Process, WAIT_MAX, quorate, run};
+use quorate_harness::{ports, wait_for};
 use rustix::process::Signal;
 use tokio::runtime::Runtime;
 
@@ -310,7 +310,7 @@ fn a_restart_accepts_other_ports_but_no_other_number_of_members() {
     for count in [1, 5] {
         let mut command = quorate(&["dev", "--client-ports", &six[..count].join(",")]);
         command.arg(format!("--members={count}")).arg("--data-dir").arg(directory.path());
-        fails(&quorate_cluster::process::run_command(&mut command), &["other --members"]);
+        fails(&quorate_harness::process::run_command(&mut command), &["other --members"]);
     }
 
     Dev::start(&three_ports(), directory.path()).process.stderr.wait_for("peer URLs differ");

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use quorate_cluster::process::run;
+use quorate_harness::process::run;
 
 #[test]
 fn errors_escape_the_text_that_they_quote() {

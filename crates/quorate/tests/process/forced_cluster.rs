@@ -1,8 +1,8 @@
 //! The revisions of a cluster that begins with `--force-new-cluster`.
 
 use quorate_client::{Error, ErrorKind, PutOptions, RangeOptions};
-use quorate_cluster::process::WAIT_MAX;
-use quorate_cluster::{Cluster, Member};
+use quorate_harness::process::WAIT_MAX;
+use quorate_harness::{Cluster, Member};
 
 const FORCE: &str = "--force-new-cluster";
 

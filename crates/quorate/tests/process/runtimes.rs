@@ -3,8 +3,8 @@
 use std::fs;
 
 use quorate_client::{PutOptions, RangeOptions};
-use quorate_cluster::Cluster;
-use quorate_cluster::process::{Process, WAIT_MAX, WORKERS_VARIABLE, run_command};
+use quorate_harness::Cluster;
+use quorate_harness::process::{Process, WAIT_MAX, WORKERS_VARIABLE, run_command};
 
 /// Returns the number of threads whose name begins with `prefix`, as Linux lists them.
 fn count_threads(process: &Process, prefix: &str) -> usize {

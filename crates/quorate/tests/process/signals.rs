@@ -1,7 +1,7 @@
 //! A shutdown signal during the start.
 
-use quorate_cluster::process::{Process, WAIT_MAX, quorate};
-use quorate_cluster::{in_time, ports, wait_for};
+use quorate_harness::process::{Process, WAIT_MAX, quorate};
+use quorate_harness::{in_time, ports, wait_for};
 use rustix::process::Signal;
 use tokio::net::TcpListener;
 

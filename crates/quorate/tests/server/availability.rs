@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::stream::{self, StreamExt};
 use prost::Message;
-use quorate_cluster::{in_time, wait_for};
+use quorate_harness::{in_time, wait_for};
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::lease_client::LeaseClient;
 use quorate_proto::etcdserverpb::watch_client::WatchClient;
@@ -145,7 +145,7 @@ async fn a_member_fails_its_probe_and_serves_before_it_removes_itself() {
     let cluster = Cluster::start_with(3, &["--removal-delay=20s"]).await;
     let member = &cluster.members[2];
     let client = member.client(Duration::from_mins(1));
-    let probe = quorate_cluster::clients::http::Request::new("GET", "/readyz");
+    let probe = quorate_harness::clients::http::Request::new("GET", "/readyz");
     assert_eq!(member.send(&probe).await.status, 200);
 
     // A caller that leaves cancels the removal.

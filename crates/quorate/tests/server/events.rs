@@ -1,10 +1,10 @@
 //! The verdict, the events and the figures (`docs/operating/health.md`).
 
 use quorate_client::{PutOptions, RangeOptions};
-use quorate_cluster::clients::caller::Caller;
-use quorate_cluster::clients::http::Request;
-use quorate_cluster::process::WAIT_MAX;
-use quorate_cluster::{tenants, wait_for};
+use quorate_harness::clients::caller::Caller;
+use quorate_harness::clients::http::Request;
+use quorate_harness::process::WAIT_MAX;
+use quorate_harness::{tenants, wait_for};
 use quorate_server::report::{Event, EventKind, Events};
 use quorate_servers::{Cluster, Member, logs};
 use serde_json::{Value, json};

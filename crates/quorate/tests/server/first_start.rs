@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate_client::{PutOptions, RangeOptions};
-use quorate_cluster::process::WAIT_MAX;
+use quorate_harness::process::WAIT_MAX;
 use quorate_servers::{Cluster, Member, logs};
 use tempfile::TempDir;
 use tokio::time::timeout;

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use quorate_client::{ErrorKind, LeaderMove, LeaderMoved};
-use quorate_cluster::clients::http::Request;
-use quorate_cluster::process::WAIT_MAX;
+use quorate_harness::clients::http::Request;
+use quorate_harness::process::WAIT_MAX;
 use quorate_servers::{Cluster, Member};
 use serde_json::Value;
 use tokio::time::sleep;

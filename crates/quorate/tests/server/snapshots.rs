@@ -6,7 +6,7 @@ use std::path::Path;
 
 use quorate_backup::{Backup, HashCheck, Scratch};
 use quorate_client::{Client, CompactOptions, PutOptions, RangeOptions, SnapshotFormat};
-use quorate_cluster::process::WAIT_MAX;
+use quorate_harness::process::WAIT_MAX;
 use quorate_servers::values::value;
 use quorate_servers::{Cluster, Member, logs};
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_cluster::clients::http::Request;
+use quorate_harness::clients::http::Request;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::lease_client::LeaseClient;
 use quorate_proto::etcdserverpb::{LeaseGrantRequest, LeaseKeepAliveRequest, PutRequest};

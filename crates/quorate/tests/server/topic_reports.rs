@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use quorate_client::PutOptions;
-use quorate_cluster::clients::http::Request;
-use quorate_cluster::process::WAIT_MAX;
-use quorate_cluster::quota::{RETAIN, fill};
+use quorate_harness::clients::http::Request;
+use quorate_harness::process::WAIT_MAX;
+use quorate_harness::quota::{RETAIN, fill};
 use quorate_proto::v1::queue_client::QueueClient;
 use quorate_proto::v1::{AppendRequest, CreateTopicRequest, NackRequest, TopicSettings};
 use quorate_servers::{Cluster, Member};

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use quorate_cluster::clients::caller::Caller;
-use quorate_cluster::costly::{self, Attacker, Request, Sender};
+use quorate_harness::clients::caller::Caller;
+use quorate_harness::costly::{self, Attacker, Request, Sender};
 use tokio::task::{JoinSet, yield_now};
 use tokio::time::{Instant, sleep, timeout};
 

@@ -5,9 +5,9 @@
 
 use std::time::Duration;
 
-use quorate_cluster::clients::caller::Caller;
-use quorate_cluster::clients::http::Request;
-use quorate_cluster::costly::BYSTANDER;
+use quorate_harness::clients::caller::Caller;
+use quorate_harness::clients::http::Request;
+use quorate_harness::costly::BYSTANDER;
 use quorate_proto::etcdserverpb::PutRequest;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use tokio::net::TcpStream;

@@ -30,7 +30,7 @@ mod target;
 
 use std::env;
 
-use quorate_cluster::costly::{self, Attacker, DataSet, Request, Scale};
+use quorate_harness::costly::{self, Attacker, DataSet, Request, Scale};
 
 use self::report::Report;
 use self::support::{Outcome, Server, number, print_line, servers};

@@ -1,6 +1,6 @@
 //! The worst requests of each attacker. `BENCH_SURVEY=1` measures the candidates.
 
-use quorate_cluster::costly::{Attacker, Request};
+use quorate_harness::costly::{Attacker, Request};
 
 use crate::support::Outcome;
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quorate_cluster::costly::Attacker;
+use quorate_harness::costly::Attacker;
 
 use crate::attack::Record;
 use crate::bystanders::Sample;

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use quorate_cluster::clients::caller::Caller;
-use quorate_cluster::costly::{Attacker, DataSet, Sender};
-use quorate_cluster::ports;
+use quorate_harness::clients::caller::Caller;
+use quorate_harness::costly::{Attacker, DataSet, Sender};
+use quorate_harness::ports;
 use quorate_net::Connector;
 
 use crate::support::{Cluster, Outcome, Server, number, temporary_directory};
@@ -27,7 +27,7 @@ impl Target {
     pub(crate) async fn start(server: &Server, data: &DataSet) -> Outcome<Self> {
         let count = usize::try_from(number("BENCH_MEMBERS", 1)?)?;
         let memory_bytes_max = number("BENCH_MEMORY_MB", 4096)? << 20;
-        let mut local = quorate_cluster::Cluster::new_owning(temporary_directory()?, count)
+        let mut local = quorate_harness::Cluster::new_owning(temporary_directory()?, count)
             .with_memory_limit(memory_bytes_max);
 
         let mut metrics_ports = Vec::new();

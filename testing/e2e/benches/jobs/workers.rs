@@ -4,7 +4,7 @@
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use quorate_cluster::process::Process;
+use quorate_harness::process::Process;
 use quorate_proto::v1::queue_client::QueueClient;
 use quorate_proto::v1::{AckRequest, AppendRequest, TakeWaitRequest};
 use tokio::task::JoinSet;

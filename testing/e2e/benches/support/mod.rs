@@ -24,9 +24,9 @@ use std::sync::{Arc, LazyLock, OnceLock};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use quorate_cluster::Member;
-use quorate_cluster::pki::Pki;
-use quorate_cluster::process::{Process, with_runtime_of_host};
+use quorate_harness::Member;
+use quorate_harness::pki::Pki;
+use quorate_harness::process::{Process, with_runtime_of_host};
 use quorate_net::Connector;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
@@ -102,14 +102,14 @@ impl Server {
 
     /// Makes a member run this server with its default timers.
     pub(crate) fn configure(&self, member: &mut Member) {
-        use quorate_cluster::Server::{Etcd, Quorate};
+        use quorate_harness::Server::{Etcd, Quorate};
         member.timing = None;
         member.flags = vec!["--log-level=error".into()];
         match self {
             Self::Quorate => {
                 let path = std::env::var_os("QUORATE_BENCH_BINARY");
                 member.server = Quorate(
-                    path.unwrap_or_else(|| quorate_cluster::programs::program().into()).into(),
+                    path.unwrap_or_else(|| quorate_harness::programs::program().into()).into(),
                 );
             }
             Self::Baseline(path) => member.server = Quorate(path.clone()),
@@ -128,7 +128,7 @@ pub(crate) fn temporary_directory() -> Outcome<tempfile::TempDir> {
 
 /// Local members, which are killed on drop.
 pub(crate) struct Cluster {
-    local: quorate_cluster::Cluster,
+    local: quorate_harness::Cluster,
     pub(crate) urls: Vec<String>,
 }
 
@@ -159,7 +159,7 @@ impl Cluster {
         flags: &[&str],
         pki: Option<&Arc<Pki>>,
     ) -> Outcome<Self> {
-        let mut local = quorate_cluster::Cluster::new_owning(temporary_directory()?, count);
+        let mut local = quorate_harness::Cluster::new_owning(temporary_directory()?, count);
         if let Some(pki) = pki {
             local = local.with_tls(pki);
         }
@@ -171,7 +171,7 @@ impl Cluster {
     }
 
     /// Starts members that [`Server::configure`] has prepared, and waits until they serve requests.
-    pub(crate) async fn start_configured(local: quorate_cluster::Cluster) -> Outcome<Self> {
+    pub(crate) async fn start_configured(local: quorate_harness::Cluster) -> Outcome<Self> {
         let urls = local.members.iter().map(Member::client_url).collect();
         let mut cluster = Self { local, urls };
         (0..cluster.urls.len()).try_for_each(|member| cluster.start_again(member))?;

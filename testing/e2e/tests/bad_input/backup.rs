@@ -3,8 +3,8 @@
 use std::fs;
 use std::path::Path;
 
-use quorate_cluster::Cluster;
-use quorate_cluster::process::{Outcome, quorate, run_command};
+use quorate_harness::Cluster;
+use quorate_harness::process::{Outcome, quorate, run_command};
 use quorate_proto::etcdserverpb::PutRequest;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use tonic::transport::Endpoint;

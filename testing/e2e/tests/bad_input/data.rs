@@ -5,9 +5,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
-use quorate_cluster::directory::{content, difference, newest_segment, replicated_files};
-use quorate_cluster::process::{Outcome, Process, WAIT_MAX, quorate, run, run_command};
-use quorate_cluster::{Cluster, ports};
+use quorate_harness::directory::{content, difference, newest_segment, replicated_files};
+use quorate_harness::process::{Outcome, Process, WAIT_MAX, quorate, run, run_command};
+use quorate_harness::{Cluster, ports};
 
 use crate::records::{self, Kind};
 

@@ -6,10 +6,10 @@ use std::process::Command;
 use std::time::Duration;
 
 use quorate_client::{Client, Code, Error, PutOptions, RangeOptions};
-use quorate_cluster::clients::http::Request;
-use quorate_cluster::process::{WAIT_MAX, run_command};
-use quorate_cluster::programs::require_success;
-use quorate_cluster::{Cluster, Member, wait_for};
+use quorate_harness::clients::http::Request;
+use quorate_harness::process::{WAIT_MAX, run_command};
+use quorate_harness::programs::require_success;
+use quorate_harness::{Cluster, Member, wait_for};
 use rustix::process::Signal;
 use tempfile::TempDir;
 use tokio::runtime::{Builder, Runtime};

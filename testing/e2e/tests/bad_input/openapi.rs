@@ -7,9 +7,9 @@
 use std::env;
 use std::process::{Command, Stdio};
 
-use quorate_cluster::Cluster;
-use quorate_cluster::clients::http::Request;
-use quorate_cluster::programs::{require, require_success};
+use quorate_harness::Cluster;
+use quorate_harness::clients::http::Request;
+use quorate_harness::programs::{require, require_success};
 
 #[test]
 #[ignore = "needs schemathesis"]

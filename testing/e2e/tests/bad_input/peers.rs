@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quorate_client::PutOptions;
-use quorate_cluster::{Cluster, READY};
+use quorate_harness::{Cluster, READY};
 
 #[test]
 fn of_two_clusters() {

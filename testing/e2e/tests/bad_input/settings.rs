@@ -3,8 +3,8 @@
 use std::fs;
 use std::net::TcpListener;
 
-use quorate_cluster::ports;
-use quorate_cluster::process::{Outcome, quorate, run_command};
+use quorate_harness::ports;
+use quorate_harness::process::{Outcome, quorate, run_command};
 use tempfile::TempDir;
 
 /// The flags of a member, which each test makes invalid in one way.

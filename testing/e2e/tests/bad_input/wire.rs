@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use procfs::process::Process;
 use quorate_client::PutOptions;
-use quorate_cluster::Cluster;
-use quorate_cluster::clients::http2::{self, PREFACE};
-use quorate_cluster::clients::metrics::Page;
-use quorate_cluster::clients::wire::{assert_serves, exchange};
-use quorate_cluster::process::WAIT_MAX;
+use quorate_harness::Cluster;
+use quorate_harness::clients::http2::{self, PREFACE};
+use quorate_harness::clients::metrics::Page;
+use quorate_harness::clients::wire::{assert_serves, exchange};
+use quorate_harness::process::WAIT_MAX;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 

@@ -1,7 +1,7 @@
 //! Members that restart at other peer URLs than their logs list.
 
-use quorate_cluster::process::{quorate, run_command};
-use quorate_cluster::{Cluster, ports};
+use quorate_harness::process::{quorate, run_command};
+use quorate_harness::{Cluster, ports};
 
 const WARNING: &str = "update the member in that list";
 

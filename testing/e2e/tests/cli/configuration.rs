@@ -5,8 +5,8 @@ use std::path::Path;
 use std::process::Command;
 
 use quorate_client::{Client, MemberListOptions, Options, PutOptions, RangeOptions};
-use quorate_cluster::process::{Outcome, Process, WAIT_MAX, quorate, run};
-use quorate_cluster::{READY, ports};
+use quorate_harness::process::{Outcome, Process, WAIT_MAX, quorate, run};
+use quorate_harness::{READY, ports};
 
 /// Starts a member from a file, in the file's directory.
 fn serve(file: &Path, member: &str) -> Process {

@@ -3,9 +3,9 @@
 //! `QUORATE_TEST_CONSOLE_KEYS` sets the number of keys in the store. The default is 3,000.
 
 use base64::prelude::{BASE64_STANDARD, Engine};
-use quorate_cluster::Cluster;
-use quorate_cluster::clients::browser::Browser;
-use quorate_cluster::clients::http::Request;
+use quorate_harness::Cluster;
+use quorate_harness::clients::browser::Browser;
+use quorate_harness::clients::http::Request;
 use serde_json::{Value, json};
 
 const PASSWORD: &str = "first secret";

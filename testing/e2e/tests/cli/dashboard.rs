@@ -5,11 +5,11 @@ use std::net::TcpStream;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use quorate_cluster::clients::browser::{Browser, Screenshots};
-use quorate_cluster::clients::http::Request;
-use quorate_cluster::clients::writer::Writer;
-use quorate_cluster::process::{Process, WAIT_MAX, quorate};
-use quorate_cluster::{Cluster, Member, ports};
+use quorate_harness::clients::browser::{Browser, Screenshots};
+use quorate_harness::clients::http::Request;
+use quorate_harness::clients::writer::Writer;
+use quorate_harness::process::{Process, WAIT_MAX, quorate};
+use quorate_harness::{Cluster, Member, ports};
 use quorate_proto::etcdserverpb::LeaseGrantRequest;
 use quorate_proto::etcdserverpb::lease_client::LeaseClient;
 use rustix::process::Signal;

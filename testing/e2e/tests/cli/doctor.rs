@@ -1,8 +1,8 @@
 //! `doctor`, the other reports, and the causes of failures, while a cluster has faults.
 
-use quorate_cluster::clients::metrics::page_where;
-use quorate_cluster::process::run;
-use quorate_cluster::{Cluster, ports, wait_for};
+use quorate_harness::clients::metrics::page_where;
+use quorate_harness::process::run;
+use quorate_harness::{Cluster, ports, wait_for};
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_proto::etcdserverpb::{AlarmRequest, AlarmType};

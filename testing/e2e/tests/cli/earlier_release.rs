@@ -9,9 +9,9 @@ use std::process::Command;
 use std::sync::mpsc;
 
 use hyper::{HeaderMap, Response};
-use quorate_cluster::Member;
-use quorate_cluster::directory::{content, difference};
-use quorate_cluster::process::{quorate, run_command};
+use quorate_harness::Member;
+use quorate_harness::directory::{content, difference};
+use quorate_harness::process::{quorate, run_command};
 use tempfile::TempDir;
 use tokio::net::{TcpListener, TcpStream};
 

@@ -3,8 +3,8 @@
 use std::fs;
 use std::process::Command;
 
-use quorate_cluster::process::{Outcome, Process, quorate, run_command};
-use quorate_cluster::{Cluster, Member, wait_for};
+use quorate_harness::process::{Outcome, Process, quorate, run_command};
+use quorate_harness::{Cluster, Member, wait_for};
 use tokio::runtime::Runtime;
 
 const READY: &str = "ready to serve client requests";
@@ -361,7 +361,7 @@ fn a_removed_member_returns_although_all_peers_of_its_join_have_left() {
 
     let mut first_run = start_ready(&mut joining(&removed, &founder.client_url()));
     call(founder, &format!("member remove {}", removed.peer_url()));
-    assert!(first_run.wait(quorate_cluster::process::WAIT_MAX).success());
+    assert!(first_run.wait(quorate_harness::process::WAIT_MAX).success());
 
     let _successor_run = start_ready(&mut joining(&successor, &founder.client_url()));
     let remove_founder = format!("member remove {}", founder.peer_url());

@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
 use quorate_client::{CompactOptions, DeleteOptions, PutOptions, RangeOptions};
-use quorate_cluster::clients::http::Request;
-use quorate_cluster::process::{Process, WAIT_MAX, run, run_command};
-use quorate_cluster::{Cluster, Member, READY, Timing, wait_for};
+use quorate_harness::clients::http::Request;
+use quorate_harness::process::{Process, WAIT_MAX, run, run_command};
+use quorate_harness::{Cluster, Member, READY, Timing, wait_for};
 use rustix::process::Signal;
 
 async fn put(member: &Member, key: &str, bytes: usize) {

@@ -4,9 +4,9 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::process::Command;
 
-use quorate_cluster::Cluster;
-use quorate_cluster::clients::screen::Screen;
-use quorate_cluster::process::{Outcome, quorate, run_command};
+use quorate_harness::Cluster;
+use quorate_harness::clients::screen::Screen;
+use quorate_harness::process::{Outcome, quorate, run_command};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 

@@ -1,9 +1,9 @@
 //! Real members are added, promoted, moved and removed while clients work.
 
 use quorate_client::MemberListOptions;
-use quorate_cluster::process::{self, Outcome, WAIT_MAX};
-use quorate_cluster::{Cluster, Member, ports};
 use quorate_faults::scenario::{NO_AUTO_COMPACTION, Scenario};
+use quorate_harness::process::{self, Outcome, WAIT_MAX};
+use quorate_harness::{Cluster, Member, ports};
 use tokio::runtime::{Builder, Runtime};
 
 fn endpoints(members: &[Member]) -> String {

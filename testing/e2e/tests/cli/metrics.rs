@@ -7,10 +7,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use quorate_client::{PutOptions, RangeOptions};
-use quorate_cluster::clients::http::Request;
-use quorate_cluster::clients::metrics::{Page, page_where};
-use quorate_cluster::process::WAIT_MAX;
-use quorate_cluster::{Cluster, Member};
+use quorate_harness::clients::http::Request;
+use quorate_harness::clients::metrics::{Page, page_where};
+use quorate_harness::process::WAIT_MAX;
+use quorate_harness::{Cluster, Member};
 use tokio::runtime::{Builder, Runtime};
 
 const PUT: &str = r#"grpc_method="Put",grpc_service="etcdserverpb.KV",grpc_type="unary""#;

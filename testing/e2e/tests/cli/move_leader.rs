@@ -1,7 +1,7 @@
 //! `move-leader --from`, which the pre-stop hook of a pod runs.
 
-use quorate_cluster::process::{self, Outcome};
-use quorate_cluster::{Cluster, Member};
+use quorate_harness::process::{self, Outcome};
+use quorate_harness::{Cluster, Member};
 use tokio::runtime::Builder;
 
 fn move_leader(member: &Member, arguments: &[&str]) -> Outcome {

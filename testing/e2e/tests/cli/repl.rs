@@ -2,9 +2,9 @@
 
 use std::process::Stdio;
 
-use quorate_cluster::Cluster;
-use quorate_cluster::clients::http::Request;
-use quorate_cluster::process::{Outcome, quorate, run_command};
+use quorate_harness::Cluster;
+use quorate_harness::clients::http::Request;
+use quorate_harness::process::{Outcome, quorate, run_command};
 
 /// Runs `quorate repl` with these lines as input.
 fn repl(cluster: &Cluster, lines: &str) -> Outcome {

@@ -4,9 +4,9 @@ use std::fs;
 use std::os::unix::net::UnixDatagram;
 use std::path::Path;
 
-use quorate_cluster::clients::screen::Screen;
-use quorate_cluster::process::{Process, WAIT_MAX, quorate};
-use quorate_cluster::{Cluster, READY, ports};
+use quorate_harness::clients::screen::Screen;
+use quorate_harness::process::{Process, WAIT_MAX, quorate};
+use quorate_harness::{Cluster, READY, ports};
 use rustix::process::Signal;
 use tokio::runtime::Runtime;
 
@@ -76,7 +76,7 @@ fn the_supervisor_is_notified_of_readiness_and_shutdown() {
 /// Container platforms often set variables to the empty string.
 #[test]
 fn an_empty_variable_is_not_set() {
-    let help = quorate_cluster::process::run(&["serve", "--help"]).stdout;
+    let help = quorate_harness::process::run(&["serve", "--help"]).stdout;
     // Undo the line wrapping.
     let help = help.split_whitespace().collect::<Vec<_>>().join(" ");
     let variables = help.split("[env: ").skip(1).map(|rest| rest.split('=').next().unwrap());
@@ -96,7 +96,7 @@ fn an_empty_variable_is_not_set() {
     let endpoint = format!("--endpoints=127.0.0.1:{port}");
     let mut client = quorate(&["put", "k", "v", &endpoint]);
     client.envs(["QUORATE_LOG_LEVEL", "QUORATE_LOG_FORMAT"].map(|variable| (variable, "")));
-    assert_eq!(quorate_cluster::process::run_command(&mut client).stdout, "OK\n");
+    assert_eq!(quorate_harness::process::run_command(&mut client).stdout, "OK\n");
 }
 
 /// On a terminal, lists are tables and a missing key is reported.
@@ -114,7 +114,7 @@ fn a_terminal_gets_tables_and_hints() {
     };
     shows(&["status"], &["| n1 ", "| leader |", env!("CARGO_PKG_VERSION")]);
     let address = format!("--endpoints={endpoint}");
-    quorate_cluster::process::run(&["put", "web1", "up", "--ttl", "600", &address]);
+    quorate_harness::process::run(&["put", "web1", "up", "--ttl", "600", &address]);
     shows(&["lease", "list"], &["| 600s |", "| web1 |"]);
     shows(&["member", "list"], &["| PEER ADDRS ", "| n1 "]);
     shows(&["get", "nokey"], &["key not found"]);
@@ -127,7 +127,7 @@ fn the_table_of_a_cluster_names_each_member_within_100_columns() {
     let mut cluster = Cluster::start(3);
     let endpoint = format!("--endpoints={}", cluster.members[0].client_url());
     let run = |line: &str| {
-        quorate_cluster::process::run(&Vec::from_iter(line.split(' ').chain([&*endpoint])))
+        quorate_harness::process::run(&Vec::from_iter(line.split(' ').chain([&*endpoint])))
     };
     assert_eq!(run("member add n4 --learner --peer-urls http://127.0.0.1:1").code, Some(0));
     cluster.members[2].kill();
@@ -163,7 +163,7 @@ fn the_repl_completes_and_recalls_lines() {
 
 #[test]
 fn the_help_is_grouped_and_names_the_shared_options_once() {
-    let run = |line: &str| quorate_cluster::process::run(&Vec::from_iter(line.split(' ')));
+    let run = |line: &str| quorate_harness::process::run(&Vec::from_iter(line.split(' ')));
     assert!(run("--help").stdout.contains("Coordination:\n  lease "));
     for line in ["--help", "get --help", "user add --help", "snapshot restore --help"] {
         let help = run(line).stdout;
@@ -190,17 +190,17 @@ fn a_misspelled_variable_causes_a_warning() {
     let mut command = quorate(&["serve", "--heartbeat-interval=0"]);
     let variables =
         [("QUORATE_DATADIR", "x"), ("QUORATE_PORT", "tcp://a:1"), ("QUORATE_HOST", "c")];
-    let log = quorate_cluster::process::run_command(command.envs(variables)).stderr;
+    let log = quorate_harness::process::run_command(command.envs(variables)).stderr;
     assert!(log.contains("QUORATE_DATA_DIR?") && log.matches("did you mean").count() == 1, "{log}");
 }
 
 #[test]
 fn the_version_names_the_commit_except_in_a_debug_build() {
-    let version = quorate_cluster::process::run(&["--version"]).stdout;
+    let version = quorate_harness::process::run(&["--version"]).stdout;
     let prefix = concat!("quorate ", env!("CARGO_PKG_VERSION"), " (");
     let (commit, _) = version.strip_prefix(prefix).and_then(|rest| rest.split_once(")\n")).unwrap();
 
-    let is_debug = quorate_cluster::programs::program().ends_with("/debug/quorate");
+    let is_debug = quorate_harness::programs::program().ends_with("/debug/quorate");
     // A copy of the sources may belong to no commit.
     let is_checkout = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../.git").exists();
     if is_debug && is_checkout {
@@ -214,13 +214,13 @@ fn the_version_names_the_commit_except_in_a_debug_build() {
 fn nested_commands_have_man_pages_and_completions() {
     let directory = tempfile::tempdir().unwrap();
     let pages = directory.path().join("man1");
-    let man = |path: &Path| quorate_cluster::process::run(&["man", path.to_str().unwrap()]);
+    let man = |path: &Path| quorate_harness::process::run(&["man", path.to_str().unwrap()]);
     assert_eq!(man(&pages).code, Some(0));
     let page = pages.join("quorate-member-add.1");
     assert!(fs::read_to_string(&page).unwrap().contains(r"\-\-peer\-urls"));
     assert!(man(&page).stderr.contains("cannot write the pages to"));
     for shell in ["bash", "fish", "zsh"] {
-        let script = quorate_cluster::process::run(&["completion", shell]);
+        let script = quorate_harness::process::run(&["completion", shell]);
         assert!(script.code == Some(0) && script.stdout.contains("peer-urls"), "{}", script.stderr);
     }
 }

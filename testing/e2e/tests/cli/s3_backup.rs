@@ -5,9 +5,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use quorate_cluster::clients::http::Request;
-use quorate_cluster::process::{Process, quorate, run_command};
-use quorate_cluster::{Cluster, Member, ports, programs, wait_for};
+use quorate_harness::clients::http::Request;
+use quorate_harness::process::{Process, quorate, run_command};
+use quorate_harness::{Cluster, Member, ports, programs, wait_for};
 use tokio::runtime::Runtime;
 
 /// The users of the S3 server. The test creates the bucket without a signature.

@@ -3,10 +3,10 @@
 use std::fs::{self, File};
 use std::net::TcpListener;
 
-use quorate_cluster::clients::http::Request;
-use quorate_cluster::process::{Process, quorate, run_command, without_settings};
-use quorate_cluster::programs::{program, require_user_namespaces};
-use quorate_cluster::{Cluster, Member, READY, ports};
+use quorate_harness::clients::http::Request;
+use quorate_harness::process::{Process, quorate, run_command, without_settings};
+use quorate_harness::programs::{program, require_user_namespaces};
+use quorate_harness::{Cluster, Member, READY, ports};
 use quorate_proto::etcdserverpb::RangeRequest;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use tonic_health::pb::HealthCheckRequest;

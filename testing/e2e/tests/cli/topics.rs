@@ -3,8 +3,8 @@
 use std::io::Write;
 use std::process::Stdio;
 
-use quorate_cluster::Cluster;
-use quorate_cluster::process::{Outcome, Process, quorate, run};
+use quorate_harness::Cluster;
+use quorate_harness::process::{Outcome, Process, quorate, run};
 
 struct Shell {
     cluster: Cluster,

@@ -3,9 +3,9 @@
 use std::fs;
 
 use quorate_client::{Client, DeleteOptions, Operation, PutOptions, RangeOptions, Txn};
-use quorate_cluster::Cluster;
-use quorate_cluster::clients::screen::Screen;
-use quorate_cluster::process::{Outcome, WAIT_MAX, quorate, run, run_command};
+use quorate_harness::Cluster;
+use quorate_harness::clients::screen::Screen;
+use quorate_harness::process::{Outcome, WAIT_MAX, quorate, run, run_command};
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 
@@ -114,7 +114,7 @@ fn the_time_of_a_mistake_selects_the_state_before_it_even_after_a_restart() {
     store.put(&[("k", "good")], 0);
     let written = second();
     let next = async || (written < second()).then_some(());
-    store.runtime.block_on(quorate_cluster::wait_for("the next second", next));
+    store.runtime.block_on(quorate_harness::wait_for("the next second", next));
     store.put(&[("k", "bad")], 0);
     let history = store.succeeds("history k");
     let time = history.lines().last().unwrap().split(' ').nth(1).unwrap();

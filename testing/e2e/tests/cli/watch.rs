@@ -1,10 +1,10 @@
 //! `quorate status --watch` on a terminal, while a leader dies.
 
-use quorate_cluster::clients::browser::{Browser, Screenshots};
-use quorate_cluster::clients::screen::{Palette, Screen};
-use quorate_cluster::clients::writer::Writer;
-use quorate_cluster::process::run;
-use quorate_cluster::{Cluster, Member, ports};
+use quorate_harness::clients::browser::{Browser, Screenshots};
+use quorate_harness::clients::screen::{Palette, Screen};
+use quorate_harness::clients::writer::Writer;
+use quorate_harness::process::run;
+use quorate_harness::{Cluster, Member, ports};
 use rustix::process::Signal;
 use tokio::runtime::Runtime;
 

@@ -3,8 +3,8 @@
 use std::fs;
 use std::process::Command;
 
-use quorate_cluster::process::{Outcome, quorate, run_command};
-use quorate_cluster::programs::require;
+use quorate_harness::process::{Outcome, quorate, run_command};
+use quorate_harness::programs::require;
 use yaml_rust2::{Yaml, YamlLoader};
 
 const CHART: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../deploy/helm/quorate");

@@ -4,9 +4,9 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::Arc;
 
-use quorate_cluster::pki::Pki;
-use quorate_cluster::process::{Process, without_settings};
-use quorate_cluster::{Cluster, Member, Server, Timing};
+use quorate_harness::pki::Pki;
+use quorate_harness::process::{Process, without_settings};
+use quorate_harness::{Cluster, Member, Server, Timing};
 use tonic::transport::{Channel, Endpoint};
 
 /// The name of the first member of each cluster.

@@ -2,7 +2,7 @@
 
 use std::sync::LazyLock;
 
-use quorate_cluster::ports;
+use quorate_harness::ports;
 use regex_lite::{Captures, Regex};
 
 const LOOPBACK: &str = "127.0.0.1";

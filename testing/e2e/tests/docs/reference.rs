@@ -5,9 +5,9 @@ use std::{env, fs};
 
 use clap::{Arg, Args, Command};
 use libtest_mimic::Trial;
-use quorate_cluster::process::{quorate, run_command};
 use quorate_config::log::Logging;
 use quorate_config::{ServeFlags, Settings};
+use quorate_harness::process::{quorate, run_command};
 use regex_lite::Regex;
 
 use crate::{root, trial};

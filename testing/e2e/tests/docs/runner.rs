@@ -4,7 +4,7 @@ use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 use std::{fs, thread};
 
-use quorate_cluster::process::WAIT_MAX;
+use quorate_harness::process::WAIT_MAX;
 use regex_lite::Regex;
 
 use crate::addresses::Addresses;

@@ -12,7 +12,7 @@ use std::sync::mpsc::{self, Receiver};
 use std::thread;
 use std::time::Instant;
 
-use quorate_cluster::process::{WAIT_MAX, without_settings};
+use quorate_harness::process::{WAIT_MAX, without_settings};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 

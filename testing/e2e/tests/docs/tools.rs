@@ -6,7 +6,7 @@ use std::os::unix::fs::symlink;
 use std::path::{self, Path, PathBuf};
 use std::process::Command;
 
-use quorate_cluster::programs::{self, require_success};
+use quorate_harness::programs::{self, require_success};
 
 use crate::page::{Action, PROMPT, Page};
 use crate::root;

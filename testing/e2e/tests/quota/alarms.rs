@@ -1,13 +1,13 @@
 //! The behaviour of clusters with a small quota.
 
 use quorate_client::{Client, DeleteOptions, Operation, PutOptions, RangeOptions, Txn};
-use quorate_cluster::clients::http::Request;
-use quorate_cluster::clients::metrics::Page;
-use quorate_cluster::process::{Process, WAIT_MAX, run, run_command};
-use quorate_cluster::quota::{
+use quorate_harness::clients::http::Request;
+use quorate_harness::clients::metrics::Page;
+use quorate_harness::process::{Process, WAIT_MAX, run, run_command};
+use quorate_harness::quota::{
     NO_SPACE, RETAIN, delete_and_compact, fill, is_no_space, put, wait_for_alarm,
 };
-use quorate_cluster::{Cluster, Member, wait_for};
+use quorate_harness::{Cluster, Member, wait_for};
 use quorate_proto::etcdserverpb::PutRequest;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 

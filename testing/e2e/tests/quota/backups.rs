@@ -1,9 +1,9 @@
 //! Backups that retain memory while the quota is nearly used.
 
 use quorate_client::{Client, CompactOptions, PutOptions};
-use quorate_cluster::process::WAIT_MAX;
-use quorate_cluster::quota::{RETAIN, is_no_space, wait_for_alarm};
-use quorate_cluster::{Cluster, Member, wait_for};
+use quorate_harness::process::WAIT_MAX;
+use quorate_harness::quota::{RETAIN, is_no_space, wait_for_alarm};
+use quorate_harness::{Cluster, Member, wait_for};
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_proto::etcdserverpb::{SnapshotRequest, SnapshotResponse};
 use tonic::{Code, Status, Streaming};

@@ -1,8 +1,8 @@
 //! Large requests on a member with little memory.
 
 use bytes::Bytes;
-use quorate_cluster::Cluster;
-use quorate_cluster::process::Process;
+use quorate_harness::Cluster;
+use quorate_harness::process::Process;
 use quorate_proto::etcdserverpb::cluster_client::ClusterClient;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::{MemberAddRequest, RequestOp, TxnRequest};

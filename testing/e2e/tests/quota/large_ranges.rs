@@ -6,9 +6,9 @@ use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
 use procfs::process::Process;
 use quorate_client::PutOptions;
-use quorate_cluster::process::WAIT_MAX;
-use quorate_cluster::programs::require_etcd;
-use quorate_cluster::{Cluster, Member, Server, Timing, print_line};
+use quorate_harness::process::WAIT_MAX;
+use quorate_harness::programs::require_etcd;
+use quorate_harness::{Cluster, Member, Server, Timing, print_line};
 use quorate_proto::etcdserverpb::RangeRequest;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 

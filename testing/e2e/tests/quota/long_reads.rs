@@ -1,7 +1,7 @@
 //! A read whose view retains more history than the quota allows.
 
 use bytes::Bytes;
-use quorate_cluster::{Cluster, in_time};
+use quorate_harness::{Cluster, in_time};
 use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::request_op::Request;

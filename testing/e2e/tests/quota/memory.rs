@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate_client::{Client, Error, ErrorKind, Operation, PutOptions, RangeOptions, Txn};
-use quorate_cluster::process::{Process, WAIT_MAX};
-use quorate_cluster::quota::{RETAIN, delete_and_compact, is_no_space, wait_for_alarm};
-use quorate_cluster::{Cluster, Member, Timing};
+use quorate_harness::process::{Process, WAIT_MAX};
+use quorate_harness::quota::{RETAIN, delete_and_compact, is_no_space, wait_for_alarm};
+use quorate_harness::{Cluster, Member, Timing};
 use tokio::time::{sleep, timeout};
 
 const LIMIT: u64 = 512_000_000;

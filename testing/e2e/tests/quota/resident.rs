@@ -4,9 +4,9 @@ use std::fs;
 use std::time::{Duration, Instant};
 
 use quorate_client::{Client, CompactOptions, Error, Operation, PutOptions, Txn};
-use quorate_cluster::process::{Process, WAIT_MAX};
-use quorate_cluster::quota::{RETAIN, delete_and_compact, is_no_space, wait_for_alarm};
-use quorate_cluster::{Cluster, Member, Timing, wait_for};
+use quorate_harness::process::{Process, WAIT_MAX};
+use quorate_harness::quota::{RETAIN, delete_and_compact, is_no_space, wait_for_alarm};
+use quorate_harness::{Cluster, Member, Timing, wait_for};
 use quorate_proto::etcdserverpb::SnapshotRequest;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use rustix::process::Signal;

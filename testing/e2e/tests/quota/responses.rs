@@ -1,9 +1,9 @@
 //! The resident memory of a member whose watchers leave their responses unread.
 
 use quorate_client::PutOptions;
-use quorate_cluster::Cluster;
-use quorate_cluster::clients::rest::{call, connect, read};
-use quorate_cluster::process::WAIT_MAX;
+use quorate_harness::Cluster;
+use quorate_harness::clients::rest::{call, connect, read};
+use quorate_harness::process::WAIT_MAX;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 use tokio::net::TcpStream;

@@ -2,10 +2,10 @@
 
 use futures_util::future::join_all;
 use quorate_client::PutOptions;
-use quorate_cluster::Cluster;
-use quorate_cluster::clients::http::Request;
-use quorate_cluster::clients::rest::{connect, open};
-use quorate_cluster::process::WAIT_MAX;
+use quorate_harness::Cluster;
+use quorate_harness::clients::http::Request;
+use quorate_harness::clients::rest::{connect, open};
+use quorate_harness::process::WAIT_MAX;
 use tokio::net::TcpStream;
 
 /// The JSON of each response has at least 1.3 MB, so each kind would need more than 130 MB.

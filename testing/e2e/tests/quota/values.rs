@@ -3,8 +3,8 @@
 use std::fs;
 
 use quorate_client::{Client, Operation, PutOptions, RangeOptions, Txn};
-use quorate_cluster::process::{Process, WAIT_MAX, quorate};
-use quorate_cluster::{Cluster, Member, Timing, wait_for};
+use quorate_harness::process::{Process, WAIT_MAX, quorate};
+use quorate_harness::{Cluster, Member, Timing, wait_for};
 
 const VALUE_BYTES: usize = 10_000;
 

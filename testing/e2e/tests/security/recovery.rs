@@ -5,9 +5,9 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use quorate_client::{Client, Options};
-use quorate_cluster::clients::http::Request;
-use quorate_cluster::process::{WAIT_MAX, quorate, run};
-use quorate_cluster::{Cluster, Member};
+use quorate_harness::clients::http::Request;
+use quorate_harness::process::{WAIT_MAX, quorate, run};
+use quorate_harness::{Cluster, Member};
 
 const COMPLETED: &str = "completed the offline reset";
 

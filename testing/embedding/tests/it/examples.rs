@@ -9,7 +9,7 @@ use std::sync::mpsc::{Receiver, channel};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use quorate_cluster::ports;
+use quorate_harness::ports;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 

@@ -6,8 +6,8 @@ use std::process::{Command, Output};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use quorate_cluster::process::without_settings;
-use quorate_cluster::{Member, Server};
+use quorate_harness::process::without_settings;
+use quorate_harness::{Member, Server};
 use quorate_proto::etcdserverpb::auth_client::AuthClient;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::{AuthenticateRequest, RangeRequest};

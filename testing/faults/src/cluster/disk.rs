@@ -11,7 +11,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use quorate_cluster::process::Process;
+use quorate_harness::process::Process;
 use rustix::fs::{FallocateFlags, fallocate, major, stat, statvfs};
 use rustix::io::Errno;
 use rustix::process::Pid;

@@ -8,7 +8,7 @@ use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
-use quorate_cluster::process::Process;
+use quorate_harness::process::Process;
 use rustix::process::{
     PTracer, Pid, Signal, getpid, getppid, set_parent_process_death_signal, set_ptracer,
 };

@@ -13,8 +13,8 @@ use std::process::Command;
 use std::rc::Rc;
 
 use anyhow::{Context, Result, bail};
-use quorate_cluster::process::Process;
-use quorate_cluster::{Member, Server, ports};
+use quorate_harness::process::Process;
+use quorate_harness::{Member, Server, ports};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
@@ -111,7 +111,7 @@ impl Cluster {
         let fills_disks = plan.steps.iter().any(|step| step.kind() == Some(Kind::FullDisk));
         let slots = if plan.changes_members() { count + GROWTH_MAX } else { count };
         let mut volumes = Vec::new();
-        let mut members = quorate_cluster::Cluster::new_in(directory, count).members;
+        let mut members = quorate_harness::Cluster::new_in(directory, count).members;
         members.extend((count..slots).map(|index| Member::new(&name(index), directory)));
 
         for member in &mut members {

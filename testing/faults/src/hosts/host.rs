@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result};
-use quorate_cluster::Server;
-use quorate_cluster::pki::Pki;
-use quorate_cluster::process::{Process, without_settings};
+use quorate_harness::Server;
+use quorate_harness::pki::Pki;
+use quorate_harness::process::{Process, without_settings};
 
 use super::network::{Network, address, host_name};
 use super::{Kind, MEMBERS, Plan};
@@ -37,7 +37,7 @@ pub(super) fn peer_url(member: usize) -> String {
 
 /// Returns the library that changes the wall clock of a process.
 pub(super) fn libfaketime() -> Result<PathBuf> {
-    quorate_cluster::clock::library().context("cannot change a clock; install libfaketime")
+    quorate_harness::clock::library().context("cannot change a clock; install libfaketime")
 }
 
 /// The fields are dropped in order, so the process ends before its disk is unmounted.
@@ -142,11 +142,11 @@ impl Host {
 
     /// Sets the wall clock to the right time plus `seconds`. The member follows within a second.
     pub(super) fn set_clock(&self, seconds: i64) -> Result<()> {
-        Ok(quorate_cluster::clock::set(&self.clock, seconds)?)
+        Ok(quorate_harness::clock::set(&self.clock, seconds)?)
     }
 
     fn use_own_clock(&mut self) -> Result<()> {
-        self.variables = quorate_cluster::clock::variables(&libfaketime()?, &self.clock);
+        self.variables = quorate_harness::clock::variables(&libfaketime()?, &self.clock);
         self.set_clock(0)
     }
 }

@@ -23,7 +23,7 @@ use std::process::ExitCode;
 use anyhow::{Result, ensure};
 use clap::{Args, ValueEnum, value_parser};
 use fastrand::Rng;
-use quorate_cluster::Server;
+use quorate_harness::Server;
 use tokio::task::LocalSet;
 
 use self::network::Network;

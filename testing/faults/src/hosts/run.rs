@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use fastrand::Rng;
-use quorate_cluster::Server;
-use quorate_cluster::pki::Pki;
+use quorate_harness::Server;
+use quorate_harness::pki::Pki;
 use quorate_net::Connector;
 use quorate_tls::pki::LIFETIME;
 use tokio::task::JoinSet;

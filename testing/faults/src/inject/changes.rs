@@ -4,7 +4,7 @@
 //! that it has stopped, with the same command, and it repeats a `member` command that has failed.
 
 use anyhow::{Context, Result, ensure};
-use quorate_cluster::ports;
+use quorate_harness::ports;
 
 use crate::changes::{Action, Change, Entry, StopSignal};
 use crate::cluster::{name, url};

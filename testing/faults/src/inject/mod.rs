@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use futures_util::future::join_all;
-use quorate_cluster::process::Process;
+use quorate_harness::process::Process;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::time::sleep;
 

@@ -4,7 +4,7 @@ use std::fs;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use quorate_cluster::Server;
+use quorate_harness::Server;
 use rustix::process::Signal;
 use tonic::Code;
 

@@ -289,7 +289,7 @@ mod tests {
 
     #[tokio::test]
     async fn only_a_request_without_effect_is_rejected() {
-        let closed = connect(quorate_cluster::ports::free()).unwrap();
+        let closed = connect(quorate_harness::ports::free()).unwrap();
         let closed = Connection::new(closed, Credentials::Anonymous);
         let unsent = send(closed, &Request::Put { key: 0, value: 1 }).await;
         assert!(matches!(unsent, Err(Failure::Rejected(_))), "{unsent:?}");

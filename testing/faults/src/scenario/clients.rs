@@ -6,7 +6,7 @@ use std::thread;
 
 use fastrand::Rng;
 use futures_util::future::LocalBoxFuture;
-use quorate_cluster::wait_for;
+use quorate_harness::wait_for;
 use tokio::runtime::Builder;
 use tokio::sync::mpsc;
 use tokio::task::{JoinSet, LocalSet};

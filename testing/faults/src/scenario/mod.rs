@@ -2,7 +2,7 @@
 
 mod clients;
 
-use quorate_cluster::Cluster;
+use quorate_harness::Cluster;
 use tokio::runtime::{Builder, Runtime};
 
 pub use self::clients::Clients;

@@ -13,8 +13,8 @@ use std::time::Instant;
 use std::{env, fs};
 
 use base64::prelude::{BASE64_STANDARD, Engine};
-use quorate_cluster::clients::browser::{Browser, Screenshots};
-use quorate_cluster::process::Process;
+use quorate_harness::clients::browser::{Browser, Screenshots};
+use quorate_harness::process::Process;
 use serde_json::{Value, json};
 
 /// The variables with the paths of the program with planted bugs, and of its WebAssembly module.

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use quorate_client::{Client, PutOptions, RangeOptions};
-use quorate_cluster::wait_for;
+use quorate_harness::wait_for;
 use quorate_node::internal::testing::Checkpoints;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::lease_client::LeaseClient;

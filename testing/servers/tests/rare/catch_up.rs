@@ -3,8 +3,8 @@
 use std::ops::Range;
 
 use quorate_client::{Client, CompactOptions, DeleteOptions, PutOptions, RangeOptions};
-use quorate_cluster::process::WAIT_MAX;
-use quorate_cluster::wait_for;
+use quorate_harness::process::WAIT_MAX;
+use quorate_harness::wait_for;
 use quorate_servers::values::{KEYS, VALUE_BYTES, key, start_filled, value};
 use quorate_servers::{Cluster, Member, logs};
 

@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
-use quorate_cluster::clients::caller::Caller;
-use quorate_cluster::costly::{self, Attacker, DataSet, Outcome, Request, Scale, Sender};
+use quorate_harness::clients::caller::Caller;
+use quorate_harness::costly::{self, Attacker, DataSet, Outcome, Request, Scale, Sender};
 use quorate_server::{INLINE_BYTES_MAX, INLINE_STEPS_MAX, ThreadWork};
 use quorate_servers::{Cluster, Member};
 use quorate_store::TXN_STEPS_MAX;

@@ -6,8 +6,8 @@ use quorate_client::{
     Client, CompactOptions, Condition, DeleteOptions, Error, Operand, Operation, PutOptions,
     RangeOptions, Relation, SnapshotFormat, Txn, WatchOptions,
 };
-use quorate_cluster::process::WAIT_MAX;
-use quorate_cluster::wait_for;
+use quorate_harness::process::WAIT_MAX;
+use quorate_harness::wait_for;
 use quorate_log::{Disk, DiskFile};
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;

@@ -11,8 +11,8 @@ use quorate_backup::{Backup, Consent, HashCheck, Restore, RestoreOptions};
 use quorate_client::{
     CompactOptions, DeleteOptions, MemberListOptions, PutOptions, RangeOptions, SnapshotFormat,
 };
-use quorate_cluster::process::WAIT_MAX;
-use quorate_cluster::{print_line, wait_for};
+use quorate_harness::process::WAIT_MAX;
+use quorate_harness::{print_line, wait_for};
 use quorate_log::{Choices, MemDisk};
 use quorate_node::Halted;
 use quorate_node::internal::Platform;

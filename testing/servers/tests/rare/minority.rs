@@ -8,9 +8,9 @@ use quorate_client::{
     Client, Condition, DeleteOptions, Error, Operation, PutOptions, RangeOptions, SnapshotFormat,
     Txn,
 };
-use quorate_cluster::process::WAIT_MAX;
-use quorate_cluster::quota::{RETAIN, delete_and_compact, fill, put, wait_for_alarm};
-use quorate_cluster::wait_for;
+use quorate_harness::process::WAIT_MAX;
+use quorate_harness::quota::{RETAIN, delete_and_compact, fill, put, wait_for_alarm};
+use quorate_harness::wait_for;
 use quorate_node::internal::Impairment;
 use quorate_proto::etcdserverpb::HashKvRequest;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;

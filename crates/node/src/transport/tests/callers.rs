@@ -172,7 +172,7 @@ impl Host {
 
         Self {
             dir,
-            address: quorate_cluster::ports::free_address(),
+            address: quorate_harness::ports::free_address(),
             own_tls: (certificate != Certificate::NotRequired).then_some(own_tls),
             caller_tls: (certificate == Certificate::Presented).then_some(caller_tls),
         }

@@ -31,7 +31,7 @@ pub(super) fn single(dir: &Path, address: &str) -> NodeBuilder {
 async fn a_member_that_requires_certificates_sends_no_clear_text_to_a_clear_url() {
     let dir = tempfile::tempdir().unwrap();
     let [tls, _] = two_certificates(dir.path());
-    let address = quorate_cluster::ports::free_address();
+    let address = quorate_harness::ports::free_address();
     let builder = single(dir.path(), &address).tls(tls);
     let node = builder.start_raw(EmptyMachine).await.unwrap();
     node.linearize().await.unwrap();
@@ -51,7 +51,7 @@ async fn a_joining_member_that_requires_certificates_trusts_no_answer_in_clear_t
     let [tls, _] = two_certificates(dir.path());
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let peers = [format!("http://{}", listener.local_addr().unwrap())];
-    let builder = single(dir.path(), &quorate_cluster::ports::free_address()).tls(tls);
+    let builder = single(dir.path(), &quorate_harness::ports::free_address()).tls(tls);
 
     let first_byte = async { listener.accept().await.unwrap().0.read_u8().await.unwrap() };
     tokio::select! {

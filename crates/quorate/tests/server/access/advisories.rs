@@ -1,7 +1,7 @@
 //! One test for each of etcd's security advisories about permissions.
 
 use prost::Message;
-use quorate_cluster::tenants::{ANONYMOUS, BANK, DENIED, SHOP};
+use quorate_harness::tenants::{ANONYMOUS, BANK, DENIED, SHOP};
 use quorate_proto::etcdserverpb::LeaseTimeToLiveResponse;
 use serde_json::json;
 

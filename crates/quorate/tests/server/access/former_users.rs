@@ -8,8 +8,8 @@ use std::future::pending;
 use std::pin::pin;
 use std::time::Duration;
 
-use quorate_cluster::clients::caller::Caller;
-use quorate_cluster::tenants::{BAD_TOKEN, DENIED, SHOP, close_shop};
+use quorate_harness::clients::caller::Caller;
+use quorate_harness::tenants::{BAD_TOKEN, DENIED, SHOP, close_shop};
 use quorate_proto::authpb::permission::Type;
 use quorate_proto::v1::Message;
 use serde_json::json;

@@ -1,7 +1,7 @@
 //! The listing of the service `Inspect` covers exactly the keys that its caller may read.
 
 use prost::Message;
-use quorate_cluster::clients::caller::Caller;
+use quorate_harness::clients::caller::Caller;
 use quorate_proto::v1::{ListResponse, UsageResponse};
 use serde_json::json;
 

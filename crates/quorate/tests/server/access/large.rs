@@ -1,7 +1,7 @@
 //! Requests that are too large for a client thread.
 
-use quorate_cluster::clients::caller::PASSWORD;
-use quorate_cluster::tenants::DENIED;
+use quorate_harness::clients::caller::PASSWORD;
+use quorate_harness::tenants::DENIED;
 use quorate_server::{INLINE_BYTES_MAX, ThreadWork};
 use serde_json::{Value, json};
 

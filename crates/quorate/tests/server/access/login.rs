@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate_client::{Client, Options, PutOptions};
-use quorate_cluster::clients::http::{Answer, Request};
-use quorate_cluster::clients::login::{auth_call, bearer, login, read};
+use quorate_harness::clients::http::{Answer, Request};
+use quorate_harness::clients::login::{auth_call, bearer, login, read};
 use quorate_servers::{Cluster, Member, logs, reserve_sockets};
 use serde_json::{Value, json};
 use tokio::net::TcpStream;

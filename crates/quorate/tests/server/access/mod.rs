@@ -12,8 +12,8 @@ mod sweep;
 mod topics;
 
 use prost::Message as _;
-use quorate_cluster::clients::caller::Caller;
-use quorate_cluster::tenants;
+use quorate_harness::clients::caller::Caller;
+use quorate_harness::tenants;
 use quorate_proto::authpb::permission::Type;
 use quorate_proto::v1::{Message, PeekResponse};
 use quorate_servers::Cluster;

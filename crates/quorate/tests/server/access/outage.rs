@@ -1,8 +1,8 @@
 //! The diagnosis and backup of a cluster that has lost its quorum.
 
-use quorate_cluster::clients::caller::Caller;
-use quorate_cluster::clients::http::Request;
-use quorate_cluster::tenants::{ANONYMOUS, BAD_TOKEN};
+use quorate_harness::clients::caller::Caller;
+use quorate_harness::clients::http::Request;
+use quorate_harness::tenants::{ANONYMOUS, BAD_TOKEN};
 use quorate_servers::Cluster;
 use serde_json::json;
 use tonic::Code;

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use quorate_cluster::clients::caller::{Caller, PASSWORD, silence};
-use quorate_cluster::tenants::{ANONYMOUS, DENIED, close_shop};
+use quorate_harness::clients::caller::{Caller, PASSWORD, silence};
+use quorate_harness::tenants::{ANONYMOUS, DENIED, close_shop};
 use quorate_servers::Cluster;
 use serde_json::json;
 use tokio::time::sleep;

@@ -1,7 +1,7 @@
 //! The parts of the status and the metrics that each caller sees.
 
-use quorate_cluster::clients::caller::Caller;
-use quorate_cluster::clients::http::Request;
+use quorate_harness::clients::caller::Caller;
+use quorate_harness::clients::http::Request;
 use quorate_servers::Cluster;
 use serde_json::{Value, json};
 

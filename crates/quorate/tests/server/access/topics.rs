@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
 use prost::Message;
-use quorate_cluster::clients::caller::Caller;
-use quorate_cluster::tenants::DENIED;
+use quorate_harness::clients::caller::Caller;
+use quorate_harness::tenants::DENIED;
 use quorate_proto::ErrorKind;
 use quorate_proto::authpb::permission::Type;
 use quorate_proto::v1::{MessageState, TakeResponse};

@@ -5,8 +5,8 @@ use std::time::Duration;
 use quorate_client::{
     Client, DeleteOptions, Election, Error, Lock, Loss, RangeOptions, Txn, WatchOptions,
 };
-use quorate_cluster::clients::metrics::Page;
-use quorate_cluster::{in_time, wait_for};
+use quorate_harness::clients::metrics::Page;
+use quorate_harness::{in_time, wait_for};
 use quorate_servers::Cluster;
 
 /// Waits until `count` clients hold or await the lock `l`.

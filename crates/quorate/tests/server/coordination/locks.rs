@@ -1,8 +1,8 @@
 //! Locks at the server, without a client library's retries.
 
 use quorate_client::WatchOptions;
-use quorate_cluster::in_time;
-use quorate_cluster::process::WAIT_MAX;
+use quorate_harness::in_time;
+use quorate_harness::process::WAIT_MAX;
 use quorate_proto::v3lockpb::lock_client::LockClient;
 use quorate_proto::v3lockpb::{LockRequest, UnlockRequest};
 use quorate_servers::Cluster;

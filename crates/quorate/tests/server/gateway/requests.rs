@@ -1,6 +1,6 @@
 //! Unary calls: dialects, errors, limits and browsers.
 
-use quorate_cluster::clients::gateway::{Call, has_metric, large_put, post};
+use quorate_harness::clients::gateway::{Call, has_metric, large_put, post};
 use quorate_servers::Cluster;
 use serde_json::json;
 

@@ -5,10 +5,10 @@ use std::future::poll_fn;
 use bytes::Bytes;
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
-use quorate_cluster::clients::gateway::{
+use quorate_harness::clients::gateway::{
     Call, WATCH, has_watchers, large_put, post, wait_for_no_watchers,
 };
-use quorate_cluster::{in_time, wait_for};
+use quorate_harness::{in_time, wait_for};
 use quorate_servers::Cluster;
 use serde_json::json;
 use tokio::time::Instant;

@@ -3,10 +3,10 @@
 use std::path::{Path, PathBuf};
 
 use futures_util::future::join_all;
-use quorate_cluster::clients::http::{Request, receive_answer};
-use quorate_cluster::clients::http2::{self, DATA, END_HEADERS, END_STREAM, HEADERS, SETTINGS};
-use quorate_cluster::clients::wire::exchange;
-use quorate_cluster::process::WAIT_MAX;
+use quorate_harness::clients::http::{Request, receive_answer};
+use quorate_harness::clients::http2::{self, DATA, END_HEADERS, END_STREAM, HEADERS, SETTINGS};
+use quorate_harness::clients::wire::exchange;
+use quorate_harness::process::WAIT_MAX;
 use quorate_servers::{Cluster, reserve_sockets};
 use tokio::io::AsyncWriteExt;
 use tokio::net::UnixStream;

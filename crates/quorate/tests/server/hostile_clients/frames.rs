@@ -1,8 +1,8 @@
 //! Floods of HTTP/2 frames, and invalid headers.
 
-use quorate_cluster::clients::http2;
-use quorate_cluster::clients::wire::{assert_serves, exchange};
-use quorate_cluster::process::WAIT_MAX;
+use quorate_harness::clients::http2;
+use quorate_harness::clients::wire::{assert_serves, exchange};
+use quorate_harness::process::WAIT_MAX;
 use quorate_servers::Cluster;
 use tokio::io::AsyncWriteExt;
 

@@ -1,7 +1,7 @@
 //! The liveness probe at a metrics URL does not depend on the client thread.
 
-use quorate_cluster::clients::http::Request;
-use quorate_cluster::ports;
+use quorate_harness::clients::http::Request;
+use quorate_harness::ports;
 use quorate_server::Host;
 use quorate_servers::Cluster;
 

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate_cluster::clients::flood;
-use quorate_cluster::clients::http::Request;
-use quorate_cluster::clients::http2::{self, PREFACE};
-use quorate_cluster::clients::wire::{SILENCE_MAX, assert_serves};
-use quorate_cluster::process::WAIT_MAX;
+use quorate_harness::clients::flood;
+use quorate_harness::clients::http::Request;
+use quorate_harness::clients::http2::{self, PREFACE};
+use quorate_harness::clients::wire::{SILENCE_MAX, assert_serves};
+use quorate_harness::process::WAIT_MAX;
 use quorate_servers::{Cluster, Member, reserve_sockets};
 use tokio::io::AsyncWriteExt;
 use tokio::net::UnixStream;

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate_client::{Client, DeleteOptions, Operation, PutOptions, RangeOptions, Txn};
-use quorate_cluster::clients::http::Request;
-use quorate_cluster::process::WAIT_MAX;
-use quorate_cluster::quota::{RETAIN, delete_and_compact, fill, is_no_space, put, wait_for_alarm};
-use quorate_cluster::wait_for;
+use quorate_harness::clients::http::Request;
+use quorate_harness::process::WAIT_MAX;
+use quorate_harness::quota::{RETAIN, delete_and_compact, fill, is_no_space, put, wait_for_alarm};
+use quorate_harness::wait_for;
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType};

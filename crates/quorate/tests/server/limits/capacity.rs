@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use quorate_client::{Client, DeleteOptions, Error, PutOptions};
-use quorate_cluster::process::WAIT_MAX;
-use quorate_cluster::quota::{fill, is_no_space, wait_for_alarm};
+use quorate_harness::process::WAIT_MAX;
+use quorate_harness::quota::{fill, is_no_space, wait_for_alarm};
 use quorate_log::MemDisk;
 use quorate_node::internal::Impairment;
 use quorate_server::Volume;

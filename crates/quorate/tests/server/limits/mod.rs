@@ -7,7 +7,7 @@ mod responses;
 mod streams;
 mod watchers;
 
-use quorate_cluster::wait_for;
+use quorate_harness::wait_for;
 use quorate_servers::{Cluster, logs};
 
 /// Waits until all members have published their URLs. They then have no proposal of their own.

@@ -3,9 +3,9 @@
 use futures_util::future::join_all;
 use h2::Reason;
 use quorate_client::{CompactOptions, PutOptions};
-use quorate_cluster::clients::http::Request;
-use quorate_cluster::clients::rest::{call, connect, read};
-use quorate_cluster::process::WAIT_MAX;
+use quorate_harness::clients::http::Request;
+use quorate_harness::clients::rest::{call, connect, read};
+use quorate_harness::process::WAIT_MAX;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::request_op::Request::{RequestRange, RequestTxn};
 use quorate_proto::etcdserverpb::{RangeRequest, RangeResponse, RequestOp, TxnRequest};

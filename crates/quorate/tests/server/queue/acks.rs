@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use quorate_cluster::clients::http::{Answer, Request};
-use quorate_cluster::process::WAIT_MAX;
+use quorate_harness::clients::http::{Answer, Request};
+use quorate_harness::process::WAIT_MAX;
 use quorate_servers::{Cluster, Member};
 use tokio::time::{Instant, sleep};
 

@@ -1,7 +1,7 @@
 //! The calls of producers and consumers, through the generated client, which never retries.
 
 use bytes::Bytes;
-use quorate_cluster::in_time;
+use quorate_harness::in_time;
 use quorate_proto::ErrorKind;
 use quorate_proto::v1::queue_client::QueueClient;
 use quorate_proto::v1::{

@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use quorate_client::Client;
 use quorate_client::message::Message;
-use quorate_cluster::in_time;
+use quorate_harness::in_time;
 use quorate_servers::Cluster;
 use tokio::sync::watch;
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_cluster::wait_for;
+use quorate_harness::wait_for;
 use quorate_proto::v1::{
     DeadReason, Message, MessageState, PeekRequest, RedriveRequest, TopicSettings,
 };

@@ -1,6 +1,6 @@
 //! A retried request returns the same messages, even after members have restarted.
 
-use quorate_cluster::in_time;
+use quorate_harness::in_time;
 use quorate_proto::v1::queue_client::QueueClient;
 use quorate_proto::v1::{Message, TakeRequest, TakeResponse, TakeWaitRequest};
 use quorate_servers::{Cluster, Member};

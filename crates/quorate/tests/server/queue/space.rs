@@ -1,8 +1,8 @@
 //! Full topics, and consumers in a full cluster.
 
 use quorate_client::PutOptions;
-use quorate_cluster::process::WAIT_MAX;
-use quorate_cluster::quota::{RETAIN, fill, put};
+use quorate_harness::process::WAIT_MAX;
+use quorate_harness::quota::{RETAIN, fill, put};
 use quorate_proto::ErrorKind;
 use quorate_proto::v1::{
     AckRequest, CreateTopicRequest, ListTopicsRequest, TopicSettings, TransactRequest,

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quorate_client::Error;
-use quorate_cluster::in_time;
+use quorate_harness::in_time;
 use quorate_proto::v1::queue_client::QueueClient;
 use quorate_proto::v1::{AppendRequest, TakeWaitRequest, TopicSettings};
 use quorate_servers::Cluster;

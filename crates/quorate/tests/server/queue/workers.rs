@@ -11,8 +11,8 @@ use quorate_client::{
     Client, Condition, ErrorKind, Job, JobError, NackOptions, Operation, PermanentFailure,
     PurgeOptions, PutOptions, QueueTxn, RangeOptions, Tally, TopicOptions, Txn, Worker,
 };
-use quorate_cluster::process::WAIT_MAX;
-use quorate_cluster::{in_time, wait_for};
+use quorate_harness::process::WAIT_MAX;
+use quorate_harness::{in_time, wait_for};
 use quorate_servers::Cluster;
 use tokio::sync::{Barrier, Notify};
 use tokio::time::{Instant, advance, sleep};

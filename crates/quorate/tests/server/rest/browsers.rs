@@ -1,7 +1,7 @@
 //! Requests that a browser sends for a page, and those of load balancers and probes.
 
-use quorate_cluster::clients::http::{Answer, Request, receive_answer};
-use quorate_cluster::in_time;
+use quorate_harness::clients::http::{Answer, Request, receive_answer};
+use quorate_harness::in_time;
 use quorate_servers::Cluster;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;

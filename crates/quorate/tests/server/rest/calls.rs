@@ -2,7 +2,7 @@
 
 use std::cell::Cell;
 
-use quorate_cluster::clients::http::{Answer, Request};
+use quorate_harness::clients::http::{Answer, Request};
 use quorate_servers::{Cluster, Member};
 use serde_json::{Value, json};
 

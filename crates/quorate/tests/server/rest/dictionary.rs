@@ -4,9 +4,9 @@
 use std::time::Duration;
 
 use quorate_client::CompactOptions;
-use quorate_cluster::clients::http::{Answer, Request};
-use quorate_cluster::in_time;
-use quorate_cluster::process::WAIT_MAX;
+use quorate_harness::clients::http::{Answer, Request};
+use quorate_harness::in_time;
+use quorate_harness::process::WAIT_MAX;
 use quorate_servers::{Cluster, Member};
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use quorate_cluster::clients::http::Request;
+use quorate_harness::clients::http::Request;
 use quorate_servers::Cluster;
 
 use super::client::ask;

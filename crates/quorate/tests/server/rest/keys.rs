@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_cluster::clients::http::{Answer, Request};
+use quorate_harness::clients::http::{Answer, Request};
 use quorate_servers::{Cluster, Member};
 use tokio::io::AsyncWriteExt;
 use tokio::time::sleep;

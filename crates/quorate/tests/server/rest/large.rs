@@ -5,10 +5,10 @@ use base64::engine::general_purpose::STANDARD;
 use futures_util::future::join_all;
 use h2::RecvStream;
 use quorate_client::PutOptions;
-use quorate_cluster::clients::http::Request;
-use quorate_cluster::clients::rest::{connect, open};
-use quorate_cluster::in_time;
-use quorate_cluster::process::WAIT_MAX;
+use quorate_harness::clients::http::Request;
+use quorate_harness::clients::rest::{connect, open};
+use quorate_harness::in_time;
+use quorate_harness::process::WAIT_MAX;
 use quorate_servers::Cluster;
 use serde_json::{Value, json};
 

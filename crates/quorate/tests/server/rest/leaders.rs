@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate_cluster::clients::http::Request;
-use quorate_cluster::in_time;
+use quorate_harness::clients::http::Request;
+use quorate_harness::in_time;
 use quorate_servers::Cluster;
 use tokio::net::UnixStream;
 use tokio::sync::watch;

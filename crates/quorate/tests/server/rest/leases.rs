@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use quorate_cluster::clients::http::Request;
-use quorate_cluster::wait_for;
+use quorate_harness::clients::http::Request;
+use quorate_harness::wait_for;
 use quorate_servers::{Cluster, Member};
 use serde_json::{Value, json};
 use tokio::time::sleep;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use quorate_cluster::process::WAIT_MAX;
+use quorate_harness::process::WAIT_MAX;
 use quorate_servers::{Cluster, Member};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};

@@ -3,8 +3,8 @@
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use quorate_cluster::clients::http::{Request, receive_answer};
-use quorate_cluster::in_time;
+use quorate_harness::clients::http::{Request, receive_answer};
+use quorate_harness::in_time;
 use quorate_servers::{Cluster, Member};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;

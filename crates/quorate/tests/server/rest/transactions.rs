@@ -1,8 +1,8 @@
 //! `POST /txn`, and past reads.
 
 use quorate_client::CompactOptions;
-use quorate_cluster::clients::http::Request;
-use quorate_cluster::process::WAIT_MAX;
+use quorate_harness::clients::http::Request;
+use quorate_harness::process::WAIT_MAX;
 use quorate_servers::{Cluster, Member};
 use serde_json::{Value, json};
 

@@ -1,8 +1,8 @@
 //! Requests that need more values from files than a member can afford.
 
 use quorate_client::{DeleteOptions, Error, PutOptions, WatchOptions};
-use quorate_cluster::clients::http;
-use quorate_cluster::process::WAIT_MAX;
+use quorate_harness::clients::http;
+use quorate_harness::process::WAIT_MAX;
 use quorate_proto::etcdserverpb::request_op::Request::{RequestPut, RequestRange};
 use quorate_proto::etcdserverpb::{PutRequest, RangeRequest, RequestOp, TxnRequest};
 use quorate_proto::v1::queue_client::QueueClient;

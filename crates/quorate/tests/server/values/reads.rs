@@ -8,9 +8,9 @@ use quorate_client::{
     CompactOptions, Condition, DeleteOptions, Operation, PutOptions, RangeOptions, SnapshotFormat,
     SortBy, SortOrder, Txn, WatchOptions,
 };
-use quorate_cluster::clients::http::Request;
-use quorate_cluster::process::WAIT_MAX;
-use quorate_cluster::wait_for;
+use quorate_harness::clients::http::Request;
+use quorate_harness::process::WAIT_MAX;
+use quorate_harness::wait_for;
 use quorate_proto::etcdserverpb::RangeRequest;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_servers::values::{KEYS, VALUE_BYTES, key, start_filled, value};

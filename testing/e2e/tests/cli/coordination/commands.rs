@@ -3,8 +3,8 @@
 use std::io::{self, Write};
 use std::process::Command;
 
-use quorate_cluster::process::{Process, WAIT_MAX};
-use quorate_cluster::programs::{program, require_success};
+use quorate_harness::process::{Process, WAIT_MAX};
+use quorate_harness::programs::{program, require_success};
 use rustix::process::Signal;
 use serde_json::Value;
 

@@ -6,8 +6,8 @@ mod failover;
 use std::process::Command;
 
 use quorate_client::{Client, Options, RangeOptions, WatchOptions};
-use quorate_cluster::process::{Outcome, Process, WAIT_MAX, quorate, run_command};
-use quorate_cluster::{Cluster, Timing, in_time};
+use quorate_harness::process::{Outcome, Process, WAIT_MAX, quorate, run_command};
+use quorate_harness::{Cluster, Timing, in_time};
 
 /// A cluster whose first endpoint is its initial leader.
 struct Fixture {

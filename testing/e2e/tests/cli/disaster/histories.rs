@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use quorate_cluster::{READY, ports};
+use quorate_harness::{READY, ports};
 
 use super::*;
 

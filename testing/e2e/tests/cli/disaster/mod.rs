@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use quorate_client::{Client, PutOptions, RangeOptions};
-use quorate_cluster::process::{WAIT_MAX, quorate, run_command};
-use quorate_cluster::{Cluster, Member};
+use quorate_harness::process::{WAIT_MAX, quorate, run_command};
+use quorate_harness::{Cluster, Member};
 use tokio::runtime::{Builder, Runtime};
 
 /// The number of keys written before the backup starts.

@@ -3,8 +3,8 @@
 use std::fs;
 use std::process::Command;
 
-use quorate_cluster::process::{Process, quorate, run, run_command};
-use quorate_cluster::{Cluster, Member};
+use quorate_harness::process::{Process, quorate, run, run_command};
+use quorate_harness::{Cluster, Member};
 use tempfile::TempDir;
 
 use super::{restore, succeeds};

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use quorate_cluster::clients::http::Request;
-use quorate_cluster::clients::metrics::Page;
-use quorate_cluster::process::{run, run_command};
-use quorate_cluster::{Cluster, Member, READY};
+use quorate_harness::clients::http::Request;
+use quorate_harness::clients::metrics::Page;
+use quorate_harness::process::{run, run_command};
+use quorate_harness::{Cluster, Member, READY};
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_proto::etcdserverpb::{SnapshotRequest, StatusRequest};
 use serde_json::Value;

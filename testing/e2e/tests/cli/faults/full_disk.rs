@@ -9,10 +9,10 @@ use std::path::Path;
 
 use futures_util::stream::{self, StreamExt};
 use quorate_client::{Client, Options, PutOptions, RangeOptions};
-use quorate_cluster::clients::http::{Answer, Request, connect};
-use quorate_cluster::process::{WAIT_MAX, run};
-use quorate_cluster::programs::require_user_namespaces;
-use quorate_cluster::{Cluster, Member, wait_for};
+use quorate_harness::clients::http::{Answer, Request, connect};
+use quorate_harness::process::{WAIT_MAX, run};
+use quorate_harness::programs::require_user_namespaces;
+use quorate_harness::{Cluster, Member, wait_for};
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::lease_client::LeaseClient;

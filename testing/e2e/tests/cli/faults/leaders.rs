@@ -7,9 +7,9 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use quorate_client::RangeOptions;
-use quorate_cluster::Cluster;
-use quorate_cluster::process::WAIT_MAX;
 use quorate_faults::scenario::{Scenario, WRITES_BETWEEN};
+use quorate_harness::Cluster;
+use quorate_harness::process::WAIT_MAX;
 use rustix::process::Signal;
 
 use super::rounds;

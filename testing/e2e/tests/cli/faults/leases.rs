@@ -2,8 +2,8 @@
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 use quorate_client::RangeOptions;
-use quorate_cluster::process::WAIT_MAX;
-use quorate_cluster::{Cluster, Member};
+use quorate_harness::process::WAIT_MAX;
+use quorate_harness::{Cluster, Member};
 use quorate_proto::etcdserverpb::lease_client::LeaseClient;
 use quorate_proto::etcdserverpb::{LeaseGrantRequest, LeaseKeepAliveRequest};
 use quorate_proto::v3lockpb::LockRequest;

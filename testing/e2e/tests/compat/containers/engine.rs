@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use quorate_cluster::process::Process;
-use quorate_cluster::programs::program;
-use quorate_cluster::programs::require_success;
+use quorate_harness::process::Process;
+use quorate_harness::programs::program;
+use quorate_harness::programs::require_success;
 
 /// The timeout of one engine command. It allows for a slow disk and other load.
 const STEP_MAX: Duration = Duration::from_secs(120);

@@ -10,10 +10,10 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use quorate_client::{Client, Options, PutOptions, RangeOptions};
-use quorate_cluster::ports;
-use quorate_cluster::process::WAIT_MAX;
-use quorate_cluster::programs::require_success;
 use quorate_faults::scenario::{Clients, WRITES_BETWEEN};
+use quorate_harness::ports;
+use quorate_harness::process::WAIT_MAX;
+use quorate_harness::programs::require_success;
 use tokio::runtime::{Builder, Runtime};
 
 use self::engine::{Engine, deploy, print_line, require_base, run};

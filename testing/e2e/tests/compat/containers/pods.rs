@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use quorate_client::message::StatusResponse;
 use quorate_client::{Client, Endpoint, Options, RangeOptions};
-use quorate_cluster::ports;
-use quorate_cluster::process::WAIT_MAX;
+use quorate_harness::ports;
+use quorate_harness::process::WAIT_MAX;
 use tokio::runtime::Runtime;
 
 use super::engine::{Ended, Engine, deploy};

@@ -3,9 +3,9 @@
 use std::fs;
 use std::os::unix::net::UnixDatagram;
 
-use quorate_cluster::clients::http::Request;
-use quorate_cluster::pki;
-use quorate_cluster::process::{Process, WAIT_MAX};
+use quorate_harness::clients::http::Request;
+use quorate_harness::pki;
+use quorate_harness::process::{Process, WAIT_MAX};
 use quorate_tls::TlsConfig;
 use quorate_tls::pki::{Authority, LIFETIME, Subject, Usage, Validity};
 use rustix::process::Signal;

@@ -3,9 +3,9 @@
 use std::fs;
 use std::process::Command;
 
-use quorate_cluster::directory::content;
-use quorate_cluster::process::{Outcome, Process, run_command};
-use quorate_cluster::programs::require_etcd;
+use quorate_harness::directory::content;
+use quorate_harness::process::{Outcome, Process, run_command};
+use quorate_harness::programs::require_etcd;
 use quorate_proto::etcdserverpb::RangeRequest;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_server::API_VERSION;
@@ -188,7 +188,7 @@ fn the_log_is_appended_to_every_output() {
 
         // Each output has its own queue, which a clean stop empties.
         member.signal(rustix::process::Signal::TERM);
-        member.wait(quorate_cluster::process::WAIT_MAX);
+        member.wait(quorate_harness::process::WAIT_MAX);
         assert_eq!(member.stderr.text(), "");
     }
     let log = fs::read_to_string(site.home("host").join("etcd.log")).unwrap();

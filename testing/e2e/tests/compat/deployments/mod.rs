@@ -13,10 +13,10 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use quorate_cluster::clients::http::Request;
-use quorate_cluster::ports;
-use quorate_cluster::process::{Outcome, Process, quorate, run_command, without_settings};
-use quorate_cluster::programs::{program, require_etcd};
+use quorate_harness::clients::http::Request;
+use quorate_harness::ports;
+use quorate_harness::process::{Outcome, Process, quorate, run_command, without_settings};
+use quorate_harness::programs::{program, require_etcd};
 use tempfile::TempDir;
 
 const READY: &str = "ready to serve client requests";

@@ -5,8 +5,8 @@ use std::net::TcpStream;
 use std::os::unix::fs::symlink;
 use std::process::Command;
 
-use quorate_cluster::process::{Process, quorate, run_command};
-use quorate_cluster::programs::program;
+use quorate_harness::process::{Process, quorate, run_command};
+use quorate_harness::programs::program;
 use yaml_rust2::Yaml;
 
 use super::files::{strings, yaml};

@@ -4,8 +4,8 @@ use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::Path;
 
-use quorate_cluster::process::{Process, run_command};
-use quorate_cluster::programs::{program, require_etcdctl};
+use quorate_harness::process::{Process, run_command};
+use quorate_harness::programs::{program, require_etcdctl};
 
 use super::{READY, Site};
 

@@ -4,7 +4,7 @@
 use std::fs;
 use std::net::TcpListener;
 
-use quorate_cluster::process::{Process, WAIT_MAX, run_command};
+use quorate_harness::process::{Process, WAIT_MAX, run_command};
 use rustix::process::Signal;
 use serde_json::Value;
 

@@ -21,8 +21,8 @@ mod users;
 use std::path::Path;
 use std::thread;
 
-use quorate_cluster::print_line;
-use quorate_cluster::programs::require_etcd;
+use quorate_harness::print_line;
+use quorate_harness::programs::require_etcd;
 
 use self::random::Generator;
 use self::session::Session;

@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::process::Command;
 
-use quorate_cluster::print_line;
-use quorate_cluster::programs::{program, require_etcd};
+use quorate_harness::print_line;
+use quorate_harness::programs::{program, require_etcd};
 use quorate_proto::authpb::{Permission, UserAddOptions};
 use quorate_proto::etcdserverpb::lease_client::LeaseClient;
 use quorate_proto::etcdserverpb::request_op::Request as Op;

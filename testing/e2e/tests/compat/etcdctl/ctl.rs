@@ -4,8 +4,8 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use quorate_cluster::pki;
-use quorate_cluster::process::without_settings;
+use quorate_harness::pki;
+use quorate_harness::process::without_settings;
 use quorate_tls::TlsConfig;
 use serde_json::Value;
 

@@ -3,8 +3,8 @@
 use std::fs;
 use std::process::Command;
 
-use quorate_cluster::process::without_settings;
-use quorate_cluster::programs::program;
+use quorate_harness::process::without_settings;
+use quorate_harness::programs::program;
 use serde_json::Value;
 
 use super::ctl::Ctl;

@@ -11,7 +11,7 @@ mod maintenance;
 mod tls;
 mod users;
 
-use quorate_cluster::programs::{require_etcd, require_etcdctl};
+use quorate_harness::programs::{require_etcd, require_etcdctl};
 
 use self::ctl::Ctl;
 use crate::servers::Servers;

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use quorate_cluster::Cluster;
-use quorate_cluster::pki::{Pki, Port};
-use quorate_cluster::process::Process;
-use quorate_cluster::programs::require_etcdctl;
+use quorate_harness::Cluster;
+use quorate_harness::pki::{Pki, Port};
+use quorate_harness::process::Process;
+use quorate_harness::programs::require_etcdctl;
 
 use super::ctl::Ctl;
 use super::try_all;

@@ -3,9 +3,9 @@
 use std::path::Path;
 use std::process::Command;
 
-use quorate_cluster::clients::http::Request;
-use quorate_cluster::process::quorate;
-use quorate_cluster::programs::{require_etcd, require_openssl};
+use quorate_harness::clients::http::Request;
+use quorate_harness::process::quorate;
+use quorate_harness::programs::{require_etcd, require_openssl};
 use serde_json::{Value, json};
 
 use super::ctl::Ctl;

@@ -1,7 +1,7 @@
 //! Sends the requests in `cases.txt` to etcd and to quorate, and compares the responses.
 
-use quorate_cluster::clients::gateway::{Call, large_put};
-use quorate_cluster::programs::require_etcd;
+use quorate_harness::clients::gateway::{Call, large_put};
+use quorate_harness::programs::require_etcd;
 use serde_json::Value;
 
 use crate::servers::Servers;

@@ -3,10 +3,10 @@
 use std::io::Write;
 use std::net::TcpStream;
 
-use quorate_cluster::Cluster;
-use quorate_cluster::clients::gateway::{Call, WATCH, large_put, post, wait_for_no_watchers};
-use quorate_cluster::process::WAIT_MAX;
-use quorate_cluster::programs::require_etcd;
+use quorate_harness::Cluster;
+use quorate_harness::clients::gateway::{Call, WATCH, large_put, post, wait_for_no_watchers};
+use quorate_harness::process::WAIT_MAX;
+use quorate_harness::programs::require_etcd;
 use serde_json::Value;
 use tungstenite::client::IntoClientRequest;
 use tungstenite::protocol::frame::Frame;

@@ -5,10 +5,10 @@ use std::process::{Command, Output};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use quorate_cluster::clients::http::Request;
-use quorate_cluster::process::{WAIT_MAX, quorate};
-use quorate_cluster::programs::{python, require_success};
-use quorate_cluster::{Cluster, Member};
+use quorate_harness::clients::http::Request;
+use quorate_harness::process::{WAIT_MAX, quorate};
+use quorate_harness::programs::{python, require_success};
+use quorate_harness::{Cluster, Member};
 use serde_json::{Value, json};
 
 const TOPIC: &str = "samples";

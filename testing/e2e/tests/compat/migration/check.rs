@@ -6,11 +6,11 @@ use std::process::Command;
 use std::sync::Arc;
 
 use quorate_client::{Client, PutOptions};
-use quorate_cluster::pki::{self, Pki, Port};
-use quorate_cluster::process::{Process, WAIT_MAX, quorate, run_command, without_settings};
-use quorate_cluster::programs::{require_etcd, require_openssl};
-use quorate_cluster::{Member, ports};
 use quorate_config::{Configuration, Invoked};
+use quorate_harness::pki::{self, Pki, Port};
+use quorate_harness::process::{Process, WAIT_MAX, quorate, run_command, without_settings};
+use quorate_harness::programs::{require_etcd, require_openssl};
+use quorate_harness::{Member, ports};
 use serde_json::Value;
 
 /// Runs the check in `directory`, and asserts that it leaves no file there.

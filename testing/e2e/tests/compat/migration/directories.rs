@@ -4,10 +4,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use quorate_cluster::directory::{content, difference};
-use quorate_cluster::process::{Process, quorate, run_command, without_settings};
-use quorate_cluster::programs::{program, require_etcd, require_etcdutl, require_old_etcd};
-use quorate_cluster::{Cluster, Member, Server, ports};
+use quorate_harness::directory::{content, difference};
+use quorate_harness::process::{Process, quorate, run_command, without_settings};
+use quorate_harness::programs::{program, require_etcd, require_etcdutl, require_old_etcd};
+use quorate_harness::{Cluster, Member, Server, ports};
 use serde_json::Value;
 
 /// The programs of one etcd release.

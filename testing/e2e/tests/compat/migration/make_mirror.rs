@@ -4,9 +4,9 @@ use std::process::Command;
 
 use quorate_client::message::KeyValue;
 use quorate_client::{Client, PutOptions, RangeOptions};
-use quorate_cluster::process::{Process, WAIT_MAX};
-use quorate_cluster::programs::{require_etcd, require_etcdctl};
-use quorate_cluster::{Cluster, Server, wait_for};
+use quorate_harness::process::{Process, WAIT_MAX};
+use quorate_harness::programs::{require_etcd, require_etcdctl};
+use quorate_harness::{Cluster, Server, wait_for};
 
 #[tokio::test]
 #[ignore = "needs etcd and etcdctl"]

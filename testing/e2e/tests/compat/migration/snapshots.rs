@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{env, fs};
 
-use quorate_cluster::process::without_settings;
-use quorate_cluster::programs::{
+use quorate_harness::process::without_settings;
+use quorate_harness::programs::{
     program, require_etcd, require_etcdctl, require_etcdutl, require_old_etcd,
 };
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;

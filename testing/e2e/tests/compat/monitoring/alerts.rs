@@ -8,10 +8,10 @@ use std::process::Command;
 use std::time::Instant;
 
 use quorate_client::{PutOptions, RangeOptions};
-use quorate_cluster::clients::metrics::{Page, page_where};
-use quorate_cluster::process::{Process, WAIT_MAX};
-use quorate_cluster::programs::require;
-use quorate_cluster::{Cluster, Member};
+use quorate_harness::clients::metrics::{Page, page_where};
+use quorate_harness::process::{Process, WAIT_MAX};
+use quorate_harness::programs::require;
+use quorate_harness::{Cluster, Member};
 use serde_json::{Value, json};
 
 const ALERTS: &str = include_str!("../../fixtures/etcd/monitoring/alerts.yml");

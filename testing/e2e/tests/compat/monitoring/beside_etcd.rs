@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use futures_util::{StreamExt, stream};
-use quorate_cluster::clients::http::Request;
-use quorate_cluster::clients::metrics::{Page, page_where};
-use quorate_cluster::programs::require_etcd;
-use quorate_cluster::{Cluster, Member, Server};
+use quorate_harness::clients::http::Request;
+use quorate_harness::clients::metrics::{Page, page_where};
+use quorate_harness::programs::require_etcd;
+use quorate_harness::{Cluster, Member, Server};
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::lease_client::LeaseClient;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;

@@ -4,7 +4,7 @@ mod alerts;
 mod beside_etcd;
 mod slow_requests;
 
-use quorate_cluster::Cluster;
+use quorate_harness::Cluster;
 
 /// Starts a cluster with additional flags.
 fn start(count: usize, flags: &[&str]) -> Cluster {

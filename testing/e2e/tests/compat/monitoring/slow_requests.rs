@@ -1,8 +1,8 @@
 //! The log of slow requests. With a tiny threshold, every request is slow.
 
-use quorate_cluster::Member;
-use quorate_cluster::clients::http::Request;
-use quorate_cluster::clients::metrics::{Page, page_where};
+use quorate_harness::Member;
+use quorate_harness::clients::http::Request;
+use quorate_harness::clients::metrics::{Page, page_where};
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::{PutRequest, RangeRequest};
 use quorate_proto::v3lockpb::LockRequest;

@@ -5,9 +5,9 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
-use quorate_cluster::clients::caller::PASSWORD;
-use quorate_cluster::tenants::{ANONYMOUS, DENIED, close_shop};
-use quorate_cluster::{Cluster, wait_for};
+use quorate_harness::clients::caller::PASSWORD;
+use quorate_harness::tenants::{ANONYMOUS, DENIED, close_shop};
+use quorate_harness::{Cluster, wait_for};
 use serde_json::{Value, json};
 
 use super::World;

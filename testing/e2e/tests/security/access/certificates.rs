@@ -1,8 +1,8 @@
 //! The common name of a client certificate as the user.
 
-use quorate_cluster::Cluster;
-use quorate_cluster::clients::caller::{Caller, gateway_body};
-use quorate_cluster::tenants::{ANONYMOUS, BAD_TOKEN, DENIED};
+use quorate_harness::Cluster;
+use quorate_harness::clients::caller::{Caller, gateway_body};
+use quorate_harness::tenants::{ANONYMOUS, BAD_TOKEN, DENIED};
 use serde_json::json;
 
 use super::World;

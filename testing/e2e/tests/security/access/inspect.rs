@@ -1,7 +1,7 @@
 //! The reports of the service `Inspect` cover exactly the keys that their caller may read.
 
-use quorate_cluster::clients::caller::PASSWORD;
-use quorate_cluster::process::run;
+use quorate_harness::clients::caller::PASSWORD;
+use quorate_harness::process::run;
 use serde_json::{Value, json};
 
 use super::World;

@@ -6,8 +6,8 @@ mod inspect;
 mod memory;
 mod outage;
 
-use quorate_cluster::clients::caller::Caller;
-use quorate_cluster::{Cluster, tenants};
+use quorate_harness::clients::caller::Caller;
+use quorate_harness::{Cluster, tenants};
 
 /// A cluster with the [`tenants`], and callers at its first member.
 struct World {

@@ -1,9 +1,9 @@
 //! The diagnosis and backup of a cluster that has lost its quorum.
 
-use quorate_cluster::clients::caller::{Caller, PASSWORD};
-use quorate_cluster::clients::http::Request;
-use quorate_cluster::process::run;
-use quorate_cluster::{Cluster, wait_for};
+use quorate_harness::clients::caller::{Caller, PASSWORD};
+use quorate_harness::clients::http::Request;
+use quorate_harness::process::run;
+use quorate_harness::{Cluster, wait_for};
 use rustix::process::Signal;
 use serde_json::json;
 

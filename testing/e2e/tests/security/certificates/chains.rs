@@ -10,7 +10,7 @@ use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use quorate_cluster::programs::require_success;
+use quorate_harness::programs::require_success;
 use quorate_tls::{Certificate, Error, Remote};
 
 const GENERATOR: &str = "tests/security/certificates/chains.go";

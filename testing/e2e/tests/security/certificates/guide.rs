@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use quorate_client::{Client, Code, Options, PutOptions};
-use quorate_cluster::clients::browser::Browser;
-use quorate_cluster::process::{Process, WAIT_MAX, run_command, without_settings};
-use quorate_cluster::programs::{program, python};
-use quorate_cluster::{READY, ports};
+use quorate_harness::clients::browser::Browser;
+use quorate_harness::process::{Process, WAIT_MAX, run_command, without_settings};
+use quorate_harness::programs::{program, python};
+use quorate_harness::{READY, ports};
 use quorate_tls::{Tls, TlsConfig};
 use serde_json::json;
 use tempfile::TempDir;

@@ -9,7 +9,7 @@ mod rotation;
 
 use std::path::Path;
 
-use quorate_cluster::process::{Outcome, quorate, run_command};
+use quorate_harness::process::{Outcome, quorate, run_command};
 
 fn try_certs(directory: &Path, line: &str) -> Outcome {
     run_command(quorate(&["certs", "--dir"]).arg(directory).args(line.split(' ')))

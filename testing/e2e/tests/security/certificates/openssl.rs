@@ -7,8 +7,8 @@ mod fixture;
 use std::process::{Command, Stdio};
 use std::{fs, io};
 
-use quorate_cluster::programs::require_openssl;
-use quorate_cluster::wait_for;
+use quorate_harness::programs::require_openssl;
+use quorate_harness::wait_for;
 use quorate_tls::pki::{Authority, Directory, LIFETIME, Validity};
 use quorate_tls::{Tls, TlsConfig, TlsStream, Version};
 use tokio::io::AsyncWriteExt;

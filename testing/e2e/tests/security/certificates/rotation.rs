@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::{fs, iter};
 
-use quorate_cluster::process::WAIT_MAX;
-use quorate_cluster::{Cluster, Member, wait_for};
+use quorate_harness::process::WAIT_MAX;
+use quorate_harness::{Cluster, Member, wait_for};
 use quorate_net::Connector;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::watch_client::WatchClient;

@@ -3,9 +3,9 @@
 use std::io::{self, Write};
 use std::process::Command;
 
-use quorate_cluster::clients::screen::Screen;
-use quorate_cluster::process::{Outcome, quorate, run_command};
-use quorate_cluster::{Cluster, ports};
+use quorate_harness::clients::screen::Screen;
+use quorate_harness::process::{Outcome, quorate, run_command};
+use quorate_harness::{Cluster, ports};
 use serde_json::{Value, json};
 
 use super::start;
@@ -210,7 +210,7 @@ fn doctor_warns_of_the_expiring_certificate_of_a_client() {
     let wait_until_warns = |expected: bool| {
         let is_reached = async || (doctor().contains(warning) == expected).then_some(());
         let runtime = tokio::runtime::Runtime::new().unwrap();
-        runtime.block_on(quorate_cluster::wait_for("a current report", is_reached));
+        runtime.block_on(quorate_harness::wait_for("a current report", is_reached));
     };
     wait_until_warns(true);
 

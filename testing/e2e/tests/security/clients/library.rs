@@ -7,10 +7,10 @@ use quorate_client::{
     Client, Code, Error, Keys, Lock, Loss, Options, PermissionType, PutOptions, RangeOptions,
     SnapshotFormat, Tls, WatchOptions,
 };
-use quorate_cluster::Cluster;
-use quorate_cluster::pki::Port;
-use quorate_cluster::process::{Process, WAIT_MAX};
-use quorate_cluster::programs::require_etcd;
+use quorate_harness::Cluster;
+use quorate_harness::pki::Port;
+use quorate_harness::process::{Process, WAIT_MAX};
+use quorate_harness::programs::require_etcd;
 use tokio::time::timeout;
 
 use super::start;

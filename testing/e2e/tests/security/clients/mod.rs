@@ -3,7 +3,7 @@
 mod commands;
 mod library;
 
-use quorate_cluster::Cluster;
+use quorate_harness::Cluster;
 
 /// Starts members with mutual TLS and cheap password hashes.
 fn start(count: usize, flags: &[&str]) -> Cluster {

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_cluster::clients::flood::{Attack, Attacker, OPENING};
-use quorate_cluster::clients::metrics::Page;
-use quorate_cluster::process::WAIT_MAX;
-use quorate_cluster::{Cluster, Member, wait_for};
+use quorate_harness::clients::flood::{Attack, Attacker, OPENING};
+use quorate_harness::clients::metrics::Page;
+use quorate_harness::process::WAIT_MAX;
+use quorate_harness::{Cluster, Member, wait_for};
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use socket2::SockRef;

@@ -6,10 +6,10 @@ mod sockets;
 
 use std::io;
 
-use quorate_cluster::clients::http::{Answer, Request, read_answer};
-use quorate_cluster::clients::metrics::Page;
-use quorate_cluster::pki::Port;
-use quorate_cluster::{Cluster, Member, ports};
+use quorate_harness::clients::http::{Answer, Request, read_answer};
+use quorate_harness::clients::metrics::Page;
+use quorate_harness::pki::Port;
+use quorate_harness::{Cluster, Member, ports};
 use quorate_net::Connector;
 use quorate_proto::etcdserverpb::RangeRequest;
 use quorate_proto::etcdserverpb::kv_client::KvClient;

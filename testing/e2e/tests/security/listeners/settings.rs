@@ -3,11 +3,11 @@
 use std::fs;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use quorate_cluster::clients::http::Request;
-use quorate_cluster::clients::metrics::Page;
-use quorate_cluster::pki::Port;
-use quorate_cluster::process::{Process, quorate, run, run_command};
-use quorate_cluster::{Cluster, READY, ports};
+use quorate_harness::clients::http::Request;
+use quorate_harness::clients::metrics::Page;
+use quorate_harness::pki::Port;
+use quorate_harness::process::{Process, quorate, run, run_command};
+use quorate_harness::{Cluster, READY, ports};
 use quorate_tls::pki::{LIFETIME, Subject, Validity};
 use quorate_tls::{Tls, TlsConfig, Version};
 
@@ -109,7 +109,7 @@ async fn a_certificate_causes_warnings_in_its_last_thirty_days() {
     assert_eq!(days_until(page.sum_where(EXPIRY, "/ca.crt")), 3650.0);
     renew(31).unwrap();
     let is_quiet = async || member.status().await.ok().filter(|it| it.quorate_warnings.is_empty());
-    quorate_cluster::wait_for("the end of the warnings", is_quiet).await;
+    quorate_harness::wait_for("the end of the warnings", is_quiet).await;
 }
 
 #[tokio::test]

@@ -5,10 +5,10 @@ use std::net::UdpSocket;
 use std::path::Path;
 use std::process::Command;
 
-use quorate_cluster::clients::http::Request;
-use quorate_cluster::pki::Port;
-use quorate_cluster::process::{Process, WAIT_MAX, quorate, run_command};
-use quorate_cluster::{READY, ports};
+use quorate_harness::clients::http::Request;
+use quorate_harness::pki::Port;
+use quorate_harness::process::{Process, WAIT_MAX, quorate, run_command};
+use quorate_harness::{READY, ports};
 use quorate_tls::Tls;
 use rustix::process::Signal;
 use tokio::net::{TcpListener, TcpStream};

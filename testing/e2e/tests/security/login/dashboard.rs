@@ -1,8 +1,8 @@
 //! The dashboard's login form in a real browser.
 
-use quorate_cluster::clients::browser::Browser;
-use quorate_cluster::ports;
-use quorate_cluster::process::{Process, quorate, run_command};
+use quorate_harness::clients::browser::Browser;
+use quorate_harness::ports;
+use quorate_harness::process::{Process, quorate, run_command};
 use serde_json::json;
 
 use super::{PASSWORD, change, start, status, token};

@@ -2,9 +2,9 @@
 
 mod dashboard;
 
-use quorate_cluster::clients::login::{auth_call, bearer, login, read};
-use quorate_cluster::process::run_command;
-use quorate_cluster::{Cluster, Member};
+use quorate_harness::clients::login::{auth_call, bearer, login, read};
+use quorate_harness::process::run_command;
+use quorate_harness::{Cluster, Member};
 use serde_json::Value;
 
 const PASSWORD: &str = "first secret";

@@ -4,7 +4,7 @@ use std::fs;
 use std::time::UNIX_EPOCH;
 
 use quorate_backup::continuous::format_time;
-use quorate_cluster::wait_for;
+use quorate_harness::wait_for;
 
 use super::site::Site;
 use crate::disaster::runtime;

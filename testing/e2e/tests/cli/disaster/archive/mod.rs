@@ -8,8 +8,8 @@ mod target;
 use std::fs;
 
 use quorate_client::RangeOptions;
-use quorate_cluster::process::WAIT_MAX;
-use quorate_cluster::{Cluster, Member};
+use quorate_harness::process::WAIT_MAX;
+use quorate_harness::{Cluster, Member};
 use serde_json::Value;
 
 use self::site::{Site, copy_directory};
@@ -35,14 +35,14 @@ fn a_deletion_is_undone_from_the_archive_and_a_restored_cluster_keeps_its_source
     site.cluster.members[0].stop();
     site.expect("snapshot status @/backups --key-file @/key", 0, "Restorable from revision 1 ");
     let source = site.archives().remove(0);
-    let before = quorate_cluster::directory::content(&source);
+    let before = quorate_harness::directory::content(&source);
 
     assert!(site.restore(0, "--from @/backups --key-file @/key").contains("that of revision 5 "));
     site.cluster.start_all();
     site.expect("get a/2", 0, "two");
     site.expect("take t", 0, "last");
     let status = site.wait_for_upload();
-    assert!(quorate_cluster::directory::content(&source) == before);
+    assert!(quorate_harness::directory::content(&source) == before);
 
     // The cron job continues with the new archive, but a restore needs the URL of one.
     let archive = format!("Archive {}", status["backup"]["archive"].as_str().unwrap());
@@ -214,7 +214,7 @@ fn invalid_settings_are_refused() {
         let mut command = cluster.members[0].command();
         command.env("AWS_ENDPOINT_URL", "no-scheme.test");
 
-        let outcome = quorate_cluster::process::run_command(&mut command);
+        let outcome = quorate_harness::process::run_command(&mut command);
         assert!(outcome.code == Some(1) && outcome.stderr.contains(reason), "{outcome:?}");
     }
 }

@@ -3,9 +3,9 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use quorate_cluster::clients::http::Request;
-use quorate_cluster::process::{Outcome, run};
-use quorate_cluster::{Cluster, clock, wait_for};
+use quorate_harness::clients::http::Request;
+use quorate_harness::process::{Outcome, run};
+use quorate_harness::{Cluster, clock, wait_for};
 use serde_json::Value;
 use tempfile::TempDir;
 

@@ -6,9 +6,9 @@ use std::process::{Command, Stdio};
 
 use quorate_archive::Key as _;
 use quorate_backup::continuous::Key;
-use quorate_cluster::clients::http::Request;
-use quorate_cluster::process::{Process, quorate, run_command};
-use quorate_cluster::{ports, wait_for};
+use quorate_harness::clients::http::Request;
+use quorate_harness::process::{Process, quorate, run_command};
+use quorate_harness::{ports, wait_for};
 
 use super::site::Site;
 use crate::disaster::runtime;
@@ -33,7 +33,7 @@ fn an_unmounted_share_is_a_failure_and_its_gap_is_filled_from_the_log() {
 #[test]
 #[ignore = "needs user namespaces"]
 fn a_follower_reports_a_share_that_only_its_host_lacks() {
-    quorate_cluster::programs::require_user_namespaces();
+    quorate_harness::programs::require_user_namespaces();
     let mut site = Site::new(3, "").started();
     let follower = (runtime().block_on(site.cluster.leader()) + 1) % 3;
 
@@ -191,7 +191,7 @@ fn only_an_administrator_sees_the_target_and_its_errors() {
 #[test]
 #[ignore = "needs openssl"]
 fn a_self_signed_server_is_trusted_through_the_ca_bundle() {
-    quorate_cluster::programs::require_openssl();
+    quorate_harness::programs::require_openssl();
     let directory = tempfile::tempdir().unwrap();
     let openssl = |line: &str| {
         let mut command = Command::new("openssl");
