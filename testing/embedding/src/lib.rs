@@ -1,4 +1,4 @@
-//! Programs that embed `quorate-node`: the folder `examples`, and the guide's code.
+//! Programs that embed `quorate-node`: the root's folder `examples`, and the guide's code.
 //!
 //! They have their own package, because they need SQLite and the simulator.
 

@@ -2,7 +2,7 @@
 
 #[test]
 fn the_guide_and_the_readme_show_the_counter_as_it_is() {
-    let counter = include_str!("../../examples/counter.rs");
+    let counter = include_str!("../../../../examples/counter.rs");
     let (_, code) = counter.split_once("\n\n").expect("a comment precedes the code");
     let (program, tests) = code.split_at(code.find("#[tokio::test]").expect("it has tests"));
     let guide = include_str!("../../../../docs/using/embedding.md");
@@ -16,7 +16,7 @@ fn the_guide_and_the_readme_show_the_counter_as_it_is() {
 
 #[test]
 fn the_front_page_shows_a_part_of_the_counter() {
-    let counter = include_str!("../../examples/counter.rs");
+    let counter = include_str!("../../../../examples/counter.rs");
     let readme = include_str!("../../../../README.md");
     let (_, rest) = readme.split_once("```rust\n").expect("README.md has Rust code");
     let (excerpt, _) = rest.split_once("```").expect("the code block ends");

@@ -1,11 +1,11 @@
 //! Tests of the examples.
 
 // Cargo builds an example either as a program or as a test, and `examples` needs the programs.
-#[path = "../../examples/counter.rs"]
+#[path = "../../../../examples/counter.rs"]
 #[expect(dead_code, reason = "only its tests run here")]
 mod counter;
 mod examples;
 mod guide;
-#[path = "../../examples/sqlite.rs"]
+#[path = "../../../../examples/sqlite.rs"]
 #[expect(dead_code, reason = "only its tests run here")]
 mod sqlite;
