@@ -3,7 +3,7 @@
 use quorate_log::{Disk, SyncJob};
 use quorate_raft::{Event, ReadTicket};
 
-use crate::checkpoint::job::SnapshotJob;
+use crate::checkpoint::job::CheckpointJob;
 use crate::machine::apply_job::ApplyJob;
 use crate::message::PeerMessage;
 use crate::notice::Notice;
@@ -19,8 +19,8 @@ pub struct Effects<D: Disk, M, R = <M as RawStateMachine>::Reply> {
     /// Work on the state machine to run in the background. Pass its result to
     /// `Replica::apply_done`.
     pub apply: Option<ApplyJob<D, M>>,
-    /// Jobs to run concurrently in the background. Pass each result to `Replica::snapshot_done`.
-    pub snapshot_jobs: Vec<SnapshotJob<D>>,
+    /// Jobs to run concurrently in the background. Pass each result to `Replica::checkpoint_done`.
+    pub checkpoint_jobs: Vec<CheckpointJob<D>>,
     /// The highest sequence number of the proposals whose outcome is unknown, because an installed
     /// snapshot may contain them. Proposals up to this number receive no reply, unless it is in
     /// `replies`.
@@ -45,7 +45,7 @@ impl<D: Disk, M: RawStateMachine> Default for Effects<D, M> {
             messages: Vec::new(),
             job: None,
             apply: None,
-            snapshot_jobs: Vec::new(),
+            checkpoint_jobs: Vec::new(),
             unanswered: None,
             replies: Vec::new(),
             reads: None,

@@ -110,7 +110,7 @@
 //!
 //! Snapshots are written in the background, and the log is compacted afterwards. A member that
 //! needs compacted entries fetches a snapshot instead. Snapshot I/O is returned to the driver as
-//! [`SnapshotJob`]s, work on the state machine as [`ApplyJob`]s, and log reads as [`AppendJob`]s.
+//! [`CheckpointJob`]s, work on the state machine as [`ApplyJob`]s, and log reads as [`AppendJob`]s.
 //!
 //! Members compare state digests through the log, and a member that differs from the majority stops
 //! ([`CheckPolicy`]).
@@ -150,7 +150,7 @@ mod version;
 pub use availability::priority::PriorityStatus;
 pub use availability::{Availability, Impairment};
 pub use checkpoint::fetch::assembly::{Assembly, Fetched, Purpose, Spares};
-pub use checkpoint::job::{SnapshotDone, SnapshotJob};
+pub use checkpoint::job::{CheckpointDone, CheckpointJob};
 pub use checkpoint::schedule::SnapshotPolicy;
 pub use checkpoint::stored::{Deltas, StoredCheckpoint};
 pub use checkpoint::write::{CheckpointWrite, Written};

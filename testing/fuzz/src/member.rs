@@ -92,15 +92,15 @@ impl<M: RawStateMachine> Member<M> {
                     messages.push(message);
                 }
             }
-            if !effects.more && effects.job.is_none() && effects.snapshot_jobs.is_empty() {
+            if !effects.more && effects.job.is_none() && effects.checkpoint_jobs.is_empty() {
                 invariants::check_state(replica.raft());
                 return Ok(messages);
             }
             if let Some(job) = effects.job {
                 replica.synced(now, job.run().expect("the disk has no faults"));
             }
-            for job in effects.snapshot_jobs {
-                replica.snapshot_done(now, job.run());
+            for job in effects.checkpoint_jobs {
+                replica.checkpoint_done(now, job.run());
             }
         }
         panic!("the member never becomes idle");

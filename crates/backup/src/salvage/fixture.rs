@@ -270,15 +270,15 @@ impl Leader {
         let mut replica = self.replica.borrow_mut();
         loop {
             let effects = replica.poll_blocking(self.now).unwrap();
-            if !effects.more && effects.job.is_none() && effects.snapshot_jobs.is_empty() {
+            if !effects.more && effects.job.is_none() && effects.checkpoint_jobs.is_empty() {
                 return;
             }
 
             if let Some(job) = effects.job {
                 replica.synced(self.now, job.run().unwrap());
             }
-            for job in effects.snapshot_jobs {
-                replica.snapshot_done(self.now, job.run());
+            for job in effects.checkpoint_jobs {
+                replica.checkpoint_done(self.now, job.run());
             }
         }
     }

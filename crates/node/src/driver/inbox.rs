@@ -10,8 +10,8 @@ use parking_lot::Mutex;
 use quorate_log::{ReadError, ReadJob, SyncFailure, Synced};
 use quorate_raft::{EntryId, Index, NodeId};
 use quorate_replica::{
-    AppendRead, ApplyDone, Deltas, Greeting, HistoryId, Impairment, Members, PeerMessage,
-    RawStateMachine, SnapshotDone, Survivor, Version, WriteSnapshot,
+    AppendRead, ApplyDone, CheckpointDone, Deltas, Greeting, HistoryId, Impairment, Members,
+    PeerMessage, RawStateMachine, Survivor, Version, WriteSnapshot,
 };
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
@@ -80,7 +80,7 @@ pub(crate) enum Event<M: RawStateMachine> {
     /// A log write finished.
     Synced(Result<Synced<Storage>, SyncFailure<Storage>>),
     /// A snapshot job finished.
-    SnapshotDone(Box<SnapshotDone<Storage>>),
+    CheckpointDone(Box<CheckpointDone<Storage>>),
     /// A job of the state machine finished.
     Applied(Box<ApplyDone<M>>),
     /// The entries for a peer were read from disk.
@@ -94,7 +94,7 @@ pub(crate) enum Event<M: RawStateMachine> {
     /// The application requests a read of the applied entries in this range.
     ReadLog(Range<Index>, oneshot::Sender<Result<ReadJob<Storage>, ReadError>>),
     /// The application requests a snapshot.
-    TakeSnapshot,
+    TakeCheckpoint,
     /// The application reports that this member cannot serve.
     Impair(Impairment),
     /// The application requests a shutdown.

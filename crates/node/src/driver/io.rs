@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use quorate_log::{SyncFailure, SyncJob, Synced};
-use quorate_replica::{AppendJob, ApplyJob, SnapshotDone, SnapshotJob};
+use quorate_replica::{AppendJob, ApplyJob, CheckpointDone, CheckpointJob};
 
 use super::inbox::{Event, Inbox};
 use super::replies::{Finished, Query};
@@ -47,9 +47,9 @@ pub(crate) struct Workers<M: Machine> {
     log_writes: Worker<SyncJob<Storage>>,
     apply: Worker<MachineJob<M>>,
     log_reads: Worker<AppendJob<Storage>>,
-    checkpoints: Worker<SnapshotJob<Storage>>,
+    checkpoints: Worker<CheckpointJob<Storage>>,
     /// The other snapshot jobs, so that a transfer never waits for a checkpoint.
-    transfers: Worker<SnapshotJob<Storage>>,
+    transfers: Worker<CheckpointJob<Storage>>,
     is_stopping: Arc<AtomicBool>,
     /// The number of jobs in flight, without the log write.
     in_flight: u32,
@@ -120,7 +120,7 @@ impl<M: Machine> Workers<M> {
     }
 
     /// Submits a snapshot job. After [`Self::end`], drops it.
-    pub(crate) fn snapshot(&mut self, job: SnapshotJob<Storage>) {
+    pub(crate) fn snapshot(&mut self, job: CheckpointJob<Storage>) {
         if self.is_accepting() {
             let worker = if job.is_long() { &self.checkpoints } else { &self.transfers };
             worker(job);
@@ -211,9 +211,9 @@ impl<M: Machine> Runner<M> {
         Event::AppendRead(Box::new(job.run()))
     }
 
-    fn run_snapshot(&self, job: SnapshotJob<Storage>) -> Event<M> {
+    fn run_snapshot(&self, job: CheckpointJob<Storage>) -> Event<M> {
         let job = self.make_interruptible(job);
-        Event::SnapshotDone(Box::new(self.run_snapshot_steps(job)))
+        Event::CheckpointDone(Box::new(self.run_snapshot_steps(job)))
     }
 
     /// Runs a log write, retrying while the disk is full. This is safe because nothing was
@@ -256,8 +256,8 @@ impl<M: Machine> Runner<M> {
 
     /// Makes the write of a checkpoint's head fail as soon as the member is shutting down. The
     /// whole head is written in one step, so the check between steps could come too late.
-    fn make_interruptible(&self, mut job: SnapshotJob<Storage>) -> SnapshotJob<Storage> {
-        if let SnapshotJob::Write(write) = &mut job {
+    fn make_interruptible(&self, mut job: CheckpointJob<Storage>) -> CheckpointJob<Storage> {
+        if let CheckpointJob::Write(write) = &mut job {
             let write_head = mem::replace(&mut write.head, Box::new(|_| Ok(())));
             let is_stopping = self.is_stopping.clone();
             write.head = Box::new(move |out| {
@@ -268,7 +268,7 @@ impl<M: Machine> Runner<M> {
     }
 
     /// Runs a snapshot job to its end, or until the member is shutting down.
-    fn run_snapshot_steps(&self, mut job: SnapshotJob<Storage>) -> SnapshotDone<Storage> {
+    fn run_snapshot_steps(&self, mut job: CheckpointJob<Storage>) -> CheckpointDone<Storage> {
         let begun = Instant::now();
 
         loop {
@@ -283,7 +283,7 @@ impl<M: Machine> Runner<M> {
 
             // Only the write of a checkpoint has more than one step.
             if let Err(error) = check_running(&self.is_stopping) {
-                return SnapshotDone::Written(Err(error));
+                return CheckpointDone::Written(Err(error));
             }
         }
     }
@@ -291,29 +291,29 @@ impl<M: Machine> Runner<M> {
     /// Records the durations of a finished checkpoint or download.
     fn record_snapshot_job(
         &self,
-        done: &SnapshotDone<Storage>,
+        done: &CheckpointDone<Storage>,
         begun: Instant,
         last_step_begun: Instant,
     ) {
         match done {
-            SnapshotDone::Written(Ok(_)) => {
+            CheckpointDone::Written(Ok(_)) => {
                 self.metrics.checkpoints.record(begun.elapsed());
                 // The last step writes the snapshot file, which commits the checkpoint.
                 self.metrics.checkpoint_commits.record(last_step_begun.elapsed());
                 self.metrics.snapshot_syncs.record(last_step_begun.elapsed());
             }
             // A download consists of several jobs, so its duration is measured from the first one.
-            SnapshotDone::Begun(_) => *self.download_begun.lock() = begun,
-            SnapshotDone::Finished(Ok(_)) => {
+            CheckpointDone::Begun(_) => *self.download_begun.lock() = begun,
+            CheckpointDone::Finished(Ok(_)) => {
                 self.metrics.download_syncs.record(begun.elapsed());
                 self.metrics.downloads.record(self.download_begun.lock().elapsed());
             }
-            SnapshotDone::Written(Err(_))
-            | SnapshotDone::Finished(Err(_))
-            | SnapshotDone::PartWritten(_)
-            | SnapshotDone::Read { .. }
-            | SnapshotDone::Verified { .. }
-            | SnapshotDone::Pruned(_) => {}
+            CheckpointDone::Written(Err(_))
+            | CheckpointDone::Finished(Err(_))
+            | CheckpointDone::PartWritten(_)
+            | CheckpointDone::Read { .. }
+            | CheckpointDone::Verified { .. }
+            | CheckpointDone::Pruned(_) => {}
         }
     }
 }

@@ -269,7 +269,7 @@ impl<M: Machine> Driver<M> {
             Event::TransferLeadership(to, suspension, waiter) => {
                 self.on_transfer(now, to, suspension, waiter);
             }
-            Event::TakeSnapshot => self.replica.take_snapshot(),
+            Event::TakeCheckpoint => self.replica.take_snapshot(),
             Event::Impair(impairment) => self.replica.impair(impairment),
             Event::Stop => self.on_stop(now),
             #[cfg(feature = "testing")]
@@ -296,9 +296,9 @@ impl<M: Machine> Driver<M> {
             // The results of background jobs.
             Event::Synced(result) => self.on_synced(now, result)?,
             Event::AppendRead(read) => self.on_append_read(*read)?,
-            Event::SnapshotDone(done) => {
+            Event::CheckpointDone(done) => {
                 self.workers.on_done();
-                self.replica.snapshot_done(now, *done);
+                self.replica.checkpoint_done(now, *done);
             }
             Event::Applied(done) => {
                 self.workers.on_done();
@@ -479,7 +479,7 @@ impl<M: Machine> Driver<M> {
             messages,
             job,
             apply,
-            snapshot_jobs,
+            checkpoint_jobs,
             unanswered,
             replies,
             reads,
@@ -502,7 +502,7 @@ impl<M: Machine> Driver<M> {
         }
         let can_lend = self.pending.has_queries() && self.replica.request_loan();
 
-        for job in snapshot_jobs {
+        for job in checkpoint_jobs {
             self.workers.snapshot(job);
         }
 

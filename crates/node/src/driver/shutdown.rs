@@ -103,11 +103,11 @@ impl<M: Machine> Driver<M> {
             | Event::Connected(..)
             | Event::Disconnected(_)
             | Event::Synced(_)
-            | Event::SnapshotDone(_)
+            | Event::CheckpointDone(_)
             | Event::Applied(_)
             | Event::AppendRead(_)
             | Event::Panicked(_)
-            | Event::TakeSnapshot
+            | Event::TakeCheckpoint
             | Event::Impair(_)
             | Event::Stop => {}
             #[cfg(feature = "testing")]

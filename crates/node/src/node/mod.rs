@@ -726,7 +726,7 @@ where
     /// Requests a snapshot, without waiting for it. The request is ignored if a snapshot is being
     /// written, or if no entry was applied since the last one.
     pub fn take_snapshot(&self) {
-        self.inner.inbox.push(Event::TakeSnapshot);
+        self.inner.inbox.push(Event::TakeCheckpoint);
     }
 
     /// Writes the whole state to a file, which it replaces atomically. The backup contains every

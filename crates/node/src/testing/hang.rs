@@ -5,7 +5,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use quorate_replica::{CheckpointWrite, SnapshotJob};
+use quorate_replica::{CheckpointJob, CheckpointWrite};
 
 use super::storage::Storage;
 use crate::driver::Machine;
@@ -53,14 +53,14 @@ impl Checkpoints {
     /// Takes over the write of a checkpoint if it may have to hang. Otherwise returns it.
     pub(crate) fn intercept<M: Machine>(
         &self,
-        mut job: SnapshotJob<Storage>,
+        mut job: CheckpointJob<Storage>,
         inbox: Arc<Inbox<M>>,
-    ) -> Option<SnapshotJob<Storage>> {
+    ) -> Option<CheckpointJob<Storage>> {
         let mut state = self.0.lock();
         let State::Armed(must_hang) = *state else { return Some(job) };
-        let report = move |done| inbox.push(Event::SnapshotDone(Box::new(done)));
+        let report = move |done| inbox.push(Event::CheckpointDone(Box::new(done)));
 
-        while !matches!(&job, SnapshotJob::Write(write) if must_hang(write)) {
+        while !matches!(&job, CheckpointJob::Write(write) if must_hang(write)) {
             match job.step() {
                 ControlFlow::Continue(rest) => job = rest,
                 ControlFlow::Break(done) => {

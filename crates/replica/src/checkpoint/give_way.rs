@@ -15,14 +15,14 @@ use std::collections::BTreeMap;
 use quorate_log::Disk;
 use quorate_raft::Index;
 
-use crate::checkpoint::Snapshots;
+use crate::checkpoint::Checkpoints;
 use crate::checkpoint::fetch::assembly::Assembly;
-use crate::checkpoint::job::SnapshotJob;
+use crate::checkpoint::job::CheckpointJob;
 use crate::checkpoint::retained::Retained;
 use crate::context::{Context, Outbox};
 use crate::notice::Notice;
 
-impl<D: Disk> Snapshots<D> {
+impl<D: Disk> Checkpoints<D> {
     /// Returns whether a peer's checkpoint may fit once this member's own files are gone.
     ///
     /// If the next file fills the disk, the space is known within the size of that file. It is that
@@ -71,7 +71,7 @@ impl<D: Disk> Snapshots<D> {
         self.needs_adoption = false;
 
         self.is_pruning = true;
-        self.jobs.push_back(SnapshotJob::RemoveDeltas { disk: self.setup.disk.clone() });
+        self.jobs.push_back(CheckpointJob::RemoveDeltas { disk: self.setup.disk.clone() });
         outbox.notify(Notice::StateRemoved);
     }
 }

@@ -16,7 +16,7 @@ use quorate_raft::{Instant, Raft};
 use crate::checkpoint::meta::Meta;
 use crate::checkpoint::retained::Succession;
 use crate::checkpoint::stored::StoredCheckpoint;
-use crate::checkpoint::{SnapshotEffect, Snapshots};
+use crate::checkpoint::{CheckpointEffect, Checkpoints};
 use crate::context::{Context, Outbox};
 use crate::notice::Notice;
 
@@ -27,19 +27,19 @@ pub(crate) struct Install<D: Disk> {
     pub(crate) meta: Meta,
 }
 
-impl<D: Disk> Snapshots<D> {
+impl<D: Disk> Checkpoints<D> {
     /// Queues a completely received checkpoint for the state machine.
     pub(super) fn on_fetched(
         &mut self,
         now: Instant,
         checkpoint: StoredCheckpoint<D>,
         outbox: &mut Outbox,
-    ) -> Option<SnapshotEffect> {
+    ) -> Option<CheckpointEffect> {
         // The rest of a later release's metadata may not decode, so its version comes first.
         if let Some(version) = Meta::version(checkpoint.file.meta())
             && !self.setup.supported.covers(version)
         {
-            return Some(SnapshotEffect::Unsupported(version));
+            return Some(CheckpointEffect::Unsupported(version));
         }
 
         let Some(meta) = Meta::of(&checkpoint.file) else {

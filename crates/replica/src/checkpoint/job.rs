@@ -21,13 +21,13 @@ use crate::state_machine::WriteSnapshot;
 /// The maximum size of a snapshot file accepted from a peer.
 const FILE_BYTES_MAX: u64 = 1 << 42;
 
-/// An I/O operation on snapshot files. Pass its result to [`crate::Replica::snapshot_done`].
+/// An I/O operation on snapshot files. Pass its result to [`crate::Replica::checkpoint_done`].
 ///
 /// A job may run on any thread, concurrently with log writes. At most one [long](Self::is_long) job
 /// and one short job are outstanding. Dropping a job is safe, but stalls the work that waits for
 /// it.
 #[derive(Debug)]
-pub enum SnapshotJob<D: Disk> {
+pub enum CheckpointJob<D: Disk> {
     /// Writes a checkpoint of this member.
     Write(Box<CheckpointWrite<D>>),
     /// Creates the file for an incoming snapshot, or reopens a partial one.
@@ -110,18 +110,18 @@ pub enum SnapshotJob<D: Disk> {
     },
 }
 
-/// The result of a [`SnapshotJob`].
+/// The result of a [`CheckpointJob`].
 #[derive(Debug)]
-pub enum SnapshotDone<D: Disk> {
-    /// The result of [`SnapshotJob::Write`].
+pub enum CheckpointDone<D: Disk> {
+    /// The result of [`CheckpointJob::Write`].
     Written(io::Result<Written<D>>),
-    /// The result of [`SnapshotJob::Begin`].
+    /// The result of [`CheckpointJob::Begin`].
     Begun(Result<SnapshotDownload<D>, SnapshotError>),
-    /// The result of [`SnapshotJob::WritePart`].
+    /// The result of [`CheckpointJob::WritePart`].
     PartWritten(Result<SnapshotDownload<D>, SnapshotError>),
-    /// The result of [`SnapshotJob::Finish`] or [`SnapshotJob::FinishDelta`].
+    /// The result of [`CheckpointJob::Finish`] or [`CheckpointJob::FinishDelta`].
     Finished(Result<Fetched<D>, SnapshotError>),
-    /// The result of [`SnapshotJob::Read`].
+    /// The result of [`CheckpointJob::Read`].
     Read {
         /// The requesting peer.
         to: NodeId,
@@ -130,18 +130,18 @@ pub enum SnapshotDone<D: Disk> {
         /// The part.
         chunk: Result<SnapshotChunk, SnapshotError>,
     },
-    /// The result of [`SnapshotJob::Verify`].
+    /// The result of [`CheckpointJob::Verify`].
     Verified {
         /// The file that was read.
         file: Arc<SnapshotFile<D>>,
         /// The damage, if any.
         result: Result<(), SnapshotError>,
     },
-    /// The result of [`SnapshotJob::Prune`] or [`SnapshotJob::RemoveDeltas`].
+    /// The result of [`CheckpointJob::Prune`] or [`CheckpointJob::RemoveDeltas`].
     Pruned(io::Result<()>),
 }
 
-impl<D: Disk> SnapshotJob<D> {
+impl<D: Disk> CheckpointJob<D> {
     /// Returns whether the job writes a checkpoint.
     #[must_use]
     pub const fn is_long(&self) -> bool {
@@ -160,7 +160,7 @@ impl<D: Disk> SnapshotJob<D> {
 
     /// Runs the job, blocking on the disk.
     #[must_use = "the replica waits for it"]
-    pub fn run(mut self) -> SnapshotDone<D> {
+    pub fn run(mut self) -> CheckpointDone<D> {
         loop {
             match self.step() {
                 ControlFlow::Continue(rest) => self = rest,
@@ -170,38 +170,41 @@ impl<D: Disk> SnapshotJob<D> {
     }
 
     /// Runs one step of the job. Returns the rest of the job, or its result.
-    pub fn step(self) -> ControlFlow<SnapshotDone<D>, Self> {
+    pub fn step(self) -> ControlFlow<CheckpointDone<D>, Self> {
         let done = match self {
             Self::Write(mut write) => match write.step() {
                 Ok(Progress::Unfinished) => return ControlFlow::Continue(Self::Write(write)),
-                Ok(Progress::ReadyToFinish) => SnapshotDone::Written(write.finish()),
-                Err(error) => SnapshotDone::Written(Err(error)),
+                Ok(Progress::ReadyToFinish) => CheckpointDone::Written(write.finish()),
+                Err(error) => CheckpointDone::Written(Err(error)),
             },
-            Self::Begin { disk, id, file_bytes } => {
-                SnapshotDone::Begun(SnapshotDownload::begin(&disk, id, file_bytes, FILE_BYTES_MAX))
-            }
+            Self::Begin { disk, id, file_bytes } => CheckpointDone::Begun(SnapshotDownload::begin(
+                &disk,
+                id,
+                file_bytes,
+                FILE_BYTES_MAX,
+            )),
             Self::WritePart { part: mut file, offset, bytes } => {
                 // The receive window yields each part once and in order, so the result needs no
                 // check for a gap or a duplicate.
                 let written = file.write_at(offset, &bytes);
-                SnapshotDone::PartWritten(written.map(|_accepted| file))
+                CheckpointDone::PartWritten(written.map(|_accepted| file))
             }
             Self::Finish { disk, purpose, part, identity } => {
-                SnapshotDone::Finished(Assembly::begin(disk, identity, part, purpose))
+                CheckpointDone::Finished(Assembly::begin(disk, identity, part, purpose))
             }
-            Self::FinishDelta { part, assembly } => SnapshotDone::Finished(assembly.add(part)),
+            Self::FinishDelta { part, assembly } => CheckpointDone::Finished(assembly.add(part)),
             Self::Read { file, to, chunk, bytes_max, verifies } => {
                 let bytes = read_part(&file, chunk.offset, bytes_max, verifies);
                 let chunk = bytes.map(|bytes| SnapshotChunk { bytes, ..chunk });
-                SnapshotDone::Read { to, file, chunk }
+                CheckpointDone::Read { to, file, chunk }
             }
             Self::Verify { disk, identity, file, offset } => {
                 let result = verify_part(&disk, identity, &file, offset);
-                SnapshotDone::Verified { file, result }
+                CheckpointDone::Verified { file, result }
             }
-            Self::RemoveDeltas { disk } => SnapshotDone::Pruned(remove_all_deltas(&disk)),
+            Self::RemoveDeltas { disk } => CheckpointDone::Pruned(remove_all_deltas(&disk)),
             Self::Prune { disk, keep, identity, before, in_use } => {
-                SnapshotDone::Pruned(prune_checkpoints(&disk, identity, keep, before, in_use))
+                CheckpointDone::Pruned(prune_checkpoints(&disk, identity, keep, before, in_use))
             }
         };
         ControlFlow::Break(done)

@@ -33,7 +33,7 @@ use quorate_raft::{EntryId, Index, Instant, PeerView, ReplicationState};
 
 use crate::checkpoint::fetch::{Fetch, NextFetch};
 use crate::checkpoint::install::Install;
-use crate::checkpoint::job::{SnapshotDone, SnapshotJob};
+use crate::checkpoint::job::{CheckpointDone, CheckpointJob};
 use crate::checkpoint::meta::Meta;
 use crate::checkpoint::repair::ValueRepair;
 use crate::checkpoint::retained::{Retained, Succession};
@@ -60,7 +60,7 @@ const REPLACED_DIVISOR: u64 = 8;
 
 /// A change that the snapshots need from another part of the replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum SnapshotEffect {
+pub(crate) enum CheckpointEffect {
     /// The log may be compacted up to this index.
     Compact(Index),
     /// A peer's snapshot has this cluster version, which the program does not support.
@@ -71,7 +71,7 @@ pub(crate) enum SnapshotEffect {
 
 /// The directory and the settings with which a member writes and accepts snapshots.
 #[derive(Debug)]
-pub(crate) struct SnapshotSetup<D> {
+pub(crate) struct CheckpointSetup<D> {
     pub(crate) disk: D,
     pub(crate) identity: Identity,
     pub(crate) policy: SnapshotPolicy,
@@ -115,8 +115,8 @@ pub(crate) struct Adoption {
 /// This file takes and prunes them. The other methods send them (`serve.rs`), receive them
 /// (`fetch/mod.rs`, `give_way.rs`, `install.rs`) and keep them intact (`verify.rs`, `repair.rs`).
 #[derive(Debug)]
-pub(crate) struct Snapshots<D: Disk> {
-    setup: SnapshotSetup<D>,
+pub(crate) struct Checkpoints<D: Disk> {
+    setup: CheckpointSetup<D>,
     retained: Retained<D>,
     schedule: Schedule,
     /// True if the state machine's next job captures a snapshot.
@@ -134,7 +134,7 @@ pub(crate) struct Snapshots<D: Disk> {
     /// True while a job removes unlisted deltas, which would include that of a new checkpoint.
     is_pruning: bool,
     /// The queue of short jobs, which run one at a time.
-    jobs: VecDeque<SnapshotJob<D>>,
+    jobs: VecDeque<CheckpointJob<D>>,
     is_job_running: bool,
 
     receivers: Receivers,
@@ -152,9 +152,9 @@ pub(crate) struct Snapshots<D: Disk> {
     repair: ValueRepair<D>,
 }
 
-impl<D: Disk> Snapshots<D> {
+impl<D: Disk> Checkpoints<D> {
     pub(crate) fn new(
-        setup: SnapshotSetup<D>,
+        setup: CheckpointSetup<D>,
         existing: Existing<D>,
         election_timeout: Duration,
     ) -> Self {
@@ -268,7 +268,7 @@ impl<D: Disk> Snapshots<D> {
         context: &Context<'_>,
         admission: &Admission,
         outbox: &mut Outbox,
-    ) -> Option<SnapshotEffect> {
+    ) -> Option<CheckpointEffect> {
         self.schedule.update_age(context.now);
         if self.is_due(context, admission) {
             self.request();
@@ -324,7 +324,7 @@ impl<D: Disk> Snapshots<D> {
         checkpoint: Checkpoint,
         last_included: EntryId,
         meta: Meta,
-    ) -> SnapshotJob<D> {
+    ) -> CheckpointJob<D> {
         let verifies = self.schedule.begin_write();
         let is_local = self.setup.is_on_disk && !self.receivers.is_writing;
 
@@ -343,7 +343,7 @@ impl<D: Disk> Snapshots<D> {
             values: previous.map(|previous| previous.values.clone()).unwrap_or_default(),
         };
 
-        SnapshotJob::Write(Box::new(CheckpointWrite::new(checkpoint, destination)))
+        CheckpointJob::Write(Box::new(CheckpointWrite::new(checkpoint, destination)))
     }
 
     /// Returns whether the state machine lacks the value files of the newest checkpoint.
@@ -375,14 +375,14 @@ impl<D: Disk> Snapshots<D> {
         &mut self,
         context: &Context<'_>,
         admission: &Admission,
-    ) -> Option<SnapshotEffect> {
+    ) -> Option<CheckpointEffect> {
         if !self.retained.has_held() || self.must_wait_for_peers(context, admission) {
             return None;
         }
 
         let cut = self.retained.release_held()?;
         self.prune();
-        Some(SnapshotEffect::Compact(cut))
+        Some(CheckpointEffect::Compact(cut))
     }
 
     /// Returns whether the older snapshots and the log after them must stay for now.
@@ -421,7 +421,7 @@ impl<D: Disk> Snapshots<D> {
     }
 
     /// Returns the next short job, unless one is running.
-    pub(crate) fn next_job(&mut self, log: &Log<D>) -> Option<SnapshotJob<D>> {
+    pub(crate) fn next_job(&mut self, log: &Log<D>) -> Option<CheckpointJob<D>> {
         // Until the compacted segments are gone, a restart may find the log in its earlier state,
         // which continues the earlier snapshots.
         if !log.has_leftovers() {
@@ -448,7 +448,7 @@ impl<D: Disk> Snapshots<D> {
         let listed = self.retained.iter().flat_map(StoredCheckpoint::infos);
         let in_use = listed.map(|info| info.id()).collect();
         self.is_pruning = true;
-        self.jobs.push_back(SnapshotJob::Prune {
+        self.jobs.push_back(CheckpointJob::Prune {
             disk: self.setup.disk.clone(),
             keep,
             identity: self.setup.identity,
@@ -462,39 +462,39 @@ impl<D: Disk> Snapshots<D> {
         &mut self,
         context: &Context<'_>,
         admission: &Admission,
-        done: SnapshotDone<D>,
+        done: CheckpointDone<D>,
         outbox: &mut Outbox,
-    ) -> Option<SnapshotEffect> {
+    ) -> Option<CheckpointEffect> {
         // The write of a checkpoint runs beside the short jobs, so its end must not start one.
-        if !matches!(done, SnapshotDone::Written(_)) {
+        if !matches!(done, CheckpointDone::Written(_)) {
             self.is_job_running = false;
         }
 
         match done {
-            SnapshotDone::Written(written) => {
+            CheckpointDone::Written(written) => {
                 let effect = self.on_written(context, admission, written, outbox);
                 self.maybe_send_complete(context, outbox);
                 return effect;
             }
-            SnapshotDone::Finished(Ok(fetched)) => {
+            CheckpointDone::Finished(Ok(fetched)) => {
                 return self.on_received(context, fetched, outbox);
             }
-            SnapshotDone::Begun(Ok(file)) => self.on_begun(context, file, outbox),
-            SnapshotDone::PartWritten(Ok(file)) => self.on_part_written(context, file, outbox),
-            SnapshotDone::Begun(Err(error))
-            | SnapshotDone::PartWritten(Err(error))
-            | SnapshotDone::Finished(Err(error)) => self.abort_fetch(context, error, outbox),
-            SnapshotDone::Read { to, chunk: Ok(chunk), .. } => {
+            CheckpointDone::Begun(Ok(file)) => self.on_begun(context, file, outbox),
+            CheckpointDone::PartWritten(Ok(file)) => self.on_part_written(context, file, outbox),
+            CheckpointDone::Begun(Err(error))
+            | CheckpointDone::PartWritten(Err(error))
+            | CheckpointDone::Finished(Err(error)) => self.abort_fetch(context, error, outbox),
+            CheckpointDone::Read { to, chunk: Ok(chunk), .. } => {
                 outbox.send(context, to, Body::SnapshotChunk(chunk));
             }
-            SnapshotDone::Read { to, file, chunk: Err(error) } => {
+            CheckpointDone::Read { to, file, chunk: Err(error) } => {
                 self.on_damage(&file, error, outbox);
                 outbox.send(context, to, Body::SnapshotChunk(SnapshotChunk::DAMAGED));
             }
-            SnapshotDone::Verified { file, result } => {
+            CheckpointDone::Verified { file, result } => {
                 self.on_verified(context, &file, result, outbox)
             }
-            SnapshotDone::Pruned(result) => {
+            CheckpointDone::Pruned(result) => {
                 self.is_pruning = false;
                 if let Err(error) = result {
                     outbox.notify(Notice::NotPruned { error });
@@ -510,7 +510,7 @@ impl<D: Disk> Snapshots<D> {
         admission: &Admission,
         written: io::Result<Written<D>>,
         outbox: &mut Outbox,
-    ) -> Option<SnapshotEffect> {
+    ) -> Option<CheckpointEffect> {
         let cut = self.writing.take().expect("a snapshot is being written");
         let checkpoint = match written {
             Ok(written) => written.report(outbox),
@@ -543,7 +543,7 @@ impl<D: Disk> Snapshots<D> {
         }
 
         self.retain(checkpoint, Succession::Rotate);
-        Some(SnapshotEffect::Compact(cut))
+        Some(CheckpointEffect::Compact(cut))
     }
 
     fn on_write_failed(&mut self, error: io::Error, outbox: &mut Outbox) {

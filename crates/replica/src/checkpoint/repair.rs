@@ -20,7 +20,7 @@ use quorate_log::Disk;
 use quorate_raft::NodeId;
 
 use crate::checkpoint::values::{ValueFiles, handles};
-use crate::checkpoint::{SnapshotEffect, Snapshots};
+use crate::checkpoint::{CheckpointEffect, Checkpoints};
 use crate::context::{Context, Outbox};
 use crate::notice::Notice;
 use crate::retry::Retry;
@@ -73,7 +73,7 @@ impl<D: Disk> ValueRepair<D> {
     }
 }
 
-impl<D: Disk> Snapshots<D> {
+impl<D: Disk> Checkpoints<D> {
     /// Ends the pause between two fetches, because a new entry waits for a lost value.
     pub(crate) fn hurry_repair(&mut self, election_timeout: Duration) {
         self.repair.restart(election_timeout);
@@ -95,7 +95,7 @@ impl<D: Disk> Snapshots<D> {
         &mut self,
         context: &Context<'_>,
         outbox: &mut Outbox,
-    ) -> Option<SnapshotEffect> {
+    ) -> Option<CheckpointEffect> {
         if !self.repair.check.is_due(context.now) {
             return None;
         }
@@ -170,11 +170,11 @@ impl<D: Disk> Snapshots<D> {
         context: &Context<'_>,
         damaged: &ValueFiles<D>,
         outbox: &mut Outbox,
-    ) -> Option<SnapshotEffect> {
+    ) -> Option<CheckpointEffect> {
         // The local copies were tried, so without a peer, a waiting entry must now fail.
         let peers: Vec<NodeId> = context.raft.peers().collect();
         if peers.is_empty() {
-            return Some(SnapshotEffect::NoRepair);
+            return Some(CheckpointEffect::NoRepair);
         }
 
         // Each file is tried with each peer, so a value that is lost everywhere blocks no other.

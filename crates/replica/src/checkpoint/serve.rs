@@ -9,10 +9,10 @@ use quorate_codec::ValueFileBody;
 use quorate_log::Disk;
 use quorate_raft::{EntryId, Index, NodeId, Term};
 
-use crate::checkpoint::Snapshots;
+use crate::checkpoint::Checkpoints;
 use crate::checkpoint::fetch::SNAPSHOT_FILE;
 use crate::checkpoint::fetch::window::WINDOW_MAX;
-use crate::checkpoint::job::SnapshotJob;
+use crate::checkpoint::job::CheckpointJob;
 use crate::context::{Context, Outbox};
 use crate::message::{Body, SnapshotChunk};
 use crate::retry::Retry;
@@ -60,7 +60,7 @@ impl Receivers {
     }
 }
 
-impl<D: Disk> Snapshots<D> {
+impl<D: Disk> Checkpoints<D> {
     /// Handles a peer's request for a snapshot part. If that snapshot no longer exists, sends the
     /// first part of the newest one.
     pub(crate) fn on_request(
@@ -159,7 +159,7 @@ impl<D: Disk> Snapshots<D> {
         if offset < file_bytes && self.may_queue_read(to, &chunk) {
             let bytes_max = self.setup.policy.part_bytes;
             let verifies = !is_spare;
-            self.jobs.push_back(SnapshotJob::Read { file, to, chunk, bytes_max, verifies });
+            self.jobs.push_back(CheckpointJob::Read { file, to, chunk, bytes_max, verifies });
         }
     }
 
@@ -168,7 +168,7 @@ impl<D: Disk> Snapshots<D> {
         let mut waiting = 0;
 
         for job in &self.jobs {
-            let SnapshotJob::Read { to, chunk, .. } = job else { continue };
+            let CheckpointJob::Read { to, chunk, .. } = job else { continue };
             if *to != peer {
                 continue;
             }

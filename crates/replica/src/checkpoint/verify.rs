@@ -15,8 +15,8 @@ use quorate_codec::ValueFileBody;
 use quorate_log::{Disk, SnapshotError, SnapshotFile};
 use quorate_raft::Instant;
 
-use crate::checkpoint::Snapshots;
-use crate::checkpoint::job::SnapshotJob;
+use crate::checkpoint::Checkpoints;
+use crate::checkpoint::job::CheckpointJob;
 use crate::checkpoint::stored::StoredCheckpoint;
 use crate::context::{Context, Outbox};
 use crate::notice::Notice;
@@ -80,7 +80,7 @@ impl<D: Disk> Verification<D> {
     }
 }
 
-impl<D: Disk> Snapshots<D> {
+impl<D: Disk> Checkpoints<D> {
     /// Returns whether the newest checkpoint must be written again.
     pub(super) fn needs_repair(&self) -> bool {
         self.newest().is_some_and(|newest| self.verification.is_damaged(newest))
@@ -112,7 +112,7 @@ impl<D: Disk> Snapshots<D> {
 
         // The result of this step sets the time of the next one.
         self.verification.due = Some(Instant::NEVER);
-        self.jobs.push_back(SnapshotJob::Verify {
+        self.jobs.push_back(CheckpointJob::Verify {
             disk: self.setup.disk.clone(),
             identity: self.setup.identity,
             file,
@@ -120,7 +120,7 @@ impl<D: Disk> Snapshots<D> {
         });
     }
 
-    /// Handles the result of [`SnapshotJob::Verify`].
+    /// Handles the result of [`CheckpointJob::Verify`].
     pub(super) fn on_verified(
         &mut self,
         context: &Context<'_>,

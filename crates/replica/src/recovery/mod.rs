@@ -31,7 +31,7 @@ use crate::checkpoint::meta::Meta;
 use crate::checkpoint::schedule::SnapshotPolicy;
 use crate::checkpoint::stored::{Chains, Delta, StoredCheckpoint};
 use crate::checkpoint::write::{CheckpointWrite, Destination, Progress};
-use crate::checkpoint::{Existing, SnapshotSetup, Snapshots};
+use crate::checkpoint::{CheckpointSetup, Checkpoints, Existing};
 use crate::config::Setup;
 use crate::consensus::{Consensus, ConsensusSetup, without_contexts};
 use crate::consistency::Checks;
@@ -61,7 +61,7 @@ type MayRejoin<'a> = dyn FnMut(u64, &str) -> Option<u64> + 'a;
 pub(crate) struct Started<D: Disk, M> {
     pub(crate) consensus: Consensus<D>,
     pub(crate) machine: Machine<M>,
-    pub(crate) snapshots: Snapshots<D>,
+    pub(crate) snapshots: Checkpoints<D>,
     pub(crate) checks: Checks,
     pub(crate) versions: Versions,
     pub(crate) notices: Vec<Notice>,
@@ -78,7 +78,7 @@ struct OpenLog<D: Disk> {
 /// The contents of a data directory.
 struct Found<D: Disk> {
     log: OpenLog<D>,
-    start: StartSnapshot<D>,
+    start: StartCheckpoint<D>,
     /// True if more than [`SNAPSHOTS_KEPT`] snapshots exist.
     needs_pruning: bool,
 }
@@ -93,7 +93,7 @@ enum Attempt<D: Disk> {
 }
 
 /// The snapshot that a member starts from. Without any, it is the empty state before entry 1.
-struct StartSnapshot<D: Disk> {
+struct StartCheckpoint<D: Disk> {
     last_included: EntryId,
     meta: Meta,
     /// The checkpoint, if the state machine was restored from it. Otherwise only `meta` is usable.
@@ -170,7 +170,7 @@ pub(crate) fn start<D: Disk, M: RawStateMachine>(
         is_divergence_cleared,
     );
 
-    let snapshot_setup = SnapshotSetup {
+    let checkpoint_setup = CheckpointSetup {
         disk,
         identity: setup.identity,
         policy: setup.snapshots,
@@ -179,7 +179,7 @@ pub(crate) fn start<D: Disk, M: RawStateMachine>(
         is_on_disk: on_disk.is_some(),
     };
     let machine = Machine::new(machine, start.applied(), start.meta.clone());
-    let snapshots = start.into_snapshots(snapshot_setup, setup, needs_pruning)?;
+    let snapshots = start.into_snapshots(checkpoint_setup, setup, needs_pruning)?;
     Ok(Started { consensus, machine, snapshots, checks, versions, notices })
 }
 
@@ -267,7 +267,7 @@ impl<D: Disk> Found<D> {
 impl<D: Disk> OpenLog<D> {
     /// Makes a log continue the snapshot `start`, and decodes its memberships.
     fn after(
-        start: &StartSnapshot<D>,
+        start: &StartCheckpoint<D>,
         mut log: Log<D>,
         mut recovered: Recovered,
     ) -> Result<Self, OpenError> {
@@ -309,7 +309,7 @@ impl<D: Disk> OpenLog<D> {
         self,
         consensus_setup: ConsensusSetup<D>,
         setup: &Setup,
-        start: &StartSnapshot<D>,
+        start: &StartCheckpoint<D>,
         commit_index: Index,
         now: Instant,
     ) -> Result<Consensus<D>, OpenError> {
@@ -328,7 +328,7 @@ impl<D: Disk> OpenLog<D> {
     }
 }
 
-impl<D: Disk> StartSnapshot<D> {
+impl<D: Disk> StartCheckpoint<D> {
     /// Returns the start of a member without a snapshot.
     fn initial(setup: &Setup) -> Self {
         let meta = Meta {
@@ -347,15 +347,15 @@ impl<D: Disk> StartSnapshot<D> {
 
     fn into_snapshots(
         self,
-        snapshot_setup: SnapshotSetup<D>,
+        checkpoint_setup: CheckpointSetup<D>,
         setup: &Setup,
         needs_pruning: bool,
-    ) -> Result<Snapshots<D>, OpenError> {
-        let partial = partial_snapshot(&snapshot_setup.disk)?;
+    ) -> Result<Checkpoints<D>, OpenError> {
+        let partial = partial_snapshot(&checkpoint_setup.disk)?;
         let existing =
             Existing { newest: self.restored, older: self.older, partial, needs_pruning };
 
-        Ok(Snapshots::new(snapshot_setup, existing, setup.raft.election_timeout_min))
+        Ok(Checkpoints::new(checkpoint_setup, existing, setup.raft.election_timeout_min))
     }
 }
 
@@ -391,7 +391,7 @@ impl<D: Disk> LogOpener<'_, D> {
             start = self.restore_newest(found, &log, machine)?;
         }
 
-        let start = start.unwrap_or_else(|| StartSnapshot::initial(self.setup));
+        let start = start.unwrap_or_else(|| StartCheckpoint::initial(self.setup));
         let log = OpenLog::after(&start, log, recovered)?;
         Ok(Found { log, start, needs_pruning })
     }
@@ -403,7 +403,7 @@ impl<D: Disk> LogOpener<'_, D> {
         found: Vec<FoundSnapshot<D>>,
         log: &Log<D>,
         machine: &mut M,
-    ) -> Result<Option<StartSnapshot<D>>, OpenError> {
+    ) -> Result<Option<StartCheckpoint<D>>, OpenError> {
         let mut damaged = None;
         let mut candidates = found.into_iter();
 
@@ -419,10 +419,11 @@ impl<D: Disk> LogOpener<'_, D> {
                     let older =
                         open_older(self.disk, self.setup.identity, candidates, &checkpoint)?;
                     let restored = Some(checkpoint);
-                    return Ok(Some(StartSnapshot { last_included, meta, restored, older }));
+                    return Ok(Some(StartCheckpoint { last_included, meta, restored, older }));
                 }
                 Attempt::Damaged(meta) => {
-                    let start = StartSnapshot { last_included, meta, restored: None, older: None };
+                    let start =
+                        StartCheckpoint { last_included, meta, restored: None, older: None };
                     damaged = damaged.or(Some(start));
                 }
                 Attempt::Skipped => {}

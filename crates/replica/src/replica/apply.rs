@@ -63,7 +63,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
                 let last_included = self.applied();
                 let job =
                     self.snapshots.on_captured(checkpoint, last_included, self.machine.meta());
-                self.effects.snapshot_jobs.push(job);
+                self.effects.checkpoint_jobs.push(job);
             }
             Outcome::Restored(result) => {
                 self.snapshots.on_restored(now, result, &mut self.outbox);

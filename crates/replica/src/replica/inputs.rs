@@ -6,7 +6,7 @@ use bytes::Bytes;
 use quorate_log::{Disk, Synced};
 use quorate_raft::{Envelope, Input, Instant, Message, NodeId, ReadTicket, Term};
 
-use crate::checkpoint::job::SnapshotDone;
+use crate::checkpoint::job::CheckpointDone;
 use crate::checkpoint::serve::PartRequest;
 use crate::consistency::Digest;
 use crate::error::EnqueueError;
@@ -89,8 +89,8 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         self.process_ready();
     }
 
-    /// Handles the result of a job from [`crate::Effects::snapshot_jobs`].
-    pub fn snapshot_done(&mut self, now: Instant, done: SnapshotDone<D>) {
+    /// Handles the result of a job from [`crate::Effects::checkpoint_jobs`].
+    pub fn checkpoint_done(&mut self, now: Instant, done: CheckpointDone<D>) {
         let context = context(now, &self.consensus, &self.machine);
         let admission = &self.proposer.admission;
         let effect = self.snapshots.on_done(&context, admission, done, &mut self.outbox);

@@ -16,7 +16,7 @@ use quorate_raft::{EntryId, Instant, NodeId, Raft, Status, WantedSnapshot};
 
 use crate::availability::Monitor;
 use crate::availability::priority::Priorities;
-use crate::checkpoint::Snapshots;
+use crate::checkpoint::Checkpoints;
 use crate::checkpoint::stored::Deltas;
 use crate::consensus::Consensus;
 use crate::consistency::Checks;
@@ -42,7 +42,7 @@ use crate::upgrade::Versions;
 pub struct Replica<D: Disk, M: RawStateMachine> {
     consensus: Consensus<D>,
     machine: Machine<M>,
-    snapshots: Snapshots<D>,
+    snapshots: Checkpoints<D>,
     proposer: Proposer,
     reads: Reads,
     checks: Checks,

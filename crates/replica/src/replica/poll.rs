@@ -5,7 +5,7 @@ use std::mem;
 use quorate_log::{Block, Disk};
 use quorate_raft::{Envelope, Instant, Ready};
 
-use crate::checkpoint::SnapshotEffect;
+use crate::checkpoint::CheckpointEffect;
 use crate::context::Outbox;
 use crate::effects::Effects;
 use crate::error::Fatal;
@@ -54,7 +54,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         self.send_proposals(now);
 
         // No further input may arrive, so a snapshot that has become due begins in this poll.
-        self.poll_snapshots(now);
+        self.poll_checkpoints(now);
         if self.snapshots.is_requested() {
             self.poll_machine(now, is_blocking)?;
         }
@@ -72,7 +72,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         let mut effects = Effects { messages, notices, ..mem::take(&mut self.effects) };
 
         let log = &mut self.consensus.log;
-        effects.snapshot_jobs.extend(self.snapshots.next_job(log));
+        effects.checkpoint_jobs.extend(self.snapshots.next_job(log));
         effects.job = log.begin_sync();
         if effects.job.is_none() {
             let wants_space = self.proposer.admission.take_space_request();
@@ -123,15 +123,15 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
     }
 
     /// Makes the change that the snapshots have requested, if any.
-    pub(super) fn execute(&mut self, effect: Option<SnapshotEffect>) {
+    pub(super) fn execute(&mut self, effect: Option<CheckpointEffect>) {
         match effect {
-            Some(SnapshotEffect::Compact(through)) => {
+            Some(CheckpointEffect::Compact(through)) => {
                 // A member may have applied entries that it has not persisted yet.
                 let durable = self.raft().status().durable_index;
                 self.consensus.compact(through.min(durable));
             }
-            Some(SnapshotEffect::Unsupported(version)) => self.versions.announce(version),
-            Some(SnapshotEffect::NoRepair) => self.machine.abandon_repair(),
+            Some(CheckpointEffect::Unsupported(version)) => self.versions.announce(version),
+            Some(CheckpointEffect::NoRepair) => self.machine.abandon_repair(),
             None => {}
         }
     }
@@ -171,7 +171,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         }
     }
 
-    fn poll_snapshots(&mut self, now: Instant) {
+    fn poll_checkpoints(&mut self, now: Instant) {
         let before = context(now, &self.consensus, &self.machine);
         let effect = self.snapshots.maybe_release_held(&before, &self.proposer.admission);
         self.execute(effect);

@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_log::MemDisk;
 use quorate_raft::{EntryId, Index, Instant, Message, NodeId, Term};
-use quorate_replica::{Body, HistoryId, PeerMessage, Replica, SnapshotChunk, SnapshotJob};
+use quorate_replica::{Body, CheckpointJob, HistoryId, PeerMessage, Replica, SnapshotChunk};
 
 use crate::{ELECTION_TIMEOUT, Stateless, setup};
 
@@ -60,8 +60,8 @@ impl Follower {
             let requests = effects.messages.iter();
             let requests = requests.filter(|m| matches!(m.body, Body::SnapshotRequest { .. }));
             recipients.extend(requests.map(|message| message.to));
-            let mut jobs = effects.snapshot_jobs.iter();
-            begun |= jobs.any(|job| matches!(job, SnapshotJob::Begin { .. }));
+            let mut jobs = effects.checkpoint_jobs.iter();
+            begun |= jobs.any(|job| matches!(job, CheckpointJob::Begin { .. }));
             let Some(job) = effects.job else { return (recipients, begun) };
             self.replica.synced(self.now, job.run().expect("this disk works"));
         }

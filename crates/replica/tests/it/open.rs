@@ -305,7 +305,7 @@ fn a_missing_state_is_never_used() {
     replica.timeout(now);
     for _ in 0..10 {
         let effects = replica.poll_blocking(now).expect("the log can be read");
-        assert!(effects.snapshot_jobs.is_empty(), "{:?}", effects.snapshot_jobs);
+        assert!(effects.checkpoint_jobs.is_empty(), "{:?}", effects.checkpoint_jobs);
         replica.take_snapshot();
         if let Some(job) = effects.job {
             replica.synced(now, job.run().expect("the disk works"));
@@ -374,8 +374,8 @@ fn a_snapshot_of_an_unknown_term_is_not_installed() {
                 replica
                     .receive(now, PeerMessage { from, to, term, history: HistoryId::EMPTY, body });
             }
-            for job in effects.snapshot_jobs {
-                replica.snapshot_done(now, job.run());
+            for job in effects.checkpoint_jobs {
+                replica.checkpoint_done(now, job.run());
             }
             if let Some(job) = effects.job {
                 replica.synced(now, job.run().expect("the disk works"));

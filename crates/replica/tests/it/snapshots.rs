@@ -97,12 +97,12 @@ impl Member {
                     parts.push(chunk.last_included);
                 }
             }
-            let is_idle = effects.job.is_none() && effects.snapshot_jobs.is_empty();
+            let is_idle = effects.job.is_none() && effects.checkpoint_jobs.is_empty();
             if let Some(job) = effects.job {
                 self.replica.synced(self.now, job.run().expect("the disk works"));
             }
-            for job in effects.snapshot_jobs {
-                self.replica.snapshot_done(self.now, job.run());
+            for job in effects.checkpoint_jobs {
+                self.replica.checkpoint_done(self.now, job.run());
             }
             if is_idle && !effects.more {
                 return parts;

@@ -163,7 +163,7 @@ async fn execute(member: &LocalMember, step: Step, wake: &Notify) -> Result<Even
             member.telemetry.metrics.early_compactions.increment();
             Ok(Event::Applied)
         }
-        Step::TakeSnapshot => {
+        Step::TakeCheckpoint => {
             member.node.take_snapshot();
             Ok(Event::Woken)
         }

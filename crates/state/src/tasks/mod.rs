@@ -89,7 +89,7 @@ pub enum Step {
     /// [`Step::Propose`].
     CompactEarly(i64),
     /// Starts a snapshot, without waiting for it.
-    TakeSnapshot,
+    TakeCheckpoint,
 }
 
 /// The result of a [`Step`].

@@ -450,7 +450,7 @@ impl QuotaCheck {
         }
 
         self.checkpoint_at = now + CHECKPOINT_INTERVAL;
-        Some(Step::TakeSnapshot)
+        Some(Step::TakeCheckpoint)
     }
 }
 
@@ -578,7 +578,7 @@ mod tests {
                     }
                     Step::Propose(operation) => operation,
                     Step::Sleep(_) => return proposals,
-                    step @ (Step::AnswerRenewals | Step::FreeTimers(_) | Step::TakeSnapshot) => {
+                    step @ (Step::AnswerRenewals | Step::FreeTimers(_) | Step::TakeCheckpoint) => {
                         panic!("{step:?}")
                     }
                 };
@@ -842,7 +842,7 @@ mod tests {
 
         member.apply(Operation::Compact(CompactionRequest { revision: 3, physical: false }));
         for stored in [2, 3] {
-            assert_eq!(member.step(&mut task, Event::Woken), Step::TakeSnapshot);
+            assert_eq!(member.step(&mut task, Event::Woken), Step::TakeCheckpoint);
             assert!(matches!(member.step(&mut task, Event::Woken), Step::Sleep(_)));
             drop(member.state.checkpoint(&[stored]));
             member.now += CHECKPOINT_INTERVAL;

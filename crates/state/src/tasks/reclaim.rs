@@ -40,7 +40,7 @@ impl Reclaim {
     /// Returns the next step towards a checkpoint, if one is due.
     pub(super) fn step(&mut self, context: &Context<'_>, now: Duration) -> Option<Step> {
         if std::mem::take(&mut self.has_proposed) {
-            return Some(Step::TakeSnapshot);
+            return Some(Step::TakeCheckpoint);
         }
         if now < self.due_at || !self.needs_checkpoint(context, now) {
             return None;
@@ -48,7 +48,7 @@ impl Reclaim {
 
         // A learner proposes nothing. It has the voters' garbage, and uses their entries.
         if context.is_learner {
-            return Some(Step::TakeSnapshot);
+            return Some(Step::TakeCheckpoint);
         }
 
         self.has_proposed = true;
@@ -95,7 +95,7 @@ mod tests {
         let mut seconds = Vec::new();
         for second in 0..10 {
             if let Step::Propose(_) = member.step(task, Event::Woken) {
-                assert_eq!(member.step(task, Event::Applied), Step::TakeSnapshot);
+                assert_eq!(member.step(task, Event::Applied), Step::TakeCheckpoint);
                 seconds.push(second);
             }
             member.now += Duration::from_secs(1);

@@ -299,9 +299,9 @@ impl<W: Workload> World<W> {
             let number = job.number;
             self.queue.push(now + latency, Event::Synced { member, number });
         }
-        for job in &here.snapshot_jobs {
+        for job in &here.checkpoint_jobs {
             let number = job.number;
-            self.queue.push(now + latency, Event::SnapshotDone { member, number });
+            self.queue.push(now + latency, Event::CheckpointDone { member, number });
         }
 
         if here.is_up() {

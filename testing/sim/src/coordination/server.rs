@@ -331,7 +331,7 @@ impl Tasks<'_> {
                 }
                 Wait::Call(call)
             }
-            Step::TakeSnapshot => {
+            Step::TakeCheckpoint => {
                 self.server.requests.snapshot = true;
                 Wait::Finished(Event::Woken)
             }

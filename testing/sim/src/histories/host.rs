@@ -117,8 +117,8 @@ impl Site<'_> {
 
         process.job = process.job.take().or(effects.job);
         self.messages.extend(effects.messages);
-        for job in effects.snapshot_jobs {
-            replica.snapshot_done(now, job.run());
+        for job in effects.checkpoint_jobs {
+            replica.checkpoint_done(now, job.run());
         }
 
         for peer in replica.peers().collect::<Vec<_>>() {

@@ -140,7 +140,9 @@ impl<W: Workload> fmt::Display for EventSummary<'_, W> {
             }
             Event::Timer { .. } => f.write_str("timer"),
             Event::Synced { number, .. } => write!(f, "disk job {number} ends"),
-            Event::SnapshotDone { number, .. } => write!(f, "a step of snapshot job {number} ends"),
+            Event::CheckpointDone { number, .. } => {
+                write!(f, "a step of snapshot job {number} ends")
+            }
             Event::Applied { .. } => f.write_str("apply job ends"),
             Event::AppendRead { .. } => f.write_str("log read ends"),
             Event::Start { .. } => f.write_str("start"),

@@ -7,8 +7,8 @@ use std::time::Duration;
 use quorate_log::{Identity, MemDisk, Options, SyncJob};
 use quorate_raft::{Config, EntryId, Index, Instant, LeaseConfig, NodeId, ReadTicket, Term};
 use quorate_replica::{
-    AppendJob, ApplyJob, CheckPolicy, Limits, Members, Replica, Setup, SnapshotDone, SnapshotJob,
-    SnapshotPolicy,
+    AppendJob, ApplyJob, CheckPolicy, CheckpointDone, CheckpointJob, Limits, Members, Replica,
+    Setup, SnapshotPolicy,
 };
 
 use crate::checkers::{Durable, SnapshotRecord};
@@ -59,7 +59,7 @@ pub(crate) struct Member<M: Tested> {
     /// The log write in progress.
     pub(crate) job: Option<Job>,
     /// The snapshot jobs in progress, at most one of each kind.
-    pub(crate) snapshot_jobs: Vec<PendingSnapshotJob>,
+    pub(crate) checkpoint_jobs: Vec<PendingSnapshotJob>,
     pub(crate) snapshots: SnapshotRecord,
     /// The number of parts of checkpoints that the member has received or written.
     pub(crate) parts: u64,
@@ -148,7 +148,7 @@ pub(crate) struct Job {
 #[derive(Debug)]
 pub(crate) struct PendingSnapshotJob {
     /// The remaining work, or the result if only its delivery remains.
-    pub(crate) job: ControlFlow<SnapshotDone<MemDisk>, SnapshotJob<MemDisk>>,
+    pub(crate) job: ControlFlow<CheckpointDone<MemDisk>, CheckpointJob<MemDisk>>,
     pub(crate) is_long: bool,
     pub(crate) number: u64,
 }
@@ -199,7 +199,7 @@ impl<M: Tested> Member<M> {
             crashes_starting: None,
             clock: Clock::new(),
             job: None,
-            snapshot_jobs: Vec::new(),
+            checkpoint_jobs: Vec::new(),
             apply: None,
             append_reads: VecDeque::new(),
             jobs: 0,
@@ -234,7 +234,7 @@ impl<M: Tested> Member<M> {
     pub(crate) fn forget(&mut self) {
         self.replica = None;
         self.job = None;
-        self.snapshot_jobs.clear();
+        self.checkpoint_jobs.clear();
         self.snapshots = SnapshotRecord::default();
         self.apply = None;
         self.append_reads.clear();
@@ -303,7 +303,7 @@ impl<M: Tested> Member<M> {
     pub(crate) fn has_jobs(&self) -> bool {
         self.job.is_some()
             || self.apply.is_some()
-            || !self.snapshot_jobs.is_empty()
+            || !self.checkpoint_jobs.is_empty()
             || !self.append_reads.is_empty()
     }
 

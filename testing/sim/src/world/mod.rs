@@ -130,7 +130,7 @@ pub enum Event {
     /// A log write completes.
     Synced { member: usize, number: u64 },
     /// A step of a snapshot job completes.
-    SnapshotDone { member: usize, number: u64 },
+    CheckpointDone { member: usize, number: u64 },
     /// A job of the state machine completes.
     Applied { member: usize, incarnation: u32 },
     /// The oldest log read for a peer completes.
@@ -371,7 +371,7 @@ impl<W: Workload> World<W> {
             Event::Arrive { message, connection } => self.arrive(message, connection),
             Event::Timer { member } => self.on_timer(member),
             Event::Synced { member, number } => self.on_synced(member, number),
-            Event::SnapshotDone { member, number } => self.on_snapshot_done(member, number),
+            Event::CheckpointDone { member, number } => self.on_snapshot_done(member, number),
             Event::Applied { member, incarnation } => self.on_applied(member, incarnation),
             Event::AppendRead { member, incarnation } => self.on_append_read(member, incarnation),
             Event::Start { member, incarnation } => self.start(member, incarnation),
@@ -528,7 +528,7 @@ impl Event {
             Self::Arrive { message, .. } => Some(slot_of(message.to.value())),
             Self::Timer { member }
             | Self::Synced { member, .. }
-            | Self::SnapshotDone { member, .. }
+            | Self::CheckpointDone { member, .. }
             | Self::Applied { member, .. }
             | Self::AppendRead { member, .. }
             | Self::Start { member, .. }
@@ -572,7 +572,7 @@ impl Event {
             Self::Inspect { .. } => 15,
             Self::Heal => 16,
             Self::CheckHealing => 17,
-            Self::SnapshotDone { .. } => 18,
+            Self::CheckpointDone { .. } => 18,
             Self::Decommission { .. } => 19,
             Self::Retry { .. } => 20,
             Self::Applied { .. } => 21,

@@ -320,15 +320,15 @@ impl<W: Workload> World<W> {
         }
 
         let job = here.job.take();
-        let snapshot_jobs = std::mem::take(&mut here.snapshot_jobs);
-        if job.is_some() || !snapshot_jobs.is_empty() {
+        let checkpoint_jobs = std::mem::take(&mut here.checkpoint_jobs);
+        if job.is_some() || !checkpoint_jobs.is_empty() {
             here.disk.cut_power_after(u64::from(salt % 13));
         }
 
         // Run the pending disk jobs until the power is cut, so each completes or fails midway. The
         // member never receives their results.
         if salt.is_multiple_of(2) {
-            for job in snapshot_jobs.into_iter().filter_map(|job| job.job.continue_value()) {
+            for job in checkpoint_jobs.into_iter().filter_map(|job| job.job.continue_value()) {
                 self.marks.hit(Mark::CrashedMidSnapshot);
                 drop(job.run());
             }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use quorate_log::{Disk, Fault, Identity, MemDisk, SnapshotError, SnapshotFile, snapshots};
 use quorate_raft::{EntryId, Index};
-use quorate_replica::{Fetched, Notice, SnapshotDone, SnapshotJob, StoredCheckpoint};
+use quorate_replica::{CheckpointDone, CheckpointJob, Fetched, Notice, StoredCheckpoint};
 
 use crate::checkers::{Checker, Moment, ensure, violated};
 use crate::runner::Mark;
@@ -22,7 +22,7 @@ const STEP_OPERATIONS_MAX: u64 = 8;
 
 impl<W: Workload> World<W> {
     /// Starts a snapshot job on a member's disk.
-    pub(crate) fn begin_snapshot_job(&mut self, member: usize, job: SnapshotJob<MemDisk>) {
+    pub(crate) fn begin_snapshot_job(&mut self, member: usize, job: CheckpointJob<MemDisk>) {
         // The steady phase waits for every checkpoint, and a large one has a thousand steps.
         let latency =
             self.schedule.settings.disk.div_ceil(if self.steady.is_some() { 16 } else { 1 });
@@ -31,7 +31,7 @@ impl<W: Workload> World<W> {
         let short = self.random.between(1, 2);
         let delay = self.snapshot_delay(&job);
 
-        let is_transfer = matches!(job, SnapshotJob::Begin { .. });
+        let is_transfer = matches!(job, CheckpointJob::Begin { .. });
         if is_transfer && delay.is_some() {
             self.request_snapshot(member);
         }
@@ -40,12 +40,12 @@ impl<W: Workload> World<W> {
         if is_transfer {
             here.snapshots.on_disturbed();
         }
-        if matches!(job, SnapshotJob::Read { .. }) {
+        if matches!(job, CheckpointJob::Read { .. }) {
             here.snapshots.served_at = Some(here.clock.now(self.now));
         }
 
         ensure!(
-            here.snapshot_jobs.iter().all(|other| other.is_long != is_long),
+            here.checkpoint_jobs.iter().all(|other| other.is_long != is_long),
             Assertion,
             "member {} has two snapshot jobs of the same kind",
             member + 1
@@ -53,7 +53,7 @@ impl<W: Workload> World<W> {
 
         here.jobs += 1;
         let number = here.jobs;
-        here.snapshot_jobs.push(PendingSnapshotJob {
+        here.checkpoint_jobs.push(PendingSnapshotJob {
             job: ControlFlow::Continue(job),
             is_long,
             number,
@@ -64,14 +64,14 @@ impl<W: Workload> World<W> {
             0 => here.disk_until.max(self.now) + usual,
             factor => self.now + usual * factor,
         };
-        self.queue.push(at + delay.unwrap_or(0), Event::SnapshotDone { member, number });
+        self.queue.push(at + delay.unwrap_or(0), Event::CheckpointDone { member, number });
     }
 
     /// Returns a long delay for some steps, so that other events overtake them.
-    fn snapshot_delay(&mut self, job: &SnapshotJob<MemDisk>) -> Option<Time> {
+    fn snapshot_delay(&mut self, job: &CheckpointJob<MemDisk>) -> Option<Time> {
         let percent = self.schedule.settings.slow_jobs;
         // A transfer has many parts, and must still finish in most runs.
-        let is_part = matches!(job, SnapshotJob::Read { .. } | SnapshotJob::WritePart { .. });
+        let is_part = matches!(job, CheckpointJob::Read { .. } | CheckpointJob::WritePart { .. });
         let is_slow = percent > 0
             && self.healing.is_none()
             && self.job_random.below(if is_part { 2000 } else { 200 }) < percent;
@@ -90,27 +90,28 @@ impl<W: Workload> World<W> {
     /// Completes one step of a snapshot job.
     pub(crate) fn on_snapshot_done(&mut self, member: usize, number: u64) {
         let here = &mut self.members[member];
-        let Some(position) = here.snapshot_jobs.iter().position(|job| job.number == number) else {
+        let Some(position) = here.checkpoint_jobs.iter().position(|job| job.number == number)
+        else {
             return;
         };
-        let PendingSnapshotJob { job, is_long, .. } = here.snapshot_jobs.remove(position);
+        let PendingSnapshotJob { job, is_long, .. } = here.checkpoint_jobs.remove(position);
         let job = match job {
             ControlFlow::Continue(job) => job,
             ControlFlow::Break(done) => return self.deliver_snapshot_result(member, done),
         };
 
         // A verification is no progress, because it also recurs at a member that is stuck.
-        if matches!(job, SnapshotJob::Write(_) | SnapshotJob::WritePart { .. }) {
+        if matches!(job, CheckpointJob::Write(_) | CheckpointJob::WritePart { .. }) {
             here.parts += 1;
         }
 
         let delay = self.snapshot_delay(&job);
-        if matches!(&job, SnapshotJob::Write(write) if write.is_merging()) {
+        if matches!(&job, CheckpointJob::Write(write) if write.is_merging()) {
             self.marks.hit(Mark::DeltasMerged);
         }
 
-        let is_first_file = matches!(job, SnapshotJob::Finish { .. });
-        let is_prune = matches!(job, SnapshotJob::Prune { .. });
+        let is_first_file = matches!(job, CheckpointJob::Finish { .. });
+        let is_prune = matches!(job, CheckpointJob::Prune { .. });
         let before = is_prune.then(|| self.members[member].disk.fork());
         let done = match self.step_snapshot_job(member, job) {
             ControlFlow::Break(done) => done,
@@ -123,50 +124,50 @@ impl<W: Workload> World<W> {
 
         self.check_deltas(member, &done, before.as_ref());
 
-        let moment = if let SnapshotDone::Finished(Ok(Fetched::Complete(_))) = done {
+        let moment = if let CheckpointDone::Finished(Ok(Fetched::Complete(_))) = done {
             Moment::Fetched
-        } else if let SnapshotDone::Written(_) | SnapshotDone::Pruned(_) = done {
+        } else if let CheckpointDone::Written(_) | CheckpointDone::Pruned(_) = done {
             Moment::Checkpointed
         } else {
             Moment::Stepped
         };
         self.maybe_rehearse(member, moment);
-        if let SnapshotDone::Finished(_) = done {
+        if let CheckpointDone::Finished(_) = done {
             self.maybe_overtake_transfer(member);
         }
 
         match &done {
-            SnapshotDone::Read { .. } => self.marks.hit(Mark::SnapshotServed),
-            SnapshotDone::Begun(Ok(part)) if part.received() > 0 => {
+            CheckpointDone::Read { .. } => self.marks.hit(Mark::SnapshotServed),
+            CheckpointDone::Begun(Ok(part)) if part.received() > 0 => {
                 self.marks.hit(Mark::SnapshotResumed);
             }
-            SnapshotDone::Finished(Ok(Fetched::Incomplete(assembly)))
+            CheckpointDone::Finished(Ok(Fetched::Incomplete(assembly)))
                 if is_first_file && Some(1) < assembly.missing_number() =>
             {
                 self.marks.hit(Mark::DeltasReused);
             }
-            SnapshotDone::Written(_)
-            | SnapshotDone::Begun(_)
-            | SnapshotDone::PartWritten(_)
-            | SnapshotDone::Finished(_)
-            | SnapshotDone::Verified { .. }
-            | SnapshotDone::Pruned(_) => {}
+            CheckpointDone::Written(_)
+            | CheckpointDone::Begun(_)
+            | CheckpointDone::PartWritten(_)
+            | CheckpointDone::Finished(_)
+            | CheckpointDone::Verified { .. }
+            | CheckpointDone::Pruned(_) => {}
         }
 
         let Some(delay) = delay else { return self.deliver_snapshot_result(member, done) };
         let job = ControlFlow::Break(done);
-        self.members[member].snapshot_jobs.push(PendingSnapshotJob { job, is_long, number });
-        self.queue.push(self.now + delay, Event::SnapshotDone { member, number });
+        self.members[member].checkpoint_jobs.push(PendingSnapshotJob { job, is_long, number });
+        self.queue.push(self.now + delay, Event::CheckpointDone { member, number });
     }
 
     /// Runs one step of a job. In a checkpoint, one of its disk operations may fail.
     fn step_snapshot_job(
         &mut self,
         member: usize,
-        job: SnapshotJob<MemDisk>,
-    ) -> ControlFlow<SnapshotDone<MemDisk>, SnapshotJob<MemDisk>> {
+        job: CheckpointJob<MemDisk>,
+    ) -> ControlFlow<CheckpointDone<MemDisk>, CheckpointJob<MemDisk>> {
         let percent = self.schedule.settings.checkpoint_errors;
-        let is_checkpoint = matches!(job, SnapshotJob::Write(_) | SnapshotJob::Prune { .. });
+        let is_checkpoint = matches!(job, CheckpointJob::Write(_) | CheckpointJob::Prune { .. });
         let may_fail = is_checkpoint && 0 < percent && self.healing.is_none();
         if !may_fail || percent <= self.job_random.below(100) {
             return job.step();
@@ -178,25 +179,30 @@ impl<W: Workload> World<W> {
         self.members[member].disk.fail_during(skip, fault, || job.step())
     }
 
-    fn deliver_snapshot_result(&mut self, member: usize, done: SnapshotDone<MemDisk>) {
+    fn deliver_snapshot_result(&mut self, member: usize, done: CheckpointDone<MemDisk>) {
         let local = self.local(member);
         let Some(replica) = &mut self.members[member].replica else { return };
-        replica.snapshot_done(local, done);
+        replica.checkpoint_done(local, done);
         self.process_effects(member);
     }
 
     /// Checks that a job left no checkpoint without its deltas. `before` is the disk before a
     /// job that prunes, on which some checkpoints may already be incomplete.
-    fn check_deltas(&self, member: usize, done: &SnapshotDone<MemDisk>, before: Option<&MemDisk>) {
+    fn check_deltas(
+        &self,
+        member: usize,
+        done: &CheckpointDone<MemDisk>,
+        before: Option<&MemDisk>,
+    ) {
         let here = &self.members[member];
         let Some(replica) = here.replica.as_ref().filter(|_| here.health == Health::Healthy) else {
             return;
         };
 
         // A local checkpoint is obsolete if a newer one was installed while it was written.
-        let oldest = if let SnapshotDone::Pruned(_) = done {
+        let oldest = if let CheckpointDone::Pruned(_) = done {
             EntryId::ZERO
-        } else if let SnapshotDone::Written(Ok(_)) | SnapshotDone::Finished(Ok(_)) = done {
+        } else if let CheckpointDone::Written(Ok(_)) | CheckpointDone::Finished(Ok(_)) = done {
             replica.last_included()
         } else {
             return;
@@ -324,7 +330,7 @@ impl<W: Workload> World<W> {
     fn on_installed(&mut self, member: usize, last_included: EntryId) -> Mark {
         let here = &mut self.members[member];
         here.on_installed();
-        if here.snapshot_jobs.iter().any(|job| job.is_long) {
+        if here.checkpoint_jobs.iter().any(|job| job.is_long) {
             self.marks.hit(Mark::SnapshotOverlapped);
         }
 

@@ -55,7 +55,7 @@ impl<W: Workload> World<W> {
             messages,
             job,
             apply,
-            snapshot_jobs,
+            checkpoint_jobs,
             unanswered,
             replies,
             reads,
@@ -73,7 +73,7 @@ impl<W: Workload> World<W> {
         if let Some(job) = apply {
             self.begin_apply(member, job);
         }
-        for job in snapshot_jobs {
+        for job in checkpoint_jobs {
             self.begin_snapshot_job(member, job);
         }
 

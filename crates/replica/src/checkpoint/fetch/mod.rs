@@ -18,9 +18,9 @@ use quorate_raft::{EntryId, Index, Instant, NodeId, Raft, Term};
 
 use crate::checkpoint::fetch::assembly::{Assembly, Fetched, Purpose, Spares};
 use crate::checkpoint::fetch::window::ReceiveWindow;
-use crate::checkpoint::job::SnapshotJob;
+use crate::checkpoint::job::CheckpointJob;
 use crate::checkpoint::meta::DeltaInfo;
-use crate::checkpoint::{SnapshotEffect, Snapshots};
+use crate::checkpoint::{CheckpointEffect, Checkpoints};
 use crate::context::{Context, Outbox};
 use crate::message::{Body, SnapshotChunk};
 use crate::notice::Notice;
@@ -130,13 +130,13 @@ impl<D: Disk> Transfer<D> {
     }
 
     /// Returns the write of the next part, if it has arrived and the previous write has finished.
-    fn next_write(&mut self) -> Option<SnapshotJob<D>> {
+    fn next_write(&mut self) -> Option<CheckpointJob<D>> {
         let part = self.file.take()?;
         let Some((offset, bytes)) = self.parts.take() else {
             self.file = Some(part);
             return None;
         };
-        Some(SnapshotJob::WritePart { part, offset, bytes })
+        Some(CheckpointJob::WritePart { part, offset, bytes })
     }
 }
 
@@ -193,7 +193,7 @@ impl<D: Disk> Fetch<D> {
     }
 }
 
-impl<D: Disk> Snapshots<D> {
+impl<D: Disk> Checkpoints<D> {
     /// Returns the time at which a response is overdue or the next fetch must start.
     pub(super) fn fetch_deadline(&self, lacks_state: bool) -> Option<Instant> {
         if let Some(fetch) = &self.fetch {
@@ -430,7 +430,7 @@ impl<D: Disk> Snapshots<D> {
         fetch.state = State::Busy;
         fetch.is_being_prepared = false;
         fetch.part_bytes = part_bytes as u64;
-        self.jobs.push_back(SnapshotJob::Begin { disk: self.setup.disk.clone(), id, file_bytes });
+        self.jobs.push_back(CheckpointJob::Begin { disk: self.setup.disk.clone(), id, file_bytes });
     }
 
     /// Abandons the current snapshot because it is no longer available or is too old.
@@ -453,7 +453,7 @@ impl<D: Disk> Snapshots<D> {
         self.next_fetch.partial = None;
     }
 
-    /// Handles the success of [`SnapshotJob::Begin`].
+    /// Handles the success of [`CheckpointJob::Begin`].
     pub(super) fn on_begun(
         &mut self,
         context: &Context<'_>,
@@ -476,7 +476,7 @@ impl<D: Disk> Snapshots<D> {
         self.on_part_written(context, file, outbox);
     }
 
-    /// Handles the success of [`SnapshotJob::WritePart`].
+    /// Handles the success of [`CheckpointJob::WritePart`].
     pub(super) fn on_part_written(
         &mut self,
         context: &Context<'_>,
@@ -504,7 +504,7 @@ impl<D: Disk> Snapshots<D> {
         let Some(fetch) = &mut self.fetch else { return };
         fetch.state = State::Busy;
         if let Some(assembly) = fetch.assembly.take() {
-            self.jobs.push_back(SnapshotJob::FinishDelta { part: file, assembly });
+            self.jobs.push_back(CheckpointJob::FinishDelta { part: file, assembly });
             return;
         }
 
@@ -524,7 +524,7 @@ impl<D: Disk> Snapshots<D> {
         };
         let disk = self.setup.disk.clone();
         let identity = self.setup.identity;
-        self.jobs.push_back(SnapshotJob::Finish { disk, purpose, part: file, identity });
+        self.jobs.push_back(CheckpointJob::Finish { disk, purpose, part: file, identity });
     }
 
     /// Handles the failure of any job of a transfer.
@@ -556,13 +556,13 @@ impl<D: Disk> Snapshots<D> {
         outbox.notify(Notice::NotReceived { error });
     }
 
-    /// Handles the success of [`SnapshotJob::Finish`] or [`SnapshotJob::FinishDelta`].
+    /// Handles the success of [`CheckpointJob::Finish`] or [`CheckpointJob::FinishDelta`].
     pub(super) fn on_received(
         &mut self,
         context: &Context<'_>,
         fetched: Fetched<D>,
         outbox: &mut Outbox,
-    ) -> Option<SnapshotEffect> {
+    ) -> Option<CheckpointEffect> {
         match fetched {
             Fetched::Complete(checkpoint) => {
                 self.end_fetch();

@@ -20,8 +20,8 @@ fn delta(disk: &MemDisk, index: u64) -> Delta<MemDisk> {
 fn keeps_unlisted_delta(replica: &mut Replica<MemDisk, Stateless>) -> bool {
     let id = delta(&replica.consensus.setup.disk, 10).info.id();
     replica.snapshots.prune();
-    for job in replica.poll_blocking(Instant::default()).unwrap().snapshot_jobs {
-        replica.snapshot_done(Instant::default(), job.run());
+    for job in replica.poll_blocking(Instant::default()).unwrap().checkpoint_jobs {
+        replica.checkpoint_done(Instant::default(), job.run());
     }
 
     deltas(&replica.consensus.setup.disk).unwrap().contains(&id)
@@ -104,7 +104,7 @@ fn a_restored_state_is_used_even_if_the_log_has_caught_up() {
     let mut replica = fetching_follower(now);
     let file = large(10);
     let last_included = file.last_included();
-    replica.snapshot_done(now, fetched(file));
+    replica.checkpoint_done(now, fetched(file));
     let restore = replica.poll(now).unwrap().apply.unwrap();
 
     let mut builder = BlockBuilder::new();

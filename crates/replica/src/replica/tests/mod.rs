@@ -11,7 +11,7 @@ use quorate_raft::{Config, Index, Membership, Message, Term};
 
 use super::*;
 use crate::checkpoint::fetch::REQUESTS_MAX;
-use crate::checkpoint::job::{SnapshotDone, write};
+use crate::checkpoint::job::{CheckpointDone, write};
 use crate::checkpoint::meta::Meta;
 use crate::checkpoint::write::Written;
 use crate::history::HistoryId;
@@ -135,7 +135,7 @@ fn installing_a_snapshot_restores_its_metadata() {
 }
 
 fn install(replica: &mut Replica<MemDisk, Stateless>, now: Instant, file: SnapshotFile<MemDisk>) {
-    replica.snapshot_done(now, fetched(file));
+    replica.checkpoint_done(now, fetched(file));
     replica.poll_machine(now, true).expect("the log is readable");
 }
 
@@ -146,7 +146,7 @@ fn the_log_is_kept_and_no_fetch_starts_until_the_restore_has_finished() {
     let file = large(10);
     let last_included = file.last_included();
 
-    replica.snapshot_done(now, fetched(file));
+    replica.checkpoint_done(now, fetched(file));
     let job = replica.poll(now).unwrap().apply.expect("the restore runs in the background");
     want_snapshot(&mut replica, now, last_included.index);
     assert!(!replica.snapshots.is_fetching() && replica.consensus.raft.last() < last_included);
@@ -214,11 +214,11 @@ fn deliver(
     loop {
         let effects = replica.poll_blocking(now).expect("the log can be read");
         notices.extend(effects.notices.into_iter().filter(Notice::is_warning));
-        if effects.snapshot_jobs.is_empty() {
+        if effects.checkpoint_jobs.is_empty() {
             return notices;
         }
-        for job in effects.snapshot_jobs {
-            replica.snapshot_done(now, job.run());
+        for job in effects.checkpoint_jobs {
+            replica.checkpoint_done(now, job.run());
         }
     }
 }
@@ -228,8 +228,8 @@ fn received(replica: &Replica<MemDisk, Stateless>) -> Option<u64> {
 }
 
 /// Returns the result of the last job of a transfer.
-fn fetched(file: SnapshotFile<MemDisk>) -> SnapshotDone<MemDisk> {
-    SnapshotDone::Finished(Ok(Fetched::Complete(file.into())))
+fn fetched(file: SnapshotFile<MemDisk>) -> CheckpointDone<MemDisk> {
+    CheckpointDone::Finished(Ok(Fetched::Complete(file.into())))
 }
 
 /// Asks for a snapshot of member 2.
@@ -355,7 +355,7 @@ fn another_peer_is_tried_after_a_damaged_snapshot() {
     let mut replica = fetching_follower_of(&[1, 2, 3], now);
     let third = NodeId::new(3);
     let error = SnapshotError::TooLarge { file: "a part".to_owned(), bytes: 2, bytes_max: 1 };
-    replica.snapshot_done(now, SnapshotDone::Finished(Err(error)));
+    replica.checkpoint_done(now, CheckpointDone::Finished(Err(error)));
 
     let now = now.after(replica.consensus.setup.election_timeout);
     want_snapshot(&mut replica, now, Index::new(10));
@@ -462,9 +462,9 @@ fn a_late_local_snapshot_does_not_replace_a_newer_one() {
     install(&mut replica, now, newer);
     settle(&mut replica, now);
 
-    replica.snapshot_done(
+    replica.checkpoint_done(
         now,
-        SnapshotDone::Written(Ok(Written {
+        CheckpointDone::Written(Ok(Written {
             checkpoint: large(4).into(),
             damage: None,
             rewrite_error: None,

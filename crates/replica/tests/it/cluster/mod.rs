@@ -12,8 +12,8 @@ use bytes::Bytes;
 use quorate_log::{Choices, EntryKind, Identity, MemDisk, Options, SyncFailure, SyncJob};
 use quorate_raft::{Config, Index, Instant, NodeId, ReadTicket};
 use quorate_replica::{
-    Body, BoundedRead, CheckOutcome, CheckPolicy, EnqueueError, Fatal, Notice, OpenError,
-    PeerMessage, Replica, Setup, SnapshotJob, SnapshotPolicy,
+    Body, BoundedRead, CheckOutcome, CheckPolicy, CheckpointJob, EnqueueError, Fatal, Notice,
+    OpenError, PeerMessage, Replica, Setup, SnapshotPolicy,
 };
 
 mod ledger;
@@ -63,7 +63,7 @@ struct Member {
     job: Option<SyncJob<MemDisk>>,
     /// The earliest completion time of `job`.
     job_due: Instant,
-    snapshot_jobs: Vec<SnapshotJob<MemDisk>>,
+    checkpoint_jobs: Vec<CheckpointJob<MemDisk>>,
     /// The pending commands by sequence number.
     waiting: BTreeMap<u64, u64>,
     /// The pending reads, each with the ledger length that it must observe.
@@ -81,7 +81,7 @@ impl Member {
             stopped: None,
             job: None,
             job_due: Instant::default(),
-            snapshot_jobs: Vec::new(),
+            checkpoint_jobs: Vec::new(),
             waiting: BTreeMap::new(),
             reads: Vec::new(),
             length: 0,
@@ -232,7 +232,7 @@ impl Cluster {
         let member = &mut self.members[at];
         member.replica = None;
         member.job = None;
-        member.snapshot_jobs.clear();
+        member.checkpoint_jobs.clear();
         member.disk = member.disk.crash(&mut choices);
         member.waiting.clear();
         member.reads.clear();
@@ -467,9 +467,9 @@ impl Cluster {
                     Err(failure @ SyncFailure::Failed { .. }) => panic!("{failure}"),
                 }
             }
-            let done = if slow { 0 } else { member.snapshot_jobs.len() };
-            for job in member.snapshot_jobs.drain(..done) {
-                replica.snapshot_done(now, job.run());
+            let done = if slow { 0 } else { member.checkpoint_jobs.len() };
+            for job in member.checkpoint_jobs.drain(..done) {
+                replica.checkpoint_done(now, job.run());
             }
             if replica.deadline() <= now {
                 replica.timeout(now);
@@ -557,9 +557,9 @@ impl Cluster {
                 self.taken += u64::from(matches!(notice, Notice::Taken { .. }));
                 self.installed += u64::from(matches!(notice, Notice::Installed { .. }));
             }
-            member.snapshot_jobs.extend(effects.snapshot_jobs);
-            let long = member.snapshot_jobs.iter().filter(|job| job.is_long()).count();
-            assert!(long <= 1 && member.snapshot_jobs.len() - long <= 1, "one of each at a time");
+            member.checkpoint_jobs.extend(effects.checkpoint_jobs);
+            let long = member.checkpoint_jobs.iter().filter(|job| job.is_long()).count();
+            assert!(long <= 1 && member.checkpoint_jobs.len() - long <= 1, "one of each at a time");
             if let Some(job) = effects.job {
                 assert!(member.job.is_none(), "one job at a time");
                 member.job = Some(job);

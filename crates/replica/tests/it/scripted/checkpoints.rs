@@ -4,7 +4,7 @@ use std::ops::ControlFlow;
 
 use quorate_log::{Disk, Fault, OperationKind};
 use quorate_raft::EntryId;
-use quorate_replica::{Body, Notice, Replica, Setup, SnapshotJob, SnapshotPolicy};
+use quorate_replica::{Body, CheckpointJob, Notice, Replica, Setup, SnapshotPolicy};
 
 use super::{FULL, Journal, Member, internal, millis, three};
 
@@ -155,17 +155,17 @@ fn small_deltas_are_merged_in_steps_and_large_ones_stay() {
     let oldest = member.files("delta-").remove(0);
     member.holds_snapshot_jobs = true;
     member.checkpoint("c");
-    let mut job = member.snapshot_jobs.pop().unwrap();
+    let mut job = member.checkpoint_jobs.pop().unwrap();
     let mut merge_steps = 0;
     let done = loop {
         assert!(job.is_long());
-        merge_steps += u32::from(matches!(&job, SnapshotJob::Write(write) if write.is_merging()));
+        merge_steps += u32::from(matches!(&job, CheckpointJob::Write(write) if write.is_merging()));
         match job.step() {
             ControlFlow::Continue(rest) => job = rest,
             ControlFlow::Break(done) => break done,
         }
     };
-    member.replica.snapshot_done(member.now, done);
+    member.replica.checkpoint_done(member.now, done);
     member.release_snapshot_jobs();
     assert_eq!((merge_steps, member.delta_count()), (6, 2), "51 bytes are copied, 10 at a time");
     assert_eq!(member.files("delta-").len(), 4, "the older snapshot lists the merged deltas");

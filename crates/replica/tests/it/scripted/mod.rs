@@ -24,8 +24,8 @@ use bytes::Bytes;
 use quorate_log::{Block, BlockBuilder, Disk, EntryKind, MemDisk, SyncJob};
 use quorate_raft::{EntryId, Index, Instant, Message, NodeId, ReadTicket, Term, VoteResult};
 use quorate_replica::{
-    Append, ApplyJob, Body, EnqueueError, Fatal, HistoryId, Notice, PeerMessage, Proposals,
-    RejectReason, Replica, Setup, SnapshotJob,
+    Append, ApplyJob, Body, CheckpointJob, EnqueueError, Fatal, HistoryId, Notice, PeerMessage,
+    Proposals, RejectReason, Replica, Setup,
 };
 
 use journal::Journal;
@@ -46,9 +46,9 @@ struct Member {
     /// True if log writes wait for [`Self::sync`].
     is_stalled: bool,
     job: Option<SyncJob<MemDisk>>,
-    /// True if snapshot jobs wait in `snapshot_jobs`.
+    /// True if snapshot jobs wait in `checkpoint_jobs`.
     holds_snapshot_jobs: bool,
-    snapshot_jobs: Vec<SnapshotJob<MemDisk>>,
+    checkpoint_jobs: Vec<CheckpointJob<MemDisk>>,
     /// True if the state machine's job waits in `apply_job`.
     holds_apply_job: bool,
     apply_job: Option<ApplyJob<MemDisk, Journal>>,
@@ -112,7 +112,7 @@ impl Member {
             is_stalled: false,
             job: None,
             holds_snapshot_jobs: false,
-            snapshot_jobs: Vec::new(),
+            checkpoint_jobs: Vec::new(),
             holds_apply_job: false,
             apply_job: None,
             messages: Vec::new(),
@@ -184,7 +184,7 @@ impl Member {
         self.replies.extend(effects.replies);
         self.reads = self.reads.max(effects.reads);
         self.unanswered = self.unanswered.max(effects.unanswered);
-        self.snapshot_jobs.extend(effects.snapshot_jobs);
+        self.checkpoint_jobs.extend(effects.checkpoint_jobs);
         self.job = self.job.take().or(effects.job);
         self.apply_job = self.apply_job.take().or(effects.apply);
         let mut is_busy = effects.more;
@@ -196,8 +196,8 @@ impl Member {
             self.replica.synced(self.now, job.run().expect("the disk works"));
             is_busy = true;
         }
-        if let Some(job) = self.snapshot_jobs.pop_if(|_| !self.holds_snapshot_jobs) {
-            self.replica.snapshot_done(self.now, job.run());
+        if let Some(job) = self.checkpoint_jobs.pop_if(|_| !self.holds_snapshot_jobs) {
+            self.replica.checkpoint_done(self.now, job.run());
             is_busy = true;
         }
         Ok(is_busy)

@@ -327,12 +327,12 @@ fn serve(disk: &MemDisk, release: Release, bodies: &[Bytes]) -> String {
 fn settle(replica: &mut Replica<MemDisk, ServerState>, now: Instant) {
     loop {
         let effects = replica.poll_blocking(now).unwrap();
-        if !effects.more && effects.job.is_none() && effects.snapshot_jobs.is_empty() {
+        if !effects.more && effects.job.is_none() && effects.checkpoint_jobs.is_empty() {
             return;
         }
 
         effects.job.into_iter().for_each(|job| replica.synced(now, job.run().unwrap()));
-        effects.snapshot_jobs.into_iter().for_each(|job| replica.snapshot_done(now, job.run()));
+        effects.checkpoint_jobs.into_iter().for_each(|job| replica.checkpoint_done(now, job.run()));
     }
 }
 
