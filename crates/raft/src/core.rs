@@ -27,8 +27,8 @@ pub(crate) struct Core {
     pub(crate) config: Config,
     /// The latest time passed by the caller. Only [`Core::advance`] changes it, never backwards.
     pub(crate) now: Instant,
-    /// The value that `now` had when the caller last passed an earlier time. Such a call shows that
-    /// the caller's clock jumped backwards.
+    /// The value that `now` had when the caller's clock last jumped backwards. Leases that began
+    /// before the jump are no longer valid.
     pub(crate) clock_rewound_at: Option<Instant>,
     /// The lease promise made to a leader. It survives role changes.
     pub(crate) promise: Promise,
@@ -100,8 +100,8 @@ impl Core {
     /// campaign to found a cluster.
     ///
     /// Voters may campaign. A former voter may also campaign until its removal is known to be
-    /// committed (thesis 4.2.2). That member may have the longest log, so that no other member can
-    /// win. Its own vote is not part of the quorum.
+    /// committed (thesis 4.2.2). It may have the longest log, and then no other member could win.
+    /// The vote of a former voter is not part of its own quorum.
     pub(crate) fn can_campaign(&self) -> bool {
         if self.is_blank() {
             return !self.founders.incoming.is_empty();

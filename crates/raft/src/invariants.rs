@@ -275,7 +275,7 @@ mod tests {
         Raft::new(config, restored, Instant::default()).unwrap()
     }
 
-    /// Returns the message of the panic.
+    /// Runs a check that must panic, and returns the message of the panic.
     fn violation(check: impl FnOnce()) -> String {
         let panic = catch_unwind(AssertUnwindSafe(check)).expect_err("the check fails");
         let text = panic.downcast_ref::<&str>().map(|text| String::from(*text));
@@ -294,6 +294,8 @@ mod tests {
     #[test]
     fn each_damaged_part_of_a_leader_is_a_violation() {
         type Damage = fn(&mut crate::core::Core, &mut Leader);
+
+        // Each case damages the state in one way, and names the invariant that is then violated.
         let cases: [(Damage, &str); 4] = [
             (|core, _| core.commit_index = Index::new(9), "committed entries are in the log"),
             (|_, leader| leader.peers[0].sent = Index::new(9), "only entries of the log were sent"),
@@ -313,22 +315,27 @@ mod tests {
 
             damage(&mut raft.core, &mut leader);
             raft.role = Role::Leader(leader);
-            assert!(violation(|| check_state(&raft)).starts_with(expected), "{expected}");
+
+            let message = violation(|| check_state(&raft));
+            assert!(message.starts_with(expected), "{expected}: {message}");
         }
     }
 
     #[test]
     fn a_replaced_committed_entry_is_a_violation() {
-        for count in [1, 2] {
+        for commit_index in [1, 2] {
             let mut raft = founder();
             raft.core.log_terms.append(Term::new(1), 1);
-            raft.core.commit_index = Index::new(count);
+            raft.core.commit_index = Index::new(commit_index);
             let before = StateBefore::of(&raft);
             check_step(&before, &raft);
 
+            // Replace both entries of term 1 by entries of term 2.
             raft.core.log_terms.truncate(Index::ZERO);
             raft.core.log_terms.append(Term::new(2), 2);
-            assert!(violation(|| check_step(&before, &raft)).contains("keep their terms"));
+
+            let message = violation(|| check_step(&before, &raft));
+            assert!(message.contains("keep their terms"), "{message}");
         }
     }
 }

@@ -129,7 +129,8 @@ impl Raft {
     }
 
     /// Reports that a client of `peer` waits for the last entry, for example because `peer` has
-    /// forwarded it. The peer then learns of the commit without [`Config::linger`].
+    /// forwarded that entry. The leader then sends `peer` the new commit index immediately, instead
+    /// of delaying it by [`Config::linger`].
     pub fn on_forwarded(&mut self, peer: NodeId) {
         if let Role::Leader(leader) = &mut self.role {
             let last = self.core.log_terms.last_index();
@@ -137,8 +138,9 @@ impl Raft {
         }
     }
 
-    /// Returns the last entry that this follower has from its leader, unless that entry is durable.
-    /// If the disk is slow, pass it to the leader's [`Raft::on_received`].
+    /// Returns the index of the last entry that this follower has received but not yet synced, or
+    /// `None` if there is no such entry. If the disk is slow, the caller should report this index
+    /// to the leader's [`Raft::on_received`].
     #[must_use]
     pub fn unsynced_index(&self) -> Option<Index> {
         let Role::Follower(follower) = &self.role else { return None };
@@ -166,8 +168,8 @@ impl Raft {
         match &self.role {
             Role::Leader(leader) => match leader.transferring() {
                 Some(to) => Err(ProposeError::Transferring { to }),
-                // The leader was removed and is about to step down, or a founder has not stored the
-                // founding entry yet.
+                // Reject the proposal if the leader was removed and is about to step down, or if
+                // some founder has not stored the founding entry yet.
                 None if leader.is_removed(&self.core) || self.core.is_blank() => {
                     Err(ProposeError::NotLeader { leader: None })
                 }

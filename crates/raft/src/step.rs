@@ -32,7 +32,8 @@ impl Raft {
         self.apply_transition(transition);
 
         if was_blank && !self.core.is_blank() {
-            // Committing the founding entry may have allowed this member to campaign.
+            // The cluster is founded now, so this member may be a voter that needs an election
+            // timer.
             self.update_election_timer();
         }
 
@@ -102,7 +103,8 @@ impl Raft {
                 }
             }
             Message::Commit { last } => {
-                // By the Log Matching Property, a log with this entry has all earlier ones (§5.3).
+                // Commit up to `last` only if the log has that entry. By the Log Matching Property,
+                // all earlier entries then match the leader's too (§5.3).
                 if self.leader() == Some(from)
                     && self.core.log_terms.term_at(last.index) == Some(last.term)
                 {
@@ -139,7 +141,7 @@ impl Raft {
                     self.ignore(from, IgnoreReason::Role);
                 }
             },
-            // The term has already been adopted, and the message has no other content.
+            // The message only carries a term, which `receive` has already adopted.
             Message::HigherTerm => {}
             Message::PreVote { .. } | Message::PreVoteReply { .. } | Message::Vote { .. } => {
                 unreachable!("vote requests and pre-votes are handled earlier")
@@ -149,7 +151,7 @@ impl Raft {
         Transition::Stay
     }
 
-    /// Passes an AppendEntries from the leader of the current term to the follower.
+    /// Handles an AppendEntries from the leader of the current term, as a follower of that leader.
     fn on_append(&mut self, from: NodeId, append: &Append) {
         let follower = Self::follower_of(&mut self.role, &mut self.core, from);
         // Append first: the entries may contain a membership that starts or stops the election
@@ -158,7 +160,8 @@ impl Raft {
         follower.on_leader_heard(&mut self.core);
     }
 
-    /// Returns this member as a follower of `leader`, the leader of the current term.
+    /// Makes this member a follower of `leader`, the leader of the current term, unless it is one
+    /// already. Returns the follower's state.
     ///
     /// Figure 2, Candidates: on AppendEntries from a new leader, convert to follower.
     fn follower_of<'a>(role: &'a mut Role, core: &mut Core, leader: NodeId) -> &'a mut Follower {
@@ -205,14 +208,14 @@ impl Raft {
             Role::PreCandidate(pre_candidate) => {
                 pre_candidate.on_pre_vote_reply(&mut self.core, from, next_term, granted)
             }
-            // The pre-vote is over.
+            // Ignore a late reply: this member no longer collects pre-votes.
             Role::Follower(_) | Role::Candidate(_) | Role::Leader(_) => Transition::Stay,
         }
     }
 
     /// Figure 2, AppendEntries 1 and RequestVote 1: reject a request with a stale term (§5.1).
     fn on_lower_term(&mut self, from: NodeId, term: Term, message: &Message) {
-        // A stale leader or candidate needs a reply to learn the current term.
+        // Reply to a stale leader or candidate, so that it learns the current term and steps down.
         if message.is_from_leader() || matches!(message, Message::Vote { .. }) {
             self.core.send_at_once(from, Message::HigherTerm);
         }
@@ -312,9 +315,9 @@ impl Raft {
             return Err(Misbehaviour::SecondLeader { leader });
         }
 
-        // A leader has every committed entry (§5.4), and never overwrites its own entries. Its
-        // message must therefore agree with all entries that are committed or known to match its
-        // log.
+        // Compare the message with the entries that are committed or known to match the leader's
+        // log. A real leader never contradicts them: it has every committed entry (§5.4), and never
+        // overwrites its own entries.
         let verified = following.as_ref().map_or(Index::ZERO, |following| following.verified);
         let log_terms = &self.core.log_terms;
         let settled = self.core.commit_index.max(verified);
@@ -341,7 +344,8 @@ impl Raft {
         term: Term,
         message: &Message,
     ) -> Result<(), Misbehaviour> {
-        // A founder addresses the other founders without their data directory ids.
+        // Accept a vote request that names only this member's number. During the founding, a
+        // candidate does not know the data directory ids of the other founders.
         let is_request = matches!(message, Message::PreVote { .. } | Message::Vote { .. });
         let is_receiver = to == self.id() || is_request && to == NodeId::new(self.id().value());
         if !is_receiver || from == self.id() {

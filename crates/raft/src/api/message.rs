@@ -59,7 +59,8 @@ pub enum Message {
         /// The send time on the leader's clock. The follower only echoes it.
         sent_at: Instant,
     },
-    /// Informs an idle follower of a new commit index. It has no reply, and is no heartbeat.
+    /// Informs an idle follower of a new commit index. The follower does not reply, and does not
+    /// reset its election timer.
     Commit {
         /// The last committed entry that the follower has acknowledged.
         last: EntryId,
@@ -118,7 +119,7 @@ pub enum Message {
 }
 
 impl Message {
-    /// Returns whether only a leader sends this.
+    /// Returns whether only a leader sends this kind of message.
     pub(crate) const fn is_from_leader(&self) -> bool {
         matches!(
             self,

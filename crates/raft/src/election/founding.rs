@@ -50,13 +50,17 @@ impl Core {
         })
     }
 
-    /// Returns whether this member elects itself, as a sole founder or the only voter. Its disk may
-    /// be empty or an old copy, although its cluster has grown, and no vote would reveal that.
+    /// Returns whether this member can win an election alone, as the sole founder or the only
+    /// voter.
+    ///
+    /// Such a member waits before it campaigns. Its disk may be empty or an old copy of a cluster
+    /// that has grown since, and no other voter could refuse its election.
     pub(crate) fn is_only_voter(&self) -> bool {
         self.elects(|id| id == self.voter_id(self.id()))
     }
 
-    /// Returns the time until which the only voter waits for members of an existing cluster.
+    /// Returns the time at which the only voter may campaign. The delay lets the members of an
+    /// existing cluster reconnect first, which reveals that cluster.
     pub(crate) fn only_voter_deadline(&self) -> Instant {
         let reconnect_time = Config::reconnect_time_max(self.config.election_timeout_min);
         self.now.after(reconnect_time + reconnect_time / 4)
@@ -93,8 +97,9 @@ impl Core {
         }
     }
 
-    /// Aborts the founding after a message from a member that is not a founder. Such a member
-    /// proves that the cluster already exists, so this member waits for its leader.
+    /// Aborts the founding if `from`, the sender of a message, is not a founder. A sender from
+    /// outside the founders proves that the cluster already exists, so this member waits for its
+    /// leader.
     pub(crate) fn maybe_abort_founding(&mut self, from: NodeId) {
         if self.is_blank() && !self.founders.is_voter(self.voter_id(from)) {
             self.founders = Membership::default();

@@ -72,7 +72,8 @@ impl Core {
         }
     }
 
-    /// Uses up one fast candidacy.
+    /// Counts one candidacy against the limit of fast elections, and returns to normal timeouts
+    /// once the limit is reached.
     pub(crate) const fn count_candidacy(&mut self) {
         self.backoff = match self.backoff {
             ElectionBackoff::Fast { candidacies_left: 0 | 1 } | ElectionBackoff::Normal => {

@@ -9,7 +9,8 @@ use core::time::Duration;
 #[derive(Clone, Debug)]
 pub(crate) struct Rng(u64);
 
-/// Hashes nothing, because the state only selects the lengths of future timeouts.
+/// Hashes nothing. The generator only affects the lengths of future timeouts, so the exhaustive
+/// check treats members that differ only in it as equal.
 impl Hash for Rng {
     fn hash<H: Hasher>(&self, _: &mut H) {}
 }
@@ -45,14 +46,21 @@ mod tests {
         let most = Duration::from_nanos(6);
         let mut rng = Rng::new(1);
 
+        // Count the draws of each number of nanoseconds.
         let mut seen = [0_u32; 8];
         for _ in 0..1_000 {
             let drawn = rng.between(least, most);
             seen[usize::try_from(drawn.as_nanos()).unwrap()] += 1;
         }
 
-        assert_eq!([seen[0], seen[1], seen[2], seen[7]], [0; 4]);
-        assert!(seen[3..=6].iter().all(|&count| 150 < count), "not uniform: {seen:?}");
+        // A uniform distribution would draw each of the four values 250 times.
+        for (nanos, count) in seen.into_iter().enumerate() {
+            if (3..=6).contains(&nanos) {
+                assert!(150 < count, "not uniform: {seen:?}");
+            } else {
+                assert_eq!(count, 0, "{nanos} ns is outside the range");
+            }
+        }
     }
 
     #[test]

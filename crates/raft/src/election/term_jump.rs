@@ -25,7 +25,8 @@ const TERM_JUMP_MAX: u64 = 1 << 32;
 /// The state of a query for the voters' terms.
 #[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct TermQuery {
-    /// The high terms reported by each voter. Terms never decrease, so the replies do not expire.
+    /// The very high term that each voter has reported. Terms never decrease, so a report stays
+    /// valid.
     answers: BTreeMap<NodeId, Term>,
     /// The time of the last query.
     queried_at: Option<Instant>,

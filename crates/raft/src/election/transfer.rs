@@ -81,16 +81,17 @@ impl Leader {
             self.transfer = None;
             core.emit(Event::TransferFailed { to });
             if core.membership().is_joint() {
-                // No entries are appended during a transfer, so the final entry of this membership
-                // change may still be waiting.
+                // Continue the membership change. Its final entry may be overdue, because the
+                // leader appends nothing during a transfer.
                 self.maybe_end_change(core);
             }
             return;
         };
 
         if self.peers[slot].match_index < core.log_terms.last_index() {
-            // A founding leader may append after `TimeoutNow`. No resend is due until the successor
-            // has caught up again.
+            // Wait for the successor to catch up, and cancel any resend of `TimeoutNow`. A leader
+            // that completes the founding appends an entry even during a transfer. A resend that is
+            // due but never sent would keep the deadline in the past.
             self.transfer = Some(Transfer { sent_at: None, ..transfer });
             return;
         }

@@ -22,8 +22,8 @@ use crate::replication::progress::Progress;
 use crate::roles::leader::Leader;
 use crate::{EntryId, Index, Instant, Membership, NodeId, Proposed};
 
-/// The maximum number of voters. More voters need more messages and tolerate no more faults in
-/// practice. Quorum calculations are also quadratic.
+/// The maximum number of voters. More voters need more messages, and add no useful fault tolerance.
+/// The time to compute a quorum also grows with the square of their number.
 pub const VOTERS_MAX: usize = 31;
 
 /// The maximum number of voters and learners together. The leader replicates to each of them.
@@ -234,9 +234,9 @@ impl Leader {
             return Err(ChangeError::NotLeader { leader: None });
         }
 
-        // Until an entry of this term is committed, another member's log may hold an earlier change
-        // that could still be committed. The quorums of that change and the new one might not
-        // overlap.
+        // Reject the change until an entry of this term is committed. Before that, another member's
+        // log may hold an earlier change that could still be committed. The quorums of the two
+        // changes might not overlap.
         if core.commit_index < self.term_start {
             return Err(ChangeError::TermNotCommitted);
         }
@@ -289,7 +289,8 @@ impl Leader {
         self.add_peers(core, entry.index);
         self.mark_removed_peers(core, entry.index);
 
-        // A smaller quorum may already be enough for pending entries and reads.
+        // Check the pending entries and reads again. The new membership may have a smaller quorum,
+        // which they have already reached.
         self.maybe_commit(core);
         self.maybe_finish_round(core);
         self.maybe_begin_round(core);
@@ -351,10 +352,12 @@ impl Leader {
         });
     }
 
-    /// Returns the last index that may be sent to a peer. Non-voters receive only committed
-    /// entries. A candidate with an older membership may still need a non-voter's vote. A non-voter
-    /// with a longer log would refuse that vote. If it could not campaign either, the election
-    /// would stall.
+    /// Returns the last index that may be sent to a peer: the end of the log for a voter, and the
+    /// commit index for a non-voter.
+    ///
+    /// A candidate with an older membership may still need the non-voter's vote. If the non-voter
+    /// had uncommitted entries, it could refuse that vote because of its longer log. It cannot
+    /// campaign itself, so no leader would be elected.
     pub(crate) fn last_for(&self, core: &Core, id: NodeId) -> Index {
         if core.membership().is_voter(id) { core.log_terms.last_index() } else { core.commit_index }
     }
@@ -364,8 +367,10 @@ impl Leader {
     /// to step down.
     pub(crate) fn maybe_end_change(&mut self, core: &mut Core) {
         let index = core.memberships.current_index();
-        // An earlier leader may have committed the membership. The next membership entry must still
-        // wait until an entry of this term is committed (§5.4.2).
+
+        // Continue only if both the membership and an entry of this term are committed (§5.4.2).
+        // The first does not imply the second, because an earlier leader may have committed the
+        // membership.
         let is_committed = self.term_start <= core.commit_index && index <= core.commit_index;
         if !is_committed || self.transfer.is_some() {
             return;

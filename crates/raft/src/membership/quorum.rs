@@ -58,6 +58,11 @@ mod tests {
         ids.iter().copied().map(NodeId::new).collect()
     }
 
+    /// Returns whether the members with these ids are a quorum.
+    fn is_quorum(membership: &Membership, ids: &[u64]) -> bool {
+        agrees(membership, |id| ids.contains(&id.value()))
+    }
+
     /// Returns the largest value that a majority has reached, by trying every value.
     fn naive_half(voters: &BTreeSet<NodeId>, values: &[u64]) -> u64 {
         let mut of_voters: Vec<u64> =
@@ -78,6 +83,7 @@ mod tests {
 
     #[test]
     fn a_majority_is_more_than_half() {
+        // Each case has the number of voters, and the size of their smallest majority.
         let expected = [(1, 1), (2, 2), (3, 2), (4, 3), (5, 3), (6, 4), (7, 4)];
         for (voters, enough) in expected {
             assert_eq!(majority(voters), enough, "of {voters}");
@@ -93,11 +99,11 @@ mod tests {
     #[test]
     fn even_sizes_need_more_than_half() {
         let four = Membership::of_voters(nodes(&[1, 2, 3, 4]));
-        assert!(!agrees(&four, |id| id.value() <= 2));
-        assert!(agrees(&four, |id| id.value() <= 3));
+        assert!(!is_quorum(&four, &[1, 2]));
+        assert!(is_quorum(&four, &[1, 2, 3]));
 
         let two = Membership::of_voters(nodes(&[1, 2]));
-        assert!(!agrees(&two, |id| id.value() == 1));
+        assert!(!is_quorum(&two, &[1]));
     }
 
     #[test]
@@ -109,21 +115,23 @@ mod tests {
         };
 
         // A majority of the union agrees, but only one outgoing voter does.
-        assert!(!agrees(&joint, |id| id.value() <= 3));
-        assert!(agrees(&joint, |id| id.value() != 1 && id.value() != 5));
+        assert!(!is_quorum(&joint, &[1, 2, 3]));
+        assert!(is_quorum(&joint, &[2, 3, 4]));
     }
 
     #[test]
     fn learners_never_count() {
         let mut membership = Membership::of_voters(nodes(&[1, 2, 3]));
         membership.learners = nodes(&[4, 5]);
-        assert!(!agrees(&membership, |id| id.value() == 1 || 4 <= id.value()));
+
+        assert!(!is_quorum(&membership, &[1, 4, 5]));
     }
 
     #[test]
     fn equals_the_naive_definition() {
         let mut rng = Rng::new(42);
         for _ in 0..2_000 {
+            // Eight members have random values, and each half is a random subset of them.
             let values: Vec<u64> = (0..8).map(|_| rng.next() % 6).collect();
             let half = |rng: &mut Rng| -> BTreeSet<NodeId> {
                 (0..8).filter(|_| rng.next().is_multiple_of(2)).map(NodeId::new).collect()
@@ -135,6 +143,7 @@ mod tests {
             };
 
             let got = reached(&membership, |id| values[usize::try_from(id.value()).unwrap()]);
+
             let expected = match (membership.incoming.len(), membership.outgoing.len()) {
                 (0, _) => None,
                 (_, 0) => Some(naive_half(&membership.incoming, &values)),

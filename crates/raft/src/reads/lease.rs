@@ -182,21 +182,30 @@ mod tests {
 
     #[test]
     fn a_promise_lasts_for_the_lease_by_the_slowest_clock() {
+        // Each case has the duration in ms, the drift in thousandths, and the promise in ms.
         for (duration, drift, support) in [(800, 100, 880), (1, 0, 1), (900, 1000, 1800)] {
             let lease =
                 LeaseConfig { duration: Duration::from_millis(duration), clock_drift_max: drift };
+
             assert_eq!(lease.support(), Duration::from_millis(support));
             assert_eq!(lease.usable(lease.support()), lease.duration);
         }
+    }
 
-        let odd = LeaseConfig { duration: Duration::from_nanos(3), clock_drift_max: 1 };
-        assert_eq!(odd.support(), Duration::from_nanos(4), "the promise is rounded up");
-        assert_eq!(odd.usable(Duration::from_nanos(3)), Duration::from_nanos(2));
+    #[test]
+    fn the_drift_is_rounded_up() {
+        // A thousandth of three nanoseconds is rounded up to one nanosecond.
+        let lease = LeaseConfig { duration: Duration::from_nanos(3), clock_drift_max: 1 };
+
+        assert_eq!(lease.support(), Duration::from_nanos(4));
+        assert_eq!(lease.usable(Duration::from_nanos(3)), Duration::from_nanos(2));
     }
 
     #[test]
     fn a_lease_is_capped_by_the_promise_and_the_duration() {
         let lease = LeaseConfig { duration: Duration::from_millis(800), clock_drift_max: 100 };
+
+        // The leader subtracts the drift of 80 ms from each promise.
         assert_eq!(lease.usable(Duration::ZERO), Duration::ZERO);
         assert_eq!(lease.usable(Duration::from_millis(440)), Duration::from_millis(360));
         assert_eq!(lease.usable(Duration::from_millis(79)), Duration::ZERO);

@@ -13,10 +13,11 @@
 //!
 //! Two rules save messages:
 //!
-//! - A follower's request is sent after its reads arrived, so it replaces that follower's reply.
-//!   If the two members are a quorum, those reads need no round.
-//! - If a round closely follows another, it first asks only the quorum that confirmed that one.
-//!   It asks the other voters after [`Config::linger`](crate::Config::linger).
+//! - A follower sends its request after its reads have arrived, so the request itself confirms
+//!   that this follower still follows the leader. If the two members form a quorum, those reads
+//!   need no round.
+//! - If a round closely follows another, the leader first asks only the voters that confirmed the
+//!   previous round. It asks the other voters after [`Config::linger`](crate::Config::linger).
 
 pub(crate) mod lease;
 
@@ -68,7 +69,8 @@ impl Leader {
         }
     }
 
-    /// Asks the remaining voters if the current round has waited too long for the prompt ones.
+    /// Sends heartbeats to the voters that the current round has not asked yet, if the voters that
+    /// it asked first have not confirmed it within `linger`.
     pub(crate) fn maybe_widen_round(&mut self, core: &mut Core) {
         if self.rounds.deadline() <= core.now {
             self.rounds.widen_at = None;
@@ -76,7 +78,8 @@ impl Leader {
         }
     }
 
-    /// Sends heartbeats to voters. `selects` receives whether a voter confirmed the last round.
+    /// Sends a heartbeat to each voter for which `selects` returns true. The argument of `selects`
+    /// is whether that voter confirmed the previous round.
     fn ask_voters(&mut self, core: &mut Core, selects: impl Fn(bool) -> bool) {
         for slot in 0..self.peers.len() {
             let id = self.peers[slot].id;
@@ -122,8 +125,9 @@ impl Leader {
         }
     }
 
-    /// Answers a follower. Its reads must not wait for the sync of an append that is in flight, so
-    /// it receives the commit index now.
+    /// Sends a follower its read index. If the follower has entries that the read needs but does
+    /// not know that they are committed, it also receives the commit index now. Otherwise its reads
+    /// would wait until it has synced the append in flight.
     fn confirm_remote(
         &mut self,
         core: &mut Core,
@@ -194,9 +198,10 @@ pub(crate) struct Rounds {
     next: Readers,
     /// The peers that confirmed the last finished round.
     prompt: Vec<NodeId>,
-    /// The time before which a new round asks only those peers.
+    /// The time until which a new round first asks only the peers in `prompt`.
     busy_until: Instant,
-    /// The time at which the current round asks the other voters, unless it has asked them.
+    /// The time at which the current round also asks the voters outside `prompt`, or `None` if it
+    /// has asked all voters.
     widen_at: Option<Instant>,
 }
 

@@ -171,9 +171,9 @@ impl LogTerms {
         None
     }
 
-    /// Checks `append` against the entries up to `settled`, which any valid leader must have.
-    /// Returns the index of one that cannot be in the sender's log. Entries before the base are not
-    /// compared.
+    /// Compares `append` with this log's entries up to `settled`, which any valid leader must have.
+    /// If the sender's log differs from them, returns the index of a differing entry. Entries
+    /// before the base are not compared.
     pub(crate) fn contradicted_by(&self, append: &Append, settled: Index) -> Option<Index> {
         if self.is_contradicted_by(append.previous, settled) {
             return Some(settled.min(append.previous.index));
@@ -240,6 +240,7 @@ mod tests {
     use crate::election::rng::Rng;
     use alloc::vec;
 
+    /// Returns a log with one entry for each of these terms.
     fn log_of(terms: &[u64]) -> LogTerms {
         let mut log_terms = LogTerms::default();
         for &term in terms {
@@ -267,6 +268,7 @@ mod tests {
     #[test]
     fn an_empty_log_ends_before_the_first_entry() {
         let log_terms = LogTerms::default();
+
         assert_eq!(log_terms.last(), EntryId::ZERO);
         assert_eq!(log_terms.term_at(at(0)), Some(Term::ZERO));
         assert_eq!(log_terms.term_at(at(1)), None);
@@ -274,15 +276,21 @@ mod tests {
         assert!(log_terms.is_valid());
     }
 
+    fn id(index: u64, term: u64) -> EntryId {
+        EntryId::new(Term::new(term), at(index))
+    }
+
     #[test]
     fn the_hint_skips_higher_terms() {
         let log_terms = log_of(&[1, 1, 4, 4, 6]);
-        let hint = |index, term| log_terms.last_at_or_below(at(index), Term::new(term));
-        assert_eq!(hint(5, 6), Some(EntryId::new(Term::new(6), at(5))));
-        assert_eq!(hint(5, 5), Some(EntryId::new(Term::new(4), at(4))));
-        assert_eq!(hint(9, 3), Some(EntryId::new(Term::new(1), at(2))));
-        assert_eq!(hint(1, 3), Some(EntryId::new(Term::new(1), at(1))));
-        assert_eq!(hint(9, 0), Some(EntryId::ZERO));
+        let hint = |limit: EntryId| log_terms.last_at_or_below(limit.index, limit.term);
+
+        // The hint is the last entry that exceeds neither the index nor the term of the limit.
+        assert_eq!(hint(id(5, 6)), Some(id(5, 6)));
+        assert_eq!(hint(id(5, 5)), Some(id(4, 4)));
+        assert_eq!(hint(id(9, 3)), Some(id(2, 1)));
+        assert_eq!(hint(id(1, 3)), Some(id(1, 1)));
+        assert_eq!(hint(id(9, 0)), Some(EntryId::ZERO));
     }
 
     #[test]
@@ -296,24 +304,45 @@ mod tests {
         assert_eq!(log_terms, LogTerms::default());
     }
 
-    #[test]
-    fn compaction_discards_earlier_terms() {
+    /// Returns a log with the terms 1, 1, 4, 4, 6, which is compacted up to its third entry.
+    fn compacted_log() -> LogTerms {
         let mut log_terms = log_of(&[1, 1, 4, 4, 6]);
-        log_terms.compact(EntryId::new(Term::new(4), at(3)));
+        log_terms.compact(id(3, 4));
+        log_terms
+    }
+
+    #[test]
+    fn compaction_discards_the_terms_before_the_base() {
+        let log_terms = compacted_log();
 
         assert!(log_terms.is_valid());
-        assert_eq!(log_terms.base(), EntryId::new(Term::new(4), at(3)));
-        assert_eq!(
-            (log_terms.term_at(at(2)), log_terms.term_at(at(3))),
-            (None, Some(Term::new(4)))
-        );
-        assert_eq!(log_terms.last_at_or_below(at(5), Term::new(3)), None, "before the base");
+        assert_eq!(log_terms.base(), id(3, 4));
+        assert_eq!(log_terms.term_at(at(2)), None);
+        assert_eq!(log_terms.term_at(at(3)), Some(Term::new(4)));
+    }
+
+    #[test]
+    fn a_compacted_log_has_no_hint_before_its_base() {
+        let log_terms = compacted_log();
+
+        assert_eq!(log_terms.last_at_or_below(at(5), Term::new(3)), None);
         assert_eq!(log_terms.last_at_or_below(at(5), Term::new(5)), Some(log_terms.entry(at(4))));
+    }
+
+    #[test]
+    fn a_compacted_log_finds_conflicts_after_its_base() {
+        let log_terms = compacted_log();
+
         assert_eq!(log_terms.find_conflict(at(0), &runs_of(&[1, 1, 4, 4, 6])), None);
         assert_eq!(log_terms.find_conflict(at(0), &runs_of(&[1, 1, 4, 5])), Some(at(4)));
+    }
 
-        log_terms.compact(EntryId::new(Term::new(6), at(5)));
-        assert_eq!(log_terms, LogTerms::after(EntryId::new(Term::new(6), at(5))));
+    #[test]
+    fn a_fully_compacted_log_continues_in_the_term_of_its_base() {
+        let mut log_terms = compacted_log();
+
+        log_terms.compact(id(5, 6));
+        assert_eq!(log_terms, LogTerms::after(id(5, 6)));
 
         log_terms.append(Term::new(6), 2);
         assert!(log_terms.is_valid());
@@ -332,6 +361,7 @@ mod tests {
                 let end = log_terms.last_index().value();
                 let between = |random: u64| base + random % (end - base + 1);
 
+                // Truncate, compact or append at random. The model keeps its compacted entries.
                 if rng.next().is_multiple_of(4) {
                     let last = between(rng.next());
                     log_terms.truncate(at(last));
@@ -372,7 +402,7 @@ mod tests {
             assert_eq!(log_terms.runs(at(first), at(last)), runs_of(&model[from..]));
         }
 
-        // Some other log that shares a prefix with this one.
+        // Find the first conflict with a random log that shares a prefix with this one.
         let shared = rng.next() % (last + 1);
         let mut other = model[..usize::try_from(shared).unwrap()].to_vec();
         for _ in 0..rng.next() % 4 {
@@ -384,6 +414,7 @@ mod tests {
         let missing = missing.map(|(_, index)| at(index));
         assert_eq!(log_terms.find_conflict(Index::ZERO, &runs_of(&other)), missing);
 
+        // Find the hint for a random index and term.
         let index = rng.next() % (last + 2);
         let above = rng.next() % 12;
         let hint = (base..=index.min(last)).rev().find(|&i| term(i).unwrap() <= above);
@@ -393,17 +424,16 @@ mod tests {
 
     #[test]
     fn each_broken_invariant_makes_the_log_invalid() {
-        let id = |(index, term)| EntryId::new(Term::new(term), Index::new(index));
-        let is_valid = |starts: &[(u64, u64)], last| {
-            let starts = starts.iter().copied().map(id).collect();
-            LogTerms { base: id((4, 2)), starts, last: Index::new(last) }.is_valid()
+        // Each log has the base 4@2. `starts` lists the first entry of each term.
+        let is_valid = |starts: &[EntryId], last| {
+            LogTerms { base: id(4, 2), starts: starts.to_vec(), last }.is_valid()
         };
 
-        assert!(is_valid(&[(5, 2), (6, 3)], 6));
-        assert!(!is_valid(&[(5, 2), (5, 3)], 6), "the indexes do not rise");
-        assert!(!is_valid(&[(5, 2), (6, 2)], 6), "the terms do not rise");
-        assert!(!is_valid(&[(6, 2)], 6), "a gap follows the base");
-        assert!(!is_valid(&[(5, 1)], 6), "the term is below the base's");
-        assert!(!is_valid(&[(5, 2), (7, 3)], 6), "a term starts after the last entry");
+        assert!(is_valid(&[id(5, 2), id(6, 3)], at(6)));
+        assert!(!is_valid(&[id(5, 2), id(5, 3)], at(6)), "the indexes do not rise");
+        assert!(!is_valid(&[id(5, 2), id(6, 2)], at(6)), "the terms do not rise");
+        assert!(!is_valid(&[id(6, 2)], at(6)), "a gap follows the base");
+        assert!(!is_valid(&[id(5, 1)], at(6)), "the term is below the base's");
+        assert!(!is_valid(&[id(5, 2), id(7, 3)], at(6)), "a term starts after the last entry");
     }
 }

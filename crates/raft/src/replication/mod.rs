@@ -26,9 +26,9 @@ impl Leader {
     /// Figure 2, Leaders: send AppendEntries with the entries starting at `next_index`.
     ///
     /// A repeated probe carries only one entry, because the peer may be down or its disk stalled.
-    /// That entry makes the reply wait for the peer's disk. A stalled peer would acknowledge an
-    /// empty probe, and the leader would resume pipelining. However, a large entry is always left
-    /// out of a probe.
+    /// It is not empty, so that the reply waits for the peer's disk. A stalled peer would
+    /// acknowledge an empty probe, and the leader would resume pipelining. Only an entry above
+    /// [`PROBE_BYTES_MAX`] is left out of a probe.
     pub(crate) fn pull(&mut self, core: &Core, to: NodeId, log: &impl Sizes) -> Option<Envelope> {
         let slot = self.slot(to)?;
         if self.peers[slot].next_index.previous() < core.log_terms.base().index {
@@ -72,7 +72,8 @@ impl Leader {
                 }
 
                 if !peer.unsynced.is_empty() {
-                    // The peer reserves disk space for one full window, and no more.
+                    // Limit the unsynced and in-flight bytes together to one full window. The peer
+                    // reserves only that much disk space.
                     let unacknowledged = in_flight + peer.unsynced.bytes();
                     let reserve = config.inflight_bytes_max.saturating_sub(unacknowledged);
                     free_bytes = free_bytes.min(reserve);
@@ -89,7 +90,8 @@ impl Leader {
         assert!(count <= count_max, "the log was asked for {count_max} entries at most");
         assert!((count == 0) == (count_max == 0), "one entry always fits");
 
-        // One entry may be larger than the rest of the window; it waits until the window is empty.
+        // Send nothing if even one entry exceeds the rest of the window. That entry waits until the
+        // window is empty.
         if free_bytes < bytes {
             return None;
         }
@@ -134,7 +136,8 @@ impl Leader {
         let last = self.last_for(core, self.peers[slot].id);
         let peer = &mut self.peers[slot];
         if peer.sent < match_index {
-            // These entries were never sent. Accepting the reply could commit unreplicated entries.
+            // Ignore an acknowledgement of entries that were never sent. Accepting it could commit
+            // entries that the peer does not have.
             core.emit(Event::MessageIgnored { from: peer.id, reason: IgnoreReason::Stale });
             return;
         }
@@ -227,7 +230,9 @@ impl Leader {
     pub(crate) fn maybe_probe_behind_appends(&mut self, core: &mut Core, slot: usize) {
         let peer = &mut self.peers[slot];
         let PeerState::Replicating(window) = &peer.state else { return };
-        // The acknowledgement of a received append can be lost too.
+
+        // Measure from the oldest unacknowledged append. That includes appends which the peer has
+        // reported as received, because their acknowledgements can be lost too.
         let Some(oldest_at) = peer.unsynced.oldest_at().or(window.oldest_at()) else { return };
 
         let config = &core.config;

@@ -94,7 +94,8 @@ impl PendingWrites {
     pub(crate) fn stage_entries(&mut self, log_terms: &LogTerms, first: Index, source: Source) {
         assert!(first <= log_terms.last_index().next(), "entries follow the log without a gap");
 
-        // Each membership has its own payload, so it needs its own write.
+        // Seal the staged write if its entries have another source. A membership entry always
+        // starts a new write, because a write carries only one membership.
         let is_separate = matches!(source, Source::Membership(_));
         if self.staged_entries.as_ref().is_some_and(|staged| is_separate || staged.source != source)
         {
@@ -201,7 +202,8 @@ impl PendingWrites {
     }
 }
 
-/// Hashes receipts relative to the newest one, so the number of completed writes has no effect.
+/// Hashes each receipt by its distance from the newest one. The exhaustive check then treats
+/// members as equal if they differ only in their number of completed writes.
 impl Hash for PendingWrites {
     fn hash<H: Hasher>(&self, state: &mut H) {
         let Self {
@@ -234,6 +236,10 @@ mod tests {
         Index::new(index)
     }
 
+    fn entry(index: u64, term: u64) -> EntryId {
+        EntryId::new(Term::new(term), at(index))
+    }
+
     /// The log terms and pending writes, paired as in the core.
     struct Log {
         log_terms: LogTerms,
@@ -248,10 +254,11 @@ mod tests {
             }
         }
 
-        fn put(&mut self, first: u64, term: u64, count: u64, source: Source) {
-            self.writes.stage_entries(&self.log_terms, at(first), source);
-            self.log_terms.truncate(at(first).previous());
-            self.log_terms.append(Term::new(term), count);
+        /// Replaces the log from the entry `first` on with `count` entries of that entry's term.
+        fn put(&mut self, first: EntryId, count: u64, source: Source) {
+            self.writes.stage_entries(&self.log_terms, first.index, source);
+            self.log_terms.truncate(first.index.previous());
+            self.log_terms.append(first.term, count);
         }
 
         fn take(&mut self) -> Write {
@@ -262,39 +269,49 @@ mod tests {
     #[test]
     fn a_confirmation_covers_all_earlier_writes() {
         let mut log = Log::new();
-        log.put(1, 1, 2, Source::Proposal);
+        log.put(entry(1, 1), 2, Source::Proposal);
         let _first = log.take();
-        log.put(3, 1, 2, Source::Proposal);
+        log.put(entry(3, 1), 2, Source::Proposal);
         let second = log.take();
         assert_eq!(log.writes.durable_index(), at(0));
 
-        assert!(log.writes.persisted(second.receipt));
+        let is_new = log.writes.persisted(second.receipt);
+
+        assert!(is_new);
         assert_eq!(log.writes.durable_index(), at(4));
     }
 
     #[test]
     fn unknown_and_repeated_receipts_change_nothing() {
         let mut log = Log::new();
-        log.put(1, 1, 2, Source::Proposal);
-        assert!(!log.writes.persisted(Receipt(1)));
-        assert_eq!(log.writes.durable_index(), at(0), "nothing was handed out yet");
+        log.put(entry(1, 1), 2, Source::Proposal);
+
+        let is_new = log.writes.persisted(Receipt(1));
+        assert!(!is_new, "no write was handed out yet");
+        assert_eq!(log.writes.durable_index(), at(0));
 
         let write = log.take();
-        assert!(!log.writes.persisted(Receipt(9)));
-        assert!(log.writes.persisted(write.receipt));
-        assert!(!log.writes.persisted(write.receipt));
+        let is_new = log.writes.persisted(Receipt(9));
+        assert!(!is_new, "the receipt is unknown");
+
+        let is_new = log.writes.persisted(write.receipt);
+        assert!(is_new);
+
+        let is_new = log.writes.persisted(write.receipt);
+        assert!(!is_new, "the receipt is a duplicate");
     }
 
     #[test]
     fn a_rewritten_index_is_durable_only_with_the_second_write() {
         let mut log = Log::new();
-        log.put(1, 1, 5, Source::Received);
+        log.put(entry(1, 1), 5, Source::Received);
         let first = log.take();
-        log.put(3, 2, 3, Source::Received);
+        log.put(entry(3, 2), 3, Source::Received);
         let second = log.take();
 
         log.writes.persisted(first.receipt);
         assert_eq!(log.writes.durable_index(), at(2), "indexes 3 to 5 were rewritten since");
+
         log.writes.persisted(second.receipt);
         assert_eq!(log.writes.durable_index(), at(5));
     }
@@ -302,20 +319,21 @@ mod tests {
     #[test]
     fn truncation_lowers_the_durable_index() {
         let mut log = Log::new();
-        log.put(1, 1, 5, Source::Received);
+        log.put(entry(1, 1), 5, Source::Received);
         let write = log.take();
         log.writes.persisted(write.receipt);
 
-        log.put(4, 2, 1, Source::Received);
+        log.put(entry(4, 2), 1, Source::Received);
+
         assert_eq!(log.writes.durable_index(), at(3));
     }
 
     #[test]
     fn entries_of_one_source_share_a_write() {
         let mut log = Log::new();
-        log.put(1, 1, 2, Source::Received);
-        log.put(3, 2, 2, Source::Received);
-        log.put(2, 3, 1, Source::Received);
+        log.put(entry(1, 1), 2, Source::Received);
+        log.put(entry(3, 2), 2, Source::Received);
+        log.put(entry(2, 3), 1, Source::Received);
 
         let entries = log.take().entries.expect("entries were staged");
         let runs = vec![Run { term: Term::new(1), count: 1 }, Run { term: Term::new(3), count: 1 }];
@@ -326,9 +344,9 @@ mod tests {
     #[test]
     fn entries_of_two_sources_come_in_two_writes() {
         let mut log = Log::new();
-        log.put(1, 1, 1, Source::TermStart);
-        log.put(2, 1, 3, Source::Proposal);
-        log.put(2, 2, 1, Source::Received);
+        log.put(entry(1, 1), 1, Source::TermStart);
+        log.put(entry(2, 1), 3, Source::Proposal);
+        log.put(entry(2, 2), 1, Source::Received);
 
         let writes = [log.take(), log.take(), log.take()];
         assert!(!log.writes.has_write());
@@ -347,19 +365,21 @@ mod tests {
     #[test]
     fn a_reset_makes_only_the_snapshot_durable() {
         let mut log = Log::new();
-        log.put(1, 1, 9, Source::Received);
+        log.put(entry(1, 1), 9, Source::Received);
         let first = log.take();
-        log.put(10, 1, 1, Source::Received);
+        log.put(entry(10, 1), 1, Source::Received);
 
+        // A snapshot replaces the log while one write is in flight and another one is staged.
         let last_included = EntryId::new(Term::new(2), at(7));
         log.writes.reset(&log.log_terms, last_included);
         log.log_terms.reset(last_included);
-        log.put(8, 2, 2, Source::Received);
+        log.put(entry(8, 2), 2, Source::Received);
         assert_eq!(log.writes.durable_index(), at(7));
 
         let second = log.take();
         let third = log.take();
-        assert!(second.reset.is_none() && second.entries.is_some(), "it was staged before");
+        assert_eq!(second.reset, None, "entry 10 was staged before the reset");
+        assert!(second.entries.is_some());
         assert_eq!(third.reset, Some(last_included));
         assert_eq!(third.entries.expect("entries were staged").first, at(8));
 
@@ -379,9 +399,9 @@ mod tests {
     fn each_membership_has_a_write_of_its_own() {
         let mut log = Log::new();
         let [one, other] = [1, 2].map(|id| Membership::of_voters([NodeId::new(id)]));
-        log.put(1, 1, 1, Source::Membership(one.clone()));
-        log.put(2, 1, 1, Source::Membership(one.clone()));
-        log.put(3, 1, 1, Source::Membership(other.clone()));
+        log.put(entry(1, 1), 1, Source::Membership(one.clone()));
+        log.put(entry(2, 1), 1, Source::Membership(one.clone()));
+        log.put(entry(3, 1), 1, Source::Membership(other.clone()));
 
         for (index, membership) in [(1, &one), (2, &one), (3, &other)] {
             let entries = log.take().entries.expect("entries were staged");

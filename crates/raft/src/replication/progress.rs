@@ -18,8 +18,9 @@ use core::time::Duration;
 use crate::reads::lease::Support;
 use crate::{Config, Index, Instant, NodeId};
 
-/// The number of appends that a peer may hold without a sync, as a multiple of the window's limit.
-/// Each of them needs a record in the peer's log, so their bytes alone are no sufficient limit.
+/// The maximum number of appends that a peer may hold without a sync, as a multiple of
+/// [`Config::inflight_appends_max`]. A limit on bytes is not enough, because even a tiny append
+/// needs a record in the peer's log.
 const UNSYNCED_WINDOWS_MAX: usize = 512;
 
 /// The leader's state for one peer.
@@ -35,8 +36,8 @@ pub(crate) struct Progress {
     pub(crate) state: PeerState,
     /// The limit on bytes in flight on the current connection.
     pub(crate) congestion: CongestionWindow,
-    /// The appends that a probe follows because they are overdue. Their acknowledgements still
-    /// adjust `congestion`.
+    /// The unacknowledged appends that were in flight when the leader started to probe after a
+    /// stall. If their acknowledgements arrive late, they still adjust `congestion`.
     overdue: Inflights,
     /// The appends that the peer has received, but not acknowledged as durable.
     pub(crate) unsynced: Inflights,
@@ -54,9 +55,10 @@ pub(crate) struct Progress {
     pub(crate) support: Support,
     /// The highest commit index sent to the peer.
     pub(crate) sent_commit: Index,
-    /// The highest index for whose commit a client of the peer waits.
+    /// The highest index that a client of the peer is waiting to see committed.
     pub(crate) awaited: Index,
-    /// True if the last append was sent within [`Config::linger`] of an acknowledgement.
+    /// True if the last append was sent within [`Config::linger`] of an acknowledgement. Another
+    /// append is then likely to follow soon.
     pub(crate) is_busy: bool,
 }
 
@@ -227,7 +229,8 @@ impl Progress {
                 let mut window = Inflights::default();
                 self.next_index = self.match_index.next();
                 if self.match_index < probe.last {
-                    // The rest of the probe's entries still waits for the peer's disk.
+                    // Keep the probe in the window, because some of its entries still wait for the
+                    // peer's disk.
                     self.next_index = probe.last.next();
                     window.push(*probe);
                 }
@@ -252,7 +255,8 @@ impl Progress {
 
     /// Handles a report that the peer has the entries up to `index`, at least in memory.
     ///
-    /// The report is ignored once the peer holds too much, so that the window closes again.
+    /// The report is ignored if the peer already holds the maximum of unsynced appends or bytes.
+    /// The appends then stay in the window, which stops the leader from sending more.
     pub(crate) fn on_received(&mut self, config: &Config, index: Index, now: Instant) {
         let count_max = config.inflight_appends_max.saturating_mul(UNSYNCED_WINDOWS_MAX);
         if count_max <= self.unsynced.count() || config.inflight_bytes_max <= self.unsynced.bytes {
@@ -285,15 +289,16 @@ impl Progress {
         self.unsynced.appends.back().map_or(self.match_index, |sent| sent.last)
     }
 
-    /// Starts probing at `next_index`. Appends in flight before that index become overdue, unless
-    /// they have no payload to measure.
+    /// Starts probing at `next_index`. If the probe directly follows the appends in flight, they
+    /// are kept in `overdue`. Appends without a payload are not kept, because their
+    /// acknowledgements do not measure the speed of the link.
     pub(crate) fn probe(&mut self, next_index: Index, now: Instant) {
         assert!(self.match_index < next_index, "entries that match are never sent again");
 
         let is_behind_appends = self.next_index == next_index;
         self.next_index = next_index;
         if !is_behind_appends {
-            // The peer may have restarted, and lost the entries that it had not synced.
+            // Forget the peer's reports of unsynced entries. It may have restarted and lost them.
             self.unsynced = Inflights::default();
         }
 
@@ -341,8 +346,9 @@ const SMALL_BYTES_MAX: u64 = 16 * 1024;
 /// of the bytes that were in flight.
 const GROWTH_MAX: u64 = 4;
 
-/// The time allowed for an acknowledgement, in round trips of a small append. An append waits for
-/// the peer's current write and then for its own, so the window grows only with a factor above two.
+/// The time allowed for an acknowledgement, in round trips of a small append. An append may wait
+/// for the peer's current write and then for its own, which is two round trips. The factor must
+/// exceed two, or the window would never grow on a slow disk.
 const LATENCY_FACTOR: u32 = 4;
 
 /// The number of appends that fill the window. Several are needed to keep the link busy.
@@ -468,7 +474,8 @@ mod tests {
 
     #[test]
     fn only_a_probe_behind_a_payload_keeps_the_appends_in_flight() {
-        let overdue = |bytes, next_index| {
+        // Sends entry 1, probes at `next_index`, and returns the number of overdue appends.
+        let overdue_count = |bytes, next_index| {
             let previous = Index::ZERO;
             let last = Index::new(1);
             let at = Instant::default();
@@ -476,11 +483,14 @@ mod tests {
             peer.state = PeerState::Replicating(Inflights::default());
 
             peer.on_sent(Inflight { previous, last, bytes, in_flight: bytes, at });
-            peer.probe(Index::new(next_index), at);
+            peer.probe(next_index, at);
             peer.overdue.count()
         };
+        let payload_bytes = 9;
 
-        assert_eq!([overdue(9, 2), overdue(9, 1), overdue(0, 2)], [1, 0, 0]);
+        assert_eq!(overdue_count(payload_bytes, Index::new(2)), 1);
+        assert_eq!(overdue_count(payload_bytes, Index::new(1)), 0, "the probe repeats the entry");
+        assert_eq!(overdue_count(0, Index::new(2)), 0, "the append has no payload");
     }
 
     #[test]
@@ -488,22 +498,39 @@ mod tests {
         assert_eq!(window_after(10, |_| Duration::from_millis(900)), WINDOW_BYTES_MAX);
     }
 
+    /// The size of the window before the acknowledgement in [`window_after_acknowledgement`].
+    const WINDOW_BYTES: u64 = 1 << 20;
+
+    /// Returns the size of the window after an append of `bytes` was acknowledged in `elapsed`.
+    /// `sample` is the round-trip time of the previous small append.
+    fn window_after_acknowledgement(bytes: u64, elapsed: Duration, sample: Duration) -> u64 {
+        let mut window = CongestionWindow { bytes: WINDOW_BYTES, sample, latency: Duration::ZERO };
+        let at = Instant::default();
+        let sent =
+            Inflight { previous: Index::ZERO, last: Index::ZERO, bytes, in_flight: bytes, at };
+
+        window.on_acknowledged(&sent, at.after(elapsed), &config());
+        window.bytes()
+    }
+
     #[test]
-    fn a_late_acknowledgement_halves_the_window_unless_it_confirms_the_latency() {
-        let full = 1 << 20;
-        let after = |bytes, milliseconds, sample| {
-            let sample = Duration::from_millis(sample);
-            let mut window = CongestionWindow { bytes: full, sample, latency: Duration::ZERO };
-            let previous = Index::ZERO;
-            let last = Index::ZERO;
-            let at = Instant::default();
-            let sent = Inflight { previous, last, bytes, in_flight: bytes, at };
+    fn a_late_acknowledgement_of_a_large_append_halves_the_window() {
+        let large = 16_385;
+        let timely = config().election_timeout_min / 2;
+        let late = timely + Duration::from_millis(1);
 
-            window.on_acknowledged(&sent, at.after(Duration::from_millis(milliseconds)), &config());
-            window.bytes()
-        };
+        assert_eq!(window_after_acknowledgement(large, timely, late), WINDOW_BYTES);
+        assert_eq!(window_after_acknowledgement(large, late, late), WINDOW_BYTES / 2);
+    }
 
-        assert_eq!([after(16_385, 500, 501), after(16_385, 501, 501)], [full, full / 2]);
-        assert_eq!([after(16_384, 501, 501), after(16_384, 501, 1)], [full, full / 2]);
+    #[test]
+    fn a_late_acknowledgement_of_a_small_append_keeps_the_window_if_the_last_one_was_late_too() {
+        let small = 16_384;
+        let fast = Duration::from_millis(1);
+        let late = Duration::from_millis(501);
+
+        // Two slow samples in a row show a high latency, and not a full link.
+        assert_eq!(window_after_acknowledgement(small, late, late), WINDOW_BYTES);
+        assert_eq!(window_after_acknowledgement(small, late, fast), WINDOW_BYTES / 2);
     }
 }

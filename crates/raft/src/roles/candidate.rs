@@ -24,10 +24,11 @@ pub(crate) struct PreCandidate {
     /// The number of consecutive rounds without a reply, including the current one. A reply or a
     /// new connection resets it.
     unanswered: u32,
-    /// The follower state of this term, kept in case the leader makes contact again.
+    /// The state that this member had as a follower in this term. It is restored if the leader
+    /// makes contact again.
     pub(crate) following: Option<Following>,
-    /// This member's election in the current term, if it has timed out. On slow disks, the votes
-    /// arrive later than that, and can still win it.
+    /// This member's timed-out election in the current term, if there is one. With slow disks,
+    /// votes can arrive after the timeout, and they still elect this member.
     pub(crate) candidacy: Option<Candidate>,
 }
 
@@ -125,8 +126,9 @@ impl PreCandidate {
         }
     }
 
-    /// Forgets the grant of a voter that may now campaign itself. Otherwise all rivals could wait
-    /// for the same slow voter, campaign together after its grant, and split the votes each time.
+    /// Forgets the pre-vote of `voter`, because this member has just granted `voter` a pre-vote in
+    /// return. Otherwise both could keep each other's grants while they wait for a slow third
+    /// voter. They would then campaign at the same time, and split the votes in each term.
     pub(crate) fn on_rival(&mut self, voter: NodeId) {
         self.granted.remove(&voter);
     }
@@ -257,7 +259,8 @@ pub(crate) fn other_voters(core: &Core) -> alloc::vec::Vec<NodeId> {
     voters.copied().filter(|id| id.value() != core.id().value()).collect()
 }
 
-/// Omits `unanswered`, which has no limit and only selects the lengths of future timeouts.
+/// Hashes all fields except `unanswered`. That counter only affects the lengths of future timeouts,
+/// and it would give the exhaustive check an unlimited number of states.
 impl Hash for PreCandidate {
     fn hash<H: Hasher>(&self, state: &mut H) {
         let Self { granted, due, unanswered: _, following, candidacy } = self;

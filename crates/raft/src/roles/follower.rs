@@ -13,8 +13,9 @@ use crate::{
     NodeId, ReadTicket, Source, Term, VoteResult, WantedSnapshot,
 };
 
-/// The number of heartbeat intervals for which heartbeats must name a missing entry to prove its
-/// loss. If one such message is forged, a real heartbeat refutes it within one interval.
+/// The number of heartbeat intervals after which a follower concludes that it has lost an
+/// acknowledged entry, if all heartbeats in that time name a missing one. A single forged heartbeat
+/// must not stop the follower, and a real one refutes it within one interval.
 const PROOF_INTERVALS: u32 = 2;
 
 /// The state of a follower. All its methods are in this file.
@@ -50,7 +51,8 @@ pub(crate) struct Following {
     /// ReadIndex replies are then ignored. The flag is cleared once a later message shows that the
     /// logs match up to this member's commit index.
     pub(crate) is_disputed: bool,
-    /// The time since which the leader's heartbeats name an acknowledged entry that the log lacks.
+    /// The time of the first in a series of heartbeats that each named an acknowledged entry which
+    /// the log lacks. Any consistent heartbeat or append resets it.
     missing_since: Option<Instant>,
 }
 
@@ -141,15 +143,14 @@ impl Follower {
         }
 
         if self.pending_vote.is_some() {
-            // This member's vote is still being written, and the candidate may be waiting for it or
-            // may already have won. Campaigning now would end the candidate's term before the vote
-            // is sent.
+            // Postpone the election while this member's vote is being written. The candidate may
+            // need that vote, and a new term would end its election before the vote is sent.
             self.election_due = core.random_candidacy_deadline();
             return Transition::Stay;
         }
 
         if core.is_promised() {
-            // A leader's lease may depend on this member not campaigning.
+            // Postpone the election until the promise expires. The leader's lease relies on it.
             self.election_due = core.deadline_after_promise();
             return Transition::Stay;
         }
@@ -174,10 +175,11 @@ impl Follower {
         self.maybe_request_read_index(core);
     }
 
-    /// Returns whether the log has the entry that a heartbeat names as acknowledged.
+    /// Returns whether the log has `entry`, the acknowledged entry that a heartbeat names. If
+    /// the entry is missing, emits [`Event::AcknowledgedEntryMissing`].
     ///
-    /// A heartbeat may be late, but it cannot be early: the entry was durable before the leader
-    /// named it, and the log keeps it for the whole term. Appends prove nothing of this kind.
+    /// A missing entry shows that the disk has lost data, even if the heartbeat is old. The entry
+    /// was durable before this member acknowledged it, and it is never deleted in that term.
     pub(crate) fn check_acknowledged(&mut self, core: &mut Core, entry: EntryId) -> bool {
         let following = self.following_mut();
         let is_same = |term| entry.term == term || entry.term == Term::ZERO;
@@ -209,8 +211,9 @@ impl Follower {
             return;
         }
 
-        // The leader caps this index at the follower's `match_index`. The logs therefore match up
-        // to it, even if the follower has restarted since.
+        // The leader caps `commit_index` at the follower's `match_index`, so the logs match up to
+        // that index, even after a restart. If that covers all of this member's committed entries,
+        // an earlier conflict with the leader is resolved.
         if core.commit_index <= commit_index {
             self.following_mut().is_disputed = false;
         }
@@ -273,7 +276,9 @@ impl Follower {
     pub(crate) fn acknowledge(&mut self, core: &mut Core, last: Index) {
         let following = self.following_mut();
         following.verified = following.verified.max(last);
-        // Appends postpone heartbeats, so they too must refute a forged one.
+
+        // Reset the suspicion of a lost entry, as a consistent heartbeat does. A busy leader sends
+        // appends instead of heartbeats, so two forged heartbeats could otherwise prove a loss.
         following.missing_since = None;
 
         if last <= core.writes.durable_index() && core.is_term_durable() {
@@ -314,8 +319,9 @@ impl Follower {
         core.send(following.leader, Message::AppendAccepted { match_index });
     }
 
-    /// Returns the index to acknowledge if this member already has `last`, the base of the leader's
-    /// log. Otherwise requests a snapshot from the caller.
+    /// Handles the leader's offer of a snapshot that ends at the entry `last`. If this member
+    /// already has that entry, returns its index for the acknowledgement. Otherwise asks the caller
+    /// to fetch a snapshot, and returns `None`.
     pub(crate) fn on_install_snapshot(&self, core: &mut Core, last: EntryId) -> Option<Index> {
         let own = core.log_terms.term_at(last.index);
         if last.index <= core.commit_index || own == Some(last.term) {
@@ -323,7 +329,8 @@ impl Follower {
             return Some(last.index);
         }
 
-        // The snapshot may end in the leader's term, which must be durable before installation.
+        // Request the snapshot only once the current term is durable. The snapshot may end in that
+        // term, and no entry may become durable before its term.
         if core.is_term_durable() {
             let from = self.leader().expect("a snapshot offer comes from the current leader");
             core.emit(Event::SnapshotWanted { from, last });

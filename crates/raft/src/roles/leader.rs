@@ -211,16 +211,20 @@ impl Leader {
         let peer = &mut self.peers[slot];
         peer.sent_commit = core.commit_index.min(peer.held_index());
 
-        // If the entry is compacted, the peer needs a snapshot instead.
+        // Send nothing if the entry is compacted. Such a peer needs a snapshot instead.
         if let Some(term) = core.log_terms.term_at(peer.sent_commit) {
             core.send(peer.id, Message::Commit { last: EntryId::new(term, peer.sent_commit) });
         }
     }
 
-    /// Returns the time at which an idle peer needs the commit index. A busy peer will probably
-    /// receive it with the next append, so it waits briefly, unless one of its clients waits too.
+    /// Returns the time at which to send `peer` a `Commit` message, or `NEVER` if the peer knows
+    /// the commit index or an append will carry it.
+    ///
+    /// For a peer that was busy recently, the message is delayed by `linger`, because another
+    /// append is likely. It is not delayed if a client of that peer waits for the commit.
     fn commit_due(&self, core: &Core, peer: &Progress) -> Instant {
-        // A peer repeats its proposals to a new leader only after that leader's first commit.
+        // Never delay the first commit of the term. The peer waits for it before it resends its
+        // clients' proposals to a new leader.
         let awaited = peer.awaited.max(self.term_start);
 
         if core.commit_index.min(peer.held_index()) <= peer.sent_commit
@@ -275,7 +279,9 @@ impl Leader {
         let peer = &mut self.peers[slot];
         let term = core.log_terms.term_at(peer.match_index);
         let acknowledged = EntryId::new(term.unwrap_or_default(), peer.match_index);
-        // Without the term, the peer cannot verify that it still has the entries to commit.
+
+        // Send no commit index if the acknowledged entry is compacted. Without that entry's term,
+        // the peer could not verify that it still has the entries that it would commit.
         let commit_index = term.map_or(Index::ZERO, |_| core.commit_index.min(peer.match_index));
 
         peer.heartbeat_at = core.now;

@@ -21,7 +21,8 @@ pub(crate) enum Role {
 }
 
 impl Role {
-    /// Returns this member's election in the current term, if it can still be won.
+    /// Returns the state of this member's election in the current term, if votes can still elect
+    /// it.
     pub(crate) const fn candidacy(&mut self) -> Option<&mut Candidate> {
         match self {
             Self::Candidate(candidate) => Some(candidate),
