@@ -19,16 +19,20 @@ fn founded(founders: u64) -> Cluster {
     cluster
 }
 
+/// Cuts the link between two members, drops its messages, and notifies both ends.
 fn cut(cluster: &mut Cluster, one: NodeId, other: NodeId) {
     let link = (node(one.value()), node(other.value()));
     cluster.cut.extend([link, (link.1, link.0)]);
+
     let ends = BTreeSet::from([one.value(), other.value()]);
     cluster.drop_packets(|packet| BTreeSet::from([packet.from.value(), packet.to.value()]) == ends);
+
     for (id, peer) in [(one, other), (other, one)] {
         cluster.input(id, Input::Disconnected(peer));
     }
 }
 
+/// Restores the link between two members.
 fn reconnect(cluster: &mut Cluster, one: NodeId, other: NodeId) {
     let link = (node(one.value()), node(other.value()));
     cluster.cut.remove(&link);
@@ -41,6 +45,7 @@ fn reconnect(cluster: &mut Cluster, one: NodeId, other: NodeId) {
 fn founding_waits_for_all_founders() {
     let mut cluster = Cluster::blank(3, 1);
     let [first, second, third] = [1, 2, 3].map(|number| cluster.current_id(number));
+
     cluster.start(first);
     cluster.start(second);
     cluster.advance(ms(3_600_000));
@@ -51,19 +56,23 @@ fn founding_waits_for_all_founders() {
     cluster.start(third);
     cluster.advance(ms(3000));
     let leader = cluster.leader().expect("all founders are running");
-    assert!(cluster.propose(leader, 1));
+    cluster.must_propose(leader, 1);
     cluster.advance(ms(1000));
-    cluster.crash(leader, 9);
+
+    // After the founding, a majority is enough.
+    cluster.crash_after_sync(leader);
     cluster.advance(ms(10_000));
-    assert!(cluster.leader().is_some_and(|next| next != leader), "two of three are enough now");
+    let next = cluster.leader().expect("two of three members elect a leader");
+    assert_ne!(next, leader);
 }
 
 /// All founders lost their disks, but a member that joined later still has the data. After its
-/// pre-vote reaches them, they must not found the cluster again, because that would discard the
-/// data.
+/// pre-vote reaches the founders, they must not found the cluster again, because that would discard
+/// the data.
 #[test]
 fn a_message_from_a_later_member_aborts_founding() {
     let mut cluster = Cluster::blank(3, 1);
+
     cluster.start_all();
     let last = EntryId::new(Term::new(4), Index::new(9));
     let from = NodeId::new(4).in_directory(1);
@@ -73,7 +82,9 @@ fn a_message_from_a_later_member_aborts_founding() {
         cluster.input(to, Input::Receive(call));
         cluster.drop_packets(|packet| packet.to == from);
     }
+
     cluster.advance(ms(60_000));
+
     assert_eq!(cluster.leader(), None);
 }
 
@@ -91,7 +102,7 @@ fn elect_founder(cluster: &mut Cluster) -> NodeId {
             cluster.deliver_at(0);
         }
         for id in cluster.up() {
-            cluster.persist(id, 9);
+            cluster.persist_all(id);
         }
     }
 }
@@ -104,12 +115,15 @@ fn an_interrupted_founding_is_repeated() {
         let mut cluster = Cluster::blank(3, lost);
         cluster.start_all();
         elect_founder(&mut cluster);
+
         let next = cluster.lose(cluster.current_id(lost));
         cluster.start(next);
         cluster.advance(ms(20_000));
+
         let leader = cluster.leader().expect("a cluster is founded");
         assert!(cluster.raft(leader).membership().is_voter(next));
-        assert!(cluster.propose(leader, 1));
+
+        cluster.must_propose(leader, 1);
         cluster.advance(ms(1000));
         assert!(2 <= cluster.checker.committed.len());
     }
@@ -124,10 +138,12 @@ fn founders_vote_for_founders_only() {
     let mut member = Member::new(config(outsider, 4), Membership::default());
     member.founders = Membership::of_voters([1, 2, 4].map(node));
     cluster.members.insert(outsider, member);
+
     for number in [1, 2, 4] {
         cluster.start(cluster.current_id(number));
     }
     cluster.advance(ms(10_000));
+
     assert_eq!(cluster.leader(), None);
 }
 
@@ -138,9 +154,14 @@ fn founding_blocks_proposals_and_transfers() {
     cluster.start_all();
     let leader = elect_founder(&mut cluster);
     let others: Vec<NodeId> = cluster.up().into_iter().filter(|id| *id != leader).collect();
+
+    // One founder never receives the founding entry.
     cut(&mut cluster, leader, others[0]);
     cluster.settle();
-    assert!(!cluster.propose(leader, 1));
+
+    let is_accepted = cluster.propose(leader, 1);
+    assert!(!is_accepted);
+
     cluster.transfer(leader, Some(others[1]));
     cluster.settle();
     assert_eq!(cluster.leader(), Some(leader));
@@ -157,18 +178,21 @@ fn a_transfer_during_the_founding_does_not_spin() {
     let others: Vec<NodeId> = cluster.up().into_iter().filter(|id| *id != leader).collect();
     let [successor, late] = others[..] else { panic!("there are three founders") };
 
+    // The transfer starts while the founding entry is still in flight to the third founder.
     let held = Vec::from_iter(cluster.network.extract_if(.., |packet| packet.envelope.to == late));
     cluster.settle();
     cluster.transfer(leader, Some(successor));
     assert!(cluster.network.iter().any(|packet| packet.envelope.message == Message::TimeoutNow));
     assert!(cluster.raft(leader).is_blank());
 
+    // The founding ends, but the successor receives neither `TimeoutNow` nor the new entry.
     cut(&mut cluster, leader, successor);
     cluster.network.extend(held);
     cluster.settle();
     assert!(!cluster.raft(leader).is_blank());
     assert_eq!(cluster.raft(leader).transferring(), Some(successor));
 
+    // Until the transfer is aborted, each timeout moves the deadline into the future.
     while cluster.raft(leader).transferring().is_some() {
         cluster.time_out(leader);
         cluster.settle();
@@ -183,18 +207,23 @@ fn a_message_for_a_lost_directory_is_not_for_the_next_one() {
     let mut cluster = founded(3);
     let leader = cluster.leader().expect("all founders are running");
     let lost = cluster.up().into_iter().find(|id| *id != leader).expect("there are three");
-    assert!(cluster.propose(leader, 1));
+    cluster.must_propose(leader, 1);
+
     let next = cluster.lose(lost);
     cluster.start(next);
+
+    // Deliver the appends for the lost directory. The member reports them as misrouted.
     let packets = std::mem::take(&mut cluster.network);
-    let late: Vec<_> = packets.into_iter().filter(|p| p.envelope.to == lost).collect();
+    let late: Vec<_> = packets.into_iter().filter(|packet| packet.envelope.to == lost).collect();
     assert!(!late.is_empty());
     cluster.checker.is_forging = true;
     for packet in late {
         cluster.input(next, Input::Receive(packet.envelope));
     }
+
     let raft = cluster.raft(next);
-    assert_eq!((raft.leader(), raft.last()), (None, EntryId::ZERO));
+    assert_eq!(raft.leader(), None);
+    assert_eq!(raft.last(), EntryId::ZERO);
 }
 
 /// With leases enabled, a voter loses its disk and forgets its promise to the leader. With a new
@@ -207,28 +236,48 @@ fn a_lease_outlives_the_disk_of_a_voter() {
     }
     cluster.start_all();
     cluster.advance(ms(1000));
+
     let leader = cluster.leader().expect("all founders are running");
     let others: Vec<NodeId> = cluster.up().into_iter().filter(|id| *id != leader).collect();
     let follower = others[0];
     let lost = others[1];
     cluster.propose(leader, 1);
     cluster.advance(ms(200));
+
+    // The leader is cut off from both followers, and one of them loses its disk.
     cut(&mut cluster, leader, follower);
     let next = cluster.lose(lost);
     cluster.start(next);
     cut(&mut cluster, leader, next);
+
+    // The other follower campaigns repeatedly.
     for _ in 0..5 {
         cluster.time_out(follower);
         cluster.settle();
     }
     assert!(!cluster.raft(follower).is_leader(), "there is no quorum");
+
     // The checker fails the test if this read is stale.
     cluster.read(leader);
     cluster.settle();
 }
 
+/// Returns the position of the oldest matching message in flight.
+fn find(cluster: &Cluster, fits: impl Fn(&Envelope) -> bool) -> Option<usize> {
+    cluster.network.iter().position(|packet| fits(&packet.envelope))
+}
+
+/// Removes the vote request for `to` from the network, and returns it.
+fn take_vote_request(cluster: &mut Cluster, to: NodeId) -> rig::Packet {
+    let is_request =
+        |envelope: &Envelope| envelope.to == to && matches!(envelope.message, Message::Vote { .. });
+    let position = find(cluster, is_request).expect("the candidate asks all voters");
+    cluster.network.remove(position)
+}
+
 /// A vote remains valid after the voter loses its disk. The voter's new data directory must not
-/// help the old leader commit.
+/// help the old leader commit. Otherwise the rig's checker would find that the new leader lacks a
+/// committed entry.
 #[test]
 fn an_election_outlives_the_disk_of_a_voter() {
     let mut cluster = founded(5);
@@ -237,34 +286,32 @@ fn an_election_outlives_the_disk_of_a_voter() {
     cluster.advance(ms(300));
     let others: Vec<NodeId> = cluster.up().into_iter().filter(|id| *id != leader).collect();
     let [candidate, voter, late, last] = others[..] else { panic!("there are five") };
+
+    // Three followers lose their connection to the leader, and one of them wins a pre-vote.
     for id in [candidate, voter, late] {
         cut(&mut cluster, leader, id);
     }
     cluster.time_out(candidate);
-    let is_pre = |message: &Message| {
-        matches!(message, Message::PreVote { .. } | Message::PreVoteReply { .. })
+    let is_pre_vote = |envelope: &Envelope| {
+        matches!(envelope.message, Message::PreVote { .. } | Message::PreVoteReply { .. })
     };
-    while let Some(at) = cluster.network.iter().position(|p| is_pre(&p.envelope.message)) {
-        cluster.deliver_at(at);
+    while let Some(position) = find(&cluster, is_pre_vote) {
+        cluster.deliver_at(position);
     }
-    cluster.persist(candidate, 9);
-    let vote = |cluster: &Cluster, to| {
-        let is_vote = |message: &Message| matches!(message, Message::Vote { .. });
-        let fits = |p: &rig::Packet| p.envelope.to == to && is_vote(&p.envelope.message);
-        cluster.network.iter().position(fits).expect("it asks all")
-    };
-    let at = vote(&cluster, voter);
-    cluster.deliver_at(at);
-    cluster.persist(voter, 9);
-    let is_reply = |p: &rig::Packet| matches!(p.envelope.message, Message::VoteReply { .. });
-    let at = cluster.network.iter().position(is_reply).expect("it votes");
-    cluster.deliver_at(at);
-    let at = vote(&cluster, last);
-    cluster.network.remove(at);
-    let at = vote(&cluster, late);
-    let slow = cluster.network.remove(at);
+    cluster.persist_all(candidate);
 
-    // Reconnect the old leader to `late` and to the voter's new data directory.
+    // The candidate receives the vote of `voter`, and needs one more.
+    let request = take_vote_request(&mut cluster, voter);
+    cluster.deliver(request);
+    cluster.persist_all(voter);
+    let reply = find(&cluster, |envelope| matches!(envelope.message, Message::VoteReply { .. }));
+    cluster.deliver_at(reply.expect("the voter replies"));
+
+    // The request for `last` is lost, and the request for `late` is delayed.
+    take_vote_request(&mut cluster, last);
+    let delayed_request = take_vote_request(&mut cluster, late);
+
+    // The voter loses its disk. The old leader reaches `late` and the voter's new data directory.
     let next = cluster.lose(voter);
     cluster.start(next);
     for id in [next, late, last] {
@@ -273,12 +320,16 @@ fn an_election_outlives_the_disk_of_a_voter() {
     reconnect(&mut cluster, leader, voter);
     reconnect(&mut cluster, leader, late);
     cluster.settle();
+
+    // The old leader proposes entries that only `last` and the new data directory can store.
     cut(&mut cluster, leader, late);
     cluster.propose(leader, 3);
     cluster.settle();
+
+    // The delayed request arrives, and `late` casts the deciding vote.
     reconnect(&mut cluster, candidate, late);
-    cluster.deliver(slow);
-    cluster.persist(late, 9);
+    cluster.deliver(delayed_request);
+    cluster.persist_all(late);
     cluster.settle();
 }
 
@@ -311,6 +362,7 @@ impl Losses {
             && cluster.checker.committed.is_empty()
             && !cluster.network.iter().any(is_stored)
             && cluster.members.values().all(|member| member.disk.entries.len() < 2);
+
         let Some(leader) = cluster.leader() else { return is_free };
         let raft = cluster.raft(leader);
         if is_free || !raft.is_change_pending() {
@@ -339,6 +391,7 @@ fn replace(cluster: &mut Cluster, founders: u64) {
         if membership.is_voter(current_id) {
             continue;
         }
+
         let mut change = target(&[], &[]);
         change.voters.clone_from(&membership.incoming);
         change.learners.clone_from(&membership.learners);
@@ -364,6 +417,7 @@ fn survive(founders: u64, seed: u64, totals: &mut Totals) {
     let mut cluster = Cluster::blank(founders, seed);
     let mut losses = Losses { missing: BTreeSet::new(), founders };
     let rare = [1, 2, 8][rng.below(3)];
+
     for _ in 0..1200 {
         let number = rng.count(usize::try_from(founders).expect("few"));
         let id = cluster.current_id(number);
@@ -392,7 +446,7 @@ fn survive(founders: u64, seed: u64, totals: &mut Totals) {
                 cluster.propose(leader, 1);
             }
             91..94 => replace(&mut cluster, founders),
-            94 if cluster.is_up(id) => cluster.crash(id, 0),
+            94 if cluster.is_up(id) => cluster.crash(id),
             95 | 96 if !cluster.is_up(id) => cluster.start(id),
             97.. if rng.below(if is_free { 40 } else { rare }) == 0
                 && losses.may_lose(number, is_free) =>
@@ -405,6 +459,8 @@ fn survive(founders: u64, seed: u64, totals: &mut Totals) {
             _ => {}
         }
     }
+
+    // End the faults, and wait until each founder is a voter with its current data directory.
     let end = cluster.now.after(Duration::from_mins(2));
     while cluster.now < end {
         for number in 1..=founders {
@@ -413,11 +469,13 @@ fn survive(founders: u64, seed: u64, totals: &mut Totals) {
                 cluster.start(id);
             }
         }
+
         cluster.advance(ms(100));
         replace(&mut cluster, founders);
         let Some(leader) = cluster.leader() else { continue };
         cluster.propose(leader, 1);
         cluster.settle();
+
         let raft = cluster.raft(leader);
         let is_whole =
             (1..=founders).all(|number| raft.membership().is_voter(cluster.current_id(number)));
@@ -433,12 +491,15 @@ fn survive(founders: u64, seed: u64, totals: &mut Totals) {
 #[test]
 fn lost_disks_cost_no_entry_and_no_member() {
     let mut totals = Totals::default();
+
     for seed in 0..1000 {
         survive(3, seed, &mut totals);
     }
     for seed in 0..300 {
         survive(5, seed, &mut totals);
     }
+
     assert!(5000 < totals.committed, "{totals:?}");
-    assert!(2000 < totals.lost && 100 < totals.lost_early, "{totals:?}");
+    assert!(2000 < totals.lost, "{totals:?}");
+    assert!(100 < totals.lost_early, "{totals:?}");
 }

@@ -54,12 +54,14 @@ impl World {
         let mut rng = Rng(seed.wrapping_mul(104_729) + voters);
         let mut cluster = Cluster::tuned(voters, seed, |config| config.lease = Some(lease));
         let all: Vec<NodeId> = (1..=voters).map(node).collect();
+
         if let Clocks::Drift(apart) = clocks {
             for &id in &all {
                 let rate = 1000 + rng.count(apart + 1) - 1;
                 cluster.member(id).clock.run_at(Instant::default(), rate);
             }
         }
+
         let loss = [0, 5, 20][rng.below(3)];
         let jumped_at = Instant::default();
         Self { cluster, rng, all, clocks, loss, jumped_at, by_lease: 0 }
@@ -78,6 +80,7 @@ impl World {
     fn pass(&mut self) {
         let duration = ms(self.rng.count(30));
         self.cluster.now = self.cluster.now.after(duration);
+
         for id in self.cluster.up() {
             if self.rng.below(8) != 0 {
                 self.cluster.input(id, Input::Timeout);
@@ -86,6 +89,7 @@ impl World {
                 self.cluster.persist(id, 9);
             }
         }
+
         for packet in std::mem::take(&mut self.cluster.network) {
             match self.rng.below(100) {
                 percent if percent < self.loss => {}
@@ -116,6 +120,7 @@ impl World {
     /// Advances the time and runs one random action.
     fn step(&mut self) {
         self.pass();
+
         let id = self.rng.pick(&self.all);
         match self.rng.below(100) {
             0..20 => {
@@ -124,11 +129,11 @@ impl World {
             }
             20..40 => self.read(id),
             40..43 => self.isolate_a_leader(),
-            43 if self.cluster.is_up(id) => self.cluster.crash(id, 1),
+            43 if self.cluster.is_up(id) => self.cluster.crash_keeping_writes(id, 1),
             44..54 if !self.cluster.is_up(id) => self.cluster.start(id),
             54 => self.transfer(id),
             55..58 => self.disturb_a_clock(),
-            58..68 => self.cluster.cut.clear(),
+            58..68 => self.cluster.heal(),
             68 => self.disconnect(id),
             _ => {}
         }
@@ -159,6 +164,7 @@ impl World {
                 self.cluster.input(other, Input::Disconnected(leader));
             }
         }
+
         for _ in 0..80 {
             self.pass();
             match self.rng.below(8) {
@@ -174,14 +180,30 @@ impl World {
     }
 }
 
-fn run(seed: u64, clocks: Clocks, lease: LeaseConfig, tolerant: bool, totals: &mut Totals) {
+/// The effect of a stale read on a run.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum StaleReads {
+    FailTheTest,
+    AreCounted,
+}
+
+/// Runs one seed, and adds its results to `totals`.
+fn run(
+    seed: u64,
+    clocks: Clocks,
+    lease: LeaseConfig,
+    stale_reads: StaleReads,
+    totals: &mut Totals,
+) {
     let guard = Seed(seed);
     let voters = [3, 3, 5][usize::try_from(seed % 3).expect("small")];
     let mut world = World::new(voters, seed, clocks, lease);
-    world.cluster.checker.stale = tolerant.then_some(0);
+    world.cluster.checker.stale = (stale_reads == StaleReads::AreCounted).then_some(0);
+
     for _ in 0..STEPS {
         world.step();
     }
+
     let checker = &world.cluster.checker;
     totals.committed += checker.committed.len();
     totals.served += checker.served;
@@ -194,6 +216,7 @@ fn run(seed: u64, clocks: Clocks, lease: LeaseConfig, tolerant: bool, totals: &m
     drop(guard);
 }
 
+/// Returns lease settings that allow this drift, in thousandths.
 fn lease(clock_drift_max: u32) -> LeaseConfig {
     LeaseConfig { duration: DURATION, clock_drift_max }
 }
@@ -203,8 +226,10 @@ fn reads_are_linearizable_while_clocks_keep_the_bound() {
     for clocks in [Clocks::Drift(100), Clocks::JumpForward, Clocks::JumpBack] {
         let mut totals = Totals::default();
         for seed in 0..60 {
-            run(seed, clocks, lease(100), false, &mut totals);
+            run(seed, clocks, lease(100), StaleReads::FailTheTest, &mut totals);
         }
+
+        // The runs must have exercised commits, lease reads and elections.
         assert!(800 < totals.committed, "{clocks:?}: {totals:?}");
         assert!(500 < totals.by_lease, "{clocks:?}: {totals:?}");
         assert!(120 < totals.terms, "{clocks:?}: {totals:?}");
@@ -215,8 +240,10 @@ fn reads_are_linearizable_while_clocks_keep_the_bound() {
 #[test]
 fn the_bound_is_needed() {
     let mut totals = Totals::default();
+
     for seed in 0..60 {
-        run(seed, Clocks::Drift(1000), lease(10), true, &mut totals);
+        run(seed, Clocks::Drift(1000), lease(10), StaleReads::AreCounted, &mut totals);
     }
+
     assert!(!totals.stale.is_empty(), "{totals:?}");
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use quorate_raft::{Envelope, Input, Instant, Message, NodeId, VoteResult};
 
+use crate::rig::rng::Seed;
 use crate::rig::{Cluster, Packet, ms, node, term};
 
 /// A cluster whose messages and writes have latency.
@@ -28,6 +29,7 @@ struct Slow {
 }
 
 impl Slow {
+    /// Wraps a cluster. Each message needs `latency`, and each write needs `write`.
     fn new(cluster: Cluster, latency: Duration, write: Duration) -> Self {
         let writes = cluster.members.keys().map(|&id| (id, write)).collect();
         let mut slow = Self {
@@ -52,6 +54,7 @@ impl Slow {
             let position = self.in_flight.partition_point(|&(at, _)| at <= arrival);
             self.in_flight.insert(position, (arrival, packet));
         }
+
         for id in self.cluster.up() {
             if self.cluster.members[&id].queue.is_empty() {
                 self.durable_at.remove(&id);
@@ -69,6 +72,7 @@ impl Slow {
         };
         let count = u64::try_from(packet.payloads.len()).expect("small");
         *self.entries.entry((from, to)).or_default() += count;
+
         let bytes = count * self.cluster.members[&from].entry_bytes;
         let duration = Duration::from_micros(bytes.saturating_mul(1_000_000) / self.bandwidth);
         let free_at = self.free_at.entry((from, to)).or_default();
@@ -86,6 +90,7 @@ impl Slow {
             self.cluster.now = self.cluster.now.max(end);
             return false;
         };
+
         self.cluster.now = self.cluster.now.max(next);
         if let Some((_, id)) = durable.filter(|&(at, _)| at == next) {
             self.durable_at.remove(&id);
@@ -96,6 +101,7 @@ impl Slow {
         } else if let Some((_, id)) = deadline {
             self.cluster.input(id, Input::Timeout);
         }
+
         self.collect();
         true
     }
@@ -119,18 +125,22 @@ impl Slow {
 #[test]
 fn a_follower_with_a_stalled_disk_deposes_no_leader() {
     for seed in 0..20 {
+        let _guard = Seed(seed);
         let mut cluster = Cluster::tuned(3, seed, |config| config.inflight_appends_max = 1_000);
         cluster.elect(1);
-        cluster.crash(node(3), 0);
+        cluster.crash(node(3));
         let term = cluster.raft(node(1)).term();
+
         let mut slow = Slow::new(cluster, ms(1), ms(1));
         slow.run(ms(500));
+
         slow.writes.insert(node(2), ms(1_900));
         for _ in 0..50 {
-            assert!(slow.cluster.propose(node(1), 1), "seed {seed}: the leader was deposed");
+            slow.cluster.must_propose(node(1), 1);
             slow.collect();
             slow.run(ms(80));
         }
+
         assert_eq!(slow.cluster.raft(node(1)).term(), term);
     }
 }
@@ -139,9 +149,13 @@ fn a_follower_with_a_stalled_disk_deposes_no_leader() {
 #[test]
 fn a_single_voter_with_a_slow_disk_leads() {
     for seed in 0..20 {
-        let mut slow = Slow::new(Cluster::new(1, seed), ms(1), ms(1_500));
-        let wait_for_callers = ms(1_250);
-        assert!(slow.run_to_leader(ms(60_000)) <= wait_for_callers + ms(1_500), "seed {seed}");
+        let write = ms(1_500);
+        let wait_for_peers = ms(1_250);
+        let mut slow = Slow::new(Cluster::new(1, seed), ms(1), write);
+
+        let time = slow.run_to_leader(ms(60_000));
+
+        assert!(time <= wait_for_peers + write, "seed {seed}");
         assert_eq!(slow.cluster.raft(node(1)).term().value(), 1);
     }
 }
@@ -158,11 +172,13 @@ fn elections(latency: Duration, write: Duration) -> [Duration; 2] {
 }
 
 /// On a slow network, fast elections must back off, yet their median time must stay below that of
-/// plain Raft. `plain` is the election time of plain Raft, in milliseconds.
+/// plain Raft.
 #[test]
 fn fast_elections_back_off_on_a_slow_network() {
+    // Each case has the latency and the election time of plain Raft, in milliseconds.
     for (latency, plain) in [(75, 1_500), (100, 1_600), (150, 1_800)] {
         let [median, slowest] = elections(ms(latency), ms(1));
+
         assert!(median < ms(plain), "{latency} ms: half of them took {median:?} or more");
         assert!(slowest < ms(5_000), "{latency} ms: the slowest took {slowest:?}");
     }
@@ -171,8 +187,10 @@ fn fast_elections_back_off_on_a_slow_network() {
 /// Fast elections also back off if votes wait for slow disks.
 #[test]
 fn fast_elections_back_off_with_slow_disks() {
+    // Each case has the time of a write and the election time of plain Raft, in milliseconds.
     for (write, plain) in [(100, 1_400), (300, 1_800), (900, 12_000)] {
         let [median, slowest] = elections(ms(1), ms(write));
+
         assert!(median < ms(plain), "{write} ms: half of them took {median:?} or more");
         assert!(slowest < ms(30_000), "{write} ms: the slowest took {slowest:?}");
     }
@@ -184,10 +202,13 @@ fn fast_elections_back_off_with_slow_disks() {
 fn a_majority_of_slow_disks_elects_a_leader() {
     for (seed, size) in (0..40).zip([3, 5].into_iter().cycle()) {
         let mut slow = Slow::new(Cluster::new(size, seed), ms(1), ms(5_000));
-        if seed % 4 < 2 {
+        let has_one_fast_disk = seed % 4 < 2;
+        if has_one_fast_disk {
             slow.writes.insert(node(1), ms(1));
         }
+
         let time = slow.run_to_leader(ms(120_000));
+
         assert!(time < ms(100_000), "seed {seed}: {size} members needed {time:?}");
     }
 }
@@ -197,28 +218,32 @@ fn a_majority_of_slow_disks_elects_a_leader() {
 #[test]
 fn unanswered_pre_votes_back_off_until_a_peer_connects() {
     let mut cluster = Cluster::new(3, 1);
-    cluster.crash(node(2), 0);
-    cluster.crash(node(3), 0);
+    cluster.crash(node(2));
+    cluster.crash(node(3));
+
+    // For one minute, no peer answers.
     let end = cluster.now.after(ms(60_000));
     let mut requests = 0;
     while cluster.raft(node(1)).deadline() < end {
         cluster.time_out(node(1));
         requests += cluster.network.len();
-        assert!(
-            cluster
-                .network
-                .iter()
-                .all(|packet| { matches!(packet.envelope.message, Message::PreVote { .. }) })
-        );
+        for packet in &cluster.network {
+            assert!(matches!(packet.envelope.message, Message::PreVote { .. }), "{packet:?}");
+        }
         cluster.network.clear();
     }
     assert!((100..250).contains(&requests), "two peers were asked {requests} times in a minute");
+
+    // Even a refusal shortens the wait to a heartbeat interval.
     let next_term = term(1);
     let granted = VoteResult::Refused;
-    cluster.forge(2, 1, 0, Message::PreVoteReply { next_term, granted });
+    cluster.forge(node(2), node(1), term(0), Message::PreVoteReply { next_term, granted });
     cluster.time_out(node(1));
     let wait = cluster.raft(node(1)).deadline().since(cluster.now);
     assert!(wait <= ms(100), "answered, it waits {wait:?}");
+
+    // The member backs off again. After a new connection, it retries within a quarter of a
+    // heartbeat interval, and then within a whole one.
     for _ in 0..10 {
         cluster.time_out(node(1));
     }
@@ -248,30 +273,45 @@ fn with_large_entries(entry_bytes: u64) -> Slow {
 /// single entry needs longer.
 #[test]
 fn a_slow_link_carries_each_entry_once() {
+    /// The bytes per second of each link.
     const BANDWIDTH: u64 = 640_000;
+
+    // Each case has the size of an entry, and the number of uncommitted entries that clients keep.
     for (entry_bytes, outstanding) in [(1_000, 2_400), (100_000, 24), (1_500_000, 3)] {
         let mut slow = with_large_entries(entry_bytes);
         slow.bandwidth = BANDWIDTH;
         let leader = node(1);
         let term = slow.cluster.raft(node(1)).term();
-        let of_one = Duration::from_micros(entry_bytes * 1_000_000 / BANDWIDTH);
+        let entry_time = Duration::from_micros(entry_bytes * 1_000_000 / BANDWIDTH);
+
+        // For 40 seconds, the clients replace each committed entry by a new proposal.
         for _ in 0..4_000 {
             let raft = slow.cluster.raft(leader);
             let count = outstanding - raft.last().index.since(raft.commit_index());
-            assert!(count == 0 || slow.cluster.propose(leader, count), "the leader was deposed");
-            slow.collect();
-            for free_at in slow.free_at.values() {
-                let waits = free_at.since(slow.cluster.now);
-                assert!(waits <= ms(1_000).max(of_one), "entries of {waits:?} wait");
+            if count > 0 {
+                slow.cluster.must_propose(leader, count);
             }
+            slow.collect();
+
+            for free_at in slow.free_at.values() {
+                let backlog = free_at.since(slow.cluster.now);
+                assert!(
+                    backlog <= ms(1_000).max(entry_time),
+                    "a link has a backlog of {backlog:?}"
+                );
+            }
+
             slow.run(ms(10));
         }
+
         let raft = slow.cluster.raft(leader);
         assert_eq!(raft.term(), term);
         for follower in [node(2), node(3)] {
             let sent = slow.entries[&(leader, follower)];
             assert!(sent <= raft.last().index.value(), "{sent} entries of {entry_bytes} bytes");
         }
+
+        // The committed entries use at least 80 % of the bandwidth.
         let delivered = raft.commit_index().value() * entry_bytes;
         assert!(BANDWIDTH * 40 * 8 / 10 < delivered, "{delivered} bytes in 40 s");
     }

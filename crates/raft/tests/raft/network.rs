@@ -44,10 +44,12 @@ struct Totals {
 fn run(voters: u64, spares: u64, seed: u64, totals: &mut Totals) {
     let guard = Seed(seed);
     let mut rng = Rng(seed.wrapping_mul(7919) + voters);
+
     let small = |rng: &mut Rng| u64::try_from(1 + rng.below(4)).expect("small");
     let entries = small(&mut rng);
     let bytes = small(&mut rng);
     let window = 1 + rng.below(4);
+
     // Use small limits, so that an append often carries only some of the pending entries.
     let mut cluster = Cluster::tuned(voters, seed, |config| {
         config.append_entries_max = entries;
@@ -55,10 +57,12 @@ fn run(voters: u64, spares: u64, seed: u64, totals: &mut Totals) {
         config.inflight_bytes_max = 30 * bytes;
         config.inflight_appends_max = window;
     });
+
     let all: Vec<NodeId> = (1..=voters + spares).map(node).collect();
     for id in cluster.add_spares(spares, seed) {
         cluster.start(id);
     }
+
     // Each seed has its own mix of faults.
     let faults = Faults {
         loss: [0, 5, 20][rng.below(3)],
@@ -67,9 +71,11 @@ fn run(voters: u64, spares: u64, seed: u64, totals: &mut Totals) {
         snapshots: rng.below(2),
         early_timer_odds: 1 + rng.below(8),
     };
+
     if rng.below(3) != 0 {
         cluster.elect(1 + voters / 2);
     }
+
     for step in 0..STEPS {
         fault_or_work(&mut cluster, &mut rng, &all, &faults);
         if 0 < spares && rng.below(12) == 0 {
@@ -79,9 +85,11 @@ fn run(voters: u64, spares: u64, seed: u64, totals: &mut Totals) {
             Checker::check_logs(&cluster.members);
         }
     }
+
     totals.committed += cluster.checker.committed.len();
     heal(&mut cluster, &all);
     Checker::check_logs(&cluster.members);
+
     totals.resets += cluster.resets;
     totals.served += cluster.checker.served;
     totals.elections += cluster.raft(all[0]).term().value();
@@ -119,14 +127,14 @@ fn fault_or_work(cluster: &mut Cluster, rng: &mut Rng, all: &[NodeId], faults: &
         }
         91 if 0 < faults.crashes && cluster.is_up(id) => {
             let kept = rng.below(4);
-            cluster.crash(id, kept);
+            cluster.crash_keeping_writes(id, kept);
         }
         92..95 if !cluster.is_up(id) => cluster.start(id),
         95 if 0 < faults.partitions => {
             let (left, right) = all.iter().partition(|_| rng.below(2) == 0);
             cluster.partition(&[left, right]);
         }
-        96..98 => cluster.cut.clear(),
+        96..98 => cluster.heal(),
         94 if 0 < faults.snapshots && cluster.is_up(id) => {
             let logged = cluster.members[&id].log.len();
             let base = logged.saturating_sub(rng.below(8));
@@ -147,6 +155,7 @@ fn change(cluster: &mut Cluster, rng: &mut Rng, all: &[NodeId], totals: &mut Tot
     let now = cluster.raft(leader).membership();
     let mut voters = now.incoming.clone();
     let mut learners = now.learners.clone();
+
     for _ in 0..1 + rng.below(3) {
         let id = rng.pick(all);
         let was_voter = voters.remove(&id);
@@ -164,6 +173,7 @@ fn change(cluster: &mut Cluster, rng: &mut Rng, all: &[NodeId], totals: &mut Tot
             }
         }
     }
+
     let expected = (rng.below(4) == 0).then(|| cluster.raft(leader).membership_index());
     match cluster.change(leader, &MembershipChange { voters, learners, expected }) {
         Ok(_) => totals.changes += 1,
@@ -177,11 +187,13 @@ fn isolate_a_leader(cluster: &mut Cluster, rng: &mut Rng, all: &[NodeId]) {
     let Some(leader) = cluster.leader().filter(|_| 1 < all.len()) else { return };
     let others: Vec<NodeId> = all.iter().copied().filter(|&id| id != leader).collect();
     cluster.partition(&[vec![leader], others.clone()]);
+
     for &other in &others {
         if cluster.is_up(other) {
             cluster.input(other, Input::Disconnected(leader));
         }
     }
+
     for step in 0..80 {
         let id = rng.pick(&others);
         match rng.below(4) {
@@ -205,6 +217,7 @@ fn deliver(cluster: &mut Cluster, rng: &mut Rng, loss: usize) {
     // Usually pick one of the oldest messages, so that delivery is mostly in order.
     let newest = cluster.network.len();
     let position = if rng.below(4) == 0 { rng.below(newest) } else { rng.below(newest.min(4)) };
+
     match rng.below(100) {
         percent if percent < loss => {
             cluster.network.remove(position);
@@ -219,13 +232,14 @@ fn deliver(cluster: &mut Cluster, rng: &mut Rng, loss: usize) {
 
 /// Ends the faults, and checks that the cluster converges, commits and serves reads.
 fn heal(cluster: &mut Cluster, all: &[NodeId]) {
-    cluster.cut.clear();
+    cluster.heal();
     for &id in all {
         if !cluster.is_up(id) {
             cluster.start(id);
         }
     }
     cluster.settle();
+
     let mut is_proposed = false;
     let end = cluster.now.after(Duration::from_secs(60));
     while cluster.now < end {
@@ -242,6 +256,7 @@ fn heal(cluster: &mut Cluster, all: &[NodeId]) {
             // A restarted member may have to retry (see *Limitations* in `docs/internals/raft.md`).
             cluster.advance(Duration::from_millis(200));
             cluster.settle();
+
             let all_count = u64::try_from(members.len()).expect("few");
             assert!(served + all_count <= cluster.checker.served, "every member serves its read");
             return;
@@ -262,6 +277,7 @@ fn is_converged(cluster: &Cluster, all: &[NodeId]) -> bool {
     if leaders.count() != 1 {
         return false;
     }
+
     let leader = cluster.leader().expect("a leader exists");
     let last = cluster.raft(leader).last();
     members_of(cluster).into_iter().all(|id| {
@@ -274,6 +290,7 @@ fn is_converged(cluster: &Cluster, all: &[NodeId]) -> bool {
     })
 }
 
+/// Returns the status of each member.
 fn status(cluster: &Cluster, all: &[NodeId]) -> Vec<quorate_raft::Status> {
     all.iter().map(|&id| cluster.raft(id).status()).collect()
 }
@@ -281,9 +298,11 @@ fn status(cluster: &Cluster, all: &[NodeId]) -> Vec<quorate_raft::Status> {
 #[test]
 fn three_members_survive_everything() {
     let mut totals = Totals::default();
+
     for seed in 0..1_500 {
         run(3, 0, seed, &mut totals);
     }
+
     assert!(5_000 < totals.committed, "{totals:?}");
     assert!(5_000 < totals.served, "{totals:?}");
     assert!(200 < totals.resets, "{totals:?}");
@@ -292,9 +311,11 @@ fn three_members_survive_everything() {
 #[test]
 fn five_members_survive_everything() {
     let mut totals = Totals::default();
+
     for seed in 0..500 {
         run(5, 0, seed, &mut totals);
     }
+
     assert!(1_000 < totals.committed, "{totals:?}");
     assert!(3_000 < totals.served, "{totals:?}");
 }
@@ -302,52 +323,63 @@ fn five_members_survive_everything() {
 #[test]
 fn even_and_single_memberships_survive_too() {
     let mut totals = Totals::default();
+
     for seed in 0..150 {
         for voters in [1, 2, 4] {
             run(voters, 0, seed, &mut totals);
         }
     }
+
     assert!(1_000 < totals.committed, "{totals:?}");
 }
 
 #[test]
 fn memberships_change_under_faults() {
     let mut totals = Totals::default();
+
     for seed in 0..500 {
         for (voters, spares) in [(1, 3), (3, 2)] {
             run(voters, spares, seed, &mut totals);
         }
     }
+
     assert!(3_000 < totals.changes, "{totals:?}");
     assert!(3_000 < totals.committed, "{totals:?}");
+}
+
+/// Runs a new cluster until it has a leader, and returns the time that has passed. Each message
+/// needs one millisecond, and writes need no time.
+fn first_election_time(seed: u64) -> Duration {
+    let mut cluster = Cluster::new(3, seed);
+    while cluster.leader().is_none() {
+        assert!(cluster.now.since_epoch() < Duration::from_secs(60), "seed {seed}: no leader");
+
+        // Run the next timer or deliver the messages, whichever is due first.
+        let (deadline, id) = cluster.next_deadline().expect("members run");
+        let message_at = cluster.now.after(Duration::from_millis(1));
+        if cluster.network.is_empty() || deadline < message_at {
+            cluster.now = cluster.now.max(deadline);
+            cluster.input(id, Input::Timeout);
+        } else {
+            cluster.now = message_at;
+            for _ in 0..cluster.network.len() {
+                cluster.deliver_at(0);
+            }
+        }
+
+        for id in cluster.up() {
+            cluster.persist_all(id);
+        }
+    }
+
+    cluster.now.since_epoch()
 }
 
 /// With a latency of one millisecond, new members elect a leader long before the election timeout.
 #[test]
 fn a_fresh_cluster_elects_within_tens_of_milliseconds() {
-    let mut times = Vec::new();
-    for seed in 0..300 {
-        let mut cluster = Cluster::new(3, seed);
-        while cluster.leader().is_none() {
-            assert!(cluster.now.since_epoch() < Duration::from_secs(60), "seed {seed}: no leader");
-            let (deadline, id) = cluster.next_deadline().expect("members run");
-            let message_at = cluster.now.after(Duration::from_millis(1));
-            if cluster.network.is_empty() || deadline < message_at {
-                cluster.now = cluster.now.max(deadline);
-                cluster.input(id, Input::Timeout);
-            } else {
-                cluster.now = message_at;
-                for _ in 0..cluster.network.len() {
-                    cluster.deliver_at(0);
-                }
-            }
-            for id in cluster.up() {
-                let count = cluster.members[&id].queue.len();
-                cluster.persist(id, count);
-            }
-        }
-        times.push(cluster.now.since_epoch());
-    }
+    let mut times: Vec<Duration> = (0..300).map(first_election_time).collect();
+
     times.sort_unstable();
     let median = times[times.len() / 2];
     let slowest = times[times.len() - 1];
@@ -362,10 +394,12 @@ fn a_member_that_comes_back_disturbs_nobody() {
         let mut cluster = Cluster::new(3, seed);
         cluster.elect(1);
         let term = cluster.raft(node(1)).term();
+
         cluster.partition(&[vec![node(1), node(2)], vec![node(3)]]);
         cluster.advance(Duration::from_secs(10));
-        cluster.cut.clear();
+        cluster.heal();
         cluster.advance(Duration::from_secs(10));
+
         assert_eq!(cluster.leader(), Some(node(1)));
         assert_eq!(cluster.raft(node(3)).term(), term);
     }
@@ -376,9 +410,11 @@ fn a_member_that_comes_back_disturbs_nobody() {
 fn an_isolated_leader_steps_down() {
     let mut cluster = Cluster::new(3, 5);
     cluster.elect(1);
+
     cluster.drop_packets(|envelope| !matches!(envelope.message, Message::Heartbeat { .. }));
     cluster.partition(&[vec![node(1)], vec![node(2), node(3)]]);
     cluster.advance(Duration::from_secs(4));
+
     assert!(!cluster.raft(node(1)).is_leader());
     assert!(cluster.leader().is_some(), "the others have elected one of them");
 }

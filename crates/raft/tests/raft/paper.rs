@@ -4,31 +4,30 @@
 use std::time::Duration;
 
 use quorate_raft::{
-    Append, EntryId, HardState, Index, Input, Installed, Instant, Membership, Message, NodeId,
-    RoleName, Run, VoteResult,
+    Append, EntryId, Envelope, HardState, Index, Input, Installed, Instant, Membership, Message,
+    NodeId, RoleName, Run, Term, VoteResult,
 };
 
 use crate::rig::{self, Cluster, entry, index, node, term};
 
-fn hard_state(of: u64) -> HardState {
-    HardState { term: term(of), ..HardState::default() }
-}
-
-/// Returns a running cluster whose members have these logs.
-fn with_logs(current: u64, logs: &[&[u64]]) -> Cluster {
+/// Returns a running cluster in the term `current`. Each log lists the terms of its entries, and
+/// the first log belongs to member 1.
+fn with_logs(current: Term, logs: &[&[u64]]) -> Cluster {
     let count = u64::try_from(logs.len()).expect("few logs");
     let membership = Membership::of_voters((1..=count).map(node));
     let mut cluster = Cluster::with_membership(&membership, 1);
+
     for (id, log) in (1..).zip(logs) {
-        cluster.prepare(id, hard_state(current), log);
+        cluster.prepare(id, HardState { term: current, voted_for: None }, log);
     }
+
     cluster.start_all();
     cluster
 }
 
-fn heartbeat(commit_index: u64) -> Message {
+fn heartbeat(commit_index: Index) -> Message {
     Message::Heartbeat {
-        commit_index: index(commit_index),
+        commit_index,
         acknowledged: EntryId::ZERO,
         round: 0,
         sent_at: Instant::default(),
@@ -44,6 +43,12 @@ fn in_flight(cluster: &Cluster, fits: impl Fn(&Message) -> bool) -> usize {
     cluster.network.iter().filter(|packet| fits(&packet.envelope.message)).count()
 }
 
+/// Delivers the oldest matching message in flight.
+fn deliver_first(cluster: &mut Cluster, fits: impl Fn(&Envelope) -> bool) {
+    let position = cluster.network.iter().position(|packet| fits(&packet.envelope));
+    cluster.deliver_at(position.expect("such a message is in flight"));
+}
+
 /// Every role adopts a higher term and becomes a follower.
 #[test]
 fn section_5_1_a_higher_term_is_adopted_by_every_role() {
@@ -56,12 +61,15 @@ fn section_5_1_a_higher_term_is_adopted_by_every_role() {
             RoleName::Candidate => {
                 cluster.time_out(node(1));
                 let granted = VoteResult::Granted;
-                cluster.forge(2, 1, 0, Message::PreVoteReply { next_term: term(1), granted });
+                let reply = Message::PreVoteReply { next_term: term(1), granted };
+                cluster.forge(node(2), node(1), term(0), reply);
             }
             RoleName::Leader => cluster.elect(1),
         }
         assert_eq!(cluster.raft(node(1)).role(), role);
-        cluster.forge(2, 1, 9, heartbeat(0));
+
+        cluster.forge(node(2), node(1), term(9), heartbeat(index(0)));
+
         assert_eq!(cluster.raft(node(1)).role(), RoleName::Follower);
         assert_eq!(cluster.raft(node(1)).term(), term(9));
         assert_eq!(cluster.raft(node(1)).leader(), Some(node(2)));
@@ -71,10 +79,13 @@ fn section_5_1_a_higher_term_is_adopted_by_every_role() {
 /// A request with a stale term is rejected, and the reply carries the current term.
 #[test]
 fn section_5_1_a_stale_term_is_rejected() {
-    let mut cluster = with_logs(5, &[&[1], &[1], &[1]]);
-    cluster.forge(2, 1, 3, heartbeat(1));
+    let mut cluster = with_logs(term(5), &[&[1], &[1], &[1]]);
+
+    cluster.forge(node(2), node(1), term(3), heartbeat(index(1)));
     assert_eq!(cluster.raft(node(1)).leader(), None);
-    cluster.forge(2, 1, 3, Message::Vote { last: entry(9, 3), by_transfer: false });
+
+    let request = Message::Vote { last: entry(9, 3), by_transfer: false };
+    cluster.forge(node(2), node(1), term(3), request);
     assert_eq!(in_flight(&cluster, |message| *message == Message::HigherTerm), 2);
 }
 
@@ -84,13 +95,16 @@ fn section_5_1_a_stale_term_is_rejected() {
 fn section_5_2_a_silent_leader_is_replaced() {
     let mut cluster = Cluster::new(5, 3);
     cluster.elect(1);
-    cluster.crash(node(1), 0);
+
+    cluster.crash(node(1));
     cluster.advance(Duration::from_secs(8));
     let leader = cluster.leader().expect("four of five elect");
     assert_ne!(leader, node(1));
-    cluster.crash(leader, 0);
+
+    // Two more members crash.
+    cluster.crash(leader);
     let third = cluster.up()[0];
-    cluster.crash(third, 0);
+    cluster.crash(third);
     cluster.advance(Duration::from_secs(8));
     assert_eq!(cluster.leader(), None, "two of five elect nobody");
 }
@@ -99,10 +113,14 @@ fn section_5_2_a_silent_leader_is_replaced() {
 #[test]
 fn section_5_2_one_vote_in_a_term() {
     let mut cluster = Cluster::new(3, 1);
+
+    // Member 2 receives a request from member 1, one from member 3, and the first one again.
     for candidate in [1, 3, 1] {
-        cluster.forge(candidate, 2, 1, Message::Vote { last: EntryId::ZERO, by_transfer: false });
-        cluster.persist(node(2), 9);
+        let request = Message::Vote { last: EntryId::ZERO, by_transfer: false };
+        cluster.forge(node(candidate), node(2), term(1), request);
+        cluster.persist_all(node(2));
     }
+
     let answers: Vec<(NodeId, Message)> = cluster
         .network
         .iter()
@@ -118,13 +136,16 @@ fn section_5_2_one_vote_in_a_term() {
 /// term.
 #[test]
 fn section_5_2_a_candidate_yields_to_a_legitimate_leader_only() {
-    let mut cluster = with_logs(4, &[&[1], &[1], &[1]]);
+    let mut cluster = with_logs(term(4), &[&[1], &[1], &[1]]);
     cluster.time_out(node(1));
     let granted = VoteResult::Granted;
-    cluster.forge(2, 1, 4, Message::PreVoteReply { next_term: term(5), granted });
-    cluster.forge(3, 1, 4, heartbeat(0));
+    cluster.forge(node(2), node(1), term(4), Message::PreVoteReply { next_term: term(5), granted });
+    assert_eq!(cluster.raft(node(1)).term(), term(5), "member 1 campaigns");
+
+    cluster.forge(node(3), node(1), term(4), heartbeat(index(0)));
     assert_eq!(cluster.raft(node(1)).role(), RoleName::Candidate);
-    cluster.forge(3, 1, 5, heartbeat(0));
+
+    cluster.forge(node(3), node(1), term(5), heartbeat(index(0)));
     assert_eq!(cluster.raft(node(1)).leader(), Some(node(3)));
 }
 
@@ -138,8 +159,10 @@ fn section_5_2_timeouts_are_random_within_their_range() {
         let deadline = cluster.raft(node(2)).deadline();
         delays.push(deadline.since(cluster.now));
     }
+
     let range = Duration::from_millis(1000)..=Duration::from_millis(2000);
     assert!(delays.iter().all(|delay| range.contains(delay)));
+
     delays.sort_unstable();
     delays.dedup();
     assert!(45 < delays.len(), "nearly all timeouts differ");
@@ -152,28 +175,37 @@ fn section_5_3_a_majority_commits_and_followers_learn_it() {
     let mut cluster = Cluster::new(5, 1);
     cluster.elect(1);
     cluster.propose(node(1), 1);
-    cluster.persist(node(1), 9);
+    cluster.persist_all(node(1));
+
+    // The leader has stored entry 2. It commits that entry once two of four followers have it.
+    let ack = Message::AppendAccepted { match_index: index(2) };
     for (follower, expected) in [(2, 1), (3, 2)] {
-        let message = Message::AppendAccepted { match_index: index(2) };
-        let position = cluster.network.iter().position(|p| p.envelope.to == node(follower));
-        cluster.deliver_at(position.expect("an append"));
-        cluster.persist(node(follower), 9);
-        let position = cluster.network.iter().position(|packet| packet.envelope.message == message);
-        cluster.deliver_at(position.expect("an ack"));
+        deliver_first(&mut cluster, |envelope| envelope.to == node(follower));
+        cluster.persist_all(node(follower));
+        deliver_first(&mut cluster, |envelope| envelope.message == ack);
+
         assert_eq!(commit_index(&cluster, 1), expected);
     }
+
     cluster.settle();
-    assert!((1..=5).all(|id| commit_index(&cluster, id) == 2));
+    for id in 1..=5 {
+        assert_eq!(commit_index(&cluster, id), 2, "member {id}");
+    }
 }
 
 /// A follower rejects an append, even an empty one, if the previous entry is missing or conflicts.
 #[test]
 fn section_5_3_the_consistency_check() {
-    for previous in [entry(5, 3), entry(3, 3)] {
-        let mut cluster = with_logs(3, &[&[1], &[1, 1, 2], &[1]]);
+    let missing = entry(5, 3);
+    let conflicting = entry(3, 3);
+
+    for previous in [missing, conflicting] {
+        let mut cluster = with_logs(term(3), &[&[1], &[1, 1, 2], &[1]]);
         let append =
             Append { previous, runs: Vec::new(), memberships: Vec::new(), commit_index: index(3) };
-        cluster.forge(1, 2, 3, Message::Append(append));
+
+        cluster.forge(node(1), node(2), term(3), Message::Append(append));
+
         assert_eq!(commit_index(&cluster, 2), 0);
         let rejected = |message: &Message| matches!(message, Message::AppendRejected { .. });
         assert_eq!(in_flight(&cluster, rejected), 1);
@@ -184,25 +216,29 @@ fn section_5_3_the_consistency_check() {
 /// A conflicting entry is deleted with all that follow; entries that are there already stay.
 #[test]
 fn section_5_3_conflicts_are_overwritten_and_matches_kept() {
-    let mut cluster = with_logs(3, &[&[1], &[1, 1, 2, 2], &[1]]);
-    let append = |previous, runs: &[(u64, u64)]| {
-        let runs = runs.iter().map(|&(of, count)| Run { term: term(of), count });
+    let mut cluster = with_logs(term(3), &[&[1], &[1, 1, 2, 2], &[1]]);
+    // Returns an append with one entry of each of these terms, after entry 1.
+    let append = |terms: &[u64]| {
+        let runs = terms.iter().map(|&number| Run { term: term(number), count: 1 });
         Message::Append(Append {
-            previous,
+            previous: entry(1, 1),
             runs: runs.collect(),
             memberships: Vec::new(),
             commit_index: Index::ZERO,
         })
     };
-    cluster.forge(1, 2, 4, append(entry(1, 1), &[(1, 1)]));
+
+    cluster.forge(node(1), node(2), term(4), append(&[1]));
     assert_eq!(cluster.terms(2), [1, 1, 2, 2], "no conflict, so no entry is deleted");
-    cluster.forge(1, 2, 4, append(entry(1, 1), &[(1, 1), (3, 1)]));
+
+    cluster.forge(node(1), node(2), term(4), append(&[1, 3]));
     assert_eq!(cluster.terms(2), [1, 1, 3]);
 }
 
 /// A voter refuses a candidate whose log is less up to date: by the last term, then by length.
 #[test]
 fn section_5_4_1_the_up_to_date_check() {
+    // Each case has the candidate's last entry. The voter's log ends at index 3 in term 2.
     let cases = [
         (entry(3, 2), VoteResult::Granted),
         (entry(4, 2), VoteResult::Granted),
@@ -210,10 +246,13 @@ fn section_5_4_1_the_up_to_date_check() {
         (entry(9, 1), VoteResult::Refused),
         (entry(1, 3), VoteResult::Granted),
     ];
+
     for (last, granted) in cases {
-        let mut cluster = with_logs(3, &[&[1], &[1, 1, 2], &[1]]);
-        cluster.forge(1, 2, 4, Message::Vote { last, by_transfer: false });
-        cluster.persist(node(2), 9);
+        let mut cluster = with_logs(term(3), &[&[1], &[1, 1, 2], &[1]]);
+
+        cluster.forge(node(1), node(2), term(4), Message::Vote { last, by_transfer: false });
+        cluster.persist_all(node(2));
+
         let answer = Message::VoteReply { granted };
         assert_eq!(in_flight(&cluster, |message| *message == answer), 1, "{last}");
     }
@@ -222,12 +261,13 @@ fn section_5_4_1_the_up_to_date_check() {
 /// Returns a cluster in which member 1 leads term 3 but has received no acknowledgements. Entry 2,
 /// of term 2, is on a majority.
 fn leader_without_acks() -> Cluster {
-    let mut cluster = with_logs(2, &[&[1, 2], &[1, 2], &[1]]);
+    let mut cluster = with_logs(term(2), &[&[1, 2], &[1, 2], &[1]]);
     cluster.time_out(node(1));
+
     // Drop all appends, so that no entry of term 3 is acknowledged.
     for _ in 0..100 {
         for id in cluster.up() {
-            cluster.persist(id, 9);
+            cluster.persist_all(id);
         }
         cluster.drop_packets(|envelope| matches!(envelope.message, Message::Append(_)));
         if cluster.network.is_empty() {
@@ -235,6 +275,7 @@ fn leader_without_acks() -> Cluster {
         }
         cluster.deliver_at(0);
     }
+
     assert!(cluster.raft(node(1)).is_leader());
     cluster
 }
@@ -243,11 +284,15 @@ fn leader_without_acks() -> Cluster {
 #[test]
 fn section_5_4_2_only_entries_of_the_own_term_are_counted() {
     let mut cluster = leader_without_acks();
-    cluster.forge(2, 1, 3, Message::AppendRejected { rejected: index(2), hint: entry(1, 1) });
+
+    // Member 2 rejects the first probe, and then acknowledges only the old entry.
+    let rejection = Message::AppendRejected { rejected: index(2), hint: entry(1, 1) };
+    cluster.forge(node(2), node(1), term(3), rejection);
     cluster.drop_packets(|envelope| matches!(envelope.message, Message::Append(_)));
-    cluster.forge(2, 1, 3, Message::AppendAccepted { match_index: index(2) });
+    cluster.forge(node(2), node(1), term(3), Message::AppendAccepted { match_index: index(2) });
     assert_eq!(commit_index(&cluster, 1), 0, "a majority has entry 2, of term 2");
-    cluster.forge(2, 1, 3, Message::AppendAccepted { match_index: index(3) });
+
+    cluster.forge(node(2), node(1), term(3), Message::AppendAccepted { match_index: index(3) });
     assert_eq!(commit_index(&cluster, 1), 3, "entry 3 is of term 3, and commits earlier entries");
 }
 
@@ -263,10 +308,12 @@ fn figure_7_all_six_followers_converge() {
         ("e", &[1, 1, 1, 4, 4, 4, 4]),
         ("f", &[1, 1, 1, 2, 2, 2, 3, 3, 3, 3, 3]),
     ];
+
     for (name, follower) in followers {
         // The third member elects the leader even if the follower refuses.
-        let mut cluster = with_logs(7, &[leader, follower, leader]);
+        let mut cluster = with_logs(term(7), &[leader, follower, leader]);
         cluster.elect(1);
+
         let mut expected = leader.to_vec();
         expected.push(8);
         assert_eq!(cluster.terms(2), expected, "follower ({name})");
@@ -287,8 +334,10 @@ fn figure_7_one_cluster_of_seven() {
         &[1, 1, 1, 4, 4, 4, 4],
         &[1, 1, 1, 2, 2, 2, 3, 3, 3, 3, 3],
     ];
-    let mut cluster = with_logs(7, &logs);
+    let mut cluster = with_logs(term(7), &logs);
+
     cluster.elect(1);
+
     for id in 1..=7 {
         assert_eq!(cluster.terms(id), [1, 1, 1, 4, 4, 5, 5, 6, 6, 6, 8], "member {id}");
     }
@@ -300,12 +349,16 @@ fn figure_7_one_cluster_of_seven() {
 fn figure_8_d_an_old_entry_on_a_majority_can_be_overwritten() {
     // Start from state (c): member 1 has replicated its entry of term 2 to a majority. Only member
     // 1 has the entry of term 4.
-    let mut cluster = with_logs(4, &[&[1, 2, 4], &[1, 2], &[1, 2], &[1], &[1, 3]]);
-    cluster.crash(node(1), 0);
+    let mut cluster = with_logs(term(4), &[&[1, 2, 4], &[1, 2], &[1, 2], &[1], &[1, 3]]);
+
+    // Member 1 crashes, and member 5 wins with its entry of term 3.
+    cluster.crash(node(1));
     cluster.elect(5);
     for id in 2..=5 {
         assert_eq!(cluster.terms(id), [1, 3, 5], "member {id}");
     }
+
+    // Member 1 returns, and its entries are overwritten too.
     cluster.start(node(1));
     cluster.input(node(5), Input::Connected(node(1)));
     cluster.settle();
@@ -315,13 +368,16 @@ fn figure_8_d_an_old_entry_on_a_majority_can_be_overwritten() {
 /// Figure 8 (e): with an entry of term 4 on a majority, member 5 cannot win any more.
 #[test]
 fn figure_8_e_a_committed_entry_cannot_be_overwritten() {
-    let mut cluster = with_logs(4, &[&[1, 2, 4], &[1, 2, 4], &[1, 2, 4], &[1], &[1, 3]]);
-    cluster.crash(node(1), 0);
+    let mut cluster = with_logs(term(4), &[&[1, 2, 4], &[1, 2, 4], &[1, 2, 4], &[1], &[1, 3]]);
+    cluster.crash(node(1));
+
     for _ in 0..5 {
         cluster.time_out(node(5));
         cluster.settle();
         assert_ne!(cluster.leader(), Some(node(5)));
     }
+
+    // A member with the committed entry wins, and overwrites the log of member 5.
     cluster.elect(2);
     assert_eq!(cluster.terms(5), [1, 2, 4, 5]);
 }
@@ -332,18 +388,25 @@ fn section_5_5_repeated_messages_do_no_harm() {
     let mut cluster = Cluster::new(3, 1);
     cluster.elect(1);
     cluster.propose(node(1), 3);
+
+    // Each append is delivered twice.
     let twice: Vec<rig::Packet> = cluster.network.clone();
     cluster.network.extend(twice);
     cluster.settle();
+
     assert_eq!(cluster.terms(2), [1, 1, 1, 1]);
-    assert!((1..=3).all(|id| commit_index(&cluster, id) == 4));
+    for id in 1..=3 {
+        assert_eq!(commit_index(&cluster, id), 4, "member {id}");
+    }
 }
 
 /// A leader begins its term with an empty entry, and so learns what is committed.
 #[test]
 fn section_8_a_new_leader_commits_an_empty_entry() {
-    let mut cluster = with_logs(2, &[&[1, 2], &[1, 2], &[1, 2]]);
+    let mut cluster = with_logs(term(2), &[&[1, 2], &[1, 2], &[1, 2]]);
+
     cluster.elect(3);
+
     assert_eq!(cluster.terms(3), [1, 2, 3]);
     assert_eq!(commit_index(&cluster, 3), 3);
 }
@@ -358,11 +421,15 @@ fn section_5_3_acks_of_unsent_entries_are_ignored() {
     cluster.elect(1);
     cluster.settle();
     let before = commit_index(&cluster, 1);
+
+    // The window admits only the first of five entries, but both followers acknowledge them all.
     cluster.propose(node(1), 5);
-    cluster.persist(node(1), 9);
+    cluster.persist_all(node(1));
     for id in [2, 3] {
-        cluster.forge(id, 1, 1, Message::AppendAccepted { match_index: index(before + 5) });
+        let ack = Message::AppendAccepted { match_index: index(before + 5) };
+        cluster.forge(node(id), node(1), term(1), ack);
     }
+
     assert_eq!(commit_index(&cluster, 1), before);
 }
 
@@ -375,20 +442,22 @@ fn section_7_an_older_snapshot_changes_nothing() {
     cluster.propose(node(1), 5);
     cluster.settle();
     cluster.advance(Duration::from_millis(100));
+
+    // Member 2 has committed the entries up to 6, and compacts those up to 4.
     cluster.compact(node(2), 4);
     let now = cluster.now;
     let member = cluster.member(node(2));
     let membership = member.snapshot_membership();
     let raft = member.raft.as_mut().expect("it runs");
     let before = raft.status();
+
     for older in [2, 4, 5, 6] {
         let last_included = entry(older, 1);
         assert!(!raft.would_install(last_included), "{last_included}");
-        assert_eq!(
-            raft.install(now, last_included, membership.clone()),
-            Installed::Nothing,
-            "{last_included}"
-        );
+
+        let installed = raft.install(now, last_included, membership.clone());
+
+        assert_eq!(installed, Installed::Nothing, "{last_included}");
         assert_eq!(raft.status(), before, "{last_included}");
     }
 }
@@ -399,6 +468,8 @@ fn section_7_an_older_snapshot_changes_nothing() {
 fn section_7_entries_after_the_snapshot_are_kept() {
     let mut cluster = Cluster::new(3, 1);
     cluster.elect(1);
+
+    // Member 2 stores the entries 2 to 5, which are not committed.
     let before = commit_index(&cluster, 2);
     let append = Message::Append(Append {
         previous: entry(1, 1),
@@ -406,14 +477,18 @@ fn section_7_entries_after_the_snapshot_are_kept() {
         memberships: vec![],
         commit_index: index(before),
     });
-    cluster.forge(1, 2, 1, append);
-    cluster.persist(node(2), 9);
+    cluster.forge(node(1), node(2), term(1), append);
+    cluster.persist_all(node(2));
+
     let now = cluster.now;
     let member = cluster.member(node(2));
     let membership = member.snapshot_membership();
     let raft = member.raft.as_mut().expect("it runs");
-    assert_eq!(raft.install(now, entry(3, 1), membership), Installed::Kept);
-    assert_eq!((raft.last(), raft.commit_index()), (entry(5, 1), index(3)));
+    let installed = raft.install(now, entry(3, 1), membership);
+
+    assert_eq!(installed, Installed::Kept);
+    assert_eq!(raft.last(), entry(5, 1));
+    assert_eq!(raft.commit_index(), index(3));
     assert_eq!(raft.status().durable_index, index(5));
 }
 
@@ -427,10 +502,17 @@ fn section_7_a_leader_learns_from_a_snapshot_what_is_committed() {
     let member = cluster.member(node(1));
     let membership = member.snapshot_membership();
     let raft = member.raft.as_mut().expect("it runs");
-    assert_eq!((raft.commit_index(), raft.last()), (index(0), entry(3, 3)));
-    assert_eq!(raft.install(now, entry(2, 2), membership), Installed::Kept);
-    assert_eq!((raft.commit_index(), raft.last()), (index(2), entry(3, 3)));
+    assert_eq!(raft.commit_index(), index(0));
+    assert_eq!(raft.last(), entry(3, 3));
+
+    let installed = raft.install(now, entry(2, 2), membership);
+
+    assert_eq!(installed, Installed::Kept);
+    assert_eq!(raft.commit_index(), index(2));
+    assert_eq!(raft.last(), entry(3, 3));
     assert!(raft.is_leader());
+
+    // The leader still replicates and commits the entry of its own term.
     cluster.advance(Duration::from_millis(100));
     assert_eq!(commit_index(&cluster, 1), 3);
 }
@@ -441,32 +523,42 @@ fn section_7_a_leader_learns_from_a_snapshot_what_is_committed() {
 fn section_7_a_snapshot_waits_for_its_term() {
     let mut cluster = Cluster::new(3, 1);
     cluster.elect(1);
-    cluster.forge(2, 3, 9, heartbeat(0));
+
+    // Member 3 learns of term 9, but has not stored it yet.
+    cluster.forge(node(2), node(3), term(9), heartbeat(index(0)));
     let now = cluster.now;
     let member = cluster.member(node(3));
     let membership = member.snapshot_membership();
     let raft = member.raft.as_mut().expect("it runs");
     let before = raft.status();
     assert_eq!(before.term, term(9));
-    assert_eq!(raft.install(now, entry(7, 9), membership.clone()), Installed::Nothing);
+
+    let installed = raft.install(now, entry(7, 9), membership.clone());
+    assert_eq!(installed, Installed::Nothing);
     assert_eq!(raft.status(), before);
-    cluster.persist(node(3), 9);
+
+    // The term becomes durable.
+    cluster.persist_all(node(3));
     let raft = cluster.member(node(3)).raft.as_mut().expect("it runs");
-    assert_eq!(raft.install(now, entry(7, 9), membership), Installed::Reset);
+    let installed = raft.install(now, entry(7, 9), membership);
+    assert_eq!(installed, Installed::Reset);
 }
 
 /// A pre-vote reply for an earlier term is ignored.
 #[test]
 fn thesis_9_6_a_stale_pre_vote_reply_is_ignored() {
-    let mut cluster = with_logs(5, &[&[1], &[1], &[1]]);
+    let mut cluster = with_logs(term(5), &[&[1], &[1], &[1]]);
     cluster.time_out(node(1));
     let reply = |next_term| Message::PreVoteReply {
         next_term: term(next_term),
         granted: VoteResult::Granted,
     };
-    cluster.forge(2, 1, 4, reply(5));
+
+    // The member is in term 5, so it requests pre-votes for term 6.
+    cluster.forge(node(2), node(1), term(4), reply(5));
     assert_eq!(cluster.raft(node(1)).role(), RoleName::PreCandidate);
-    cluster.forge(2, 1, 5, reply(6));
+
+    cluster.forge(node(2), node(1), term(5), reply(6));
     assert_eq!(cluster.raft(node(1)).role(), RoleName::Candidate);
 }
 
@@ -475,16 +567,21 @@ fn thesis_9_6_a_stale_pre_vote_reply_is_ignored() {
 fn section_8_a_deposed_leader_serves_no_read() {
     let mut cluster = Cluster::new(3, 1);
     cluster.elect(1);
+
+    // The others elect a new leader and commit an entry that member 1 lacks.
     cluster.partition(&[vec![node(1)], vec![node(2), node(3)]]);
     cluster.elect(2);
     cluster.propose(node(2), 1);
     cluster.settle();
     let served = cluster.checker.served;
     assert!(cluster.raft(node(1)).is_leader(), "it has not stepped down yet");
+
     cluster.read(node(1));
     cluster.settle();
     assert_eq!(cluster.checker.served, served);
-    cluster.cut.clear();
+
+    // The partition ends, and member 1 follows the new leader.
+    cluster.heal();
     cluster.input(node(2), Input::Connected(node(1)));
     cluster.settle();
     assert_eq!(cluster.checker.served, served + 1, "the new leader confirms it, up to date");
@@ -499,16 +596,20 @@ fn section_8_learners_confirm_no_read() {
     cluster.start_all();
     cluster.elect(1);
     cluster.settle();
+
+    // The old leader reaches only the learners, while the other voters elect a new leader.
     cluster.partition(&[[1, 4, 5].map(node).to_vec(), [2, 3].map(node).to_vec()]);
     cluster.elect(2);
     let served = cluster.checker.served;
     assert!(cluster.raft(node(1)).is_leader(), "it has not stepped down yet");
+
     cluster.read(node(1));
     for learner in [4, 5] {
         // The learner receives the round's heartbeat and replies.
         cluster.input(node(1), Input::Connected(node(learner)));
     }
     cluster.settle();
+
     assert_eq!(cluster.checker.served, served);
 }
 
@@ -518,9 +619,12 @@ fn section_8_learners_confirm_no_read() {
 fn section_6_removed_servers_do_not_disrupt() {
     let mut cluster = Cluster::new(3, 1);
     cluster.elect(1);
+
     for voter in [1, 2] {
-        cluster.forge(3, voter, 50, Message::Vote { last: entry(9, 50), by_transfer: false });
+        let request = Message::Vote { last: entry(9, 50), by_transfer: false };
+        cluster.forge(node(3), node(voter), term(50), request);
         assert_eq!(cluster.raft(node(voter)).term(), term(1));
     }
+
     assert_eq!(cluster.leader(), Some(node(1)));
 }

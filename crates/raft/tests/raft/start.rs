@@ -15,6 +15,7 @@ fn valid_config() -> Config {
     config(node(1), 7)
 }
 
+/// Returns lease settings with a duration in milliseconds and a drift in thousandths.
 fn lease(duration: u64, clock_drift_max: u32) -> Option<LeaseConfig> {
     Some(LeaseConfig { duration: Duration::from_millis(duration), clock_drift_max })
 }
@@ -23,6 +24,8 @@ fn voters(ids: &[u64]) -> Membership {
     Membership::of_voters(ids.iter().copied().map(node))
 }
 
+/// Returns the state of one of three voters in the term `current`. Each run is a pair of a term and
+/// a number of entries.
 fn restored(current: u64, runs: &[(u64, u64)]) -> Restored {
     Restored {
         hard_state: HardState { term: term(current), ..HardState::default() },
@@ -36,6 +39,12 @@ fn restored(current: u64, runs: &[(u64, u64)]) -> Restored {
 
 fn start(restored: Restored) -> Result<Raft, RestoreError> {
     Raft::new(valid_config(), restored, Instant::default())
+}
+
+/// Delivers a message that member 2 has sent in `term`.
+fn receive(raft: &mut Raft, now: Instant, term: Term, message: Message) {
+    let envelope = Envelope { from: node(2), to: node(1), term, message };
+    raft.step(now, Input::Receive(envelope));
 }
 
 #[test]
@@ -87,15 +96,23 @@ fn invalid_settings_return_specific_errors() {
             ConfigError::ClockDriftTooLarge { clock_drift_max: 1001 },
         ),
     ];
+
     assert_eq!(valid_config().check(), Ok(()));
+
     for (change, error) in cases {
         let mut config = valid_config();
         change(&mut config);
+
         assert_eq!(config.check(), Err(error));
         let raft = Raft::new(config, restored(0, &[]), Instant::default());
         assert_eq!(raft.map(|_| ()), Err(RestoreError::Config(error)));
     }
+}
+
+#[test]
+fn the_error_of_a_setting_names_the_setting_and_the_fix() {
     let text = ConfigError::LimitZero { setting: "append_bytes_max" }.to_string();
+
     assert_eq!(
         text,
         "append_bytes_max is zero, so nothing could be replicated; set it to 1 or more"
@@ -103,8 +120,10 @@ fn invalid_settings_return_specific_errors() {
 }
 
 #[test]
-fn invalid_restored_states_return_specific_errors() {
+fn invalid_restored_terms_return_specific_errors() {
     let at = Index::new;
+
+    // Each state has a durable term, and runs of (term, number of entries).
     let cases = [
         (restored(3, &[(1, 2), (2, 0)]), RestoreError::RunEmpty { at: at(3) }),
         (restored(3, &[(2, 2), (1, 1)]), RestoreError::TermsDecrease { at: at(3), term: term(1) }),
@@ -116,10 +135,16 @@ fn invalid_restored_states_return_specific_errors() {
             RestoreError::TermMissing { term: term(1), last: term(2) },
         ),
     ];
+
     for (restored, error) in cases {
         assert_eq!(start(restored).map(|_| ()), Err(error));
     }
-    let with = |memberships| Restored { memberships, ..restored(1, &[(1, 2)]) };
+}
+
+#[test]
+fn invalid_restored_memberships_return_specific_errors() {
+    let at = Index::new;
+    // Each case lists the memberships of a log with two entries, by their indexes.
     let two_roles = Membership { learners: [node(2)].into(), ..voters(&[1, 2]) };
     let cases = [
         (vec![], RestoreError::MembershipMissing),
@@ -138,8 +163,10 @@ fn invalid_restored_states_return_specific_errors() {
             RestoreError::MembershipMisplaced { at: at(1) },
         ),
     ];
+
     for (memberships, error) in cases {
-        assert_eq!(start(with(memberships)).map(|_| ()), Err(error));
+        let restored = Restored { memberships, ..restored(1, &[(1, 2)]) };
+        assert_eq!(start(restored).map(|_| ()), Err(error));
         assert!(!error.to_string().is_empty());
     }
 }
@@ -151,25 +178,25 @@ fn the_membership_of_a_removed_entry_is_rolled_back() {
     let mut raft = start(restored).expect("a valid disk");
     assert_eq!(raft.membership(), &voters(&[1, 2, 3, 4]));
     assert_eq!(raft.peers().count(), 3);
-    let append = Append {
+
+    // An append overwrites the membership entry at index 3, which restores the initial voters.
+    let overwriting = Append {
         previous: entry(2, 1),
-        runs: vec![Run { term: term(3), count: 2 }],
-        memberships: vec![(index(4), voters(&[1, 2, 3, 5]))],
-        commit_index: Index::ZERO,
-    };
-    // The first append overwrites the membership entry at index 3, which restores the initial
-    // voters. The second adds a new membership, which is in effect immediately.
-    let shorter = Append {
         runs: vec![Run { term: term(3), count: 1 }],
         memberships: Vec::new(),
-        ..append.clone()
+        commit_index: Index::ZERO,
     };
-    for (append, expected) in [(shorter, voters(&[1, 2, 3])), (append, voters(&[1, 2, 3, 5]))] {
-        let message = Message::Append(append);
-        let envelope = Envelope { from: node(2), to: node(1), term: term(3), message };
-        raft.step(Instant::default(), Input::Receive(envelope));
-        assert_eq!(raft.membership(), &expected);
-    }
+    receive(&mut raft, at(0), term(3), Message::Append(overwriting.clone()));
+    assert_eq!(raft.membership(), &voters(&[1, 2, 3]));
+
+    // A longer append adds a new membership, which is in effect immediately.
+    let longer = Append {
+        runs: vec![Run { term: term(3), count: 2 }],
+        memberships: vec![(index(4), voters(&[1, 2, 3, 5]))],
+        ..overwriting
+    };
+    receive(&mut raft, at(0), term(3), Message::Append(longer));
+    assert_eq!(raft.membership(), &voters(&[1, 2, 3, 5]));
 }
 
 /// A learner starts its election timer as soon as an append promotes it. Otherwise it would never
@@ -178,19 +205,18 @@ fn the_membership_of_a_removed_entry_is_rolled_back() {
 fn a_learner_promoted_by_an_append_has_a_timer_at_once() {
     let mut learner = voters(&[2, 3]);
     learner.learners = [node(1)].into();
-    let mut raft =
-        start(Restored { memberships: vec![(Index::ZERO, learner)], ..restored(1, &[]) })
-            .expect("a valid disk");
+    let restored = Restored { memberships: vec![(Index::ZERO, learner)], ..restored(1, &[]) };
+    let mut raft = start(restored).expect("a valid disk");
     assert_eq!(raft.deadline(), Instant::NEVER);
+
     let append = Append {
         previous: EntryId::ZERO,
         runs: vec![Run { term: term(1), count: 1 }],
         memberships: vec![(index(1), voters(&[1, 2, 3]))],
         commit_index: Index::ZERO,
     };
-    let message = Message::Append(append);
-    let envelope = Envelope { from: node(2), to: node(1), term: term(1), message };
-    raft.step(Instant::default(), Input::Receive(envelope));
+    receive(&mut raft, at(0), term(1), Message::Append(append));
+
     let timeouts = valid_config().election_timeout_min..=valid_config().election_timeout_max;
     assert!(timeouts.contains(&raft.deadline().since_epoch()), "{:?}", raft.deadline());
 }
@@ -204,6 +230,7 @@ fn a_joint_membership_elects_with_both_halves() {
         ..Membership::default()
     };
     let mut cluster = rig::Cluster::with_membership(&joint, 1);
+
     // Start all incoming voters, which include only one of the three outgoing voters.
     for id in [1, 2, 3] {
         cluster.start(node(id));
@@ -213,6 +240,8 @@ fn a_joint_membership_elects_with_both_halves() {
         cluster.settle();
         assert_eq!(cluster.leader(), None);
     }
+
+    // A second outgoing voter completes both majorities.
     cluster.start(node(4));
     cluster.elect(1);
     assert_eq!(cluster.raft(node(1)).membership(), &voters(&[1, 2, 3]));
@@ -223,6 +252,8 @@ fn a_joint_membership_elects_with_both_halves() {
 /// No sequence of messages makes a member panic.
 #[test]
 fn random_messages_never_stop_a_member() {
+    const NUMBERS: [u64; 8] = [0, 1, 2, 3, 5, 8, 1 << 62, u64::MAX];
+
     for seed in 0..200 {
         let mut state: u64 = seed;
         let mut below = |sides: u64| {
@@ -230,13 +261,12 @@ fn random_messages_never_stop_a_member() {
             (state >> 33) % sides
         };
         let mut raft = start(restored(3, &[(1, 2), (3, 3)])).expect("a valid disk");
+
         for step in 1..200_u64 {
-            let mut number = || [0, 1, 2, 3, 5, 8, 1 << 62, u64::MAX][usize_of(below(8))];
-            let a = number();
-            let b = number();
-            let c = number();
-            let d = number();
-            let message = message(below(14), a, b, c, d);
+            // Fill a random kind of message with small numbers and extreme ones.
+            let numbers = std::array::from_fn(|_| NUMBERS[usize_of(below(8))]);
+            let message = message(below(MESSAGE_KINDS), numbers);
+
             // Use a single sender per term.
             let of = 3 + below(3);
             let envelope =
@@ -244,6 +274,8 @@ fn random_messages_never_stop_a_member() {
             let now = Instant::new(Duration::from_millis(step));
             raft.step(now, Input::Receive(envelope));
             quorate_raft::invariants::check_state(&raft);
+
+            // Only about half of the writes are reported as durable.
             while raft.has_ready() {
                 let ready = raft.ready();
                 if let Some(write) = ready.write
@@ -251,7 +283,6 @@ fn random_messages_never_stop_a_member() {
                 {
                     raft.step(now, Input::Persisted(write.receipt));
                 }
-                let _: Vec<Event> = ready.events;
             }
         }
     }
@@ -261,7 +292,10 @@ fn usize_of(number: u64) -> usize {
     usize::try_from(number).expect("small")
 }
 
-fn message(kind: u64, a: u64, b: u64, c: u64, d: u64) -> Message {
+const MESSAGE_KINDS: u64 = 14;
+
+/// Returns a message of this kind, whose fields are taken from four arbitrary numbers.
+fn message(kind: u64, [a, b, c, d]: [u64; 4]) -> Message {
     let granted = if d < 3 { VoteResult::Granted } else { VoteResult::Refused };
     let position = EntryId::new(term(b), index(a));
     match kind {
@@ -300,6 +334,7 @@ fn message(kind: u64, a: u64, b: u64, c: u64, d: u64) -> Message {
 #[test]
 fn peers_are_the_others() {
     let raft = start(restored(0, &[])).expect("a valid disk");
+
     assert_eq!(raft.peers().collect::<Vec<NodeId>>(), [node(2), node(3)]);
 }
 
@@ -311,13 +346,16 @@ fn survivor() -> Raft {
 /// Sends `append` in term 2 to the member from `survivor()`, and returns the violation that it
 /// reports. Checks that the append changes nothing.
 fn violation(append: Append) -> Misbehaviour {
-    let message = Message::Append(append);
-    let envelope = Envelope { from: node(2), to: node(1), term: term(2), message };
     let mut survivor = survivor();
-    survivor.step(Instant::default(), Input::Receive(envelope));
+    receive(&mut survivor, at(0), term(2), Message::Append(append));
+
     let ready = survivor.ready();
-    assert!(ready.write.is_none() && ready.messages.is_empty(), "{ready:?}");
-    assert_eq!((survivor.term(), survivor.leader(), survivor.last()), (term(1), None, entry(3, 1)));
+    assert!(ready.write.is_none(), "{ready:?}");
+    assert_eq!(ready.messages, []);
+    assert_eq!(survivor.term(), term(1));
+    assert_eq!(survivor.leader(), None);
+    assert_eq!(survivor.last(), entry(3, 1));
+
     let [Event::PeerMisbehaved { peer, what }] = ready.events[..] else {
         panic!("one complaint is expected: {:?}", ready.events);
     };
@@ -330,10 +368,13 @@ fn violation(append: Append) -> Misbehaviour {
 /// committed entries.
 #[test]
 fn a_leader_with_a_diverged_history_is_ignored() {
+    // This append would replace the committed entry 1.
     let runs = vec![Run { term: term(2), count: 1 }];
     let memberships = vec![];
     let first = Append { previous: EntryId::ZERO, runs, memberships, commit_index: index(0) };
     assert_eq!(violation(first), Misbehaviour::CommittedContradicted { index: index(1) });
+
+    // This append follows an entry 2 whose term differs from that of the committed one.
     let runs = vec![];
     let memberships = vec![];
     let later = Append { previous: entry(2, 2), runs, memberships, commit_index: index(2) };
@@ -347,9 +388,10 @@ fn a_leader_with_a_diverged_history_confirms_no_read() {
     let mut survivor = survivor();
     let now = Instant::default();
     let ticket = survivor.read(now);
+
+    // Delivers a message from the leader of term 2, and checks that it confirms no read.
     let mut hear = |message| {
-        let envelope = Envelope { from: node(2), to: node(1), term: term(2), message };
-        survivor.step(now, Input::Receive(envelope));
+        receive(&mut survivor, now, term(2), message);
         let ready = survivor.ready();
         assert!(ready.reads.is_empty(), "{ready:?}");
         if let Some(write) = ready.write {
@@ -362,11 +404,15 @@ fn a_leader_with_a_diverged_history_confirms_no_read() {
         round: 0,
         sent_at: now,
     };
+
+    // The survivor follows the leader, until an append contradicts the committed entry 1.
     hear(heartbeat.clone());
     let runs = vec![Run { term: term(2), count: 1 }];
     let memberships = vec![];
     let append = Append { previous: EntryId::ZERO, runs, memberships, commit_index: index(1) };
     hear(Message::Append(append));
+
+    // A heartbeat without a commit index does not restore the trust.
     hear(heartbeat);
     hear(Message::ReadIndexReply { ticket, index: index(1) });
 }
@@ -375,6 +421,7 @@ fn a_leader_with_a_diverged_history_confirms_no_read() {
 /// or through a different term at the base.
 #[test]
 fn a_log_that_cannot_have_the_committed_entries_is_refused() {
+    // Entry 10 of term 4 is the base, and entry 11 of term 5 is committed.
     let restored = Restored {
         hard_state: HardState { term: term(5), ..HardState::default() },
         base: entry(10, 4),
@@ -387,17 +434,21 @@ fn a_log_that_cannot_have_the_committed_entries_is_refused() {
         let runs = runs.iter().map(|&(of, count)| Run { term: term(of), count }).collect();
         Message::Append(Append { previous, runs, memberships: vec![], commit_index: index(0) })
     };
-    for (message, at) in [
+
+    // Each case has the index of the contradicted entry. Runs are (term, number of entries).
+    let cases = [
         (append(entry(20, 3), &[]), 11),
         (append(entry(8, 1), &[(1, 5)]), 10),
         (append(entry(8, 1), &[(4, 2), (6, 1)]), 11),
         (Message::InstallSnapshot { last: entry(20, 3) }, 11),
         (Message::InstallSnapshot { last: entry(11, 6) }, 11),
-    ] {
+    ];
+    for (message, at) in cases {
         let now = Instant::default();
         let mut raft = Raft::new(config(node(1), 7), restored.clone(), now).expect("it is valid");
-        let envelope = Envelope { from: node(2), to: node(1), term: term(6), message };
-        raft.step(now, Input::Receive(envelope));
+
+        receive(&mut raft, now, term(6), message);
+
         let what = Misbehaviour::CommittedContradicted { index: index(at) };
         assert_eq!(raft.ready().events, [Event::PeerMisbehaved { peer: node(2), what }]);
     }
@@ -407,7 +458,7 @@ fn at(milliseconds: u64) -> Instant {
     Instant::new(Duration::from_millis(milliseconds))
 }
 
-/// Returns one of three members, with an empty log.
+/// Returns one of three members, which started with an empty log at 1000 ms.
 fn member() -> Raft {
     Raft::new(valid_config(), restored(1, &[]), at(1000)).expect("a valid disk")
 }
@@ -429,16 +480,18 @@ fn a_heartbeat_resets_the_election_timer() {
     assert_eq!(timer(&raft).set_at, at(1000));
     let first = timer(&raft).due_at;
     assert!(at(1000) < first, "{first:?}");
+
     let heartbeat = Message::Heartbeat {
         commit_index: Index::ZERO,
         acknowledged: EntryId::ZERO,
         round: 1,
         sent_at: at(0),
     };
-    let envelope = Envelope { from: node(2), to: node(1), term: term(1), message: heartbeat };
-    raft.step(at(1010), Input::Receive(envelope));
+    receive(&mut raft, at(1010), term(1), heartbeat);
     assert_eq!(timer(&raft).set_at, at(1010));
     assert!(first < timer(&raft).due_at);
+
+    // The timer expires, and is set again for the next round of pre-votes.
     let due = timer(&raft).due_at;
     raft.step(due, Input::Timeout);
     assert_eq!(raft.role(), RoleName::PreCandidate);
@@ -452,19 +505,22 @@ fn a_leader_has_no_timer_and_a_view_of_its_peers() {
     let mut raft = member();
     let now = timer(&raft).due_at;
     raft.step(now, Input::Timeout);
-    let grants = [
-        Message::PreVoteReply { next_term: term(2), granted: VoteResult::Granted },
-        Message::VoteReply { granted: VoteResult::Granted },
-    ];
-    for (message, of) in grants.into_iter().zip([1, 2]) {
-        let envelope = Envelope { from: node(2), to: node(1), term: term(of), message };
-        raft.step(now, Input::Receive(envelope));
-        persist(&mut raft, now);
-    }
+
+    // The pre-vote and the vote of member 2 elect member 1.
+    let granted = VoteResult::Granted;
+    receive(&mut raft, now, term(1), Message::PreVoteReply { next_term: term(2), granted });
+    persist(&mut raft, now);
+    receive(&mut raft, now, term(2), Message::VoteReply { granted });
+    persist(&mut raft, now);
+
     assert_eq!(raft.role(), RoleName::Leader);
     assert_eq!(raft.election_timer(), None);
+
     let views = raft.peer_views();
-    let seen: Vec<_> = views.iter().map(|view| (view.id, view.match_index, view.state)).collect();
-    let probing = ReplicationState::Probing;
-    assert_eq!(seen, [(node(2), Index::ZERO, probing), (node(3), Index::ZERO, probing)]);
+    let ids: Vec<NodeId> = views.iter().map(|view| view.id).collect();
+    assert_eq!(ids, [node(2), node(3)]);
+    for view in views {
+        assert_eq!(view.match_index, Index::ZERO);
+        assert_eq!(view.state, ReplicationState::Probing);
+    }
 }

@@ -83,7 +83,7 @@ impl Script {
             // start <member>... or start all
             "start" => self.for_each(words, |cluster, id| cluster.start(id)),
             // crash <member>...: loses all writes that are not durable
-            "crash" => self.for_each(words, |cluster, id| cluster.crash(id, 0)),
+            "crash" => self.for_each(words, |cluster, id| cluster.crash(id)),
             // elect <member>: makes it time out first and win
             "elect" => {
                 self.cluster.elect(number(words[0]));
@@ -122,8 +122,7 @@ impl Script {
                 cluster.read(id);
             }),
             "persist" => self.for_each(words, |cluster, id| {
-                let count = cluster.members[&id].queue.len();
-                cluster.persist(id, count);
+                cluster.persist_all(id);
             }),
             // persist-one <member>: the oldest write only
             "persist-one" => self.for_each(words, |cluster, id| {
@@ -157,12 +156,12 @@ impl Script {
                     groups.map(|group| group.iter().map(|id| node(number(id))).collect()).collect();
                 self.cluster.partition(&groups);
             }
-            "heal" => self.cluster.cut.clear(),
+            "heal" => self.cluster.heal(),
             // forge <from> <to> <term> <message>: injects a message
             "forge" => {
                 let message = forged(&words[3..]);
-                let [from, to, term] = [0, 1, 2].map(|position| number(words[position]));
-                self.cluster.forge(from, to, term, message);
+                let [from, to, sent_in] = [0, 1, 2].map(|position| number(words[position]));
+                self.cluster.forge(node(from), node(to), term(sent_in), message);
             }
             "status" => self.status(),
             // quietly <command>: runs a command without recording its output
@@ -175,8 +174,7 @@ impl Script {
         }
         if self.disks == Disks::Fast {
             for id in self.cluster.up() {
-                let count = self.cluster.members[&id].queue.len();
-                self.cluster.persist(id, count);
+                self.cluster.persist_all(id);
             }
         }
     }
@@ -389,6 +387,7 @@ fn run_script(text: &str) -> String {
         if block.is_empty() {
             continue;
         }
+
         if !result.is_empty() {
             result.push('\n');
         }
@@ -396,6 +395,7 @@ fn run_script(text: &str) -> String {
             result += &format!("{block}\n");
             continue;
         }
+
         for line in block.lines().take_while(|line| *line != "---") {
             result += &format!("{line}\n");
             if !line.starts_with('#') {
@@ -421,34 +421,45 @@ fn scripts(folder: &Path) -> Vec<PathBuf> {
     found
 }
 
+/// Describes the first line at which two transcripts differ.
+fn first_difference(path: &Path, expected: &str, actual: &str) -> String {
+    let line = actual.lines().zip(expected.lines()).position(|(a, b)| a != b);
+    let line = line.unwrap_or_else(|| actual.lines().count().min(expected.lines().count()));
+    format!(
+        "{}:{}\n  expected: {}\n  actual:   {}",
+        path.display(),
+        line + 1,
+        expected.lines().nth(line).unwrap_or("(the end)"),
+        actual.lines().nth(line).unwrap_or("(the end)"),
+    )
+}
+
 #[test]
 fn every_script_produces_its_transcript() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scripts");
     let is_update = std::env::var_os("UPDATE_TRANSCRIPTS").is_some();
+
     let mut differing = Vec::new();
     let all = scripts(&folder);
     assert!(30 <= all.len(), "only {} scripts were found", all.len());
+
     for path in all {
         let expected = fs::read_to_string(&path).expect("a script");
         assert!(expected.starts_with("# "), "{} must start with a comment", path.display());
+
+        // Catch a panic, so that one run reports all scripts that fail.
         let actual = std::panic::catch_unwind(|| run_script(&expected));
         let Ok(actual) = actual else {
             differing.push(format!("{} panicked", path.display()));
             continue;
         };
+
         if is_update {
             fs::write(&path, &actual).expect("scripts can be written");
         } else if actual != expected {
-            let line = actual.lines().zip(expected.lines()).position(|(a, b)| a != b);
-            let line = line.unwrap_or_else(|| actual.lines().count().min(expected.lines().count()));
-            differing.push(format!(
-                "{}:{}\n  expected: {}\n  actual:   {}",
-                path.display(),
-                line + 1,
-                expected.lines().nth(line).unwrap_or("(the end)"),
-                actual.lines().nth(line).unwrap_or("(the end)"),
-            ));
+            differing.push(first_difference(&path, &expected, &actual));
         }
     }
+
     assert!(differing.is_empty(), "transcripts differ:\n{}", differing.join("\n"));
 }

@@ -5,14 +5,18 @@ use quorate_raft::RoleName;
 use super::*;
 use crate::rig::entry;
 
+/// The time for which a sole founder waits for members of an existing cluster: 1.25 times the
+/// minimum election timeout.
+const WAIT_MS: u64 = 1250;
+
 /// Returns a blank founder whose log starts after `base`.
 fn founder(founders: u64, base: EntryId) -> Solo {
     Solo::new(Restored {
         base,
         memberships: vec![(base.index, Membership::default())],
-        founders: members(founders, &[]),
+        founders: voters(founders),
         commit_index: base.index,
-        ..disk(Membership::default(), 0)
+        ..empty_log(Membership::default())
     })
 }
 
@@ -20,29 +24,38 @@ fn founder(founders: u64, base: EntryId) -> Solo {
 fn an_empty_sole_founder_waits_longer_than_an_election_timeout() {
     let mut solo = founder(1, EntryId::ZERO);
     solo.input(Input::Connected(node(2)));
-    solo.pass(1249);
+
+    solo.pass(ms(WAIT_MS - 1));
     solo.input(Input::Timeout);
     assert_eq!(solo.raft.role(), RoleName::Follower);
-    solo.pass(1);
+
+    solo.pass(ms(1));
     solo.input(Input::Timeout);
-    assert!(solo.raft.is_leader() && !solo.raft.is_blank());
+    assert!(solo.raft.is_leader());
+    assert!(!solo.raft.is_blank());
 }
 
 #[test]
 fn a_peer_of_a_founded_cluster_ends_the_wait_without_a_founding() {
     let mut solo = founder(1, EntryId::ZERO);
+
     solo.act(|raft, _| raft.on_founded_peer(node(2)));
-    solo.pass(60_000);
+    solo.pass(ms(60_000));
     solo.input(Input::Timeout);
-    assert_eq!((solo.raft.role(), solo.raft.election_timer()), (RoleName::Follower, None));
+
+    assert_eq!(solo.raft.role(), RoleName::Follower);
+    assert_eq!(solo.raft.election_timer(), None);
 }
 
 #[test]
 fn a_restored_sole_founder_waits_too() {
     let mut solo = founder(1, entry(1, 1));
+
     solo.input(Input::Timeout);
     assert_eq!(solo.raft.role(), RoleName::Follower);
-    solo.pass(1250);
+
+    // The founding entry and the first entry of the term follow the restored entry.
+    solo.pass(ms(WAIT_MS));
     solo.input(Input::Timeout);
     assert_eq!(solo.raft.commit_index(), index(3));
 }
@@ -51,19 +64,26 @@ fn a_restored_sole_founder_waits_too() {
 fn the_founding_entry_follows_a_restored_state_and_needs_all_founders() {
     let mut solo = founder(3, entry(1, 1)).elected();
     assert_eq!(solo.raft.membership_index(), index(2));
+
     for peer in [2, 3] {
         assert!(solo.raft.is_blank());
-        let append = solo.pull(peer, 1).expect("the founding entry");
-        assert_eq!((append.previous, append.last()), (entry(1, 1), index(2)));
-        solo.accept(peer, 2);
+
+        let append = solo.pull(node(peer)).expect("the founding entry");
+        assert_eq!(append.previous, entry(1, 1));
+        assert_eq!(append.last(), index(2));
+        solo.accept(node(peer), index(2));
     }
+
+    // All founders have the founding entry, so the leader appends the first entry of its term.
     assert_eq!(solo.raft.last(), entry(3, 2));
 }
 
 #[test]
 fn a_silent_leader_is_not_active() {
-    let mut solo = Solo::new(disk(members(3, &[]), 1));
-    solo.hear(2, 1, heartbeat(0));
-    let active = [999, 1000].map(|after| solo.raft.active_leader(solo.now.after(ms(after))));
-    assert_eq!(active, [Some(node(2)), None]);
+    let mut solo = Solo::new(log_with_entries(voters(3), 1));
+    solo.receive(node(2), term(1), heartbeat(index(0)));
+
+    let timeout = default_config().election_timeout_min;
+    assert_eq!(solo.raft.active_leader(solo.now.after(timeout - ms(1))), Some(node(2)));
+    assert_eq!(solo.raft.active_leader(solo.now.after(timeout)), None);
 }

@@ -7,15 +7,20 @@ mod limits;
 mod linger;
 mod slow_disk;
 
+use std::time::Duration;
+
 use quorate_raft::{
     Append, Config, EntryId, Envelope, Event, HardState, Index, Input, Instant, Membership,
-    Message, Raft, ReadReady, Receipt, ReplicationState, Restored, Run, Sizes, VoteResult,
-    invariants,
+    Message, NodeId, Raft, ReadReady, Receipt, ReplicationState, Restored, Run, Sizes, Term,
+    VoteResult, invariants,
 };
 
 use crate::rig::{config, index, ms, node, term};
 
-/// Member 1, and its output since the last input.
+/// An entry size that reaches no limit on bytes.
+const TINY_ENTRY_BYTES: u64 = 1;
+
+/// Member 1 on its own, with its output since the last input. The test plays all its peers.
 struct Solo {
     raft: Raft,
     now: Instant,
@@ -36,13 +41,30 @@ impl Sizes for Uniform {
     }
 }
 
-fn members(voters: u64, learners: &[u64]) -> Membership {
-    let learners = learners.iter().copied().map(node).collect();
-    Membership { learners, ..Membership::of_voters((1..=voters).map(node)) }
+/// Returns the settings of member 1.
+fn default_config() -> Config {
+    let seed = 7;
+    config(node(1), seed)
 }
 
-/// Returns a disk in term 1, with `count` entries of that term.
-fn disk(membership: Membership, count: u64) -> Restored {
+/// Returns a membership of the voters 1 to `count`.
+fn voters(count: u64) -> Membership {
+    Membership::of_voters((1..=count).map(node))
+}
+
+/// Returns a membership of the voters 1 to `voter_count`, and the learners with these ids.
+fn voters_and_learners(voter_count: u64, learners: &[u64]) -> Membership {
+    let learners = learners.iter().copied().map(node).collect();
+    Membership { learners, ..voters(voter_count) }
+}
+
+/// Returns the restored state of a member in term 1 without entries.
+fn empty_log(membership: Membership) -> Restored {
+    log_with_entries(membership, 0)
+}
+
+/// Returns the restored state of a member in term 1, with `count` entries of that term.
+fn log_with_entries(membership: Membership, count: u64) -> Restored {
     Restored {
         hard_state: HardState { term: term(1), voted_for: None },
         base: EntryId::ZERO,
@@ -53,24 +75,24 @@ fn disk(membership: Membership, count: u64) -> Restored {
     }
 }
 
-fn heartbeat(commit_index: u64) -> Message {
+fn heartbeat(commit_index: Index) -> Message {
     Message::Heartbeat {
-        commit_index: index(commit_index),
+        commit_index,
         acknowledged: EntryId::ZERO,
         round: 0,
         sent_at: Instant::default(),
     }
 }
 
-/// Returns an append with `count` entries of the term `of`.
-fn append(previous: EntryId, of: u64, count: u64) -> Append {
-    let runs = vec![Run { term: term(of), count }];
+/// Returns an append with `count` entries of `term` after the entry `previous`.
+fn append(previous: EntryId, term: Term, count: u64) -> Append {
+    let runs = vec![Run { term, count }];
     Append { previous, runs, memberships: Vec::new(), commit_index: Index::ZERO }
 }
 
 impl Solo {
     fn new(restored: Restored) -> Self {
-        Self::with_config(config(node(1), 7), restored)
+        Self::with_config(default_config(), restored)
     }
 
     fn with_config(config: Config, restored: Restored) -> Self {
@@ -79,17 +101,28 @@ impl Solo {
         Self { raft, now, messages: vec![], events: vec![], reads: vec![], writes: None }
     }
 
+    /// Keeps each write pending until the test syncs it.
+    fn with_slow_disk(self) -> Self {
+        Self { writes: Some(Vec::new()), ..self }
+    }
+
     /// Makes the member the leader of term 2.
     fn elected(mut self) -> Self {
         self.start_pre_vote();
+
         let peers: Vec<u64> = self.raft.peers().map(|id| id.value()).collect();
         let granted = VoteResult::Granted;
         for peer in &peers {
-            self.hear(*peer, 1, Message::PreVoteReply { next_term: term(2), granted });
+            self.receive(
+                node(*peer),
+                term(1),
+                Message::PreVoteReply { next_term: term(2), granted },
+            );
         }
         for peer in &peers {
-            self.hear(*peer, 2, Message::VoteReply { granted });
+            self.receive(node(*peer), term(2), Message::VoteReply { granted });
         }
+
         assert!(self.raft.is_leader());
         self
     }
@@ -97,11 +130,12 @@ impl Solo {
     /// Replicates the leader's log to all peers.
     fn replicated(mut self) -> Self {
         for view in self.raft.peer_views() {
-            self.replicate(view.id.value());
+            self.replicate(view.id);
         }
         self
     }
 
+    /// Lets the timers of a follower expire until it requests pre-votes.
     fn start_pre_vote(&mut self) {
         while self.raft.role() == quorate_raft::RoleName::Follower {
             self.now = self.raft.deadline();
@@ -109,16 +143,18 @@ impl Solo {
         }
     }
 
-    fn pass(&mut self, milliseconds: u64) {
-        self.now = self.now.after(ms(milliseconds));
+    /// Advances the time without running a timer.
+    fn pass(&mut self, duration: Duration) {
+        self.now = self.now.after(duration);
     }
 
     fn input(&mut self, input: Input) {
         self.act(|raft, now| raft.step(now, input));
     }
 
-    fn hear(&mut self, from: u64, of: u64, message: Message) {
-        let envelope = Envelope { from: node(from), to: node(1), term: term(of), message };
+    /// Delivers a message that `from` has sent in `term`.
+    fn receive(&mut self, from: NodeId, term: Term, message: Message) {
+        let envelope = Envelope { from, to: node(1), term, message };
         self.input(Input::Receive(envelope));
     }
 
@@ -128,6 +164,7 @@ impl Solo {
         self.messages = Vec::new();
         self.events = Vec::new();
         self.reads = Vec::new();
+
         while self.raft.has_ready() {
             let ready = self.raft.ready();
             self.messages.extend(ready.messages);
@@ -139,6 +176,7 @@ impl Solo {
                 (None, _) => {}
             }
         }
+
         invariants::check_state(&self.raft);
         result
     }
@@ -147,24 +185,53 @@ impl Solo {
         self.act(|raft, now| raft.propose(now, count)).expect("the member leads");
     }
 
-    /// Returns the next append for a peer, if each entry has `bytes` bytes.
-    fn pull(&mut self, to: u64, bytes: u64) -> Option<Append> {
-        let envelope = self.raft.pull(self.now, node(to), &Uniform(bytes))?;
+    /// Returns the next append for a peer, if the entries are tiny.
+    fn pull(&mut self, to: NodeId) -> Option<Append> {
+        self.pull_sized(to, TINY_ENTRY_BYTES)
+    }
+
+    /// Returns the next append for a peer, if each entry has `entry_bytes` bytes.
+    fn pull_sized(&mut self, to: NodeId, entry_bytes: u64) -> Option<Append> {
+        let envelope = self.raft.pull(self.now, to, &Uniform(entry_bytes))?;
         if let Message::Append(append) = envelope.message { Some(append) } else { None }
     }
 
-    fn accept(&mut self, from: u64, match_index: u64) {
-        self.hear(from, 2, Message::AppendAccepted { match_index: index(match_index) });
+    /// Delivers a peer's acknowledgement to the leader of term 2.
+    fn accept(&mut self, from: NodeId, match_index: Index) {
+        self.receive(from, term(2), Message::AppendAccepted { match_index });
     }
 
-    fn replicate(&mut self, to: u64) {
-        while let Some(append) = self.pull(to, 1) {
-            self.accept(to, append.last().value());
+    /// Sends all entries to a peer, which acknowledges each append.
+    fn replicate(&mut self, to: NodeId) {
+        while let Some(append) = self.pull(to) {
+            self.accept(to, append.last());
         }
     }
 
-    fn state_of(&self, peer: u64) -> Option<ReplicationState> {
-        self.raft.peer_views().iter().find(|view| view.id == node(peer)).map(|view| view.state)
+    fn pending_write_count(&self) -> usize {
+        self.writes.as_ref().expect("the disk is slow").len()
+    }
+
+    /// Completes the oldest write that is not durable.
+    fn sync_oldest_write(&mut self) {
+        let receipt = self.writes.as_mut().expect("the disk is slow").remove(0);
+        self.input(Input::Persisted(receipt));
+    }
+
+    /// Completes all pending writes with one receipt. Later writes are durable immediately.
+    fn sync_all_writes(&mut self) {
+        let mut receipts = self.writes.take().expect("the disk is slow");
+        let newest = receipts.pop().expect("a write is pending");
+        self.input(Input::Persisted(newest));
+    }
+
+    fn state_of(&self, peer: NodeId) -> Option<ReplicationState> {
+        self.raft.peer_views().iter().find(|view| view.id == peer).map(|view| view.state)
+    }
+
+    /// Returns whether `message` is among the latest messages.
+    fn has_sent(&self, message: &Message) -> bool {
+        self.messages.iter().any(|envelope| envelope.message == *message)
     }
 
     /// Returns the receivers of the latest messages.
@@ -172,6 +239,7 @@ impl Solo {
         self.messages.iter().map(|envelope| envelope.to.value()).collect()
     }
 
+    /// Returns the protocol violation that the latest input caused the member to report.
     fn misbehaviour(&self) -> Option<quorate_raft::Misbehaviour> {
         self.events.iter().find_map(|event| {
             if let Event::PeerMisbehaved { what, .. } = event { Some(*what) } else { None }

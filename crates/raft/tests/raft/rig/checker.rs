@@ -70,6 +70,7 @@ impl Checker {
         first.map_or(0, |first| ticket.0 - first.0 + 1)
     }
 
+    /// Returns the commit index that `id` had at its last check.
     pub fn commit_of(&self, id: NodeId) -> Index {
         self.seen.get(&id).map_or(Index::ZERO, |seen| seen.commit_index)
     }
@@ -82,23 +83,28 @@ impl Checker {
             raft.last().index.value(),
             u64::try_from(member.log.len()).expect("logs of tests are small")
         );
-        // Skip a leader that is still founding the cluster. Until then, tests may destroy all disks
-        // and their votes, so a term can have two leaders.
+
+        // Skip a leader that is still founding the cluster. During the founding, tests may destroy
+        // all disks and their votes, so a term can have two leaders.
         if raft.role() == RoleName::Leader && !raft.is_blank() {
             self.check_leader(member, id, raft.term());
         }
+
         self.check_commit(members, id, raft.commit_index(), raft.term());
         self.check_reads(id, reads);
     }
 
+    /// Checks election safety, and checks leader completeness once for each new leader.
     fn check_leader(&mut self, member: &Member, id: NodeId, term: Term) {
         let leader = *self.leaders.entry(term).or_insert(id);
         assert_eq!(leader, id, "election safety: two leaders in term {term}");
+
         let seen = self.seen.entry(id).or_default();
         if seen.leads == Some(term) {
             return;
         }
         seen.leads = Some(term);
+
         for (position, (entry, committed_in)) in self.committed.iter().enumerate() {
             if *committed_in < term {
                 assert_eq!(
@@ -111,6 +117,7 @@ impl Checker {
         }
     }
 
+    /// Checks state machine safety and durability for the entries that `id` has newly committed.
     fn check_commit(
         &mut self,
         members: &BTreeMap<NodeId, Member>,
@@ -121,12 +128,14 @@ impl Checker {
         let log = &members[&id].log;
         let seen = self.seen.entry(id).or_default();
         assert!(seen.commit_index <= commit_index, "the commit index of {id} fell");
+
         for index in seen.commit_index.value() + 1..=commit_index.value() {
             let position = usize::try_from(index - 1).expect("logs of tests are small");
             if let Some((entry, _)) = self.committed.get(position) {
                 assert_eq!(entry, &log[position], "state machine safety: {id} at {index}");
                 continue;
             }
+
             let entry = log[position];
             // A membership entry must be durable on a quorum of the membership that it contains,
             // even if a later one is in effect. For other entries, use the current membership of
@@ -144,11 +153,14 @@ impl Checker {
                     "durability: {index} is committed by {id} in term {term}"
                 );
             }
+
             self.committed.push((entry, term));
         }
+
         seen.commit_index = commit_index;
     }
 
+    /// Checks that each confirmed read covers all entries that were committed before it started.
     fn check_reads(&mut self, id: NodeId, reads: &[ReadReady]) {
         let seen = self.seen.entry(id).or_default();
         for read in reads {
@@ -175,6 +187,7 @@ impl Checker {
             .values()
             .map(|member| if member.raft.is_some() { &member.log } else { &member.disk.entries })
             .collect();
+
         for (position, one) in logs.iter().enumerate() {
             for other in &logs[position + 1..] {
                 let agree = one.iter().zip(other.iter()).rposition(|(a, b)| a.term == b.term);

@@ -123,6 +123,7 @@ impl Member {
         // `Config` requires a new seed for each incarnation.
         self.config.seed = self.config.seed.wrapping_add(1_000_000_007);
         self.disk.recover();
+
         let mut runs: Vec<Run> = Vec::new();
         for entry in &self.disk.entries[self.disk.base..] {
             match runs.last_mut() {
@@ -130,6 +131,7 @@ impl Member {
                 _ => runs.push(Run { term: entry.term, count: 1 }),
             }
         }
+
         let base = last_of(&self.disk.entries[..self.disk.base]);
         // The core needs a membership at or before the base. The snapshot's membership is committed
         // and never rolled back, so its index can safely be lowered to the base.
@@ -137,6 +139,7 @@ impl Member {
         let mut memberships = vec![(index.min(base.index), membership)];
         let of_log = self.disk.memberships.iter().filter(|(index, _)| base.index < *index);
         memberships.extend(of_log.cloned());
+
         let restored = Restored {
             hard_state: self.disk.hard_state,
             base,
@@ -145,6 +148,7 @@ impl Member {
             founders: self.founders.clone(),
             commit_index: last_of(&self.disk.snapshot).index,
         };
+
         self.log = self.disk.entries.clone();
         let raft = Raft::new(self.config.clone(), restored, now);
         self.raft = Some(raft.expect("a disk of this rig is valid"));
@@ -161,6 +165,7 @@ impl Member {
             Some((index, raft.membership_at(index)?.clone()))
         });
         self.disk.snapshot_membership = newest.or(self.disk.snapshot_membership.take());
+
         let base = base.min(commit_index).min(position(raft.status().durable_index));
         // After a snapshot installation, the log reset may not be durable yet.
         let is_logged = self.disk.entries.get(..base) == Some(&self.log[..base]);
@@ -189,6 +194,7 @@ impl Member {
             self.disk.snapshot = snapshot.to_vec();
             self.disk.snapshot_membership = Some(membership.clone());
         }
+
         let installed = raft.install(now, last_included, membership);
         if installed == Installed::Reset {
             self.log = snapshot.to_vec();
@@ -222,6 +228,7 @@ impl Member {
         let mut raft = self.raft.take().expect("the member runs");
         let mut output = Output::default();
         let mut payloads = payloads;
+
         while raft.has_ready() {
             let ready = raft.ready();
             if let Some(write) = ready.write {
@@ -234,6 +241,7 @@ impl Member {
             let packets = ready.messages.into_iter();
             output.packets.extend(packets.map(|envelope| Packet { envelope, payloads: vec![] }));
         }
+
         let peers: Vec<NodeId> = raft.peers().collect();
         for peer in peers {
             while let Some(envelope) = raft.pull(now, peer, &EntryBytes(self.entry_bytes)) {
@@ -249,6 +257,7 @@ impl Member {
                 output.packets.push(Packet { envelope, payloads });
             }
         }
+
         check_state(&raft);
         self.raft = Some(raft);
         output
@@ -261,6 +270,7 @@ impl Member {
             self.queue.push_back((write.clone(), Vec::new(), Vec::new()));
             return payloads;
         };
+
         let count: u64 = entries.runs.iter().map(|run| run.count).sum();
         let count = usize::try_from(count).expect("small");
         let of_change =
@@ -274,18 +284,21 @@ impl Member {
             Source::Proposal | Source::Received => &payloads[payloads.len() - count..],
         };
         assert_eq!(own.len(), count, "every entry has its payload");
+
         let terms = entries.runs.iter().flat_map(|run| (0..run.count).map(|_| run.term));
         let new: Vec<Entry> =
             terms.zip(own).map(|(term, &payload)| Entry { term, payload }).collect();
         self.log.truncate(position(entries.first) - 1);
         assert_eq!(self.log.len() + 1, position(entries.first), "no hole in the log");
         self.log.extend(&new);
+
         let indexes = position(entries.first)..=self.log.len();
         let memberships = indexes.filter_map(|index| {
             let index = Index::new(u64::try_from(index).expect("small"));
             Some((index, raft.membership_at(index)?.clone()))
         });
         self.queue.push_back((write.clone(), new, memberships.collect()));
+
         match &entries.source {
             Source::TermStart | Source::Membership(_) => payloads,
             Source::Proposal | Source::Received => &[],

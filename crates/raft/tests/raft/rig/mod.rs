@@ -76,6 +76,7 @@ pub fn term(term: u64) -> Term {
     Term::new(term)
 }
 
+/// Returns the id of the entry with this index and this term.
 pub fn entry(index: u64, term: u64) -> EntryId {
     EntryId::new(Term::new(term), Index::new(index))
 }
@@ -110,6 +111,7 @@ impl Cluster {
             let config = config(id, seed.wrapping_mul(1000).wrapping_add(id.value()));
             (id, Member::new(config, membership.clone()))
         });
+
         Self {
             members: members.collect(),
             network: Vec::new(),
@@ -139,8 +141,9 @@ impl Cluster {
     /// Replaces a member's data directory and returns its new id. The member is not started.
     pub fn lose(&mut self, id: NodeId) -> NodeId {
         if self.is_up(id) {
-            self.crash(id, 0);
+            self.crash(id);
         }
+
         let next = id.in_directory(id.directory() + 1);
         let lost = &self.members[&id];
         let config = Config { id: next, ..lost.config.clone() };
@@ -160,12 +163,14 @@ impl Cluster {
     pub fn add_spares(&mut self, count: u64, seed: u64) -> Vec<NodeId> {
         let (last, like) = self.members.last_key_value().expect("a cluster has members");
         let last = last.value();
-        let like = (like.config.clone(), like.membership.clone());
+        let like_config = like.config.clone();
+        let like_membership = like.membership.clone();
+
         let ids: Vec<NodeId> = (last + 1..=last + count).map(node).collect();
         for &id in &ids {
             let seed = seed.wrapping_mul(1000).wrapping_add(id.value());
-            let config = Config { id, seed, ..like.0.clone() };
-            self.members.insert(id, Member::new(config, like.1.clone()));
+            let config = Config { id, seed, ..like_config.clone() };
+            self.members.insert(id, Member::new(config, like_membership.clone()));
         }
         ids
     }
@@ -196,7 +201,19 @@ impl Cluster {
         self.process_ready(id, &[]);
     }
 
-    pub fn crash(&mut self, id: NodeId, writes_kept: usize) {
+    /// Crashes a member, which loses all writes that are not durable.
+    pub fn crash(&mut self, id: NodeId) {
+        let writes_kept = 0;
+        self.crash_keeping_writes(id, writes_kept);
+    }
+
+    /// Crashes a member just after all its pending writes have reached the disk.
+    pub fn crash_after_sync(&mut self, id: NodeId) {
+        self.crash_keeping_writes(id, usize::MAX);
+    }
+
+    /// Crashes a member. Only the oldest `writes_kept` pending writes reach the disk.
+    pub fn crash_keeping_writes(&mut self, id: NodeId, writes_kept: usize) {
         self.member(id).crash(writes_kept);
         self.wanted.remove(&id);
         self.checker.on_crash(id);
@@ -220,6 +237,7 @@ impl Cluster {
         self.members[&id].raft.as_ref().is_some_and(|raft| raft.deadline() < Instant::NEVER)
     }
 
+    /// Returns the members that are running.
     pub fn up(&self) -> Vec<NodeId> {
         self.members.keys().copied().filter(|&id| self.is_up(id)).collect()
     }
@@ -253,6 +271,13 @@ impl Cluster {
         true
     }
 
+    /// Proposes `count` entries to a member that must accept them.
+    #[track_caller]
+    pub fn must_propose(&mut self, id: NodeId, count: u64) {
+        let is_accepted = self.propose(id, count);
+        assert!(is_accepted, "member {id} rejected the proposal");
+    }
+
     /// Starts a leadership transfer.
     pub fn transfer(&mut self, id: NodeId, to: Option<NodeId>) -> Option<NodeId> {
         let now = self.now_of(id);
@@ -280,21 +305,25 @@ impl Cluster {
     pub fn fetch(&mut self, id: NodeId) -> bool {
         let now = self.now;
         let Some(wanted) = self.wanted.remove(&id) else { return false };
+
         let from = self.members.iter().filter(|&(other, member)| {
             let reaches = u64::try_from(member.disk.snapshot.len()).expect("small");
             *other != id && wanted.last.index.value() <= reaches
         });
         let from = from.max_by_key(|&(other, _)| (*other == wanted.from, *other));
         let Some((&from, member)) = from else { return false };
+
         let snapshot = member.disk.snapshot.clone();
         let membership = member.snapshot_membership();
         let Some(before) = self.member(id).state_before() else { return false };
+
         let installed = self.member(id).install(now, &snapshot, membership);
         self.resets += u64::from(installed == Installed::Reset);
         self.record(format!(
             "{id} < the snapshot of {from} up to {}: {installed:?}",
             snapshot.len()
         ));
+
         self.member(id).check(&before);
         self.process_ready(id, &[]);
         true
@@ -331,6 +360,7 @@ impl Cluster {
         let now = self.now_of(id);
         let commit_before = self.checker.commit_of(id);
         let output = self.member(id).process_ready(now, payloads);
+
         if self.transcript.is_some() {
             self.describe(id, &output);
         }
@@ -338,17 +368,20 @@ impl Cluster {
         if let Some(wanted) = wanted {
             self.wanted.insert(id, wanted);
         }
+
         for packet in packets {
             if !self.is_cut(packet.envelope.from, packet.envelope.to) {
                 self.network.push(packet);
             }
         }
+
         for event in &events {
             assert!(
                 !matches!(event, Event::PeerMisbehaved { .. }) || self.checker.is_forging,
                 "unexpected misbehaviour: {event:?}"
             );
         }
+
         self.checker.check(&self.members, id, &reads);
         let commit_index = self.checker.commit_of(id);
         if commit_before < commit_index {
@@ -413,6 +446,11 @@ impl Cluster {
         self.record(format!("{id} # durable"));
         self.input(id, Input::Persisted(receipt));
         true
+    }
+
+    /// Makes all pending writes of a member durable.
+    pub fn persist_all(&mut self, id: NodeId) {
+        self.persist(id, usize::MAX);
     }
 
     /// Moves time to the deadline of a member and lets it time out.
@@ -511,9 +549,15 @@ impl Cluster {
                 }
             }
         }
+
         let mut network = std::mem::take(&mut self.network);
         network.retain(|packet| !self.is_cut(packet.envelope.from, packet.envelope.to));
         self.network = network;
+    }
+
+    /// Restores all links that were cut.
+    pub fn heal(&mut self) {
+        self.cut.clear();
     }
 
     /// Drops the matching messages in flight.
@@ -522,14 +566,15 @@ impl Cluster {
     }
 
     /// Delivers a forged message with arbitrary payloads.
-    pub fn forge(&mut self, from: u64, to: u64, term: u64, message: Message) {
+    pub fn forge(&mut self, from: NodeId, to: NodeId, term: Term, message: Message) {
         self.checker.is_forging = true;
         let mut count = 0;
         if let Message::Append(append) = &message {
             let counts = append.runs.iter().map(|run| run.count.min(1000));
             count = counts.sum();
         }
-        let envelope = Envelope { from: node(from), to: node(to), term: Term::new(term), message };
+
+        let envelope = Envelope { from, to, term, message };
         self.deliver(Packet { envelope, payloads: (0..count).map(|n| 9_000_000 + n).collect() });
     }
 }
