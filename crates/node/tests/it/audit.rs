@@ -16,7 +16,8 @@ async fn exercise<M: StateMachine<Command = u64> + Default>() {
     let cluster = Cluster::start(3, M::default).await;
     let client = cluster.client();
     for number in 0..30 {
-        if !matches!(timeout(Duration::from_secs(5), client.propose(number)).await, Ok(Ok(_))) {
+        let result = timeout(Duration::from_secs(5), client.propose(number)).await;
+        if !matches!(result, Ok(Ok(_))) {
             break;
         }
     }

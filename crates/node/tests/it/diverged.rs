@@ -48,6 +48,7 @@ impl RawStateMachine for Bytecount {
     }
 }
 
+/// Starts a member. Member 3 has the faulty state machine.
 async fn start(
     dir: &Path,
     id: u64,
@@ -75,6 +76,8 @@ async fn a_diverged_member_stops_with_a_reason() {
     }
     let wrong = nodes.remove(2);
     assert_eq!(wrong.halted(), None);
+
+    // A client of the faulty member proposes commands until a consistency check stops that member.
     let client = wrong.clone();
     let waiting = tokio::spawn(async move {
         loop {
@@ -86,19 +89,25 @@ async fn a_diverged_member_stops_with_a_reason() {
     let Halted::Failed(reason) = timeout(TIMEOUT, wrong.stopped()).await.expect("in time") else {
         panic!("expected a failure");
     };
+
     assert!(reason.contains("differs from that of a majority"), "{reason}");
     assert!(reason.contains("with an empty data directory"), "{reason}");
     assert_eq!(wrong.halted(), Some(Halted::Failed(reason)));
+
+    // Pending and new requests fail.
     let result = timeout(TIMEOUT, waiting).await.expect("the pending proposal ends");
     assert_eq!(result.expect("it ends"), Error::Stopped);
     let stale = timeout(TIMEOUT, wrong.stale_read(|machine| machine.count)).await;
     assert_eq!(stale.expect("in time"), Err(Error::Stopped), "stale reads fail too");
     drop(wrong);
 
+    // The other members continue.
     for node in &nodes {
         propose(node).await.expect("the other members continue");
         assert_eq!(node.halted(), None);
     }
+
+    // The faulty member refuses to start again.
     let again = start(dir.path(), 3, &addresses, TcpListener::bind("127.0.0.1:0").unwrap()).await;
     let rejected = again.expect_err("it is still wrong");
     assert!(matches!(rejected, StartError::Open(OpenError::Diverged { .. })), "{rejected}");

@@ -66,6 +66,7 @@ fn builder(dir: &TempDir, id: u64) -> NodeBuilder {
     node.timing(timing).snapshots(snapshots)
 }
 
+/// Starts the members 1 to 3, and returns them with their addresses.
 async fn cluster(dir: &TempDir) -> (Vec<RawNode<Text>>, Vec<String>) {
     let (addresses, listeners): (Vec<_>, Vec<_>) = (0..3).map(|_| listener()).unzip();
     let mut nodes = Vec::new();
@@ -123,6 +124,7 @@ async fn await_kind(node: &RawNode<Text>, kind: MemberKind) {
     timeout(TIMEOUT, reached).await.expect("the leader adds the data directory");
 }
 
+/// Returns the ids of all members, as `node` knows them.
 async fn ids(node: &RawNode<Text>) -> Vec<u64> {
     let members = node.members().await.expect("it runs");
     members.iter().map(|member| member.id).collect()
@@ -133,30 +135,40 @@ async fn all_members_are_replaced_and_nothing_is_lost() {
     let dir = tempfile::tempdir().unwrap();
     let (mut nodes, mut addresses) = cluster(&dir).await;
     let mut expected = String::new();
+
     for id in 4..=6 {
         propose(&nodes[0], "a").await;
+
+        // Add a new voter.
         let (address, listener) = listener();
         timeout(TIMEOUT, nodes[1].add_learner(id, &address)).await.unwrap().unwrap();
         let node = join(&dir, id, (address.clone(), listener), &addresses).await;
         promote(&nodes[2], id).await;
+
+        // Remove the oldest member.
         let old = nodes.remove(0);
         addresses.remove(0);
         timeout(TIMEOUT, node.remove(id - 3)).await.unwrap().unwrap();
         let halted = timeout(TIMEOUT, old.stopped()).await.expect("it learns of it");
         assert_eq!(halted, Halted::Removed);
+
         nodes.push(node);
         addresses.push(address);
         propose(&nodes[0], "b").await;
         expected.push_str("ab");
     }
+
     for node in &nodes {
         assert_eq!(text(node).await, expected);
         assert_eq!(ids(node).await, [4, 5, 6]);
         assert_eq!(node.status().member_kind, MemberKind::Voter);
     }
-    let urls: Vec<_> = addresses.iter().map(|address| vec![format!("http://{address}")]).collect();
-    let known = nodes[0].members().await.unwrap();
-    assert_eq!(known.into_iter().map(|MemberInfo { urls, .. }| urls).collect::<Vec<_>>(), urls);
+
+    let expected_urls: Vec<_> =
+        addresses.iter().map(|address| vec![format!("http://{address}")]).collect();
+    let members = nodes[0].members().await.unwrap();
+    let urls: Vec<_> = members.into_iter().map(|MemberInfo { urls, .. }| urls).collect();
+    assert_eq!(urls, expected_urls);
 }
 
 /// Starts the member `id` with these addresses of all members.
@@ -172,6 +184,7 @@ async fn members_find_each_other_at_the_addresses_of_their_settings() {
     propose(&nodes[0], "a").await;
     let listed = nodes[0].members().await.unwrap();
 
+    // The whole cluster restarts twice: at new addresses, and then at each other's old ones.
     let all_new = [(); 3].map(|()| ports::free_address());
     let rotated = [1, 2, 0].map(|position| old[position].clone());
     for addresses in [all_new, rotated] {
@@ -188,13 +201,15 @@ async fn members_find_each_other_at_the_addresses_of_their_settings() {
         }
     }
 
-    // A follower must not forward a change to the member at the leader's former address.
+    // Each member can request a change. A follower must forward it to the leader's current address,
+    // and not to the member that now has the leader's former one.
     for (id, node) in (1..).zip(&nodes) {
         timeout(TIMEOUT, node.update(id, &ports::free_address())).await.unwrap().unwrap();
     }
 }
 
-/// The settings of a member lack the addresses of those that move after it.
+/// Each member restarts at a new address. Its settings still have the old addresses of the members
+/// that move later.
 #[tokio::test(flavor = "multi_thread")]
 async fn members_move_one_after_another() {
     let dir = tempfile::tempdir().unwrap();
@@ -228,7 +243,8 @@ async fn members_that_have_moved_use_certificates_for_their_new_hosts() {
             nodes.push(node.start_raw(Text::default()).await.unwrap());
         }
 
-        // The leader answers the read of a follower only if it accepts its certificate.
+        // Read at both members. The leader answers the follower's read only if it accepts the
+        // follower's certificate.
         for node in &nodes {
             text(node).await;
         }
@@ -250,12 +266,15 @@ async fn replace_two(
         let contact = newcomers.first().unwrap_or(&nodes[2]);
         let added = timeout(TIMEOUT, contact.add_learner(id, &address)).await;
         added.expect("in time").expect("it is added");
+
         let node = join(dir, id, (address, listener), contacts).await;
         promote(&node, id).await;
+
         let removed = timeout(TIMEOUT, node.remove(old)).await;
         removed.expect("in time").expect("it is removed");
         newcomers.push(node);
     }
+
     propose(&newcomers[1], "b").await;
     newcomers
 }
@@ -269,7 +288,8 @@ async fn a_lost_directory_is_replaced_by_members_that_came_later() {
     propose(&nodes[0], "a").await;
     let first = nodes[0].clone();
     let newcomers = replace_two(&dir, nodes, &addresses).await;
-    // `stop` releases the peer port, so the member can restart immediately.
+
+    // Member 1 restarts with an empty data directory. `stop` has released its peer port.
     first.stop().await;
     std::fs::remove_dir_all(dir.path().join("1")).unwrap();
     let first = builder(&dir, 1)
@@ -277,8 +297,11 @@ async fn a_lost_directory_is_replaced_by_members_that_came_later() {
         .start_raw(Text::default())
         .await
         .unwrap();
+
     assert_eq!(text(&first).await, "ab");
     assert_eq!(ids(&first).await, [1, 4, 5]);
+
+    // Member 1 votes again: without member 4, a commit needs it.
     await_kind(&first, MemberKind::Voter).await;
     newcomers[0].stop().await;
     propose(&first, "c").await;
@@ -292,10 +315,12 @@ async fn a_member_catches_up_after_all_its_peers_were_replaced() {
     let dir = tempfile::tempdir().unwrap();
     let (nodes, addresses) = cluster(&dir).await;
     propose(&nodes[0], "a").await;
-    // A member must catch up once before it can vote for a new leader.
+
+    // Let each member catch up once, because it cannot vote for a new leader before that.
     for node in &nodes {
         assert_eq!(text(node).await, "a");
     }
+
     nodes[0].stop().await;
     let newcomers = replace_two(&dir, nodes, &addresses).await;
     for node in &newcomers {
@@ -305,12 +330,16 @@ async fn a_member_catches_up_after_all_its_peers_were_replaced() {
             timeout(TIMEOUT, node.propose(vec![0; 8 << 20])).await.unwrap().unwrap();
         }
     }
+
+    // Member 1 restarts with the addresses of its former peers.
     let first = builder(&dir, 1)
         .members((1..).zip(addresses.clone()))
         .start_raw(Text::default())
         .await
         .unwrap();
     assert_eq!(text(&first).await, "ab");
+
+    // Without member 4, a commit needs member 1.
     newcomers[0].stop().await;
     propose(&first, "c").await;
     assert_eq!(text(&newcomers[1]).await, "abc");
@@ -361,24 +390,27 @@ async fn cluster_with_delays(dir: &TempDir, far: &[(usize, u64)]) -> Vec<RawNode
 #[tokio::test(flavor = "multi_thread")]
 async fn of_two_changes_at_once_the_second_waits() {
     let dir = tempfile::tempdir().unwrap();
-    let nodes = cluster_with_delays(&dir, &[(2, 40), (3, 40)]).await;
+    let delay_ms = 40;
+    let nodes = cluster_with_delays(&dir, &[(2, delay_ms), (3, delay_ms)]).await;
     propose(&nodes[0], "a").await;
+
+    // Make member 1 the leader.
     for (id, node) in (2..).zip(&nodes[1..]) {
         if node.status().leader == Some(id) {
             timeout(TIMEOUT, transfer(node, 1)).await.unwrap().unwrap();
         }
     }
     propose(&nodes[0], "b").await;
-    let (one, other) = timeout(TIMEOUT, async {
-        tokio::join!(nodes[0].add_learner(8, "127.0.0.1:1"), nodes[0].add_learner(9, "127.0.0.1:2"))
-    })
-    .await
-    .unwrap();
-    one.unwrap();
-    other.unwrap();
+
+    let first = nodes[0].add_learner(8, "127.0.0.1:1");
+    let second = nodes[0].add_learner(9, "127.0.0.1:2");
+    let (first, second) = timeout(TIMEOUT, async { tokio::join!(first, second) }).await.unwrap();
+
+    first.unwrap();
+    second.unwrap();
     assert_eq!(ids(&nodes[0]).await, [1, 2, 3, 8, 9]);
 
-    // No wait can help a change that expects an earlier membership.
+    // A change that expects an earlier membership is rejected, because waiting could not help it.
     let voters = [1, 2, 3].map(NodeId::new).into();
     let change = Change::Set { voters, learners: [].into(), expected: Some(Index::new(1)) };
     let rejected = timeout(TIMEOUT, nodes[0].change(change)).await.unwrap().unwrap_err();
@@ -390,15 +422,20 @@ async fn of_two_changes_at_once_the_second_waits() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_change_is_visible_on_the_member_that_requested_it() {
     let dir = tempfile::tempdir().unwrap();
-    let nodes = cluster_with_delays(&dir, &[(3, 150)]).await;
+    let delay_ms = 150;
+    let nodes = cluster_with_delays(&dir, &[(3, delay_ms)]).await;
+
+    // Make sure that the slow member is a follower.
     propose(&nodes[2], "a").await;
     if nodes[2].status().leader == Some(3) {
         timeout(TIMEOUT, transfer(&nodes[2], 1)).await.unwrap().unwrap();
     }
     propose(&nodes[2], "b").await;
+
     // A learner can be added even if it is unreachable.
     timeout(TIMEOUT, nodes[2].add_learner(9, "127.0.0.1:1")).await.unwrap().unwrap();
     assert_eq!(ids(&nodes[2]).await, [1, 2, 3, 9]);
+
     timeout(TIMEOUT, nodes[2].remove(9)).await.unwrap().unwrap();
     assert_eq!(ids(&nodes[2]).await, [1, 2, 3]);
 }
@@ -407,17 +444,23 @@ async fn a_change_is_visible_on_the_member_that_requested_it() {
 async fn a_member_that_joined_starts_again_without_asking_anybody() {
     let dir = tempfile::tempdir().unwrap();
     let (nodes, addresses) = cluster(&dir).await;
+
     let (address, listener) = listener();
     nodes[0].add_learner(9, &address).await.unwrap();
     let node = join(&dir, 9, (address.clone(), listener), &addresses).await;
     propose(&nodes[0], "a").await;
     assert_eq!(text(&node).await, "a");
-    // A second change adds the learner's data directory id. The read can finish before it commits.
+
+    // Wait for the second change, which adds the learner's data directory id. The read above can
+    // finish before that change is committed.
     await_kind(&node, MemberKind::Learner).await;
+
+    // The learner restarts with a contact address at which no member listens.
     node.stop().await;
     propose(&nodes[0], "b").await;
     let again = builder(&dir, 9).members([(9, address)]).join(["127.0.0.1:1"]);
     let node = again.start_raw(Text::default()).await.expect("it knows all it needs");
+
     assert_eq!(text(&node).await, "ab");
 }
 
@@ -426,15 +469,20 @@ async fn a_member_removed_while_down_stops_after_its_restart() {
     let dir = tempfile::tempdir().unwrap();
     let (nodes, addresses) = cluster(&dir).await;
     propose(&nodes[0], "a").await;
+
     nodes[2].stop().await;
-    // This commit proves that the leader reaches the remaining follower.
+
+    // Wait for a commit, which proves that the leader reaches the remaining follower.
     propose(&nodes[0], "b").await;
     timeout(TIMEOUT, nodes[0].remove(3)).await.unwrap().unwrap();
     assert_eq!(ids(&nodes[0]).await, [1, 2]);
+
     let back = builder(&dir, 3).members((1..).zip(addresses.clone()));
     let back = back.start_raw(Text::default()).await.expect("it starts");
     let halted = timeout(TIMEOUT, back.stopped()).await.expect("it learns of its removal");
     assert_eq!(halted, Halted::Removed);
+
+    // The cluster continues, and never accepts the removed id again.
     propose(&nodes[1], "c").await;
     let rejected = nodes[0].add_learner(3, &addresses[2]).await.unwrap_err();
     assert_eq!(rejected.kind, ChangeErrorKind::WasRemoved, "{rejected}");
@@ -445,21 +493,34 @@ async fn invalid_changes_are_rejected_at_any_member() {
     let dir = tempfile::tempdir().unwrap();
     let (nodes, addresses) = cluster(&dir).await;
     propose(&nodes[0], "a").await;
+
     for node in &nodes {
-        let kind = |result: Result<(), quorate_node::ChangeError>| result.unwrap_err().kind;
-        assert_eq!(kind(node.add_learner(1, "h:1").await), ChangeErrorKind::Exists);
-        let taken = node.add_learner(7, &addresses[0]).await;
-        assert_eq!(kind(taken), ChangeErrorKind::AddressTaken);
-        assert_eq!(kind(node.add_learner(7, "h").await), ChangeErrorKind::Invalid);
-        assert_eq!(kind(node.remove(7).await), ChangeErrorKind::NotFound);
-        assert_eq!(kind(node.promote(1).await), ChangeErrorKind::NotALearner);
-        assert_eq!(kind(node.update(7, "h:1").await), ChangeErrorKind::NotFound);
+        let existing_id = node.add_learner(1, "h:1").await.unwrap_err();
+        assert_eq!(existing_id.kind, ChangeErrorKind::Exists);
+
+        let taken_address = node.add_learner(7, &addresses[0]).await.unwrap_err();
+        assert_eq!(taken_address.kind, ChangeErrorKind::AddressTaken);
+
+        let missing_port = node.add_learner(7, "h").await.unwrap_err();
+        assert_eq!(missing_port.kind, ChangeErrorKind::Invalid);
+
+        let unknown_removed = node.remove(7).await.unwrap_err();
+        assert_eq!(unknown_removed.kind, ChangeErrorKind::NotFound);
+
+        let voter_promoted = node.promote(1).await.unwrap_err();
+        assert_eq!(voter_promoted.kind, ChangeErrorKind::NotALearner);
+
+        let unknown_updated = node.update(7, "h:1").await.unwrap_err();
+        assert_eq!(unknown_updated.kind, ChangeErrorKind::NotFound);
     }
+
+    // A learner that never starts cannot be promoted.
     let (address, _listener) = listener();
     nodes[0].add_learner(7, &address).await.unwrap();
     let rejected = nodes[1].promote(7).await.unwrap_err();
     assert_eq!(rejected.kind, ChangeErrorKind::NotReady, "{rejected}");
-    // The other members learn of the change asynchronously.
+
+    // Wait until member 3 has applied the addition of the learner.
     nodes[2].linearize().await.unwrap();
     assert_eq!(ids(&nodes[2]).await, [1, 2, 3, 7]);
 }
@@ -474,16 +535,20 @@ async fn members_join_and_leave_with_tls() {
         let tls = Tls::load(TlsConfig::peer_port_folder(pki.folder(&name))).unwrap();
         builder(&dir, id).members([(id, address)]).listener(listener).tls(tls)
     };
+
     let one = listener();
     let two = listener();
     let contact = one.0.clone();
     let address = two.0.clone();
     let first = secure(1, one).start_raw(Text::default()).await.unwrap();
     propose(&first, "a").await;
+
+    // The second member joins and replaces the first.
     first.add_learner(2, &address).await.unwrap();
     let second = secure(2, two).join([contact]).start_raw(Text::default()).await.unwrap();
     promote(&second, 2).await;
     timeout(TIMEOUT, second.remove(1)).await.unwrap().unwrap();
+
     assert_eq!(timeout(TIMEOUT, first.stopped()).await.unwrap(), Halted::Removed);
     assert_eq!(text(&second).await, "a");
     assert_eq!(second.members().await.unwrap()[0].urls, [format!("https://{address}")]);
@@ -503,10 +568,12 @@ async fn a_member_that_nobody_can_dial_serves_and_leads() {
     }
     propose(&nodes[0], "a").await;
 
+    // Make member 1 the leader, unless it already is.
     let leader = nodes[1..].iter().find(|node| node.status().role == RoleName::Leader);
     if let Some(leader) = leader {
         timeout(TIMEOUT, transfer(leader, 1)).await.expect("in time").expect("it leads");
     }
+
     propose(&nodes[1], "b").await;
     assert_eq!(text(&nodes[2]).await, "ab");
 }
@@ -522,6 +589,8 @@ async fn after_the_first_start_only_another_id_or_cluster_name_prevents_a_start(
         node.members(others).timing(timing).start_raw(Text::default()).await
     };
 
+    // The list of the other members changes with each start. Each start adds one letter to the
+    // text.
     for (count, others) in (1..).zip([&[][..], &[2, 3], &[4], &[]]) {
         let node = start(1, "first", others).await.unwrap();
         assert_eq!(timeout(TIMEOUT, node.propose("a")).await.unwrap(), Ok(count));
@@ -530,6 +599,7 @@ async fn after_the_first_start_only_another_id_or_cluster_name_prevents_a_start(
 
     let refusal = start(2, "first", &[1]).await.unwrap_err().to_string();
     assert!(refusal.contains("belongs to member 1"), "{refusal}");
+
     let refusal = start(1, "second", &[]).await.unwrap_err().to_string();
     assert!(refusal.contains("belongs to the cluster 'first'"), "{refusal}");
 }

@@ -61,7 +61,8 @@ impl Balance {
 
 impl<const VERSION: u32> OnDiskStateMachine for Account<VERSION> {
     type Command = Command;
-    /// A reply never shows the balance, so only a comparison of the states finds a wrong one.
+    /// The reply omits the balance, so that only a comparison of the states can find a wrong
+    /// balance.
     type Reply = Option<u64>;
     type Transaction = Balance;
     type Error = io::Error;
@@ -101,7 +102,8 @@ impl<const VERSION: u32> OnDiskStateMachine for Account<VERSION> {
         Ok(())
     }
 
-    /// Includes the member's id, because equal databases may have different files.
+    /// Writes the balance and the member's id. The id makes the snapshots of equal states differ,
+    /// as the files of real databases do.
     fn snapshot(&self) -> io::Result<WriteSnapshot> {
         let balance = self.content.lock().balance;
         let words = [balance.amount, balance.is_in_cents.into(), self.id].map(u64::to_le_bytes);
@@ -171,7 +173,8 @@ async fn the_test_of_an_upgrade_compares_states_on_disk_in_both_phases() {
     ] {
         let failure = failure_of(test_upgrade(Some(mistake))).await;
 
-        assert!(failure.contains("different states") && failure.contains(phase), "{failure}");
+        assert!(failure.contains("different states"), "{failure}");
+        assert!(failure.contains(phase), "{failure}");
     }
 }
 

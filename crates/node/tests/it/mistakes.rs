@@ -38,7 +38,7 @@ impl StateMachine for Old {
     }
 }
 
-/// The values of the parameter of [`New`].
+/// The mistakes that [`New`] can make. Its parameter `MISTAKE` selects one of them.
 const NO_MISTAKE: u8 = 0;
 const FORGETS_VERSION_OF: u8 = 1;
 const COUNTS_TOO_EARLY: u8 = 2;
@@ -48,7 +48,8 @@ const FORGETS_ATTRIBUTE_IN_COMMAND: u8 = 5;
 const FORGETS_ATTRIBUTE_IN_STATE: u8 = 6;
 const FORGETS_TO_RAISE_VERSION: u8 = 7;
 
-/// Returns whether serde omits a new field. With the mistake `FORGETS`, it never does.
+/// Returns whether serde omits a new field, which it does at the field's default. If `MISTAKE` is
+/// `FORGETS`, the field is never omitted, as if its attribute were missing.
 fn is_omitted<const MISTAKE: u8, const FORGETS: u8>(value: &(impl Default + PartialEq)) -> bool {
     MISTAKE != FORGETS && *value == Default::default()
 }
@@ -156,7 +157,7 @@ async fn a_reworded_reply_stops_no_member_even_with_a_digest() {
     let _two = network.builder(2).start(Old::default()).await.unwrap();
     let new = network.builder(3).start(New::<REWORDS_A_REPLY>::default()).await.unwrap();
 
-    // The long name makes a comparison of the digests due.
+    // Propose enough bytes to trigger a comparison of the digests, and wait for that comparison.
     let name = "a".repeat(400_000);
     for _ in 0..5 {
         new.client().propose(lock(&name, Mode::Exclusive)).await.unwrap();
@@ -164,6 +165,7 @@ async fn a_reworded_reply_stops_no_member_even_with_a_digest() {
     tokio::time::sleep(std::time::Duration::from_secs(10)).await;
     new.linearize().await.unwrap();
 
+    // The new member has not stopped, and the old version can still read its snapshot.
     new.take_snapshot();
     new.stop().await;
     let rolled_back = network.builder(3).start(Old::default()).await.unwrap();
@@ -179,6 +181,8 @@ async fn a_key_outlives_the_finalization() {
     old.linearize().await.unwrap();
     old.stop().await;
 
+    // The second proposal is a retry after the finalization. If it were applied again, the reply
+    // would be "taken".
     let node = network.builder(1).start(New::<NO_MISTAKE>::default()).await.unwrap();
     for _ in 0..2 {
         let reply = node.client().propose_with_key(7, lock("a", Mode::Exclusive)).await.unwrap();

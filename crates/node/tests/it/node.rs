@@ -21,7 +21,8 @@ use crate::transfer;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The command `block` waits here twice: at its beginning, and for permission to end.
+/// A barrier that lets a test pause the state machine. The command `block` waits at it twice: to
+/// show that it has begun, and then for the test's permission to end.
 static GATE: Barrier = Barrier::new(2);
 
 /// Joins the commands into a text; the word `panic` makes it panic.
@@ -76,6 +77,14 @@ fn single(dir: &Path, address: &str) -> NodeBuilder {
     NodeBuilder::new(1, dir).members([(1, address)])
 }
 
+/// Starts a cluster of one member at a free address.
+async fn start_single(dir: &TempDir) -> RawNode<Text> {
+    let (address, listener) = listeners(1).remove(0);
+    let builder = single(dir.path(), &address).listener(listener);
+    builder.start_raw(Text::default()).await.expect("it starts")
+}
+
+/// Starts the members 1 to 3.
 async fn cluster(dir: &TempDir) -> Vec<RawNode<Text>> {
     let listeners = listeners(3);
     let addresses: Vec<_> = listeners.iter().map(|(address, _)| address.clone()).collect();
@@ -103,12 +112,16 @@ async fn propose(node: &RawNode<Text>, command: &'static str) -> Result<usize, E
 async fn any_member_accepts_commands_and_serves_reads() {
     let dir = tempfile::tempdir().unwrap();
     let nodes = cluster(&dir).await;
+
+    // Each member proposes one command. The reply is the new length of the text.
     for (node, (command, length)) in nodes.iter().zip([("ab", 2), ("c", 3), ("def", 6)]) {
         assert_eq!(propose(node, command).await, Ok(length));
     }
+
     for node in &nodes {
         assert_eq!(text(node).await, "abcdef");
     }
+
     let ids: Vec<_> = nodes[0].membership().await.unwrap().members().collect();
     assert_eq!(ids, [1, 2, 3].map(NodeId::new));
 }
@@ -116,24 +129,29 @@ async fn any_member_accepts_commands_and_serves_reads() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_clean_stop_takes_a_snapshot_if_the_log_is_long() {
     let dir = tempfile::tempdir().unwrap();
-    let mut snapshots = Vec::new();
-    let mut command = String::new();
-    for _ in 0..2 {
-        let (address, listener) = listeners(1).remove(0);
-        let node = single(dir.path(), &address)
-            .listener(listener)
-            .start_raw(Text::default())
-            .await
-            .unwrap();
-        snapshots.push(node.detail(0).await.unwrap().snapshot_index);
-        assert_eq!(text(&node).await, command);
-        command = "x".repeat(3 << 20);
-        for part in command.as_bytes().chunks(1 << 20) {
-            node.propose(part.to_vec()).await.unwrap();
-        }
-        assert_eq!(node.stop().await, Halted::Requested);
+    let part = "x".repeat(1 << 20);
+    let part_count = 3;
+
+    let node = start_single(&dir).await;
+    assert_eq!(node.detail(0).await.unwrap().snapshot_index, 0);
+    assert_eq!(text(&node).await, "");
+
+    for _ in 0..part_count {
+        node.propose(part.clone().into_bytes()).await.unwrap();
     }
-    assert!(snapshots[0] == 0 && 3 < snapshots[1], "{snapshots:?}");
+    assert_eq!(node.stop().await, Halted::Requested);
+
+    // The next start finds a snapshot with these commands.
+    let node = start_single(&dir).await;
+    let snapshot_index = node.detail(0).await.unwrap().snapshot_index;
+    assert!(3 < snapshot_index, "{snapshot_index}");
+    assert_eq!(text(&node).await, part.repeat(part_count));
+
+    // A member that started from a snapshot also stops cleanly with a long log.
+    for _ in 0..part_count {
+        node.propose(part.clone().into_bytes()).await.unwrap();
+    }
+    assert_eq!(node.stop().await, Halted::Requested);
 }
 
 /// Waits until a member is the leader or has an election timer. A new member has no timer until it
@@ -158,23 +176,28 @@ async fn detail_shows_the_log_the_peers_and_the_timer() {
     for command in ["a", "b", "c"] {
         propose(&nodes[0], command).await.unwrap();
     }
+
     let mut leaders = 0;
     for node in &nodes {
         // The read ensures that this member has applied all three commands.
         assert_eq!(text(node).await, "abc");
         may_lead(node).await;
         let detail = timeout(TIMEOUT, node.detail(20)).await.expect("in time").expect("it runs");
+
+        // The log has the three commands, and all entries are committed and applied.
         let commands = detail.entries.iter().filter(|entry| entry.kind == EntryKind::Command);
         let bodies: Vec<_> = commands.map(|entry| &entry.body[..]).collect();
         assert_eq!(bodies, [b"a", b"b", b"c"]);
         assert!(detail.entries.iter().all(|entry| entry.is_committed));
         assert_eq!(detail.entries.last().map(|entry| entry.index), Some(detail.last_index));
+        assert_eq!(detail.commit_index, detail.last_index);
+        assert_eq!(detail.applied_index, detail.last_index);
+
+        // A limit of one entry returns the last one.
         let last = timeout(TIMEOUT, node.detail(1)).await.expect("in time").expect("it runs");
-        assert_eq!(last.entries, detail.entries[detail.entries.len() - 1..], "the last one");
-        assert_eq!(
-            (detail.commit_index, detail.applied_index),
-            (detail.last_index, detail.last_index)
-        );
+        assert_eq!(last.entries, detail.entries[detail.entries.len() - 1..]);
+
+        // Only the leader has peers, and only the followers have election timers.
         let is_leader = detail.role == RoleName::Leader;
         assert_eq!(detail.election_timer.is_none(), is_leader);
         assert_eq!(detail.peers.len(), if is_leader { 2 } else { 0 });
@@ -184,6 +207,7 @@ async fn detail_shows_the_log_the_peers_and_the_timer() {
         leaders += u32::from(is_leader);
     }
     assert_eq!(leaders, 1);
+
     nodes[0].stop().await;
     assert_eq!(nodes[0].detail(2).await, Err(Error::Stopped));
 }
@@ -196,8 +220,12 @@ async fn leadership_is_transferred_to_the_target() {
     let leader = nodes.iter().find(|node| node.status().role == RoleName::Leader).unwrap();
     let old = leader.status().leader.unwrap();
     let to = old % 3 + 1;
-    assert_eq!(timeout(TIMEOUT, transfer(leader, to)).await.unwrap(), Ok(to));
+
+    let new_leader = timeout(TIMEOUT, transfer(leader, to)).await.unwrap();
+    assert_eq!(new_leader, Ok(to));
     assert_eq!(leader.status().leader, Some(to));
+
+    // The old leader rejects another transfer, and names its successor.
     let rejected = leader.transfer_leadership(None).await;
     let leader = Some(NodeId::new(to));
     assert_eq!(
@@ -210,10 +238,10 @@ async fn leadership_is_transferred_to_the_target() {
 #[tokio::test(flavor = "multi_thread")]
 async fn acknowledged_commands_survive_a_restart() {
     let dir = tempfile::tempdir().unwrap();
-    let (address, listener) = listeners(1).remove(0);
-    let node =
-        single(dir.path(), &address).listener(listener).start_raw(Text::default()).await.unwrap();
+    let node = start_single(&dir).await;
     assert_eq!(propose(&node, "kept").await, Ok(4));
+
+    // A stopped member rejects all requests.
     assert_eq!(node.stop().await, Halted::Requested);
     assert_eq!(propose(&node, "late").await, Err(Error::Stopped));
     assert_eq!(node.read(|_| ()).await, Err(Error::Stopped));
@@ -221,9 +249,7 @@ async fn acknowledged_commands_survive_a_restart() {
     assert_eq!(node.membership().await, Err(Error::Stopped));
 
     // The address may change across a restart.
-    let (address, listener) = listeners(1).remove(0);
-    let node =
-        single(dir.path(), &address).listener(listener).start_raw(Text::default()).await.unwrap();
+    let node = start_single(&dir).await;
     assert_eq!(text(&node).await, "kept");
 }
 
@@ -238,6 +264,7 @@ async fn a_stale_read_needs_no_leader() {
         .start_raw(Text::default())
         .await
         .unwrap();
+
     let stale = timeout(TIMEOUT, node.stale_read(|text| text.0.clone())).await;
     assert_eq!(stale.expect("in time"), Ok(String::new()));
     assert_eq!(node.status().leader, None);
@@ -246,27 +273,30 @@ async fn a_stale_read_needs_no_leader() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_panic_in_a_query_propagates_to_the_caller() {
     let dir = tempfile::tempdir().unwrap();
-    let (address, listener) = listeners(1).remove(0);
-    let node =
-        single(dir.path(), &address).listener(listener).start_raw(Text::default()).await.unwrap();
+    let node = start_single(&dir).await;
+
     let reader = node.clone();
     let read = tokio::spawn(async move { reader.read(|_| -> () { panic!("my own") }).await });
+
     let error = read.await.expect_err("the task panicked");
     assert_eq!(error.into_panic().downcast_ref::<&str>(), Some(&"my own"));
+
+    // The member keeps running.
     assert_eq!(propose(&node, "on").await, Ok(2));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_machine_that_panics_stops_the_member_and_nobody_waits_for_ever() {
     let dir = tempfile::tempdir().unwrap();
-    let (address, listener) = listeners(1).remove(0);
-    let node =
-        single(dir.path(), &address).listener(listener).start_raw(Text::default()).await.unwrap();
+    let node = start_single(&dir).await;
+
     assert_eq!(propose(&node, "panic").await, Err(Error::Stopped));
+
     let Halted::Failed(reason) = timeout(TIMEOUT, node.stopped()).await.unwrap() else {
         panic!("expected a failure");
     };
     assert!(reason.ends_with("panicked: a deliberate panic"), "{reason}");
+
     assert_eq!(propose(&node, "late").await, Err(Error::Stopped));
     assert_eq!(timeout(TIMEOUT, node.read(|_| ())).await.unwrap(), Err(Error::Stopped));
 }
@@ -274,11 +304,12 @@ async fn a_machine_that_panics_stops_the_member_and_nobody_waits_for_ever() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_command_that_is_too_long_is_rejected() {
     let dir = tempfile::tempdir().unwrap();
-    let (address, listener) = listeners(1).remove(0);
-    let node =
-        single(dir.path(), &address).listener(listener).start_raw(Text::default()).await.unwrap();
+    let node = start_single(&dir).await;
     let bytes = COMMAND_BYTES_MAX + 1;
-    assert_eq!(node.propose(vec![0; bytes]).await, Err(Error::TooLarge { bytes }));
+
+    let result = node.propose(vec![0; bytes]).await;
+
+    assert_eq!(result, Err(Error::TooLarge { bytes }));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -294,9 +325,11 @@ async fn settings_that_cannot_work_leave_no_trace() {
     let error = single(&data, "nowhere").start_raw(Text::default()).await.unwrap_err();
     assert!(matches!(error, StartError::Config(ConfigError::Address { .. })), "{error}");
 
+    // The test's own listener still occupies the address.
     let error = single(&data, &address).start_raw(Text::default()).await.unwrap_err();
     assert!(matches!(&error, StartError::Listen { .. }), "{error}");
     assert!(error.to_string().starts_with(&format!("cannot listen on {address}")), "{error}");
+
     drop(listener);
     assert!(!data.exists());
 }
@@ -311,9 +344,13 @@ async fn a_directory_of_another_member_or_in_use_is_rejected() {
         let builder = NodeBuilder::new(id, dir.path());
         builder.members(members()).listener(listener)
     };
+
+    // A second instance of member 1 cannot use the directory while the first one runs.
     let node = builder(1).start_raw(Text::default()).await.unwrap();
     let in_use = builder(1).start_raw(Text::default()).await.unwrap_err();
     assert!(matches!(in_use, StartError::Open(_) | StartError::DataDir { .. }), "{in_use}");
+
+    // Member 2 cannot use the directory even when it is free.
     node.stop().await;
     let other = builder(2).start_raw(Text::default()).await.unwrap_err();
     assert!(matches!(other, StartError::Open(_)), "{other}");
@@ -327,15 +364,21 @@ async fn entries_are_committed_while_the_state_machine_is_busy() {
         let node = node.clone();
         tokio::spawn(async move { propose(&node, command).await })
     };
+
+    // Wait until the state machine is blocked in the first command.
     let blocked = spawn("block");
     GATE.wait();
     let before = timeout(TIMEOUT, node.detail(0)).await.expect("the driver replies").unwrap();
+
+    // The second command is committed meanwhile.
     let next = spawn("ed");
     let commit =
         async { while node.detail(0).await.unwrap().commit_index == before.commit_index {} };
     timeout(TIMEOUT, commit).await.expect("the next entry is committed");
     assert!(!blocked.is_finished());
+
+    // Release the state machine. The reply is the length of the whole text.
     GATE.wait();
-    assert_eq!(next.await.unwrap(), Ok(7));
+    assert_eq!(next.await.unwrap(), Ok("blocked".len()));
     assert_eq!(text(&node).await, "blocked");
 }

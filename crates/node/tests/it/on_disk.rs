@@ -13,6 +13,9 @@ use quorate_node::{
     Error, Halted, Node, NodeBuilder, OnDisk, OnDiskStateMachine, Record, StartError, WriteSnapshot,
 };
 
+/// An idempotency key, by which a member recognizes the retry of a command.
+const KEY: u128 = 7;
+
 /// A sum in a database that outlives its member.
 #[derive(Clone, Debug, Default)]
 struct Sum(Arc<Mutex<Content>>);
@@ -87,6 +90,7 @@ impl OnDiskStateMachine for Sum {
     }
 }
 
+/// Returns the sum at `node`, after that member has applied all committed commands.
 async fn sum_at(node: &Node<OnDisk<Sum>>) -> u64 {
     node.read(|database| database.0.lock().sum).await.expect("it runs")
 }
@@ -132,6 +136,8 @@ impl<'a> Single<'a> {
 async fn a_retry_gets_the_first_reply_although_a_restart_applies_nothing_again() {
     let (cluster, databases) = cluster().await;
 
+    // Each key adds 1. After each new key, every member crashes and then receives retries of the
+    // first key and the newest key. Some of the restarts follow a checkpoint.
     for key in 1..=6 {
         let sum = u64::try_from(key).unwrap();
         assert_eq!(cluster.client().propose_with_key(key, 1).await, Ok(sum));
@@ -198,11 +204,15 @@ async fn a_reply_that_is_too_large_for_a_record_is_lost_at_every_member() {
 
     let database = Sum::default();
     let cluster = Cluster::start(1, move || OnDisk::new(Letters(database.clone()))).await;
-    assert!(cluster.client().propose_with_key(7, 2 << 20).await.is_ok());
+    let reply_bytes = 2 << 20;
+
+    let first_reply = cluster.client().propose_with_key(KEY, reply_bytes).await;
+    assert!(first_reply.is_ok());
 
     cluster.crash(1).await;
     cluster.restart(1).await;
-    assert_eq!(cluster.client().propose_with_key(7, 2 << 20).await, Err(Error::ReplyLost));
+    let retry = cluster.client().propose_with_key(KEY, reply_bytes).await;
+    assert_eq!(retry, Err(Error::ReplyLost));
 }
 
 #[tokio::test(start_paused = true)]
@@ -211,7 +221,8 @@ async fn only_one_member_writes_a_snapshot_for_a_peer_whose_state_is_foreign() {
     let (other_cluster, foreign) = self::cluster().await;
     other_cluster.node(1).propose(1000).await.unwrap();
 
-    // After two checkpoints, a database no longer has the records of its first commands.
+    // Take several checkpoints in both clusters, so that the databases no longer have the records
+    // of their first commands.
     for _ in 0..4 {
         for cluster in [&cluster, &other_cluster] {
             cluster.client().propose(1).await.unwrap();
@@ -223,15 +234,17 @@ async fn only_one_member_writes_a_snapshot_for_a_peer_whose_state_is_foreign() {
     }
     assert!(databases.iter().all(|database| database.0.lock().records.len() < 4));
 
-    cluster.client().propose_with_key(7, 1).await.unwrap();
+    // Member 1 restarts with the database of the other cluster.
+    cluster.client().propose_with_key(KEY, 1).await.unwrap();
     cluster.client().propose(0).await.unwrap();
     sum_at(&cluster.node(1)).await;
     cluster.crash(1).await;
     *databases[0].0.lock() = foreign[0].0.lock().clone();
     cluster.restart(1).await;
 
+    // A snapshot from one peer restores the sum, and also the stored reply for the key.
     assert_eq!(sum_at(&cluster.node(1)).await, 5);
-    assert_eq!(cluster.node(1).client().propose_with_key(7, 1).await, Ok(5));
+    assert_eq!(cluster.node(1).client().propose_with_key(KEY, 1).await, Ok(5));
     let snapshots = databases.iter().map(|database| database.0.lock().calls.snapshots);
     assert_eq!(snapshots.sum::<u64>(), 1);
 
@@ -243,6 +256,7 @@ async fn only_one_member_writes_a_snapshot_for_a_peer_whose_state_is_foreign() {
 
 #[tokio::test(start_paused = true)]
 async fn a_foreign_state_is_replaced_whether_it_is_behind_or_ahead_of_the_log() {
+    // Each case has the number of commands in this cluster, and in the other one.
     for (own, foreign) in [(0, 1), (0, 9), (3, 1), (3, 3), (3, 9)] {
         let (cluster, databases) = cluster().await;
         let (other_cluster, others) = self::cluster().await;
@@ -253,14 +267,17 @@ async fn a_foreign_state_is_replaced_whether_it_is_behind_or_ahead_of_the_log() 
             sum_at(&cluster.node(1)).await;
         }
 
+        // Member 1 restarts with the database of the other cluster.
         cluster.crash(1).await;
         *databases[0].0.lock() = others[0].0.lock().clone();
         cluster.restart(1).await;
+
         assert_eq!(sum_at(&cluster.node(1)).await, own, "{foreign} foreign commands");
     }
 }
 
-/// Without a quorum, the member could otherwise not apply its log, and so not write a snapshot.
+/// A member restarts without a quorum, and still reaches the applied index of its database. If it
+/// waited for a leader to confirm those entries, it could not write a snapshot meanwhile.
 #[tokio::test(start_paused = true)]
 async fn a_start_treats_the_commands_of_the_database_as_committed() {
     let (cluster, _databases) = cluster().await;
@@ -272,6 +289,7 @@ async fn a_start_treats_the_commands_of_the_database_as_committed() {
     cluster.crash(1).await;
     cluster.restart(1).await;
     tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+
     assert_eq!(cluster.node(1).status().applied_index, applied_index);
 }
 
@@ -280,6 +298,8 @@ async fn a_state_beside_another_log_is_neither_used_nor_changed() {
     let dir = tempfile::tempdir().unwrap();
     let single = Single::at(dir.path());
     let [database, other] = [Sum::default(), Sum::default()];
+
+    // The data directory "a" belongs to `database`, and "b" belongs to `other`.
     for sum in 1..=4 {
         assert_eq!(single.add_one("a", &database).await, sum);
     }
@@ -287,6 +307,7 @@ async fn a_state_beside_another_log_is_neither_used_nor_changed() {
         single.add_one("b", &other).await;
     }
 
+    // `database` fits neither an empty data directory nor "b".
     let before = format!("{database:?}");
     let error = single.start("new", &database).await.unwrap_err();
     assert!(matches!(error, StartError::Open(OpenError::StateWithoutLog { .. })), "{error}");
@@ -305,22 +326,24 @@ async fn a_backup_fills_an_empty_state_but_never_overwrites_a_later_one() {
     let database = Sum::default();
 
     let node = single.start("old", &database).await.unwrap();
-    node.client().propose_with_key(7, 1).await.unwrap();
+    node.client().propose_with_key(KEY, 1).await.unwrap();
     node.backup(&backup).await.unwrap();
     node.propose(100).await.unwrap();
     node.stop().await;
 
+    // The old database already has a command that is newer than the backup.
     single.builder("new").restore(&backup).unwrap();
     let error = single.start("new", &database).await.unwrap_err();
     assert!(matches!(error, StartError::Open(OpenError::StateAfterBackup { .. })), "{error}");
     assert_eq!(database.0.lock().sum, 101);
 
+    // An empty database receives the backup's state and its stored replies, but only once.
     let database = Sum::default();
     for sum in [2, 3] {
         assert_eq!(single.add_one("new", &database).await, sum);
     }
     let node = single.start("new", &database).await.unwrap();
-    assert_eq!(node.client().propose_with_key(7, 1).await, Ok(1));
+    assert_eq!(node.client().propose_with_key(KEY, 1).await, Ok(1));
     assert_eq!(database.0.lock().calls.restores, 1);
 }
 
@@ -334,8 +357,10 @@ async fn a_failure_of_the_database_stops_the_member_and_loses_no_command() {
     let node = single.start("a", &database).await.unwrap();
     assert_eq!(node.propose(10).await, Err(Error::Stopped));
     let reason = node.stopped().await.to_string();
-    assert!(reason.contains("`commit`") && reason.contains("the volume is full"), "{reason}");
+    assert!(reason.contains("`commit`"), "{reason}");
+    assert!(reason.contains("the volume is full"), "{reason}");
 
+    // After the repair, the member applies the failed command from its log.
     database.0.lock().is_broken = false;
     assert_eq!(single.add_one("a", &database).await, 11);
 }

@@ -22,6 +22,9 @@ use tokio::time::{sleep, timeout};
 const TIMEOUT: Duration = Duration::from_secs(60);
 const SECRET: &str = "sixteen or more bytes";
 
+/// An idempotency key, by which a member recognizes the retry of a command.
+const KEY: u128 = 7;
+
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct List(Vec<u64>);
 
@@ -55,6 +58,8 @@ async fn list(node: &Node<List>) -> Vec<u64> {
 #[tokio::test(start_paused = true)]
 async fn each_command_is_applied_once_under_restarts_and_partitions() {
     let cluster = Cluster::start(3, List::default).await;
+
+    // Ten clients together push each number below 1000 once.
     let mut clients = JoinSet::new();
     for first in 0..10 {
         let client = cluster.client();
@@ -67,6 +72,8 @@ async fn each_command_is_applied_once_under_restarts_and_partitions() {
             replies
         });
     }
+
+    // Meanwhile, each leader is isolated, and its successor restarts.
     for _ in 0..10 {
         let leader = cluster.leader().await;
         cluster.partition([leader]);
@@ -74,9 +81,12 @@ async fn each_command_is_applied_once_under_restarts_and_partitions() {
         cluster.heal();
         cluster.restart(next).await;
     }
+
     let replies = timeout(TIMEOUT, clients.join_all()).await.unwrap().concat();
     let list = list(&cluster.node(1)).await;
     assert_eq!(list.len(), 1000);
+
+    // Each reply is the length of the list just after its number was pushed.
     for (reply, number) in replies {
         assert_eq!(list[reply.parse::<usize>().unwrap() - 1], number);
     }
@@ -89,37 +99,52 @@ async fn more_calls_than_the_limits_admit_all_succeed() {
         let client = client.clone();
         async move { client.propose(Change::Push(number)).await }
     };
-    // The calls exceed the pending proposals of a member, and evict each other's sessions.
-    let calls: JoinSet<_> = (0..17_000).map(push).collect();
-    assert!(calls.join_all().await.iter().all(Result::is_ok));
-    assert_eq!(client.read(|list| list.0.len()).await, Ok(17_000));
+
+    // So many calls exceed a member's limit on pending proposals, and evict each other's sessions.
+    let call_count = 17_000;
+    let calls: JoinSet<_> = (0..call_count).map(push).collect();
+    let results = calls.join_all().await;
+
+    assert!(results.iter().all(Result::is_ok));
+    assert_eq!(client.read(|list| list.0.len() as u64).await, Ok(call_count));
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_key_returns_the_first_reply_at_every_member_whatever_its_command() {
     let cluster = Cluster::start(3, List::default).await;
+
+    // Only the first command is applied, so each reply is a length of 1.
     for id in 1..=3 {
         let client = cluster.node(id).client();
-        assert_eq!(client.propose_with_key(7, Change::Push(5)).await.unwrap(), "1");
-        assert_eq!(client.propose_with_key(7, Change::Push(6)).await.unwrap(), "1");
+        assert_eq!(client.propose_with_key(KEY, Change::Push(5)).await.unwrap(), "1");
+        assert_eq!(client.propose_with_key(KEY, Change::Push(6)).await.unwrap(), "1");
         cluster.restart(id % 3 + 1).await;
     }
+
     let client = cluster.client();
     assert_eq!(client.read(|list| list.0.clone()).await, Ok(vec![5]));
 
-    assert!(client.propose_with_key(8, Change::Letters(2 << 20)).await.is_ok());
-    assert_eq!(client.propose_with_key(8, Change::Letters(2 << 20)).await, Err(Error::ReplyLost));
+    // A retry is not applied either if the first reply was too large to keep.
+    let large_key = KEY + 1;
+    let reply_bytes = 2 << 20;
+    let first_reply = client.propose_with_key(large_key, Change::Letters(reply_bytes)).await;
+    assert!(first_reply.is_ok());
+    let retry = client.propose_with_key(large_key, Change::Letters(reply_bytes)).await;
+    assert_eq!(retry, Err(Error::ReplyLost));
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_command_that_cannot_be_decoded_is_refused_or_stops_the_member() {
     let node = Cluster::start(1, List::default).await.node(1);
+
+    // The member refuses a command that it cannot decode itself, and keeps running.
     let refused = node.client().propose(Change::Unreadable).await;
     assert!(matches!(refused, Err(Error::Encoding(_))), "{refused:?}");
     assert_eq!(node.propose(Change::Push(1)).await.unwrap(), "1");
 
-    // A newer version proposes a variant that this one lacks.
-    assert!(raw(&node).propose(&b"\xa5Clear"[..]).await.is_err());
+    // A newer version commits a variant that this one lacks. The bytes encode its name, `Clear`.
+    let result = raw(&node).propose(&b"\xa5Clear"[..]).await;
+    assert!(result.is_err());
     let Halted::Failed(reason) = node.stopped().await else { panic!("it must fail") };
     assert!(reason.contains("unknown variant `Clear`"), "{reason}");
 }
@@ -131,9 +156,13 @@ async fn the_stream_reports_each_leader_and_ends_with_the_member() {
     let follower = old % 3 + 1;
     let mut leaders = cluster.node(follower).leadership_changes().map(|change| change.leader);
     assert_eq!(leaders.next().await, Some(Some(old)));
+
+    // The stream reports the next leader, possibly after a time without one.
     cluster.stop(old).await;
     let new = cluster.leader().await;
     while leaders.next().await.unwrap() != Some(new) {}
+
+    // The stream ends when its member stops.
     cluster.stop(follower).await;
     timeout(TIMEOUT, leaders.count()).await.unwrap();
 }
@@ -142,10 +171,14 @@ async fn the_stream_reports_each_leader_and_ends_with_the_member() {
 async fn a_test_without_a_majority_fails_instead_of_hanging() {
     let cluster = Cluster::start(2, List::default).await;
     cluster.stop(1).await;
+
     let call = tokio::spawn(async move { cluster.client().propose(Change::Push(1)).await });
-    assert!(call.await.unwrap_err().to_string().contains("restart or heal a majority"));
+
+    let panic = call.await.unwrap_err().to_string();
+    assert!(panic.contains("restart or heal a majority"), "{panic}");
 }
 
+/// Returns a function that creates the builder of each member of a cluster with `count` members.
 fn members(dir: &Path, count: usize) -> impl Fn(u64) -> NodeBuilder {
     let addresses: Vec<_> = (0..count).map(|_| ports::free_address()).collect();
     move |id| NodeBuilder::new(id, dir.join(id.to_string())).members((1..).zip(&addresses))
@@ -157,11 +190,14 @@ async fn a_backup_founds_a_cluster_of_another_size() {
     let file = dir.path().join("backup");
     let cluster = Cluster::start(5, List::default).await;
     cluster.restart(cluster.leader().await).await;
+
+    // The backup of five members has the numbers 1 and 2, but not 99.
     cluster.client().propose(Change::Push(1)).await.unwrap();
-    cluster.client().propose_with_key(7, Change::Push(2)).await.unwrap();
+    cluster.client().propose_with_key(KEY, Change::Push(2)).await.unwrap();
     cluster.node(2).backup(&file).await.unwrap();
     cluster.client().propose(Change::Push(99)).await.unwrap();
 
+    // Three members start from the backup.
     let member = members(dir.path(), 3);
     let mut nodes = Vec::new();
     for id in 1..=3 {
@@ -169,12 +205,18 @@ async fn a_backup_founds_a_cluster_of_another_size() {
         member(id).restore(&file).expect("an unused restore can be repeated");
         nodes.push(member(id).start(List::default()).await.unwrap());
     }
+
+    // The new cluster has the state, recognizes the retry, and accepts commands.
     assert_eq!(list(&nodes[2]).await, [1, 2]);
-    assert_eq!(nodes[0].client().propose_with_key(7, Change::Push(2)).await.unwrap(), "2");
+    assert_eq!(nodes[0].client().propose_with_key(KEY, Change::Push(2)).await.unwrap(), "2");
     assert_eq!(nodes[1].client().propose(Change::Push(3)).await.unwrap(), "3");
+
+    // A data directory that was used cannot be restored again, and keeps its data.
     nodes[0].stop().await;
-    assert!(matches!(member(1).restore(&file), Err(BackupError::NotEmpty(_))));
-    assert_eq!(list(&member(1).start(List::default()).await.unwrap()).await, [1, 2, 3]);
+    let refused = member(1).restore(&file);
+    assert!(matches!(refused, Err(BackupError::NotEmpty(_))), "{refused:?}");
+    let restarted = member(1).start(List::default()).await.unwrap();
+    assert_eq!(list(&restarted).await, [1, 2, 3]);
 }
 
 #[tokio::test]
@@ -184,18 +226,23 @@ async fn a_damaged_backup_is_refused_before_anything_is_written() {
     Cluster::start(1, List::default).await.node(1).backup(&file).await.unwrap();
     let intact = std::fs::read(&file).unwrap();
     let member = members(dir.path(), 1)(1);
+
+    // At each position, flip a bit or truncate the file.
     for position in 0..intact.len() {
         let mut flipped = intact.clone();
         flipped[position] ^= 1;
         for damaged in [&flipped, &intact[..position]] {
             std::fs::write(&file, damaged).unwrap();
-            assert!(matches!(member.restore(&file), Err(BackupError::File { .. })), "{position}");
+            let result = member.restore(&file);
+            assert!(matches!(result, Err(BackupError::File { .. })), "{position}");
         }
     }
+
     assert!(!dir.path().join("1").exists());
 }
 
-/// Serves the peers and a page at one address.
+/// Starts a web server with its own page and the routes of a shared port. Returns its address and
+/// that port.
 async fn serve(secret: &str) -> (String, SharedPort) {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port is free");
     let address = listener.local_addr().expect("it is bound").to_string();
@@ -216,20 +263,29 @@ async fn members_share_the_ports_of_their_programs_and_restart_behind_them() {
         member.members((1..).zip(&addresses)).start(List::default()).await.unwrap()
     };
     let mut nodes = vec![start(1).await, start(2).await, start(3).await];
+
+    // Each member restarts in turn, while the other two commit a command.
     for id in 1..=3 {
         join_all(nodes.iter().map(list)).await;
         nodes.remove(0).stop().await;
         timeout(TIMEOUT, nodes[0].propose(Change::Push(id))).await.unwrap().unwrap();
         nodes.push(start(id).await);
     }
+
+    // A fourth member joins through a shared port.
     let new = |id: u64| NodeBuilder::new(id, dir.path().join(id.to_string()));
     let (address, port) = serve(SECRET).await;
     nodes[0].add_learner(4, &address).await.unwrap();
     let joining = new(4).members([(4, &address)]).join(&addresses).shared_port(&port);
-    assert_eq!(list(&joining.start(List::default()).await.unwrap()).await, [1, 2, 3]);
-    let second = new(5).members([(5, &address)]).shared_port(&ports[0]).start(List::default());
-    assert!(second.await.unwrap_err().to_string().contains("another member uses"));
+    let fourth = joining.start(List::default()).await.unwrap();
+    assert_eq!(list(&fourth).await, [1, 2, 3]);
 
+    // Two members cannot use the same port.
+    let second = new(5).members([(5, &address)]).shared_port(&ports[0]).start(List::default());
+    let refusal = second.await.unwrap_err().to_string();
+    assert!(refusal.contains("another member uses"), "{refusal}");
+
+    // The program's own page is still served.
     let mut page = String::new();
     let mut stream = TcpStream::connect(&addresses[0]).await.unwrap();
     stream.write_all(b"GET / HTTP/1.0\r\n\r\n").await.unwrap();
@@ -240,21 +296,32 @@ async fn members_share_the_ports_of_their_programs_and_restart_behind_them() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_wrong_secret_and_missing_routes_are_reported() {
     let dir = tempfile::tempdir().unwrap();
+
+    // Member 1 has the right secret.
     let own = ports::free_address();
     let port = SharedPort::new(SECRET);
     let server = tonic::transport::Server::builder().add_routes(port.routes().into());
     tokio::spawn(server.serve(own.parse().unwrap()));
+
+    // Member 2 has another secret.
     let (other, wrong) = serve("sixteen or more bytez").await;
+
+    // The server at the address of member 3 lacks the routes.
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let bare = listener.local_addr().unwrap().to_string();
     tokio::spawn(axum::serve(listener, axum::Router::new()).into_future());
+
     let start = |id: u64, port| {
         let member = NodeBuilder::new(id, dir.path().join(id.to_string())).shared_port(port);
         member.members([(1, &own), (2, &other), (3, &bare)]).start(List::default())
     };
+
+    // A short secret prevents the start.
     let short = SharedPort::new("short");
     let refused = start(1, &short).await.unwrap_err();
     assert!(matches!(refused, StartError::Config(ConfigError::SecretTooShort)), "{refused}");
+
+    // The calls of member 2 report each problem, once a connection has been tried.
     let _first = start(1, &port).await.unwrap();
     let second = start(2, &wrong).await.unwrap();
     let rejected = async {
@@ -275,7 +342,8 @@ async fn a_proposal_does_not_outlive_its_caller() {
     let node = cluster.node(follower);
     node.propose(Change::Push(1)).await.unwrap();
 
-    // The member forwards the first proposal in vain, and has no leader for the second one.
+    // Both callers give up. The isolated member has forwarded the first proposal, which is lost. By
+    // the second one, it knows no leader.
     cluster.partition([follower]);
     for number in [2, 3] {
         timeout(Duration::from_secs(5), node.propose(Change::Push(number))).await.unwrap_err();
@@ -291,10 +359,13 @@ async fn a_wait_survives_restarts_elections_and_a_long_time() {
     let cluster = Cluster::start(3, List::default).await;
     let leader = cluster.leader().await;
     let follower = leader % 3 + 1;
+
+    // Two clients wait for the list to have a second number.
     let second = |list: &List| list.0.get(1).copied();
     let waits = [cluster.client(), cluster.node(follower).client()]
         .map(|client| tokio::spawn(async move { client.wait_for(second).await }));
 
+    // The list has only one number during the restarts, so both clients keep waiting.
     cluster.client().propose(Change::Push(1)).await.unwrap();
     cluster.restart(leader).await;
     cluster.crash(follower % 3 + 1).await;
@@ -329,12 +400,14 @@ async fn a_stale_read_waits_only_for_the_past_of_its_member() {
         async || timeout(TIMEOUT, cluster.node(1).stale_read(|list| list.0.len())).await.ok();
     cluster.node(1).propose(Change::Push(1)).await.unwrap();
 
+    // Member 1 restarts without a leader, so it cannot apply the command that it applied before.
     cluster.crash(1).await;
     cluster.partition([1]);
     cluster.restart(1).await;
     assert_eq!(stale_length().await, None, "the log is not replayed yet");
 
-    // No call is made while the member has a leader.
+    // Member 1 restarts with a leader, and catches up without any request. A stale read then
+    // succeeds even in a partition.
     cluster.heal();
     cluster.crash(1).await;
     cluster.restart(1).await;
@@ -350,6 +423,7 @@ async fn a_member_replicates_while_one_of_its_queries_blocks() {
     let one = member(1).start(List::default()).await.unwrap();
     let two = member(2).start(List::default()).await.unwrap();
 
+    // A query blocks member 1 until `release` is dropped.
     let (begin, has_begun) = tokio::sync::oneshot::channel();
     let (release, released) = std::sync::mpsc::channel::<()>();
     let query = tokio::spawn(async move {
@@ -358,8 +432,9 @@ async fn a_member_replicates_while_one_of_its_queries_blocks() {
     });
     has_begun.await.unwrap();
 
-    // Two members commit nothing without each other.
+    // This commit needs both members, so it proves that member 1 still replicates.
     timeout(TIMEOUT, two.client().propose(Change::Push(1))).await.unwrap().unwrap();
+
     drop(release);
     assert!(query.await.unwrap().is_ok());
 }
@@ -370,6 +445,7 @@ async fn a_test_can_add_crash_and_wipe_members() {
     cluster.client().propose(Change::Push(1)).await.unwrap();
     assert_eq!(cluster.add().await, 4);
 
+    // Two members lose their data in turn. Each catches up, and then regains its vote.
     for id in [4, 1] {
         cluster.wipe(id).await;
         cluster.restart(id).await;
@@ -379,7 +455,8 @@ async fn a_test_can_add_crash_and_wipe_members() {
         }
     }
 
-    // The other three are a majority only if the votes of both wiped members count.
+    // Commit without member 2. The other three are a majority only if both wiped members vote
+    // again.
     cluster.crash(2).await;
     cluster.client().propose(Change::Push(2)).await.unwrap();
     cluster.restart(2).await;

@@ -16,6 +16,9 @@ use tokio::time::{sleep, timeout};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
+/// An idempotency key, by which a member recognizes the retry of a command.
+const KEY: u128 = 7;
+
 /// A counter. From version 1 on, it can also add ten at once.
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct Counter<const VERSION: u32> {
@@ -55,6 +58,7 @@ async fn start<const VERSION: u32>(builder: NodeBuilder) -> Node<Counter<VERSION
     builder.start(Counter::default()).await.expect("it starts")
 }
 
+/// Adds one, and returns the new total.
 async fn count<const VERSION: u32>(node: &Node<Counter<VERSION>>) -> u64 {
     timeout(TIMEOUT, node.client().propose(Command::Count))
         .await
@@ -62,7 +66,7 @@ async fn count<const VERSION: u32>(node: &Node<Counter<VERSION>>) -> u64 {
         .expect("it runs")
 }
 
-/// Returns `None` if the cluster still has version 0.
+/// Adds ten, and returns the new total. Returns `None` if the cluster still has version 0.
 async fn count_ten(node: &Node<Counter<1>>) -> Option<u64> {
     let result = timeout(TIMEOUT, node.client().propose(Command::CountTen)).await.expect("in time");
     if matches!(result, Err(Error::NeedsUpgrade { .. })) {
@@ -77,13 +81,17 @@ async fn a_new_version_takes_effect_only_once_it_is_finalized() {
     let one = start::<1>(network.builder(1)).await;
     let two = start::<1>(network.builder(2)).await;
     let three = start::<0>(network.builder(3)).await;
-    assert_eq!((count(&one).await, count(&three).await), (1, 2));
+    assert_eq!(count(&one).await, 1);
+    assert_eq!(count(&three).await, 2);
+
+    // While member 3 has the old version, the new command and the finalization are refused.
     let refused = Err(Error::NeedsUpgrade { needed: version(1), current: version(0) });
     assert_eq!(one.client().propose(Command::CountTen).await, refused);
     assert_eq!(two.propose(Command::CountTen).await, refused);
     assert_eq!(one.finalize_upgrade().await.unwrap_err().kind, ChangeErrorKind::NotUpgraded);
     assert_eq!(one.upgrade(), Upgrade::Waiting { target: version(1), members: vec![3] });
 
+    // Member 3 is upgraded, rolled back, and upgraded again.
     three.stop().await;
     let three = start::<1>(network.builder(3)).await;
     assert_eq!(count(&three).await, 3);
@@ -94,13 +102,18 @@ async fn a_new_version_takes_effect_only_once_it_is_finalized() {
     let three = start::<1>(network.builder(3)).await;
     assert_eq!(count(&three).await, 5);
 
+    // After the finalization, the new command is accepted.
     assert_eq!(three.finalize_upgrade().await, Ok(version(1)));
-    assert_eq!((count(&one).await, two.propose(Command::CountTen).await), (6, Ok(16)));
+    assert_eq!(count(&one).await, 6);
+    assert_eq!(two.propose(Command::CountTen).await, Ok(16));
+
+    // The old version can no longer run, but the new one still can.
     three.stop().await;
     let three = start::<0>(network.builder(3)).await;
     let reason = timeout(TIMEOUT, three.stopped()).await.unwrap().to_string();
     assert!(reason.contains("with state machine 1 or later"), "{reason}");
-    assert_eq!(count(&start::<1>(network.builder(3)).await).await, 17);
+    let three = start::<1>(network.builder(3)).await;
+    assert_eq!(count(&three).await, 17);
 }
 
 #[tokio::test(start_paused = true)]
@@ -110,17 +123,23 @@ async fn the_leader_finalizes_after_the_delay() {
     let node = start::<0>(network.builder(1)).await;
     assert_eq!(count(&node).await, 1);
     node.stop().await;
+
+    // The new version runs for half of the delay.
     let node = start::<1>(network.builder(1).upgrade_delay(Some(delay))).await;
     sleep(delay * 5 / 10).await;
 
-    // A clean restart keeps the running time, which excludes the downtime.
+    // A clean restart keeps the running time, which excludes the downtime. After 90 % of the
+    // delay, the cluster still has the old version.
     node.stop().await;
     sleep(delay).await;
     let node = start::<1>(network.builder(1).upgrade_delay(Some(delay))).await;
     sleep(delay * 4 / 10).await;
     assert_eq!(count_ten(&node).await, None);
+
+    // After 110 % of the delay, the cluster has the new version.
     sleep(delay * 2 / 10).await;
-    assert_eq!((count_ten(&node).await, node.upgrade()), (Some(11), Upgrade::None));
+    assert_eq!(count_ten(&node).await, Some(11));
+    assert_eq!(node.upgrade(), Upgrade::None);
 }
 
 /// To save a new release, run this test with `QUORATE_SAVE_RELEASE=1`.
@@ -131,21 +150,25 @@ async fn the_backup_of_each_release_is_restored_with_its_sessions() {
     let builder = |name: &_| NodeBuilder::new(1, root.path().join(name)).members([(1, &address)]);
     let saved = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/releases");
     let current = saved.join(version(0).to_string());
+
+    // Save a backup of the current release, with a total of 20 and the reply for one key.
     if !current.exists() {
         let text = "the current release is not saved; run this test with QUORATE_SAVE_RELEASE=1";
         assert!(env::var_os("QUORATE_SAVE_RELEASE").is_some(), "{text}");
         let node = start::<1>(builder(OsStr::new("new"))).await;
-        assert_eq!(node.client().propose_with_key(7, Command::CountTen).await, Ok(10));
+        assert_eq!(node.client().propose_with_key(KEY, Command::CountTen).await, Ok(10));
         assert_eq!(count_ten(&node).await, Some(20));
         fs::create_dir_all(&saved).unwrap();
         node.backup(&current).await.unwrap();
         node.stop().await;
     }
+
+    // In each saved backup, the retry returns its first reply, and the total continues from 20.
     for file in fs::read_dir(saved).unwrap().map(|file| file.unwrap().path()) {
         let name = file.file_name().unwrap();
         builder(name).restore(&file).unwrap();
         let node = start::<1>(builder(name)).await;
-        assert_eq!(node.client().propose_with_key(7, Command::CountTen).await, Ok(10));
+        assert_eq!(node.client().propose_with_key(KEY, Command::CountTen).await, Ok(10));
         assert_eq!(count_ten(&node).await, Some(30));
         node.stop().await;
     }
@@ -157,11 +180,13 @@ async fn a_backup_keeps_its_version() {
     let address = ports::free_address();
     let builder = |name: &str| NodeBuilder::new(1, root.path().join(name)).members([(1, &address)]);
     let [old, new] = ["old.backup", "new.backup"].map(|name| root.path().join(name));
+
     let node = start::<0>(builder("a")).await;
     assert_eq!(count(&node).await, 1);
     node.backup(&old).await.unwrap();
     node.stop().await;
 
+    // The new program restores the old backup at version 0, until the upgrade is finalized.
     builder("b").restore(&old).unwrap();
     let node = start::<1>(builder("b")).await;
     assert_eq!(count(&node).await, 2);
@@ -170,8 +195,10 @@ async fn a_backup_keeps_its_version() {
     node.backup(&new).await.unwrap();
     node.stop().await;
 
+    // Only the new program can start from the new backup.
     builder("c").restore(&new).unwrap();
     let refused = builder("c").start(Counter::<0>::default()).await;
     assert!(matches!(refused, Err(StartError::Open(OpenError::Version(_)))), "{refused:?}");
-    assert_eq!(count_ten(&start::<1>(builder("c")).await).await, Some(12));
+    let node = start::<1>(builder("c")).await;
+    assert_eq!(count_ten(&node).await, Some(12));
 }
