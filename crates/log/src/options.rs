@@ -9,7 +9,7 @@ pub struct Identity {
     pub cluster: u64,
     /// The member's number within the cluster.
     pub member: u64,
-    /// The id of the data directory itself, or 0 if a restore created it.
+    /// The id of the data directory itself. It is always random, also after a restore.
     pub directory: u64,
 }
 
@@ -54,7 +54,8 @@ impl Options {
     /// overflow even if one record extends past this limit.
     pub const SEGMENT_BYTES_MAX: u64 = 1 << 30;
 
-    /// Panics if the sizes are inconsistent. They are set by the program, not by the user.
+    /// Panics if the sizes are inconsistent. The program sets them, and not the user, so a wrong
+    /// size is a bug.
     pub(crate) fn check(&self) {
         assert!(self.segment_bytes >= 1024, "a segment must hold a few records");
         assert!(self.segment_bytes <= Self::SEGMENT_BYTES_MAX, "segment_bytes is too large");
