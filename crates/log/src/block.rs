@@ -128,7 +128,8 @@ impl Block {
         bytes: &'a [u8],
         mut visit: impl FnMut(Index, EntryKind, &'a [u8]),
     ) -> Result<(), Malformed> {
-        // The other methods rely on these limits, and would panic without them.
+        // Reject an empty block, an oversized one, and indexes that overflow. The other methods
+        // rely on these limits, and would panic without them.
         if count == 0 {
             return Err(Malformed::Empty);
         }
@@ -153,7 +154,7 @@ impl Block {
             left = rest;
         }
 
-        // Surplus bytes mean that the count or a length is wrong.
+        // Reject bytes after the last entry. They mean that the count or a length is wrong.
         if left.is_empty() { Ok(()) } else { Err(Malformed::Framing { entry: count - 1 }) }
     }
 
@@ -217,7 +218,8 @@ impl Block {
         })
     }
 
-    /// Works like [`Self::entries`], but saves two atomic operations for each entry.
+    /// Works like [`Self::entries`], but borrows the bodies. This avoids updating the reference
+    /// count of the shared bytes for each entry.
     #[inline]
     pub fn borrowed_entries(&self) -> impl Iterator<Item = Entry<&[u8]>> {
         let mut left = &self.bytes[..];

@@ -8,7 +8,7 @@ use crate::disk::Disk;
 use crate::options::Identity;
 use crate::segments::sync::SyncJob;
 
-/// The text of each refusal of data or of a peer from a release that this one cannot follow.
+/// The message for data or a peer from an earlier release that this release does not support.
 pub const EARLIER_RELEASE: &str = "quorate 0.3 or earlier, which this release does not support; \
     run the old cluster with its own release, and copy its data to a new cluster";
 
@@ -78,7 +78,7 @@ pub enum OpenError {
         /// The underlying I/O error.
         error: io::Error,
     },
-    /// A read of a segment failed. The error may end, so it proves no damage.
+    /// A read of a segment failed. The error may be temporary, so it does not prove damage.
     #[error(
         "{file} cannot be read ({error}); check the disk. If the error stays, keep the data \
          directory, and recover from the other members or from a backup"
@@ -256,7 +256,8 @@ pub(crate) fn is_out_of_descriptors(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(ENFILE | EMFILE))
 }
 
-/// Returns false for an error that only concerns this process, and not the file.
+/// Returns true if an error points to the file or the device. A lack of descriptors or of
+/// permissions concerns only this process, and not the data.
 pub(crate) fn is_of_device(error: &io::Error) -> bool {
     !is_out_of_descriptors(error) && error.kind() != io::ErrorKind::PermissionDenied
 }

@@ -116,8 +116,8 @@ pub(crate) struct RecordHeader {
     pub(crate) position: Position,
     /// The durable end of the log when this record was written.
     pub(crate) synced: Position,
-    /// The length that the record's segment durably had when the record was written, or less. The
-    /// lowest byte is not stored.
+    /// A lower bound of the segment's durable length when the record was written. Recovery uses it
+    /// to detect a truncated file. The lowest byte is not stored.
     pub(crate) length_synced: u32,
     /// The incarnation that wrote the record. It never decreases along the log.
     pub(crate) incarnation: u32,
@@ -135,8 +135,8 @@ pub(crate) struct RecordHeader {
 }
 
 impl RecordHeader {
-    /// Returns true for the marker that ends a segment. No other header is written after the next
-    /// segment is durable.
+    /// Returns true for the marker that ends a finished segment. Only that marker is written after
+    /// the next segment is durable, so only its `synced` lies in a later segment.
     pub(crate) fn is_final_marker(&self) -> bool {
         self.position.segment() < self.synced.segment()
     }
@@ -200,7 +200,8 @@ impl RecordHeader {
             return Err(FormatError::Checksum);
         }
 
-        // A misdirected write has a valid checksum too.
+        // Check the position that the header records. A misdirected write has a valid checksum, so
+        // nothing else would reveal it.
         if Position(u64_at(bytes, 16)) != position {
             return Err(FormatError::Misplaced);
         }
@@ -236,7 +237,7 @@ impl RecordHeader {
         })
     }
 
-    /// Returns the only salt with which the 64 bytes of a header have the right checksum.
+    /// Returns the salt that makes the checksum of these 64 header bytes valid. Exactly one does.
     pub(crate) fn implied_salt(bytes: &[u8]) -> Salt {
         Salt(u32_at(bytes, 4) ^ crc32c::crc32c(&bytes[8..]))
     }
@@ -333,7 +334,8 @@ impl SegmentHeader {
         }
         check_file_header(bytes, SEGMENT_MAGIC, VERSION)?;
 
-        // A copied or renamed segment has a valid checksum too.
+        // Check the number that the header records. A copied or renamed segment has a valid
+        // checksum, so nothing else would reveal it.
         if u32_at(bytes, Self::NUMBER_AT) != number {
             return Err(FormatError::Misplaced);
         }

@@ -106,7 +106,7 @@ impl<D: Disk> Log<D> {
         initial: InitialState,
         mut writer: Writer<D>,
     ) -> Self {
-        // A recovered log may be compacted, so removals must not begin at segment 1.
+        // Start removals at the log's first segment. A compacted log no longer has segment 1.
         let oldest = initial.records.first_segment();
         writer.removal = Removal::new(oldest);
 
@@ -184,7 +184,7 @@ impl<D: Disk> Log<D> {
         for block in blocks {
             let bytes = record_bytes(wide(block.bytes().len()));
             if self.options.segment_bytes < used + bytes {
-                // The rest of the segment stays unused.
+                // The record starts a new segment. Count the unused rest of this one as consumed.
                 let header = wide(SEGMENT_HEADER_BYTES);
                 consumed += self.options.segment_bytes.saturating_sub(used) + header;
                 used = header;
@@ -328,7 +328,7 @@ impl<D: Disk> Log<D> {
             position,
         });
 
-        // Until the block is durable, reads can find it only in the cache.
+        // Cache the block. Until it is durable, reads can find it nowhere else.
         self.cache.push(self.appended, block);
         self.cache.shrink(self.durable);
     }
@@ -357,7 +357,8 @@ impl<D: Disk> Log<D> {
     fn next_position(&mut self, bytes: u64) -> Position {
         let used = self.tail.offset();
 
-        // An empty segment accepts any record. Otherwise an oversized one would fit nowhere.
+        // Start a new segment if the record does not fit, unless the current one is still empty.
+        // Otherwise a record that is larger than a segment would fit nowhere.
         let begun = used > wide(SEGMENT_HEADER_BYTES);
         if used == 0 || (begun && used + bytes > self.options.segment_bytes) {
             self.begin_segment();
@@ -385,7 +386,7 @@ impl<D: Disk> Log<D> {
         }));
         self.records.begin_segment(number);
 
-        // The rest of the previous segment stays unused.
+        // Count the unused rest of the previous segment as consumed, because no record can use it.
         let left = self.options.segment_bytes.saturating_sub(previous_end.offset());
         self.consumed += left + wide(SEGMENT_HEADER_BYTES);
         self.tail = Position::new(number, field(SEGMENT_HEADER_BYTES));
@@ -411,8 +412,9 @@ impl<D: Disk> Log<D> {
         })
     }
 
-    /// Pads a batch that is larger than a page, which on average saves half a page of writes.
-    /// Smaller batches would waste too much of the log.
+    /// Pads a batch that is larger than a page to the end of its last page. The next batch then
+    /// need not write that page again. Small batches are not padded, because the padding would take
+    /// up too much of the log.
     fn maybe_pad(&mut self) {
         let start = self.durable_end.offset();
         let end = self.tail.offset();
@@ -420,7 +422,8 @@ impl<D: Disk> Log<D> {
         let is_large =
             self.durable_end.segment() == self.tail.segment() && start + PAGE_BYTES < end;
 
-        // The padding must never use a significant part of the reserve for a full disk.
+        // Pad only if space is plentiful. The padding must never use a significant part of the
+        // reserve that is kept for a full disk.
         let has_space = page_end <= self.options.segment_bytes
             && 8 * PAGE_BYTES <= self.options.reserve_bytes
             && self.disk_space() == DiskSpace::Enough;

@@ -30,7 +30,8 @@ impl RealDisk {
         let path = path.into();
         match DirBuilder::new().mode(0o700).create(&path) {
             Ok(()) => {
-                // The new directory is durable only after its parent is synced.
+                // Sync the parent. Otherwise a crash could lose the new directory with all its
+                // files.
                 if let Some(parent) = path.canonicalize()?.parent() {
                     File::open(parent)?.sync_all()?;
                 }
@@ -76,7 +77,8 @@ impl RealDisk {
         let mut file = options.open(&path)?;
         let mut inode = reclaimer.register(&file)?;
 
-        // If another thread removed the file before its registration, it may already be shrinking.
+        // Open the name again if the file has no name left. Another thread has then removed it
+        // before its registration, and the reclaimer may already be truncating it.
         if file.metadata()?.nlink() == 0 {
             file = options.open(&path)?;
             inode = reclaimer.register(&file)?;
@@ -93,7 +95,8 @@ impl Disk for RealDisk {
         let mut options = OpenOptions::new();
         let file = match self.open_with("lock", options.create(self.is_writable).truncate(false)) {
             Ok(RealFile { file, .. }) => file,
-            // A running member would have created the file.
+            // A read-only disk cannot create a missing lock file, so lock the directory instead. No
+            // member is running, because it would have created the file.
             Err(error) if !self.is_writable && error.kind() == io::ErrorKind::NotFound => {
                 File::open(&self.path)?
             }
@@ -107,7 +110,7 @@ impl Disk for RealDisk {
     fn list(&self) -> io::Result<Vec<String>> {
         let mut names = Vec::new();
         for entry in std::fs::read_dir(&self.path)? {
-            // The log never creates names that are not UTF-8.
+            // Skip names that are not UTF-8. The log never creates such files.
             if let Ok(name) = entry?.file_name().into_string() {
                 names.push(name);
             }
@@ -130,7 +133,8 @@ impl Disk for RealDisk {
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        // A file that cannot be opened must still be removed. It is then freed at once.
+        // Open the file first, so that the reclaimer can free it gradually. If that fails, remove
+        // it anyway. The file system then frees it at once.
         let opened = self.reclaimer.as_ref().and_then(|_| self.open(name).ok());
         std::fs::remove_file(self.path.join(name))?;
 
@@ -157,7 +161,8 @@ impl Disk for RealDisk {
 #[derive(Debug)]
 pub struct RealFile {
     file: File,
-    /// The guard that keeps the content, if the disk has a reclaimer.
+    /// The guard that stops the reclaimer from truncating the file while this handle exists. It is
+    /// `None` if the disk has no reclaimer.
     inode: Option<Arc<Inode>>,
 }
 
@@ -196,7 +201,8 @@ impl DiskFile for RealFile {
             return Ok(());
         }
 
-        // On macOS, each call of `fallocate` would reserve the whole length again.
+        // On macOS, write zeros instead. There, each call of `fallocate` would reserve the whole
+        // length again.
         if cfg!(target_os = "macos") {
             return self.write_zeros(old, length);
         }
@@ -250,20 +256,35 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_read_only_disk_changes_nothing_and_respects_the_lock() {
+    fn a_read_only_disk_reads_but_changes_nothing() {
         let directory = tempfile::tempdir().unwrap();
         let writable = RealDisk::at(directory.path()).unwrap();
         let read_only = RealDisk::read_only(directory.path()).unwrap();
         writable.create("file").unwrap().write_at(b"data", 0).unwrap();
 
         let file = read_only.open("file").unwrap();
-        assert_eq!(file.read_at(&mut [0; 8], 0).unwrap(), 4);
-        assert!(file.write_at(b"other", 0).is_err() && read_only.create("new").is_err());
+        let count = file.read_at(&mut [0; 8], 0).unwrap();
+        assert_eq!(count, b"data".len());
+
+        file.write_at(b"other", 0).unwrap_err();
+        read_only.create("new").unwrap_err();
+
+        // Even locking creates no file.
 
         drop(read_only.lock().unwrap());
         assert_eq!(read_only.list().unwrap(), ["file"]);
+    }
+
+    #[test]
+    fn a_read_only_disk_respects_the_lock() {
+        let directory = tempfile::tempdir().unwrap();
+        let writable = RealDisk::at(directory.path()).unwrap();
+        let read_only = RealDisk::read_only(directory.path()).unwrap();
         let _held = writable.lock().unwrap();
-        assert_eq!(read_only.lock().unwrap_err().kind(), io::ErrorKind::WouldBlock);
+
+        let error = read_only.lock().unwrap_err();
+
+        assert_eq!(error.kind(), io::ErrorKind::WouldBlock);
     }
 
     #[cfg(target_os = "linux")]
@@ -284,19 +305,26 @@ mod tests {
         file.write_at(b"some data", 0).unwrap();
 
         let mut buffer = [0; 4];
-        assert_eq!(file.try_read_at(&mut buffer, 5), supports_reads_without_wait(&file));
-        assert!(buffer == *b"data" || buffer == [0; 4]);
-        assert!(!file.try_read_at(&mut buffer, 6));
+        let is_read = file.try_read_at(&mut buffer, 5);
+        assert_eq!(is_read, supports_reads_without_wait(&file));
+        assert_eq!(buffer, if is_read { *b"data" } else { [0; 4] });
+
+        // Only three bytes are left at this offset, so the buffer cannot be filled.
+        let is_read = file.try_read_at(&mut buffer, 6);
+        assert!(!is_read);
     }
 
     #[test]
     fn only_a_read_only_disk_may_lack_its_lock_file() {
         let directory = tempfile::tempdir().unwrap();
         let lock = directory.path().join("lock");
+
+        // The link points into a missing directory, so the lock file cannot be created.
         std::os::unix::fs::symlink("missing/lock", &lock).unwrap();
         assert!(RealDisk::at(directory.path()).unwrap().lock().is_err());
 
-        // A link to itself is an error other than a missing file.
+        // A link to itself fails with an error other than `NotFound`. Even a read-only disk must
+        // report that error.
         std::fs::remove_file(&lock).unwrap();
         std::os::unix::fs::symlink("lock", &lock).unwrap();
         assert!(RealDisk::read_only(directory.path()).unwrap().lock().is_err());
@@ -311,6 +339,7 @@ mod tests {
             file.write_at(&expected, 0).unwrap();
 
             file.write_zeros(wide(old), wide(old) + added).unwrap();
+
             expected.resize(old + narrow(added), 0);
 
             let mut bytes = vec![1; expected.len() + 1];

@@ -39,20 +39,22 @@ pub(super) struct Reclaimer {
 impl Reclaimer {
     /// Starts the thread, which ends after the reclaimer and all its inodes are dropped.
     pub(super) fn start(path: &Path, pause: fn()) -> io::Result<Self> {
-        // Each descriptor reports a failed sync only once. On a shared one, the log could miss it.
+        // Open a separate descriptor for the directory. Linux reports a failed sync only once per
+        // descriptor, so with a shared one this thread could consume an error that the log must
+        // see.
         let directory = File::open(path)?;
         let (queue, removed) = sync_channel(QUEUE_MAX);
 
         thread::Builder::new().name("quorate-reclaim".into()).spawn(move || {
             for mut file in removed {
-                // After an error, closing the file frees the rest.
+                // Ignore errors. Closing the file then frees its remaining space at once.
                 drop(shrink(&directory, &mut file, pause));
             }
         })?;
         Ok(Self { inodes: Mutex::default(), queue })
     }
 
-    /// Returns the guard that keeps the content of an open file.
+    /// Registers an open file. The file is not truncated while the returned guard exists.
     pub(super) fn register(&self, file: &File) -> io::Result<Arc<Inode>> {
         let number = file.metadata()?.ino();
         let mut inodes = self.inodes.lock().unwrap_or_else(PoisonError::into_inner);
@@ -67,7 +69,8 @@ impl Reclaimer {
     }
 }
 
-/// The state that all handles to one file share. The last one passes a removed file to the thread.
+/// The state that all handles to one file share. If the file was removed, dropping the last handle
+/// sends it to the reclaimer's thread.
 #[derive(Debug)]
 pub(super) struct Inode {
     removed: OnceLock<File>,
@@ -124,12 +127,14 @@ fn has_free_space(file: &File) -> bool {
 
 /// Truncates a removed file step by step, until at most one step remains.
 fn shrink(directory: &File, removed: &mut Removed, pause: fn()) -> io::Result<()> {
-    // Another name may belong to an operator's copy of the directory, made with hard links.
+    // Leave a file alone if it still has a name, or is small. The name may be a hard link in an
+    // operator's copy of the directory, which truncating would destroy.
     if 0 < removed.file.metadata()?.nlink() || removed.length <= STEP_BYTES {
         return Ok(());
     }
 
-    // Otherwise, a crash could bring the name back with only a part of the content.
+    // Make the removal durable first. Otherwise a crash could bring the name back with only a part
+    // of the content.
     directory.sync_all()?;
 
     while STEP_BYTES < removed.length && has_free_space(&removed.file) {
@@ -216,7 +221,8 @@ mod tests {
         let disk = RealDisk::at(directory.path()).unwrap().with_gradual_removal(|| ()).unwrap();
 
         thread::scope(|scope| {
-            // The lock stops the other thread after it has opened the file.
+            // Hold the registry's lock, which blocks the other thread after it has opened the file.
+            // Remove the file in the meantime.
             let inodes = disk.reclaimer.as_ref().unwrap().inodes.lock().unwrap();
             let creator = scope.spawn(|| disk.create("file").unwrap());
             while disk.list().unwrap().is_empty() && !creator.is_finished() {
@@ -251,7 +257,7 @@ mod tests {
         let (queue, removed) = sync_channel(QUEUE_MAX);
         let inode = Inode { removed: OnceLock::new(), queue };
 
-        // This file system reports no free space.
+        // `/proc` reports no free space, so the file must not be queued.
         inode.on_removed(File::open("/proc/self/status").unwrap());
         drop(inode);
 

@@ -18,7 +18,7 @@ use crate::options::Identity;
 use crate::segments::index::Records;
 use crate::segments::writer::PAGE_BYTES;
 
-/// The result of reading all valid record headers, whatever lies between them.
+/// The result of a scan for all valid record headers. The scan skips damaged bytes.
 #[derive(Debug)]
 pub(super) struct Survey {
     /// The last entry of the snapshot.
@@ -29,7 +29,8 @@ pub(super) struct Survey {
     term: Term,
     /// The highest incarnation so far. Records of earlier ones are left over from a torn write.
     incarnation: u32,
-    /// The last segment whose final marker was found. Records after it are left over too.
+    /// The last segment whose final marker was found. Any record after that marker is left over
+    /// from a torn write.
     finished_segment: Option<u32>,
 }
 
@@ -59,7 +60,7 @@ impl Survey {
             finished_segment: None,
         };
         scan(disk, IdentityFile { identity, salt }, segments, PAGE_BYTES, |header| match header {
-            // The header may have the only intact copy of the term.
+            // Take the term from segment headers too. The record that set it may be damaged.
             Header::Segment(header) => survey.term = survey.term.max(header.hard_state.term),
             Header::Record(header) => survey.on_record(header),
         })?;
@@ -72,7 +73,8 @@ impl Survey {
             return;
         }
 
-        // Each start rewrites a final marker, whose incarnation would then hide the next segment.
+        // Ignore the incarnation of a final marker. Each start rewrites that marker with a newer
+        // incarnation, which would make the records of the next segment look stale.
         if header.is_final_marker() {
             self.finished_segment = segment;
             return;
@@ -139,7 +141,8 @@ impl Recovery {
             self.ends.push(0);
         }
 
-        // The skipped records would have set these fields, against which later ones are checked.
+        // Set the fields that the skipped records would have set. Later records are checked against
+        // them.
         self.incarnation = header.incarnation;
         self.synced = self.synced.max(header.synced);
         self.hard_state.term = term;

@@ -1,4 +1,4 @@
-//! The test whether a directory has data. It only reads.
+//! Decides whether a directory holds data, without writing to it.
 //!
 //! **Invariant.** Damage never makes a log look blank, because a blank log may be deleted.
 
@@ -48,7 +48,8 @@ pub fn contents<D: Disk>(disk: &D) -> Result<Contents, OpenError> {
         return Ok(Contents::Data(identity));
     }
 
-    // The member meets the same error when it opens the log, and may then be able to replace it.
+    // Treat a log that cannot be read as having data, so that it is not deleted. The member gets
+    // the same error when it opens the log, and handles it there.
     let is_blank = is_blank(disk, identity, salt).unwrap_or(false);
     Ok(if is_blank { Contents::Blank(identity) } else { Contents::Data(identity) })
 }
@@ -72,7 +73,8 @@ pub(super) fn is_unused<D: Disk>(
         return Ok(false);
     }
 
-    // An interrupted creation leaves one segment, with only the record of the first opening.
+    // Look for any record that shows use. An interrupted creation leaves only one segment, with the
+    // `Opened` record of the first incarnation.
     let shows_use = |header: RecordHeader| {
         matches!(header.kind, RecordKind::HardState | RecordKind::Block | RecordKind::Base)
             || 1 < header.incarnation
@@ -84,14 +86,16 @@ pub(super) fn is_unused<D: Disk>(
     }
 }
 
-/// Returns false for deltas and value files, which are useless until a snapshot lists them.
+/// Returns whether a file is a complete snapshot. Deltas and value files are excluded, because they
+/// are useless until a snapshot lists them.
 fn is_snapshot(name: &str) -> bool {
     matches!(parse_name(name), Some((NameKind::Complete, id)) if id.after.is_none())
 }
 
 /// Returns whether a log of one segment has at most the founding entry.
 fn is_blank<D: Disk>(disk: &D, identity: Identity, salt: Salt) -> Result<bool, OpenError> {
-    // Nearly every start ends here after a few records, instead of reading the segment twice.
+    // Look for a block after entry 1 first. Nearly every log has one among its first records, which
+    // saves the full recovery below.
     if has_record(disk, |header| header.kind == RecordKind::Block && 1 < header.first)? {
         return Ok(false);
     }

@@ -58,7 +58,8 @@ enum EndReason {
     /// A marker was found. It ends the segment's records, because the next record would have
     /// overwritten it.
     Marker,
-    /// The file ends within the next record, and was durably longer. No crash causes that.
+    /// The file ends within the next record, although a greater length was durable. A crash cannot
+    /// shorten a file like that, so this is damage.
     Cut,
 }
 
@@ -127,7 +128,7 @@ impl Recovery {
     ) -> Result<(), OpenError> {
         let mut next_error = FormatError::Missing;
 
-        // A recovery from an anchor has already passed some segments.
+        // Skip the segments that were already read. A recovery that began at an anchor has some.
         let unread = (self.records.first_segment()..=u32::MAX).skip(self.ends.len());
         for number in unread.take_while(|number| segments.contains(number)) {
             let file = open_segment(disk, number)?;
@@ -144,7 +145,7 @@ impl Recovery {
             self.ends.push(self.tail.offset());
         }
 
-        // If even the first header is unusable, no record was read that could explain the end.
+        // If no segment was read, report the error of the first segment's header as the reason.
         if self.ends.is_empty() {
             reason = EndReason::End(next_error);
         }
@@ -219,7 +220,8 @@ impl Recovery {
     /// Persists the marker that ends the segment before the last one. An earlier process may have
     /// stopped before that step, and nothing else would reveal a later loss of the last segment.
     fn mark_finished_segment<D: Disk>(&self, disk: &D) -> Result<(), OpenError> {
-        // The end of a skipped segment is unknown. A marker at offset 0 would destroy its header.
+        // Do nothing if there is no previous segment, or if it was skipped. Its end is then
+        // recorded as 0, and a marker at that offset would destroy its header.
         let [.., end @ 1..=u64::MAX, _] = self.ends[..] else { return Ok(()) };
         let position = Position::new(self.tail.segment() - 1, 0).plus(end);
         let blank = RecordHeader::blank(RecordKind::Marker, self.next_incarnation() - 1, self.salt);
@@ -243,26 +245,31 @@ impl Recovery {
         let bytes = window.bytes(0, SEGMENT_HEADER_BYTES).map_err(unreadable(disk, &name))?;
         let header = match SegmentHeader::decode(bytes, number) {
             Ok(header) => header,
-            // If another version's segment counted as a torn write, it would be overwritten.
+            // Fail for a segment of another version. If it counted as a torn write, it would be
+            // overwritten.
             Err(FormatError::Version(found)) => {
                 return Err(OpenError::of_version(disk.path_of(&name), found, VERSION));
             }
-            // A preallocated or torn segment has no valid header, so this alone is no damage.
+            // End the log before a segment without a valid header. That alone is no damage, because
+            // the segment may be only preallocated, or torn.
             Err(what) => return Ok(NextSegment::Detached(what)),
         };
         check_owner(disk, &header, identity)?;
 
-        // After a compaction, only the first header knows the state of the removed segments.
+        // If the log was compacted, take the base and the hard state from its first header. The
+        // records that set them were removed.
         if self.ends.is_empty() && number > 1 {
             self.adopt_base(&header);
         }
 
-        // An earlier recovery has dropped this segment, and its records must not return.
+        // End the log before a segment of an earlier incarnation. A previous recovery has dropped
+        // that segment, and its records must not return.
         if header.incarnation < self.latest_incarnation() {
             return Ok(NextSegment::Detached(FormatError::Stale));
         }
 
-        // A crash may keep this header but lose records before it, which would leave a gap.
+        // End the log unless the segment continues exactly at the tail. A crash may keep this
+        // header but lose records before it, which would leave a gap.
         if header.previous_end != self.tail {
             return Ok(NextSegment::Detached(FormatError::OutOfOrder));
         }
@@ -276,15 +283,16 @@ impl Recovery {
         disk: &D,
         header: &SegmentHeader,
     ) -> Result<(), OpenError> {
-        // Skipped records may hold a vote or a later term. The header's writer knew all records, so
-        // its copy is the complete one. A lower term is still damage, because terms never fall.
+        // If records were skipped, take the hard state from the header, because they may have held
+        // a vote or a later term. A lower term is not taken. Terms never decrease, so the check
+        // below reports it as damage.
         if self.has_skipped && self.hard_state.term <= header.hard_state.term {
             self.hard_state = header.hard_state;
         }
         self.has_skipped = false;
 
-        // After a compaction, the header replaces the earlier records. If it disagreed with them,
-        // the next recovery would find another base or vote.
+        // Check that the header agrees with the records before it. After a compaction, the header
+        // replaces them, and the next recovery would otherwise find another base or vote.
         let start = Position::new(header.number, 0);
         let is_consistent = header.last == self.records.last()
             && header.hard_state == self.hard_state
@@ -329,7 +337,8 @@ impl Recovery {
                 window.bytes(offset, RECORD_HEADER_BYTES).map_err(unreadable(disk, &name))?;
             let header = match RecordHeader::decode(bytes, self.tail, self.salt) {
                 Ok(header) => header,
-                // A later version wrote this intact record. Ending the log here would drop it.
+                // Fail for an intact record of an unknown kind. A later version wrote it, and
+                // ending the log here would drop it.
                 Err(what @ FormatError::Kind) => return Err(self.record_error(disk, what)),
                 Err(_) if has_shrunk && bytes.len() < RECORD_HEADER_BYTES => {
                     return Ok(EndReason::Cut);
@@ -337,7 +346,8 @@ impl Recovery {
                 Err(what) => return Ok(EndReason::End(what)),
             };
 
-            // New records overwrite a dropped write, and may end exactly where an old one begins.
+            // End the log at a record of an earlier incarnation. It is left over from a dropped
+            // write, and the newer records happen to end exactly where it begins.
             if self.is_stale(&header) {
                 return Ok(EndReason::End(FormatError::Stale));
             }
@@ -347,7 +357,8 @@ impl Recovery {
                 return Ok(EndReason::Cut);
             }
 
-            // Sectors reach the disk in any order, so a valid header may have a torn body.
+            // Verify the body too. Sectors reach the disk in any order, so a valid header may have
+            // a torn body.
             let length = RECORD_HEADER_BYTES + narrow(u64::from(header.body_bytes));
             let record = window.bytes(offset, length).map_err(unreadable(disk, &name))?;
             let body = record.get(RECORD_HEADER_BYTES..).unwrap_or_default();
@@ -368,7 +379,8 @@ impl Recovery {
 
     /// Returns the error for a record at the tail that has valid checksums but is unacceptable.
     fn record_error<D: Disk>(&self, disk: &D, what: FormatError) -> OpenError {
-        // An unknown kind is no damage. Otherwise a downgrade could quarantine an intact log.
+        // Report an unknown kind as another version, and not as damage. Otherwise a downgrade could
+        // quarantine an intact log.
         if what == FormatError::Kind {
             let file = disk.path_of(&segment_name(self.tail.segment()));
             return OpenError::Incompatible { file, offset: self.tail.offset(), what };
@@ -386,13 +398,13 @@ impl Recovery {
 
     /// Applies a record with valid checksums. Fails if the record contradicts the earlier ones.
     fn apply_record(&mut self, header: &RecordHeader, body: &[u8]) -> Result<(), FormatError> {
-        // The marker of a finished segment is written after the next segment, perhaps by a later
-        // incarnation. It would fail the checks below.
+        // Accept a marker without any check. The marker of a finished segment is written after the
+        // next segment, perhaps by a later incarnation, so it would fail the checks below.
         if header.kind == RecordKind::Marker {
             return Ok(());
         }
 
-        // A record cannot have been durable before it was written.
+        // Reject a record that claims that the log was already durable past its own position.
         if header.synced > header.position {
             return Err(FormatError::OutOfOrder);
         }
@@ -403,11 +415,13 @@ impl Recovery {
         }
 
         if self.incarnation == 0 && self.records.first_segment() > 1 {
-            // Compaction removed the `Opened` record of the incarnation that started this segment.
+            // Take the incarnation from the segment's header, because a compaction has removed the
+            // `Opened` record.
             self.incarnation = self.incarnation_min;
         }
 
-        // Each incarnation begins with a durable `Opened` record, so a mismatch means it was lost.
+        // Reject a record whose incarnation was never opened. Each incarnation begins with a
+        // durable `Opened` record, so that record must have been lost.
         if header.incarnation != self.incarnation {
             return Err(FormatError::OutOfOrder);
         }
@@ -421,7 +435,8 @@ impl Recovery {
     }
 
     fn apply_hard_state(&mut self, state: HardState) -> Result<(), FormatError> {
-        // A member that returned to an earlier term could vote twice in it.
+        // Reject a decreasing term. A member that returned to an earlier term could vote twice in
+        // it.
         if state.term < self.hard_state.term {
             return Err(FormatError::OutOfOrder);
         }
@@ -435,7 +450,8 @@ impl Recovery {
         let first = Index::new(header.first);
         let term = Term::new(header.term);
 
-        // Later reads verify only the checksum, so a malformed entry must be rejected here.
+        // Parse all entries, and collect the memberships. Later reads verify only the checksum, so
+        // a malformed entry must be rejected here.
         let mut memberships = Vec::new();
         let walked = Block::walk(first, header.count, body, |index, kind, body| {
             if kind == EntryKind::Membership {
@@ -452,13 +468,15 @@ impl Recovery {
         if self.records.accepts(first, term) {
             self.records.push(record);
         } else if self.records.may_replace_base(first) {
-            // A new leader replaced the base entry after the first segment had named it.
+            // The block replaces the base entry. A new leader overwrote that entry after the header
+            // of the first segment had recorded it.
             self.records.push_over_base(record);
         } else {
             return Err(FormatError::OutOfOrder);
         }
 
-        // A replaced membership must not stay in effect. Those up to the base are in the snapshot.
+        // Drop the memberships that this block replaces, and add its own. Omit those up to the
+        // base, because the snapshot holds them.
         self.memberships.retain(|&(index, _)| index < first);
         for (index, body) in memberships {
             if index > self.records.base().index {
@@ -470,7 +488,7 @@ impl Recovery {
     }
 
     fn apply_base(&mut self, header: &RecordHeader) -> Result<(), FormatError> {
-        // A reset follows a snapshot, which covers at least one entry.
+        // Reject a reset to index 0. A reset follows a snapshot, which covers at least one entry.
         if header.first == 0 {
             return Err(FormatError::OutOfOrder);
         }
@@ -494,7 +512,8 @@ impl Recovery {
         let Suspect { position, what } = self.suspect(segments, reason, next_error);
         let evidence = self.scan_past_tail(disk, identity, segments)?;
 
-        // Durable records may have been acknowledged, so they must never be dropped.
+        // Fail if anything proves that the log was once longer. The lost records were durable and
+        // may have been acknowledged, so they must never be dropped silently.
         if evidence.was_durable || self.synced > self.tail || matches!(reason, EndReason::Cut) {
             return Err(damaged(disk, position, what));
         }
@@ -505,7 +524,8 @@ impl Recovery {
             return Err(damaged(disk, position, what));
         }
 
-        // A torn write may have lost only its first sectors, so a clean end does not rule it out.
+        // Report a torn write if the log ends with invalid bytes, or if records follow its end. A
+        // write that lost only its first sectors leaves an end that looks clean.
         if !reason.is_clean() || evidence.has_records {
             let file = disk.path_of(&segment_name(position.segment()));
             self.notes.push(Note::TornTail { file, offset: position.offset(), what });
@@ -516,6 +536,7 @@ impl Recovery {
 
     /// Returns the more likely location of damage: the tail, or the next segment's header.
     fn suspect(&self, segments: &[u32], reason: &EndReason, next_error: FormatError) -> Suspect {
+        // Blame the next segment's header only if the tail looks clean and that header is corrupt.
         // A blank or stale header is normal. One that is out of order is intact, and indicates that
         // records are missing at the tail.
         let next = self.tail.segment() + 1;
@@ -547,7 +568,8 @@ impl Recovery {
             let file = open_segment(disk, number)?;
             let mut window = Window::new(&file);
 
-            // If a later segment has lost its records, its header may be the only evidence.
+            // Examine the header of each later segment. If the segment has lost its records, the
+            // header may be the only evidence.
             let is_tail = number == self.tail.segment();
             if !is_tail {
                 let bytes =
@@ -579,12 +601,14 @@ impl Recovery {
         header: &RecordHeader,
         evidence: &mut TailEvidence,
     ) -> ControlFlow<()> {
-        // A healthy log is also followed by a marker, and by writes that were dropped long ago.
+        // Note records that a torn write has left. Markers and records of earlier incarnations are
+        // ignored, because they also follow the end of a healthy log.
         if header.kind != RecordKind::Marker && header.incarnation >= self.incarnation {
             evidence.has_records = true;
         }
 
-        // A torn write cannot cause a false alarm, because its `synced` is its own start.
+        // A record proves damage if the log was durable past the tail when it was written. The
+        // records of a torn write never do, because their `synced` is the start of that write.
         evidence.was_durable |= header.synced > self.tail;
         if evidence.was_durable { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     }
@@ -606,7 +630,8 @@ fn read_seal<D: Disk>(disk: &D, salt: Salt) -> Result<Position, OpenError> {
     Ok(seal.map_or(Position::ZERO, |seal| seal.synced))
 }
 
-/// Rejects a segment of another member, cluster or data directory, whose votes are not ours.
+/// Rejects a segment of another member, cluster or data directory. Its votes and entries must not
+/// be taken for this member's.
 fn check_owner<D: Disk>(
     disk: &D,
     header: &SegmentHeader,
@@ -656,18 +681,21 @@ fn for_each_candidate<F: DiskFile>(
     start: u64,
     mut visit: impl FnMut(RecordHeader) -> ControlFlow<()>,
 ) -> io::Result<()> {
-    // A position has only 32 bits for its offset, so a longer file would overflow it.
+    // Scan at most 4 GiB. A position has only 32 bits for its offset, which a longer file would
+    // overflow.
     let end = window.file.length()?.min(u64::from(u32::MAX));
 
     let mut offset = start;
     while offset + wide(RECORD_HEADER_BYTES) <= end {
         let bytes = window.bytes(offset, WINDOW_BYTES)?;
         if bytes.len() < RECORD_HEADER_BYTES {
-            // The read ended before the file's length. Repeating it would never make progress.
+            // Stop if the file is shorter than it claimed. Repeating the read would never make
+            // progress.
             break;
         }
 
-        // Each start scans the preallocated space, which has millions of candidates but no header.
+        // Skip zeros in one step. Each start scans the preallocated space, and testing its millions
+        // of offsets one by one would be slow.
         if is_all_zeros(bytes) {
             offset += wide(bytes.len() - RECORD_HEADER_BYTES + 1).next_multiple_of(ALIGNMENT);
             continue;
@@ -689,7 +717,8 @@ fn for_each_candidate<F: DiskFile>(
     Ok(())
 }
 
-/// Compares whole slices, which is fast even in a build without optimisation.
+/// Returns true if all bytes are zero. It compares whole slices, which is fast even in a build
+/// without optimisation.
 fn is_all_zeros(bytes: &[u8]) -> bool {
     static ZEROS: [u8; 4096] = [0; 4096];
     bytes.chunks(ZEROS.len()).all(|chunk| *chunk == ZEROS[..chunk.len()])
@@ -714,7 +743,8 @@ struct Window<'a, F> {
     buffer: Vec<u8>,
     /// The number of valid bytes in the buffer.
     held: usize,
-    /// The size of the pieces in which a failed read is repeated. With `None`, it is an error.
+    /// The size of the pieces in which a failed read is retried. With `None`, a failed read returns
+    /// its error.
     piece_bytes: Option<u64>,
 }
 
@@ -767,8 +797,8 @@ impl<'a, F: DiskFile> Window<'a, F> {
     }
 }
 
-/// Fills `buffer` in aligned pieces, and returns its length. An unreadable piece gets bytes that
-/// cannot complete a header, as zeros could.
+/// Fills `buffer` in aligned pieces, and returns its length. An unreadable piece is filled with
+/// `0xff`. Zeros could match the lost end of a header, and so hide the failure.
 fn read_pieces(file: &impl DiskFile, buffer: &mut [u8], start: u64, piece_bytes: u64) -> usize {
     let mut done = 0;
     while done < buffer.len() {
@@ -830,27 +860,30 @@ mod tests {
 
     #[test]
     fn a_window_reads_each_byte_once() {
-        for record in [64, 1000, 8 << 10, WINDOW_BYTES - 8, WINDOW_BYTES, 2 * WINDOW_BYTES + 72] {
-            let length = 5 * WINDOW_BYTES + 24;
-            let bytes: Vec<u8> = (0..=250).cycle().take(length).collect();
+        const FILE_BYTES: usize = 5 * WINDOW_BYTES + 24;
+        let record_sizes =
+            [64, 1000, 8 << 10, WINDOW_BYTES - 8, WINDOW_BYTES, 2 * WINDOW_BYTES + 72];
+
+        for record_bytes in record_sizes {
+            let bytes: Vec<u8> = (0..=250).cycle().take(FILE_BYTES).collect();
             let file = Counted { bytes, read: AtomicU64::new(0) };
-
             let mut window = Window::new(&file);
-            let mut at = 0;
-            while at < length {
-                // Read a header and then the whole record, as recovery does.
-                let end = length.min(at + record);
-                assert_eq!(
-                    window.bytes(wide(at), 64).unwrap(),
-                    &file.bytes[at..length.min(at + 64)]
-                );
-                assert_eq!(window.bytes(wide(at), record).unwrap(), &file.bytes[at..end]);
-                at = end;
-            }
 
-            assert_eq!(file.read.load(Ordering::Relaxed), wide(length), "records of {record}");
-            assert!(window.bytes(wide(length), 1).unwrap().is_empty(), "nothing is beyond the end");
-            assert_eq!(window.bytes(8, 64).unwrap(), &file.bytes[8..72], "a window can move back");
+            // Read each header and then the whole record, as recovery does.
+            for start in (0..FILE_BYTES).step_by(record_bytes) {
+                for length in [RECORD_HEADER_BYTES, record_bytes] {
+                    let read = window.bytes(wide(start), length).unwrap();
+                    assert_eq!(read, &file.bytes[start..FILE_BYTES.min(start + length)]);
+                }
+            }
+            let bytes_read = file.read.load(Ordering::Relaxed);
+            assert_eq!(bytes_read, wide(FILE_BYTES), "records of {record_bytes}");
+
+            let past_end = window.bytes(wide(FILE_BYTES), 1).unwrap();
+            assert!(past_end.is_empty());
+
+            let earlier = window.bytes(8, 64).unwrap();
+            assert_eq!(earlier, &file.bytes[8..72], "a window can move back");
         }
     }
 
@@ -873,6 +906,7 @@ mod tests {
 
     #[test]
     fn only_a_compacted_log_may_lack_its_opened_record() {
+        // A log that starts with segment 2 was compacted. The first record is not `Opened`.
         for (first, expected) in [(1, Err(FormatError::OutOfOrder)), (2, Ok(()))] {
             let header = RecordHeader {
                 position: Position::new(first, field(SEGMENT_HEADER_BYTES)),
@@ -880,7 +914,10 @@ mod tests {
             };
 
             let mut recovery = Recovery { incarnation_min: 1, ..Recovery::new(first, Salt(0)) };
-            assert_eq!(recovery.apply_record(&header, &[]), expected);
+
+            let result = recovery.apply_record(&header, &[]);
+
+            assert_eq!(result, expected);
         }
     }
 }

@@ -87,20 +87,23 @@ impl<D: Disk> Log<D> {
         let segments: Vec<u32> = names.iter().filter_map(|name| segment_number(name)).collect();
         let writer = Writer::new(disk.clone(), lock, options);
 
-        // The identity file is created last, so it proves that a complete log existed.
+        // Recover the log if the identity file exists. That file is created last, so it proves that
+        // a complete log existed.
         if names.iter().any(|name| name == IDENTITY_FILE) {
             let salt = check_identity(&disk, IDENTITY_FILE, identity)?;
             let recovery = Recovery::run(&disk, identity, salt, &segments)?;
             return Self::resume(identity, options, recovery, writer);
         }
 
-        // If only that file was lost, a new log would make the member forget its vote and entries.
+        // Refuse to create a log if other files show that one was in use. Only its identity file
+        // was then lost, and a new log would make the member forget its vote and entries.
         if !is_unused(&disk, &names, &segments)? {
             let file = disk.path_of(IDENTITY_FILE);
             return Err(OpenError::Damaged { file, offset: 0, what: FormatError::Missing });
         }
 
-        // The seal of a deleted log would make the new log look truncated after a crash.
+        // Remove the seal file of a deleted log. It would make the new log look truncated after a
+        // crash.
         if names.iter().any(|name| name == SEAL_FILE) {
             remove_durably(&disk, SEAL_FILE)?;
         }
@@ -111,7 +114,7 @@ impl<D: Disk> Log<D> {
     /// Opens a log that [`Self::open`] found damaged or unreadable, if the snapshot that ends at
     /// `covered` replaces those entries. Returns `None` if it does not.
     ///
-    /// The log then begins near that snapshot. The last vote may be lost, so only the only voter of
+    /// The log then begins near that snapshot. The last vote may be lost, so only the sole voter of
     /// a cluster may continue with the result.
     ///
     /// # Errors
@@ -128,7 +131,8 @@ impl<D: Disk> Log<D> {
         let names = disk.list().map_err(io_error(&disk, ""))?;
         let segments: Vec<u32> = names.iter().filter_map(|name| segment_number(name)).collect();
 
-        // No snapshot can replace a lost identity file, because the log's owner is then unknown.
+        // Give up without an identity file. The log's owner is then unknown, and no snapshot can
+        // change that.
         if !names.iter().any(|name| name == IDENTITY_FILE) {
             return Ok(None);
         }
@@ -138,7 +142,8 @@ impl<D: Disk> Log<D> {
         let mut recovery = Recovery::begin(&disk, salt, &segments)?;
         match recovery.read_from_anchor(&disk, identity, &segments, &survey) {
             Ok(AnchorRead::Complete) => {}
-            // Without an anchor, or with damage after it, entries beyond the snapshot may be lost.
+            // Give up without an anchor, or with damage after it. Entries that the snapshot does
+            // not cover may then be lost.
             Ok(AnchorRead::NoAnchor)
             | Err(OpenError::Damaged { .. } | OpenError::Unreadable { .. }) => return Ok(None),
             Err(error) => return Err(error),
@@ -165,7 +170,8 @@ impl<D: Disk> Log<D> {
             tail: Position::new(1, 0),
         };
 
-        // The segment is synced first. An identity file without one would look like a lost log.
+        // Sync the first segment before writing the identity file. An identity file without a
+        // segment would look like a lost log.
         let mut log = Self::new(identity, options, initial, writer);
         log.begin_incarnation()?;
         write_identity(disk, IdentityFile { identity, salt })?;

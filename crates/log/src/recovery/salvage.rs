@@ -1,8 +1,8 @@
-//! Reading what is left of a stopped member's log, without changing it.
+//! Reads what is left of a stopped member's log, without changing it.
 //!
 //! A first pass finds all valid headers, which prove how much of the log was durable. A second pass
-//! follows the records. Within the durable part, it continues after each damaged spot. After that
-//! part, it ends at the first one, as a recovery ends at a torn write.
+//! follows the records. Within the durable part, it skips damage and continues. Past the durable
+//! part, it stops at the first invalid record, as recovery stops at a torn write.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -38,14 +38,14 @@ pub struct Salvage<D: Disk> {
     records: Vec<Record>,
     /// The last index that the log is known to have had. It may exceed the readable entries.
     pub last_index: Index,
-    /// The file, the offset and the cause of each damaged spot. Not each of them costs entries.
+    /// The file, the offset and the cause of each damaged spot. Some damage loses no entry.
     pub damage: Vec<String>,
     /// True if durable records may follow the last readable entry.
     pub may_lack_end: bool,
     /// The last readable entry before each run of lost records across which the term changes.
     ///
     /// In a lost record, a new leader may have replaced that entry and some before it. The log
-    /// cannot rule this out, but the entries of an only voter are never replaced.
+    /// cannot rule this out, but the entries of a sole voter are never replaced.
     pub unconfirmed: Vec<Index>,
 }
 
@@ -151,7 +151,7 @@ fn find_salt<D: Disk>(disk: &D, names: &[String], segments: &[u32]) -> Result<Sa
         return Ok(file.salt);
     }
 
-    // Without any record, the salt makes no difference.
+    // Fall back to 0 if the log has no record. The salt is then never used.
     Ok(last_salt(disk, segments, SECTOR_BYTES)?.unwrap_or(Salt(0)))
 }
 
@@ -188,7 +188,8 @@ impl Extent {
         let durable = synced.fold(seal, Position::max);
 
         let ends = headers.iter().filter_map(|header| match header {
-            // A header that was never durable may belong to a dropped write itself.
+            // Trust a segment's `previous_end` only if its header was durable. Otherwise the header
+            // may itself belong to a dropped write.
             Header::Segment(header) => {
                 let is_durable = Position::new(header.number, 0) < durable;
                 (is_durable && 1 < header.number).then_some(header.previous_end)
@@ -203,7 +204,7 @@ impl Extent {
     }
 }
 
-/// The second pass.
+/// The second pass of a salvage, which follows the records in order and collects their entries.
 struct Walk<D: Disk> {
     found: Salvage<D>,
     extent: Extent,
@@ -256,7 +257,8 @@ impl<D: Disk> Walk<D> {
             self.base = header.last.index;
         }
 
-        // The header names the last entry, so it reveals entries that a lost record has replaced.
+        // Drop the entries that contradict the last entry in this header. A lost record has
+        // replaced them.
         let last = header.last;
         let is_replaced = self.found.term_at(last.index).is_some_and(|term| term != last.term);
         self.replace(if is_replaced { last.index } else { last.index.next() }, last);
@@ -275,7 +277,8 @@ impl<D: Disk> Walk<D> {
         let position = header.position;
         let is_durable = position < self.extent.durable;
         if position != self.next {
-            // A gap is damage only if it was durable, which the first record of a job proves.
+            // Stop at a gap that may be a torn write. The gap is damage if it was durable, or if
+            // this record starts a job: a job begins only after all earlier records are durable.
             if !is_durable && header.synced != position {
                 return Ok(ControlFlow::Break(()));
             }
@@ -368,18 +371,22 @@ impl<D: Disk> Walk<D> {
         *last_index = last.index;
         truncate(records, first);
 
-        // Terms never fall along a log, so a lost record has replaced these entries.
+        // Drop entries with a higher term than `last`. Terms never decrease along a log, so a lost
+        // record must have replaced them.
         while records.last().is_some_and(|record| last.term < record.term) {
             records.pop();
         }
 
-        // A doubt about a dropped entry also concerns the remaining ones before it.
+        // Decide whether a lost record may have replaced the last kept entry. That is possible
+        // after a gap, or if an unconfirmed entry was just dropped, whose doubt then moves to the
+        // kept one.
         let kept = records.last().map_or(Index::ZERO, |record| record.next().previous());
         let is_in_doubt = self.has_gap || unconfirmed.last().is_some_and(|index| kept <= *index);
         unconfirmed.retain(|index| *index < kept);
         self.has_gap = false;
 
-        // A log with an entry of some term has all earlier entries of that term (§5.3).
+        // Mark the kept entry as unconfirmed only if the term changes. A leader never replaces its
+        // own entries, so a later entry of the same term confirms it (§5.3).
         if is_in_doubt && records.last().is_some_and(|record| record.term != last.term) {
             unconfirmed.push(kept);
         }
@@ -407,7 +414,8 @@ impl<D: Disk> Walk<D> {
     }
 
     fn finish(mut self) -> Result<Salvage<D>, OpenError> {
-        // Each log has a durable record, and only a successful read can show that none follows.
+        // Report damage at the end if no record was found, if the end is unreadable, or if the log
+        // was durable beyond it. An intact log has at least its `Opened` record.
         let has_no_record = self.incarnation == 0;
         let is_end_unreadable = self.read(self.next, RECORD_HEADER_BYTES)?.is_err();
         if has_no_record || is_end_unreadable || self.next < self.extent.durable {
@@ -421,7 +429,8 @@ impl<D: Disk> Walk<D> {
     }
 
     /// Reads up to `length` bytes. The inner error is damage: the device has failed, or the segment
-    /// has provably lost some of them. The outer error concerns only this process.
+    /// is shorter than it durably was. The outer error concerns only this process, such as a lack
+    /// of file descriptors.
     fn read(&self, position: Position, length: usize) -> Result<io::Result<Vec<u8>>, OpenError> {
         let disk = &self.found.disk;
         let bytes = match read_bytes(disk, position, length) {

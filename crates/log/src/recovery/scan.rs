@@ -1,4 +1,4 @@
-//! The search for all valid headers of a log, whatever lies between them.
+//! Scans a log for all valid headers, and skips any damage between them.
 
 use std::io;
 use std::ops::ControlFlow;
@@ -92,7 +92,8 @@ pub(super) fn segment_header<D: Disk>(
     bytes: &[u8],
 ) -> Result<Option<SegmentHeader>, OpenError> {
     match SegmentHeader::decode(bytes, number) {
-        // The intact files of another version would otherwise be skipped as damaged.
+        // Fail for a segment of another version. Its intact files would otherwise be skipped as
+        // damaged.
         Err(FormatError::Version(found)) => {
             Err(OpenError::of_version(disk.path_of(&segment_name(number)), found, VERSION))
         }
@@ -100,7 +101,8 @@ pub(super) fn segment_header<D: Disk>(
     }
 }
 
-/// Returns `None` if the device has failed an access to the file `name`.
+/// Converts the result of an access to the file `name`. Returns `None` if the device has failed,
+/// and an error if this process lacks descriptors or permissions.
 pub(super) fn readable<D: Disk, T>(
     disk: &D,
     name: &str,

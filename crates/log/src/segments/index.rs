@@ -246,7 +246,10 @@ mod tests {
             });
         }
 
+        // Each segment holds one entry, and the durable log ends in segment 3.
         records.compact(Index::new(2), 3);
-        assert_eq!((records.base().index, records.records.len()), (Index::new(2), 1));
+
+        assert_eq!(records.base().index, Index::new(2));
+        assert_eq!(records.records.len(), 1);
     }
 }

@@ -108,7 +108,8 @@ impl Removal {
         while self.oldest < first {
             match disk.remove(&segment_name(self.oldest)) {
                 Ok(()) => {}
-                // An earlier attempt may have removed the file despite reporting an error.
+                // Treat a missing file as removed. An earlier attempt may have removed it despite
+                // reporting an error.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 Err(_) => break,
             }
@@ -125,25 +126,38 @@ impl Removal {
 mod tests {
     use super::*;
 
+    /// A segment number after all segments of these tests, so that all of them are durable.
+    const ALL_WRITTEN: u32 = 9;
+
     fn id(term: u64, index: u64) -> EntryId {
         EntryId::new(Term::new(term), Index::new(index))
     }
 
     #[test]
     fn compaction_drops_as_many_segments_as_possible() {
+        // Segment 2 has no entries, so segments 2 and 3 both start after entry 10.
         let mut segments = Segments::new(1);
         segments.begin(1, EntryId::ZERO);
         segments.begin(2, id(1, 10));
         segments.begin(3, id(1, 10));
         segments.begin(4, id(2, 20));
 
-        assert_eq!(segments.compact(Index::new(9), 9), None);
-        assert_eq!(segments.compact(Index::new(10), 2), Some(id(1, 10)), "3 is not written");
-        assert_eq!(segments.first(), 2);
-        assert_eq!(segments.compact(Index::new(19), 9), Some(id(1, 10)));
+        let base = segments.compact(Index::new(9), ALL_WRITTEN);
+        assert_eq!(base, None, "entry 10 needs segment 1");
+
+        let base = segments.compact(Index::new(10), 2);
+        assert_eq!(base, Some(id(1, 10)));
+        assert_eq!(segments.first(), 2, "segment 3 is not written yet");
+
+        let base = segments.compact(Index::new(19), ALL_WRITTEN);
+        assert_eq!(base, Some(id(1, 10)));
         assert_eq!(segments.first(), 3);
-        assert_eq!(segments.compact(Index::new(19), 9), None, "there is nothing more");
-        assert_eq!(segments.compact(Index::new(99), 9), Some(id(2, 20)));
+
+        let base = segments.compact(Index::new(19), ALL_WRITTEN);
+        assert_eq!(base, None, "entry 20 needs segment 3");
+
+        let base = segments.compact(Index::new(99), ALL_WRITTEN);
+        assert_eq!(base, Some(id(2, 20)));
         assert_eq!(segments.first(), 4);
     }
 
@@ -153,13 +167,17 @@ mod tests {
         segments.begin(2, id(1, 5));
         segments.begin(3, id(1, 10));
         segments.begin(4, id(1, 20));
+
+        // The second block replaces entries 8 and later, so they are now all in segment 4.
         segments.on_block(Index::new(21), Term::new(2));
         segments.on_block(Index::new(8), Term::new(2));
 
-        // Entries 8 and later are now in segment 4.
-        assert_eq!(segments.compact(Index::new(7), 9), Some(id(1, 5)));
+        let base = segments.compact(Index::new(7), ALL_WRITTEN);
+        assert_eq!(base, Some(id(1, 5)));
         assert_eq!(segments.first(), 2);
-        assert_eq!(segments.compact(Index::new(8), 9), Some(id(2, 8)));
+
+        let base = segments.compact(Index::new(8), ALL_WRITTEN);
+        assert_eq!(base, Some(id(2, 8)));
         assert_eq!(segments.first(), 4);
     }
 
@@ -168,12 +186,16 @@ mod tests {
         let mut segments = Segments::new(1);
         segments.begin(2, id(1, 10));
         segments.begin(3, id(1, 20));
+
         segments.on_reset(id(2, 15));
         segments.on_block(Index::new(16), Term::new(2));
         segments.begin(4, id(2, 18));
 
-        assert_eq!(segments.compact(Index::new(14), 9), None);
-        assert_eq!(segments.compact(Index::new(17), 9), Some(id(2, 15)));
+        let base = segments.compact(Index::new(14), ALL_WRITTEN);
+        assert_eq!(base, None);
+
+        let base = segments.compact(Index::new(17), ALL_WRITTEN);
+        assert_eq!(base, Some(id(2, 15)));
         assert_eq!(segments.first(), 3);
     }
 }

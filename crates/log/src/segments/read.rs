@@ -65,11 +65,12 @@ impl<D: Disk> Log<D> {
         let mut cached = Vec::new();
         let mut next = from;
 
-        // The job applies the exact limit. Only whole blocks are counted here, because an
-        // overestimate would leave out entries that fit.
+        // Collect blocks until their size exceeds the limit, which the job later applies exactly.
+        // Do not count a block of which only a part is read, because an overestimate would leave
+        // out entries that fit.
         let mut bytes = 0;
         while next < to && bytes <= bytes_max {
-            // The cache comes first, because its newest entries may not be on the disk yet.
+            // Prefer the cache, because its newest entries may not be on the disk yet.
             if let Some(block) = self.cache.from(next).next() {
                 if block.first() == next {
                     bytes += block.bytes_len();
@@ -155,13 +156,13 @@ impl<D: Disk> Log<D> {
 impl Selection {
     /// Adds the entries of a record that fit, starting at `from`. Returns whether more may fit.
     fn add_stored(&mut self, record: &Record, from: Index) -> bool {
-        // The exact sizes would need a read from the disk, so the record's average is used.
+        // Estimate each entry with the record's average size. Exact sizes would need a disk read.
         let entry_bytes =
             u64::from(record.body_bytes).div_ceil(u64::from(record.count_stored)).max(1);
         let available = record.next().since(from);
         let mut count = available.min(self.count_left()).min(self.bytes_left() / entry_bytes);
 
-        // An entry above the limit could otherwise never be sent.
+        // Always select the first entry. One that exceeds the limit could otherwise never be sent.
         if self.count == 0 {
             count = count.max(1);
         }
@@ -176,7 +177,8 @@ impl Selection {
         let part = if block.first() < from { &block.slice(from, block.next()) } else { block };
         let (count, bytes) = part.prefix_within(self.count_left(), self.bytes_left());
 
-        // A prefix is never empty, but only the very first entry may exceed the limits.
+        // Stop if even this block's first entry is too large. `prefix_within` always includes it,
+        // but only the first entry of the whole selection may exceed the limits.
         let is_too_large = bytes > self.bytes_left() || u64::from(count) > self.count_left();
         if is_too_large && self.count > 0 {
             return false;
@@ -226,7 +228,7 @@ impl<D: Disk> ReadJob<D> {
         let mut next = self.from;
         let mut bytes_left = self.bytes_max;
         for block in stored.chain(self.cached.into_iter().map(Ok)) {
-            // The first and the last block may extend beyond the range.
+            // Trim the block to the range. The first and the last block may extend beyond it.
             let mut block = block?;
             if block.first() < next || self.to < block.next() {
                 block = block.slice(next, block.next().min(self.to));

@@ -102,7 +102,8 @@ pub(crate) struct Writer<D: Disk> {
     has_new_names: bool,
     /// The disk space consumed since the log was opened, including the current job.
     pub(crate) consumed: u64,
-    /// The end of the file that the last successful job has synced. No crash shortens that file.
+    /// The segment that the last successful job has synced, with its length at that time. No crash
+    /// can make the file shorter than that.
     file_end_synced: Position,
     /// The moving average of the size of a chunk.
     chunk_bytes: u64,
@@ -234,7 +235,8 @@ impl<D: Disk> Writer<D> {
         }
         self.sync_current()?;
 
-        // Until the directory is synced, a crash may lose a new segment with all its records.
+        // Sync the directory if it has a new segment. Otherwise a crash may lose that segment with
+        // all its records.
         if self.has_new_names {
             self.disk.sync_dir().map_err(|error| self.fatal_error("", error))?;
             self.has_new_names = false;
@@ -250,7 +252,8 @@ impl<D: Disk> Writer<D> {
             result => result?,
         }
 
-        // This step comes last, so that a retry of the job encodes the same bytes.
+        // Record the durable file length last. It is encoded into the records, so an earlier update
+        // would make a retry of this job write different bytes.
         let current = self.current.as_ref().expect("a segment is open");
         let length = u32::try_from(current.allocated).unwrap_or(u32::MAX);
         self.file_end_synced = Position::new(current.number, length);
@@ -341,12 +344,14 @@ impl<D: Disk> Writer<D> {
         let number = current.number;
         self.current = Some(current);
 
-        // Near the end of a segment, the reserve for a full disk must lie in the next one.
+        // Near the end of a segment, preallocate the next one. The reserve for a full disk no
+        // longer fits into the current one.
         let is_near_end = capacity - end < self.options.ahead_bytes / 2;
         let is_spare_ready = if is_near_end { self.prepare_spare(number)? } else { true };
         let is_current_ready = grown?;
 
-        // Once the disk is full, the log can rely only on the space that it already owns.
+        // If a preallocation has failed, limit further appends to the space that is already
+        // allocated.
         let consumed_max = if is_current_ready && is_spare_ready {
             u64::MAX
         } else {
@@ -368,7 +373,7 @@ impl<D: Disk> Writer<D> {
         let needed = end + MARKER_BYTES;
         let length_with = |ahead: u64| (end + ahead).clamp(needed, capacity + MARKER_BYTES);
 
-        // Without this slack, every job would need an allocation.
+        // Allocate again only once half of the step is used. Otherwise every job would allocate.
         if segment.allocated >= length_with(self.options.ahead_bytes / 2) {
             return Ok(true);
         }
@@ -480,7 +485,8 @@ fn encode(pending: &[Pending], synced: Position, file_end_synced: Position) -> V
                 chunks.push(Chunk { number: header.number, start: 0, bytes, previous_end });
             }
             Pending::Record { header, body } => {
-                // A job usually continues a segment, so no segment header has begun its chunk.
+                // Start a chunk if no segment header has started one. This is the usual case, in
+                // which a job continues the current segment.
                 let number = header.position.segment();
                 if chunks.last().is_none_or(|chunk| chunk.number != number) {
                     let start = header.position.offset();
@@ -492,7 +498,8 @@ fn encode(pending: &[Pending], synced: Position, file_end_synced: Position) -> V
                     header.length_synced = field(narrow(file_end_synced.offset()));
                 }
 
-                // One allocation serves all remaining records. A growing buffer would copy them.
+                // Reserve memory for all remaining records at once. A growing buffer would copy
+                // them repeatedly.
                 let chunk = chunks.last_mut().expect("the segment has a chunk");
                 chunk.bytes.reserve_exact(bytes_left);
                 chunk.push_record(header, body);

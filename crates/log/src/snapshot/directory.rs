@@ -35,7 +35,8 @@ pub fn snapshots<D: Disk>(disk: &D, identity: Identity) -> io::Result<Vec<FoundS
         return Ok(Vec::new());
     }
 
-    // The process that renamed a file may have exited before it synced the directory.
+    // Sync the directory, so that each listed file is durable. The process that renamed a file may
+    // have exited before its own sync.
     disk.sync_dir().map_err(|error| in_directory(disk, error))?;
 
     let found = |(FileId { last_included, .. }, _, name): (FileId, NameKind, String)| {
@@ -123,7 +124,8 @@ pub(crate) fn remove_where<D: Disk>(
     for (_, _, name) in &names {
         match disk.remove(name) {
             Ok(()) => {}
-            // Another thread may have renamed or removed the file.
+            // Ignore a missing file. Another thread may have renamed or removed it since the
+            // listing.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err(SnapshotError::io(&disk.path_of(name), 0, error)),
         }

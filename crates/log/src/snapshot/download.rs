@@ -55,7 +55,8 @@ enum Leftover {
 impl Leftover {
     /// Returns the state of a file whose verification has failed at `offset`.
     const fn after_error(error: &SnapshotError, offset: u64) -> Self {
-        // Overwriting repairs invalid or missing data, but perhaps not an unreadable sector.
+        // Start over after an I/O error. Overwriting repairs invalid or missing data, but perhaps
+        // not an unreadable sector.
         if matches!(error, SnapshotError::Io { .. }) {
             Self::Unusable
         } else {
@@ -85,7 +86,8 @@ impl<D: Disk> SnapshotDownload<D> {
         let name = file_name(NameKind::Part, id);
         let path = disk.path_of(&name);
 
-        // The size comes from a peer. An impossible one must not cost the downloads removed below.
+        // Check the size first, because it comes from a peer. An invalid request must not cause the
+        // removal of other downloads below.
         if file_bytes > file_bytes_max {
             let bytes_max = file_bytes_max;
             return Err(SnapshotError::TooLarge { file: path, bytes: file_bytes, bytes_max });
@@ -95,8 +97,9 @@ impl<D: Disk> SnapshotDownload<D> {
             return Err(error.removed());
         }
 
-        // Abandoned downloads would fill the disk. A snapshot file stays partial while its deltas
-        // arrive, so the two kinds must not remove each other.
+        // Remove other partial downloads of the same kind, which would otherwise fill the disk. A
+        // snapshot stays partial while its deltas arrive, so snapshots and deltas must not remove
+        // each other.
         let is_other = |kind, other: FileId| {
             kind == NameKind::Part && other != id && other.after.is_some() == id.after.is_some()
         };
@@ -166,7 +169,8 @@ impl<D: Disk> SnapshotDownload<D> {
 
         self.file.write_at(bytes, offset).map_err(in_file(&self.path, offset))?;
         if offset / SYNC_BYTES < end / SYNC_BYTES {
-            // After a failed sync, no byte is known to be on the disk.
+            // Reset the progress before the sync. If the sync fails, no byte is known to be on the
+            // disk, and the download must start over.
             self.received = 0;
             self.file.sync_data().map_err(in_file(&self.path, offset))?;
         }
@@ -205,7 +209,7 @@ impl<D: Disk> SnapshotDownload<D> {
     /// Removes the partial file because of `error`, and returns the error.
     #[must_use]
     pub fn reject(self, error: SnapshotError) -> SnapshotError {
-        // It is safe if the file remains, because the next `begin` verifies it.
+        // Ignore a failed removal. The next `begin` verifies the file before it uses any of it.
         if self.discard().is_ok() { error.removed() } else { error }
     }
 
@@ -244,7 +248,8 @@ impl<D: Disk> SnapshotDownload<D> {
 
     /// Finds and rewrites the valid prefix of the file.
     fn resume(&self) -> Result<Leftover, SnapshotError> {
-        // Files are never truncated, so the surplus bytes would remain after the footer.
+        // Discard a file that is too long. Files are never truncated, so the surplus bytes would
+        // remain after the footer.
         let length = self.file.length().map_err(in_file(&self.path, 0))?;
         if length > self.file_bytes {
             return Ok(Leftover::Unusable);
@@ -255,7 +260,8 @@ impl<D: Disk> SnapshotDownload<D> {
             Err(error) => return Ok(Leftover::after_error(&error, 0)),
         };
 
-        // The beginning of another snapshot would fail the verification after the whole download.
+        // Discard the beginning of another snapshot now. It would otherwise fail the verification
+        // only after the whole download.
         if head.header.last_included != self.id.last_included {
             return Ok(Leftover::Unusable);
         }
@@ -291,7 +297,8 @@ impl<D: Disk> SnapshotDownload<D> {
         Ok(Leftover::ValidUpTo(self.file_bytes))
     }
 
-    /// Writes verified bytes again. After a failed sync, the next one would otherwise skip them.
+    /// Writes verified bytes again. If an earlier sync has failed, they may exist only in the page
+    /// cache, and the next sync would skip them.
     fn rewrite(&self, bytes: &[u8], offset: u64) -> Result<(), SnapshotError> {
         self.file.write_at(bytes, offset).map_err(in_file(&self.path, offset))
     }

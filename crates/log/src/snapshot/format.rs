@@ -63,7 +63,7 @@ pub struct FileId {
 }
 
 impl FileId {
-    /// The number that takes the role of the chain for a value file.
+    /// The value of [`Self::chain`] that marks a value file.
     pub const VALUES: u8 = u8::MAX;
 
     /// Returns the name of the complete file.
@@ -332,7 +332,8 @@ impl Layout {
         let chunks = length.div_ceil(CHUNK_BYTES);
         let layout = Self { body_start, footer_start, chunks };
 
-        // A chunk's payload is never empty.
+        // Reject a length that leaves no payload for the last chunk. No writer produces such a
+        // chunk.
         let is_whole = chunks == 0 || layout.chunk(chunks - 1).1 > wide(CHUNK_HEADER_BYTES);
         is_whole.then_some(layout)
     }
@@ -378,15 +379,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn file_names_round_trip_and_other_names_are_rejected() {
+    fn file_names_round_trip() {
         let last_included = EntryId::new(Term::new(0xa7), Index::new(u64::MAX));
         let delta = |chain| FileId { last_included, after: Some(7), chain, through: 0 };
+
         for kind in NameKind::ALL {
             for id in [last_included.into(), delta(0), delta(1), delta(u8::MAX)] {
                 assert_eq!(parse_name(&file_name(kind, id)), Some((kind, id)));
             }
         }
+    }
 
+    #[test]
+    fn only_names_in_the_exact_format_are_parsed() {
         let name = "snapshot-0000000000000010-0000000000000002.snap";
         let last_included = EntryId::new(Term::new(2), Index::new(16));
         assert_eq!(parse_name(name), Some((NameKind::Complete, last_included.into())));
@@ -408,20 +413,50 @@ mod tests {
     }
 
     #[test]
-    fn a_length_has_one_layout_or_none() {
-        let full = CHUNK_BYTES;
-        for (body, chunks) in [(0, 0), (17, 1), (full, 1), (full + 17, 2), (2 * full, 2)] {
-            let layout = Layout::of(5, Layout::FILE_BYTES_MIN + 5 + body).expect("a file");
+    fn a_valid_length_determines_the_layout() {
+        // Each case has the length of all chunks with their headers, and the number of chunks.
+        let smallest = CHUNK_HEADER + 1;
+        let cases = [
+            (0, 0),
+            (smallest, 1),
+            (CHUNK_BYTES, 1),
+            (CHUNK_BYTES + smallest, 2),
+            (2 * CHUNK_BYTES, 2),
+        ];
+
+        for (length, chunks) in cases {
+            let layout = layout_with_chunk_bytes(length).expect("the length is valid");
+
             assert_eq!(layout.chunks, chunks);
-            assert_eq!(layout.body_bytes(), body - 16 * chunks);
+            assert_eq!(layout.body_bytes(), length - CHUNK_HEADER * chunks);
         }
+    }
 
-        for body in [1, 16, full + 1, full + 16] {
-            assert_eq!(Layout::of(5, Layout::FILE_BYTES_MIN + 5 + body), None, "{body}");
+    #[test]
+    fn a_length_that_leaves_the_last_chunk_without_payload_has_no_layout() {
+        for length in [1, CHUNK_HEADER, CHUNK_BYTES + 1, CHUNK_BYTES + CHUNK_HEADER] {
+            assert_eq!(layout_with_chunk_bytes(length), None, "{length}");
         }
+    }
 
+    #[test]
+    fn a_file_that_is_too_short_for_its_metadata_and_footer_has_no_layout() {
         assert_eq!(Layout::of(0, Layout::FILE_BYTES_MIN - 1), None);
         assert_eq!(Layout::of(u32::MAX, 1 << 20), None);
-        assert!(Layout::of(0, u64::MAX).is_some_and(|layout| layout.body_bytes() > 1 << 63));
+    }
+
+    #[test]
+    fn the_largest_length_does_not_overflow() {
+        let layout = Layout::of(0, u64::MAX).unwrap();
+
+        assert!(layout.body_bytes() > 1 << 63);
+    }
+
+    const CHUNK_HEADER: u64 = wide(CHUNK_HEADER_BYTES);
+
+    /// Returns the layout of a file whose chunks have `length` bytes, including their headers.
+    fn layout_with_chunk_bytes(length: u64) -> Option<Layout> {
+        const META_BYTES: u32 = 5;
+        Layout::of(META_BYTES, Layout::FILE_BYTES_MIN + u64::from(META_BYTES) + length)
     }
 }

@@ -158,7 +158,8 @@ impl<D: Disk> SnapshotFile<D> {
         Ok(())
     }
 
-    /// Works like [`Self::read_body_at`], but like [`DiskFile::try_read_at`], it never blocks.
+    /// Works like [`Self::read_body_at`], but never blocks. Returns false if the read would have to
+    /// wait or fails, as [`DiskFile::try_read_at`] does.
     pub fn try_read_body_at(&self, buffer: &mut [u8], offset: u64) -> bool {
         if !self.body_has(buffer, offset) {
             return false;
@@ -173,8 +174,8 @@ impl<D: Disk> SnapshotFile<D> {
         offset.saturating_add(wide(buffer.len())) <= self.body_bytes()
     }
 
-    /// Divides a buffer for the body's bytes at `offset` where the header of a chunk interrupts
-    /// them. Returns each part with its offset in the file.
+    /// Splits a buffer for the body's bytes at `offset` into one part per chunk, because chunk
+    /// headers interrupt the body. Returns each part with its offset in the file.
     fn split_at_chunks<'b>(
         &self,
         mut buffer: &'b mut [u8],
@@ -307,7 +308,8 @@ impl Head {
         read_all(file, path, &mut bytes, 0)?;
         let header = Header::decode(&bytes).map_err(|error| error.in_file(path))?;
 
-        // Without this limit, a forged header could cause an allocation of 4 GiB.
+        // Limit the size of the metadata. A forged header could otherwise cause an allocation of 4
+        // GiB.
         let start = wide(HEADER_BYTES);
         if u64::from(header.meta_bytes) > wide(SNAPSHOT_META_BYTES_MAX) {
             return Err(SnapshotError::damaged(path, start, SnapshotDamage::Meta));

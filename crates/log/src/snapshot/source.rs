@@ -50,14 +50,16 @@ impl<R: Read> SnapshotSource<R> {
         fill(&mut from, path, 0, &mut bytes)?;
         let header = Header::decode(&bytes).map_err(|error| error.in_file(path))?;
 
-        // Without this limit, a forged header could cause an allocation of 4 GiB.
+        // Limit the size of the metadata. A forged header could otherwise cause an allocation of 4
+        // GiB.
         let start = wide(HEADER_BYTES);
         let damaged = || SnapshotError::damaged(path, start, SnapshotDamage::Meta);
         if u64::from(header.meta_bytes) > wide(SNAPSHOT_META_BYTES_MAX) {
             return Err(damaged());
         }
 
-        // A stream cannot seek to its footer, so the size must determine where the chunks end.
+        // Derive the layout from the file's size. A stream cannot seek to its footer to learn where
+        // the chunks end.
         let Some(layout) = Layout::of(header.meta_bytes, file_bytes) else {
             return Err(SnapshotError::damaged(path, file_bytes, SnapshotDamage::Length));
         };

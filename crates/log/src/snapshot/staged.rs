@@ -1,7 +1,7 @@
 //! Value files that a restore writes before the log of their directory exists.
 //!
-//! **Invariant.** Until its installation, such a file has a name that is no part of any log. It
-//! thus never changes what its directory is taken to hold.
+//! **Invariant.** Until its installation, such a file has a name that no log uses. It therefore
+//! never makes an empty directory look as if it held data.
 
 use std::io::{self, Read, Write};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -86,7 +86,8 @@ pub(crate) fn is_staged(name: &str) -> bool {
 struct Temporary<D: Disk> {
     disk: D,
     name: String,
-    /// The handle that has written the file. Another one might not report a failed writeback.
+    /// The handle that has written the file. The sync must use it, because a handle that is opened
+    /// later might not report a failed writeback.
     file: D::File,
     end: u64,
     is_renamed: AtomicBool,
@@ -113,7 +114,8 @@ impl<D: Disk> Drop for Temporary<D> {
     }
 }
 
-/// Returns a function that names the file in an error, which would otherwise seem to be the body's.
+/// Returns a function that adds the file's path to a write error. Without the path, the error would
+/// look like a failure to read the body.
 fn unwritable<D: Disk>(disk: &D, name: &str) -> impl FnOnce(io::Error) -> io::Error {
     move |error| {
         let path = disk.path_of(name);

@@ -68,7 +68,8 @@ impl<D: Disk> SnapshotWriter<D> {
         let bytes = header.encode();
         let header_crc = Header::checksum_of(&bytes);
 
-        // Creating a file never truncates it, so a longer leftover would extend past the footer.
+        // Remove the temporary file of an earlier attempt. Creating a file never truncates it, so a
+        // longer leftover would extend past the footer.
         remove_where(disk, |kind, other| kind == NameKind::Temporary && other == id)?;
         let name = file_name(NameKind::Temporary, id);
         let path = disk.path_of(&name);

@@ -140,11 +140,13 @@ impl Content {
             return false;
         }
 
-        // The byte may be one of the trailing zeros, which are not stored.
+        // Store the bytes up to `offset` first. The byte may be one of the trailing zeros, which
+        // are not stored.
         self.held.resize(self.held.len().max(offset + 1), 0);
         self.held[offset] ^= mask;
 
-        // A crash may restore any other version of the sector, and that must not undo the damage.
+        // Flip the byte in all other versions of the sector too. A crash may restore any of them,
+        // and must not undo the damage.
         let sector = offset / SECTOR_BYTES;
         if let Some(last) = self.stale.get_mut(&sector) {
             last[offset % SECTOR_BYTES] ^= mask;
@@ -209,7 +211,7 @@ impl Content {
         let (inside, past_end) = bytes.split_at(bytes.len().min(self.held.len() - offset));
         self.held[offset..offset + inside.len()].copy_from_slice(inside);
 
-        // The log writes many zeros ahead of its end.
+        // Do not store trailing zeros. The log writes many of them ahead of its end.
         if past_end.chunks(SECTOR_BYTES).any(|part| *part != [0; SECTOR_BYTES][..part.len()]) {
             self.held.extend_from_slice(past_end);
         }

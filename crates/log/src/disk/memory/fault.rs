@@ -250,26 +250,50 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_write_is_misdirected_by_whole_sectors_within_the_file() {
-        // The distance is rounded up, to at least one sector.
-        assert_eq!(misdirect(512, 0, 100, 4096), Some(512));
-        assert_eq!(misdirect(1, 700, 100, 4096), Some(1212));
-        assert_eq!(misdirect(0, 700, 100, 4096), Some(1212));
-        // The offset wraps around at the end of the file. A 512-byte write has 8 possible offsets,
-        // and a 513-byte write has 7.
-        assert_eq!(misdirect(1024, 3584, 512, 4096), Some(512));
-        assert_eq!(misdirect(1024, 3072, 513, 4096), Some(512));
-        assert_eq!(misdirect(u64::MAX, 0, 512, 4096), Some(512));
-        // A write that would wrap around to its intended offset moves one sector further.
-        assert_eq!(misdirect(4096, 512, 512, 4096), Some(1024));
-        assert_eq!(misdirect(4096, 3584, 512, 4096), Some(0));
-        // A write that extends the file lands within the old length.
-        assert_eq!(misdirect(512, 4096, 512, 4096), Some(512));
+    fn the_distance_is_rounded_up_to_at_least_one_sector() {
+        assert_eq!(target(0..100, 512), Some(512));
+        assert_eq!(target(700..800, 1), Some(700 + 512));
+        assert_eq!(target(700..800, 0), Some(700 + 512));
+    }
+
+    #[test]
+    fn a_misdirected_write_wraps_around_at_the_end_of_the_file() {
+        // A 512-byte write has 8 possible offsets, and a 513-byte write has 7.
+        assert_eq!(target(3584..4096, 1024), Some(512));
+        assert_eq!(target(3072..3585, 1024), Some(512));
+        assert_eq!(target(0..512, u64::MAX), Some(512));
+    }
+
+    #[test]
+    fn a_write_that_would_wrap_to_its_own_offset_moves_one_sector_further() {
+        assert_eq!(target(512..1024, wide(FILE_BYTES)), Some(1024));
+        assert_eq!(target(3584..4096, wide(FILE_BYTES)), Some(0));
+    }
+
+    #[test]
+    fn a_write_that_extends_the_file_lands_within_the_old_length() {
+        assert_eq!(target(4096..4608, 512), Some(512));
+        assert_eq!(target_in_file(512, 512..1024, 512), Some(0));
+
         // Such a write also moves by at least one sector.
-        assert_eq!(misdirect(0, 1024, 1536, 2535), Some(512));
-        // In the first two cases, the file is too short for any other offset.
-        assert_eq!(misdirect(512, 0, 512, 1023), None);
-        assert_eq!(misdirect(512, 0, 512, 100), None);
-        assert_eq!(misdirect(512, 512, 512, 512), Some(0));
+        assert_eq!(target_in_file(2535, 1024..2560, 0), Some(512));
+    }
+
+    #[test]
+    fn a_write_is_not_misdirected_if_it_fits_nowhere_else() {
+        for file_bytes in [1023, 100] {
+            assert_eq!(target_in_file(file_bytes, 0..512, 512), None);
+        }
+    }
+
+    const FILE_BYTES: usize = 8 * SECTOR_BYTES;
+
+    /// Returns the offset at which a write to `range` lands if it is moved by `distance` bytes.
+    fn target(range: Range<usize>, distance: u64) -> Option<usize> {
+        target_in_file(FILE_BYTES, range, distance)
+    }
+
+    fn target_in_file(file_bytes: usize, range: Range<usize>, distance: u64) -> Option<usize> {
+        misdirect(distance, range.start, range.len(), file_bytes)
     }
 }

@@ -30,7 +30,7 @@ use crate::format::{narrow, wide};
 #[derive(Clone, Debug)]
 pub struct MemDisk {
     state: Arc<Mutex<State>>,
-    /// The position in [`State::directories`].
+    /// The index of this directory in [`State::directories`].
     directory: usize,
 }
 
@@ -430,7 +430,8 @@ struct State {
     files: Vec<Arc<Content>>,
     /// The entries of each directory. The root is the first.
     directories: Vec<Names>,
-    /// The positions in `directories`, by the file numbers that stand for them in their parents.
+    /// The index in `directories` of each subdirectory. The key is the file number of the
+    /// subdirectory's entry in its parent.
     subdirectories: BTreeMap<usize, usize>,
     /// The files that have a handle, by number.
     open: BTreeMap<usize, OpenFile>,
@@ -582,7 +583,8 @@ impl State {
         let content = Arc::make_mut(&mut self.files[file]);
         let faults = self.faults.get_or_insert_default();
 
-        // A real write can fail halfway, so callers must cope with a partial one.
+        // Write half of the bytes if the operation fails. A real write can fail halfway, so callers
+        // must cope with that.
         let wanted = match begun {
             Ok(()) => bytes.len(),
             Err(_) if faults.has_no_power() => 0,
@@ -598,7 +600,8 @@ impl State {
             return result;
         }
 
-        // A silent fault waits for a write that reports success, or it would not be silent.
+        // Lose or misdirect only a write that reports success. The caller must not notice these
+        // faults.
         let target = match result {
             Ok(()) => faults.write_offset(offset, granted, held),
             Err(_) => Some(offset),

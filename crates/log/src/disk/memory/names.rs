@@ -50,7 +50,8 @@ impl Names {
     pub(crate) fn make_durable(&mut self) {
         self.changes.drain(..).for_each(|change| change.apply(&mut self.durable));
 
-        // `set_durable` may have discarded a rename, which also affected a second name.
+        // Copy all visible names if `changes` is incomplete. `set_durable` may have discarded a
+        // rename, which also affected a second name.
         if std::mem::take(&mut self.has_discarded) {
             self.durable.clone_from(&self.seen);
         }
