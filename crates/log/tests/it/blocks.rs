@@ -2,9 +2,18 @@
 
 use bytes::Bytes;
 use proptest::prelude::*;
-use quorate_log::{Block, BlockBuilder, EntryKind, Malformed};
+use quorate_log::{Block, BlockBuilder, Entry, EntryKind, Malformed};
 use quorate_raft::{EntryId, Index, Term};
 
+use crate::model::entry;
+
+/// The size of an encoded entry without its body.
+const FRAME_BYTES: u64 = 21;
+
+/// The offset of the kind in an encoded entry. It follows the length field.
+const KIND_AT: usize = 4;
+
+/// The kind, the incarnation, the sequence and the body of an entry.
 type Plain = (EntryKind, u64, u64, Vec<u8>);
 
 fn entries() -> impl Strategy<Value = Vec<Plain>> {
@@ -18,24 +27,36 @@ fn entries() -> impl Strategy<Value = Vec<Plain>> {
     prop::collection::vec((kind, any::<u64>(), any::<u64>(), body), 1..20)
 }
 
-fn build(entries: &[Plain], first: u64, term: u64) -> Block {
+/// Builds a block that starts with the entry `first`, and checks the builder after each step.
+fn build(entries: &[Plain], first: EntryId) -> Block {
     let mut builder = BlockBuilder::new();
     assert!(builder.is_empty());
+
     for (kind, incarnation, sequence, body) in entries {
         let before = builder.bytes_len();
         builder.push(*kind, *incarnation, *sequence, body);
-        assert_eq!((builder.is_empty(), builder.bytes_len()), (false, before + 21 + count(body)));
+        assert!(!builder.is_empty());
+        assert_eq!(builder.bytes_len(), before + FRAME_BYTES + count(body));
     }
+
     assert_eq!(u64::from(builder.count()), count(entries));
-    builder.finish(Index::new(first), Term::new(term))
+
+    builder.finish(first.index, first.term)
 }
 
 fn count<T>(entries: &[T]) -> u64 {
     u64::try_from(entries.len()).unwrap()
 }
 
+fn encoded_bytes(entry: Entry) -> u64 {
+    FRAME_BYTES + count(&entry.body)
+}
+
 fn plain(block: &Block) -> Vec<Plain> {
-    block.entries().map(|e| (e.kind, e.incarnation, e.sequence, e.body.to_vec())).collect()
+    block
+        .entries()
+        .map(|entry| (entry.kind, entry.incarnation, entry.sequence, entry.body.to_vec()))
+        .collect()
 }
 
 proptest! {
@@ -43,13 +64,17 @@ proptest! {
 
     #[test]
     fn a_block_holds_what_was_pushed(entries in entries(), first in 1..1000_u64, term in 1..9_u64) {
-        let block = build(&entries, first, term);
+        let block = build(&entries, entry(first).term(term).id());
+
         prop_assert_eq!(plain(&block), entries.clone());
+
         let bytes = block.bytes().clone();
         let parsed = Block::parse(block.first(), block.term(), block.count(), bytes);
         prop_assert_eq!(parsed, Ok(block.clone()));
+
         let last = Index::new(first + count(&entries) - 1);
         prop_assert_eq!(block.last(), EntryId::new(Term::new(term), last));
+
         for (at, entry) in (first..).zip(block.entries()) {
             prop_assert_eq!(entry.id, EntryId::new(Term::new(term), Index::new(at)));
         }
@@ -60,23 +85,29 @@ proptest! {
         entries in entries(),
         cut in any::<(prop::sample::Index, prop::sample::Index)>(),
     ) {
-        let block = build(&entries, 5, 2);
+        let block = build(&entries, entry(5).term(2).id());
         let from = cut.0.index(entries.len());
         let to = from + 1 + cut.1.index(entries.len() - from);
-let first = u64::try_from(5 + from).unwrap();
-let next = u64::try_from(5 + to).unwrap();
-        let slice = block.slice(Index::new(first), Index::new(next));
-        prop_assert_eq!(slice, build(&entries[from..to], first, 2));
+        let first = block.first().plus(count(&entries[..from]));
+        let next = block.first().plus(count(&entries[..to]));
+
+        let slice = block.slice(first, next);
+
+        prop_assert_eq!(slice, build(&entries[from..to], EntryId::new(block.term(), first)));
     }
 
     #[test]
     fn a_prefix_is_the_longest_that_fits(entries in entries(), bytes_max in 0..900_u64) {
-        let block = build(&entries, 1, 1);
+        let block = build(&entries, entry(1).id());
+
         let (fitting, bytes) = block.prefix(bytes_max);
+
         prop_assert!(fitting >= 1);
-        prop_assert!(bytes <= bytes_max || fitting == 1);
+        prop_assert!(bytes <= bytes_max || fitting == 1, "only one entry may exceed the limit");
+
         let next = Index::new(u64::from(fitting) + 1);
         prop_assert_eq!(block.slice(Index::new(1), next).bytes_len(), bytes);
+
         if fitting < block.count() {
             let more = block.slice(Index::new(1), next.next());
             prop_assert!(more.bytes_len() > bytes_max);
@@ -89,7 +120,9 @@ let next = u64::try_from(5 + to).unwrap();
         first in any::<u64>(),
         count in any::<u32>(),
     ) {
-        if let Ok(block) = Block::parse(Index::new(first), Term::new(1), count, bytes.into()) {
+        let parsed = Block::parse(Index::new(first), Term::new(1), count, bytes.into());
+
+        if let Ok(block) = parsed {
             prop_assert_eq!(block.entries().count(), usize::try_from(count).unwrap());
         }
     }
@@ -98,69 +131,98 @@ let next = u64::try_from(5 + to).unwrap();
     fn a_changed_byte_or_count_never_panics(
         entries in entries(),
         at in any::<prop::sample::Index>(),
-        to in any::<u8>(),
-        more in 0..3_u32,
+        new_byte in any::<u8>(),
+        count_change in -1..=1_i32,
     ) {
-        let block = build(&entries, 1, 1);
+        let block = build(&entries, entry(1).id());
         let mut bytes = block.bytes().to_vec();
         let at = at.index(bytes.len());
-        bytes[at] = to;
-        let length = bytes.len();
-        let count = block.count() - 1 + more;
-        if let Ok(block) = Block::parse(Index::new(1), Term::new(1), count, bytes.into()) {
-            prop_assert_eq!(block.entries().count(), usize::try_from(count).unwrap());
-            let whole: usize = block.entries().map(|e| e.body.len() + 21).sum();
-            prop_assert_eq!(whole, length);
+        bytes[at] = new_byte;
+        let length = count(&bytes);
+        let claimed_count = block.count().checked_add_signed(count_change).unwrap();
+
+        let parsed = Block::parse(Index::new(1), Term::new(1), claimed_count, bytes.into());
+
+        // If the parser accepts the bytes, the entries must account for all of them.
+        if let Ok(block) = parsed {
+            let sizes: Vec<_> = block.entries().map(encoded_bytes).collect();
+            prop_assert_eq!(count(&sizes), u64::from(claimed_count));
+            prop_assert_eq!(sizes.iter().sum::<u64>(), length);
         }
     }
 }
 
 #[test]
 fn malformed_blocks_return_specific_errors() {
-    let block = build(&[(EntryKind::Command, 1, 2, vec![3])], 1, 1);
-    let parse = |first, count, bytes: Vec<u8>| {
-        Block::parse(Index::new(first), Term::new(1), count, Bytes::from(bytes)).unwrap_err()
-    };
+    let block = build(&[(EntryKind::Command, 1, 2, vec![3])], entry(1).id());
     let bytes = block.bytes().to_vec();
-    assert_eq!(parse(1, 0, Vec::new()), Malformed::Empty);
-    assert_eq!(parse(u64::MAX, 1, bytes.clone()), Malformed::IndexOverflow);
-    assert_eq!(parse(1, 2, bytes.clone()), Malformed::Framing { entry: 1 });
-    assert_eq!(parse(1, 1, [&bytes[..], &[0]].concat()), Malformed::Framing { entry: 0 });
-    assert_eq!(parse(1, 1, bytes[..bytes.len() - 1].to_vec()), Malformed::Framing { entry: 0 });
-    let mut unknown = bytes;
-    unknown[4] = 4;
-    assert_eq!(parse(1, 1, unknown), Malformed::UnknownKind { entry: 0, kind: 4 });
+    let parse_at = |first, count, bytes: &[u8]| {
+        let bytes = Bytes::copy_from_slice(bytes);
+        Block::parse(Index::new(first), Term::new(1), count, bytes).unwrap_err()
+    };
+    let parse_entries = |count, bytes: &[u8]| parse_at(1, count, bytes);
+
+    assert_eq!(parse_entries(0, &[]), Malformed::Empty);
+    assert_eq!(parse_at(u64::MAX, block.count(), &bytes), Malformed::IndexOverflow);
+
+    // The bytes hold fewer entries than claimed, one byte too many, or one byte too few.
+    let longer = [&bytes[..], &[0]].concat();
+    let shorter = &bytes[..bytes.len() - 1];
+    assert_eq!(parse_entries(2, &bytes), Malformed::Framing { entry: 1 });
+    assert_eq!(parse_entries(1, &longer), Malformed::Framing { entry: 0 });
+    assert_eq!(parse_entries(1, shorter), Malformed::Framing { entry: 0 });
+
+    let mut unknown = bytes.clone();
+    unknown[KIND_AT] = 4;
+    assert_eq!(parse_entries(1, &unknown), Malformed::UnknownKind { entry: 0, kind: 4 });
 }
 
 #[test]
 fn the_leader_assigns_index_and_term_to_a_forwarded_block() {
     let entries =
         [(EntryKind::Command, 7, 1, b"a".to_vec()), (EntryKind::Command, 7, 2, Vec::new())];
-    assert_eq!(build(&entries, 1, 1).at(Index::new(40), Term::new(8)), build(&entries, 40, 8));
+    let forwarded = build(&entries, entry(1).id());
+    let assigned = entry(40).term(8).id();
+
+    let appended = forwarded.at(assigned.index, assigned.term);
+
+    assert_eq!(appended, build(&entries, assigned));
 }
 
 #[test]
 fn the_encoding_is_the_documented_one() {
-    let block = build(&[(EntryKind::Membership, 0x0102, 3, b"xy".to_vec())], 1, 1);
-    let expected =
-        [&[19, 0, 0, 0, 2][..], &[2, 1, 0, 0, 0, 0, 0, 0], &[3, 0, 0, 0, 0, 0, 0, 0], b"xy"];
-    assert_eq!(block.bytes()[..], expected.concat());
+    let block = build(&[(EntryKind::Membership, 0x0102, 3, b"xy".to_vec())], entry(1).id());
+
+    let length = [19, 0, 0, 0];
+    let kind = [2];
+    let incarnation = [2, 1, 0, 0, 0, 0, 0, 0];
+    let sequence = [3, 0, 0, 0, 0, 0, 0, 0];
+    assert_eq!(block.bytes()[..], [&length[..], &kind, &incarnation, &sequence, b"xy"].concat());
+}
+
+#[test]
+fn each_kind_has_its_documented_code() {
     let kinds = [EntryKind::NoOp, EntryKind::Command, EntryKind::Membership, EntryKind::Check];
+
     for (code, kind) in kinds.into_iter().enumerate() {
-        let block = build(&[(kind, 0, 0, Vec::new())], 1, 1);
-        assert_eq!(usize::from(block.bytes()[4]), code, "{kind:?}");
+        let block = build(&[(kind, 0, 0, Vec::new())], entry(1).id());
+        assert_eq!(usize::from(block.bytes()[KIND_AT]), code, "{kind:?}");
     }
 }
 
 #[test]
 fn a_block_has_at_most_256_mib() {
-    // The parser reads only the entry's frame, so the other pages never use memory.
+    const BYTES_MAX: u32 = 256 << 20;
+
+    // Parse a block of one entry, and return the size of its body. The parser reads only the
+    // entry's frame, so the other pages never use memory.
     let parse = |length: u32| {
         let mut bytes = vec![0; usize::try_from(length).unwrap()];
         bytes[..4].copy_from_slice(&(length - 4).to_le_bytes());
         let block = Block::parse(Index::new(1), Term::new(1), 1, bytes.into());
         block.map(|block| count(&block.entries().next().unwrap().body))
     };
-    assert_eq!(parse(256 << 20), Ok(Block::BODY_BYTES_MAX));
-    assert_eq!(parse((256 << 20) + 1), Err(Malformed::TooLong((256 << 20) + 1)));
+
+    assert_eq!(parse(BYTES_MAX), Ok(Block::BODY_BYTES_MAX));
+    assert_eq!(parse(BYTES_MAX + 1), Err(Malformed::TooLong(u64::from(BYTES_MAX) + 1)));
 }

@@ -5,9 +5,9 @@ use quorate_log::{
 };
 use quorate_raft::{EntryId, Index, Term};
 
-use crate::headers::{Field, Stored};
-use crate::model::{Contents, IDENTITY, SMALL, block, open, state, sync};
-use crate::rot::{copy, segments};
+use crate::disk::{copy, segments};
+use crate::headers::{Field, HEADER_BYTES, Stored};
+use crate::model::{Contents, IDENTITY, SMALL, entries, entries_from, entry, open, sync, vote_for};
 
 /// The last entry of the snapshot. It is in the middle of a block.
 const COVERED: EntryId = EntryId::new(Term::new(2), Index::new(23));
@@ -16,16 +16,20 @@ const COVERED: EntryId = EntryId::new(Term::new(2), Index::new(23));
 fn closed_log() -> (MemDisk, Contents) {
     let disk = MemDisk::new();
     let (mut log, _) = open(&disk).unwrap();
+
     for number in 0..12 {
         let term = 1 + number / 5;
-        log.append(Some(state(term, 1)), &[block(1 + 3 * number, term, 3, 100, number)]);
-        assert!(sync(&mut log));
+        log.append(
+            Some(vote_for(1).in_term(term)),
+            &[entries_from(1 + 3 * number, 3).term(term).seed(number).of_bytes(100)],
+        );
+        sync(&mut log);
     }
 
-    let held = Contents::of(&log, u64::MAX).compacted_to(COVERED).unwrap();
+    let contents = Contents::of(&log).compacted_to(COVERED).unwrap();
     log.close().unwrap();
     assert!(3 <= segments(&disk).len());
-    (disk, held)
+    (disk, contents)
 }
 
 /// Returns copies of a disk with one flipped bit each, and the position of that bit.
@@ -42,7 +46,7 @@ fn damaged_copies(disk: &MemDisk) -> impl Iterator<Item = (MemDisk, String)> {
     })
 }
 
-fn open_after(disk: &MemDisk) -> Option<Log<MemDisk>> {
+fn open_after_snapshot(disk: &MemDisk) -> Option<Log<MemDisk>> {
     open_after_entry(disk, COVERED)
 }
 
@@ -52,71 +56,78 @@ fn open_after_entry(disk: &MemDisk, covered: EntryId) -> Option<Log<MemDisk>> {
 
 /// Returns a closed log of term 1 with a vote, and four segments of one block with three entries.
 fn one_block_per_segment() -> (MemDisk, [Block; 4]) {
-    let blocks = [1, 4, 7, 10].map(|first| block(first, 1, 3, 450, first));
+    let blocks = [1, 4, 7, 10].map(|first| entries(first..=first + 2).of_bytes(450));
     let disk = MemDisk::new();
     let (mut log, _) = open(&disk).unwrap();
-    log.append(Some(state(1, 1)), &blocks);
+    log.append(Some(vote_for(1).in_term(1)), &blocks);
     log.close().unwrap();
     (disk, blocks)
 }
 
-fn entry(index: u64) -> EntryId {
-    EntryId::new(Term::new(1), Index::new(index))
-}
-
 #[test]
 fn a_log_opens_after_its_snapshot_with_all_later_entries_or_not_at_all() {
-    let (disk, held) = closed_log();
+    let (disk, contents) = closed_log();
     let first = segments(&disk).remove(0);
 
     let mut refused = 0;
-    for (damaged, position) in
-        damaged_copies(&disk).filter(|(damaged, _)| open(&copy(damaged)).is_err())
-    {
-        let Some(mut log) = open_after(&damaged) else {
+    for (damaged, position) in damaged_copies(&disk) {
+        // Skip the flips that hit unused bytes.
+        if open(&copy(&damaged)).is_ok() {
+            continue;
+        }
+
+        // The snapshot covers the whole first segment, so only later damage may be refused.
+        let Some(mut log) = open_after_snapshot(&damaged) else {
             assert!(!position.starts_with(&first), "{position} is covered");
             refused += 1;
             continue;
         };
-        let found = Contents::of(&log, u64::MAX).compacted_to(COVERED).unwrap();
-        assert!(found.entries == held.entries, "{position}: entries went missing");
-        assert_eq!(found.hard_state.term, held.hard_state.term, "{position}");
+
+        let found = Contents::of(&log).compacted_to(COVERED).unwrap();
+        assert!(found.entries == contents.entries, "{position}: entries went missing");
+        assert_eq!(found.hard_state.term, contents.hard_state.term, "{position}");
 
         // The damage stays on the disk, so the next start must get past it again.
-        log.append(Some(state(4, 1)), &[block(37, 4, 1, 10, 99)]);
-        assert!(sync(&mut log));
+        log.append(Some(vote_for(1).in_term(4)), &[entry(37).term(4).seed(99).of_bytes(10)]);
+        sync(&mut log);
         drop(log);
-        let reopened = open(&damaged).ok().map(|(log, _)| log).or_else(|| open_after(&damaged));
+        let reopened =
+            open(&damaged).ok().map(|(log, _)| log).or_else(|| open_after_snapshot(&damaged));
         assert_eq!(reopened.map(|log| log.last().index), Some(Index::new(37)), "{position}");
     }
+
     assert!(50 < refused, "only {refused} copies were refused");
 }
 
 #[test]
 fn an_unreadable_sector_is_skipped_only_if_the_snapshot_covers_it() {
-    let (disk, held) = closed_log();
+    let (disk, contents) = closed_log();
     let names = segments(&disk);
 
+    // Sector 0 holds a segment's header, and sector 2 holds entries. The snapshot covers the first
+    // two segments.
     for (name, sector) in names[..4].iter().flat_map(|name| [(name, 0), (name, 2)]) {
         let damaged = copy(&disk);
         damaged.break_sector(name, sector);
         assert!(matches!(open(&damaged), Err(OpenError::Unreadable { .. })));
 
-        let found = open_after(&damaged).map(|log| Contents::of(&log, u64::MAX));
+        let found = open_after_snapshot(&damaged).map(|log| Contents::of(&log));
         assert_eq!(found.is_some(), names[..2].contains(name), "{name}:{sector}");
+
         if let Some(found) = found {
-            assert!(found.compacted_to(COVERED).unwrap() == held, "{name}:{sector}");
+            assert!(found.compacted_to(COVERED).unwrap() == contents, "{name}:{sector}");
         }
 
         // Once the error has ended, even the covered entries are back.
         damaged.recover();
-        assert_eq!(Contents::of(&open(&damaged).unwrap().0, u64::MAX).entries.len(), 36);
+        assert_eq!(Contents::of(&open(&damaged).unwrap().0).entries.len(), 36);
     }
 }
 
 #[test]
 fn the_last_block_may_be_damaged_only_if_the_snapshot_covers_all_of_it() {
-    for (covered, expected) in [(entry(11), None), (entry(12), Some(entry(12)))] {
+    // The last block holds entries 10 to 12.
+    for (covered, expected) in [(entry(11).id(), None), (entry(12).id(), Some(entry(12).id()))] {
         let (disk, [.., last]) = one_block_per_segment();
         Stored::find(&disk, &last).damage_body();
 
@@ -129,32 +140,35 @@ fn the_last_block_may_be_damaged_only_if_the_snapshot_covers_all_of_it() {
 #[test]
 fn a_restart_does_not_hide_an_anchor_in_the_last_segment() {
     for restarts in 1..=3 {
-        // Each restart rewrites the marker that precedes the last segment.
+        // Recovery resumes at the anchor: the last block that starts at or before the end of the
+        // snapshot. Each restart rewrites the marker before the last segment with a newer
+        // incarnation, which must not make the anchor look stale.
         let (disk, [.., last]) = one_block_per_segment();
+
         for _ in 0..restarts {
             drop(open(&disk).unwrap());
         }
 
         Stored::find(&disk, &last).damage_body();
 
-        assert!(open_after_entry(&disk, entry(12)).is_some(), "after {restarts} restarts");
+        assert!(open_after_entry(&disk, entry(12).id()).is_some(), "after {restarts} restarts");
     }
 }
 
 #[test]
 fn a_stale_marker_does_not_hide_a_later_anchor_in_its_segment() {
-    const HEADER_BYTES: usize = 64;
-    let blocks = [1, 2, 3].map(|first| block(first, 1, 1, 10, first));
+    let blocks = [1, 2, 3].map(|first| entry(first).of_bytes(10));
     let disk = MemDisk::new();
     let (mut log, _) = open(&disk).unwrap();
 
     // Each write ends with a marker, which the next one overwrites.
     let mut versions = Vec::new();
     for block in &blocks {
-        log.append(Some(state(1, 1)), [block]);
-        assert!(sync(&mut log));
+        log.append(Some(vote_for(1).in_term(1)), [block]);
+        sync(&mut log);
         versions.push(disk.content(&segments(&disk)[0]).unwrap());
     }
+
     log.close().unwrap();
 
     // A lost write brings the first marker back.
@@ -163,30 +177,33 @@ fn a_stale_marker_does_not_hide_a_later_anchor_in_its_segment() {
     first.edit(|bytes| bytes[marker.clone()].copy_from_slice(&versions[0][marker.clone()]));
 
     assert!(open(&copy(&disk)).is_err(), "the log is damaged");
-    assert_eq!(open_after_entry(&disk, entry(2)).map(|log| log.last()), Some(entry(3)));
+    assert_eq!(open_after_entry(&disk, entry(2).id()).map(|log| log.last()), Some(entry(3).id()));
 }
 
 #[test]
 fn a_block_that_an_earlier_start_has_dropped_is_no_anchor() {
-    // The first start of another log writes a block far into its segment.
-    let dropped = block(2, 1, 1, 10, 7);
+    // Write a block far into the segment of a second log. Its record belongs to the first
+    // incarnation, like the remains of a torn write.
+    let dropped = entry(2).seed(7).of_bytes(10);
     let earlier = MemDisk::new();
     let (mut log, _) = open(&earlier).unwrap();
-    log.append(Some(state(1, 1)), &[block(1, 1, 1, 350, 8), dropped.clone()]);
+    log.append(Some(vote_for(1).in_term(1)), &[entry(1).seed(8).of_bytes(350), dropped.clone()]);
     log.close().unwrap();
     let remains = Stored::find(&earlier, &dropped);
 
-    // The second start of this log writes less, so those bytes lie beyond its end.
-    let blocks = [1, 2].map(|first| block(first, 2, 1, 10, first));
+    // Write the log under test in its second incarnation. It ends before that record's offset.
+    let blocks = [1, 2].map(|first| entry(first).term(2).of_bytes(10));
     let disk = MemDisk::new();
     drop(open(&disk).unwrap());
     let (mut log, _) = open(&disk).unwrap();
-    log.append(Some(state(2, 1)), &blocks);
+    log.append(Some(vote_for(1).in_term(2)), &blocks);
     log.close().unwrap();
 
+    // Copy the old record behind the end of the log, and damage the first block.
     let record = remains.start..remains.end;
     let first = Stored::find(&disk, &blocks[0]);
     assert_eq!(remains.name, first.name, "both lie in the first segment");
+
     let old_bytes = earlier.content(&remains.name).unwrap();
     first.edit(|bytes| bytes[record.clone()].copy_from_slice(&old_bytes[record.clone()]));
     first.damage_body();
@@ -201,35 +218,36 @@ fn a_skipped_vote_returns_with_the_header_of_the_next_segment() {
     let (disk, [first, ..]) = one_block_per_segment();
     Stored::find(&disk, &first).damage_body();
 
-    let log = open_after_entry(&disk, entry(5)).unwrap();
+    let log = open_after_entry(&disk, entry(5).id()).unwrap();
 
-    assert_eq!(log.hard_state(), state(1, 1));
+    assert_eq!(log.hard_state(), vote_for(1).in_term(1));
 }
 
 #[test]
 fn a_compaction_removes_the_skipped_segments() {
     let (disk, [_, damaged, anchor, _]) = one_block_per_segment();
     Stored::find(&disk, &damaged).damage_body();
-    let covered = entry(8);
+    let covered = entry(8).id();
     let mut log = open_after_entry(&disk, covered).unwrap();
 
     log.compact(covered.index);
     log.close().unwrap();
 
     assert_eq!(segments(&disk)[0], Stored::find(&disk, &anchor).name);
-    assert_eq!(open(&disk).unwrap().0.last(), entry(12));
+    assert_eq!(open(&disk).unwrap().0.last(), entry(12).id());
 }
 
 #[test]
 fn a_block_that_no_member_writes_is_no_anchor() {
     for fields in [[Field::First(0), Field::Count(3)], [Field::First(1), Field::Count(0)]] {
         let (disk, [.., last]) = one_block_per_segment();
+
         for field in fields {
             Stored::find(&disk, &last).forge(field);
         }
 
         // As an anchor, the last block would discard the entries after the snapshot.
-        assert!(open_after_entry(&disk, entry(5)).is_none(), "{fields:?}");
+        assert!(open_after_entry(&disk, entry(5).id()).is_none(), "{fields:?}");
     }
 }
 
@@ -238,7 +256,7 @@ fn no_snapshot_replaces_a_lost_identity() {
     let (disk, _) = closed_log();
     disk.remove(IDENTITY_FILE).unwrap();
 
-    assert!(open_after(&disk).is_none());
+    assert!(open_after_snapshot(&disk).is_none());
 }
 
 #[test]
@@ -250,6 +268,7 @@ fn a_salvage_takes_the_identity_from_a_segment_or_else_from_a_snapshot() {
     for name in segments(&disk) {
         disk.remove(&name).unwrap();
     }
+
     assert_eq!(Salvage::identity(&disk).unwrap(), None);
 
     SnapshotWriter::create(&disk, IDENTITY, COVERED, &[]).unwrap().finish().unwrap();

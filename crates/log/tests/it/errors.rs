@@ -8,7 +8,7 @@ use quorate_log::{SnapshotError, remedy};
 const ENFILE: i32 = 23;
 const EMFILE: i32 = 24;
 
-fn of_snapshot(error: io::Error) -> SnapshotError {
+fn snapshot_error(error: io::Error) -> SnapshotError {
     SnapshotError::Io { file: "file".to_owned(), offset: 0, error }
 }
 
@@ -16,8 +16,9 @@ fn of_snapshot(error: io::Error) -> SnapshotError {
 fn too_many_open_files_are_not_blamed_on_the_disk() {
     for code in [ENFILE, EMFILE] {
         let error = io::Error::from_raw_os_error(code);
+
         assert!(remedy(&error).contains("ulimit -n"));
-        assert!(of_snapshot(error).is_out_of_descriptors());
+        assert!(snapshot_error(error).is_out_of_descriptors());
     }
 }
 
@@ -28,5 +29,5 @@ fn other_errors_point_to_the_disk() {
 
     let other = io::Error::from(ErrorKind::Other);
     assert_eq!(remedy(&other), "check the disk");
-    assert!(!of_snapshot(other).is_out_of_descriptors());
+    assert!(!snapshot_error(other).is_out_of_descriptors());
 }

@@ -2,9 +2,18 @@
 
 use quorate_log::{Block, MemDisk};
 
-use crate::rot::segments;
+use crate::disk::segments;
 
+/// The size of a record header. A marker, a reset and an `Opened` record consist only of a header.
 pub const HEADER_BYTES: usize = 64;
+
+pub const SEGMENT_HEADER_BYTES: usize = 128;
+
+/// The offset of the first appended record in a new log. It follows the `Opened` record.
+pub const FIRST_RECORD: usize = SEGMENT_HEADER_BYTES + HEADER_BYTES;
+
+/// The size of an encoded entry without its body.
+pub const ENTRY_FRAME_BYTES: usize = 21;
 
 /// A field of a record header, with a new value.
 #[derive(Clone, Copy, Debug)]
@@ -29,6 +38,7 @@ impl Stored {
     /// Finds the record of a block, whose bytes must be unique.
     pub fn find(disk: &MemDisk, block: &Block) -> Self {
         let body = &block.bytes()[..];
+
         for name in segments(disk) {
             let content = disk.content(&name).unwrap();
             if let Some(at) = content.windows(body.len()).position(|bytes| bytes == body) {
@@ -36,6 +46,7 @@ impl Stored {
                 return Self { disk: disk.clone(), name, start: at - HEADER_BYTES, end };
             }
         }
+
         panic!("no segment holds the block");
     }
 

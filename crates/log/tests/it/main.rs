@@ -6,6 +6,7 @@ mod blocks;
 mod compaction;
 mod covered;
 mod crash;
+mod disk;
 mod errors;
 mod faults;
 mod headers;

@@ -6,33 +6,27 @@ use quorate_log::{
 };
 use quorate_raft::EntryId;
 
+use crate::disk::{MemDiskExt, segments};
 use crate::headers::Stored;
-use crate::model::{IDENTITY, SMALL, block, open, run, state, sync, workload};
+use crate::model::{IDENTITY, SMALL, entries, entry, open, run, sync, vote_for, workload};
 
 /// Returns a log with several segments, the first of which is damaged.
-fn damaged() -> MemDisk {
+fn damaged_log() -> MemDisk {
     let disk = MemDisk::new();
     run(&disk, &workload());
     let (log, _) = open(&disk).unwrap();
     log.close().unwrap();
     let segment = segments(&disk).remove(0);
-    assert!(disk.rot(&segment, 200, 0x40));
+    disk.flip_bits(&segment, 200, 0x40);
     assert!(matches!(open(&disk), Err(OpenError::Damaged { .. })));
     disk
 }
 
-fn segments(disk: &MemDisk) -> Vec<String> {
-    let mut names = disk.list().unwrap();
-    names.retain(|name| name.ends_with(".seg"));
-    names.sort();
-    names
-}
-
 /// The directory id of the replacement log.
-const NEXT: u64 = IDENTITY.directory + 1;
+const NEW_DIRECTORY: u64 = IDENTITY.directory + 1;
 
 fn quarantine_and_recreate(disk: &MemDisk) -> Result<(Log<MemDisk>, Recovered), OpenError> {
-    Log::quarantine_and_recreate(disk.clone(), IDENTITY, NEXT, SMALL)
+    Log::quarantine_and_recreate(disk.clone(), IDENTITY, NEW_DIRECTORY, SMALL)
 }
 
 /// Opens the log with the identity that the directory currently has.
@@ -41,7 +35,7 @@ fn open_present(disk: &MemDisk) -> Result<(Log<MemDisk>, Recovered), OpenError> 
     Log::open(disk.clone(), present, SMALL)
 }
 
-fn directory(disk: &MemDisk) -> u64 {
+fn directory_id(disk: &MemDisk) -> u64 {
     identity(disk).unwrap().expect("there is an identity").directory
 }
 
@@ -52,42 +46,55 @@ fn quarantined(disk: &MemDisk) -> Vec<(String, Vec<u8>)> {
 
 #[test]
 fn an_empty_log_replaces_a_damaged_one() {
-    let disk = damaged();
+    let disk = damaged_log();
     let before: Vec<_> =
         segments(&disk).into_iter().map(|name| disk.content(&name).unwrap()).collect();
     assert!(before.len() > 1);
+
     let (log, _) = quarantine_and_recreate(&disk).unwrap();
-    assert_eq!((log.last(), directory(&disk)), (EntryId::ZERO, NEXT));
+
+    assert_eq!(log.last(), EntryId::ZERO);
+    assert_eq!(directory_id(&disk), NEW_DIRECTORY);
+
     let kept: Vec<_> = quarantined(&disk).into_iter().map(|(_, content)| content).collect();
     assert!(before.iter().all(|segment| kept.contains(segment)), "all segments are kept");
-    drop(log);
+}
 
-    // The replacement is an ordinary log.
+#[test]
+fn the_replacement_is_an_ordinary_log() {
+    let disk = damaged_log();
+    drop(quarantine_and_recreate(&disk).unwrap());
+
     let (mut log, _) = open_present(&disk).unwrap();
-    log.append(Some(state(7, 2)), &[block(1, 7, 2, 10, 1)]);
-    assert!(sync(&mut log));
+    log.append(Some(vote_for(2).in_term(7)), &[entries(1..=2).term(7).of_bytes(10)]);
+    sync(&mut log);
     let last = log.last();
     drop(log);
-    let (log, recovered) = open_present(&disk.crash(&mut Choices::first())).unwrap();
-    assert_eq!((log.last(), recovered.hard_state), (last, state(7, 2)));
+
+    let (log, recovered) = open_present(&disk.crash_losing_unsynced()).unwrap();
+    assert_eq!(log.last(), last);
+    assert_eq!(recovered.hard_state, vote_for(2).in_term(7));
 }
 
 /// The member never restarts with its old directory id, regardless of when a crash interrupts the
 /// quarantine.
 #[test]
 fn quarantine_resumes_after_a_crash() {
-    let disk = damaged();
+    let disk = damaged_log();
     let whole = disk.fork();
     quarantine_and_recreate(&whole).unwrap();
     let operations = whole.operations().len();
     assert!(operations > 8);
+
     let mut unfinished = 0;
     for cut in 0..=u64::try_from(operations).unwrap() {
         for seed in 0..20 {
-            let disk = disk.crash(&mut Choices::first());
+            let disk = disk.crash_losing_unsynced();
             disk.cut_power_after(cut);
             drop(quarantine_and_recreate(&disk));
             let crashed = disk.crash(&mut Choices::seeded(seed));
+
+            // If the crash has interrupted the quarantine, the log is still refused. Resume it.
             let opened = match open_present(&crashed) {
                 Err(OpenError::Damaged { .. }) => {
                     unfinished += 1;
@@ -95,11 +102,14 @@ fn quarantine_resumes_after_a_crash() {
                 }
                 opened => opened,
             };
+
             let (log, _) = opened.unwrap();
-            assert_eq!((log.last(), directory(&crashed)), (EntryId::ZERO, NEXT));
+            assert_eq!(log.last(), EntryId::ZERO);
+            assert_eq!(directory_id(&crashed), NEW_DIRECTORY);
             assert!(quarantined(&crashed).len() > 1, "cut {cut}, seed {seed}: old files are kept");
         }
     }
+
     assert!(unfinished > 20, "only {unfinished} were interrupted");
 }
 
@@ -108,23 +118,28 @@ fn quarantine_resumes_after_a_crash() {
 fn damaged_at_its_end() -> MemDisk {
     let disk = MemDisk::new();
     let (mut log, _) = open(&disk).unwrap();
-    log.append(Some(state(2, 1)), &[block(1, 2, 3, 40, 1)]);
-    assert!(sync(&mut log));
-    log.append(None, &[block(4, 2, 1, 40, 2)]);
-    assert!(sync(&mut log));
+    log.append(Some(vote_for(1).in_term(2)), &[entries(1..=3).term(2).of_bytes(40)]);
+    sync(&mut log);
+    log.append(None, &[entry(4).term(2).seed(2).of_bytes(40)]);
+    sync(&mut log);
     log.close().unwrap();
+
     let segment = segments(&disk).remove(0);
     let mut bytes = disk.content(&segment).unwrap();
     let end = bytes.iter().rposition(|byte| *byte != 0).unwrap();
+
     // Erase the marker (64 bytes) and the end of the last record, whose body has about 60 bytes.
     bytes[end - 130..].fill(0);
     disk.set_content(&segment, bytes);
     assert!(matches!(open(&disk), Err(OpenError::Damaged { .. })));
+
+    // Make sure that only the seal reveals the damage.
     let unsealed = disk.fork();
     unsealed.remove("sealed").unwrap();
     let (log, _) = open(&unsealed).unwrap();
     assert_eq!(log.last().index.value(), 3, "without the seal the loss is not detected");
-    disk.crash(&mut Choices::first())
+
+    disk.crash_losing_unsynced()
 }
 
 /// A process is killed during the quarantine. The next process sees its unsynced changes and
@@ -132,20 +147,25 @@ fn damaged_at_its_end() -> MemDisk {
 #[test]
 fn an_interrupted_quarantine_never_reopens_the_damaged_log() {
     let intact = damaged_at_its_end();
+
     for (killed, cut) in (0..12).flat_map(|killed| (0..12).map(move |cut| (killed, cut))) {
         for seed in 0..12 {
             let disk = intact.fork();
             disk.cut_power_after(killed);
             drop(quarantine_and_recreate(&disk));
+
+            // A fork keeps the unsynced changes, like a restart of the process.
             let disk = disk.fork();
             disk.cut_power_after(cut);
             drop(quarantine_and_recreate(&disk));
             let crashed = disk.crash(&mut Choices::seeded(seed));
+
+            // The old log may still be refused, but it must never open.
             match open_present(&crashed) {
                 Err(OpenError::Damaged { .. }) => {}
                 Ok(_) => assert_eq!(
-                    directory(&crashed),
-                    NEXT,
+                    directory_id(&crashed),
+                    NEW_DIRECTORY,
                     "killed after {killed}, cut after {cut}, seed {seed}"
                 ),
                 Err(error) => panic!("{error}"),
@@ -155,14 +175,24 @@ fn an_interrupted_quarantine_never_reopens_the_damaged_log() {
 }
 
 #[test]
-fn a_log_without_a_matching_identity_is_not_quarantined() {
-    let disk = damaged();
+fn the_log_of_another_member_is_not_quarantined() {
+    let disk = damaged_log();
     let other = Identity { member: IDENTITY.member + 1, ..IDENTITY };
-    let rejected = Log::quarantine_and_recreate(disk.clone(), other, NEXT, SMALL);
-    assert!(matches!(rejected, Err(OpenError::Foreign { .. })), "{rejected:?}");
+
+    let result = Log::quarantine_and_recreate(disk.clone(), other, NEW_DIRECTORY, SMALL);
+
+    assert!(matches!(result, Err(OpenError::Foreign { .. })), "{result:?}");
+    assert_eq!(quarantined(&disk), []);
+}
+
+#[test]
+fn a_log_without_an_identity_is_not_quarantined() {
+    let disk = damaged_log();
     disk.remove("identity").unwrap();
-    let rejected = quarantine_and_recreate(&disk);
-    assert!(matches!(rejected, Err(OpenError::Damaged { .. })), "{rejected:?}");
+
+    let result = quarantine_and_recreate(&disk);
+
+    assert!(matches!(result, Err(OpenError::Damaged { .. })), "{result:?}");
     assert_eq!(quarantined(&disk), []);
 }
 
@@ -175,11 +205,12 @@ fn a_log_is_blank_until_its_first_command() {
     let (mut log, _) = open(&disk).unwrap();
     assert_eq!(contents(&disk).unwrap(), Contents::Blank(IDENTITY));
 
-    log.append(Some(state(1, 1)), &[block(1, 1, 1, 10, 5)]);
+    // With this seed, the entry is not a membership, so it cannot be the founding entry.
+    log.append(Some(vote_for(1).in_term(1)), &[entry(1).seed(5).of_bytes(10)]);
     sync(&mut log);
     let before = disk.operations();
     assert_eq!(contents(&disk).unwrap(), Contents::Data(IDENTITY));
-    assert_eq!(disk.operations(), before, "a refused start must change nothing");
+    assert_eq!(disk.operations(), before, "the inspection must not write");
 
     disk.remove("identity").unwrap();
     assert_eq!(contents(&disk).unwrap(), Contents::Unidentified);
@@ -189,13 +220,14 @@ fn a_log_is_blank_until_its_first_command() {
 fn no_damaged_byte_makes_a_log_blank() {
     let disk = MemDisk::new();
     let (mut log, _) = open(&disk).unwrap();
-    log.append(Some(state(1, 1)), &[block(1, 1, 1, 10, 5)]);
+    log.append(Some(vote_for(1).in_term(1)), &[entry(1).seed(5).of_bytes(10)]);
     log.close().unwrap();
 
     for (name, length) in disk.files() {
         for offset in 0..length {
             let damaged = disk.fork();
             damaged.rot(&name, offset, 1);
+
             let found = contents(&damaged);
             assert!(matches!(found, Ok(Contents::Data(_)) | Err(_)), "{name} at {offset}");
         }
@@ -206,8 +238,8 @@ fn no_damaged_byte_makes_a_log_blank() {
 fn founded() -> MemDisk {
     let disk = MemDisk::new();
     let (mut log, _) = open(&disk).unwrap();
-    log.append(Some(state(1, 2)), &[block(1, 1, 1, 10, 1)]);
-    assert!(sync(&mut log));
+    log.append(Some(vote_for(2).in_term(1)), &[entry(1).of_bytes(10)]);
+    sync(&mut log);
     disk
 }
 
@@ -237,10 +269,10 @@ fn a_log_is_not_blank_during_its_quarantine() {
 #[test]
 fn a_log_is_not_blank_if_its_second_entry_looks_torn() {
     let disk = founded();
-    let second = block(2, 1, 1, 10, 2);
+    let second = entry(2).of_bytes(10);
     let (mut log, _) = open(&disk).unwrap();
     log.append(None, [&second]);
-    assert!(sync(&mut log));
+    sync(&mut log);
 
     // Without its marker, a damaged entry looks like a torn one.
     let record = Stored::find(&disk, &second);

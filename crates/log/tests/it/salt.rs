@@ -5,13 +5,13 @@ use quorate_log::{
 };
 use quorate_raft::{Index, Term};
 
-use crate::headers::{HEADER_BYTES, Stored};
-use crate::model::{IDENTITY, SMALL, block, open};
+use crate::headers::{ENTRY_FRAME_BYTES, HEADER_BYTES, Stored};
+use crate::model::{IDENTITY, SMALL, entry, open};
 use crate::salvage::log_of;
 
 /// The entry that a client would like to add to the log.
 fn forged_block() -> Block {
-    block(2, 1, 1, 7, 99)
+    entry(2).seed(99).of_bytes(7)
 }
 
 /// Encodes a record with [`forged_block`] for an offset in the first segment. It claims that all
@@ -33,13 +33,12 @@ fn forged_record(offset: usize, salt: u32) -> Vec<u8> {
 /// Returns a log whose first entry contains a forged record, and the location of that entry. The
 /// blocks `later` follow.
 fn log_with_forgery(guessed_salt: u32, later: &[Block]) -> (MemDisk, Stored) {
-    const ENTRY_HEADER_BYTES: usize = 21;
     const PADDING: [u8; 3] = [0; 3];
 
-    // A client can predict where its value lies, as this trial does.
-    let trial = block(1, 1, 1, 10, 1);
+    // Write a trial log to learn the offset of the value. A client could predict it too.
+    let trial = entry(1).of_bytes(10);
     let start = Stored::find(&log_of(std::slice::from_ref(&trial)), &trial).start;
-    let offset = start + HEADER_BYTES + ENTRY_HEADER_BYTES + PADDING.len();
+    let offset = start + HEADER_BYTES + ENTRY_FRAME_BYTES + PADDING.len();
 
     let value = [&PADDING[..], &forged_record(offset, guessed_salt)].concat();
     let mut builder = BlockBuilder::new();
@@ -59,6 +58,7 @@ fn salvaged_indexes(disk: &MemDisk) -> Vec<u64> {
 
 #[test]
 fn a_salvage_accepts_a_record_inside_a_value_only_with_the_right_salt() {
+    // Only a client that knows the salt can make a salvage find the forged entry 2.
     for (guessed_salt, expected) in [(0, &[][..]), (MemDisk::SALT, &[2])] {
         let (disk, carrier) = log_with_forgery(guessed_salt, &[]);
 
@@ -70,6 +70,8 @@ fn a_salvage_accepts_a_record_inside_a_value_only_with_the_right_salt() {
 
 #[test]
 fn a_record_inside_a_value_does_not_turn_a_torn_write_into_damage() {
+    // The forged record claims that the torn write was durable. Recovery believes that claim, and
+    // refuses to open the log, only if the salt is right.
     for (guessed_salt, can_open) in [(0, true), (MemDisk::SALT, false)] {
         let (disk, carrier) = log_with_forgery(guessed_salt, &[]);
 
@@ -83,10 +85,10 @@ fn a_record_inside_a_value_does_not_turn_a_torn_write_into_damage() {
 
 #[test]
 fn without_a_copy_of_the_salt_a_salvage_finds_the_real_records() {
-    let later = [block(2, 1, 1, 10, 2), block(3, 1, 1, 10, 3)];
+    let later = [entry(2).of_bytes(10), entry(3).of_bytes(10)];
     let (disk, carrier) = log_with_forgery(0, &later);
 
-    // The forged header is now the first one in the log.
+    // Destroy both copies of the salt, and all headers before the forged one.
     disk.remove(IDENTITY_FILE).unwrap();
     carrier.edit(|bytes| bytes[..carrier.start + HEADER_BYTES].fill(0));
 

@@ -8,41 +8,51 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use proptest::prelude::*;
 use quorate_log::{
     Choices, Disk, DiskSpace, Fault, Log, MemDisk, Operation, OperationKind, Options, ReadError,
-    SyncFailure,
+    SyncFailure, segment_number,
 };
 use quorate_raft::{EntryId, Index, Run, Term};
 
-use crate::model::{Change, Contents, IDENTITY, SMALL, append, block, open, state, sync};
-use crate::rot::segments;
+use crate::disk::{MemDiskExt, written_segments};
+use crate::headers::{ENTRY_FRAME_BYTES, FIRST_RECORD, HEADER_BYTES};
+use crate::model::{
+    Change, Contents, IDENTITY, SMALL, append, entries, entry, new_log, open, sync,
+    term_without_vote, try_sync, uncached_log, vote_for,
+};
+use crate::reading::next_entries;
 
-fn id(term: u64, index: u64) -> EntryId {
-    EntryId::new(Term::new(term), Index::new(index))
-}
+/// Limits that no read of these tests reaches.
+const ANY_COUNT: u64 = 9;
+const ANY_BYTES: u64 = 9999;
+
+/// The result of `fit` for an index outside of the log.
+const NOTHING_FITS: (u64, u64) = (0, 0);
+
+/// The size of each entry of [`log_with_entries`], including its frame.
+const ENTRY_BYTES: u64 = 821;
 
 /// Returns a log with entries 1 to `count` in term 1. Segment `n` holds entries `2n - 1` and `2n`.
-fn filled(count: u64) -> (Log<MemDisk>, MemDisk) {
-    let disk = MemDisk::new();
-    let options = Options { cache_bytes: 0, ..SMALL };
-    let (mut log, _) = Log::open(disk.clone(), IDENTITY, options).unwrap();
+fn log_with_entries(count: u64) -> (Log<MemDisk>, MemDisk) {
+    let (mut log, disk) = uncached_log();
+
     for index in 1..=count {
-        log.append(None, [&block(index, 1, 1, 800, index)]);
-        assert!(sync(&mut log));
+        log.append(None, [&entry(index).of_bytes(800)]);
+        sync(&mut log);
     }
+
     assert_eq!(log.base(), EntryId::ZERO);
     (log, disk)
 }
 
 /// Returns the numbers of the non-empty segments.
-fn written(disk: &MemDisk) -> Vec<u64> {
-    let mut names = segments(disk);
-    names.retain(|name| disk.content(name).unwrap().iter().any(|&byte| byte != 0));
-    names.iter().map(|name| u64::from_str_radix(&name[4..20], 16).unwrap()).collect()
+fn segment_numbers(disk: &MemDisk) -> Vec<u32> {
+    let number = |name: &String| segment_number(name).unwrap();
+    written_segments(disk).iter().map(number).collect()
 }
 
 /// Runs the next job, and returns its removals and directory syncs in order.
-fn removals(log: &mut Log<MemDisk>, disk: &MemDisk) -> Vec<String> {
+fn sync_and_list_removals(log: &mut Log<MemDisk>, disk: &MemDisk) -> Vec<String> {
     let before = disk.operations().len();
-    assert!(sync(log));
+    sync(log);
     let is_about_names = |operation: &&Operation| {
         matches!(operation.kind, OperationKind::Remove | OperationKind::SyncDir)
     };
@@ -54,271 +64,387 @@ fn removals(log: &mut Log<MemDisk>, disk: &MemDisk) -> Vec<String> {
 }
 
 #[test]
-fn a_compacted_log_begins_with_a_segment() {
-    let (mut log, disk) = filled(9);
-    assert_eq!(written(&disk), [1, 2, 3, 4, 5]);
+fn a_compaction_removes_only_whole_segments() {
+    let (mut log, disk) = log_with_entries(9);
+    assert_eq!(segment_numbers(&disk), [1, 2, 3, 4, 5]);
+
     log.compact(Index::new(1));
     assert_eq!(log.base(), EntryId::ZERO, "entry 2 still needs segment 1");
     assert!(log.begin_sync().is_none());
+
     log.compact(Index::new(5));
-    assert_eq!(log.base(), id(1, 4));
-    assert_eq!(log.last(), id(1, 9));
-    assert_eq!(written(&disk), [1, 2, 3, 4, 5], "a job removes them");
-    assert_eq!(removals(&mut log, &disk), ["1.seg", "sync", "2.seg", "sync"]);
-    assert_eq!(written(&disk), [3, 4, 5]);
+    assert_eq!(log.base(), entry(4).id());
+    assert_eq!(log.last(), entry(9).id());
+    assert_eq!(segment_numbers(&disk), [1, 2, 3, 4, 5], "only a job removes files");
+
+    let removals = sync_and_list_removals(&mut log, &disk);
+    assert_eq!(removals, ["1.seg", "sync", "2.seg", "sync"]);
+    assert_eq!(segment_numbers(&disk), [3, 4, 5]);
     assert!(log.begin_sync().is_none(), "nothing is left to remove");
+}
 
-    let term_at = |index| log.term_at(Index::new(index)).map(Term::value);
-    assert_eq!([3, 4, 5, 9, 10].map(term_at), [None, Some(1), Some(1), Some(1), None]);
-    let read = |from, to| log.read(Index::new(from), Index::new(to), u64::MAX);
-    assert_eq!(read(5, 6).unwrap(), [block(5, 1, 1, 800, 5)]);
-    assert_eq!(read(5, 10).unwrap().len(), 5);
-    for from in 1..=4 {
-        let error = read(from, 6).unwrap_err();
-        let is_compacted = matches!(
-            error,
-            ReadError::Compacted { from: requested, base }
-                if requested == Index::new(from) && base == Index::new(4)
-        );
-        assert!(is_compacted, "{error}");
-    }
-    assert!(matches!(read(0, 6), Err(ReadError::OutOfRange { .. })));
-    assert_eq!(log.fit(Index::new(4), 9, 9999), (0, 0));
-    assert_eq!(log.fit(Index::new(5), 2, 9999), (2, 2 * 821));
-
-    // The base is the same after reopening.
-    log.close().unwrap();
-    let (log, recovered) = open(&disk).unwrap();
-    assert_eq!(recovered.base, id(1, 4));
-    assert_eq!(recovered.runs, [Run { term: Term::new(1), count: 5 }]);
-    assert_eq!(recovered.memberships[0].0, Index::new(6));
-    assert_eq!((log.base(), log.last()), (id(1, 4), id(1, 9)));
+/// Returns a log that had entries 1 to 9, and now starts with entry 5.
+fn compacted_log() -> (Log<MemDisk>, MemDisk) {
+    let (mut log, disk) = log_with_entries(9);
+    log.compact(Index::new(5));
+    sync(&mut log);
+    (log, disk)
 }
 
 #[test]
-fn a_log_can_be_compacted_repeatedly() {
-    let (mut log, disk) = filled(9);
+fn a_compacted_log_serves_the_entries_after_its_base() {
+    let (log, _) = compacted_log();
+
+    // The term of the base, entry 4, is still known.
+    let term_at = |index| log.term_at(Index::new(index)).map(Term::value);
+    assert_eq!([3, 4, 5, 9, 10].map(term_at), [None, Some(1), Some(1), Some(1), None]);
+
+    let read = |from, to| log.read(Index::new(from), Index::new(to), u64::MAX);
+    assert_eq!(read(5, 6).unwrap(), [entry(5).of_bytes(800)]);
+    assert_eq!(read(5, 10).unwrap().len(), 5);
+
+    // `fit` returns the number of entries and their size.
+    assert_eq!(log.fit(Index::new(5), 2, ANY_BYTES), (2, 2 * ENTRY_BYTES));
+}
+
+#[test]
+fn a_compacted_log_rejects_reads_up_to_its_base() {
+    let (log, _) = compacted_log();
+    let read_from = |from| log.read(Index::new(from), Index::new(6), u64::MAX);
+
+    for index in 1..=4 {
+        let error = read_from(index).unwrap_err();
+        let ReadError::Compacted { from, base } = error else { panic!("{error}") };
+        assert_eq!(from, Index::new(index));
+        assert_eq!(base, Index::new(4));
+    }
+
+    assert!(matches!(read_from(0), Err(ReadError::OutOfRange { .. })));
+    assert_eq!(log.fit(Index::new(4), ANY_COUNT, ANY_BYTES), NOTHING_FITS);
+}
+
+#[test]
+fn a_compacted_log_has_the_same_base_after_reopening() {
+    let (log, disk) = compacted_log();
+    log.close().unwrap();
+
+    let (log, recovered) = open(&disk).unwrap();
+
+    assert_eq!(recovered.base, entry(4).id());
+    assert_eq!(recovered.runs, [Run { term: Term::new(1), count: 5 }]);
+    assert_eq!(recovered.memberships[0].0, Index::new(6));
+    assert_eq!(log.base(), entry(4).id());
+    assert_eq!(log.last(), entry(9).id());
+}
+
+#[test]
+fn a_repeated_compaction_removes_only_further_segments() {
+    let (mut log, disk) = log_with_entries(9);
     log.compact(Index::new(2));
-    assert_eq!(removals(&mut log, &disk), ["1.seg", "sync"]);
-    log.compact(Index::new(1));
-    log.compact(Index::new(2));
-    log.compact(Index::new(3));
+    let removals = sync_and_list_removals(&mut log, &disk);
+    assert_eq!(removals, ["1.seg", "sync"]);
+
+    // Entry 4 still needs segment 2, so these calls change nothing.
+    for through in 1..=3 {
+        log.compact(Index::new(through));
+    }
+
     assert!(log.begin_sync().is_none(), "there is nothing more to remove");
+
     log.compact(Index::new(9));
-    assert_eq!(log.base(), id(1, 8), "the segment that is being written stays");
-    // Compact while a job is in progress.
-    log.append(None, [&block(10, 1, 1, 800, 10), &block(11, 2, 1, 800, 11)]);
+    assert_eq!(log.base(), entry(8).id(), "the segment that is being written stays");
+}
+
+#[test]
+fn a_segment_becomes_the_first_only_after_its_job_has_finished() {
+    let (mut log, disk) = log_with_entries(9);
+    log.compact(Index::new(9));
+
+    // Entry 11 starts segment 6. Compact again while the job that writes it is in progress.
+    log.append(None, [&entry(10).of_bytes(800), &entry(11).term(2).of_bytes(800)]);
     let job = log.begin_sync().unwrap();
     log.compact(Index::new(9));
-    assert_eq!(log.base(), id(1, 8), "the job's segment may not be durable yet");
+    assert_eq!(log.base(), entry(8).id(), "the job's segment may not be durable yet");
+
     log.finish_sync(job.run().unwrap());
-    assert_eq!(written(&disk), [5, 6]);
+    assert_eq!(segment_numbers(&disk), [5, 6]);
     assert!(log.begin_sync().is_none());
-    let job = log.begin_allocate();
-    assert!(job.is_none());
+    assert!(log.begin_allocate().is_none());
+
     log.compact(Index::new(11));
-    assert_eq!(log.base(), id(1, 10));
-    assert_eq!(removals(&mut log, &disk), ["5.seg", "sync"], "earlier removals are durable");
+    let removals = sync_and_list_removals(&mut log, &disk);
+    assert_eq!(log.base(), entry(10).id());
+    assert_eq!(removals, ["5.seg", "sync"], "earlier removals are durable");
+}
+
+#[test]
+fn a_reopened_log_can_be_compacted_further() {
+    let (mut log, disk) = log_with_entries(10);
+    log.append(None, [&entry(11).term(2).of_bytes(800)]);
+    sync(&mut log);
+    log.compact(Index::new(11));
+    sync(&mut log);
     drop(log);
+
     let (mut log, recovered) = open(&disk).unwrap();
-    assert_eq!(recovered.base, id(1, 10));
+    assert_eq!(recovered.base, entry(10).id());
     assert_eq!(recovered.runs, [Run { term: Term::new(2), count: 1 }]);
-    // Compaction also works after reopening, although the log then has no memory of earlier syncs.
-    log.append(None, [&block(12, 2, 2, 700, 12)]);
-    assert!(sync(&mut log));
+
+    // These entries start segment 7, so segment 6 is no longer needed after the compaction.
+    log.append(None, [&entries(12..=13).term(2).of_bytes(700)]);
+    sync(&mut log);
     log.compact(Index::new(13));
-    assert_eq!(removals(&mut log, &disk), ["6.seg", "sync"]);
-    assert_eq!(Contents::of(&log, 1).entries.len(), 2);
+    let removals = sync_and_list_removals(&mut log, &disk);
+    assert_eq!(removals, ["6.seg", "sync"]);
+    assert_eq!(Contents::read_in_pieces(&log, 1).entries.len(), 2);
 }
 
 #[test]
 fn replaced_entries_keep_no_segment() {
-    let (mut log, disk) = filled(9);
+    let (mut log, disk) = log_with_entries(9);
+
     // The header of segment 6 records entry 10 as the last entry. A later block replaces that
     // entry.
-    log.append(Some(state(2, 1)), [&block(10, 1, 1, 800, 10)]);
-    log.append(None, [&block(11, 1, 1, 100, 11), &block(7, 2, 3, 40, 12)]);
-    assert!(sync(&mut log));
+    log.append(Some(vote_for(1).in_term(2)), [&entry(10).of_bytes(800)]);
+    log.append(None, [&entry(11).of_bytes(100), &entries(7..=9).term(2).seed(12).of_bytes(40)]);
+    sync(&mut log);
     log.compact(Index::new(6));
-    assert_eq!(log.base(), id(1, 6));
+    assert_eq!(log.base(), entry(6).id());
+
     log.compact(Index::new(7));
-    assert_eq!(log.base(), id(2, 7), "earlier entries are unknown");
+    assert_eq!(log.base(), entry(7).term(2).id(), "earlier entries are unknown");
     assert_eq!(log.term_at(Index::new(6)), None);
-    let held = Contents::of(&log, u64::MAX);
-    assert_eq!(held.entries.len(), 2);
-    assert_eq!(held.entries[0].0, id(2, 8));
-    assert!(sync(&mut log));
-    assert_eq!(written(&disk), [6]);
+
+    let contents = Contents::of(&log);
+    assert_eq!(contents.entries.len(), 2);
+    assert_eq!(contents.entries[0].id, entry(8).term(2).id());
+
+    sync(&mut log);
+    assert_eq!(segment_numbers(&disk), [6]);
+
     drop(log);
     let (log, recovered) = open(&disk).unwrap();
-    assert_eq!(recovered.base, id(2, 7));
+    assert_eq!(recovered.base, entry(7).term(2).id());
     assert_eq!(recovered.runs, [Run { term: Term::new(2), count: 2 }]);
-    assert_eq!(Contents::of(&log, u64::MAX), held);
+    assert_eq!(Contents::of(&log), contents);
 }
 
 #[test]
 fn a_reset_log_continues_after_the_snapshot() {
-    let (mut log, disk) = filled(5);
-    let before = log.append(Some(state(3, 2)), []);
-    let sequence = log.reset(id(1, 20));
-    assert!(before < sequence);
-    assert_eq!((log.base(), log.last()), (id(1, 20), id(1, 20)));
+    let (mut log, _) = log_with_entries(5);
+    let vote_sequence = log.append(Some(vote_for(2).in_term(3)), []);
+
+    let reset_sequence = log.reset(entry(20).id());
+    assert!(vote_sequence < reset_sequence);
+    assert_eq!(log.base(), entry(20).id());
+    assert_eq!(log.last(), entry(20).id());
     assert_eq!(log.term_at(Index::new(20)), Some(Term::new(1)));
     assert_eq!(log.term_at(Index::new(5)), None);
-    log.append(None, [&block(21, 3, 2, 30, 40)]);
-    let error = log.read(Index::new(20), Index::new(22), 0).unwrap_err();
-    assert!(matches!(error, ReadError::Compacted { .. }), "{error}");
-    assert_eq!(log.read(Index::new(21), Index::new(22), 0).unwrap()[0].term(), Term::new(3));
-    let held = Contents::of(&log, u64::MAX);
-    assert!(sync(&mut log));
-    assert!(log.durable() > sequence);
+
+    // Only the entries after the snapshot can be read.
+    log.append(None, [&entries(21..=22).term(3).seed(40).of_bytes(30)]);
+    let read_from = |from| log.read(Index::new(from), Index::new(22), 0);
+    assert!(matches!(read_from(20), Err(ReadError::Compacted { .. })));
+    assert_eq!(read_from(21).unwrap()[0].term(), Term::new(3));
+    assert_eq!(Contents::of(&log).entries.len(), 2);
+
+    sync(&mut log);
+    assert!(log.durable() > reset_sequence);
+}
+
+#[test]
+fn a_compaction_removes_the_segments_before_a_reset() {
+    let (mut log, disk) = log_with_entries(5);
+    log.append(Some(vote_for(2).in_term(3)), []);
+    log.reset(entry(20).id());
+    log.append(None, [&entries(21..=22).term(3).seed(40).of_bytes(30)]);
+    sync(&mut log);
+
     log.compact(Index::new(20));
-    assert!(sync(&mut log));
-    assert_eq!(written(&disk), [3]);
-    // A new segment starts right after this reset, so its header records the reset's base as the
-    // last entry.
-    log.reset(id(3, 30));
-    log.append(Some(state(4, 0)), []);
-    log.append(None, [&block(31, 4, 1, 1900, 41)]);
-    assert!(sync(&mut log));
+    sync(&mut log);
+    assert_eq!(segment_numbers(&disk), [3]);
+
+    // The large block starts a new segment right after this reset. That segment's header records
+    // the reset's base, so even the segment with the reset can be removed.
+    log.reset(entry(30).term(3).id());
+    log.append(Some(term_without_vote(4)), []);
+    log.append(None, [&entry(31).term(4).seed(41).of_bytes(1900)]);
+    sync(&mut log);
     log.compact(Index::new(30));
-    assert_eq!(log.base(), id(3, 30));
-    assert!(sync(&mut log));
-    assert_eq!(written(&disk), [4]);
+    assert_eq!(log.base(), entry(30).term(3).id());
+
+    sync(&mut log);
+    assert_eq!(segment_numbers(&disk), [4]);
+
     log.close().unwrap();
     let (log, recovered) = open(&disk).unwrap();
-    assert_eq!(recovered.hard_state, state(4, 0));
-    assert_eq!(recovered.base, id(3, 30));
+    assert_eq!(recovered.hard_state, term_without_vote(4));
+    assert_eq!(recovered.base, entry(30).term(3).id());
     assert_eq!(recovered.runs, [Run { term: Term::new(4), count: 1 }]);
     assert!(recovered.memberships.iter().all(|(index, _)| *index == Index::new(31)));
-    assert_eq!(log.last(), id(4, 31));
-    assert_eq!(held.entries.len(), 2);
+    assert_eq!(log.last(), entry(31).term(4).id());
 }
 
 #[test]
 fn a_reset_discards_entries_immediately() {
     let (mut log, _) = open(&MemDisk::new()).unwrap();
-    log.append(None, [&block(1, 1, 5, 20, 1)]);
-    log.reset(id(1, 3));
-    assert_eq!(log.last(), id(1, 3));
-    assert_eq!(log.fit(Index::new(4), 9, 999), (0, 0));
-    let error = log.read(Index::new(4), Index::new(5), 999).unwrap_err();
+    log.append(None, [&entries(1..=5).of_bytes(20)]);
+
+    log.reset(entry(3).id());
+    assert_eq!(log.last(), entry(3).id());
+    assert_eq!(log.fit(Index::new(4), ANY_COUNT, ANY_BYTES), NOTHING_FITS);
+
+    let error = log.read(Index::new(4), Index::new(5), ANY_BYTES).unwrap_err();
     assert!(matches!(error, ReadError::OutOfRange { .. }), "{error}");
-    log.append(None, [&block(4, 1, 1, 20, 2)]);
-    let blocks = log.read(Index::new(4), Index::new(5), 999).unwrap();
-    assert_eq!(blocks, [block(4, 1, 1, 20, 2)]);
-    assert!(sync(&mut log));
+
+    log.append(None, [&entry(4).seed(2).of_bytes(20)]);
+    let blocks = log.read(Index::new(4), Index::new(5), ANY_BYTES).unwrap();
+    assert_eq!(blocks, [entry(4).seed(2).of_bytes(20)]);
+
+    sync(&mut log);
     log.compact(Index::new(3));
-    assert_eq!(log.base(), id(1, 3));
+    assert_eq!(log.base(), entry(3).id());
 }
 
 #[test]
 fn a_log_with_only_votes_can_be_compacted() {
-    let disk = MemDisk::new();
-    let (mut log, _) = open(&disk).unwrap();
+    let (mut log, disk) = new_log(SMALL);
+
     for term in 1..100 {
-        log.append(Some(state(term, 1)), []);
-        assert!(sync(&mut log));
+        log.append(Some(vote_for(1).in_term(term)), []);
+        sync(&mut log);
     }
+
     log.compact(Index::ZERO);
-    assert!(sync(&mut log));
-    assert_eq!(written(&disk).len(), 1);
+    sync(&mut log);
+    assert_eq!(segment_numbers(&disk).len(), 1);
+
     drop(log);
     let (log, recovered) = open(&disk).unwrap();
-    assert_eq!(recovered.hard_state, state(99, 1));
+    assert_eq!(recovered.hard_state, vote_for(1).in_term(99));
     assert_eq!(log.base(), EntryId::ZERO);
 }
 
 #[test]
 fn a_first_segment_needs_no_opened_record() {
+    // With 40 bytes left, the `Opened` record of the second start begins segment 2. With 400, it
+    // stays in segment 1, which the compaction removes.
     for left in [40, 400] {
-        let disk = MemDisk::new();
-        let (mut log, _) = open(&disk).unwrap();
-        // Subtract the sizes of all headers, so that the block ends `left` bytes before the end of
-        // the segment.
-        log.append(None, [&block(1, 1, 1, 2048 - left - 128 - 64 - 64 - 21, 1)]);
+        let (mut log, disk) = new_log(SMALL);
+        let headers = FIRST_RECORD + HEADER_BYTES + ENTRY_FRAME_BYTES;
+        let body_bytes = usize::try_from(SMALL.segment_bytes).unwrap() - headers - left;
+        log.append(None, [&entry(1).of_bytes(body_bytes)]);
         log.close().unwrap();
+
         let (mut log, _) = open(&disk).unwrap();
-        assert_eq!(written(&disk).len(), if left < 64 { 2 } else { 1 });
-        log.append(None, [&block(2, 1, 1, 600, 2), &block(3, 1, 1, 600, 3)]);
-        assert!(sync(&mut log));
+        assert_eq!(segment_numbers(&disk).len(), if left < HEADER_BYTES { 2 } else { 1 });
+
+        log.append(None, [&entry(2).of_bytes(600), &entry(3).of_bytes(600)]);
+        sync(&mut log);
         log.compact(Index::new(1));
-        assert!(sync(&mut log));
-        assert_eq!(written(&disk), [2]);
+        sync(&mut log);
+        assert_eq!(segment_numbers(&disk), [2]);
+
         drop(log);
+
         for incarnation in 3..6 {
             let (log, recovered) = open(&disk).unwrap();
             assert_eq!(recovered.incarnation, incarnation);
             assert!(recovered.notes.is_empty());
-            assert_eq!((log.base(), log.last()), (id(1, 1), id(1, 3)));
+            assert_eq!(log.base(), entry(1).id());
+            assert_eq!(log.last(), entry(3).id());
         }
     }
 }
 
 /// Applies `misuse` to a log with 5 entries and returns the panic message.
-fn panics(misuse: impl FnOnce(&mut Log<MemDisk>)) -> String {
-    let (mut log, _) = filled(5);
+fn panic_message(misuse: impl FnOnce(&mut Log<MemDisk>)) -> String {
+    let (mut log, _) = log_with_entries(5);
     let panic = catch_unwind(AssertUnwindSafe(|| misuse(&mut log))).unwrap_err();
     (*panic.downcast::<&str>().unwrap()).to_owned()
 }
 
 #[test]
-fn misuse_panics() {
-    let not_durable = "compacted entries must be durable";
-    let message = panics(|log| {
-        log.append(None, [&block(6, 1, 1, 800, 6)]);
+fn compacting_entries_that_are_not_durable_panics() {
+    let pending_entry = panic_message(|log| {
+        log.append(None, [&entry(6).of_bytes(800)]);
         log.compact(Index::new(6));
     });
-    assert_eq!(message, not_durable);
-    assert_eq!(panics(|log| log.compact(Index::new(6))), not_durable, "beyond the last");
-    let message = panics(|log| {
-        log.reset(id(1, 6));
+    let missing_entry = panic_message(|log| log.compact(Index::new(6)));
+    let pending_reset = panic_message(|log| {
+        log.reset(entry(6).id());
         log.compact(Index::new(6));
     });
-    assert_eq!(message, not_durable);
-    let message = panics(|log| {
+
+    assert_eq!(pending_entry, "compacted entries must be durable");
+    assert_eq!(missing_entry, "compacted entries must be durable");
+    assert_eq!(pending_reset, "compacted entries must be durable");
+}
+
+#[test]
+fn replacing_the_base_entry_panics() {
+    let message = panic_message(|log| {
         log.compact(Index::new(4));
-        log.append(None, [&block(4, 2, 1, 8, 6)]);
+        log.append(None, [&entry(4).term(2).seed(6).of_bytes(8)]);
     });
+
     assert_eq!(message, "a block leaves a gap");
-    let message = panics(|log| {
+}
+
+#[test]
+fn a_reset_before_the_base_panics() {
+    let message = panic_message(|log| {
         log.compact(Index::new(4));
-        log.reset(id(1, 3));
+        log.reset(entry(3).id());
     });
+
     assert_eq!(message, "the snapshot is older than the base");
-    let message = panics(|log| {
+}
+
+#[test]
+fn a_reset_to_index_zero_panics() {
+    let message = panic_message(|log| {
         log.reset(EntryId::ZERO);
     });
+
     assert_eq!(message, "a snapshot ends with an entry");
 }
 
 #[test]
 fn a_write_to_a_full_disk_is_retried_after_a_removal() {
     for kind in [OperationKind::Write, OperationKind::Allocate, OperationKind::Create] {
-        let (mut log, disk) = filled(5);
+        let (mut log, disk) = log_with_entries(5);
         log.compact(Index::new(4));
-        log.append(None, [&block(6, 1, 1, 900, 6), &block(7, 1, 1, 3000, 7)]);
-        disk.fail(kind, 0, Fault::Full);
-        assert!(sync(&mut log));
+        log.append(None, [&entry(6).of_bytes(900), &entry(7).of_bytes(3000)]);
+
+        // The job finds the disk full, removes the compacted segments, and writes again.
+        disk.fail_next(kind, Fault::Full);
+        sync(&mut log);
+
         assert_eq!(log.durable(), log.appended());
-        assert_eq!(written(&disk)[0], 3);
-        let held = Contents::of(&log, u64::MAX);
-        let (log, _) = open(&disk.crash(&mut Choices::first())).unwrap();
-        assert_eq!(Contents::of(&log, u64::MAX), held);
+        assert_eq!(segment_numbers(&disk)[0], 3);
+
+        let contents = Contents::of(&log);
+        let (log, _) = open(&disk.crash_losing_unsynced()).unwrap();
+        assert_eq!(Contents::of(&log), contents);
     }
 }
 
 #[test]
 fn a_disk_that_stays_full_loses_no_removal() {
-    let (mut log, disk) = filled(5);
+    let (mut log, disk) = log_with_entries(5);
     log.compact(Index::new(4));
-    log.append(None, [&block(6, 1, 1, 900, 6)]);
+    log.append(None, [&entry(6).of_bytes(900)]);
+
     disk.fail_always(OperationKind::Write, Fault::Full);
     let job = log.begin_sync().unwrap();
     let Err(SyncFailure::Full { job, .. }) = job.run() else { panic!("the disk must be full") };
-    assert_eq!(written(&disk)[0], 3, "removal does not depend on the write");
-    let (early, _) = open(&disk.crash(&mut Choices::first())).unwrap();
-    assert_eq!((early.base(), early.last()), (id(1, 4), id(1, 5)));
+    assert_eq!(segment_numbers(&disk)[0], 3, "removal does not depend on the write");
+
+    let (early, _) = open(&disk.crash_losing_unsynced()).unwrap();
+    assert_eq!(early.base(), entry(4).id());
+    assert_eq!(early.last(), entry(5).id());
+
     disk.recover();
     log.finish_sync(job.run().unwrap());
     assert_eq!(log.durable(), log.appended());
@@ -327,52 +453,65 @@ fn a_disk_that_stays_full_loses_no_removal() {
 
 #[test]
 fn an_unsynced_segment_cannot_become_the_first() {
-    let (mut log, disk) = filled(10);
+    let (mut log, disk) = log_with_entries(10);
+
     // Entry 11 starts a new segment, which is not durable yet. Compaction must therefore keep the
     // previous segment.
-    log.append(None, [&block(11, 1, 1, 800, 11)]);
+    log.append(None, [&entry(11).of_bytes(800)]);
     log.compact(Index::new(10));
-    assert_eq!(log.base(), id(1, 8));
+    assert_eq!(log.base(), entry(8).id());
+
+    // The write of entry 11 fails, so the log must still open from the segment that was kept.
     disk.fail_always(OperationKind::Write, Fault::Full);
     let job = log.begin_sync().unwrap();
     let Err(SyncFailure::Full { job, .. }) = job.run() else { panic!("the disk must be full") };
-    assert_eq!(written(&disk)[0], 5);
-    let (early, _) = open(&disk.crash(&mut Choices::last())).unwrap();
-    assert_eq!((early.base(), early.last()), (id(1, 8), id(1, 10)));
+    assert_eq!(segment_numbers(&disk)[0], 5);
+
+    let (early, _) = open(&disk.crash_keeping_unsynced()).unwrap();
+    assert_eq!(early.base(), entry(8).id());
+    assert_eq!(early.last(), entry(10).id());
+
+    // Once the new segment is durable, it may become the first one.
     disk.recover();
     log.finish_sync(job.run().unwrap());
     log.compact(Index::new(10));
-    assert_eq!(log.base(), id(1, 10));
+    assert_eq!(log.base(), entry(10).id());
 }
 
 #[test]
 fn removing_segments_restores_disk_space() {
-    let (mut log, disk) = filled(4);
+    let (mut log, disk) = log_with_entries(4);
     disk.limit_space(Some(0));
     let mut index = 5;
     while log.disk_space() == DiskSpace::Enough {
-        log.append(None, [&block(index, 1, 1, 100, index)]);
-        assert!(sync(&mut log));
+        log.append(None, [&entry(index).of_bytes(100)]);
+        sync(&mut log);
         index += 1;
     }
+
+    // The job's first allocation still fails. It must try again after its removal.
     disk.limit_space(None);
     log.compact(Index::new(4));
-    disk.fail(OperationKind::Allocate, 0, Fault::Full);
-    assert!(sync(&mut log));
+    disk.fail_next(OperationKind::Allocate, Fault::Full);
+    sync(&mut log);
+
     assert_eq!(log.disk_space(), DiskSpace::Enough);
 }
 
 #[test]
 fn a_compaction_during_a_job_is_completed_by_the_next_job() {
-    let (mut log, disk) = filled(5);
-    log.append(None, [&block(6, 1, 1, 100, 6)]);
+    let (mut log, disk) = log_with_entries(5);
+    log.append(None, [&entry(6).of_bytes(100)]);
+
     let job = log.begin_sync().unwrap();
     log.compact(Index::new(4));
     log.finish_sync(job.run().unwrap());
     assert!(log.has_leftovers());
-    log.append(None, [&block(7, 1, 1, 100, 7)]);
-    assert!(sync(&mut log));
+
+    log.append(None, [&entry(7).of_bytes(100)]);
+    sync(&mut log);
     assert!(!log.has_leftovers());
+
     let last = disk.operations().pop().unwrap();
     assert_eq!(last.kind, OperationKind::SyncDir, "the job does not write again after the removal");
 }
@@ -380,22 +519,31 @@ fn a_compaction_during_a_job_is_completed_by_the_next_job() {
 #[test]
 fn a_failed_removal_is_retried() {
     for fault in [Fault::Io, Fault::Full] {
-        let (mut log, disk) = filled(9);
+        let (mut log, disk) = log_with_entries(9);
         log.compact(Index::new(8));
+
+        // The removals of segments 1 and 2 succeed, and that of segment 3 fails.
         disk.fail(OperationKind::Remove, 2, fault);
-        log.append(None, [&block(10, 1, 1, 100, 10)]);
-        assert!(sync(&mut log), "the log keeps working");
-        assert_eq!(written(&disk), [3, 4, 5]);
+        log.append(None, [&entry(10).of_bytes(100)]);
+        try_sync(&mut log).expect("the log keeps working");
+        assert_eq!(segment_numbers(&disk), [3, 4, 5]);
         assert!(log.has_leftovers());
+
         // The removal is not retried until the next compaction.
         assert!(log.begin_sync().is_none());
-        log.append(None, [&block(11, 1, 1, 100, 11)]);
-        assert_eq!(removals(&mut log, &disk), [""; 0]);
-        let (early, recovered) = open(&disk.crash(&mut Choices::first())).unwrap();
-        assert_eq!((recovered.base, early.last()), (id(1, 4), id(1, 11)));
+
+        log.append(None, [&entry(11).of_bytes(100)]);
+        let removals = sync_and_list_removals(&mut log, &disk);
+        assert!(removals.is_empty(), "{removals:?}");
+
+        let (early, recovered) = open(&disk.crash_losing_unsynced()).unwrap();
+        assert_eq!(recovered.base, entry(4).id());
+        assert_eq!(early.last(), entry(11).id());
+
         log.compact(Index::new(8));
-        assert_eq!(removals(&mut log, &disk), ["3.seg", "sync", "4.seg", "sync"]);
-        assert_eq!(log.base(), id(1, 8));
+        let removals = sync_and_list_removals(&mut log, &disk);
+        assert_eq!(removals, ["3.seg", "sync", "4.seg", "sync"]);
+        assert_eq!(log.base(), entry(8).id());
         assert!(!log.has_leftovers());
     }
 }
@@ -404,30 +552,32 @@ fn a_failed_removal_is_retried() {
 fn removal_skips_a_missing_segment() {
     // The segment is already missing. An operator may have deleted it, or an earlier removal
     // succeeded despite reporting an error.
-    let (mut log, disk) = filled(5);
+    let (mut log, disk) = log_with_entries(5);
     log.compact(Index::new(4));
     disk.remove("log-0000000000000001.seg").unwrap();
-    assert_eq!(removals(&mut log, &disk), ["1.seg", "sync", "2.seg", "sync"]);
-    assert_eq!(written(&disk), [3]);
+
+    let removals = sync_and_list_removals(&mut log, &disk);
+
+    assert_eq!(removals, ["1.seg", "sync", "2.seg", "sync"]);
+    assert_eq!(segment_numbers(&disk), [3]);
 }
 
 #[test]
 fn a_failed_sync_of_a_removal_stops_the_log() {
+    // The job removes two segments, and syncs the directory after each.
     for skip in 0..2 {
-        let (mut log, disk) = filled(5);
+        let (mut log, disk) = log_with_entries(5);
         log.compact(Index::new(4));
+
         disk.fail(OperationKind::SyncDir, skip, Fault::Io);
-        assert!(!sync(&mut log));
+        try_sync(&mut log).unwrap_err();
         assert!(log.is_stopped(), "no later sync of the directory can be trusted");
         drop(log);
-        let mut choices = Choices::first();
-        loop {
-            let (log, recovered) = open(&disk.crash(&mut choices)).unwrap();
-            assert_eq!(log.last(), id(1, 5));
-            assert!(recovered.base <= id(1, 4));
-            if !choices.advance() {
-                break;
-            }
+
+        for crashed in disk.all_crashes() {
+            let (log, recovered) = open(&crashed).unwrap();
+            assert_eq!(log.last(), entry(5).id());
+            assert!(recovered.base <= entry(4).id());
         }
     }
 }
@@ -487,26 +637,26 @@ proptest! {
         let options = Options { cache_bytes, ..SMALL };
         let mut disk = MemDisk::new();
         let (mut log, _) = Log::open(disk.clone(), IDENTITY, options).unwrap();
-let mut model = Contents::default();
-let mut durable = Contents::default();
+
+        // The model holds all changes, and `durable` holds those that a crash must keep. No entry
+        // after `covered` may be discarded.
+        let mut model = Contents::default();
+        let mut durable = Contents::default();
         let mut covered = Index::ZERO;
+
         for (number, action) in (1..).zip(actions) {
             match action {
                 Action::Append { back, count, length, is_new_term } => {
-                    let last = log.last().index.value();
-                    let first = last - back.min(last - log.base().index.value()) + 1;
-                    let before = log.term_at(Index::new(first - 1)).unwrap().value();
-                    let later = log.last().term.value() + 1;
-                    let is_new = is_new_term || first <= last || before == 0;
-                    let term = if is_new { later } else { before };
-                    let change = Change::Entries(block(first, term, count, length, number));
+                    let next = next_entries(&log, back, count, is_new_term);
+                    let change = Change::Entries(next.seed(number).of_bytes(length));
                     append(&mut log, std::slice::from_ref(&change));
                     model.apply(&change);
                 }
                 Action::Compact { back } => {
                     let through = log.last().index.value().saturating_sub(back);
+
                     // Only durable entries may be compacted.
-                    prop_assert!(sync(&mut log));
+                    sync(&mut log);
                     durable = model.clone();
                     covered = covered.max(Index::new(through));
                     log.compact(Index::new(through));
@@ -520,7 +670,7 @@ let mut durable = Contents::default();
                     covered = covered.max(index);
                 }
                 Action::Sync => {
-                    prop_assert!(sync(&mut log));
+                    sync(&mut log);
                     durable = model.clone();
                 }
                 Action::Reopen | Action::Crash => {
@@ -535,13 +685,14 @@ let mut durable = Contents::default();
                     let (opened, recovered) = Log::open(disk.clone(), IDENTITY, options).unwrap();
                     log = opened;
                     prop_assert_eq!(recovered.base, log.base());
+
                     let count: u64 = recovered.runs.iter().map(|run| run.count).sum();
                     prop_assert_eq!(log.base().index.plus(count), log.last().index);
                 }
             }
-            let held = Contents::of(&log, 300);
+            let contents = Contents::read_in_pieces(&log, 300);
             prop_assert!(log.base().index <= covered);
-            prop_assert_eq!(model.compacted_to(log.base()), Some(held));
+            prop_assert_eq!(model.compacted_to(log.base()), Some(contents));
             prop_assert_eq!(log.term_at(log.base().index), Some(log.base().term));
         }
     }

@@ -3,7 +3,7 @@
 use quorate_log::FormatError::{Blank, Checksum, OutOfOrder, OutOfRange, Stale};
 use quorate_log::{Disk, FormatError, MemDisk, Note, OpenError};
 
-use crate::model::{IDENTITY, block, open};
+use crate::model::{IDENTITY, entry, open};
 use Outcome::{Clean, Damaged, Torn};
 use Part::{Block, Garbage, Marker, Opened, Segment, Vote, Zeros};
 
@@ -12,14 +12,23 @@ use Part::{Block, Garbage, Marker, Opened, Segment, Vote, Zeros};
 enum Part {
     /// The start of a file.
     Segment(Header),
-    /// The first record of this incarnation.
-    Opened(u32),
-    /// A hard state with this incarnation and this `synced` position.
-    Vote(u32, u64),
-    /// A marker with this `synced` position.
-    Marker(u64),
-    /// A block of one entry with this index.
-    Block(u64),
+    /// The first record of an incarnation, which begins each time the log is opened.
+    Opened {
+        incarnation: u32,
+    },
+    /// A hard state. `synced` is the durable end of the log at the time of its write.
+    Vote {
+        incarnation: u32,
+        synced: u64,
+    },
+    /// A marker, which proves that the log was durable up to `synced`.
+    Marker {
+        synced: u64,
+    },
+    /// A block of one entry.
+    Block {
+        index: u64,
+    },
     Zeros(usize),
     Garbage,
 }
@@ -45,7 +54,7 @@ const FIRST: Header = Header {
 };
 
 /// The header that continues a new log.
-const SECOND: Header = Header { number: 2, previous_end: at(1, 192), ..FIRST };
+const SECOND: Header = Header { number: 2, previous_end: NEW_LOG_END, ..FIRST };
 
 /// The result of opening a log, with the reported position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,6 +64,16 @@ enum Outcome {
     Damaged(u64, FormatError),
 }
 
+/// The first record of a new log.
+const OPENED: Part = Opened { incarnation: 1 };
+
+/// The end of a new log, which has a segment header and an `Opened` record.
+const NEW_LOG_END: u64 = at(1, 192);
+
+/// The position after one further record without a body.
+const AFTER_NEXT_RECORD: u64 = at(1, 256);
+
+/// Encodes a position in the log.
 const fn at(segment: u32, offset: u64) -> u64 {
     (segment as u64) << 32 | offset
 }
@@ -66,11 +85,14 @@ fn name(number: u32) -> String {
 fn segment_header(header: Header) -> Vec<u8> {
     let Header { number, member, previous_end, synced, last_index, term } = header;
     let mut fields = 2_u32.to_le_bytes().to_vec();
-    // The number shares its eight bytes with the incarnation, which is 1.
+
+    // The segment number and the incarnation, which is 1, are packed like a position.
     let numbers = at(1, number.into());
+
     for field in [IDENTITY.cluster, member, numbers, previous_end, synced, last_index, 0, term] {
         fields.extend(field.to_le_bytes());
     }
+
     fields.extend(
         [0, 0, 0, IDENTITY.directory, MemDisk::SALT.into(), 0].map(u64::to_le_bytes).concat(),
     );
@@ -83,10 +105,10 @@ fn encode(part: Part, position: u64) -> Vec<u8> {
         Segment(header) => return segment_header(header),
         Zeros(length) => return vec![0; length],
         Garbage => return vec![0xab; 64],
-        Opened(incarnation) => (1, incarnation, 0, 0, Vec::new()),
-        Vote(incarnation, synced) => (2, incarnation, synced, 0, Vec::new()),
-        Block(first) => (3, 1, 0, first, block(1, 1, 1, 3, 2).bytes().to_vec()),
-        Marker(synced) => (4, 1, synced, 0, Vec::new()),
+        Opened { incarnation } => (1, incarnation, 0, 0, Vec::new()),
+        Vote { incarnation, synced } => (2, incarnation, synced, 0, Vec::new()),
+        Block { index } => (3, 1, 0, index, entry(1).seed(2).of_bytes(3).bytes().to_vec()),
+        Marker { synced } => (4, 1, synced, 0, Vec::new()),
     };
     let length = u32::try_from(body.len()).unwrap();
     let fields = [
@@ -113,6 +135,7 @@ fn recover(parts: &[Part]) -> Outcome {
         bytes.extend(encode(*part, at(number, bytes.len().try_into().unwrap())));
         disk.set_content(&name(number), bytes);
     }
+
     let position = |file: &str, offset| {
         let digits = file.strip_prefix("memory/log-").unwrap().strip_suffix(".seg").unwrap();
         at(u32::from_str_radix(digits, 16).unwrap(), offset)
@@ -127,26 +150,28 @@ fn recover(parts: &[Part]) -> Outcome {
     }
 }
 
-/// Checks the outcome of parts that follow a new log, which ends at offset 192.
-fn check(cases: &[(&[Part], Outcome)]) {
+/// Appends the parts of each case to a new log, and checks the outcome of opening it.
+fn assert_outcomes(cases: &[(&[Part], Outcome)]) {
     for (parts, outcome) in cases {
-        assert_eq!(
-            recover(&[&[Segment(FIRST), Opened(1)], *parts].concat()),
-            *outcome,
-            "{parts:?}"
-        );
+        assert_eq!(recover(&[&[Segment(FIRST), OPENED], *parts].concat()), *outcome, "{parts:?}");
     }
 }
 
 #[test]
 fn a_log_ends_cleanly_before_zeros_markers_and_earlier_incarnations() {
-    check(&[
+    assert_outcomes(&[
         (&[], Clean),
-        (&[Block(1), Zeros(64)], Clean),
-        (&[Marker(at(1, 192))], Clean),
-        (&[Opened(2), Vote(1, 0)], Clean),
-        (&[Opened(2), Zeros(64), Vote(1, 0)], Clean),
-        (&[Opened(2), Segment(Header { previous_end: at(1, 256), ..SECOND })], Clean),
+        (&[Block { index: 1 }, Zeros(64)], Clean),
+        (&[Marker { synced: NEW_LOG_END }], Clean),
+        (&[Opened { incarnation: 2 }, Vote { incarnation: 1, synced: 0 }], Clean),
+        (&[Opened { incarnation: 2 }, Zeros(64), Vote { incarnation: 1, synced: 0 }], Clean),
+        (
+            &[
+                Opened { incarnation: 2 },
+                Segment(Header { previous_end: AFTER_NEXT_RECORD, ..SECOND }),
+            ],
+            Clean,
+        ),
         (&[Segment(SECOND)], Clean),
         // Segment numbers start at 1, so this file is not part of the log.
         (&[Segment(Header { number: 0, ..FIRST })], Clean),
@@ -155,37 +180,58 @@ fn a_log_ends_cleanly_before_zeros_markers_and_earlier_incarnations() {
 
 #[test]
 fn an_incomplete_write_is_torn_unless_later_data_proves_that_it_was_durable() {
-    let end = at(1, 192);
-    let later = at(1, 256);
+    // Each log breaks off at `end`. A later header proves that the lost record was durable if its
+    // `synced` lies past `end`.
+    let end = NEW_LOG_END;
+    let later = AFTER_NEXT_RECORD;
     let second = Header { previous_end: later, ..SECOND };
     let third = Header { number: 3, synced: later, ..second };
-    check(&[
+
+    assert_outcomes(&[
         (&[Garbage], Torn(end, Checksum)),
-        (&[Garbage, Marker(later)], Damaged(end, Checksum)),
-        (&[Opened(1)], Torn(end, Stale)),
+        (&[Garbage, Marker { synced: later }], Damaged(end, Checksum)),
+        (&[Opened { incarnation: 1 }], Torn(end, Stale)),
         (&[Zeros(64), Segment(Header { synced: end, ..second })], Torn(end, Blank)),
         (&[Zeros(64), Segment(Header { synced: later, ..second })], Damaged(end, Blank)),
         (&[Zeros(64), Segment(third)], Damaged(end, Blank)),
+        // The segment of another member proves nothing.
         (&[Zeros(64), Segment(Header { member: 9, ..third })], Clean),
     ]);
+}
+
+#[test]
+fn the_proof_of_durability_is_found_at_any_distance() {
     // Recovery reads 256 KiB at a time, and the proof may lie across or beyond that boundary.
-    for gap in [8, 64, (256 << 10) - 64, (256 << 10) - 8, 256 << 10, 600 << 10] {
-        check(&[
-            (&[Zeros(gap), Vote(1, end)], Torn(end, if gap < 64 { Checksum } else { Blank })),
-            (&[Garbage, Zeros(gap), Vote(1, later)], Damaged(end, Checksum)),
+    const WINDOW: usize = 256 << 10;
+    let end = NEW_LOG_END;
+    let later = AFTER_NEXT_RECORD;
+
+    for gap in [8, 64, WINDOW - 64, WINDOW - 8, WINDOW, 600 << 10] {
+        // A gap that is shorter than a header makes the next header look corrupt, not blank.
+        let what = if gap < 64 { Checksum } else { Blank };
+        assert_outcomes(&[
+            (&[Zeros(gap), Vote { incarnation: 1, synced: end }], Torn(end, what)),
+            (
+                &[Garbage, Zeros(gap), Vote { incarnation: 1, synced: later }],
+                Damaged(end, Checksum),
+            ),
         ]);
     }
 }
 
 #[test]
 fn valid_data_that_contradicts_the_log_is_damage() {
-    let record = Damaged(at(1, 192), OutOfOrder);
+    let record = Damaged(NEW_LOG_END, OutOfOrder);
     let header = Damaged(at(2, 0), OutOfOrder);
-    check(&[
-        (&[Vote(2, 0)], record),
-        (&[Vote(1, at(1, 200))], record),
-        (&[Block(0)], record),
-        (&[Block(2)], record),
+
+    assert_outcomes(&[
+        // The incarnation was never opened, or the record was durable before its write.
+        (&[Vote { incarnation: 2, synced: 0 }], record),
+        (&[Vote { incarnation: 1, synced: at(1, 200) }], record),
+        // The log must start with entry 1.
+        (&[Block { index: 0 }], record),
+        (&[Block { index: 2 }], record),
+        // The header disagrees with the empty log before it, or was durable before its write.
         (&[Segment(Header { last_index: 1, ..SECOND })], header),
         (&[Segment(Header { term: 1, ..SECOND })], header),
         (&[Segment(Header { synced: at(2, 128), ..SECOND })], header),
@@ -194,21 +240,28 @@ fn valid_data_that_contradicts_the_log_is_damage() {
 
 #[test]
 fn the_first_segment_needs_a_valid_header() {
-    assert_eq!(recover(&[Garbage, Garbage, Opened(1)]), Damaged(at(1, 0), Checksum));
+    assert_eq!(recover(&[Garbage, Garbage, OPENED]), Damaged(at(1, 0), Checksum));
+
+    // Segment 1 cannot continue an earlier one.
     let continued = Segment(Header { previous_end: at(0, 192), ..FIRST });
-    assert_eq!(recover(&[continued, Opened(1)]), Damaged(at(1, 0), OutOfOrder));
+    assert_eq!(recover(&[continued, OPENED]), Damaged(at(1, 0), OutOfOrder));
 }
 
 #[test]
-fn counters_that_could_overflow_are_damage() {
-    check(&[
-        (&[Segment(SECOND), Opened(u32::MAX - 1)], Clean),
-        (&[Opened(u32::MAX)], Damaged(at(1, 256), OutOfRange)),
+fn an_incarnation_that_could_overflow_is_damage() {
+    assert_outcomes(&[
+        (&[Segment(SECOND), Opened { incarnation: u32::MAX - 1 }], Clean),
+        (&[Opened { incarnation: u32::MAX }], Damaged(AFTER_NEXT_RECORD, OutOfRange)),
     ]);
+}
+
+#[test]
+fn a_segment_number_that_could_overflow_is_damage() {
     let highest = 1 << 31;
     let rejected = Damaged(at(highest + 1, 0), OutOfRange);
+
     for (number, outcome) in [(highest, Clean), (highest + 1, rejected)] {
         let header = Header { number, previous_end: at(number - 1, 192), ..FIRST };
-        assert_eq!(recover(&[Segment(header), Opened(1)]), outcome);
+        assert_eq!(recover(&[Segment(header), OPENED]), outcome);
     }
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use proptest::prelude::*;
 use quorate_log::{Choices, Disk, DiskFile, Fault, MemDisk, MemFile, OperationKind};
 
+use crate::disk::MemDiskExt;
 use crate::memory::naive::{Naive, WriteOutcome, misdirect};
 
 const SECTOR: usize = MemDisk::SECTOR_BYTES;
@@ -68,14 +69,14 @@ fn wide(number: usize) -> u64 {
 
 /// The disk, its model, and the open handles of both.
 #[derive(Default)]
-struct Both {
+struct DiskAndModel {
     disk: MemDisk,
     naive: Naive,
     handles: Vec<(MemFile, usize)>,
     writes: u8,
 }
 
-impl Both {
+impl DiskAndModel {
     fn step(&mut self, step: &Step) {
         let Self { disk, naive, handles, writes: _ } = self;
         match *step {
@@ -88,6 +89,7 @@ impl Both {
                 let to = name_of(to);
                 let file = naive.find(&from);
                 assert_eq!(disk.rename(&from, &to).is_ok(), file.is_some());
+
                 if let Some(file) = file {
                     naive.change((Some(from), Some((to, file))));
                 }
@@ -96,6 +98,7 @@ impl Both {
                 let name = name_of(name);
                 let file = naive.find(&name);
                 assert_eq!(disk.remove(&name).is_ok(), file.is_some());
+
                 if file.is_some() {
                     naive.change((Some(name), None));
                 }
@@ -105,7 +108,7 @@ impl Both {
                 naive.sync_dir();
             }
             Step::SyncDir { fails: true } => {
-                disk.fail(OperationKind::SyncDir, 0, Fault::Io);
+                disk.fail_next(OperationKind::SyncDir, Fault::Io);
                 disk.sync_dir().unwrap_err();
             }
             Step::Write { file, offset, bytes, outcome } => {
@@ -119,7 +122,7 @@ impl Both {
             Step::Sync { file, fails } => {
                 let Some((handle, at)) = pick(handles, file) else { return };
                 if fails {
-                    disk.fail(OperationKind::SyncData, 0, Fault::Io);
+                    disk.fail_next(OperationKind::SyncData, Fault::Io);
                     naive.files[*at].versions.clear();
                 } else {
                     naive.files[*at].sync();
@@ -159,7 +162,7 @@ impl Both {
         self.writes = self.writes.wrapping_add(1);
         let bytes = vec![self.writes; bytes];
         match outcome {
-            WriteOutcome::Half => self.disk.fail(OperationKind::Write, 0, Fault::Io),
+            WriteOutcome::Half => self.disk.fail_next(OperationKind::Write, Fault::Io),
             WriteOutcome::Lost if !bytes.is_empty() => self.disk.lose_write(0),
             WriteOutcome::Misdirected { by }
                 if !bytes.is_empty()
@@ -167,35 +170,48 @@ impl Both {
             {
                 self.disk.misdirect_write(0, wide(by));
             }
+
             // Inject no fault that cannot affect this write, because the disk would apply it to the
             // next write instead.
             WriteOutcome::Good | WriteOutcome::Lost | WriteOutcome::Misdirected { .. } => {}
         }
         let result = handle.write_at(&bytes, wide(offset));
         assert_eq!(result.is_err(), matches!(outcome, WriteOutcome::Half));
+
         file.write(&bytes, offset, outcome);
     }
 
-    fn check(&self, seed: u64) {
+    fn assert_equal(&self, seed: u64) {
         let Self { disk, naive, handles, writes: _ } = self;
         assert_eq!(contents(disk), naive.contents());
         assert_eq!(disk.crash_ways(), naive.crash_ways());
+
         for (handle, at) in handles {
             let file = &naive.files[*at];
+
             for (sector, bytes) in (0..).zip(file.seen.chunks(MemDisk::SECTOR_BYTES)) {
                 let mut buffer = [0xaa; MemDisk::SECTOR_BYTES];
                 let read = handle.read_at(&mut buffer, wide(sector * MemDisk::SECTOR_BYTES));
                 assert_eq!(read.is_err(), file.broken.contains(&sector));
-                assert!(read.is_err() || buffer[..read.unwrap()] == *bytes);
+
+                if let Ok(count) = read {
+                    assert_eq!(buffer[..count], *bytes);
+                }
             }
         }
+
+        // A crash must have the same outcome on the disk, on a fork of it, and in the model.
         let fork = disk.fork();
         let choices = [Choices::first(), Choices::last(), Choices::seeded(seed)];
+
         for mut choices in choices {
             let expected = naive.crash(&mut choices.clone()).contents();
             assert_eq!(contents(&fork.crash(&mut choices.clone())), expected);
             assert_eq!(contents(&disk.crash(&mut choices)), expected);
-            assert!(disk.unsynced() || expected == naive.contents());
+
+            if !disk.unsynced() {
+                assert_eq!(expected, naive.contents(), "a crash lost synced data");
+            }
         }
     }
 }
@@ -219,10 +235,11 @@ proptest! {
 
     #[test]
     fn a_disk_in_memory_is_like_the_naive_one(steps in steps(), seed in 0..u64::MAX / 2) {
-        let mut both = Both::default();
+        let mut pair = DiskAndModel::default();
+
         for (seed, step) in (seed..).zip(&steps) {
-            both.step(step);
-            both.check(seed);
+            pair.step(step);
+            pair.assert_equal(seed);
         }
     }
 }

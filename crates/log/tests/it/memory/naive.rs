@@ -51,6 +51,7 @@ impl File {
         if matches!(outcome, WriteOutcome::Lost) {
             return;
         }
+
         for (sector, version) in (0..).zip(self.seen.chunks(SECTOR)) {
             let start = sector * SECTOR;
             let end = (sector + 1) * SECTOR;
@@ -65,6 +66,7 @@ impl File {
         for (sector, versions) in std::mem::take(&mut self.versions) {
             self.keep(sector, versions.last().unwrap());
         }
+
         self.length_durable = self.durable.len();
     }
 
@@ -78,11 +80,13 @@ impl File {
         }
         self.seen[offset] ^= mask;
         self.durable[offset] ^= mask;
+
         for version in self.versions.entry(offset / SECTOR).or_default() {
             if let Some(byte) = version.get_mut(offset % SECTOR) {
                 *byte ^= mask;
             }
         }
+
         self.versions.retain(|_, versions| !versions.is_empty());
         true
     }
@@ -93,11 +97,13 @@ impl File {
             true => self.seen.len(),
             false => self.length_durable,
         };
+
         for (sector, versions) in std::mem::take(&mut self.versions) {
             if let Some(kept) = choices.pick(versions.len() + 1).checked_sub(1) {
                 self.keep(sector, &versions[kept]);
             }
         }
+
         self.durable.truncate(length);
         self.length_durable = length;
         self.seen.clone_from(&self.durable);
@@ -173,11 +179,13 @@ impl Naive {
     #[must_use]
     pub fn crash(&self, choices: &mut Choices) -> Self {
         let mut crashed = self.clone();
+
         for change in std::mem::take(&mut crashed.changes) {
             if choices.pick(2) == 1 {
                 apply(&change, &mut crashed.durable);
             }
         }
+
         crashed.seen.clone_from(&crashed.durable);
         crashed.files.iter_mut().for_each(|file| file.crash(choices));
         crashed

@@ -3,11 +3,13 @@
 use std::io::{self, Write};
 
 use quorate_log::{
-    Choices, Fault, MemDisk, OperationKind, SnapshotError, SnapshotWriter, prune, snapshots,
-    sweep_snapshots,
+    Fault, MemDisk, OperationKind, SnapshotError, SnapshotWriter, prune, snapshots, sweep_snapshots,
 };
 
-use crate::snapshot::{IDENTITY, PAYLOAD, Sample, listed, read, send};
+use crate::disk::MemDiskExt;
+use crate::snapshot::{
+    IDENTITY, PAYLOAD_BYTES, PiecesOf, Sample, junk, listed, name, read, send_rest, send_until,
+};
 
 const KINDS: [OperationKind; 7] = [
     OperationKind::Read,
@@ -19,8 +21,8 @@ const KINDS: [OperationKind; 7] = [
     OperationKind::SyncDir,
 ];
 
-/// Fails each operation of `work` in turn, on a disk that holds `old`. Checks that `old` survives
-/// and that a retry succeeds. Returns the number of failures.
+/// Fails each operation of `work` in turn, on a disk that holds `old` and the files that `prepare`
+/// adds. Checks that `old` survives and that a retry succeeds. Returns the number of failures.
 fn fail_everywhere(
     kinds: &[OperationKind],
     fault: Fault,
@@ -32,18 +34,22 @@ fn fail_everywhere(
     for &kind in kinds {
         let mut skip = 0;
         let mut successes = 0;
+
         // `work` tolerates some faults, so one success does not prove that all its operations were
         // tested.
         while successes < 4 {
             let disk = MemDisk::new();
             old.write(&disk).unwrap();
             prepare(&disk);
+
             disk.fail(kind, skip, fault);
             let failed = work(&disk);
             disk.recover();
-            for disk in [&disk, &disk.crash(&mut Choices::first())] {
+
+            for disk in [&disk, &disk.crash_losing_unsynced()] {
                 assert!(listed(disk).contains(old), "{kind:?} {skip}: {failed:?}");
             }
+
             if let Err(error) = failed {
                 assert!(error.contains("memory/"), "{error}");
                 failures += 1;
@@ -54,6 +60,7 @@ fn fail_everywhere(
             skip += 1;
         }
     }
+
     failures
 }
 
@@ -61,11 +68,13 @@ fn fail_everywhere(
 #[test]
 fn a_snapshot_cannot_finish_after_a_failed_sync() {
     let disk = MemDisk::new();
-    let last_included = Sample::new(5, 0).last_included;
+    let last_included = Sample::at(5).last_included;
     let mut writer = SnapshotWriter::create(&disk, IDENTITY, last_included, b"meta").unwrap();
-    disk.fail(OperationKind::SyncData, 0, Fault::Io);
+
+    disk.fail_next(OperationKind::SyncData, Fault::Io);
     let body = vec![7; 16 << 20];
     writer.write_all(&body).expect_err("a large body is synced periodically");
+
     let again = writer.write_all(&body).and_then(|()| writer.finish().map(drop));
     again.expect_err("durability is unknown");
     assert_eq!(listed(&disk), []);
@@ -73,20 +82,25 @@ fn a_snapshot_cannot_finish_after_a_failed_sync() {
 
 #[test]
 fn a_failing_disk_under_a_writer_harms_no_other_snapshot() {
-    let old = Sample::new(5, 100);
-    let new = Sample::new(6, PAYLOAD + 100);
+    let old = Sample::at(5).with_body_bytes(100);
+    let new = Sample::at(6).with_body_bytes(PAYLOAD_BYTES + 100);
+
+    // A leftover temporary file makes the writer remove a file too.
     let prepare = |disk: &MemDisk| {
-        disk.set_content(&crate::snapshot::name(new.last_included, "tmp"), vec![1; 600]);
+        disk.set_content(&name(new.last_included, "tmp"), junk());
     };
+
     for fault in [Fault::Io, Fault::Full, Fault::Quota] {
         let failures = fail_everywhere(&KINDS, fault, &old, prepare, |disk| {
             let written = new.write(disk).map_err(|error| error.to_string())?;
             disk.recover();
-            new.check(&written);
-            let found = listed(&disk.crash(&mut Choices::first()));
+            new.assert_stored_in(&written);
+
+            let found = listed(&disk.crash_losing_unsynced());
             assert_eq!(found, [new.clone(), old.clone()]);
             Ok(())
         });
+
         // There are four writes, a creation, a sync, a rename, a removal and two directory syncs.
         assert!(failures >= 4 + 1 + 1 + 1 + 1 + 2, "{failures}");
     }
@@ -94,11 +108,14 @@ fn a_failing_disk_under_a_writer_harms_no_other_snapshot() {
 
 #[test]
 fn a_writer_that_failed_leaves_no_file_that_fills_the_disk() {
-    let new = Sample::new(6, PAYLOAD + 100);
+    let new = Sample::at(6).with_body_bytes(PAYLOAD_BYTES + 100);
+
     for kind in [OperationKind::Write, OperationKind::SyncData, OperationKind::Rename] {
         let disk = MemDisk::new();
-        disk.fail(kind, 0, Fault::Full);
+        disk.fail_next(kind, Fault::Full);
+
         let error = new.write(&disk).unwrap_err();
+
         assert_eq!(error.kind(), io::ErrorKind::StorageFull, "{error}");
         assert_eq!(disk.files(), [], "{kind:?}");
     }
@@ -106,25 +123,27 @@ fn a_writer_that_failed_leaves_no_file_that_fills_the_disk() {
 
 #[test]
 fn a_failing_disk_under_a_receiver_harms_no_other_snapshot() {
-    let old = Sample::new(5, 100);
-    let new = Sample::new(6, 2 * PAYLOAD);
-    let other = Sample::new(7, 100);
+    let old = Sample::at(5).with_body_bytes(100);
+    let new = Sample::at(6).with_body_bytes(2 * PAYLOAD_BYTES);
+    let other = Sample::at(7).with_body_bytes(100);
+
     for fault in [Fault::Io, Fault::Full, Fault::Quota] {
         // The disk holds a partial download: of another snapshot in the first round, and of `new`
         // in the second.
         for before in [&other, &new] {
             let prepare = |disk: &MemDisk| {
-                let mut part = before.begin(disk).unwrap();
-                send(&mut part, &before.bytes(), 100_000, 100).unwrap();
+                let mut download = before.begin(disk).unwrap();
+                send_until(&mut download, &before.bytes(), 100, PiecesOf(100_000)).unwrap();
             };
             let failures = fail_everywhere(&KINDS, fault, &old, prepare, |disk| {
-                let received = match new.receive(disk, 50_000) {
+                let received = match new.receive(disk, PiecesOf(50_000)) {
                     Err(error @ SnapshotError::Io { .. }) => return Err(error.to_string()),
                     received => received.unwrap(),
                 };
                 disk.recover();
-                new.check(&received);
-                let found = listed(&disk.crash(&mut Choices::first()));
+                new.assert_stored_in(&received);
+
+                let found = listed(&disk.crash_losing_unsynced());
                 assert_eq!(found, [new.clone(), old.clone()]);
                 Ok(())
             });
@@ -136,80 +155,101 @@ fn a_failing_disk_under_a_receiver_harms_no_other_snapshot() {
 #[test]
 fn a_failed_download_write_can_be_retried() {
     let disk = MemDisk::new();
-    let sample = Sample::new(6, 1000);
+    let sample = Sample::at(6).with_body_bytes(1000);
     let bytes = sample.bytes();
-    let mut part = sample.begin(&disk).unwrap();
+    let mut download = sample.begin(&disk).unwrap();
+
     disk.limit_space(Some(500));
-    let error = send(&mut part, &bytes, 100, u64::MAX).unwrap_err();
+    let error = send_rest(&mut download, &bytes, PiecesOf(100)).unwrap_err();
     let SnapshotError::Io { offset: 500, error, .. } = error else { panic!("{error}") };
     assert_eq!(error.kind(), io::ErrorKind::StorageFull);
-    assert_eq!(part.received(), 500);
+    assert_eq!(download.received(), 500);
+
     disk.limit_space(None);
-    send(&mut part, &bytes, 100, u64::MAX).unwrap();
-    sample.check(&part.finish(IDENTITY).unwrap());
+    send_rest(&mut download, &bytes, PiecesOf(100)).unwrap();
+    sample.assert_stored_in(&download.finish(IDENTITY).unwrap());
 }
 
 #[test]
 fn a_part_whose_sync_failed_is_received_again() {
     let disk = MemDisk::new();
-    let sample = Sample::new(6, PAYLOAD + 9);
-    disk.fail(OperationKind::SyncData, 0, Fault::Io);
-    let error = sample.receive(&disk, 10_000).unwrap_err();
+    let sample = Sample::at(6).with_body_bytes(PAYLOAD_BYTES + 9);
+
+    disk.fail_next(OperationKind::SyncData, Fault::Io);
+    let error = sample.receive(&disk, PiecesOf(10_000)).unwrap_err();
     assert!(matches!(error, SnapshotError::Io { .. }), "{error}");
     assert_eq!(disk.files(), []);
-    sample.receive(&disk, 10_000).unwrap();
-    assert_eq!(listed(&disk.crash(&mut Choices::first())), [sample]);
+
+    sample.receive(&disk, PiecesOf(10_000)).unwrap();
+    assert_eq!(listed(&disk.crash_losing_unsynced()), [sample]);
 }
 
 #[test]
 fn a_download_with_an_unreadable_sector_starts_over() {
-    let sample = Sample::new(6, PAYLOAD + 9);
+    let sample = Sample::at(6).with_body_bytes(PAYLOAD_BYTES + 9);
+
+    // These sectors hold the header, the start of the first chunk, and the end of the file.
     for sector in [0, 3, 128] {
         let disk = MemDisk::new();
-        send(&mut sample.begin(&disk).unwrap(), &sample.bytes(), 10_000, u64::MAX).unwrap();
+        send_rest(&mut sample.begin(&disk).unwrap(), &sample.bytes(), PiecesOf(10_000)).unwrap();
+
         disk.break_sector(&sample.part(), sector);
         assert_eq!(sample.begin(&disk).unwrap().received(), 0);
-        sample.check(&sample.receive(&disk, 10_000).unwrap());
+        sample.assert_stored_in(&sample.receive(&disk, PiecesOf(10_000)).unwrap());
     }
 }
 
 #[test]
 fn a_failing_disk_under_pruning_and_sweeping_harms_nothing() {
-    let old = Sample::new(5, 100);
+    let old = Sample::at(5).with_body_bytes(100);
     let prepare = |disk: &MemDisk| {
         for index in [3, 4] {
-            Sample::new(index, 9).write(disk).unwrap();
+            Sample::at(index).with_body_bytes(9).write(disk).unwrap();
         }
-        Sample::new(4, 10).begin(disk).unwrap();
-        disk.set_content(&crate::snapshot::name(old.last_included, "tmp"), vec![1; 600]);
+
+        Sample::at(4).with_body_bytes(10).begin(disk).unwrap();
+        disk.set_content(&name(old.last_included, "tmp"), junk());
     };
+
     let failures = fail_everywhere(&KINDS, Fault::Io, &old, prepare, |disk| {
         sweep_snapshots(disk).map_err(|error| error.to_string())?;
         prune(disk, old.last_included).map_err(|error| error.to_string())
     });
+
     assert_eq!(failures, 4 + 2, "four files, and the directory twice");
 }
 
 #[test]
 fn a_failed_read_is_reported_and_can_be_retried() {
     let disk = MemDisk::new();
-    let sample = Sample::new(6, PAYLOAD + 9);
+    let sample = Sample::at(6).with_body_bytes(PAYLOAD_BYTES + 9);
     let file = sample.write(&disk).unwrap();
+
+    // Fail the read of each chunk. An I/O error must not look like damage.
     for skip in 0..2 {
         disk.fail(OperationKind::Read, skip, Fault::Io);
         let error = read(&file).unwrap_err();
         assert_ne!(error.kind(), io::ErrorKind::InvalidData, "{error}");
         assert!(error.to_string().contains(&sample.file()), "{error}");
     }
-    disk.fail(OperationKind::Read, 0, Fault::Io);
+
+    disk.fail_next(OperationKind::Read, Fault::Io);
     let error = io::Error::from(file.read_raw(7, &mut [0; 100]).unwrap_err());
     assert!(error.to_string().contains("offset 7 "), "{error}");
-    sample.check(&file);
-    // If one file is unreadable, the listing reports its error and continues with the other files.
-    let old = Sample::new(5, 9);
+    sample.assert_stored_in(&file);
+}
+
+#[test]
+fn a_listing_continues_after_an_unreadable_file() {
+    let disk = MemDisk::new();
+    Sample::at(6).with_body_bytes(PAYLOAD_BYTES + 9).write(&disk).unwrap();
+    let old = Sample::at(5).with_body_bytes(9);
     old.write(&disk).unwrap();
-    disk.fail(OperationKind::Read, 0, Fault::Io);
+
+    // The newest file is read first.
+    disk.fail_next(OperationKind::Read, Fault::Io);
     let found = snapshots(&disk, IDENTITY).unwrap();
+
     assert!(matches!(found[0].file, Err(SnapshotError::Io { .. })));
-    old.check(found[1].file.as_ref().unwrap());
+    old.assert_stored_in(found[1].file.as_ref().unwrap());
 }

@@ -20,29 +20,59 @@ use quorate_log::{
 };
 use quorate_raft::{EntryId, Index, Term};
 
+use crate::disk::MemDiskExt;
+
 pub const IDENTITY: Identity = Identity { cluster: 0xc1, member: 1, directory: 0xd1 };
 
 /// The sizes specified in `docs/internals/snapshots.md`.
-pub const PAYLOAD: usize = 64 << 10;
-pub const HEADER: usize = 128;
-pub const CHUNK_HEADER: usize = 16;
-pub const FOOTER: usize = 64;
+pub const PAYLOAD_BYTES: usize = 64 << 10;
+pub const HEADER_BYTES: usize = 128;
+pub const CHUNK_HEADER_BYTES: usize = 16;
+pub const FOOTER_BYTES: usize = 64;
 
 /// A size limit that no test file reaches.
-pub const LIMIT: u64 = 1 << 30;
+pub const FILE_BYTES_MAX: u64 = 1 << 30;
 
-pub fn at(index: u64, term: u64) -> EntryId {
-    EntryId::new(Term::new(term), Index::new(index))
+/// The size of the pieces in which a download receives its bytes.
+#[derive(Clone, Copy)]
+pub struct PiecesOf(pub usize);
+
+/// The seed of [`random_bytes`].
+#[derive(Clone, Copy)]
+pub struct Seed(pub u64);
+
+/// Returns the content of a leftover file that is not a valid snapshot.
+pub fn junk() -> Vec<u8> {
+    [1; 600].to_vec()
 }
 
+/// Changes the format version in the header of a snapshot, a segment or an identity file, and
+/// corrects the checksum.
+pub fn set_version(header: &mut [u8], version: u8) {
+    header[12] = version;
+    update_header_checksum(header);
+}
+
+/// Recomputes the checksum at offset 8 of a file header. It covers all later bytes of the header.
+pub fn update_header_checksum(header: &mut [u8]) {
+    let checksum = crc32c::crc32c(&header[12..]);
+    header[8..12].copy_from_slice(&checksum.to_le_bytes());
+}
+
+/// Returns the last entry of [`Sample::at`].
+pub fn end_at(index: u64) -> EntryId {
+    EntryId::new(Term::new(2), Index::new(index))
+}
+
+/// Returns the name of a snapshot file with the extension `ending`.
 pub fn name(last_included: EntryId, ending: &str) -> String {
     let index = last_included.index.value();
     let term = last_included.term.value();
     format!("snapshot-{index:016x}-{term:016x}.{ending}")
 }
 
-/// Returns a body in which all chunks differ.
-pub fn body(length: usize, seed: u64) -> Vec<u8> {
+/// Returns pseudorandom bytes, so that all chunks of a body differ.
+pub fn random_bytes(length: usize, Seed(seed): Seed) -> Vec<u8> {
     let mut state = seed;
     let next = |_| {
         state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963);
@@ -60,9 +90,16 @@ pub struct Sample {
 }
 
 impl Sample {
-    pub fn new(index: u64, body_bytes: usize) -> Self {
-        let body = body(body_bytes, index);
-        Self { last_included: at(index, 2), meta: format!("members at {index}").into(), body }
+    /// Returns a snapshot with an empty body that ends at `index`, in term 2.
+    pub fn at(index: u64) -> Self {
+        let last_included = end_at(index);
+        Self { last_included, meta: format!("members at {index}").into(), body: Vec::new() }
+    }
+
+    /// Sets a pseudorandom body, which depends on the index.
+    pub fn with_body_bytes(self, length: usize) -> Self {
+        let body = random_bytes(length, Seed(self.last_included.index.value()));
+        Self { body, ..self }
     }
 
     pub fn write(&self, disk: &MemDisk) -> io::Result<SnapshotFile<MemDisk>> {
@@ -88,30 +125,32 @@ impl Sample {
         name(self.last_included, "part")
     }
 
+    /// Starts or resumes the download of this snapshot.
     pub fn begin(&self, disk: &MemDisk) -> Result<SnapshotDownload<MemDisk>, SnapshotError> {
         let length = u64::try_from(self.bytes().len()).unwrap();
-        SnapshotDownload::begin(disk, self.last_included, length, LIMIT)
+        SnapshotDownload::begin(disk, self.last_included, length, FILE_BYTES_MAX)
     }
 
     /// Downloads the missing bytes in pieces and finishes the file.
     pub fn receive(
         &self,
         disk: &MemDisk,
-        piece: usize,
+        pieces: PiecesOf,
     ) -> Result<SnapshotFile<MemDisk>, SnapshotError> {
-        let mut part = self.begin(disk)?;
-        send(&mut part, &self.bytes(), piece, u64::MAX)?;
-        part.finish(IDENTITY)
+        let mut download = self.begin(disk)?;
+        send_rest(&mut download, &self.bytes(), pieces)?;
+        download.finish(IDENTITY)
     }
 
     /// Asserts that `file` holds exactly this snapshot.
-    pub fn check(&self, file: &SnapshotFile<MemDisk>) {
+    pub fn assert_stored_in(&self, file: &SnapshotFile<MemDisk>) {
         assert_eq!(&Self::of(file), self);
     }
 
     pub fn of(file: &SnapshotFile<MemDisk>) -> Self {
         let body = read(file).unwrap();
         assert_eq!(u64::try_from(body.len()).unwrap(), file.body_bytes());
+
         Self { last_included: file.last_included(), meta: file.meta().to_vec(), body }
     }
 }
@@ -123,18 +162,29 @@ impl fmt::Debug for Sample {
     }
 }
 
-/// Sends pieces until the download has `until` bytes or is complete.
-pub fn send(
-    part: &mut SnapshotDownload<MemDisk>,
+/// Sends pieces until the download is complete.
+pub fn send_rest(
+    download: &mut SnapshotDownload<MemDisk>,
     bytes: &[u8],
-    piece: usize,
-    until: u64,
+    pieces: PiecesOf,
 ) -> Result<(), SnapshotError> {
-    while part.received() < until && !part.is_complete() {
-        let from = usize::try_from(part.received()).unwrap();
+    send_until(download, bytes, u64::MAX, pieces)
+}
+
+/// Sends pieces until the download has at least `until` bytes or is complete.
+pub fn send_until(
+    download: &mut SnapshotDownload<MemDisk>,
+    bytes: &[u8],
+    until: u64,
+    PiecesOf(piece): PiecesOf,
+) -> Result<(), SnapshotError> {
+    while download.received() < until && !download.is_complete() {
+        let from = usize::try_from(download.received()).unwrap();
         let to = bytes.len().min(from + piece);
-        assert_eq!(part.write_at(part.received(), &bytes[from..to])?, Received::Accepted);
+        let outcome = download.write_at(download.received(), &bytes[from..to])?;
+        assert_eq!(outcome, Received::Accepted);
     }
+
     Ok(())
 }
 
@@ -157,23 +207,19 @@ pub fn listed(disk: &MemDisk) -> Vec<Sample> {
     found.iter().map(|found| Sample::of(found.file.as_ref().unwrap())).collect()
 }
 
-/// Calls `check` with many possible outcomes of a crash.
+/// Calls `check` with all outcomes of a crash, or with a sample of many. Returns their number.
 pub fn crash_in_many_ways(disk: &MemDisk, mut check: impl FnMut(&MemDisk)) -> u64 {
     const WAYS_MAX: u64 = 256;
     const SEEDS: u64 = 24;
-    let mut crashes = 0;
+
     if disk.crash_ways() <= WAYS_MAX {
-        let mut choices = Choices::first();
-        loop {
-            check(&disk.crash(&mut choices));
-            crashes += 1;
-            if !choices.advance() {
-                return crashes;
-            }
-        }
+        let crashes = disk.all_crashes();
+        crashes.iter().for_each(check);
+        return crashes.len().try_into().unwrap();
     }
-    check(&disk.crash(&mut Choices::first()));
-    check(&disk.crash(&mut Choices::last()));
+
+    check(&disk.crash_losing_unsynced());
+    check(&disk.crash_keeping_unsynced());
     (0..SEEDS).for_each(|seed| check(&disk.crash(&mut Choices::seeded(seed))));
     SEEDS + 2
 }

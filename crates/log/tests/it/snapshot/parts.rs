@@ -6,17 +6,17 @@ use quorate_log::{
     Disk, DiskFile, MemDisk, RealDisk, SnapshotDamage, SnapshotError, SnapshotWriter,
 };
 
-use crate::snapshot::{IDENTITY, PAYLOAD, Sample};
+use crate::snapshot::{IDENTITY, PAYLOAD_BYTES, Sample};
 
-pub const BODY_BYTES: usize = 2 * PAYLOAD + 300;
+pub const BODY_BYTES: usize = 2 * PAYLOAD_BYTES + 300;
 
 /// Parts of the body, as offset and length. Some end at a chunk's border, and some cross it.
 pub const PARTS: [(usize, usize); 7] = [
     (0, 0),
     (7, 100),
-    (PAYLOAD - 10, 10),
-    (PAYLOAD - 10, 20),
-    (PAYLOAD + 5, PAYLOAD),
+    (PAYLOAD_BYTES - 10, 10),
+    (PAYLOAD_BYTES - 10, 20),
+    (PAYLOAD_BYTES + 5, PAYLOAD_BYTES),
     (0, BODY_BYTES),
     (BODY_BYTES - 1, 1),
 ];
@@ -26,7 +26,7 @@ pub const OUTSIDE: [u64; 2] = [BODY_BYTES as u64 - 1, u64::MAX];
 
 #[test]
 fn a_part_has_the_bytes_of_the_body_without_the_headers_of_chunks() {
-    let sample = Sample::new(5, BODY_BYTES);
+    let sample = Sample::at(5).with_body_bytes(BODY_BYTES);
     let file = sample.write(&MemDisk::new()).unwrap();
 
     for (offset, length) in PARTS {
@@ -38,7 +38,7 @@ fn a_part_has_the_bytes_of_the_body_without_the_headers_of_chunks() {
 
 #[test]
 fn a_part_past_the_body_is_an_error() {
-    let file = Sample::new(5, BODY_BYTES).write(&MemDisk::new()).unwrap();
+    let file = Sample::at(5).with_body_bytes(BODY_BYTES).write(&MemDisk::new()).unwrap();
 
     for offset in OUTSIDE {
         let error = file.read_body_at(&mut [0; 2], offset).unwrap_err();
@@ -51,8 +51,9 @@ fn a_part_past_the_body_is_an_error() {
 #[test]
 fn a_read_that_must_not_wait_fails_on_a_disk_without_such_reads() {
     let disk = MemDisk::new();
-    let sample = Sample::new(5, BODY_BYTES);
+    let sample = Sample::at(5).with_body_bytes(BODY_BYTES);
     let file = sample.write(&disk).unwrap();
+
     assert!(!file.try_read_body_at(&mut [0], 0));
 
     let boxed: Box<dyn DiskFile> = Box::new(disk.open(&sample.file()).unwrap());
@@ -63,7 +64,7 @@ fn a_read_that_must_not_wait_fails_on_a_disk_without_such_reads() {
 fn a_read_that_must_not_wait_returns_the_right_bytes_or_none() {
     let directory = tempfile::tempdir().unwrap();
     let disk = RealDisk::at(directory.path()).unwrap();
-    let sample = Sample::new(5, BODY_BYTES);
+    let sample = Sample::at(5).with_body_bytes(BODY_BYTES);
     let mut writer = SnapshotWriter::create(&disk, IDENTITY, sample.last_included, &[]).unwrap();
     writer.write_all(&sample.body).unwrap();
     let file = writer.finish().unwrap();
@@ -77,6 +78,7 @@ fn a_read_that_must_not_wait_returns_the_right_bytes_or_none() {
             successes += 1;
         }
     }
+
     for offset in OUTSIDE {
         assert!(!file.try_read_body_at(&mut [0; 2], offset));
     }

@@ -5,7 +5,7 @@ use std::io::{self, Read};
 use quorate_log::{Disk, DiskFile, Fault, MemDisk, MemFile, OperationKind, RawBody};
 
 use crate::snapshot::parts::{BODY_BYTES, OUTSIDE, PARTS};
-use crate::snapshot::{CHUNK_HEADER, FOOTER, HEADER, PAYLOAD, Sample};
+use crate::snapshot::{CHUNK_HEADER_BYTES, FOOTER_BYTES, HEADER_BYTES, PAYLOAD_BYTES, Sample};
 
 const SECTOR: usize = 512;
 
@@ -15,11 +15,11 @@ const DELTA_META: usize = 8;
 #[test]
 fn either_the_header_or_the_footer_locates_the_body() {
     const LOST_BYTES: usize = 100;
-    let sample = Sample::new(5, BODY_BYTES);
+    let sample = Sample::at(5).with_body_bytes(BODY_BYTES);
     let intact = sample.bytes();
-    let footer_start = intact.len() - FOOTER;
+    let footer_start = intact.len() - FOOTER_BYTES;
 
-    let without_header = [&[0; HEADER], &intact[HEADER..]].concat();
+    let without_header = [&[0; HEADER_BYTES], &intact[HEADER_BYTES..]].concat();
     let without_footer = intact[..footer_start].to_vec();
     let truncated = intact[..footer_start - LOST_BYTES].to_vec();
     let cases = [
@@ -43,10 +43,10 @@ fn either_the_header_or_the_footer_locates_the_body() {
 #[test]
 fn a_file_without_a_header_and_a_footer_is_read_as_a_delta() {
     let disk = MemDisk::new();
-    let sample = Sample { meta: vec![1; DELTA_META], ..Sample::new(5, BODY_BYTES) };
+    let sample = Sample { meta: vec![1; DELTA_META], ..Sample::at(5).with_body_bytes(BODY_BYTES) };
     let mut bytes = sample.bytes();
-    bytes[..HEADER].fill(0);
-    bytes.truncate(bytes.len() - FOOTER);
+    bytes[..HEADER_BYTES].fill(0);
+    bytes.truncate(bytes.len() - FOOTER_BYTES);
     disk.set_content(&sample.file(), bytes);
 
     assert!(read_to_end(open(&disk, &sample)) == sample.body);
@@ -82,7 +82,7 @@ fn a_part_that_the_open_file_has_lost_is_an_error() {
 
     // The file loses its footer and the last byte of the body.
     let mut bytes = sample.bytes();
-    bytes.truncate(bytes.len() - FOOTER - 1);
+    bytes.truncate(bytes.len() - FOOTER_BYTES - 1);
     disk.set_content(&sample.file(), bytes);
 
     let error = body.read_body_at(&mut vec![0; BODY_BYTES], 0).unwrap_err();
@@ -95,7 +95,7 @@ fn an_intact_body_needs_one_read_for_each_chunk() {
     let body = open(&disk, &sample);
 
     // Any further read fails.
-    let chunks = BODY_BYTES.div_ceil(PAYLOAD);
+    let chunks = BODY_BYTES.div_ceil(PAYLOAD_BYTES);
     disk.fail(OperationKind::Read, chunks as u64, Fault::Io);
 
     body.read_body_at(&mut vec![0; BODY_BYTES], 0).unwrap();
@@ -104,14 +104,16 @@ fn an_intact_body_needs_one_read_for_each_chunk() {
 #[test]
 fn exactly_the_bytes_of_an_unreadable_sector_become_zeros() {
     // The sectors hold the file's header, only payload, and the header of the second chunk.
-    for sector in [0, 3, PAYLOAD / SECTOR] {
+    for sector in [0, 3, PAYLOAD_BYTES / SECTOR] {
         let (disk, sample) = disk_with_sample();
         disk.break_sector(&sample.file(), sector as u64);
 
         let mut expected = sample.body.clone();
+
         for (offset, byte) in expected.iter_mut().enumerate() {
-            let chunk_headers = offset / PAYLOAD + 1;
-            let file_offset = HEADER + sample.meta.len() + chunk_headers * CHUNK_HEADER + offset;
+            let chunk_headers = offset / PAYLOAD_BYTES + 1;
+            let file_offset =
+                HEADER_BYTES + sample.meta.len() + chunk_headers * CHUNK_HEADER_BYTES + offset;
             if file_offset / SECTOR == sector {
                 *byte = 0;
             }
@@ -123,7 +125,7 @@ fn exactly_the_bytes_of_an_unreadable_sector_become_zeros() {
 
 fn disk_with_sample() -> (MemDisk, Sample) {
     let disk = MemDisk::new();
-    let sample = Sample::new(5, BODY_BYTES);
+    let sample = Sample::at(5).with_body_bytes(BODY_BYTES);
     sample.write(&disk).unwrap();
     (disk, sample)
 }
