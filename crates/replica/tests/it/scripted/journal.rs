@@ -17,10 +17,10 @@ use quorate_replica::{
 /// - `pad` adds 40,000 bytes to the head of each checkpoint.
 /// - `defer` leaves work for three calls of `maintain`.
 /// - `retain` makes a checkpoint retain too much memory.
-/// - `long` is not short.
+/// - `long` must be applied in a job, because `is_short` rejects it.
 /// - `value` as a prefix also stores the command in a value file of its own.
 /// - `rewrite` as the last command makes a checkpoint replace all value files.
-/// - `read` needs all values, and is not short either.
+/// - `read` needs all values, and must be applied in a job too.
 /// - `+` as a prefix passes the rest to a second journal, which is stored in chain 1.
 /// - `-` removes the second journal.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -63,7 +63,7 @@ impl Values {
     }
 }
 
-/// Each member has its own files, so they do not distinguish two journals.
+/// Ignores the value files when journals are compared, because each member has its own files.
 impl PartialEq for Values {
     fn eq(&self, _: &Self) -> bool {
         true
@@ -103,7 +103,7 @@ impl Journal {
         (0 < after).then(|| Box::new(files.into_iter()) as NewValueFiles)
     }
 
-    /// Encodes the commands after `revision`, each behind its revision and its length.
+    /// Encodes the commands after `revision`, each with its revision and its length as a prefix.
     fn encode(&self, revision: u64) -> Vec<u8> {
         let mut out = Vec::new();
         for (revision, body) in self.commands.range(revision + 1..) {

@@ -1,6 +1,8 @@
 //! Tests of one member, whose peers, disk and clock are scripted by the test.
 //!
-//! The tests assert exact messages and times. The election timeout is 100 ms.
+//! The tests assert exact messages and times. All times are in milliseconds, and most of them are
+//! multiples or fractions of the election timeout, which is 100 ms. The member under test has the
+//! id 1. If it is a follower, its leader is member 2. Entry 1 is the leader's no-op entry.
 
 mod admission;
 mod applying;
@@ -33,7 +35,12 @@ use journal::Journal;
 /// The incarnation that proposes the commands of other members.
 const PEER_INCARNATION: u64 = 9;
 
-const FULL: Body = Body::ProposalsRejected { reason: RejectReason::DiskFull { is_full: true } };
+/// The election timeout in milliseconds.
+const TIMEOUT_MILLIS: u64 = 100;
+
+/// The message with which a peer reports that its disk is full.
+const DISK_FULL: Body =
+    Body::ProposalsRejected { reason: RejectReason::DiskFull { is_full: true } };
 
 /// Member 1, and the effects that it has produced.
 struct Member {
@@ -54,14 +61,17 @@ struct Member {
     apply_job: Option<ApplyJob<MemDisk, Journal>>,
     messages: Vec<PeerMessage>,
     notices: Vec<Notice>,
+    /// The sequence number of each answered proposal, and the journal's reply to it.
     replies: Vec<(u64, u64)>,
+    /// The ticket of the last read that was released.
     reads: Option<ReadTicket>,
+    /// The highest sequence number of the proposals that will never get a reply.
     unanswered: Option<u64>,
     fatal: Option<Fatal>,
 }
 
 /// Returns the settings for a cluster of three voters.
-fn three() -> Setup {
+fn three_voters() -> Setup {
     Setup { proposals_max: 1000, ..crate::setup([1, 2, 3]) }
 }
 
@@ -142,18 +152,24 @@ impl Member {
         let mut member = Self::open(setup, MemDisk::new(), Journal::default());
         member.responsive = member.replica.peers().map(NodeId::value).collect();
         member.expire();
-        let next_term = Term::new(1);
-        let granted = VoteResult::Granted;
-        for reply in [Message::PreVoteReply { next_term, granted }, Message::VoteReply { granted }]
-        {
-            for peer in member.responsive.clone() {
-                member.receive(peer, Body::Raft(reply.clone()));
-            }
-        }
-        assert!(member.replica.raft().is_leader(), "{:?}", member.replica.status());
+        member.grant_votes(&member.responsive.clone(), Term::new(1));
         member.acknowledge(&member.responsive.clone());
         member.messages.clear();
         member
+    }
+
+    /// Makes a campaigning member the leader of `next_term`, with the pre-votes and votes of
+    /// `peers`.
+    fn grant_votes(&mut self, peers: &[u64], next_term: Term) {
+        let granted = VoteResult::Granted;
+        let replies =
+            [Message::PreVoteReply { next_term, granted }, Message::VoteReply { granted }];
+        for reply in replies {
+            for peer in peers {
+                self.receive(*peer, Body::Raft(reply.clone()));
+            }
+        }
+        assert!(self.replica.raft().is_leader(), "{:?}", self.replica.status());
     }
 
     /// Returns a new incarnation that starts from a copy of the disk.
@@ -187,6 +203,7 @@ impl Member {
         self.checkpoint_jobs.extend(effects.checkpoint_jobs);
         self.job = self.job.take().or(effects.job);
         self.apply_job = self.apply_job.take().or(effects.apply);
+
         let mut is_busy = effects.more;
         if let Some(job) = self.apply_job.take_if(|_| !self.holds_apply_job) {
             self.replica.apply_done(self.now, job.run())?;
@@ -234,6 +251,14 @@ impl Member {
         self.settle();
     }
 
+    /// Delivers a message of the current term from a peer whose id may include a data directory.
+    fn receive_from(&mut self, from: NodeId, body: Body) {
+        let term = self.replica.raft().term();
+        let history = HistoryId::EMPTY;
+        self.replica.receive(self.now, PeerMessage { from, to: node(1), term, history, body });
+        self.settle();
+    }
+
     /// Delivers a heartbeat of `leader`, which becomes the only responsive peer.
     fn follow(&mut self, leader: u64, term: u64) {
         let heartbeat = Message::Heartbeat {
@@ -258,6 +283,12 @@ impl Member {
     fn append(&mut self, block: &Block) {
         let leader = self.replica.raft().leader().expect("there is a leader");
         self.receive(leader.value(), Body::Append(self.append_of(block)));
+    }
+
+    /// Delivers a block from member 2, together with this commit index.
+    fn append_with_commit_index(&mut self, block: &Block, commit_index: u64) {
+        let append = Append { commit_index: Index::new(commit_index), ..self.append_of(block) };
+        self.receive(2, Body::Append(append));
     }
 
     /// Delivers a committed command of another member.
@@ -299,6 +330,7 @@ impl Member {
     fn wait(&mut self, milliseconds: u64) {
         for _ in 0..milliseconds {
             self.now = self.now.after(millis(1));
+
             let round = 0;
             let sent_at = Instant::default();
             let message = if self.replica.raft().is_leader() {
@@ -314,6 +346,7 @@ impl Member {
             for peer in self.responsive.clone() {
                 self.deliver(peer, self.replica.raft().term(), Body::Raft(message.clone()));
             }
+
             if self.replica.deadline() <= self.now {
                 self.replica.timeout(self.now);
             }
@@ -324,13 +357,16 @@ impl Member {
         }
     }
 
-    /// Waits, and returns the milliseconds after which `holds` was true.
-    fn times(&mut self, milliseconds: u64, holds: impl Fn(&mut Self) -> bool) -> Vec<u64> {
-        let holds = |_: &u64| {
+    /// Waits for `milliseconds`, and returns each time at which `holds` was true, counted from now.
+    fn times_when(&mut self, milliseconds: u64, holds: impl Fn(&mut Self) -> bool) -> Vec<u64> {
+        let mut times = Vec::new();
+        for elapsed in 1..=milliseconds {
             self.wait(1);
-            holds(self)
-        };
-        (1..=milliseconds).filter(holds).collect()
+            if holds(self) {
+                times.push(elapsed);
+            }
+        }
+        times
     }
 
     /// Returns the milliseconds until `holds` is true, or `None` after 4 seconds.
@@ -381,6 +417,16 @@ impl Member {
         names.retain(|name| name.starts_with(prefix));
         names.sort();
         names
+    }
+
+    fn file_bytes(&self, name: &str) -> u64 {
+        self.disk.content(name).expect("the file exists").len() as u64
+    }
+
+    /// Damages a file by flipping one bit at `offset`.
+    fn flip_bit(&self, name: &str, offset: u64) {
+        let has_flipped = self.disk.rot(name, offset, 1);
+        assert!(has_flipped, "{name} has no byte at offset {offset}");
     }
 
     /// Returns the name and the length of each internal queue that is too long for an idle member.

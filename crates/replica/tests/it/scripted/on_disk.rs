@@ -4,7 +4,7 @@ use quorate_raft::{Index, Term};
 use quorate_replica::sessions::Sessions;
 use quorate_replica::{Notice, OnDiskStatus, RawStateMachine};
 
-use super::{Journal, Member, PEER_INCARNATION, three};
+use super::{Journal, Member, PEER_INCARNATION, three_voters};
 
 /// The status of a state that has applied the first command of a follower's log.
 const STATUS: OnDiskStatus = OnDiskStatus {
@@ -20,9 +20,9 @@ fn journal_with(status: OnDiskStatus) -> Journal {
     journal
 }
 
-/// Restarts a follower that has two commands in its log, beside a state with this status.
+/// Restarts a follower that has two commands in its log. Its state machine reports `status`.
 fn restarted_with(status: OnDiskStatus) -> Member {
-    let mut member = Member::follower(three());
+    let mut member = Member::follower(three_voters());
     member.commit("a");
     member.commit("b");
     member.restarted(journal_with(status))

@@ -1,16 +1,16 @@
-//! Tests of damaged value files, and of a disk that has no space for a peer's.
+//! Tests of damaged value files, and of a disk that has no space for fetched value files.
 
 use quorate_raft::Index;
 use quorate_replica::{Body, Fatal, Notice};
 
-use super::{Journal, Member, PEER_INCARNATION, commands, three};
+use super::{Journal, Member, PEER_INCARNATION, commands, three_voters};
 
 /// The time in which a member notices damage, and tries all its own copies.
 const REPAIR_MILLIS: u64 = 100;
 
 /// Returns a follower whose only value file is damaged. Its older checkpoint has an intact copy.
 fn with_damage_and_copy() -> Member {
-    let mut member = Member::follower(three());
+    let mut member = Member::follower(three_voters());
     member.checkpoint("value");
     member.checkpoint("rewrite");
     member.notices.clear();
@@ -71,7 +71,7 @@ fn a_damaged_value_file_is_sent_only_to_a_peer_that_accepts_damage() {
     const VALUE_FILE: u32 = 2;
 
     for accepts_damage in [false, true] {
-        let mut sender = Member::follower(three());
+        let mut sender = Member::follower(three_voters());
         let last_included = sender.checkpoint("value");
         sender.journal().damage_values();
 
@@ -85,7 +85,9 @@ fn a_damaged_value_file_is_sent_only_to_a_peer_that_accepts_damage() {
     }
 }
 
-/// The first missed value fills the disk. Nothing shows that a second one would ever fit.
+/// The first missed value fills the receiver's disk. If it is the only one, the snapshot may fit
+/// once the receiver has removed its own files. With a second one, the receiver cannot know that,
+/// so it keeps its state.
 #[test]
 fn a_full_receiver_removes_its_state_only_if_the_snapshot_may_then_fit() {
     const VALUE_BYTES: usize = 10_000;
@@ -94,12 +96,12 @@ fn a_full_receiver_removes_its_state_only_if_the_snapshot_may_then_fit() {
     for (missed_values, may_fit) in [(1, true), (2, false)] {
         let mut journal = Journal::default();
         journal.discards = true;
-        let mut receiver = Member::follower_with(three(), journal);
+        let mut receiver = Member::follower_with(three_voters(), journal);
         receiver.checkpoint(&value);
         receiver.notices.clear();
         receiver.disk.limit_space(Some(VALUE_BYTES as u64 / 2));
 
-        let mut sender = Member::follower(three());
+        let mut sender = Member::follower(three_voters());
         for _ in 0..=missed_values {
             sender.checkpoint(&value);
         }

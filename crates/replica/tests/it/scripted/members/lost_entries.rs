@@ -4,11 +4,11 @@ use quorate_log::{Choices, Disk, DiskFile, Fault, MemDisk, OperationKind};
 use quorate_raft::{EntryId, Instant, Membership, Message, Term};
 use quorate_replica::{Body, Fatal, OpenError, Release, Replica, Setup, StoppedMember, Version};
 
-use crate::scripted::{Journal, Member, millis, node, three};
+use crate::scripted::{Journal, Member, millis, node, three_voters};
 
 /// Returns an old copy of a follower, and the entry that only the original has acknowledged.
 fn old_copy() -> (Member, EntryId) {
-    let mut original = Member::follower(three());
+    let mut original = Member::follower(three_voters());
     original.checkpoint("a");
     let copy = original.restarted(Journal::default());
     original.commit("b");
@@ -16,6 +16,7 @@ fn old_copy() -> (Member, EntryId) {
 }
 
 impl Member {
+    /// Delivers a heartbeat which states that this member has acknowledged the given entry.
     fn hear_acknowledged(&mut self, acknowledged: EntryId) {
         self.now = self.now.after(millis(20));
         let commit_index = acknowledged.index;
@@ -25,25 +26,30 @@ impl Member {
     }
 }
 
-/// Returns the disk of a member that has found its loss, after a power failure.
+/// Returns the disk of a member that has marked itself as an old copy, after a power failure.
 fn marked_disk() -> MemDisk {
     let (mut member, lost) = old_copy();
+
+    // Two heartbeats are not yet proof of the loss.
     for _ in 0..2 {
         member.hear_acknowledged(lost);
         member.settle();
-        assert!(member.fatal.is_none() && member.disk.open("superseded").is_err());
+        assert!(member.fatal.is_none());
+        assert!(member.disk.open("superseded").is_err());
     }
+
+    // The third one is. The member stops, and does not even answer a waiting vote request.
     member.messages.clear();
     member.hear_acknowledged(lost);
     member.deliver(3, Term::new(2), Body::Raft(Message::Vote { last: lost, by_transfer: true }));
     member.settle();
     assert!(matches!(member.fatal, Some(Fatal::EntriesLost { index }) if index == lost.index));
-    assert!(member.messages.is_empty(), "it votes with proof: {:?}", member.messages);
+    assert!(member.messages.is_empty(), "it has responded: {:?}", member.messages);
     member.disk.crash(&mut Choices::first())
 }
 
 fn forcing() -> Setup {
-    Setup { force_new_cluster: true, ..three() }
+    Setup { force_new_cluster: true, ..three_voters() }
 }
 
 /// Starts a member whose peers would allow it to replace its log.
@@ -67,16 +73,19 @@ fn a_proven_copy_refuses_each_start_unchanged_even_with_a_damaged_log() {
         }
 
         let before = disk.files();
-        assert!(is_refused(three(), &disk));
-        assert!(before == disk.files());
+        assert!(is_refused(three_voters(), &disk));
+        assert!(before == disk.files(), "the files have changed");
     }
 }
 
 #[test]
 fn the_last_copy_can_be_salvaged() {
     let supported = Version { release: Release::CURRENT, machine: 0 };
+    let (copy, _) = old_copy();
+
     let member = StoppedMember::open(marked_disk(), supported).unwrap();
-    assert_eq!(member.last_index(), old_copy().0.replica.raft().last().index);
+
+    assert_eq!(member.last_index(), copy.replica.raft().last().index);
     assert!(member.may_lack_end());
     assert_eq!(member.damage, ["the directory is an old copy, or is otherwise superseded"]);
 }
@@ -84,6 +93,8 @@ fn the_last_copy_can_be_salvaged() {
 #[test]
 fn the_last_copy_can_be_forced_and_no_crash_returns_it_to_its_old_cluster() {
     let marked = marked_disk();
+
+    // Cut the power after each number of disk operations, until the forced start completes.
     for cut in 0.. {
         let interrupted = marked.fork();
         interrupted.cut_power_after(cut);
@@ -91,11 +102,12 @@ fn the_last_copy_can_be_forced_and_no_crash_returns_it_to_its_old_cluster() {
 
         for seed in 0..4 {
             let disk = interrupted.crash(&mut Choices::seeded(seed));
-            if is_refused(three(), &disk) {
+            // Either the copy is still refused and can be forced again, or it is the only voter.
+            if is_refused(three_voters(), &disk) {
                 assert!(!is_complete, "cut {cut}, seed {seed}");
                 open(forcing(), &disk).unwrap();
             }
-            assert!(open(three(), &disk).unwrap().is_only_voter(), "cut {cut}, seed {seed}");
+            assert!(open(three_voters(), &disk).unwrap().is_only_voter(), "cut {cut}, seed {seed}");
         }
 
         if is_complete {
@@ -107,9 +119,11 @@ fn the_last_copy_can_be_forced_and_no_crash_returns_it_to_its_old_cluster() {
 #[test]
 fn a_flag_from_an_earlier_recovery_starts_no_copy_until_it_is_set_again() {
     let disk = marked_disk();
+    // This file shows that `force_new_cluster` was already used, and has been set ever since.
     disk.create("forced").unwrap();
 
-    for setup in [forcing(), forcing(), three()] {
+    // The flag takes effect again only after one start without it.
+    for setup in [forcing(), forcing(), three_voters()] {
         assert!(is_refused(setup, &disk));
     }
     assert!(open(forcing(), &disk).unwrap().is_only_voter());
@@ -119,8 +133,13 @@ fn a_flag_from_an_earlier_recovery_starts_no_copy_until_it_is_set_again() {
 fn a_member_that_lost_entries_stops_even_if_it_cannot_write_the_marker() {
     let (mut member, lost) = old_copy();
     member.disk.fail_always(OperationKind::Create, Fault::Io);
-    (0..3).for_each(|_| member.hear_acknowledged(lost));
+
+    // Three heartbeats prove the loss.
+    for _ in 0..3 {
+        member.hear_acknowledged(lost);
+    }
     member.settle();
+
     assert!(matches!(member.fatal, Some(Fatal::Unmarked { .. })), "{:?}", member.fatal);
 }
 
@@ -134,10 +153,14 @@ fn a_list_with_other_voters_marks_an_only_voter_only_if_peers_are_authenticated(
 
         let since = replica.raft().membership_index();
         replica.check_only_voter(since, replica.members()).unwrap();
+
+        // A peer claims that the cluster has more voters, so this directory would be an old copy.
         let grown = Membership::of_voters([1, 2, 3].map(node)).into();
         replica.check_only_voter(since, &grown).unwrap_err();
 
-        assert_eq!(before != disk.files(), authenticates_peers);
-        assert_eq!(is_refused(setup, &disk.crash(&mut Choices::first())), authenticates_peers);
+        let is_marked = before != disk.files();
+        assert_eq!(is_marked, authenticates_peers);
+        let crashed = disk.crash(&mut Choices::first());
+        assert_eq!(is_refused(setup, &crashed), authenticates_peers);
     }
 }
