@@ -18,7 +18,8 @@ const POLICY: SnapshotPolicy = SnapshotPolicy {
 
 /// Sends `rate` writes, unless the member is overloaded, and advances the clock.
 fn write(cluster: &mut Cluster, at: usize, rate: u64) {
-    assert_ne!(cluster.send(at, rate), Err(EnqueueError::DiskFull));
+    let result = cluster.send(at, rate);
+    assert_ne!(result, Err(EnqueueError::DiskFull));
     cluster.tick();
 }
 
@@ -30,22 +31,29 @@ fn a_transfer_ends_while_writes_arrive_faster_than_half_its_speed() {
         let mut cluster = Cluster::new(3, seed, Faults::NONE, POLICY);
         let leader = cluster.leader();
         let behind = (leader + 1) % 3;
+
+        // One follower is down while the log is compacted, so it will need a snapshot.
         cluster.crash(behind);
         while cluster.applied(leader) < 2500 {
             write(&mut cluster, leader, 4);
         }
-        assert!(4 < cluster.taken, "seed {seed}: the log begins later");
+        assert!(4 < cluster.taken, "seed {seed}: the log must be compacted");
+
+        // It returns over a slow link, while the writes continue.
         cluster.slow_parts(Duration::from_millis(8));
         cluster.start(behind);
-        let taken = cluster.taken;
+        let taken_before = cluster.taken;
         let mut steps = 0;
         while cluster.applied(behind) + 200 < cluster.applied(leader) {
             write(&mut cluster, leader, 2);
             steps += 1;
             assert!(steps < 4000, "seed {seed}: {} transfers started over", cluster.started_over);
         }
-        assert!(taken + 2 < cluster.taken, "seed {seed}: too few snapshots for this to mean much");
-        assert_eq!((cluster.installed, cluster.started_over), (1, 0), "seed {seed}");
+
+        assert!(taken_before + 2 < cluster.taken, "seed {seed}: too few new snapshots");
+        assert_eq!(cluster.installed, 1, "seed {seed}");
+        assert_eq!(cluster.started_over, 0, "seed {seed}");
+
         cluster.heal();
     }
 }
@@ -57,11 +65,13 @@ fn the_log_is_not_cut_before_a_member_that_catches_up() {
     for seed in 0..8 {
         let mut cluster = Cluster::new(3, seed, Faults::NONE, POLICY);
         let leader = cluster.leader();
+
         cluster.stall((leader + 1) % 3);
         while cluster.applied(leader) < 300 {
             write(&mut cluster, leader, 4);
         }
         cluster.heal();
+
         assert_eq!(cluster.installed, 0, "seed {seed}");
     }
 }

@@ -3,11 +3,11 @@
 //! General testing under random faults belongs in `quorate-sim`. The few randomized tests here
 //! target specific rules of this crate.
 
-use crate::cluster::{Cluster, Faults, WriteOutcome};
+use crate::cluster::{Cluster, Faults, Volume, WriteOutcome};
 use quorate_replica::{CheckPolicy, SnapshotPolicy};
 
 /// A policy with frequent snapshots and a short trailing log.
-const OFTEN: SnapshotPolicy = SnapshotPolicy {
+const FREQUENT_SNAPSHOTS: SnapshotPolicy = SnapshotPolicy {
     log_bytes: 3000,
     apply_time: std::time::Duration::MAX,
     entry_age: std::time::Duration::MAX,
@@ -17,6 +17,29 @@ const OFTEN: SnapshotPolicy = SnapshotPolicy {
     verify_interval: std::time::Duration::from_secs(1),
 };
 
+/// The member that a test makes faulty.
+#[derive(Clone, Copy)]
+enum Role {
+    Leader,
+    Follower,
+}
+
+impl Role {
+    /// Returns the slot of a member with this role, given the leader's slot.
+    fn slot(self, leader: usize) -> usize {
+        match self {
+            Self::Leader => leader,
+            Self::Follower => (leader + 1) % 3,
+        }
+    }
+}
+
+/// Returns a free disk space below 5,000 bytes. It differs for each seed and each `disk`, so that
+/// the disks fill up at different points of a write.
+fn free_bytes(seed: u64, disk: usize) -> u64 {
+    (seed * 997 + disk as u64 * 1211) % 5000
+}
+
 /// Runs random requests under `faults`, then heals the cluster and checks the result.
 fn run(seed: u64, faults: Faults) -> Cluster {
     run_with(seed, faults, SnapshotPolicy::default())
@@ -24,22 +47,21 @@ fn run(seed: u64, faults: Faults) -> Cluster {
 
 fn run_with(seed: u64, faults: Faults, policy: SnapshotPolicy) -> Cluster {
     let mut cluster = Cluster::new(3, seed, faults, policy);
-    for _ in 0..1200 {
-        cluster.step();
-    }
+    cluster.step_times(1200);
     cluster.heal();
     cluster
 }
 
-/// A partitioned member must not consider its state fresh. Connected members serve many reads
-/// without a message.
+/// The cluster checks each bounded read, so a partitioned member must not consider its state fresh.
+/// Connected members must still serve many reads without a message.
 #[test]
 fn bounded_reads_respect_their_bound() {
     let mut fresh = 0;
     for seed in 0..80 {
         let cluster = run(seed, Faults { loss: 5, duplication: 5, crashes: 3, partitions: 4 });
-        fresh += cluster.fresh();
+        fresh += cluster.fresh_reads();
     }
+
     assert!(fresh > 2_000, "only {fresh} reads were served without a message");
 }
 
@@ -50,76 +72,75 @@ fn members_that_were_away_for_long_come_back_through_a_snapshot() {
     for seed in 0..40 {
         let faults = Faults { loss: 5, duplication: 5, crashes: 4, partitions: 6 };
         // Every second seed keeps no trailing log.
-        let policy = SnapshotPolicy { trailing_bytes: 200 * (seed % 2), ..OFTEN };
+        let policy = SnapshotPolicy { trailing_bytes: 200 * (seed % 2), ..FREQUENT_SNAPSHOTS };
         let cluster = run_with(seed, faults, policy);
         taken += cluster.taken;
         installed += cluster.installed;
     }
-    assert!(taken > 300 && installed > 10, "{taken} taken, {installed} installed");
+
+    assert!(taken > 300, "{taken} taken, {installed} installed");
+    assert!(installed > 10, "{taken} taken, {installed} installed");
 }
 
-/// Fills the selected disks with sequential writes, then frees the space. At most `unknown_max`
-/// writes may get no reply. Consistency checks are disabled, because their entries could use the
-/// space that an accepted write needs.
-fn fill_up(is_full: impl Fn(usize) -> bool, writer: impl Fn(usize) -> usize, unknown_max: usize) {
+/// Fills the disks of `full` with sequential writes, and then frees the space. The `writers` take
+/// turns. Both lists use 0 for the leader, and 1 and 2 for the followers. At most `unknown_max`
+/// writes may get no reply.
+fn fill_disks(full: &[usize], writers: &[usize], unknown_max: usize) {
+    const WRITES: usize = 600;
+    // The entries of consistency checks could use the space that an accepted write needs.
+    const NO_CHECKS: CheckPolicy = CheckPolicy { entries: u64::MAX, bytes: u64::MAX };
+
     for seed in 0..25 {
-        let never = CheckPolicy { entries: u64::MAX, bytes: u64::MAX };
         let policy = SnapshotPolicy::default();
-        let mut cluster = Cluster::with_checks(3, seed, Faults::NONE, policy, never);
+        let mut cluster = Cluster::with_checks(3, seed, Faults::NONE, policy, NO_CHECKS);
         let leader = cluster.leader();
-        // Wait until all writes from startup have finished.
-        for _ in 0..50 {
-            cluster.tick();
-        }
         let slots = [leader, (leader + 1) % 3, (leader + 2) % 3];
-        for (role, &at) in slots.iter().enumerate() {
-            if is_full(role) {
-                // Each disk gets a different limit.
-                cluster.limit_space(at, Some((seed * 997 + role as u64 * 1211) % 5000));
-            }
+
+        // Limit the space only after all writes from startup have finished.
+        cluster.tick_times(50);
+        for &member in full {
+            cluster.limit_space(slots[member], Some(free_bytes(seed, member)));
         }
+
         let mut answered = 0;
         let mut unknown = 0;
-        let mut rejected_at = [false; 3];
-        for round in 0..600 {
-            match cluster.write(slots[writer(round)]) {
+        let mut has_rejected = [false; 3];
+        for &writer in writers.iter().cycle().take(WRITES) {
+            match cluster.write(slots[writer]) {
                 WriteOutcome::Answered => answered += 1,
-                WriteOutcome::Rejected => rejected_at[writer(round)] = true,
+                WriteOutcome::Rejected => has_rejected[writer] = true,
                 WriteOutcome::Unknown => unknown += 1,
             }
         }
+
         assert!(unknown <= unknown_max, "seed {seed}: {unknown} writes hang");
-        assert!(answered > 0 && answered < 600, "seed {seed}: {answered} were answered");
-        for (role, rejected) in rejected_at.into_iter().enumerate() {
-            assert_eq!(
-                rejected,
-                (0..600).any(|round| writer(round) == role),
-                "seed {seed}, {role}"
-            );
+        assert!((1..WRITES).contains(&answered), "seed {seed}: {answered} were answered");
+
+        for &writer in writers {
+            assert!(has_rejected[writer], "seed {seed}: writer {writer} has rejected nothing");
         }
+
         for at in slots {
             cluster.limit_space(at, None);
         }
         cluster.heal();
         for at in slots {
-            assert_eq!(
-                cluster.write(at),
-                WriteOutcome::Answered,
-                "seed {seed}: there is space again"
-            );
+            let outcome = cluster.write(at);
+            assert_eq!(outcome, WriteOutcome::Answered, "seed {seed}: there is space again");
         }
         cluster.heal();
     }
 }
 
 /// Fills the disk of the leader or of one follower. The other members must keep serving.
-fn fill_one(does_lead: bool) {
+fn fill_one_disk(role: Role) {
     for seed in 0..25 {
         let mut cluster = Cluster::new(3, seed, Faults::NONE, SnapshotPolicy::default());
         let leader = cluster.leader();
-        let full = if does_lead { leader } else { (leader + 1) % 3 };
+        let full = role.slot(leader);
         let writer = (leader + 2) % 3;
-        cluster.limit_space(full, Some(seed * 997 % 5000));
+        cluster.limit_space(full, Some(free_bytes(seed, 0)));
+
         let mut rejected = 0;
         for _ in 0..600 {
             match cluster.write(writer) {
@@ -132,25 +153,20 @@ fn fill_one(does_lead: bool) {
             }
         }
         assert!(rejected < 50, "seed {seed}: {rejected} were rejected");
-        assert_eq!(
-            cluster.write(full),
-            WriteOutcome::Rejected,
-            "seed {seed}: its own disk is full"
-        );
+        let outcome = cluster.write(full);
+        assert_eq!(outcome, WriteOutcome::Rejected, "seed {seed}: its own disk is full");
+
         cluster.limit_space(full, None);
         cluster.heal();
-        assert_eq!(
-            cluster.write(full),
-            WriteOutcome::Answered,
-            "seed {seed}: there is space again"
-        );
+        let outcome = cluster.write(full);
+        assert_eq!(outcome, WriteOutcome::Answered, "seed {seed}: there is space again");
         cluster.heal();
     }
 }
 
 #[test]
 fn a_leader_with_a_full_disk_transfers_leadership() {
-    fill_one(true);
+    fill_one_disk(Role::Leader);
 }
 
 /// The leader's disk fills up while one follower is isolated. A new leader could not commit either,
@@ -161,10 +177,9 @@ fn a_leader_without_space_stays_while_no_others_could_commit() {
         let mut cluster = Cluster::new(3, seed, Faults::NONE, SnapshotPolicy::default());
         let leader = cluster.leader();
         cluster.isolate((leader + 1) % 3);
-        for _ in 0..100 {
-            cluster.tick();
-        }
-        cluster.limit_space(leader, Some(seed * 997 % 5000));
+        cluster.tick_times(100);
+        cluster.limit_space(leader, Some(free_bytes(seed, 0)));
+
         let mut rejected = 0;
         for _ in 0..300 {
             match cluster.write((leader + 2) % 3) {
@@ -178,6 +193,7 @@ fn a_leader_without_space_stays_while_no_others_could_commit() {
             }
         }
         assert!(rejected > 100, "seed {seed}: {rejected} were rejected");
+
         cluster.limit_space(leader, None);
         cluster.heal();
     }
@@ -185,7 +201,7 @@ fn a_leader_without_space_stays_while_no_others_could_commit() {
 
 #[test]
 fn a_follower_without_space_does_not_block_writes() {
-    fill_one(false);
+    fill_one_disk(Role::Follower);
 }
 
 /// A follower with a full disk must reserve space to persist a vote, however much the others write.
@@ -197,53 +213,57 @@ fn a_follower_without_space_can_vote() {
         let leader = cluster.leader();
         let full = (leader + 1) % 3;
         let healthy = (leader + 2) % 3;
-        cluster.limit_space(full, Some(seed * 997 % 5000));
-        let answered =
-            (0..400).filter(|_| cluster.write(healthy) == WriteOutcome::Answered).count();
+        cluster.limit_space(full, Some(free_bytes(seed, 0)));
+
+        let outcomes = (0..400).map(|_| cluster.write(healthy));
+        let answered = outcomes.filter(|outcome| *outcome == WriteOutcome::Answered).count();
         assert!(answered > 350, "seed {seed}: only {answered} were answered");
+
         cluster.crash(leader);
         let successor = cluster.elect_among(&[full, healthy]);
         assert!(successor.is_some(), "seed {seed}: two of three are up, and nobody leads");
+
         cluster.limit_space(full, None);
-        assert_eq!(
-            cluster.write_with_retries(full),
-            WriteOutcome::Answered,
-            "seed {seed}: there is space again"
-        );
+        let outcome = cluster.write_with_retries(full);
+        assert_eq!(outcome, WriteOutcome::Answered, "seed {seed}: there is space again");
         cluster.heal();
     }
 }
 
 #[test]
 fn a_leader_rejects_writes_if_a_majority_is_full() {
-    fill_up(|role| role != 0, |_| 0, 0);
+    let followers = [1, 2];
+    let leader = [0];
+    let unknown_max = 0;
+    fill_disks(&followers, &leader, unknown_max);
 }
 
 /// Every member rejects writes once all disks are full. Up to two writes may receive no reply,
 /// because they were being forwarded when the disks filled up.
 #[test]
 fn followers_reject_writes_if_all_disks_are_full() {
-    fill_up(|_| true, |round| round % 3, 2);
+    let everyone = [0, 1, 2];
+    let unknown_max = 2;
+    fill_disks(&everyone, &everyone, unknown_max);
 }
 
-/// Corrupts the state of the leader or of one follower.
-fn diverge(seed: u64, does_lead: bool) {
+/// Corrupts the state of one member, and checks that only this member stops.
+fn diverge(seed: u64, role: Role) {
     let faults = Faults { loss: 5, duplication: 5, ..Faults::NONE };
     let mut cluster = Cluster::new(3, seed, faults, SnapshotPolicy::default());
-    for _ in 0..300 {
-        cluster.step();
-    }
+    cluster.step_times(300);
+
     let leader = cluster.leader();
-    let wrong = if does_lead { leader } else { (leader + 1) % 3 };
+    let wrong = role.slot(leader);
     cluster.corrupt(wrong, None);
     let before = cluster.answered();
-    for _ in 0..800 {
-        cluster.step();
-    }
+    cluster.step_times(800);
     cluster.heal();
+
     for at in 0..3 {
         assert_eq!(cluster.stopped(at).is_some(), at == wrong, "seed {seed}: member {at}");
     }
+
     let reason = cluster.stopped(wrong).expect("it has stopped");
     assert!(reason.contains("differs from that of a majority"), "{reason}");
     assert!(reason.contains("with an empty data directory"), "{reason}");
@@ -254,14 +274,14 @@ fn diverge(seed: u64, does_lead: bool) {
 #[test]
 fn a_diverged_follower_stops_and_the_others_continue() {
     for seed in 0..20 {
-        diverge(seed, false);
+        diverge(seed, Role::Follower);
     }
 }
 
 #[test]
 fn a_leader_whose_state_differs_stops_and_another_takes_over() {
     for seed in 0..20 {
-        diverge(seed, true);
+        diverge(seed, Role::Leader);
     }
 }
 
@@ -274,48 +294,58 @@ fn only_the_diverged_member_stops_under_faults() {
     for seed in 0..30 {
         let faults = Faults { loss: 5, duplication: 5, crashes: 4, partitions: 4 };
         let mut cluster = Cluster::new(3, seed, faults, SnapshotPolicy::default());
-        for _ in 0..400 {
-            cluster.step();
-        }
+        cluster.step_times(400);
+
+        // Under these faults, a run may end before any check has found the corruption.
         cluster.corrupt(2, None);
-        for _ in 0..1200 {
-            cluster.step();
-        }
+        cluster.step_times(1200);
         cluster.heal();
+
         stopped += u64::from(cluster.stopped(2).is_some());
         runs += 1;
     }
+
     assert!(stopped * 2 > runs, "only {stopped} of {runs} were found");
 }
 
 /// The digests are split two against two, so the correct state is unknown.
 #[test]
 fn without_a_majority_members_warn_and_keep_running() {
-    let mut cluster = Cluster::new(4, 3, Faults::NONE, SnapshotPolicy::default());
+    let members = 4;
+    let seed = 3;
+    let mut cluster = Cluster::new(members, seed, Faults::NONE, SnapshotPolicy::default());
+
+    // Two members make the same mistake at their fifth command.
     cluster.corrupt(1, Some(5));
     cluster.corrupt(2, Some(5));
-    for _ in 0..600 {
-        cluster.step();
-    }
+
+    cluster.step_times(600);
     cluster.heal();
+
     assert!((0..4).all(|at| cluster.stopped(at).is_none()));
     assert!(cluster.without_majority >= 4, "{} warnings", cluster.without_majority);
 }
 
 #[test]
 fn idle_time_and_replays_append_no_check_entries() {
+    // A check is due after 20 commands, and has at most five entries. At least half of the due
+    // checks must have run.
     let mut cluster = run(5, Faults::NONE);
     let (checks, entries) = cluster.check_entries(0);
-    let commands = entries - u64::try_from(checks).expect("few");
-    assert!(u64::try_from(checks / 5).expect("few") > commands / 40, "{checks} of {entries}");
+    let commands = entries - checks as u64;
+    assert!(checks as u64 / 5 > commands / 40, "{checks} of {entries}");
+
     cluster.heal();
     assert_eq!(cluster.check_entries(0), (checks, entries), "an idle log does not grow");
-    let terms = cluster.terms();
+
+    // A restart adds only the entries of a few checks, and one no-op entry for each new term.
+    let term = cluster.term();
     cluster.restart_all();
     let (checks_after, entries_after) = cluster.check_entries(0);
     let added = checks_after - checks;
     assert!((3..=12).contains(&added), "{added} entries: each start causes at most one check");
-    assert!(entries_after <= entries + added as u64 + (cluster.terms() - terms));
+    assert!(entries_after <= entries + added as u64 + (cluster.term() - term));
+
     cluster.heal();
     assert_eq!(cluster.check_entries(0), (checks_after, entries_after));
 }
@@ -325,9 +355,11 @@ fn idle_time_and_replays_append_no_check_entries() {
 #[test]
 fn divergence_during_a_replay_is_detected() {
     let mut cluster = run(6, Faults::NONE);
+
     cluster.crash(0);
     cluster.corrupt(0, Some(10));
     cluster.heal();
+
     assert!(cluster.stopped(0).is_some(), "the old reports reveal the divergence");
 }
 
@@ -335,17 +367,20 @@ fn divergence_during_a_replay_is_detected() {
 /// The log asserts that only durable entries are compacted.
 #[test]
 fn a_leader_with_a_stalled_log_compacts_only_durable_entries() {
-    let policy = SnapshotPolicy { log_bytes: 1, trailing_bytes: 0, ..OFTEN };
+    let policy = SnapshotPolicy { log_bytes: 1, trailing_bytes: 0, ..FREQUENT_SNAPSHOTS };
     let mut cluster = Cluster::new(3, 1, Faults::NONE, policy);
     cluster.bound_proposals(1000, 1 << 20);
     let leader = cluster.leader();
-    assert_eq!(cluster.write(leader), WriteOutcome::Answered);
+    let outcome = cluster.write(leader);
+    assert_eq!(outcome, WriteOutcome::Answered);
+
     cluster.stall(leader);
     let before = cluster.taken;
     for _ in 0..40 {
         cluster.send(leader, 10).expect("the proposals are within the limits");
         cluster.tick();
     }
+
     assert!(cluster.taken >= before + 6, "only {} snapshots were taken", cluster.taken - before);
-    assert_ne!(cluster.not_durable(leader), (0, 0));
+    assert_ne!(cluster.not_durable(leader), Volume::default());
 }

@@ -17,6 +17,21 @@ fn entry(index: u64) -> EntryId {
     EntryId::new(Term::new(1), Index::new(index))
 }
 
+/// The follower's reaction to a message, or to the passing of time.
+#[derive(Debug, Default, PartialEq, Eq)]
+struct Reaction {
+    /// The peers from which it has requested a part of a snapshot.
+    requested_from: Vec<NodeId>,
+    /// True if it has accepted a snapshot, and begins to store it.
+    has_begun: bool,
+}
+
+impl Reaction {
+    fn request_to(peer: u64) -> Self {
+        Self { requested_from: vec![node(peer)], has_begun: false }
+    }
+}
+
 /// Member 1 of a three-member cluster.
 struct Follower {
     replica: Replica<MemDisk, Stateless>,
@@ -36,9 +51,8 @@ impl Follower {
         follower
     }
 
-    /// Delivers a message. Returns the recipients of snapshot requests, and whether a transfer
-    /// started.
-    fn receive(&mut self, from: u64, term: u64, body: Body) -> (Vec<NodeId>, bool) {
+    /// Delivers a message of `term` from the member `from`.
+    fn receive(&mut self, from: u64, term: u64, body: Body) -> Reaction {
         let from = node(from);
         let to = node(1);
         let term = Term::new(term);
@@ -47,32 +61,36 @@ impl Follower {
         self.settle()
     }
 
-    fn wait(&mut self, duration: Duration) -> (Vec<NodeId>, bool) {
+    fn wait(&mut self, duration: Duration) -> Reaction {
         self.now = self.now.after(duration);
         self.settle()
     }
 
-    fn settle(&mut self) -> (Vec<NodeId>, bool) {
-        let mut recipients = Vec::new();
-        let mut begun = false;
+    fn settle(&mut self) -> Reaction {
+        let mut reaction = Reaction::default();
         loop {
             let effects = self.replica.poll_blocking(self.now).expect("the log can be read");
-            let requests = effects.messages.iter();
-            let requests = requests.filter(|m| matches!(m.body, Body::SnapshotRequest { .. }));
-            recipients.extend(requests.map(|message| message.to));
+            for message in &effects.messages {
+                if let Body::SnapshotRequest { .. } = message.body {
+                    reaction.requested_from.push(message.to);
+                }
+            }
             let mut jobs = effects.checkpoint_jobs.iter();
-            begun |= jobs.any(|job| matches!(job, CheckpointJob::Begin { .. }));
-            let Some(job) = effects.job else { return (recipients, begun) };
+            reaction.has_begun |= jobs.any(|job| matches!(job, CheckpointJob::Begin { .. }));
+
+            let Some(job) = effects.job else { return reaction };
             self.replica.synced(self.now, job.run().expect("this disk works"));
         }
     }
 }
 
-fn needs(index: u64) -> Body {
+/// Returns the leader's message that the follower needs a snapshot up to at least `index`.
+fn install_snapshot(index: u64) -> Body {
     Body::Raft(Message::InstallSnapshot { last: entry(index) })
 }
 
-fn part_of(index: u64) -> Body {
+/// Returns the first part of a snapshot that ends at `index`.
+fn first_part(index: u64) -> Body {
     let bytes = Bytes::from_static(&[0; 100]);
     let last_included = entry(index);
     Body::SnapshotChunk(SnapshotChunk {
@@ -89,12 +107,19 @@ fn part_of(index: u64) -> Body {
 #[test]
 fn a_new_leader_overrides_the_required_snapshot_index() {
     let mut follower = Follower::new();
-    assert_eq!(follower.receive(2, 1, needs(50)), (vec![node(2)], false));
-    // A term must be durable before a snapshot of that term can be installed.
-    follower.receive(3, 2, needs(40));
-    assert_eq!(follower.receive(3, 2, needs(40)), (vec![], false), "a fetch is running");
-    assert_eq!(follower.wait(ELECTION_TIMEOUT), (vec![node(3)], false), "no answer came");
-    assert_eq!(follower.receive(3, 2, part_of(45)), (vec![], true));
+    let reaction = follower.receive(2, 1, install_snapshot(50));
+    assert_eq!(reaction, Reaction::request_to(2));
+
+    // The successor's first message only makes term 2 durable, so it is sent twice.
+    follower.receive(3, 2, install_snapshot(40));
+    let reaction = follower.receive(3, 2, install_snapshot(40));
+    assert_eq!(reaction, Reaction::default(), "a fetch is running");
+
+    let reaction = follower.wait(ELECTION_TIMEOUT);
+    assert_eq!(reaction, Reaction::request_to(3), "the old leader has not responded");
+
+    let reaction = follower.receive(3, 2, first_part(45));
+    assert_eq!(reaction, Reaction { requested_from: Vec::new(), has_begun: true });
 }
 
 /// If the offered snapshot is too old, the follower waits for a timeout and then tries another
@@ -102,7 +127,12 @@ fn a_new_leader_overrides_the_required_snapshot_index() {
 #[test]
 fn an_outdated_snapshot_causes_no_immediate_retry() {
     let mut follower = Follower::new();
-    assert_eq!(follower.receive(2, 1, needs(50)).0, [node(2)]);
-    assert_eq!(follower.receive(2, 1, part_of(30)), (vec![], false));
-    assert_eq!(follower.wait(ELECTION_TIMEOUT).0, [node(3)], "the next one, after a while");
+    let reaction = follower.receive(2, 1, install_snapshot(50));
+    assert_eq!(reaction.requested_from, [node(2)]);
+
+    let reaction = follower.receive(2, 1, first_part(30));
+    assert_eq!(reaction, Reaction::default());
+
+    let reaction = follower.wait(ELECTION_TIMEOUT);
+    assert_eq!(reaction.requested_from, [node(3)]);
 }

@@ -58,6 +58,14 @@ fn open(disk: &MemDisk, force_new_cluster: bool) -> Opened {
     Replica::open(setup, disk.clone(), Count::default(), Instant::default())
 }
 
+fn open_forced(disk: &MemDisk) -> Opened {
+    open(disk, true)
+}
+
+fn open_normally(disk: &MemDisk) -> Opened {
+    open(disk, false)
+}
+
 /// Appends `entries` entries to the log. If `members` is set, the last one is a membership entry.
 fn append(disk: &MemDisk, term: u64, entries: u64, members: Option<&Members>) {
     let (mut log, _) = Log::open(disk.clone(), IDENTITY, options()).expect("a log");
@@ -71,12 +79,14 @@ fn append(disk: &MemDisk, term: u64, entries: u64, members: Option<&Members>) {
         let hard_state = HardState { term: Term::new(term), voted_for: Some(id(2)) };
         log.append((number == 1).then_some(hard_state), [&block]);
     }
+
     let job = log.begin_sync().expect("entries wait");
     log.finish_sync(job.run().expect("the disk works"));
     log.close().expect("the disk works");
 }
 
-/// Returns the disk of one of three members, with entries that may be uncommitted.
+/// Returns the disk of one of three members. Its log has 20 commands of term 3, which may be
+/// uncommitted. A forced start adds two entries: the new membership and the fork command.
 fn one_of_three() -> MemDisk {
     let disk = MemDisk::new();
     append(&disk, 3, 20, None);
@@ -84,16 +94,18 @@ fn one_of_three() -> MemDisk {
 }
 
 /// Runs a single-member cluster until it has applied its whole log.
-fn run(replica: &mut Replica<MemDisk, Count>) {
+fn apply_all(replica: &mut Replica<MemDisk, Count>) {
     let now = Instant::default().after(Duration::from_secs(1));
     replica.timeout(now);
     for _ in 0..20 {
         let effects = replica.poll_blocking(now).expect("the log can be read");
         assert!(effects.messages.is_empty(), "unexpected messages: {:?}", effects.messages);
+
         if let Some(job) = effects.job {
             replica.synced(now, job.run().expect("the disk works"));
         }
     }
+
     assert!(replica.raft().is_leader(), "{:?}", replica.status());
     assert_eq!(replica.applied(), replica.status().last);
 }
@@ -107,26 +119,32 @@ fn sole_voter() -> Membership {
 #[test]
 fn a_forced_cluster_keeps_all_entries() {
     let disk = one_of_three();
-    let (mut replica, notices) = open(&disk, true).expect("there is data");
+
+    let (mut replica, notices) = open_forced(&disk).expect("there is data");
+
     let is_reported = |notice: &Notice| {
         matches!(notice, Notice::NewClusterForced { removed, last, .. }
         if *removed == [2, 3].map(id) && *last == EntryId::new(Term::new(4), Index::new(22)))
     };
     assert!(notices.iter().any(is_reported), "{notices:?}");
+
     // The member votes for itself in the new term 4, because the old leader may have written a
     // different entry 21 in term 3.
     assert_eq!(replica.status().voted_for, Some(id(1)));
+
     let cluster = replica.cluster();
     assert_ne!(cluster, IDENTITY.cluster, "the old cluster may still be running");
-    run(&mut replica);
+    apply_all(&mut replica);
     drop(replica);
+
     for _ in 0..2 {
-        let (mut replica, _) = open(&disk, false).expect("the log is intact");
+        let (mut replica, _) = open_normally(&disk).expect("the log is intact");
         assert_eq!(replica.raft().membership(), &sole_voter());
         assert_eq!(replica.members().removed, [2, 3].map(id));
         assert_eq!(replica.cluster(), cluster);
         assert_eq!(replica.members().cluster(IDENTITY.cluster), cluster, "new members get this id");
-        run(&mut replica);
+
+        apply_all(&mut replica);
         assert_eq!(replica.machine(), Some(&Count { ordinary: 20, forks: 1 }));
     }
 }
@@ -135,19 +153,25 @@ fn a_forced_cluster_keeps_all_entries() {
 /// Under the old id, the old cluster would accept the member and overwrite its data.
 #[test]
 fn a_damaged_log_does_not_lead_back_to_the_old_cluster() {
+    const NEXT_DIRECTORY: u64 = 7;
     let disk = one_of_three();
-    let cluster = open(&disk, true).expect("there is data").0.cluster();
+    let cluster = open_forced(&disk).expect("there is data").0.cluster();
+
     let log = disk.list().expect("a list").into_iter().find(|name| name.ends_with(".seg"));
-    assert!(disk.rot(&log.expect("there is one"), 300, 1));
+    let is_damaged = disk.rot(&log.expect("there is a segment"), 300, 1);
+    assert!(is_damaged);
+
     let mut queried = Vec::new();
     let mut may_rejoin = |cluster: u64, _: &str| {
         queried.push(cluster);
-        Some(7)
+        Some(NEXT_DIRECTORY)
     };
     let machine = Count::default();
     let now = Instant::default();
     let opened = Replica::open_or_replace(setup([1, 2, 3]), disk, machine, now, &mut may_rejoin);
-    assert_eq!(opened.expect("another log is begun").0.cluster(), cluster);
+    let (replica, _) = opened.expect("the member begins a new log");
+
+    assert_eq!(replica.cluster(), cluster);
     assert_eq!(queried, [cluster]);
 }
 
@@ -155,9 +179,11 @@ fn a_damaged_log_does_not_lead_back_to_the_old_cluster() {
 /// changed. It must keep the new id, which it received when joining.
 #[test]
 fn a_joining_member_uses_the_new_cluster_id_immediately() {
-    let (mut replica, _) = open(&one_of_three(), true).expect("there is data");
-    run(&mut replica);
+    let (mut replica, _) = open_forced(&one_of_three()).expect("there is data");
+    apply_all(&mut replica);
     let bootstrap = replica.members_applied().clone();
+
+    // The member starts first with an empty log, and then with a membership from before the fork.
     let disk = MemDisk::new();
     for _ in 0..2 {
         let setup = Setup { bootstrap: bootstrap.clone(), ..setup([1]) };
@@ -165,6 +191,7 @@ fn a_joining_member_uses_the_new_cluster_id_immediately() {
         let now = Instant::default();
         let (new, _) = Replica::open(setup, disk.clone(), machine, now).expect("a new log");
         assert_eq!(new.cluster(), replica.cluster());
+
         drop(new);
         append(&disk, 1, 2, Some(&three().into()));
     }
@@ -175,21 +202,27 @@ fn a_joining_member_uses_the_new_cluster_id_immediately() {
 #[test]
 fn the_flag_takes_effect_only_once() {
     let disk = one_of_three();
-    drop(open(&disk, true).expect("there is data"));
-    let (replica, _) = open(&disk, true).expect("there is data");
+    drop(open_forced(&disk).expect("there is data"));
+
+    // A second start with the flag appends nothing.
+    let (replica, _) = open_forced(&disk).expect("there is data");
     assert_eq!(replica.status().last.index, Index::new(22));
     drop(replica);
+
+    // A member that joins later stays, although the flag is still set.
     let with_four = Membership::of_voters([1, 4].map(id));
     append(&disk, 5, 1, Some(&with_four.clone().into()));
-    let (replica, notices) = open(&disk, true).expect("there is data");
+    let (replica, notices) = open_forced(&disk).expect("there is data");
     assert!(
         notices.iter().any(|notice| matches!(notice, Notice::NewClusterAlreadyForced)),
         "{notices:?}"
     );
     assert_eq!(replica.raft().membership(), &with_four);
     drop(replica);
-    drop(open(&disk, false).expect("the log is intact"));
-    let (replica, _) = open(&disk, true).expect("there is data");
+
+    // After a start without the flag, another forced start removes that member.
+    drop(open_normally(&disk).expect("the log is intact"));
+    let (replica, _) = open_forced(&disk).expect("there is data");
     assert_eq!(replica.raft().membership(), &sole_voter());
     assert_eq!(replica.members().removed, [id(4)]);
 }
@@ -205,9 +238,11 @@ fn a_joint_membership_ends() {
         ..Membership::default()
     };
     append(&disk, 1, 3, Some(&joint.into()));
-    let (mut replica, _) = open(&disk, true).expect("there is data");
+
+    let (mut replica, _) = open_forced(&disk).expect("there is data");
     assert_eq!(replica.raft().membership(), &sole_voter());
-    run(&mut replica);
+
+    apply_all(&mut replica);
     let mut removed = replica.members_applied().removed.clone();
     removed.sort_unstable();
     assert_eq!(removed, [2, 3, 4, 5, 6].map(id));
@@ -219,56 +254,80 @@ fn a_snapshot_without_log_entries_is_enough() {
     let last_included = EntryId::new(Term::new(2), Index::new(9));
     let body: WriteSnapshot = Box::new(|_| Ok(()));
     bootstrap(&disk, IDENTITY, options(), three().into(), last_included, body).expect("it works");
-    let (mut replica, _) = open(&disk, true).expect("there is data");
+
+    // The forced start begins a new term, and appends two entries.
+    let (mut replica, _) = open_forced(&disk).expect("there is data");
     assert_eq!(replica.status().last, EntryId::new(Term::new(3), Index::new(11)));
-    run(&mut replica);
+
+    apply_all(&mut replica);
     assert_eq!(replica.members_applied().removed, [2, 3].map(id));
 }
 
-/// After a power failure at any point, the membership is either the old or the new one. A second
-/// attempt succeeds. With or without it, a forced cluster applies its first command once.
+/// Checks that a cluster forced from [`one_of_three`] applies each command exactly once.
+fn assert_applies_all_once(mut replica: Replica<MemDisk, Count>, case: &str) {
+    apply_all(&mut replica);
+    assert_eq!(replica.machine(), Some(&Count { ordinary: 20, forks: 1 }), "{case}");
+}
+
+/// After a power failure at any point, the membership is either the old or the new one, and a
+/// second attempt succeeds. In each case, the forced cluster applies its fork command exactly once.
 #[test]
 fn a_crash_on_the_way_is_harmless() {
-    let mut seen = [false; 2];
+    let mut has_seen_old = false;
+    let mut has_seen_forced = false;
+
     for cut in 0.. {
         let disk = one_of_three().fork();
         disk.cut_power_after(cut);
-        let is_done = open(&disk, true).is_ok();
-        for seed in 0..6 {
-            let crashed = disk.crash(&mut Choices::seeded(seed));
-            let again = crashed.fork();
-            let (replica, _) = open(&crashed, false).expect("the log is intact");
-            let is_forced = *replica.raft().membership() == sole_voter();
-            assert!(is_forced || *replica.raft().membership() == three(), "cut {cut}, seed {seed}");
-            assert!(is_forced || !is_done, "a completed change is durable");
-            let is_other = replica.cluster() != IDENTITY.cluster;
-            assert_eq!(is_forced, is_other, "cut {cut}, seed {seed}: the id goes with the members");
-            seen[usize::from(is_forced)] = true;
+        let is_done = open_forced(&disk).is_ok();
 
-            let (repeated, _) = open(&again, true).expect("the log is intact");
-            assert_eq!(repeated.raft().membership(), &sole_voter());
-            for mut forced in is_forced.then_some(replica).into_iter().chain([repeated]) {
-                run(&mut forced);
-                let expected = Count { ordinary: 20, forks: 1 };
-                assert_eq!(forced.machine(), Some(&expected), "cut {cut}, seed {seed}");
+        for seed in 0..6 {
+            let case = format!("cut {cut}, seed {seed}");
+            let crashed = disk.crash(&mut Choices::seeded(seed));
+            let copy = crashed.fork();
+
+            // A normal start finds either the forced cluster or the old one, and never a mixture.
+            let (replica, _) = open_normally(&crashed).expect("the log is intact");
+            if *replica.raft().membership() == sole_voter() {
+                has_seen_forced = true;
+                assert_ne!(replica.cluster(), IDENTITY.cluster, "{case}");
+                assert_applies_all_once(replica, &case);
+            } else {
+                has_seen_old = true;
+                assert_eq!(*replica.raft().membership(), three(), "{case}");
+                assert_eq!(replica.cluster(), IDENTITY.cluster, "{case}");
+                assert!(!is_done, "{case}: a completed change is durable");
             }
+
+            let (repeated, _) = open_forced(&copy).expect("the log is intact");
+            assert_eq!(repeated.raft().membership(), &sole_voter());
+            assert_applies_all_once(repeated, &case);
         }
+
         if is_done {
             break;
         }
     }
-    assert_eq!(seen, [true, true], "it crashed before and after");
+
+    assert!(has_seen_old, "no crash came before the change");
+    assert!(has_seen_forced, "no crash came after the change");
 }
 
 #[test]
-fn an_empty_or_removed_member_is_rejected() {
-    let error = open(&MemDisk::new(), true).expect_err("there is nothing");
+fn an_empty_member_is_rejected() {
+    let error = open_forced(&MemDisk::new()).expect_err("there is no data");
+
     assert!(matches!(error, OpenError::EmptyLog), "{error}");
+}
+
+#[test]
+fn a_removed_member_is_rejected() {
     let disk = MemDisk::new();
-    let members =
-        Members { removed: vec![id(1)], ..Members::from(Membership::of_voters([2, 3].map(id))) };
-    append(&disk, 1, 3, Some(&members));
-    let error = open(&disk, true).expect_err("it was removed");
+    let others = Members::from(Membership::of_voters([2, 3].map(id)));
+    append(&disk, 1, 3, Some(&Members { removed: vec![id(1)], ..others }));
+
+    let error = open_forced(&disk).expect_err("the member was removed");
+
     assert!(matches!(error, OpenError::WasRemoved), "{error}");
-    drop(open(&disk, false).expect("nothing was changed"));
+    open_normally(&disk).expect("nothing was changed");
 }

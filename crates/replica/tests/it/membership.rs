@@ -20,6 +20,7 @@ struct Cluster {
     now: Instant,
 }
 
+/// Returns the id of the member `number` with this data directory.
 const fn member(number: u64, directory: u64) -> NodeId {
     NodeId::new(number).in_directory(directory)
 }
@@ -40,6 +41,7 @@ impl Cluster {
             founders: Members { contexts: contexts.collect(), ..founders.into() },
             now: Instant::default(),
         };
+
         for number in numbers {
             cluster.start(member(number, 1));
         }
@@ -52,17 +54,23 @@ impl Cluster {
 
     fn start(&mut self, id: NodeId) {
         let identity = Identity { member: id.value(), directory: id.directory(), ..IDENTITY };
-        let like = crate::setup([]);
-        let raft = Config { id, seed: self.now.since_epoch().as_secs() + id.value(), ..like.raft };
+        let defaults = crate::setup([]);
+        let raft =
+            Config { id, seed: self.now.since_epoch().as_secs() + id.value(), ..defaults.raft };
+
+        // A founder starts with the list of founders, and any other member with the leader's
+        // members.
         let (founders, bootstrap) = if self.founders.membership.is_member(NodeId::new(id.value())) {
             (self.founders.clone(), Members::default())
         } else {
             (Members::default(), self.leader().expect("a leader").members_applied().clone())
         };
-        let setup = Setup { identity, raft, founders, bootstrap, ..like };
+        let setup = Setup { identity, raft, founders, bootstrap, ..defaults };
+
         let disk = self.disks.entry(id).or_default().clone();
         let opened = Replica::open(setup, disk, Stateless, self.now);
         let (mut replica, _) = opened.expect("the disk is intact");
+
         for (other, peer) in &mut self.members {
             replica.connected(self.now, *other);
             peer.connected(self.now, id);
@@ -81,6 +89,7 @@ impl Cluster {
     fn step(&mut self) {
         self.now = self.now.after(STEP);
         let now = self.now;
+
         let mut messages = Vec::new();
         for replica in self.members.values_mut() {
             if replica.deadline() <= now {
@@ -99,8 +108,10 @@ impl Cluster {
                 }
             }
         }
+
         for message in messages {
-            // A founder knows the numbers of the others, and not their data directories.
+            // A founder does not know the data directories of the others yet. It addresses them
+            // with directory 0, which matches any directory.
             let is_any = message.to.directory() == 0;
             let is_for =
                 |id: &NodeId| *id == message.to || is_any && id.value() == message.to.value();
@@ -108,6 +119,27 @@ impl Cluster {
                 replica.receive(now, message);
             }
         }
+    }
+
+    fn step_times(&mut self, count: u64) {
+        for _ in 0..count {
+            self.step();
+        }
+    }
+
+    fn leader_mut(&mut self) -> &mut Replica<MemDisk, Stateless> {
+        let leader = self.members.values_mut().find(|replica| replica.raft().is_leader());
+        leader.expect("there is a leader")
+    }
+
+    /// Asks the leader to change the learners, and to keep the voters.
+    fn set_learners(&mut self, learners: &[NodeId]) -> Result<EntryId, ChangeRejected> {
+        let voters = self.membership().incoming;
+        let learners = learners.iter().copied().collect();
+        let target = MembershipChange { voters, learners, expected: None };
+
+        let now = self.now;
+        self.leader_mut().change_membership(now, &target, BTreeMap::new())
     }
 
     fn leader(&self) -> Option<&Replica<MemDisk, Stateless>> {
@@ -138,8 +170,10 @@ impl Cluster {
 #[test]
 fn the_new_directory_inherits_the_vote_and_context() {
     let mut cluster = Cluster::founded(3);
+
     cluster.stop(member(3, 1));
     cluster.start(member(3, 2));
+
     cluster.await_voters([member(1, 1), member(2, 1), member(3, 2)]);
     let members = cluster.leader().expect("there is one").members();
     assert_eq!(members.contexts.get(&member(3, 2)), Some(&context(3)));
@@ -151,6 +185,7 @@ fn the_new_directory_inherits_the_vote_and_context() {
 fn a_responsive_directory_is_not_replaced() {
     let mut cluster = Cluster::founded(3);
     let founders = cluster.membership();
+
     cluster.start(member(3, 2));
     for _ in 0..200 {
         cluster.step();
@@ -165,9 +200,11 @@ fn a_replacement_that_waits_holds_up_no_other() {
     let mut cluster = Cluster::founded(5);
     cluster.stop(member(4, 1));
     cluster.stop(member(5, 1));
+
     cluster.start(member(5, 2));
     cluster.await_membership(|membership| membership.learners.contains(&member(5, 2)));
     cluster.stop(member(5, 2));
+
     cluster.start(member(4, 2));
     cluster.await_membership(|membership| membership.incoming.contains(&member(4, 2)));
 }
@@ -178,9 +215,11 @@ fn a_replacement_that_waits_holds_up_no_other() {
 fn a_directory_that_returns_keeps_its_vote() {
     let mut cluster = Cluster::founded(3);
     let founders = cluster.membership();
+
     cluster.stop(member(3, 1));
     cluster.start(member(3, 2));
     cluster.await_membership(|membership| membership.learners.contains(&member(3, 2)));
+
     cluster.stop(member(3, 2));
     cluster.start(member(3, 1));
     cluster.await_membership(|membership| *membership == founders);
@@ -189,40 +228,37 @@ fn a_directory_that_returns_keeps_its_vote() {
 #[test]
 fn a_learner_is_not_promoted_and_cannot_rejoin_after_its_removal() {
     let mut cluster = Cluster::founded(3);
-    (0..50).for_each(|_| cluster.step());
-    let voters = cluster.membership().incoming;
+    cluster.step_times(50);
     let new = member(4, 1);
-    let mut set_learners = |learners: &[NodeId]| {
-        let learners = learners.iter().copied().collect();
-        let target = MembershipChange { voters: voters.clone(), learners, expected: None };
-        let leader = cluster.members.values_mut().find(|replica| replica.raft().is_leader());
-        leader.expect("a leader").change_membership(cluster.now, &target, BTreeMap::new())?;
-        if !cluster.members.contains_key(&new) {
-            cluster.start(new);
-        }
-        (0..200).for_each(|_| cluster.step());
-        assert_eq!(cluster.membership().learners, target.learners);
-        Ok(cluster.members[&new].applied() == cluster.members[&member(1, 1)].applied())
-    };
-    assert_eq!(set_learners(&[new]), Ok(true), "the learner catches up");
-    set_learners(&[]).expect("the learner can be removed");
-    assert_eq!(set_learners(&[new]), Err(ChangeRejected::WasRemoved { member: new }));
+
+    // The learner catches up, and still remains a learner.
+    cluster.set_learners(&[new]).expect("the learner can be added");
+    cluster.start(new);
+    cluster.step_times(200);
+    assert_eq!(cluster.members[&new].applied(), cluster.members[&member(1, 1)].applied());
+    assert_eq!(cluster.membership().learners, [new].into());
+
+    cluster.set_learners(&[]).expect("the learner can be removed");
+    cluster.step_times(200);
+    assert!(cluster.membership().learners.is_empty());
+
+    let rejected = cluster.set_learners(&[new]);
+    assert_eq!(rejected, Err(ChangeRejected::WasRemoved { member: new }));
 }
 
-/// Until the replacing entry is committed, a later leader can restore the original (Figure 8).
+/// Until the replacing entry is committed, a later leader can still restore the original one
+/// (Figure 8 of the Raft paper).
 #[test]
 fn a_change_is_lost_only_after_another_entry_is_committed_at_its_index() {
     let mut cluster = Cluster::founded(3);
-    (0..50).for_each(|_| cluster.step());
-    let voters = cluster.membership().incoming;
-    let change = MembershipChange { voters, learners: [member(4, 1)].into(), expected: None };
-    let leader = cluster.members.values_mut().find(|replica| replica.raft().is_leader());
-    let leader = leader.expect("a leader");
-    let entry = leader.change_membership(cluster.now, &change, BTreeMap::new()).expect("accepted");
-    let replaced = EntryId::new(Term::new(entry.term.value() - 1), entry.index);
-    assert_eq!(leader.change_outcome(replaced), ChangeOutcome::Pending);
+    cluster.step_times(50);
 
-    (0..50).for_each(|_| cluster.step());
+    // `replaced` stands for a change of an earlier leader, which `entry` has overwritten.
+    let entry = cluster.set_learners(&[member(4, 1)]).expect("the learner can be added");
+    let replaced = EntryId::new(Term::new(entry.term.value() - 1), entry.index);
+    assert_eq!(cluster.leader_mut().change_outcome(replaced), ChangeOutcome::Pending);
+
+    cluster.step_times(50);
     let leader = cluster.leader().expect("a leader");
     assert_eq!(leader.change_outcome(replaced), ChangeOutcome::Lost);
     assert_eq!(leader.change_outcome(entry), ChangeOutcome::Done);

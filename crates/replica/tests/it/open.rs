@@ -16,15 +16,20 @@ use quorate_replica::{
 
 use crate::{IDENTITY, Stateless, options};
 
-/// The member after it has lost its first data directory.
-const NEXT: NodeId = NodeId::new(1).in_directory(7);
+/// The data directory that the member gets when it has lost its first one.
+const NEXT_DIRECTORY: u64 = 7;
+
+/// The id of the member with that directory.
+const NEXT: NodeId = NodeId::new(1).in_directory(NEXT_DIRECTORY);
+
+const FIRST_SEGMENT: &str = "log-0000000000000001.seg";
 
 fn setup() -> Setup {
     crate::setup([1])
 }
 
-/// Returns a disk with a log of several segments.
-fn written() -> MemDisk {
+/// Returns a disk whose log has the entries 1 to 20 of term 1, in several segments.
+fn disk_with_log() -> MemDisk {
     let disk = MemDisk::new();
     let (mut log, _) = Log::open(disk.clone(), IDENTITY, options()).expect("a new log");
     for index in 1..=20 {
@@ -34,6 +39,7 @@ fn written() -> MemDisk {
         let hard_state = HardState { term: Term::new(1), ..HardState::default() };
         log.append((index == 1).then_some(hard_state), [&block]);
     }
+
     let job = log.begin_sync().expect("entries wait");
     log.finish_sync(job.run().expect("the disk works"));
     log.close().expect("the disk works");
@@ -44,30 +50,32 @@ fn written() -> MemDisk {
 /// remaining entries to an empty state.
 #[test]
 fn a_log_without_its_first_segment_is_rejected() {
-    let disk = written();
+    let disk = disk_with_log();
     let segments: Vec<String> =
         disk.list().expect("a list").into_iter().filter(|name| name.ends_with(".seg")).collect();
     assert!(3 <= segments.len(), "{segments:?}");
+
     let whole = Replica::open(setup(), disk.clone(), Stateless, Instant::default());
     drop(whole.expect("the log is whole"));
+
     let first = segments.iter().min().expect("there are some");
     disk.remove(first).expect("the disk works");
     let rejected = Replica::open(setup(), disk, Stateless, Instant::default());
     let error = rejected.expect_err("entries are missing");
+
     assert!(matches!(error, OpenError::MissingSnapshot { .. }), "{error}");
     let text = error.to_string();
     assert!(text.contains("files are missing"), "{text}");
 }
 
+/// The first segment has several entries, so there is a gap between the snapshot and the log.
 #[test]
 fn a_snapshot_that_ends_before_the_log_is_not_restored() {
-    let disk = written();
-    disk.remove("log-0000000000000001.seg").expect("the disk works");
-    let old = snapshotted(EntryId::new(Term::new(1), Index::new(1)), sole_voter());
-    for (name, _) in old.files().iter().filter(|(name, _)| name.starts_with("snapshot-")) {
-        disk.set_content(name, old.content(name).expect("the file is listed"));
-    }
+    let disk = disk_with_log_and_snapshot(entry(1, 1));
+    disk.remove(FIRST_SEGMENT).expect("the disk works");
+
     let opened = Replica::open(setup(), disk, Stateless, Instant::default());
+
     assert!(matches!(opened, Err(OpenError::MissingSnapshot { .. })), "{opened:?}");
 }
 
@@ -75,41 +83,55 @@ fn a_snapshot_that_ends_before_the_log_is_not_restored() {
 /// restore that file.
 #[test]
 fn a_log_whose_beginning_is_missing_is_not_replaced() {
-    let disk = written();
-    disk.remove("log-0000000000000001.seg").expect("the disk works");
+    let disk = disk_with_log();
+    disk.remove(FIRST_SEGMENT).expect("the disk works");
+
     let mut may_rejoin = |_: u64, reason: &str| panic!("nothing is damaged: {reason}");
     let opened =
         Replica::open_or_replace(setup(), disk, Stateless, Instant::default(), &mut may_rejoin);
+
     assert!(matches!(opened, Err(OpenError::MissingSnapshot { .. })), "{opened:?}");
 }
 
 /// The peers decide whether the log is replaced. The snapshot and the quarantined files are kept.
 #[test]
 fn a_damaged_log_is_replaced_if_the_member_may_rejoin() {
-    let last_included = EntryId::new(Term::new(3), Index::new(40));
-    let disk = snapshotted(last_included, Membership::of_voters([1, 2, 3].map(NodeId::new)));
-    let log = disk.list().expect("a list").into_iter().find(|name| name.ends_with(".seg"));
-    assert!(disk.rot(&log.expect("there is one"), 300, 1));
-    let mut next = None;
-    let mut open = || {
+    let last_included = entry(3, 40);
+    let disk = disk_with_snapshot(last_included, three_voters());
+    let is_damaged = disk.rot(&file_with_suffix(&disk, ".seg"), 300, 1);
+    assert!(is_damaged);
+
+    // The peers' answer is the new data directory, or `None` if the member may not rejoin.
+    let open = |answer: Option<u64>| {
         let mut may_rejoin = |_: u64, reason: &str| {
             assert!(reason.contains(" is damaged at offset "), "{reason}");
-            next.replace(7)
+            answer
         };
         let mut setup = setup();
-        let now = Instant::default();
         setup.identity = identity(&disk).expect("the data is intact").expect("there is one");
         setup.raft.id = setup.identity.node();
-        Replica::open_or_replace(setup, disk.clone(), Stateless, now, &mut may_rejoin)
+        Replica::open_or_replace(
+            setup,
+            disk.clone(),
+            Stateless,
+            Instant::default(),
+            &mut may_rejoin,
+        )
     };
-    let rejected = open();
+
+    let rejected = open(None);
     assert!(matches!(rejected, Err(OpenError::Log(_))), "{rejected:?}");
-    let (replica, notices) = open().expect("the member may rejoin");
+
+    let (replica, notices) = open(Some(NEXT_DIRECTORY)).expect("the member may rejoin");
     assert!(matches!(notices[..], [Notice::Quarantined { .. }]), "{notices:?}");
-    assert_eq!((replica.raft().last(), replica.raft().id()), (last_included, NEXT));
+    assert_eq!(replica.raft().last(), last_included);
+    assert_eq!(replica.raft().id(), NEXT);
+
+    // The next start finds an intact log, and leaves the quarantined files alone.
     drop(replica);
-    let (replica, notices) = open().expect("the data is intact");
-    assert_eq!((replica.raft().last(), replica.raft().id()), (last_included, NEXT));
+    let (replica, notices) = open(Some(NEXT_DIRECTORY)).expect("the data is intact");
+    assert_eq!(replica.raft().last(), last_included);
+    assert_eq!(replica.raft().id(), NEXT);
     assert!(notices.is_empty(), "{notices:?}");
     assert!(disk.list().expect("a list").iter().any(|name| name.contains(".damaged-")));
 }
@@ -117,28 +139,56 @@ fn a_damaged_log_is_replaced_if_the_member_may_rejoin() {
 /// A compacted log needs its snapshot. If the snapshot's header is damaged, both are replaced.
 #[test]
 fn a_log_behind_a_damaged_snapshot_is_replaced() {
-    let last_included = EntryId::new(Term::new(3), Index::new(40));
-    let disk = snapshotted(last_included, Membership::of_voters([1, 2, 3].map(NodeId::new)));
+    let last_included = entry(3, 40);
+    let disk = disk_with_snapshot(last_included, three_voters());
     let opened = Replica::open(setup(), disk.clone(), Stateless, Instant::default());
     drop(opened.expect("the data is intact"));
-    let snapshot = disk.list().expect("a list").into_iter().find(|name| name.contains("snap"));
-    assert!(disk.rot(&snapshot.expect("there is one"), 20, 1));
+
+    let offset_in_header = 20;
+    let is_damaged = disk.rot(&file_with_suffix(&disk, ".snap"), offset_in_header, 1);
+    assert!(is_damaged);
+
     let rejected = Replica::open(setup(), disk.clone(), Stateless, Instant::default());
     assert!(matches!(rejected, Err(OpenError::MissingSnapshot { .. })), "{rejected:?}");
-    let mut may_rejoin = |_: u64, _: &str| Some(7);
+
+    let mut may_rejoin = |_: u64, _: &str| Some(NEXT_DIRECTORY);
     let opened =
         Replica::open_or_replace(setup(), disk, Stateless, Instant::default(), &mut may_rejoin);
     let (replica, _) = opened.expect("the member may rejoin");
-    assert_eq!((replica.raft().last(), replica.raft().id()), (EntryId::ZERO, NEXT));
+    assert_eq!(replica.raft().last(), EntryId::ZERO);
+    assert_eq!(replica.raft().id(), NEXT);
 }
 
 /// Returns a disk that was bootstrapped from a snapshot.
-fn snapshotted(last_included: EntryId, membership: Membership) -> MemDisk {
+fn disk_with_snapshot(last_included: EntryId, membership: Membership) -> MemDisk {
     let disk = MemDisk::new();
     let body: WriteSnapshot = Box::new(|_| Ok(()));
     bootstrap(&disk, IDENTITY, options(), membership.into(), last_included, body)
         .expect("the disk works");
     disk
+}
+
+/// Returns [`disk_with_log`], with an additional snapshot that ends at `last_included`.
+fn disk_with_log_and_snapshot(last_included: EntryId) -> MemDisk {
+    let source = disk_with_snapshot(last_included, sole_voter());
+    let name = file_with_suffix(&source, ".snap");
+
+    let disk = disk_with_log();
+    disk.set_content(&name, source.content(&name).expect("the file is listed"));
+    disk
+}
+
+fn file_with_suffix(disk: &MemDisk, suffix: &str) -> String {
+    let names = disk.list().expect("the disk works");
+    names.into_iter().find(|name| name.ends_with(suffix)).expect("there is such a file")
+}
+
+fn entry(term: u64, index: u64) -> EntryId {
+    EntryId::new(Term::new(term), Index::new(index))
+}
+
+fn three_voters() -> Membership {
+    Membership::of_voters([1, 2, 3].map(NodeId::new))
 }
 
 fn sole_voter() -> Membership {
@@ -147,11 +197,9 @@ fn sole_voter() -> Membership {
 
 #[test]
 fn a_salvage_reports_a_log_that_ends_before_its_checkpoint() {
+    // The log ends at entry 20, and the checkpoint at `index`.
     for (index, is_complete) in [(10, true), (20, true), (21, false)] {
-        let disk = written();
-        let from = snapshotted(EntryId::new(Term::new(1), Index::new(index)), sole_voter());
-        let (name, _) = from.files().into_iter().find(|(name, _)| name.ends_with(".snap")).unwrap();
-        disk.set_content(&name, from.content(&name).expect("it is there"));
+        let disk = disk_with_log_and_snapshot(entry(1, index));
 
         let supported = Version { release: Release::CURRENT, machine: 0 };
         let member = StoppedMember::open(disk, supported).expect("nothing is damaged");
@@ -162,8 +210,8 @@ fn a_salvage_reports_a_log_that_ends_before_its_checkpoint() {
 
 #[test]
 fn a_salvage_takes_no_members_from_a_checkpoint_after_its_last_entry() {
-    let checkpoint = EntryId::new(Term::new(1), Index::new(10));
-    let disk = snapshotted(checkpoint, sole_voter());
+    let checkpoint = entry(1, 10);
+    let disk = disk_with_snapshot(checkpoint, sole_voter());
     let supported = Version { release: Release::CURRENT, machine: 0 };
     let member = StoppedMember::open(disk, supported).expect("nothing is damaged");
 
@@ -173,10 +221,10 @@ fn a_salvage_takes_no_members_from_a_checkpoint_after_its_last_entry() {
     }
 }
 
-/// The survivors compare these entries, so a wrong one could select a log that lacks writes.
+/// Recovery selects the survivor with the latest last entry. If a survivor reported a wrong one,
+/// the selected log could lack acknowledged writes.
 #[test]
 fn a_survivor_reports_the_end_of_its_log_unless_a_snapshot_replaces_that_log() {
-    let entry = |term, index| EntryId::new(Term::new(term), Index::new(index));
     let log_end = entry(1, 20);
     let in_log = entry(1, 10);
     let after_log = entry(1, 30);
@@ -184,10 +232,7 @@ fn a_survivor_reports_the_end_of_its_log_unless_a_snapshot_replaces_that_log() {
 
     for (snapshot, last) in [(in_log, log_end), (after_log, after_log), (conflicting, conflicting)]
     {
-        let disk = written();
-        let from = snapshotted(snapshot, sole_voter());
-        let (name, _) = from.files().into_iter().find(|(name, _)| name.ends_with(".snap")).unwrap();
-        disk.set_content(&name, from.content(&name).expect("it is there"));
+        let disk = disk_with_log_and_snapshot(snapshot);
 
         let survivor = Survivor::read(&disk, IDENTITY, options(), &mut Vec::new());
 
@@ -196,11 +241,11 @@ fn a_survivor_reports_the_end_of_its_log_unless_a_snapshot_replaces_that_log() {
     }
 }
 
-/// Such a directory may have only a part of a log.
+/// Such a directory may contain only a part of a log, so a member must not start from it.
 #[test]
 fn a_directory_is_empty_during_an_unfinished_restore_or_discard() {
     for name in ["restoring", "discarding"] {
-        let disk = written();
+        let disk = disk_with_log();
         assert!(!start::is_empty(&disk));
 
         marker::write(&disk, name, "").expect("the disk works");
@@ -214,20 +259,23 @@ fn a_directory_is_empty_during_an_unfinished_restore_or_discard() {
 #[test]
 fn a_log_that_does_not_match_the_snapshot_is_reset() {
     for (term, index) in [(1, 30), (2, 30), (2, 20), (2, 10)] {
-        let last_included = EntryId::new(Term::new(term), Index::new(index));
-        let disk = written();
-        let from = snapshotted(last_included, sole_voter());
-        let (name, _) = from.files().into_iter().find(|(name, _)| name.ends_with(".snap")).unwrap();
-        disk.set_content(&name, from.content(&name).expect("it is there"));
+        let last_included = entry(term, index);
+        let disk = disk_with_log_and_snapshot(last_included);
+
+        // The first start resets the log, and the second finds the same state.
         for round in 0..2 {
             let opened = Replica::open(setup(), disk.clone(), Stateless, Instant::default());
             let (replica, _) = opened.expect("the snapshot is intact");
+
             let status = replica.status();
-            let expected = (last_included, last_included, last_included.index, last_included.term);
-            let found = (status.base, status.last, status.commit_index, status.term);
-            assert_eq!(found, expected, "start {round} with {last_included}");
+            let case = format!("start {round} with {last_included}");
+            assert_eq!(status.base, last_included, "{case}");
+            assert_eq!(status.last, last_included, "{case}");
+            assert_eq!(status.commit_index, last_included.index, "{case}");
+            assert_eq!(status.term, last_included.term, "{case}");
             assert_eq!(replica.applied(), last_included);
             assert_eq!(replica.log().base(), last_included);
+
             replica.into_log().close().expect("the disk works");
         }
     }
@@ -236,31 +284,29 @@ fn a_log_that_does_not_match_the_snapshot_is_reset() {
 /// A log that contains the snapshot's last entry keeps the later entries.
 #[test]
 fn a_log_that_extends_past_the_snapshot_is_kept() {
-    let last_included = EntryId::new(Term::new(1), Index::new(10));
-    let disk = written();
-    let from = snapshotted(last_included, sole_voter());
-    let (name, _) = from.files().into_iter().find(|(name, _)| name.ends_with(".snap")).unwrap();
-    disk.set_content(&name, from.content(&name).expect("it is there"));
+    let last_included = entry(1, 10);
+    let disk = disk_with_log_and_snapshot(last_included);
+
     let opened = Replica::open(setup(), disk, Stateless, Instant::default());
     let (replica, _) = opened.expect("the snapshot is intact");
+
     let status = replica.status();
-    assert_eq!((status.last.index, status.commit_index), (Index::new(20), last_included.index));
+    assert_eq!(status.last.index, Index::new(20));
+    assert_eq!(status.commit_index, last_included.index);
     assert_eq!(replica.applied(), last_included);
 }
 
 /// The snapshot's membership overrides the initial settings.
 #[test]
 fn the_members_are_those_of_the_snapshot() {
-    let last_included = EntryId::new(Term::new(1), Index::new(10));
+    let last_included = entry(1, 10);
     let mut others = sole_voter();
     others.incoming.insert(NodeId::new(2));
-    let opened = Replica::open(
-        setup(),
-        snapshotted(last_included, others.clone()),
-        Stateless,
-        Instant::default(),
-    );
+    let disk = disk_with_snapshot(last_included, others.clone());
+
+    let opened = Replica::open(setup(), disk, Stateless, Instant::default());
     let (replica, _) = opened.expect("the snapshot is intact");
+
     assert_eq!(replica.raft().membership(), &others);
     assert_eq!(replica.status().member_kind, MemberKind::Voter);
 }
@@ -289,29 +335,34 @@ impl RawStateMachine for Lost {
 /// it neither applies entries nor writes snapshots.
 #[test]
 fn a_missing_state_is_never_used() {
-    let last_included = EntryId::new(Term::new(1), Index::new(10));
+    let last_included = entry(1, 10);
     // Add a peer from which the state could be fetched. Without a peer, startup would fail.
     let mut members = sole_voter();
     members.learners.insert(NodeId::new(2));
-    let disk = snapshotted(last_included, members);
+    let disk = disk_with_snapshot(last_included, members);
     let snapshots = SnapshotPolicy { log_bytes: 0, trailing_bytes: 0, ..Default::default() };
     let setup = Setup { snapshots, ..setup() };
+
     let opened = Replica::open(setup, disk, Lost, Instant::default());
     let (mut replica, notices) = opened.expect("the log is intact");
     let is_missing =
         |notice: &Notice| matches!(notice, Notice::StateMissing { base } if *base == last_included);
     assert!(notices.iter().any(is_missing), "{notices:?}");
+
+    // Let the member elect itself, and keep asking it for a snapshot.
     let now = Instant::default().after(Duration::from_secs(1));
     replica.timeout(now);
     for _ in 0..10 {
         let effects = replica.poll_blocking(now).expect("the log can be read");
         assert!(effects.checkpoint_jobs.is_empty(), "{:?}", effects.checkpoint_jobs);
+
         replica.take_snapshot();
         if let Some(job) = effects.job {
             replica.synced(now, job.run().expect("the disk works"));
         }
         assert!(now < replica.deadline(), "it would never sleep");
     }
+
     let status = replica.status();
     assert!(last_included.index < status.commit_index, "it leads: {status:?}");
     assert_eq!(replica.applied(), EntryId::ZERO);
@@ -339,65 +390,77 @@ impl RawStateMachine for Damaged {
     }
 }
 
+/// Delivers a message from another member to member 1.
+fn receive(
+    replica: &mut Replica<MemDisk, Damaged>,
+    now: Instant,
+    from: NodeId,
+    term: Term,
+    body: Body,
+) {
+    let to = NodeId::new(1);
+    replica.receive(now, PeerMessage { from, to, term, history: HistoryId::EMPTY, body });
+}
+
+/// Runs the replica for 300 ms, which is long enough for a retry of its fetch. Each request gets
+/// the rest of the snapshot on `source`, in a message of term 1. No election starts, because
+/// `timeout` is never called.
+fn serve_snapshot(
+    replica: &mut Replica<MemDisk, Damaged>,
+    now: &mut Instant,
+    source: &MemDisk,
+    last_included: EntryId,
+) {
+    let name = file_with_suffix(source, ".snap");
+    let file = Bytes::from(source.content(&name).expect("the file is listed"));
+    let file_bytes = file.len() as u64;
+
+    for _ in 0..30 {
+        *now = now.after(Duration::from_millis(10));
+        let effects = replica.poll_blocking(*now).expect("the log can be read");
+
+        for message in effects.messages {
+            let Body::SnapshotRequest { offset, .. } = message.body else { continue };
+            let bytes = file.slice(usize::try_from(offset).expect("the file is small")..);
+            let chunk = SnapshotChunk { delta: 0, last_included, file_bytes, offset, bytes };
+            receive(replica, *now, message.to, Term::new(1), Body::SnapshotChunk(chunk));
+        }
+
+        for job in effects.checkpoint_jobs {
+            replica.checkpoint_done(*now, job.run());
+        }
+        if let Some(job) = effects.job {
+            replica.synced(*now, job.run().expect("the disk works"));
+        }
+    }
+}
+
 /// A peer sends a snapshot from a term that this member does not know yet. It is installed only
 /// after that term is durable.
 #[test]
 fn a_snapshot_of_an_unknown_term_is_not_installed() {
-    let three = Membership::of_voters([1, 2, 3].map(NodeId::new));
-    let old = EntryId::new(Term::new(1), Index::new(10));
-    let new = EntryId::new(Term::new(7), Index::new(200));
-    let other = snapshotted(new, three.clone());
-    let (name, _) = other.files().into_iter().find(|(name, _)| name.ends_with(".snap")).unwrap();
-    let bytes = Bytes::from(other.content(&name).expect("it is there"));
-    let setup = Setup { bootstrap: three.clone().into(), ..setup() };
-    let machine = Damaged { is_damaged: true };
-    let opened = Replica::open(setup, snapshotted(old, three), machine, Instant::default());
-    let (mut replica, _) = opened.expect("the log is intact");
+    // The member cannot restore its own snapshot of term 1, so it fetches another.
+    let disk = disk_with_snapshot(entry(1, 10), three_voters());
+    let setup = Setup { bootstrap: three_voters().into(), ..setup() };
     let mut now = Instant::default();
-    let mut installed = [false; 2];
-    for installed in &mut installed {
-        // Run long enough for the fetch to be retried. No election starts, because `timeout` is
-        // never called.
-        for _ in 0..30 {
-            now = now.after(Duration::from_millis(10));
-            let effects = replica.poll_blocking(now).expect("the log can be read");
-            for message in effects.messages {
-                let Body::SnapshotRequest { offset, .. } = message.body else { continue };
-                let rest = bytes.slice(usize::try_from(offset).expect("small")..);
-                let file_bytes = bytes.len() as u64;
-                let chunk =
-                    SnapshotChunk { delta: 0, last_included: new, file_bytes, offset, bytes: rest };
-                let from = message.to;
-                let to = message.from;
-                let term = Term::new(1);
-                let body = Body::SnapshotChunk(chunk);
-                replica
-                    .receive(now, PeerMessage { from, to, term, history: HistoryId::EMPTY, body });
-            }
-            for job in effects.checkpoint_jobs {
-                replica.checkpoint_done(now, job.run());
-            }
-            if let Some(job) = effects.job {
-                replica.synced(now, job.run().expect("the disk works"));
-            }
-        }
-        *installed = replica.applied() == new;
-        let commit = Index::ZERO;
-        let sent_at = Instant::default();
-        let body = Body::Raft(Message::Heartbeat {
-            commit_index: commit,
-            acknowledged: EntryId::ZERO,
-            round: 0,
-            sent_at,
-        });
-        let from = NodeId::new(2);
-        let to = NodeId::new(1);
-        replica.receive(
-            now,
-            PeerMessage { from, to, term: Term::new(7), history: HistoryId::EMPTY, body },
-        );
-    }
-    assert_eq!(installed, [false, true]);
+    let opened = Replica::open(setup, disk, Damaged { is_damaged: true }, now);
+    let (mut replica, _) = opened.expect("the log is intact");
+
+    let newer = entry(7, 200);
+    let source = disk_with_snapshot(newer, three_voters());
+    serve_snapshot(&mut replica, &mut now, &source, newer);
+    assert_ne!(replica.applied(), newer);
+
+    // A heartbeat moves the member to the snapshot's term.
+    let heartbeat = Message::Heartbeat {
+        commit_index: Index::ZERO,
+        acknowledged: EntryId::ZERO,
+        round: 0,
+        sent_at: Instant::default(),
+    };
+    receive(&mut replica, now, NodeId::new(2), newer.term, Body::Raft(heartbeat));
+    serve_snapshot(&mut replica, &mut now, &source, newer);
+    assert_eq!(replica.applied(), newer);
 }
 
 /// Polls the replica several times and runs its log writes.
@@ -415,7 +478,7 @@ fn founder(disk: &MemDisk, context: &'static str) -> Replica<MemDisk, Stateless>
     let number = NodeId::new(1);
     let contexts = [(number, Bytes::from(context))].into();
     let founders = Members { contexts, ..sole_voter().into() };
-    let identity = Identity { directory: 7, ..IDENTITY };
+    let identity = Identity { directory: NEXT_DIRECTORY, ..IDENTITY };
     let mut setup = Setup { founders, bootstrap: Members::default(), identity, ..setup() };
     setup.raft.id = identity.node();
     let opened = Replica::open(setup, disk.clone(), Stateless, Instant::default());
@@ -426,6 +489,8 @@ fn founder(disk: &MemDisk, context: &'static str) -> Replica<MemDisk, Stateless>
 #[test]
 fn a_founding_entry_records_the_data_directory_and_context() {
     let disk = MemDisk::new();
+
+    // The second start has another context in its settings.
     for context in ["first", "later"] {
         let mut replica = founder(&disk, context);
         let now = Instant::default().after(Duration::from_secs(1));

@@ -86,7 +86,7 @@ impl Member {
         self.settle();
     }
 
-    /// Runs all pending work. Returns the snapshot of each part that was sent.
+    /// Runs all pending work. For each part that was sent, returns the last entry of its snapshot.
     fn settle(&mut self) -> Vec<EntryId> {
         let mut parts = Vec::new();
         loop {
@@ -110,8 +110,8 @@ impl Member {
         }
     }
 
-    /// Writes `count` kilobytes.
-    fn write(&mut self, count: u64) {
+    /// Writes `count` commands of 1,000 bytes each.
+    fn write_kilobytes(&mut self, count: u64) {
         for _ in 0..count {
             let command = Bytes::from(vec![7; 1000]);
             self.replica.enqueue(self.now, [command]).expect("the proposal is accepted");
@@ -119,8 +119,9 @@ impl Member {
         }
     }
 
-    /// Requests a snapshot part as a peer. Returns the snapshot that the response belongs to.
-    fn request(&mut self, last_included: EntryId) -> EntryId {
+    /// Requests a part of a snapshot, as a peer would. Returns the last entry of the snapshot in
+    /// the response, which is the newest one if the requested snapshot does not exist.
+    fn request_part(&mut self, last_included: EntryId) -> EntryId {
         let from = NodeId::new(2);
         let to = NodeId::new(1);
         let term = self.replica.raft().term();
@@ -128,6 +129,7 @@ impl Member {
             Body::SnapshotRequest { delta: 0, last_included, offset: 0, accepts_damage: false };
         self.replica
             .receive(self.now, PeerMessage { from, to, term, history: HistoryId::EMPTY, body });
+
         let parts = self.settle();
         assert_eq!(parts.len(), 1, "each request has an answer");
         parts[0]
@@ -152,7 +154,8 @@ fn snapshots(disk: &MemDisk) -> Vec<String> {
 
 /// Corrupts a byte in the middle of a snapshot's body.
 fn damage(disk: &MemDisk, name: &str) {
-    assert!(disk.rot(name, BODY_BYTES as u64 / 2, 1));
+    let is_damaged = disk.rot(name, BODY_BYTES as u64 / 2, 1);
+    assert!(is_damaged, "{name} is too short");
 }
 
 #[test]
@@ -160,7 +163,7 @@ fn a_damaged_snapshot_costs_a_replay_and_no_data() {
     let disk = MemDisk::new();
     let mut member = Member::open(&disk).expect("a new member");
     // A snapshot is due after every 50 kilobytes of entries, which is half the size of a snapshot.
-    member.write(230);
+    member.write_kilobytes(230);
     let sum = member.sum();
     member.stop();
     let kept = snapshots(&disk);
@@ -172,13 +175,15 @@ fn a_damaged_snapshot_costs_a_replay_and_no_data() {
     assert!(member.notices.iter().any(is_named), "{:?}", member.notices);
     assert_eq!(member.sum(), sum);
     member.stop();
+
     // The next snapshots replace the damaged one.
-    let mut member = Member::open(&disk).expect("as before");
-    member.write(110);
+    let mut member = Member::open(&disk).expect("the member starts again");
+    member.write_kilobytes(110);
     let sum = member.sum();
     member.stop();
     let kept = snapshots(&disk);
     assert_eq!(kept.len(), 2, "{kept:?}");
+
     let member = Member::open(&disk).expect("both snapshots are intact");
     assert!(!member.notices.iter().any(Notice::is_warning), "{:?}", member.notices);
     assert_eq!(member.sum(), sum);
@@ -190,13 +195,16 @@ fn a_damaged_snapshot_costs_a_replay_and_no_data() {
 fn the_whole_log_stays_until_there_are_two_snapshots() {
     let disk = MemDisk::new();
     let mut member = Member::open(&disk).expect("a new member");
-    member.write(40);
+    member.write_kilobytes(40);
     let sum = member.sum();
     member.stop();
+
     let kept = snapshots(&disk);
     assert_eq!(kept.len(), 1, "{kept:?}");
+
     damage(&disk, &kept[0]);
-    assert_eq!(Member::open(&disk).expect("the log is whole").sum(), sum);
+    let member = Member::open(&disk).expect("the log is whole");
+    assert_eq!(member.sum(), sum);
 }
 
 /// If both snapshots are damaged and there is no peer, startup fails. Otherwise the member would
@@ -205,12 +213,17 @@ fn the_whole_log_stays_until_there_are_two_snapshots() {
 fn the_only_member_does_not_start_without_its_state() {
     let disk = MemDisk::new();
     let mut member = Member::open(&disk).expect("a new member");
-    member.write(230);
+    member.write_kilobytes(230);
     member.stop();
+
     let kept = snapshots(&disk);
-    kept.iter().for_each(|name| damage(&disk, name));
+    for name in &kept {
+        damage(&disk, name);
+    }
     let error = Member::open(&disk).err().expect("there is no state").to_string();
-    assert!(error.contains(&kept[1]) && error.contains("offset"), "{error}");
+
+    assert!(error.contains(&kept[1]), "{error}");
+    assert!(error.contains("offset"), "{error}");
     assert!(error.contains("restore a backup"), "{error}");
 }
 
@@ -219,20 +232,25 @@ fn the_only_member_does_not_start_without_its_state() {
 #[test]
 fn a_snapshot_that_is_fetched_stays_with_the_log_behind_it() {
     let mut member = Member::open(&MemDisk::new()).expect("a new member");
-    member.write(120);
+    member.write_kilobytes(120);
     let last_included = member.replica.last_included();
-    assert_eq!(member.request(EntryId::ZERO), last_included);
+    let served = member.request_part(EntryId::ZERO);
+    assert_eq!(served, last_included);
+
+    // The peer keeps fetching during four intervals between snapshots.
     for _ in 0..200 {
-        member.write(1);
-        assert_eq!(member.request(last_included), last_included);
+        member.write_kilobytes(1);
+        let served = member.request_part(last_included);
+        assert_eq!(served, last_included);
     }
     assert!(last_included < member.replica.last_included(), "a newer one was taken");
     assert!(member.replica.log().base().index <= last_included.index);
 
     // Once the peer stops requesting parts, the snapshot is removed and the log is compacted.
     member.wait(40 * ELECTION_TIMEOUT);
-    member.write(60);
-    assert_eq!(member.request(last_included), member.replica.last_included());
+    member.write_kilobytes(60);
+    let served = member.request_part(last_included);
+    assert_eq!(served, member.replica.last_included());
     assert!(last_included.index < member.replica.log().base().index);
 }
 
@@ -240,16 +258,21 @@ fn a_snapshot_that_is_fetched_stays_with_the_log_behind_it() {
 #[test]
 fn the_log_grows_to_a_bound_for_a_member_that_fetches() {
     let mut member = Member::open(&MemDisk::new()).expect("a new member");
-    member.write(120);
-    let mut most = 0;
+    member.write_kilobytes(120);
+
+    let mut log_bytes_peak = 0;
     for _ in 0..1000 {
-        member.write(1);
-        member.request(EntryId::ZERO);
-        member.request(member.replica.last_included());
+        member.write_kilobytes(1);
+        member.request_part(EntryId::ZERO);
+        member.request_part(member.replica.last_included());
+
         let log = member.replica.log();
-        most = most.max(log.fit(log.base().index.next(), u64::MAX, u64::MAX).1);
+        let (_, log_bytes) = log.fit(log.base().index.next(), u64::MAX, u64::MAX);
+        log_bytes_peak = log_bytes_peak.max(log_bytes);
     }
+
+    // Snapshots wait for a peer until the log is six intervals long. One more is a margin.
     let interval = BODY_BYTES as u64 / 2;
-    assert!(most <= 7 * interval, "{most}");
+    assert!(log_bytes_peak <= 7 * interval, "{log_bytes_peak}");
     assert!(Index::new(500) < member.replica.log().base().index);
 }

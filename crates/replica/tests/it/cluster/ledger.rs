@@ -56,6 +56,7 @@ impl RawStateMachine for Ledger {
         from.read_to_end(&mut bytes)?;
         let (numbers, rest) = bytes.as_chunks::<8>();
         assert!(rest.is_empty(), "a ledger is whole numbers");
+
         let mut numbers = numbers.iter().map(|number| u64::from_le_bytes(*number));
         self.hash = numbers.next().expect("a ledger has a hash");
         self.values = numbers.collect();

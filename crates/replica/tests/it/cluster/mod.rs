@@ -2,6 +2,8 @@
 //!
 //! It checks that all members apply the same commands in the same order, each at most once. It also
 //! checks every reply and read, and that all requests complete after [`Cluster::heal`].
+//!
+//! Methods name a member by its slot `at`, which is its id minus one.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,8 +28,22 @@ const STEP: Duration = Duration::from_millis(2);
 /// flight, and send as many new ones.
 const FORWARDS_MAX: usize = 16;
 
-/// The default limits on the number and bytes of pending proposals.
-const PROPOSALS_MAX: (u64, u64) = (100, 100_000);
+/// The default limits on the pending proposals of a member.
+const PROPOSALS_MAX: Volume = Volume { count: 100, bytes: 100_000 };
+
+/// A number of entries or proposals, and their total size.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Volume {
+    pub(crate) count: u64,
+    pub(crate) bytes: u64,
+}
+
+impl Volume {
+    /// Returns the larger count and the larger size of the two.
+    pub(crate) fn max(self, other: Self) -> Self {
+        Self { count: self.count.max(other.count), bytes: self.bytes.max(other.bytes) }
+    }
+}
 
 /// The outcome of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,11 +80,11 @@ struct Member {
     /// The earliest completion time of `job`.
     job_due: Instant,
     checkpoint_jobs: Vec<CheckpointJob<MemDisk>>,
-    /// The pending commands by sequence number.
+    /// The values of the pending commands, by sequence number.
     waiting: BTreeMap<u64, u64>,
     /// The pending reads, each with the ledger length that it must observe.
     reads: Vec<(ReadTicket, usize)>,
-    /// The last ledger length seen in this incarnation.
+    /// The length of the ledger at the last poll. It is reset by a crash.
     length: usize,
 }
 
@@ -101,30 +117,33 @@ pub(crate) struct Cluster {
     /// The minimum duration of a disk job, in steps. The maximum is twice as long.
     sync_steps: u64,
     /// The limits on the number and bytes of pending proposals.
-    proposals_max: (u64, u64),
+    proposals_max: Volume,
     random: u64,
     next_value: u64,
     incarnations: u64,
     /// The longest sequence of commands that any member has applied.
     order: Vec<u64>,
     answered: BTreeSet<u64>,
+    /// The number of snapshots that all members have taken.
     pub(crate) taken: u64,
+    /// The number of snapshots that all members have fetched and installed.
     pub(crate) installed: u64,
     /// The number of restarted snapshot transfers.
     pub(crate) started_over: u64,
     /// The minimum time between two deliveries of snapshot parts.
     part_time: Duration,
-    /// The number of the oldest messages from which a delivery chooses.
+    /// The limit on reordering. Each delivery picks one of this many oldest messages.
     reorder_max: u64,
     /// The earliest delivery time of the next part.
     part_at: Instant,
     checks: CheckPolicy,
     /// The number of digest mismatches reported without a majority.
     pub(crate) without_majority: u64,
+    /// The number of all reported digest mismatches.
     pub(crate) differences: u64,
     policy: SnapshotPolicy,
-    /// The times of replies in ascending order, each with the ledger length that covered all writes
-    /// acknowledged until then.
+    /// The time of each reply, in ascending order, and the ledger length that a linearizable read
+    /// must see from then on.
     prefixes: Vec<(Instant, usize)>,
     /// The number of bounded reads served without a message.
     fresh: u64,
@@ -176,6 +195,7 @@ impl Cluster {
         cluster
     }
 
+    /// Returns a pseudo-random number in `0..below`.
     fn draw(&mut self, below: u64) -> u64 {
         self.random ^= self.random << 13;
         self.random ^= self.random >> 7;
@@ -210,10 +230,11 @@ impl Cluster {
             checks: self.checks,
             upgrades: quorate_replica::UpgradePolicy::default(),
             incarnation: 1000 + self.incarnations,
-            proposals_max: self.proposals_max.0,
-            proposal_bytes_max: self.proposals_max.1,
+            proposals_max: self.proposals_max.count,
+            proposal_bytes_max: self.proposals_max.bytes,
             ..defaults
         };
+
         let member = &mut self.members[at];
         let ledger = Ledger::new(member.corrupt_at.clone());
         let opened = Replica::open(setup, member.disk.clone(), ledger, self.now);
@@ -222,6 +243,7 @@ impl Cluster {
             assert!(matches!(rejected, OpenError::Diverged { .. }), "{rejected}");
             return;
         }
+
         let (replica, _) = opened.expect("the member recovers from a crash");
         member.replica = Some(replica);
         self.settle(at);
@@ -237,6 +259,7 @@ impl Cluster {
         member.waiting.clear();
         member.reads.clear();
         member.length = 0;
+
         for other in 0..self.members.len() {
             let now = self.now;
             if let Some(replica) = &mut self.members[other].replica {
@@ -258,12 +281,14 @@ impl Cluster {
             self.cut =
                 Some((Self::id(at), self.now.after(STEP * u32::try_from(steps).expect("small"))));
         }
+
         for at in 0..self.members.len() {
             let member = &self.members[at];
             if member.replica.is_none() && self.draw(20) == 0 {
                 self.start(at);
             }
         }
+
         if self.draw(3) == 0 {
             self.propose();
         }
@@ -298,6 +323,7 @@ impl Cluster {
             Err(EnqueueError::DiskFull) => return WriteOutcome::Rejected,
             Err(rejected @ EnqueueError::Overloaded) => panic!("{rejected}"),
         }
+
         for _ in 0..500 {
             if self.answered.contains(&value) {
                 return WriteOutcome::Answered;
@@ -323,7 +349,7 @@ impl Cluster {
         let now = self.now;
         let values = self.next_value..self.next_value + count;
         let member = &mut self.members[at];
-        let replica = member.replica.as_mut().expect("it is up");
+        let replica = member.replica.as_mut().expect("the member is running");
         let commands = values.clone().map(|value| Bytes::copy_from_slice(&value.to_le_bytes()));
         let proposed = replica.enqueue(now, commands);
         if let Ok(first) = proposed {
@@ -334,24 +360,47 @@ impl Cluster {
         proposed.map(drop)
     }
 
-    /// Returns a member's pending proposals, uncommitted entries and uncommitted bytes.
-    pub(crate) fn load(&self, at: usize) -> (u64, u64, u64) {
-        let replica = self.members[at].replica.as_ref().expect("it is up");
-        let commit = replica.status().commit_index;
-        let (entries, bytes) = replica.log().fit(commit.next(), u64::MAX, u64::MAX);
-        (replica.pending_proposals(), entries, bytes)
+    /// Returns the number of a member's proposals that have no reply yet.
+    pub(crate) fn pending_proposals(&self, at: usize) -> u64 {
+        self.replica(at).pending_proposals()
     }
 
-    /// Returns the number and bytes of the entries that a member has not persisted.
-    pub(crate) fn not_durable(&self, at: usize) -> (u64, u64) {
-        let replica = self.members[at].replica.as_ref().expect("it is up");
-        let durable = replica.status().durable_index;
-        replica.log().fit(durable.next(), u64::MAX, u64::MAX)
+    /// Returns the volume of the uncommitted entries in a member's log.
+    pub(crate) fn uncommitted(&self, at: usize) -> Volume {
+        self.volume_after(at, self.replica(at).status().commit_index)
+    }
+
+    /// Returns the volume of the entries that a member has not persisted.
+    pub(crate) fn not_durable(&self, at: usize) -> Volume {
+        self.volume_after(at, self.replica(at).status().durable_index)
+    }
+
+    fn volume_after(&self, at: usize, index: Index) -> Volume {
+        let (count, bytes) = self.replica(at).log().fit(index.next(), u64::MAX, u64::MAX);
+        Volume { count, bytes }
+    }
+
+    fn replica(&self, at: usize) -> &Replica<MemDisk, Ledger> {
+        self.members[at].replica.as_ref().expect("the member is running")
+    }
+
+    /// Advances the clock by `count` steps, without new requests.
+    pub(crate) fn tick_times(&mut self, count: u64) {
+        for _ in 0..count {
+            self.tick();
+        }
+    }
+
+    /// Runs `count` steps with random faults and requests.
+    pub(crate) fn step_times(&mut self, count: u64) {
+        for _ in 0..count {
+            self.step();
+        }
     }
 
     /// Restarts all members with new proposal limits.
     pub(crate) fn bound_proposals(&mut self, count: u64, bytes: u64) {
-        self.proposals_max = (count, bytes);
+        self.proposals_max = Volume { count, bytes };
         for at in 0..self.members.len() {
             self.crash(at);
             self.start(at);
@@ -373,10 +422,12 @@ impl Cluster {
         self.cut = Some((Self::id(at), Instant::NEVER));
     }
 
-    /// Runs until all members agree on a leader, and returns its slot (its position in `members`).
+    /// Runs until all members agree on a leader, and returns its slot.
     pub(crate) fn leader(&mut self) -> usize {
         for _ in 0..1000 {
-            let leader = |member: &Member| member.replica.as_ref().and_then(|r| r.raft().leader());
+            let leader = |member: &Member| {
+                member.replica.as_ref().and_then(|replica| replica.raft().leader())
+            };
             let first = leader(&self.members[0]);
             let agrees = |member: &Member| leader(member) == first;
             if let Some(first) = first
@@ -454,20 +505,22 @@ impl Cluster {
     pub(crate) fn tick(&mut self) {
         self.now = self.now.after(STEP);
         let now = self.now;
+
         for at in 0..self.members.len() {
             let member = &self.members[at];
             let is_busy = now < member.job_due;
-            let slow = self.draw(3) == 0 || is_busy;
+            let is_delayed = self.draw(3) == 0 || is_busy;
             let member = &mut self.members[at];
             let Some(replica) = &mut member.replica else { continue };
-            if let Some(job) = member.job.take_if(|_| !slow && !self.stalled.contains(&at)) {
+
+            if let Some(job) = member.job.take_if(|_| !is_delayed && !self.stalled.contains(&at)) {
                 match job.run() {
                     Ok(synced) => replica.synced(now, synced),
                     Err(SyncFailure::Full { job, .. }) => member.job = Some(*job),
                     Err(failure @ SyncFailure::Failed { .. }) => panic!("{failure}"),
                 }
             }
-            let done = if slow { 0 } else { member.checkpoint_jobs.len() };
+            let done = if is_delayed { 0 } else { member.checkpoint_jobs.len() };
             for job in member.checkpoint_jobs.drain(..done) {
                 replica.checkpoint_done(now, job.run());
             }
@@ -476,6 +529,7 @@ impl Cluster {
             }
             self.settle(at);
         }
+
         for _ in 0..self.messages.len() {
             if self.draw(2) == 0 {
                 self.deliver();
@@ -490,6 +544,7 @@ impl Cluster {
         let count = self.messages.len() as u64;
         let which = usize::try_from(self.draw(count.min(self.reorder_max))).expect("small");
         let message = self.messages.remove(which);
+
         if let Body::SnapshotChunk(_) = message.body {
             if self.now < self.part_at {
                 self.messages.push(message);
@@ -497,6 +552,7 @@ impl Cluster {
             }
             self.part_at = self.now.after(self.part_time);
         }
+
         let cut = self.cut.filter(|(_, until)| self.now < *until).map(|(member, _)| member);
         if cut.is_some_and(|cut| cut == message.from || cut == message.to) {
             return;
@@ -507,6 +563,7 @@ impl Cluster {
         if self.draw(100) < self.faults.duplication {
             self.messages.push(message.clone());
         }
+
         let at = usize::try_from(message.to.value() - 1).expect("small");
         let now = self.now;
         if let Some(replica) = &mut self.members[at].replica {
@@ -526,80 +583,104 @@ impl Cluster {
                 Err(fatal @ Fatal::Diverged { .. }) => return self.stop(at, fatal.to_string()),
                 Err(fatal) => panic!("{fatal}"),
             };
+
             let mut messages = effects.messages;
-            for peer in replica.peers() {
-                let forwards =
-                    |m: &&PeerMessage| matches!(m.body, Body::Proposals(_)) && m.to == peer;
-                let count = messages.iter().filter(forwards).count();
+            for peer in Vec::from_iter(replica.peers()) {
+                let is_forward = |sent: &&PeerMessage| {
+                    matches!(sent.body, Body::Proposals(_)) && sent.to == peer
+                };
+                let count = messages.iter().filter(is_forward).count();
                 assert!(count <= FORWARDS_MAX, "a stream would drop some of {count} batches");
-            }
-            let others: Vec<_> = replica.peers().collect();
-            for peer in others {
-                while let Some(message) =
+
+                while let Some(append) =
                     replica.pull_blocking(now, peer).expect("the log can be read")
                 {
-                    messages.push(message);
+                    messages.push(append);
                 }
             }
-            for notice in &effects.notices {
-                if let Notice::StatesDiffer { outcome, .. } = notice {
-                    self.differences += 1;
-                    self.without_majority += u64::from(*outcome == CheckOutcome::NoMajority);
-                    continue;
-                }
-                if let Notice::StartedOver { .. } = notice {
-                    self.started_over += 1;
-                    continue;
-                }
-                let is_slow =
-                    matches!(notice, Notice::SlowDisk { .. }) && self.stalled.contains(&at);
-                assert!(!notice.is_warning() || is_slow, "unexpected warning: {notice}");
-                self.taken += u64::from(matches!(notice, Notice::Taken { .. }));
-                self.installed += u64::from(matches!(notice, Notice::Installed { .. }));
-            }
+
+            // Keep the jobs, which a later tick runs.
             member.checkpoint_jobs.extend(effects.checkpoint_jobs);
             let long = member.checkpoint_jobs.iter().filter(|job| job.is_long()).count();
-            assert!(long <= 1 && member.checkpoint_jobs.len() - long <= 1, "one of each at a time");
+            let short = member.checkpoint_jobs.len() - long;
+            assert!(long <= 1, "one long job at a time");
+            assert!(short <= 1, "one short job at a time");
             if let Some(job) = effects.job {
                 assert!(member.job.is_none(), "one job at a time");
                 member.job = Some(job);
                 self.begin_job(at);
             }
-            let member = &mut self.members[at];
-            let Some(replica) = &member.replica else { return };
-            let ledger = values(replica);
-            assert!(member.length <= ledger.len(), "a state never goes back");
-            member.length = ledger.len();
-            let known = self.order.len().min(ledger.len());
-            assert_eq!(ledger[..known], self.order[..known], "all members apply the same sequence");
-            self.order.extend_from_slice(&ledger[known..]);
-            let is_answer = !effects.replies.is_empty();
-            for (sequence, position) in effects.replies {
-                let value = member.waiting.remove(&sequence).expect("an answer comes once");
-                assert_eq!(
-                    ledger[position], value,
-                    "the answer is to the command that was proposed"
-                );
-                self.answered.insert(value);
+
+            for notice in &effects.notices {
+                self.on_notice(at, notice);
             }
+            self.check_order(at);
+            self.check_replies(at, &effects.replies);
+
+            let applied = self.applied(at);
+            let member = &mut self.members[at];
             if let Some(through) = effects.unanswered {
                 // These commands may or may not be applied, but never twice.
                 member.waiting = member.waiting.split_off(&(through + 1));
             }
             if let Some(ticket) = effects.reads {
-                for (_, answered) in member.reads.extract_if(.., |(waiting, _)| *waiting <= ticket)
-                {
-                    assert!(answered <= ledger.len(), "a read sees what was answered before it");
+                let released = member.reads.extract_if(.., |(waiting, _)| *waiting <= ticket);
+                for (_, answered) in released {
+                    assert!(answered <= applied, "a read sees what was answered before it");
                 }
             }
-            let idle = messages.is_empty() && !effects.more;
+
+            let is_idle = messages.is_empty() && !effects.more;
             self.messages.extend(messages);
-            if is_answer {
-                self.prefixes.push((now, self.answered_prefix()));
-            }
-            if idle {
+            if is_idle {
                 return;
             }
+        }
+    }
+
+    /// Updates the counters for a notice, and checks that it is no unexpected warning.
+    fn on_notice(&mut self, at: usize, notice: &Notice) {
+        if let Notice::StatesDiffer { outcome, .. } = notice {
+            self.differences += 1;
+            self.without_majority += u64::from(*outcome == CheckOutcome::NoMajority);
+            return;
+        }
+        if let Notice::StartedOver { .. } = notice {
+            self.started_over += 1;
+            return;
+        }
+
+        let is_slow = matches!(notice, Notice::SlowDisk { .. }) && self.stalled.contains(&at);
+        assert!(!notice.is_warning() || is_slow, "unexpected warning: {notice}");
+        self.taken += u64::from(matches!(notice, Notice::Taken { .. }));
+        self.installed += u64::from(matches!(notice, Notice::Installed { .. }));
+    }
+
+    /// Checks that a member's ledger has only grown, and agrees with the ledgers of the others.
+    fn check_order(&mut self, at: usize) {
+        let member = &mut self.members[at];
+        let ledger = values(member.replica.as_ref().expect("the member is running"));
+        assert!(member.length <= ledger.len(), "a state never goes back");
+        member.length = ledger.len();
+
+        let known = self.order.len().min(ledger.len());
+        assert_eq!(ledger[..known], self.order[..known], "all members apply the same sequence");
+        self.order.extend_from_slice(&ledger[known..]);
+    }
+
+    /// Checks that each reply belongs to a pending proposal, and records that write as
+    /// acknowledged. A reply is a sequence number and a position in the ledger.
+    fn check_replies(&mut self, at: usize, replies: &[(u64, usize)]) {
+        let member = &mut self.members[at];
+        let ledger = values(member.replica.as_ref().expect("the member is running"));
+        for (sequence, position) in replies {
+            let value = member.waiting.remove(sequence).expect("an answer comes once");
+            assert_eq!(ledger[*position], value, "the answer is to the command that was proposed");
+            self.answered.insert(value);
+        }
+
+        if !replies.is_empty() {
+            self.prefixes.push((self.now, self.answered_prefix()));
         }
     }
 
@@ -618,25 +699,28 @@ impl Cluster {
         self.cut = None;
         self.stalled.clear();
         self.sync_steps = 0;
+
         for at in 0..self.members.len() {
             if self.members[at].replica.is_none() {
                 self.start(at);
             }
         }
-        for _ in 0..1500 {
-            self.tick();
-        }
+        self.tick_times(1500);
+
         let distinct: BTreeSet<_> = self.order.iter().collect();
         assert_eq!(distinct.len(), self.order.len(), "a command was applied twice");
-        let here = |member: &&Member| member.stopped.is_none();
-        for member in self.members.iter().filter(here) {
+
+        let is_running = |member: &&Member| member.stopped.is_none();
+        for member in self.members.iter().filter(is_running) {
             let replica = member.replica.as_ref().expect("all are up");
             assert_eq!(values(replica), self.order, "all members have caught up");
             assert_eq!(member.waiting, BTreeMap::new(), "every proposal is answered in the end");
             assert_eq!(member.reads, [], "every read is served in the end");
         }
+
         let missing = self.answered.iter().find(|value| !distinct.contains(value));
         assert_eq!(missing, None, "every acknowledged write is applied");
+
         let is_right = self.members.iter().all(|member| member.corrupt_at.get() == NEVER);
         assert!(!is_right || self.differences == 0, "a false alarm");
     }
@@ -644,7 +728,8 @@ impl Cluster {
     /// Corrupts a member's digest when its ledger reaches `length`, by default with the next
     /// command.
     pub(crate) fn corrupt(&mut self, at: usize, length: Option<usize>) {
-        let next = || self.members[at].replica.as_ref().map_or(1, |r| values(r).len() + 1);
+        let next =
+            || self.members[at].replica.as_ref().map_or(1, |replica| values(replica).len() + 1);
         let length = length.unwrap_or_else(next);
         self.members[at].corrupt_at.set(length);
     }
@@ -688,7 +773,7 @@ impl Cluster {
 
     /// Returns the number of check entries and of all entries in a member's log.
     pub(crate) fn check_entries(&self, at: usize) -> (usize, u64) {
-        let replica = self.members[at].replica.as_ref().expect("it is up");
+        let replica = self.replica(at);
         let first = Index::new(1);
         let end = replica.log().last().index.next();
         let blocks = replica.log().read(first, end, u64::MAX).expect("the log can be read");
@@ -701,12 +786,11 @@ impl Cluster {
         self.answered.len()
     }
 
-    pub(crate) fn fresh(&self) -> u64 {
+    pub(crate) fn fresh_reads(&self) -> u64 {
         self.fresh
     }
 
-    pub(crate) fn terms(&self) -> u64 {
-        let replica = self.members[0].replica.as_ref().expect("all are up");
-        replica.status().term.value()
+    pub(crate) fn term(&self) -> u64 {
+        self.replica(0).status().term.value()
     }
 }
