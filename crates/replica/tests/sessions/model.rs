@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use proptest::prelude::*;
-use quorate_raft::{Index, Term};
+use quorate_raft::Index;
 use quorate_replica::sessions::{Limits, RequestHeader, SessionError, Sessions, plain};
 use quorate_replica::{Command, RawStateMachine, ReplyMode};
 
-use crate::rig::{Answer, Ledger, Reply, SMALL, header, keyed, reply};
+use crate::rig::{Answer, Client, HeaderExt, Ledger, Reply, SMALL, command, keyed, reply};
 
 /// The next action of a client.
 #[derive(Clone, Debug)]
@@ -44,22 +44,48 @@ fn action() -> impl Strategy<Value = Action> {
 struct Naive {
     sessions: BTreeMap<u128, ModelSession>,
     evicted_through: u64,
-    /// The key, body and reply of each request, in log order.
-    keys: Vec<(u128, Bytes, Option<Reply>)>,
+    /// The key and the record of each request, in log order.
+    keys: Vec<(u128, Record)>,
     applied: usize,
+}
+
+/// An applied request.
+struct Record {
+    body: Bytes,
+    /// The reply, unless it was too large or has been dropped.
+    reply: Option<Reply>,
+}
+
+impl Record {
+    fn new(body: Bytes, reply: &Reply) -> Self {
+        let fits = reply.len() as u64 <= SMALL.reply_bytes_max;
+        Self { body, reply: fits.then(|| reply.clone()) }
+    }
+
+    fn reply_bytes(&self) -> u64 {
+        self.reply.as_ref().map_or(0, |reply| reply.len() as u64)
+    }
+
+    /// Returns the answer to another request with the same key or sequence number.
+    fn answer_retry(&self, sequence: u64, body: &Bytes) -> Answer {
+        if self.body != *body {
+            return Err(SessionError::Reused { sequence });
+        }
+        self.reply.clone().ok_or(SessionError::ReplyTooLarge { sequence })
+    }
 }
 
 struct ModelSession {
     last_used: u64,
     acknowledged: u64,
     floor: u64,
-    /// The body, reply and charged bytes, by sequence number.
-    replies: BTreeMap<u64, (Bytes, Option<Reply>, u64)>,
+    /// The unacknowledged requests, by sequence number.
+    replies: BTreeMap<u64, Record>,
 }
 
 impl ModelSession {
     fn bytes(&self) -> u64 {
-        self.replies.values().map(|(_, _, bytes)| bytes).sum()
+        self.replies.values().map(|record| Limits::REPLY_OVERHEAD + record.reply_bytes()).sum()
     }
 }
 
@@ -70,30 +96,31 @@ impl Naive {
     }
 
     fn evict(&mut self) {
-        let oldest = self.sessions.iter().min_by_key(|(_, past)| past.last_used);
+        let oldest = self.sessions.iter().min_by_key(|(_, session)| session.last_used);
         let client = *oldest.expect("the session exists").0;
         let gone = self.sessions.remove(&client).expect("the session exists");
         self.evicted_through = self.evicted_through.max(gone.last_used);
     }
 
     fn keyed(&mut self, key: u128, body: Bytes) -> Answer {
-        if let Some((_, first, reply)) = self.keys.iter().find(|(known, ..)| *known == key) {
-            return match (*first == body, reply) {
-                (false, _) => Err(SessionError::Reused { sequence: 1 }),
-                (true, None) => Err(SessionError::ReplyTooLarge { sequence: 1 }),
-                (true, Some(reply)) => Ok(reply.clone()),
-            };
+        if let Some((_, record)) = self.keys.iter().find(|(known, _)| *known == key) {
+            return record.answer_retry(1, &body);
         }
+
         self.applied += 1;
         let answer = reply(self.applied, &body);
-        let kept = (answer.len() <= 40).then(|| answer.clone());
-        self.keys.push((key, body, kept));
-        if self.keys.len() > 4 {
+        self.keys.push((key, Record::new(body, &answer)));
+
+        // Evict the oldest key if there are too many, and then drop the oldest replies until the
+        // rest fit.
+        if self.keys.len() as u64 > SMALL.keys_max {
             self.keys.remove(0);
         }
-        while self.keys.iter().flat_map(|(.., reply)| reply).map(Bytes::len).sum::<usize>() > 60 {
-            let oldest = self.keys.iter_mut().find(|(.., reply)| reply.is_some());
-            oldest.expect("a reply is left").2 = None;
+        while self.keys.iter().map(|(_, record)| record.reply_bytes()).sum::<u64>()
+            > SMALL.key_bytes_max
+        {
+            let mut records = self.keys.iter_mut().map(|(_, record)| record);
+            records.find(|record| record.reply.is_some()).expect("a reply is left").reply = None;
         }
         Ok(answer)
     }
@@ -102,49 +129,51 @@ impl Naive {
         if header.is_key() {
             return self.keyed(header.client.value(), body);
         }
+
         let client = header.client.value();
         let sequence = header.sequence;
         let since = header.since.map(Index::value);
         let expired = Err(SessionError::Expired { at: Index::new(at) });
+
+        // Create the session, unless the request may belong to an evicted one.
         if !self.sessions.contains_key(&client) {
             let floor = self.evicted_through;
             if since.is_some_and(|since| since < floor) {
                 return expired;
             }
-            while self.sessions.len() >= 3 {
+            while self.sessions.len() as u64 >= SMALL.sessions_max {
                 self.evict();
             }
-            let past =
+            let session =
                 ModelSession { last_used: at, acknowledged: 0, floor, replies: BTreeMap::new() };
-            self.sessions.insert(client, past);
+            self.sessions.insert(client, session);
         }
-        let past = self.sessions.get_mut(&client).expect("the session exists");
-        past.last_used = at;
-        past.acknowledged = past.acknowledged.max(header.acknowledged);
-        let acknowledged = past.acknowledged;
-        past.replies.retain(|sequence, _| *sequence > acknowledged);
+
+        // Record the use and the acknowledgement, even if the request is then rejected.
+        let session = self.sessions.get_mut(&client).expect("the session exists");
+        session.last_used = at;
+        session.acknowledged = session.acknowledged.max(header.acknowledged);
+        let acknowledged = session.acknowledged;
+        session.replies.retain(|sequence, _| *sequence > acknowledged);
+
         if sequence <= acknowledged {
             return Err(SessionError::WentBack { sequence, acknowledged });
         }
-        if let Some((first, reply, _)) = past.replies.get(&sequence) {
-            return match (*first == body, reply) {
-                (false, _) => Err(SessionError::Reused { sequence }),
-                (true, None) => Err(SessionError::ReplyTooLarge { sequence }),
-                (true, Some(reply)) => Ok(reply.clone()),
-            };
+        if let Some(record) = session.replies.get(&sequence) {
+            return record.answer_retry(sequence, &body);
         }
-        if since.is_some_and(|since| since < past.floor) {
+        if since.is_some_and(|since| since < session.floor) {
             return expired;
         }
-        if past.replies.len() >= 3 || past.bytes() >= SMALL.client_bytes_max {
+        let has_all_replies = session.replies.len() as u64 >= SMALL.client_replies_max;
+        if has_all_replies || session.bytes() >= SMALL.client_bytes_max {
             return Err(SessionError::Full);
         }
+
+        // Apply the request, and evict sessions until all replies fit.
         self.applied += 1;
         let answer = reply(self.applied, &body);
-        let length = u64::try_from(answer.len()).expect("the number fits");
-        let kept = (length <= SMALL.reply_bytes_max).then(|| answer.clone());
-        let bytes = Limits::REPLY_OVERHEAD + if kept.is_some() { length } else { 0 };
-        past.replies.insert(sequence, (body, kept, bytes));
+        session.replies.insert(sequence, Record::new(body, &answer));
         while self.sessions.values().map(ModelSession::bytes).sum::<u64>() > SMALL.bytes_max {
             self.evict();
         }
@@ -163,7 +192,8 @@ impl Clients {
     /// Returns the log command for an action. For a session command, also returns its header and
     /// body.
     fn command(&mut self, action: &Action, at: u64) -> (Bytes, Option<(RequestHeader, Bytes)>) {
-        let of = |header: RequestHeader, body: Bytes| (header.encode(&body), Some((header, body)));
+        let with_header =
+            |header: RequestHeader, body: Bytes| (header.encode(&body), Some((header, body)));
         match action {
             Action::New { client, acknowledge, since_age, length } => {
                 let last = self.last.entry(*client).or_default();
@@ -171,25 +201,28 @@ impl Clients {
                 // The client can only know indexes before this entry.
                 let since = since_age.map(|age| Index::new((at - 1).saturating_sub(age)));
                 let acknowledged = last.saturating_sub(1 + acknowledge);
-                let header = RequestHeader { since, ..header(*client, *last, acknowledged) };
+                let header = RequestHeader {
+                    since,
+                    ..Client(*client).request(*last).acknowledging(acknowledged)
+                };
                 // The index makes every body unique.
                 let body = Bytes::from(format!("{at}{}", "x".repeat(*length)));
                 self.sent.push((header, body.clone()));
-                of(header, body)
+                with_header(header, body)
             }
             Action::Keyed { length } => {
                 let header = keyed(u128::from(at) << 64);
                 let body = Bytes::from("k".repeat(*length));
                 self.sent.push((header, body.clone()));
-                of(header, body)
+                with_header(header, body)
             }
             Action::Again { which } if !self.sent.is_empty() => {
                 let (header, body) = which.get(&self.sent);
-                of(*header, body.clone())
+                with_header(*header, body.clone())
             }
             Action::Other { which } if !self.sent.is_empty() => {
                 let (header, _) = which.get(&self.sent);
-                of(*header, Bytes::from_static(b"other"))
+                with_header(*header, Bytes::from_static(b"other"))
             }
             Action::Plain { first } => (Bytes::copy_from_slice(&[*first, b'p']), None),
             Action::Again { .. } | Action::Other { .. } => (plain(Bytes::from_static(b"p")), None),
@@ -238,43 +271,48 @@ proptest! {
         let mut clients = Clients::default();
         let mut one = Member::new();
         let mut other = Member::new();
-        let mut ever = BTreeMap::<(u128, u64), (RequestHeader, BTreeSet<Bytes>)>::new();
-        for ((action, chance, flush_draw), at) in actions.iter().zip(1..) {
+
+        // The distinct replies that each request has received, by client and sequence number.
+        let mut received = BTreeMap::<(u128, u64), BTreeSet<Bytes>>::new();
+
+        for ((action, restart_draw, flush_draw), at) in actions.iter().zip(1..) {
             let (body, session) = clients.command(action, at);
             let expected = match &session {
                 Some((header, inner)) => naive.session(at, *header, inner.clone()),
+                // 0xff announces a header, which is missing here. 0xfe escapes a plain command.
                 None if body[0] == 0xff => Err(SessionError::Malformed),
                 None if body[0] == 0xfe => naive.plain(&body[1..]),
                 None => naive.plain(&body),
             };
-            let index = Index::new(at);
-            let term = Term::new(1);
-            let command = |reply_mode| {
-                Command { index, term, incarnation: 1, body: body.clone(), reply_mode }
-            };
-            one.batch.push(command(ReplyMode::Reply));
+
+            // The first member applies each command at once, and must answer like the model.
+            one.batch.push(command(at, body.clone(), ReplyMode::Reply));
             prop_assert_eq!(one.flush(), [expected.clone()]);
+
             // The other member builds larger batches and has no waiting clients.
-            other.batch.push(command(ReplyMode::NoReply));
+            other.batch.push(command(at, body, ReplyMode::NoReply));
             if *flush_draw < 3 {
                 prop_assert_eq!(other.flush(), []);
             }
-            match chance {
+
+            match restart_draw {
                 0 => one.restart(),
                 1 => other.restart(),
                 2.. => {}
             }
+
             // Check the guarantee directly: a request with `since` never receives two different
             // replies.
             if let (Some((header, inner)), Ok(reply)) = (session, expected)
                 && header.since.is_some()
             {
                 let key = (header.client.value(), header.sequence);
-                let (_, replies) = ever.entry(key).or_insert_with(|| (header, BTreeSet::new()));
+                let replies = received.entry(key).or_default();
                 replies.insert(reply);
                 prop_assert_eq!(replies.len(), 1, "{:?} of {:?} was applied twice", inner, key);
             }
         }
+
         other.flush();
         let snapshot = |member: &Member| {
             let mut bytes = Vec::new();

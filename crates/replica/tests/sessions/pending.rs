@@ -3,11 +3,10 @@
 
 use std::io::{self, Read};
 
-use quorate_raft::{Index, Term};
 use quorate_replica::sessions::{Limits, RequestHeader, SavedReply, SessionError, Sessions};
 use quorate_replica::{Command, RawStateMachine, ReplyMode, WriteSnapshot};
 
-use crate::rig::header;
+use crate::rig::{Client, HeaderExt, command};
 
 /// A mailbox for one item. `put` stores the item, and any other command tries to remove it.
 #[derive(Debug, Default)]
@@ -82,19 +81,9 @@ impl Rig {
 
     fn send(&mut self, header: RequestHeader, body: &str) -> Result<Taken, SessionError> {
         self.at += 1;
-        let index = Index::new(self.at);
         let body = header.encode(body.as_bytes());
         let mut replies = Vec::new();
-        self.machine.apply(
-            &[Command {
-                index,
-                term: Term::new(1),
-                incarnation: 1,
-                body,
-                reply_mode: ReplyMode::Reply,
-            }],
-            &mut replies,
-        );
+        self.machine.apply(&[command(self.at, body, ReplyMode::Reply)], &mut replies);
         replies.pop().expect("a reply is wanted")
     }
 
@@ -112,32 +101,52 @@ impl Rig {
 #[test]
 fn a_pending_request_is_reapplied_until_its_reply_is_final() {
     let mut rig = Rig::new();
-    let waits = header(1, 1, 0);
+    let pending = Client(1).request(1);
+
+    // The mailbox is empty, so each attempt is applied without an effect.
     for _ in 0..3 {
-        assert_eq!(rig.send(waits, "take"), Ok(Taken(None)));
+        let answer = rig.send(pending, "take");
+        assert_eq!(answer, Ok(Taken(None)));
         assert_eq!(rig.machine.table().reply_bytes(), 0, "a pending request has no cached reply");
         rig.restart();
     }
+
     let before = rig.machine.full_digest();
-    assert_eq!(rig.send(waits, "take"), Ok(Taken(None)));
+    let answer = rig.send(pending, "take");
+    assert_eq!(answer, Ok(Taken(None)));
     assert_ne!(rig.machine.full_digest(), before, "the digest covers every attempt");
-    rig.send(header(2, 1, 0), "put").expect("it is applied");
-    assert_eq!(rig.send(waits, "take"), Ok(Taken(Some(1))));
-    rig.send(header(2, 2, 1), "put").expect("it is applied");
+
+    // Another client puts an item, and the next attempt takes it.
+    rig.send(Client(2).request(1), "put").expect("it is applied");
+    let answer = rig.send(pending, "take");
+    assert_eq!(answer, Ok(Taken(Some(1))));
+
+    // The reply is now final, so a retry leaves the second item for client 3.
+    rig.send(Client(2).request(2).acknowledging(1), "put").expect("it is applied");
     rig.restart();
-    assert_eq!(rig.send(waits, "take"), Ok(Taken(Some(1))), "a retry receives the cached reply");
+    let answer = rig.send(pending, "take");
+    assert_eq!(answer, Ok(Taken(Some(1))), "a retry receives the cached reply");
     assert_eq!(rig.machine.table().reply_bytes(), 2 * (1 + Limits::REPLY_OVERHEAD));
-    assert_eq!(rig.send(header(3, 1, 0), "take"), Ok(Taken(Some(2))));
+    let answer = rig.send(Client(3).request(1), "take");
+    assert_eq!(answer, Ok(Taken(Some(2))));
 }
 
 #[test]
 fn a_late_attempt_of_an_abandoned_request_is_rejected() {
     let mut rig = Rig::new();
-    assert_eq!(rig.send(header(1, 1, 0), "take"), Ok(Taken(None)));
-    rig.send(header(1, 2, 1), "put").expect("it is applied");
+    let answer = rig.send(Client(1).request(1), "take");
+    assert_eq!(answer, Ok(Taken(None)));
+
+    // The client gives up its pending request by acknowledging it. A late attempt must not take the
+    // new item.
+    rig.send(Client(1).request(2).acknowledging(1), "put").expect("it is applied");
     let error = SessionError::WentBack { sequence: 1, acknowledged: 1 };
-    assert_eq!(rig.send(header(1, 1, 0), "take"), Err(error));
+    let answer = rig.send(Client(1).request(1), "take");
+    assert_eq!(answer, Err(error));
+
     // A completed request's sequence number cannot be reused for a different request.
-    assert_eq!(rig.send(header(2, 1, 0), "take"), Ok(Taken(Some(1))));
-    assert_eq!(rig.send(header(2, 1, 0), "other"), Err(SessionError::Reused { sequence: 1 }));
+    let answer = rig.send(Client(2).request(1), "take");
+    assert_eq!(answer, Ok(Taken(Some(1))));
+    let answer = rig.send(Client(2).request(1), "other");
+    assert_eq!(answer, Err(SessionError::Reused { sequence: 1 }));
 }

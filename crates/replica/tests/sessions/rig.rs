@@ -14,6 +14,7 @@ pub(crate) type Reply = Bytes;
 #[derive(Debug, Default)]
 pub(crate) struct Ledger {
     pub(crate) entries: Vec<Bytes>,
+    /// The number of calls of `apply`.
     pub(crate) calls: usize,
 }
 
@@ -88,13 +89,7 @@ impl Rig {
     /// Applies one command.
     pub(crate) fn apply(&mut self, body: Bytes) -> Answer {
         self.at += 1;
-        let command = Command {
-            index: Index::new(self.at),
-            term: Term::new(1),
-            incarnation: 1,
-            body,
-            reply_mode: ReplyMode::Reply,
-        };
+        let command = command(self.at, body, ReplyMode::Reply);
         let mut replies = Vec::new();
         self.machine.apply(&[command], &mut replies);
         assert_eq!(replies.len(), 1, "one reply to one command");
@@ -112,6 +107,13 @@ impl Rig {
         entries.iter().map(|entry| std::str::from_utf8(entry).expect("text")).collect()
     }
 
+    /// Restores a snapshot of `original`, and continues at its index.
+    pub(crate) fn restore_from(&mut self, original: &Self) {
+        self.machine.restore(&mut &original.bytes()[..]).expect("the snapshot is valid");
+        self.at = original.at;
+    }
+
+    /// Returns the bytes of a snapshot.
     pub(crate) fn bytes(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
         self.machine.snapshot()(&mut bytes).expect("writing to a vector succeeds");
@@ -119,14 +121,38 @@ impl Rig {
     }
 }
 
-/// Returns a header without `since`.
-pub(crate) fn header(client: u128, sequence: u64, acknowledged: u64) -> RequestHeader {
-    RequestHeader { client: ClientId::new(client), sequence, acknowledged, since: None }
+/// A client with a session. The number is its id.
+pub(crate) struct Client(pub(crate) u128);
+
+impl Client {
+    /// Returns the header of the request `sequence`. It acknowledges nothing, and has no `since`.
+    pub(crate) fn request(self, sequence: u64) -> RequestHeader {
+        RequestHeader { client: ClientId::new(self.0), sequence, acknowledged: 0, since: None }
+    }
 }
 
-/// Returns a header with `since`.
-pub(crate) fn since(client: u128, sequence: u64, acknowledged: u64, since: u64) -> RequestHeader {
-    RequestHeader { since: Some(Index::new(since)), ..header(client, sequence, acknowledged) }
+/// Setters for the optional fields of a header.
+pub(crate) trait HeaderExt {
+    /// States that the client has received the replies to all requests up to `sequence`.
+    fn acknowledging(self, sequence: u64) -> Self;
+
+    /// States that the request was first sent after the entry `index`.
+    fn since(self, index: u64) -> Self;
+}
+
+impl HeaderExt for RequestHeader {
+    fn acknowledging(self, sequence: u64) -> Self {
+        Self { acknowledged: sequence, ..self }
+    }
+
+    fn since(self, index: u64) -> Self {
+        Self { since: Some(Index::new(index)), ..self }
+    }
+}
+
+/// Returns the command at `index` in the log.
+pub(crate) fn command(index: u64, body: Bytes, reply_mode: ReplyMode) -> Command {
+    Command { index: Index::new(index), term: Term::new(1), incarnation: 1, body, reply_mode }
 }
 
 /// Returns a header with an idempotency key.

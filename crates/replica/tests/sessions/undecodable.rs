@@ -3,11 +3,10 @@
 
 use std::io::{self, Read};
 
-use quorate_raft::{Index, Term};
 use quorate_replica::sessions::{RequestHeader, SavedReply, SessionError, Sessions};
 use quorate_replica::{Command, RawStateMachine, ReplyMode, WriteSnapshot};
 
-use crate::rig::{SMALL, header, keyed};
+use crate::rig::{Client, SMALL, command, keyed};
 
 /// A state machine that increments a counter for each command.
 #[derive(Debug, Default)]
@@ -63,19 +62,9 @@ fn send(
     at: u64,
     header: RequestHeader,
 ) -> Result<Fragile, SessionError> {
-    let index = Index::new(at);
     let body = header.encode(b"count");
     let mut replies = Vec::new();
-    machine.apply(
-        &[Command {
-            index,
-            term: Term::new(1),
-            incarnation: 1,
-            body,
-            reply_mode: ReplyMode::Reply,
-        }],
-        &mut replies,
-    );
+    machine.apply(&[command(at, body, ReplyMode::Reply)], &mut replies);
     replies.pop().expect("a reply is wanted")
 }
 
@@ -85,25 +74,41 @@ fn bytes(machine: &Sessions<Counter>) -> Vec<u8> {
     bytes
 }
 
-/// Regression test: a retry used to crash the process, and every member rejected a snapshot with
-/// such a reply.
+/// A retry must not crash the process, and a snapshot with such a reply must remain valid.
 #[test]
 fn a_reply_that_cannot_be_read_is_lost_alike_on_all_members() {
     let lost = Err(SessionError::ReplyTooLarge { sequence: 1 });
     let mut running = Sessions::with_limits(Counter::default(), SMALL);
-    assert_eq!(send(&mut running, 1, header(1, 1, 0)), Ok(Fragile(1)));
-    assert_eq!(send(&mut running, 2, header(2, 1, 0)), Ok(Fragile(2)));
-    assert_eq!(send(&mut running, 3, keyed(3)), Ok(Fragile(3)));
-    assert_eq!(send(&mut running, 4, header(1, 1, 0)), lost);
 
+    // The first and the third reply are odd, so they cannot be loaded for a retry.
+    let answer = send(&mut running, 1, Client(1).request(1));
+    assert_eq!(answer, Ok(Fragile(1)));
+
+    let answer = send(&mut running, 2, Client(2).request(1));
+    assert_eq!(answer, Ok(Fragile(2)));
+
+    let answer = send(&mut running, 3, keyed(3));
+    assert_eq!(answer, Ok(Fragile(3)));
+
+    let answer = send(&mut running, 4, Client(1).request(1));
+    assert_eq!(answer, lost);
+
+    // A member that restores the snapshot behaves exactly like the running one.
     let mut restarted = Sessions::with_limits(Counter::default(), SMALL);
     restarted.restore(&mut &bytes(&running)[..]).expect("the snapshot is valid");
-    for (at, header) in (5..).zip([header(1, 1, 0), header(2, 1, 0), keyed(3), header(4, 1, 0)]) {
+    let headers = [Client(1).request(1), Client(2).request(1), keyed(3), Client(4).request(1)];
+    for (at, header) in (5..).zip(headers) {
         assert_eq!(restarted.full_digest(), running.full_digest());
-        assert_eq!(send(&mut restarted, at, header), send(&mut running, at, header));
+        let restarted_answer = send(&mut restarted, at, header);
+        let running_answer = send(&mut running, at, header);
+        assert_eq!(restarted_answer, running_answer);
     }
-    assert_eq!(send(&mut restarted, 9, keyed(3)), lost);
-    assert_eq!(send(&mut running, 9, keyed(3)), lost);
+
+    let answer = send(&mut restarted, 9, keyed(3));
+    assert_eq!(answer, lost);
+
+    let answer = send(&mut running, 9, keyed(3));
+    assert_eq!(answer, lost);
     assert_eq!(restarted.full_digest(), running.full_digest());
     assert_eq!(bytes(&restarted), bytes(&running));
     assert_eq!(running.machine().0, 4, "nothing was applied twice");
