@@ -44,10 +44,11 @@ fn the_deltas_of_unfinished_checkpoints_are_not_pruned() {
 #[test]
 fn a_checkpoint_does_not_reuse_a_deleted_delta() {
     let disk = MemDisk::new();
-    let plain = large(20);
+    let without_deltas = large(20);
     let deleted = delta(&disk, 10);
     disk.remove(deleted.file.name()).unwrap();
 
+    // The new checkpoint has the same revision, so it would only list the deleted delta again.
     let encode = Box::new(|_, _| Ok(Box::new(io::empty()) as DeltaReader));
     let history = History {
         revision: 7,
@@ -63,8 +64,8 @@ fn a_checkpoint_does_not_reuse_a_deleted_delta() {
         disk,
         identity: IDENTITY,
         policy: SnapshotPolicy::default(),
-        last_included: plain.last_included(),
-        meta: Meta::decode(plain.meta()).unwrap(),
+        last_included: without_deltas.last_included(),
+        meta: Meta::decode(without_deltas.meta()).unwrap(),
         chains: Chains(vec![deleted]),
         verifies: false,
         values: Vec::new(),
@@ -72,17 +73,22 @@ fn a_checkpoint_does_not_reuse_a_deleted_delta() {
 
     let mut write = CheckpointWrite::new(checkpoint, destination);
     while write.step().unwrap() == crate::checkpoint::write::Progress::Unfinished {}
-    assert!(write.finish().unwrap().damage.is_some());
+
+    let written = write.finish().unwrap();
+    assert!(written.damage.is_some(), "the missing delta is noticed");
 }
 
 #[test]
 fn only_local_deltas_up_to_the_snapshot_are_reused() {
     let peer = MemDisk::new();
-    let plain = large(10);
+    let without_deltas = large(10);
     let deltas = vec![delta(&peer, 10).info];
-    let meta = Meta { deltas, ..Meta::decode(plain.meta()).unwrap() }.encode();
-    let file = write(&peer, IDENTITY, plain.last_included(), &meta, Box::new(|_| Ok(()))).unwrap();
+    let meta = Meta { deltas, ..Meta::decode(without_deltas.meta()).unwrap() }.encode();
+    let file = write(&peer, IDENTITY, without_deltas.last_included(), &meta, Box::new(|_| Ok(())))
+        .unwrap();
 
+    // The peer's snapshot ends at entry 10. The receiver has a delta with the same revisions, which
+    // it wrote at the entry `local`. The fetch is complete at once if that delta is reused.
     for (local, reuses, is_reused) in [(9, true, true), (11, true, false), (9, false, false)] {
         let disk = MemDisk::new();
         delta(&disk, local);
@@ -94,7 +100,11 @@ fn only_local_deltas_up_to_the_snapshot_are_reused() {
         let purpose = Purpose::Install { reuses, damaged: Vec::new() };
         let fetched = Assembly::begin(disk.clone(), IDENTITY, download, purpose).unwrap();
         assert_eq!(matches!(fetched, Fetched::Complete(_)), is_reused, "{local}");
-        assert_eq!(begin().unwrap().received(), 0, "another sender lists other deltas");
+        assert_eq!(
+            begin().unwrap().received(),
+            0,
+            "the download is discarded, because another sender may list other deltas"
+        );
     }
 }
 
@@ -107,20 +117,18 @@ fn a_restored_state_is_used_even_if_the_log_has_caught_up() {
     replica.checkpoint_done(now, fetched(file));
     let restore = replica.poll(now).unwrap().apply.unwrap();
 
+    // Before the restore has finished, the log receives and commits twelve entries.
     let mut builder = BlockBuilder::new();
-    (0..11).for_each(|_| builder.push(EntryKind::NoOp, 0, 0, &[]));
+    for _ in 0..11 {
+        builder.push(EntryKind::NoOp, 0, 0, &[]);
+    }
     let later = members(&[1, 2, 3]);
     builder.push(EntryKind::Membership, 0, 0, &later.encode());
     let blocks = vec![builder.finish(Index::new(1), last_included.term)];
     let commit_index = Index::new(12);
     let body = Body::Append(Append { previous: EntryId::ZERO, blocks, commit_index });
-    let from = NodeId::new(2);
-    let to = NodeId::new(1);
 
-    replica.receive(
-        now,
-        PeerMessage { from, to, term: last_included.term, history: HistoryId::EMPTY, body },
-    );
+    receive(&mut replica, now, last_included.term, body);
     settle(&mut replica, now);
     assert_eq!(replica.consensus.raft.commit_index(), commit_index);
 
@@ -151,14 +159,14 @@ fn entries_that_were_read_in_an_earlier_term_are_not_sent() {
     let now = replica.deadline();
     let read = elect_and_read(&mut replica, now);
 
+    // The member loses the leadership before it handles the finished read.
     let body = Body::Raft(Message::HigherTerm);
-    replica.receive(
-        now,
-        PeerMessage { from: learner, to: own, term: Term::new(5), history: HistoryId::EMPTY, body },
-    );
+    receive(&mut replica, now, Term::new(5), body);
     settle(&mut replica, now);
-    assert!(replica.append_read(read).unwrap().is_none());
+    let message = replica.append_read(read).unwrap();
+    assert!(message.is_none());
 
     let read = elect_and_read(&mut replica, now.after(Duration::from_secs(1)));
-    assert!(replica.append_read(read).unwrap().is_some(), "replication resumes");
+    let message = replica.append_read(read).unwrap();
+    assert!(message.is_some(), "replication resumes");
 }

@@ -82,6 +82,13 @@ fn setup(bootstrap: Members) -> Setup {
     }
 }
 
+/// Delivers a message of member 2.
+fn receive(replica: &mut Replica<MemDisk, Stateless>, now: Instant, term: Term, body: Body) {
+    let from = NodeId::new(2);
+    let to = NodeId::new(1);
+    replica.receive(now, PeerMessage { from, to, term, history: HistoryId::EMPTY, body });
+}
+
 /// Runs all pending log writes.
 fn settle(replica: &mut Replica<MemDisk, Stateless>, now: Instant) {
     while let Some(job) = replica.poll_blocking(now).expect("the log can be read").job {
@@ -98,24 +105,21 @@ fn installing_a_snapshot_restores_its_metadata() {
     let opened = Replica::open(setup(members(&[1, 2])), MemDisk::new(), Stateless, now);
     let (mut replica, _) = opened.expect("a new member");
 
+    // The term of a snapshot must be durable before the snapshot can be installed.
     let heartbeat = Message::Heartbeat {
         commit_index: Index::ZERO,
         acknowledged: EntryId::ZERO,
         round: 0,
         sent_at: now,
     };
-    let from = NodeId::new(2);
-    let to = NodeId::new(1);
-    let body = Body::Raft(heartbeat);
-    replica.receive(
-        now,
-        PeerMessage { from, to, term: Term::new(5), history: HistoryId::EMPTY, body },
-    );
+    receive(&mut replica, now, Term::new(5), Body::Raft(heartbeat));
     settle(&mut replica, now);
 
     let mut applied_proposals =
         AppliedProposals { evicted_through: Index::new(2), ..AppliedProposals::default() };
-    applied_proposals.record(9, 4, Index::new(7));
+    let incarnation = 9;
+    let sequence = 4;
+    applied_proposals.record(incarnation, sequence, Index::new(7));
     let meta = Meta {
         deltas: Vec::new(),
         is_local: false,
@@ -134,6 +138,7 @@ fn installing_a_snapshot_restores_its_metadata() {
     assert_eq!(replica.consensus.raft.last(), last_included);
 }
 
+/// Reports that `file` has been fetched, and runs its restore.
 fn install(replica: &mut Replica<MemDisk, Stateless>, now: Instant, file: SnapshotFile<MemDisk>) {
     replica.checkpoint_done(now, fetched(file));
     replica.poll_machine(now, true).expect("the log is readable");
@@ -146,13 +151,15 @@ fn the_log_is_kept_and_no_fetch_starts_until_the_restore_has_finished() {
     let file = large(10);
     let last_included = file.last_included();
 
+    // While the restore waits in `job`, the leader requires the same snapshot again.
     replica.checkpoint_done(now, fetched(file));
     let job = replica.poll(now).unwrap().apply.expect("the restore runs in the background");
     want_snapshot(&mut replica, now, last_included.index);
     assert!(!replica.snapshots.is_fetching() && replica.consensus.raft.last() < last_included);
 
     replica.apply_done(now, job.run()).unwrap();
-    assert_eq!((replica.applied(), replica.consensus.raft.last()), (last_included, last_included));
+    assert_eq!(replica.applied(), last_included);
+    assert_eq!(replica.consensus.raft.last(), last_included);
 }
 
 /// Returns a follower in term 5 that needs a snapshot.
@@ -165,15 +172,12 @@ fn fetching_follower_of(all: &[u64], now: Instant) -> Replica<MemDisk, Stateless
     let (mut replica, _) = opened.expect("a new member");
 
     let last = EntryId::new(Term::new(5), Index::new(10));
-    let from = NodeId::new(2);
-    let to = NodeId::new(1);
     let term = Term::new(5);
     let vote = Message::Vote { last: EntryId::ZERO, by_transfer: false };
     let install = Message::InstallSnapshot { last };
     // The vote request moves the follower to term 5, which must be durable before the fetch starts.
     for message in [vote, install.clone(), install] {
-        let body = Body::Raft(message);
-        replica.receive(now, PeerMessage { from, to, term, history: HistoryId::EMPTY, body });
+        receive(&mut replica, now, term, Body::Raft(message));
         settle(&mut replica, now);
     }
 
@@ -181,7 +185,7 @@ fn fetching_follower_of(all: &[u64], now: Instant) -> Replica<MemDisk, Stateless
     replica
 }
 
-/// Returns a snapshot that is slightly larger than three parts.
+/// Returns a snapshot that ends at `index` in term 5. It is slightly larger than three parts.
 fn large(index: u64) -> SnapshotFile<MemDisk> {
     let meta = Meta {
         deltas: Vec::new(),
@@ -223,6 +227,7 @@ fn deliver(
     }
 }
 
+/// Returns the offset that the running transfer needs next, or `None` if no transfer is running.
 fn received(replica: &Replica<MemDisk, Stateless>) -> Option<u64> {
     replica.snapshots.received_bytes()
 }
@@ -232,7 +237,7 @@ fn fetched(file: SnapshotFile<MemDisk>) -> CheckpointDone<MemDisk> {
     CheckpointDone::Finished(Ok(Fetched::Complete(file.into())))
 }
 
-/// Asks for a snapshot of member 2.
+/// Tells the replica to fetch a snapshot from member 2 that reaches at least `index_min`.
 fn want_snapshot(replica: &mut Replica<MemDisk, Stateless>, now: Instant, index_min: Index) {
     let context = context(now, &replica.consensus, &replica.machine);
     replica.snapshots.want_snapshot(&context, NodeId::new(2), index_min, &mut replica.outbox);
@@ -247,6 +252,7 @@ fn parts_are_assembled_in_order() {
     let mut warnings = deliver(&mut replica, now, &file, 0);
     let step = u64::try_from(PART_BYTES).expect("small");
 
+    // Deliver each part three times: too early, in its turn, and as a duplicate.
     while let Some(next) = received(&replica) {
         warnings.extend(deliver(&mut replica, now, &file, next + step));
         warnings.extend(deliver(&mut replica, now, &file, next));
@@ -266,31 +272,33 @@ fn parts_are_assembled_in_order() {
 fn parts_of_two_snapshots_are_not_put_together() {
     let mut now = Instant::default();
     let mut replica = fetching_follower(now);
-    let before = large(10);
-    let file = large(11);
-    let mut warnings = deliver(&mut replica, now, &before, 0);
-    warnings.extend(deliver(&mut replica, now, &before, 0));
+    let older = large(10);
+    let newer = large(11);
+    let mut warnings = deliver(&mut replica, now, &older, 0);
+    warnings.extend(deliver(&mut replica, now, &older, 0));
 
     let mut next = received(&replica).expect("the transfer is incomplete");
-    assert!(0 < next, "some of it is here");
+    assert!(0 < next, "the first part has been written");
 
-    warnings.extend(deliver(&mut replica, now, &file, next));
-    assert_eq!(received(&replica), Some(next), "it may be a late answer to an earlier request");
+    warnings.extend(deliver(&mut replica, now, &newer, next));
+    assert_eq!(received(&replica), Some(next), "the part may be a late response");
     assert!(warnings.is_empty(), "{warnings:?}");
 
+    // After a timeout, the receiver asks again, and the sender responds with the newer snapshot.
     now = now.after(replica.consensus.setup.election_timeout);
-    assert_eq!(requested(&mut replica, now), [(before.last_included(), next)]);
-    let over = deliver(&mut replica, now, &file, 0);
+    let requests = requested(&mut replica, now);
+    assert_eq!(requests, [(older.last_included(), next)]);
+    let over = deliver(&mut replica, now, &newer, 0);
     assert!(matches!(over[..], [Notice::StartedOver { .. }]), "{over:?}");
 
     for _ in 0..10 {
-        warnings.extend(deliver(&mut replica, now, &file, next));
+        warnings.extend(deliver(&mut replica, now, &newer, next));
         let Some(wanted) = received(&replica) else { break };
         next = wanted;
     }
 
     assert!(warnings.is_empty(), "{warnings:?}");
-    assert_eq!(replica.applied(), file.last_included());
+    assert_eq!(replica.applied(), newer.last_included());
 }
 
 /// Returns the snapshot and offset of each request that the replica sends now.
@@ -310,6 +318,8 @@ fn a_partial_transfer_resumes_after_a_restart() {
     let now = Instant::default();
     let mut replica = fetching_follower(now);
     let file = large(10);
+
+    // The first delivery only begins the transfer, and the second one is written.
     for _ in 0..2 {
         let warnings = deliver(&mut replica, now, &file, 0);
         assert!(warnings.is_empty(), "{warnings:?}");
@@ -321,10 +331,11 @@ fn a_partial_transfer_resumes_after_a_restart() {
     let (mut replica, _) = opened.expect("the data is intact");
 
     want_snapshot(&mut replica, now, Index::new(10));
-    assert_eq!(requested(&mut replica, now), [(file.last_included(), 0)]);
+    let requests = requested(&mut replica, now);
+    assert_eq!(requests, [(file.last_included(), 0)]);
     let warnings = deliver(&mut replica, now, &file, 0);
     assert!(warnings.is_empty(), "{warnings:?}");
-    assert!(received(&replica) > Some(1 << 17), "all complete chunks are kept");
+    assert!(received(&replica) > Some(PART_BYTES as u64 / 2), "all complete chunks are kept");
 }
 
 /// A restart of the sender or a broken link only delays the transfer.
@@ -337,15 +348,18 @@ fn requests_to_a_silent_sender_are_retried_with_backoff() {
     deliver(&mut replica, now, &file, 0);
     let next = received(&replica).expect("the transfer is incomplete");
 
+    // The receiver requests the missing part again after each timeout, which doubles.
     let mut timeout = replica.consensus.setup.election_timeout;
     for _ in 1..REQUESTS_MAX {
         now = now.after(timeout);
-        assert_eq!(requested(&mut replica, now), [(file.last_included(), next)]);
+        let requests = requested(&mut replica, now);
+        assert_eq!(requests, [(file.last_included(), next)]);
         timeout *= 2;
     }
 
     now = now.after(timeout);
-    assert_eq!(requested(&mut replica, now), [(file.last_included(), 0)], "the fetch restarts");
+    let requests = requested(&mut replica, now);
+    assert_eq!(requests, [(file.last_included(), 0)], "the fetch restarts");
 }
 
 /// The leader may be unaware that its snapshot is damaged, so the next fetch must use another peer.
@@ -354,6 +368,8 @@ fn another_peer_is_tried_after_a_damaged_snapshot() {
     let now = Instant::default();
     let mut replica = fetching_follower_of(&[1, 2, 3], now);
     let third = NodeId::new(3);
+
+    // The transfer from member 2 ends with an invalid file.
     let error = SnapshotError::TooLarge { file: "a part".to_owned(), bytes: 2, bytes_max: 1 };
     replica.checkpoint_done(now, CheckpointDone::Finished(Err(error)));
 
@@ -384,10 +400,11 @@ fn a_membership_outlives_a_restart_and_is_in_the_next_snapshot() {
     assert_eq!(
         replica.machine.meta().membership,
         (Index::ZERO, members(&[1])),
-        "it is not committed"
+        "the change is not committed"
     );
 
     settle(&mut replica, now);
+
     let expected = Membership { learners: target.learners, ..members(&[1]).membership };
     assert_eq!(replica.machine.meta().membership, (proposed.first.index, expected.clone().into()));
 
@@ -397,7 +414,7 @@ fn a_membership_outlives_a_restart_and_is_in_the_next_snapshot() {
     assert_eq!(
         replica.consensus.raft.commit_index(),
         Index::ZERO,
-        "it does not know that it is committed"
+        "a restart forgets the commit index"
     );
     assert_eq!(replica.consensus.raft.membership(), &expected);
 }
@@ -416,6 +433,7 @@ fn an_older_snapshot_that_arrives_late_changes_nothing() {
     let applied = replica.applied();
     assert_eq!(applied.index, Index::new(4));
 
+    // The snapshot ends at entry 2, and has another membership.
     let meta = Meta {
         deltas: Vec::new(),
         is_local: false,
@@ -441,10 +459,10 @@ fn compaction_waits_until_the_log_reset_is_durable() {
     install(&mut replica, now, file);
     assert_eq!(replica.consensus.raft.last(), last_included);
 
-    // Simulate a local snapshot that completes at this moment.
+    // A local snapshot completes and compacts the log, while the reset is not yet durable.
     replica.consensus.compact(last_included.index);
     settle(&mut replica, now);
-    assert!(!replica.consensus.has_pending_reset(), "it is durable now");
+    assert!(!replica.consensus.has_pending_reset(), "the reset is durable now");
     assert_eq!(replica.consensus.log.base(), last_included);
 
     settle(&mut replica, now);
