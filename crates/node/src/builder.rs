@@ -16,8 +16,8 @@ use crate::config::{
     Bootstrap, ConfigError, Names, NodeConfig, Peer, Timing, check_address, peer_url,
 };
 use crate::error::StartError;
+use crate::handle::backup_file::{self, BackupError, RestoreTarget};
 use crate::internal::{Platform, RawNode, new_directory_id};
-use crate::node::backup_file::{self, BackupError, RestoreTarget};
 use crate::{Node, SharedPort, start};
 
 /// The settings of a node. Finish them with [`Self::start`].

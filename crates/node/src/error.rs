@@ -9,7 +9,7 @@ use quorate_raft::{Membership, NodeId, TransferError};
 use quorate_replica::{EnqueueError, Fatal, OpenError, Version};
 
 use crate::config::ConfigError;
-use crate::node::COMMAND_BYTES_MAX;
+use crate::handle::COMMAND_BYTES_MAX;
 use crate::start::join::JoinError;
 use crate::start::survivors::ForceError;
 

@@ -16,9 +16,9 @@ pub use quorate_replica::{
 pub use crate::config::{Bootstrap, Names, NodeConfig, Peer};
 pub use crate::driver::new_directory_id;
 pub use crate::driver::timeline::Stages;
+pub use crate::handle::RawNode;
 pub use crate::membership::change::Change;
 pub use crate::metric_table;
-pub use crate::node::RawNode;
 pub use crate::platform::Platform;
 pub use crate::start::join::JoinError;
 pub use crate::start::survivors::ForceError;

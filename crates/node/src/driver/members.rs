@@ -17,8 +17,8 @@ use crate::config::Peer;
 use crate::error::Halted;
 use crate::log_texts::{ID_MISMATCH, REMOVED};
 use crate::membership::change::{Change, ChangeError, ChangeErrorKind, ChangeReply, ChangeWaiter};
-use crate::membership::{MemberMetadata, PeerUrls, peer_urls, removal, urls};
-use crate::transport::{self, Removed, member_number};
+use crate::membership::{MemberMetadata, PeerUrls, peer_urls, urls};
+use crate::transport::{self, Removed, member_number, removal};
 
 /// The number of election timeouts after which a removed leader stops even without a successor.
 const SHUTDOWN_TIMEOUTS_MAX: u32 = 5;

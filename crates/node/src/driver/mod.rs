@@ -6,10 +6,10 @@ mod io;
 mod leadership;
 pub(crate) mod logging;
 mod members;
+mod open;
 mod pending;
 pub(crate) mod replies;
 mod shutdown;
-mod start;
 pub(crate) mod timeline;
 
 use std::future::poll_fn;
@@ -37,10 +37,10 @@ use self::io::{MachineJob, Workers};
 use self::leadership::Leadership;
 use self::logging::PeerWarnings;
 use self::members::{MembershipState, voter};
+pub use self::open::new_directory_id;
+pub(crate) use self::open::{local_identity, log_options, start};
 use self::pending::{PendingRequests, PendingTransfers, Proposer, TransferWaiter};
 use self::replies::{Answers, Outbox, ReadWaiter, Reader, respond};
-pub use self::start::new_directory_id;
-pub(crate) use self::start::{local_identity, log_options, start};
 use self::timeline::{Timeline, Timelines};
 use crate::config::Peer;
 use crate::error::{Error, FatalError, Halted};
@@ -84,7 +84,7 @@ impl<M: Machine> Drop for Shared<M> {
 
 /// The event loop of a node.
 ///
-/// This file has the loop itself. Further methods are in `start.rs`, `shutdown.rs`, `members.rs`
+/// This file has the loop itself. Further methods are in `open.rs`, `shutdown.rs`, `members.rs`
 /// (membership) and `leadership.rs` (log messages about a missing leader).
 struct Driver<M: Machine> {
     replica: Replica<Storage, M>,

@@ -1,7 +1,6 @@
 //! Membership changes, and the metadata of members.
 
 pub(crate) mod change;
-pub(crate) mod removal;
 
 use std::collections::BTreeMap;
 

@@ -5,7 +5,6 @@
 //!
 //! With `#[tokio::test(start_paused = true)]`, elections take no real time.
 
-mod failover;
 pub(crate) mod hang;
 pub(crate) mod host;
 mod ledger;
@@ -19,20 +18,17 @@ use std::time::Duration;
 use quorate_replica::typed::{StateMachine, Typed};
 use tokio::time::{Instant, sleep, timeout};
 
-pub(crate) use self::failover::Failover;
 pub(crate) use self::hang::Checkpoints;
 pub(crate) use self::host::MemoryHost;
 use self::ledger::Ledger;
 use self::network::address_of;
 pub(crate) use self::network::{Network, Port};
-use crate::node::client::Target;
+use crate::handle::client::Target;
+use crate::handle::failover::{Failover, TEST_TIMEOUT};
 use crate::{Client, Halted, MemberKind, Node, Timing};
 
 /// The timers of a test cluster.
 const TIMING: Timing = Timing::new(Duration::from_millis(20), Duration::from_millis(200));
-
-/// The time after which a cluster without a majority fails its test.
-const TEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A cluster whose members a test can stop, crash, add and partition. Their ids start at 1.
 ///

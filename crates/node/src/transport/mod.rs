@@ -33,6 +33,7 @@ mod identity;
 mod inbound;
 pub(crate) mod members;
 mod outbound;
+pub(crate) mod removal;
 mod search;
 mod tunnel;
 

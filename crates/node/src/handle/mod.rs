@@ -2,6 +2,8 @@
 
 pub(crate) mod backup_file;
 pub(crate) mod client;
+#[cfg(feature = "testing")]
+pub(crate) mod failover;
 mod proposal;
 pub(crate) mod typed;
 

@@ -186,7 +186,7 @@ impl<M: StateMachine> fmt::Debug for Client<M> {
 pub(crate) enum Target<M: StateMachine> {
     Member(Node<M>),
     #[cfg(feature = "testing")]
-    TestCluster(crate::testing::Failover<M>),
+    TestCluster(super::failover::Failover<M>),
 }
 
 impl<M: StateMachine> Target<M> {

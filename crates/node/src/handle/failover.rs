@@ -8,8 +8,10 @@ use parking_lot::{Mutex, MutexGuard};
 use quorate_replica::typed::StateMachine;
 use tokio::time::{Instant, timeout};
 
-use super::TEST_TIMEOUT;
 use crate::{Error, Halted, Node};
+
+/// The time after which a cluster without a majority fails its test.
+pub(crate) const TEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The time after which the client tries the next member.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(300);
@@ -24,11 +26,11 @@ pub(crate) struct Failover<M: StateMachine> {
 }
 
 impl<M: StateMachine> Failover<M> {
-    pub(super) fn new(nodes: Vec<Node<M>>) -> Self {
+    pub(crate) fn new(nodes: Vec<Node<M>>) -> Self {
         Self { nodes: Arc::new(Mutex::new(nodes)), position: Arc::default(), failing_since: None }
     }
 
-    pub(super) fn nodes(&self) -> MutexGuard<'_, Vec<Node<M>>> {
+    pub(crate) fn nodes(&self) -> MutexGuard<'_, Vec<Node<M>>> {
         self.nodes.lock()
     }
 
