@@ -12,12 +12,13 @@ use quorate_replica::typed::{StateMachine, Typed};
 use quorate_replica::{RawStateMachine, SnapshotPolicy, UpgradePolicy};
 use quorate_tls::Tls;
 
-use crate::config::{
-    Bootstrap, ConfigError, Names, NodeConfig, Peer, Timing, check_address, peer_url,
-};
+use crate::config::{Bootstrap, NodeConfig};
 use crate::error::StartError;
+use crate::handle::RawNode;
 use crate::handle::backup_file::{self, BackupError, RestoreTarget};
-use crate::internal::{Platform, RawNode, new_directory_id};
+use crate::ids::new_directory_id;
+use crate::platform::Platform;
+use crate::settings::{ConfigError, Names, Peer, Timing, check_address, peer_url};
 use crate::{Node, SharedPort, start};
 
 /// The settings of a node. Finish them with [`Self::start`].

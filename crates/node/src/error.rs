@@ -5,13 +5,10 @@ use std::ops::Deref;
 use std::path::Path;
 use std::sync::Arc;
 
-use quorate_raft::{Membership, NodeId, TransferError};
-use quorate_replica::{EnqueueError, Fatal, OpenError, Version};
+use quorate_raft::{EntryId, Membership, NodeId, TransferError};
+use quorate_replica::{EnqueueError, Fatal, OpenError, Precedence, Version};
 
-use crate::config::ConfigError;
-use crate::handle::COMMAND_BYTES_MAX;
-use crate::start::join::JoinError;
-use crate::start::survivors::ForceError;
+use crate::settings::{COMMAND_BYTES_MAX, ConfigError};
 
 /// The reason why a request failed.
 ///
@@ -160,6 +157,85 @@ impl StartError {
 impl fmt::Debug for StartError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)
+    }
+}
+
+/// The reason why a member cannot join.
+#[derive(Debug, thiserror::Error)]
+pub enum JoinError {
+    /// No member responded.
+    #[error("no cluster member responded ({reason}); specify the peer URL of a running member")]
+    Unreachable {
+        /// The last error.
+        reason: String,
+    },
+    /// The cluster does not know the member.
+    #[error(
+        "no member of the cluster has the peer URL {urls}; add it first, with the URL that it is \
+         started with"
+    )]
+    Unknown {
+        /// Its URLs.
+        urls: String,
+    },
+    /// The data directory is left from a member that another one has replaced.
+    #[error(
+        "the cluster at {url} has added a new member with this peer URL, but the data directory \
+         belongs to an earlier member. Starting it could revive its old cluster. Keep a copy of \
+         the directory, and start with an empty one"
+    )]
+    Superseded {
+        /// The peer URL of that cluster's leader.
+        url: String,
+    },
+}
+
+/// The refusal to force a new cluster, because another member should continue instead.
+#[derive(Debug, thiserror::Error)]
+#[error("cannot force a new cluster: {}", self.explanation())]
+pub struct ForceError {
+    pub(crate) precedence: Precedence,
+    /// The name and URL of the other member.
+    pub(crate) other: String,
+    pub(crate) other_last: EntryId,
+    pub(crate) own_last: EntryId,
+}
+
+impl ForceError {
+    /// Returns the reason why the other member takes precedence.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn precedence(&self) -> Precedence {
+        self.precedence
+    }
+
+    /// Returns the reason why the other member takes precedence, and the fix for the operator.
+    fn explanation(&self) -> String {
+        let Self { precedence, other, other_last, own_last } = self;
+        let entry = |id: &EntryId| format!("term {}, index {}", id.term.value(), id.index.value());
+        let rejoin = "Add this host to that cluster with an empty data directory";
+
+        let text = match precedence {
+            Precedence::Forced => format!("{other} already belongs to a forced cluster. {rejoin}"),
+            Precedence::HasLeader => format!(
+                "{other} has a leader, so its cluster still has a majority. Forcing would split \
+                 that cluster. Start this member normally"
+            ),
+            Precedence::NewerLog => format!(
+                "{other} has a newer log ({}) than this member ({}). Acknowledged writes could be \
+                 lost. Force the new cluster on that member instead",
+                entry(other_last),
+                entry(own_last)
+            ),
+            Precedence::LowerId => {
+                format!("{other} has the same log, and is forcing a new cluster too. {rejoin}")
+            }
+        };
+
+        format!(
+            "{text}. To continue with this member's data anyway, accept the data loss in its \
+             settings"
+        )
     }
 }
 

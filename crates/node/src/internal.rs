@@ -1,8 +1,6 @@
 //! The parts that only quorate's server and its tests need. Semantic versioning does not cover
 //! them, so any release may change them.
 
-#[cfg(not(feature = "testing"))]
-pub use quorate_log::RealDisk as Storage;
 pub use quorate_log::{EARLIER_RELEASE, EntryKind};
 pub use quorate_net::Listener;
 pub use quorate_raft::{Index, Membership, NodeId, ReplicationState, Term};
@@ -13,18 +11,17 @@ pub use quorate_replica::{
     UnsupportedVersion, UpgradePolicy,
 };
 
-pub use crate::config::{Bootstrap, Names, NodeConfig, Peer};
-pub use crate::driver::new_directory_id;
+pub use crate::config::{Bootstrap, NodeConfig};
 pub use crate::driver::timeline::Stages;
+pub use crate::error::{ForceError, JoinError};
 pub use crate::handle::RawNode;
+pub use crate::ids::{new_directory_id, random_bytes};
 pub use crate::membership::change::Change;
 pub use crate::metric_table;
 pub use crate::platform::Platform;
-pub use crate::start::join::JoinError;
-pub use crate::start::survivors::ForceError;
+pub use crate::settings::{Names, Peer};
 pub use crate::status::{EntryDetail, NodeDetail, PeerDetail, TimerDetail};
-#[cfg(feature = "testing")]
-pub use crate::testing::storage::Storage;
+pub use crate::storage::Storage;
 use crate::{Node, NodeBuilder, StartError, StateMachine};
 
 /// The texts that scripts wait for in etcd's log.
@@ -45,9 +42,9 @@ pub mod start {
 /// The network and the disks in memory.
 #[cfg(feature = "testing")]
 pub mod testing {
-    pub use crate::testing::hang::Checkpoints;
-    pub use crate::testing::host::MemoryHost;
-    pub use crate::testing::network::Network;
+    pub use crate::platform::hang::Checkpoints;
+    pub use crate::platform::host::MemoryHost;
+    pub use crate::platform::network::Network;
 }
 
 /// The start of a member whose state machine applies batches of bytes.
@@ -71,12 +68,4 @@ impl StartRaw for NodeBuilder {
 #[must_use]
 pub fn raw<M: StateMachine>(node: &Node<M>) -> &RawNode<Sessions<Typed<M>>> {
     &node.raw
-}
-
-/// Returns bytes that no other process chooses or guesses, for ids and secrets.
-#[must_use]
-pub fn random_bytes<const N: usize>() -> [u8; N] {
-    let mut bytes = [0; N];
-    getrandom::fill(&mut bytes).expect("the operating system provides random bytes");
-    bytes
 }

@@ -31,32 +31,35 @@ mod config;
 mod driver;
 mod error;
 mod handle;
+mod ids;
 #[doc(hidden)]
 pub mod internal;
 mod log_texts;
 mod membership;
 mod metrics;
 mod platform;
+mod settings;
 mod start;
 mod status;
+mod storage;
 #[cfg(feature = "testing")]
 pub mod testing;
 mod transport;
 
 pub use builder::NodeBuilder;
 pub use bytes::Bytes;
-pub use config::{ConfigError, Timing};
 pub use error::{Error, FatalError, Halted, LeadershipTransferError, StartError};
+pub use handle::MemberInfo;
 pub use handle::backup_file::BackupError;
 pub use handle::client::Client;
 pub use handle::typed::Node;
-pub use handle::{COMMAND_BYTES_MAX, MemberInfo};
 pub use membership::change::{ChangeError, ChangeErrorKind};
 pub use metrics::{Histogram, Row as Metric, Sample};
 pub use quorate_raft::{LeaseConfig, MemberKind, RoleName, TransferError};
 pub use quorate_replica::typed::{OnDisk, OnDiskStateMachine, Record, Snapshot, StateMachine};
 pub use quorate_replica::{EnqueueError, Release, SnapshotPolicy, Upgrade, Version, WriteSnapshot};
 pub use quorate_tls::{Error as TlsError, Tls, TlsConfig, Version as TlsVersion};
+pub use settings::{COMMAND_BYTES_MAX, ConfigError, Timing};
 pub use status::{Leadership, NodeStatus};
 pub use transport::SharedPort;
 pub use transport::calls::{CallError, PeerCall};

@@ -10,11 +10,10 @@ use quorate_log::{Entry, EntryKind, Log, ReadJob};
 use quorate_raft::{
     ElectionTimer, Index, Instant, MemberKind, NodeId, PeerView, ReplicationState, RoleName, Status,
 };
-use quorate_replica::{Replica, Upgrade, Version};
+use quorate_replica::{RawStateMachine, Replica, Upgrade, Version};
 
-use crate::driver::Machine;
-use crate::internal::Storage;
-use crate::transport::member_number;
+use crate::ids::member_number;
+use crate::storage::Storage;
 
 /// A summary of a node's state. The fields may be from slightly different moments. Before the
 /// driver's first round, all numbers are zero and there is no leader.
@@ -360,7 +359,7 @@ pub(crate) struct PendingDetail {
 
 impl PendingDetail {
     /// Captures the state at `now`, and prepares the read of at most `entries_max` entries.
-    pub(crate) fn capture<M: Machine>(
+    pub(crate) fn capture<M: RawStateMachine>(
         replica: &Replica<Storage, M>,
         now: Instant,
         entries_max: u64,

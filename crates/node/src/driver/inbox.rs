@@ -10,19 +10,20 @@ use parking_lot::Mutex;
 use quorate_log::{ReadError, ReadJob, SyncFailure, Synced};
 use quorate_raft::{EntryId, Index, NodeId};
 use quorate_replica::{
-    AppendRead, ApplyDone, CheckpointDone, Deltas, Greeting, HistoryId, Impairment, Members,
-    PeerMessage, RawStateMachine, Survivor, Version, WriteSnapshot,
+    AppendRead, ApplyDone, CheckpointDone, Deltas, Impairment, Members, RawStateMachine, Version,
+    WriteSnapshot,
 };
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
+use super::Machine;
 use super::pending::{Proposer, TransferWaiter};
 use super::replies::{Finished, Query, ReadWaiter, ReplyWaiter};
 use super::timeline::{RoundTimelines, Stages, Stopwatch, Timeline};
-use crate::error::Halted;
-use crate::internal::Storage;
 use crate::membership::change::{Change, ChangeWaiter};
 use crate::status::PendingDetail;
+use crate::storage::Storage;
+use crate::transport::{MembersView, PeerEvent, PeerSink};
 
 /// An input of the driver.
 pub(crate) enum Event<M: RawStateMachine> {
@@ -47,36 +48,18 @@ pub(crate) enum Event<M: RawStateMachine> {
     TransferLeadership(Option<NodeId>, Option<Duration>, TransferWaiter),
     /// A client requests the members with their metadata.
     Members(oneshot::Sender<MembersView>),
-    /// A peer that is about to force a new cluster requests the state of the log.
-    Survey(oneshot::Sender<Survivor>),
     /// A client requests the detailed status, with at most this number of log entries.
     Detail(u64, oneshot::Sender<PendingDetail>),
     /// A client requests a membership change.
     Change(Change, ChangeWaiter),
-    /// One peer rejected a connection, claiming that this member was removed from the cluster.
-    Rejected,
-    /// A quorum confirmed that this member was removed or replaced.
-    Removed(Halted),
     /// A client waits until all earlier proposals are answered.
     Flush(oneshot::Sender<()>),
-    /// A message from a peer arrived.
-    Message(PeerMessage),
-    /// A peer called, and its history differs from this member's.
-    Contacted(NodeId, HistoryId),
-    /// A peer with these URLs expects this member under another id or cluster id.
-    Expected(NodeId, HistoryId, Vec<String>),
-    /// A peer with these URLs has this history, but is no known member.
-    Unlisted(NodeId, Vec<String>),
-    /// A member of etcd with these URLs called, and has this member's cluster id.
-    EtcdCalled(NodeId, String),
+    /// The transport reports an event, or passes on the request of a peer.
+    Peer(PeerEvent),
     /// The member cannot continue, for this reason.
     Failed(String),
     /// A quorum confirmed these members, after the local membership entry at this index.
     Listed(Index, Box<Members>),
-    /// A connection to a peer was made.
-    Connected(NodeId, Greeting),
-    /// The connection to a peer broke.
-    Disconnected(NodeId),
     /// A log write finished.
     Synced(Result<Synced<Storage>, SyncFailure<Storage>>),
     /// A snapshot job finished.
@@ -104,19 +87,8 @@ pub(crate) enum Event<M: RawStateMachine> {
     Crash,
 }
 
-/// A caller that waits for the result of [`crate::internal::RawNode::capture`].
+/// A caller that waits for the result of [`crate::handle::RawNode::capture`].
 pub(crate) type BackupWaiter = oneshot::Sender<(EntryId, Version, WriteSnapshot)>;
-
-/// Two views of the members, and their leader.
-#[derive(Clone, Debug)]
-pub(crate) struct MembersView {
-    /// The membership in effect, which may be uncommitted.
-    pub(crate) current: Members,
-    /// The membership at the applied index.
-    pub(crate) applied: Members,
-    /// The leader that this member currently hears from. An only voter always names itself.
-    pub(crate) leader: Option<NodeId>,
-}
 
 /// The name of a proposal before it has a sequence number. Tickets ascend in the order of events.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -259,5 +231,16 @@ impl<M: RawStateMachine> Inbox<M> {
     pub(crate) fn close(&self) -> Vec<Event<M>> {
         let queue = self.queue.lock().take();
         queue.map(|queue| queue.events).unwrap_or_default()
+    }
+}
+
+impl<M: Machine> PeerSink for Inbox<M> {
+    fn push(&self, event: PeerEvent) {
+        self.push_with(|queue| queue.events.push(Event::Peer(event)));
+    }
+
+    /// Wakes the driver, whose next round sends the pending entries.
+    fn on_capacity(&self) {
+        self.poke();
     }
 }

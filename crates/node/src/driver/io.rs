@@ -17,8 +17,8 @@ use quorate_replica::{AppendJob, ApplyJob, CheckpointDone, CheckpointJob};
 use super::inbox::{Event, Inbox};
 use super::replies::{Finished, Query};
 use super::{Machine, STACK_BYTES};
-use crate::internal::Storage;
 use crate::metrics::NodeMetrics;
+use crate::storage::Storage;
 
 /// The retry interval for a write to a full disk. The thread must poll, because no event signals
 /// that space was freed.
@@ -87,12 +87,14 @@ impl<M: Machine> Workers<M> {
     #[cfg(feature = "testing")]
     pub(crate) fn control_checkpoints(
         &mut self,
-        control: crate::testing::Checkpoints,
+        control: crate::platform::hang::Checkpoints,
         inbox: Arc<Inbox<M>>,
     ) {
         let run = mem::replace(&mut self.checkpoints, Box::new(drop));
         self.checkpoints = Box::new(move |job| {
-            if let Some(job) = control.intercept(job, inbox.clone()) {
+            let inbox = inbox.clone();
+            let report = move |done| inbox.push(Event::CheckpointDone(Box::new(done)));
+            if let Some(job) = control.intercept(job, report) {
                 run(job);
             }
         });

@@ -8,7 +8,7 @@ use std::time::Duration;
 use quorate_raft::{Instant, Membership, NodeId};
 
 use super::{Driver, Machine, logging};
-use crate::transport::member_number;
+use crate::ids::member_number;
 
 /// The number of election timeouts before a missing leader is logged. A healthy cluster elects a
 /// leader sooner.

@@ -10,15 +10,16 @@ use quorate_raft::{EntryId, Event as CoreEvent, Instant, MemberKind, Membership,
 use quorate_replica::{ChangeOutcome, HistoryId, Members, Survivor, Upgrade};
 use tokio::task::JoinHandle;
 
-use super::inbox::{Event, MembersView};
+use super::inbox::Event;
 use super::replies::respond;
 use super::{Driver, Machine, logging};
-use crate::config::Peer;
 use crate::error::Halted;
+use crate::ids::member_number;
 use crate::log_texts::{ID_MISMATCH, REMOVED};
 use crate::membership::change::{Change, ChangeError, ChangeErrorKind, ChangeReply, ChangeWaiter};
 use crate::membership::{MemberMetadata, PeerUrls, peer_urls, urls};
-use crate::transport::{self, Removed, member_number, removal};
+use crate::settings::Peer;
+use crate::transport::{self, MembersView, Removed, removal};
 
 /// The number of election timeouts after which a removed leader stops even without a successor.
 const SHUTDOWN_TIMEOUTS_MAX: u32 = 5;

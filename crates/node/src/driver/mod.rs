@@ -8,6 +8,7 @@ pub(crate) mod logging;
 mod members;
 mod open;
 mod pending;
+mod rejoin;
 pub(crate) mod replies;
 mod shutdown;
 pub(crate) mod timeline;
@@ -37,17 +38,17 @@ use self::io::{MachineJob, Workers};
 use self::leadership::Leadership;
 use self::logging::PeerWarnings;
 use self::members::{MembershipState, voter};
-pub use self::open::new_directory_id;
 pub(crate) use self::open::{local_identity, log_options, start};
 use self::pending::{PendingRequests, PendingTransfers, Proposer, TransferWaiter};
 use self::replies::{Answers, Outbox, ReadWaiter, Reader, respond};
 use self::timeline::{Timeline, Timelines};
-use crate::config::Peer;
 use crate::error::{Error, FatalError, Halted};
-use crate::internal::Storage;
+use crate::ids::member_number;
 use crate::metrics::NodeMetrics;
+use crate::settings::Peer;
 use crate::status::{PendingDetail, Priorities, SharedStatus, Space};
-use crate::transport::{SharedPeers, Transport, member_number};
+use crate::storage::Storage;
+use crate::transport::{PeerEvent, SharedPeers, Transport};
 
 /// The interval at which the driver reads its processor time, because that needs a system call.
 const CPU_SAMPLE_INTERVAL: Duration = Duration::from_millis(4);
@@ -88,7 +89,7 @@ impl<M: Machine> Drop for Shared<M> {
 /// (membership) and `leadership.rs` (log messages about a missing leader).
 struct Driver<M: Machine> {
     replica: Replica<Storage, M>,
-    transport: Transport<M>,
+    transport: Transport,
     membership: MembershipState,
     leadership: Leadership,
     workers: Workers<M>,
@@ -256,7 +257,6 @@ impl<M: Machine> Driver<M> {
 
             // Requests for the local state.
             Event::Members(waiter) => respond(waiter, self.members_view()),
-            Event::Survey(waiter) => respond(waiter, self.as_survivor()),
             Event::Deltas(waiter) => respond(waiter, self.replica.deltas()),
             Event::ReadLog(range, waiter) => respond(waiter, self.replica.read_applied(range)),
             Event::Detail(entries_max, waiter) => {
@@ -276,21 +276,8 @@ impl<M: Machine> Driver<M> {
             Event::Crash => self.stop(),
             Event::Failed(reason) => return Err(reason.into()),
 
-            // The traffic of the peers.
-            Event::Message(message) => self.on_message(now, message),
-            Event::Connected(peer, greeting) => {
-                self.replica.greeted(now, peer, greeting);
-                self.replica.connected(now, peer);
-            }
-            Event::Disconnected(peer) => self.replica.disconnected(now, peer),
-
-            // Signs that this member's settings or log contradict the cluster.
-            Event::Rejected => self.on_rejected(),
-            Event::Removed(reason) => self.on_removed(now, reason),
-            Event::Contacted(peer, history) => _ = self.replica.contacted(now, peer, history),
-            Event::Expected(peer, history, urls) => self.on_expected(now, peer, history, urls),
-            Event::Unlisted(id, urls) => self.check_only_voter(vec![Peer { id, urls }]),
-            Event::EtcdCalled(peer, urls) => self.replica.contacted_by_etcd(peer, urls),
+            // The peers.
+            Event::Peer(event) => self.on_peer_event(now, event),
             Event::Listed(since, current) => self.replica.check_only_voter(since, &current)?,
 
             // The results of background jobs.
@@ -308,6 +295,32 @@ impl<M: Machine> Driver<M> {
         }
 
         Ok(())
+    }
+
+    fn on_peer_event(&mut self, now: Instant, event: PeerEvent) {
+        match event {
+            // The traffic of Raft.
+            PeerEvent::Message(message) => self.on_message(now, message),
+            PeerEvent::Connected(peer, greeting) => {
+                self.replica.greeted(now, peer, greeting);
+                self.replica.connected(now, peer);
+            }
+            PeerEvent::Disconnected(peer) => self.replica.disconnected(now, peer),
+
+            // The requests behind the RPCs of the member list.
+            PeerEvent::Members(waiter) => respond(waiter, self.members_view()),
+            PeerEvent::Read(waiter) => self.readers.push(Reader::Confirm(waiter)),
+            PeerEvent::Survey(waiter) => respond(waiter, self.as_survivor()),
+            PeerEvent::Change(change, waiter) => self.on_change(now, &change, waiter),
+
+            // Signs that this member's settings or log contradict the cluster.
+            PeerEvent::Rejected => self.on_rejected(),
+            PeerEvent::Removed(reason) => self.on_removed(now, reason),
+            PeerEvent::Contacted(peer, history) => _ = self.replica.contacted(now, peer, history),
+            PeerEvent::Expected(peer, history, urls) => self.on_expected(now, peer, history, urls),
+            PeerEvent::Unlisted(id, urls) => self.check_only_voter(vec![Peer { id, urls }]),
+            PeerEvent::EtcdCalled(peer, urls) => self.replica.contacted_by_etcd(peer, urls),
+        }
     }
 
     fn on_flush(&mut self, now: Instant, waiter: oneshot::Sender<()>) {
@@ -794,9 +807,11 @@ pub(crate) trait Machine: RawStateMachine<Reply: Send + 'static> + Send + 'stati
 
 impl<M: RawStateMachine<Reply: Send + 'static> + Send + 'static> Machine for M {}
 
-/// The state machine of a member that only answers surveys, and of tests.
+/// A state machine without state.
+#[cfg(test)]
 pub(crate) struct EmptyMachine;
 
+#[cfg(test)]
 impl RawStateMachine for EmptyMachine {
     type Reply = ();
 

@@ -26,16 +26,17 @@ use super::leadership::Leadership;
 use super::logging::PeerWarnings;
 use super::members::MembershipState;
 use super::pending::{PendingRequests, PendingTransfers};
+use super::rejoin::RejoinCheck;
 use super::replies::{Answers, respond};
 use super::timeline::Timelines;
 use super::{Clock, Driver, Machine, STACK_BYTES, Shared, Turns, logging};
-use crate::config::{Bootstrap, NodeConfig, Peer};
+use crate::config::{Bootstrap, NodeConfig};
 use crate::error::{Halted, StartError};
-use crate::internal::Storage;
-use crate::platform::storage;
-use crate::start::join::RejoinCheck;
+use crate::ids::{new_directory_id, random_bytes};
+use crate::settings::Peer;
 use crate::status::Space;
-use crate::transport::{Dialer, Listeners, LocalIdentity, Peers, Transport};
+use crate::storage::{Storage, storage};
+use crate::transport::{Listeners, LocalIdentity, Peers, Transport};
 
 /// The value of [`Config::linger`], which is the resolution of the timers.
 const LINGER: Duration = Duration::from_millis(1);
@@ -72,7 +73,7 @@ pub(crate) async fn start<M: Machine>(
     halt: watch::Sender<Option<Halted>>,
 ) -> Result<LocalIdentity, StartError> {
     #[cfg(feature = "testing")]
-    if let crate::internal::Platform::Memory(host) = config.platform.clone() {
+    if let crate::platform::Platform::Memory(host) = config.platform.clone() {
         return start_in_memory(&host.network, config, machine, shared, halt);
     }
 
@@ -95,7 +96,7 @@ pub(crate) async fn start<M: Machine>(
 /// Like [`start`], but the driver is a task of the current runtime.
 #[cfg(feature = "testing")]
 fn start_in_memory<M: Machine>(
-    network: &crate::testing::Network,
+    network: &crate::platform::network::Network,
     config: NodeConfig,
     machine: M,
     shared: Shared<M>,
@@ -107,7 +108,7 @@ fn start_in_memory<M: Machine>(
     let inbox = shared.inbox.clone();
 
     let mut driver = Driver::open(config, machine, shared, disk, |local, _, shared| {
-        Ok(Transport::in_memory(local, network, shared.peers.clone(), &shared.inbox))
+        Ok(Transport::in_memory(local, &network.switch, shared.peers.clone(), shared.inbox.clone()))
     })?;
     driver.workers.control_checkpoints(checkpoints, inbox);
     let local = driver.transport.local().clone();
@@ -200,7 +201,7 @@ impl<M: Machine> Driver<M> {
         warn_if_exposed(&data_dir);
 
         let driver = Self::open(config, machine, shared, disk, |local, listeners, shared| {
-            Transport::start(local, listeners, shared.peers.clone(), &shared.inbox)
+            Transport::start(local, listeners, shared.peers.clone(), shared.inbox.clone())
         })?;
 
         // A new directory has its identity file only now that the log is open.
@@ -215,7 +216,7 @@ impl<M: Machine> Driver<M> {
         machine: M,
         shared: Shared<M>,
         disk: Storage,
-        serve_peers: impl FnOnce(LocalIdentity, Listeners, &Shared<M>) -> io::Result<Transport<M>>,
+        serve_peers: impl FnOnce(LocalIdentity, Listeners, &Shared<M>) -> io::Result<Transport>,
     ) -> Result<Self, StartError> {
         let opened = OpenedReplica::open(&config, disk, machine, &shared.peers)?;
 
@@ -232,7 +233,7 @@ impl<M: Machine> Driver<M> {
         }
 
         let local = opened.local_identity(&config);
-        let transport = serve_peers(local, Listeners::of(&config), &shared)
+        let transport = serve_peers(local, config.peer_listeners(), &shared)
             .map_err(io_error("cannot serve the peer URL"))?;
         let workers = Workers::start(&shared.inbox, &shared.metrics, transport.is_in_memory())
             .map_err(io_error("cannot start a thread"))?;
@@ -251,7 +252,7 @@ impl<M: Machine> Driver<M> {
         config: NodeConfig,
         shared: Shared<M>,
         opened: OpenedReplica<M>,
-        transport: Transport<M>,
+        transport: Transport,
         workers: Workers<M>,
     ) -> Self {
         let OpenedReplica { replica, disk, clock, initial_contexts } = opened;
@@ -422,7 +423,7 @@ pub(crate) fn local_identity(
         history: Arc::new(Mutex::new(history)),
         greeting: Arc::default(),
         founders: founder_urls.join(",").into(),
-        dialer: Dialer::of(config),
+        dialer: config.dialer(),
     }
 }
 
@@ -468,7 +469,7 @@ fn setup(config: &NodeConfig, directory_id: u64) -> Setup {
         founders,
         bootstrap,
         force_new_cluster: config.force_new_cluster,
-        incarnation: u64::from_le_bytes(crate::internal::random_bytes()),
+        incarnation: u64::from_le_bytes(random_bytes()),
         proposals_max: PROPOSALS_MAX,
         proposal_bytes_max: PROPOSAL_BYTES_MAX.min(config.buffer_bytes_max),
         authenticates_peers: config.authenticates_peers(),
@@ -489,7 +490,7 @@ fn raft_config(config: &NodeConfig, id: NodeId) -> Config {
         inflight_appends_max: INFLIGHT_APPENDS_MAX,
         inflight_bytes_max: INFLIGHT_BYTES_MAX,
         lease: config.lease,
-        seed: u64::from_le_bytes(crate::internal::random_bytes()),
+        seed: u64::from_le_bytes(random_bytes()),
     }
 }
 
@@ -508,11 +509,4 @@ pub(crate) fn log_options(config: &NodeConfig) -> Options {
 fn configured_members(config: &NodeConfig) -> Members {
     let own = Peer { id: config.member, urls: config.urls.clone() };
     Peer::voters(config.peers.iter().cloned().chain([own]))
-}
-
-/// Returns a random id for a new data directory.
-#[must_use]
-pub fn new_directory_id() -> u64 {
-    // An id with the directory 0 is a plain member number.
-    u64::from_le_bytes(crate::internal::random_bytes()).max(1)
 }

@@ -11,7 +11,7 @@ use super::Machine;
 use super::inbox::ProposalTicket;
 use super::replies::{Answers, Query, Reader, ReplyWaiter, respond};
 use crate::error::{Error, LeadershipTransferError};
-use crate::transport::member_number;
+use crate::ids::member_number;
 
 /// The maximum number of pending reads.
 const READS_MAX: usize = 64 * 1024;

@@ -8,7 +8,7 @@ use super::inbox::Event;
 use super::replies::Reader;
 use super::{Driver, Machine};
 use crate::error::{Error, Halted};
-use crate::internal::Storage;
+use crate::storage::Storage;
 
 impl<M: Machine> Driver<M> {
     /// Fails all pending requests and, after a clean stop, closes the log. Returns the final stop
@@ -80,7 +80,7 @@ impl<M: Machine> Driver<M> {
             // Dropping these events closes their reply channels, which ends their callers' wait.
             Event::TransferLeadership(..)
             | Event::Members(_)
-            | Event::Survey(_)
+            | Event::Peer(_)
             | Event::Detail(..)
             | Event::Change(..)
             | Event::Flush(_)
@@ -91,17 +91,8 @@ impl<M: Machine> Driver<M> {
 
             // No caller waits for these events.
             Event::Abandon(_)
-            | Event::Rejected
-            | Event::Removed(_)
-            | Event::Message(_)
-            | Event::Contacted(..)
-            | Event::Expected(..)
-            | Event::Unlisted(..)
-            | Event::EtcdCalled(..)
             | Event::Failed(_)
             | Event::Listed(..)
-            | Event::Connected(..)
-            | Event::Disconnected(_)
             | Event::Synced(_)
             | Event::CheckpointDone(_)
             | Event::Applied(_)

@@ -17,8 +17,9 @@ use quorate_replica::start::{self, FirstStart};
 use quorate_replica::{Members, Version, WriteSnapshot, bootstrap};
 
 use crate::Error;
-use crate::config::ConfigError;
-use crate::internal::{Platform, random_bytes};
+use crate::ids::random_bytes;
+use crate::platform::Platform;
+use crate::settings::ConfigError;
 
 /// The first bytes of a backup, which identify its format.
 const MAGIC: &[u8; 16] = b"quorate state 2\n";

@@ -16,7 +16,7 @@ use tokio::time::sleep;
 
 use super::typed::{Node, value_of};
 use crate::error::Error;
-use crate::internal::random_bytes;
+use crate::ids::random_bytes;
 
 /// The range of the pauses between two attempts.
 const BACKOFF_MIN: Duration = Duration::from_millis(1);

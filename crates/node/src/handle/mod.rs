@@ -31,23 +31,21 @@ use self::backup_file::BackupError;
 use self::proposal::Proposal;
 #[cfg(doc)]
 use crate::NodeBuilder;
-use crate::config::{NodeConfig, peer_url};
+use crate::config::NodeConfig;
 use crate::driver;
 use crate::driver::inbox::{Event, Inbox};
 use crate::driver::replies::{Outbox, Query, new_query};
 use crate::driver::timeline::Stages;
 use crate::error::{Error, Halted, LeadershipTransferError, StartError};
-use crate::internal::Storage;
+use crate::ids::member_number;
 use crate::membership::MemberMetadata;
 use crate::membership::change::{Change, ChangeError, ChangeErrorKind, ChangeReply};
 use crate::metrics::{Attempt, NodeMetrics, PeerMetrics, READ_SLOW};
+use crate::settings::{COMMAND_BYTES_MAX, peer_url};
 use crate::status::{Leadership, NodeDetail, NodeStatus, SharedStatus};
+use crate::storage::Storage;
 use crate::transport::calls::{self, CallError, PeerCall};
-use crate::transport::{LocalIdentity, Peers, SharedPeers, member_number, members};
-
-/// The maximum size of a command. Heartbeats can be delayed behind a command, so handling a command
-/// must take far less than an election timeout.
-pub const COMMAND_BYTES_MAX: usize = 16 * 1024 * 1024;
+use crate::transport::{LocalIdentity, Peers, SharedPeers, members};
 
 /// The retry interval of a membership change while no leader can start it.
 const CHANGE_PAUSE: Duration = Duration::from_millis(100);

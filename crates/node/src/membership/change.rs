@@ -15,7 +15,7 @@ use tokio::sync::oneshot;
 
 use crate::membership::MemberMetadata;
 
-/// A change of membership; see [`crate::internal::RawNode::change`].
+/// A change of membership; see [`crate::handle::RawNode::change`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
     /// Adds a member as a learner.
@@ -55,7 +55,7 @@ pub enum Change {
         /// effect, the change is rejected.
         expected: Option<Index>,
     },
-    /// Raises the cluster version; see [`crate::internal::RawNode::finalize_upgrade`].
+    /// Raises the cluster version; see [`crate::handle::RawNode::finalize_upgrade`].
     FinalizeUpgrade,
 }
 
@@ -428,7 +428,7 @@ fn check_urls(members: &Members, id: NodeId, urls: &[String]) -> Result<(), Chan
         let text = "0 is not a valid member id; ids start at 1";
         return Err(ChangeError::new(ChangeErrorKind::Invalid, text));
     }
-    crate::config::check_urls(id, urls)
+    crate::settings::check_urls(id, urls)
         .map_err(|error| ChangeError::new(ChangeErrorKind::Invalid, error.to_string()))?;
 
     let others = members.contexts.iter().filter(|(other, _)| other.value() != id.value());

@@ -8,8 +8,8 @@ use bytes::Bytes;
 use quorate_raft::{Membership, NodeId};
 use quorate_replica::Members;
 
-use crate::config::Peer;
-use crate::transport::member_number;
+use crate::ids::member_number;
+use crate::settings::Peer;
 
 /// The version of the encoding of [`MemberMetadata`].
 const VERSION: u8 = 1;

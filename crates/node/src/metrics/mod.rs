@@ -14,7 +14,7 @@ use quorate_raft::NodeId;
 use quorate_replica::Notice;
 
 pub use self::kinds::{Counter, Gauge, Histogram, Longest, Row, Sample, Table, doubling};
-use crate::internal::metric_table;
+use crate::metric_table;
 
 /// The durations above which etcd reports an apply and a read index as slow.
 const APPLY_SLOW: Duration = Duration::from_millis(100);

@@ -41,7 +41,7 @@ pub(super) async fn survey(config: &NodeConfig) -> Result<Outcome, StartError> {
     let ends_at = Instant::now() + DURATION;
     let mut calls = Vec::new();
     for peer in &config.peers {
-        calls.push(ask(Dialer::of(config), peer.urls.clone(), ends_at));
+        calls.push(ask(config.dialer(), peer.urls.clone(), ends_at));
     }
 
     let work = async move {

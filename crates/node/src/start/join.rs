@@ -1,10 +1,9 @@
-//! Joining a running cluster: as a new member, or after the log was damaged.
+//! Joining a running cluster as a new member.
 //!
 //! **Invariant.** A new member starts with an empty log and a copy of the committed membership,
 //! without itself. It learns of its own addition from the log.
 
 use std::collections::BTreeSet;
-use std::thread;
 use std::time::Duration;
 
 use futures_util::StreamExt;
@@ -16,6 +15,7 @@ use quorate_replica::{Members, Survivor};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::config::NodeConfig;
+use crate::error::JoinError;
 use crate::membership::urls;
 use crate::transport::Dialer;
 use crate::transport::members::{self, MemberList};
@@ -42,15 +42,7 @@ impl Contacts {
     /// Returns the peers and the contacts in `config`.
     #[must_use]
     pub fn of(config: &NodeConfig) -> Self {
-        let dialer = Dialer::of(config);
-
-        let mut urls = BTreeSet::from_iter(config.contacts.iter().cloned());
-        for peer in &config.peers {
-            urls.extend(dialer.select(&peer.urls));
-        }
-        urls.retain(|url| !config.urls.contains(url));
-
-        Self { dialer, urls }
+        Self { dialer: config.dialer(), urls: config.contact_urls() }
     }
 
     /// Returns whether a cluster with a quorum lists this member. It asks once, and logs nothing.
@@ -168,36 +160,6 @@ pub(crate) struct Joined {
     pub(super) members: Members,
 }
 
-/// The reason why a member cannot join.
-#[derive(Debug, thiserror::Error)]
-pub enum JoinError {
-    /// No member responded.
-    #[error("no cluster member responded ({reason}); specify the peer URL of a running member")]
-    Unreachable {
-        /// The last error.
-        reason: String,
-    },
-    /// The cluster does not know the member.
-    #[error(
-        "no member of the cluster has the peer URL {urls}; add it first, with the URL that it is \
-         started with"
-    )]
-    Unknown {
-        /// Its URLs.
-        urls: String,
-    },
-    /// The data directory is left from a member that another one has replaced.
-    #[error(
-        "the cluster at {url} has added a new member with this peer URL, but the data directory \
-         belongs to an earlier member. Starting it could revive its old cluster. Keep a copy of \
-         the directory, and start with an empty one"
-    )]
-    Superseded {
-        /// The peer URL of that cluster's leader.
-        url: String,
-    },
-}
-
 impl Joined {
     /// Returns the initial state of `member`, which `members` lists.
     fn begin(cluster: u64, member: NodeId, mut members: Members) -> Self {
@@ -220,61 +182,6 @@ fn find_own(members: &Members, own: &[String]) -> Option<NodeId> {
     let has_own_url = |context| urls(context).iter().any(|url| own.contains(url));
     let (&id, _) = members.contexts.iter().find(|&(_, context)| has_own_url(context))?;
     members.membership.is_member(id).then_some(id)
-}
-
-/// The check whether a member with a damaged log may rejoin the cluster.
-///
-/// **Invariant.** The member may rejoin only if a linearizable read of the member list includes it.
-/// That read needs a leader and a quorum of the other members.
-pub(crate) struct RejoinCheck {
-    member: NodeId,
-    contacts: Contacts,
-}
-
-impl RejoinCheck {
-    /// Creates a check that contacts the configured peers.
-    pub(crate) fn of(config: &NodeConfig) -> Self {
-        Self { member: config.member, contacts: Contacts::of(config) }
-    }
-
-    /// Returns the members if `cluster` is available and still lists this member. `reason`
-    /// describes the damage, for the log message. Blocks the calling thread.
-    pub(crate) fn run(&self, cluster: u64, reason: &str) -> Option<Members> {
-        if self.contacts.urls.is_empty() {
-            return None;
-        }
-        tracing::warn!("{reason}; asking the other members whether this member may rejoin");
-
-        // Use a new thread, because the calling thread may already be inside a runtime.
-        let fetch = || {
-            let runtime =
-                tokio::runtime::Builder::new_current_thread().enable_all().build().ok()?;
-            runtime.block_on(self.fetch_members(cluster))
-        };
-        let members = thread::scope(|scope| scope.spawn(fetch).join().unwrap_or(None))?;
-
-        let is_listed = members.membership.members().any(|id| id.value() == self.member.value());
-        is_listed.then_some(members)
-    }
-
-    /// Returns the first member list of `cluster` that a peer sends within [`JOIN_TIMEOUT`].
-    async fn fetch_members(&self, cluster: u64) -> Option<Members> {
-        let ends_at = Instant::now() + JOIN_TIMEOUT;
-        loop {
-            for url in &self.contacts.urls {
-                if let Ok(listed) = members::list(&self.contacts.dialer, None, url).await
-                    && listed.cluster() == cluster
-                {
-                    return Some(listed.members);
-                }
-            }
-
-            if ends_at <= Instant::now() {
-                return None;
-            }
-            sleep(JOIN_RETRY_INTERVAL).await;
-        }
-    }
 }
 
 #[cfg(test)]

@@ -11,14 +11,13 @@ use std::time::Duration;
 use quorate_raft::NodeId;
 use quorate_replica::{HistoryId, Survivor};
 use tokio::runtime::Builder;
-use tokio::sync::oneshot;
+use tokio::sync::{mpsc, oneshot};
 
 use crate::config::NodeConfig;
-use crate::driver::inbox::{Event, Inbox};
-use crate::driver::{EmptyMachine, local_identity};
+use crate::driver::local_identity;
 use crate::error::StartError;
-use crate::internal::Platform;
-use crate::transport::{Listeners, LocalIdentity, Peers, Transport};
+use crate::platform::Platform;
+use crate::transport::{LocalIdentity, PeerEvent, Peers, Transport, event_queue};
 
 /// The pause before a member is asked again.
 pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(100);
@@ -48,29 +47,29 @@ pub(super) async fn while_answering<T: Send + 'static>(
     let local = local_identity(config, cluster, own.member, own.members.history_id());
     let local = LocalIdentity { founded: own.founded, ..local };
     let states = Arc::new(Peers::new(config.names.clone()));
-    let inbox = Arc::new(Inbox::new());
+    let (sink, events) = event_queue();
 
-    let run = async move |inbox: Arc<Inbox<EmptyMachine>>| {
+    let run = async move {
         tokio::select! {
             result = work => result,
-            result = answer(&inbox, &own, on_call) => result,
+            result = answer(events, &own, on_call) => result,
         }
     };
 
     match &config.platform {
         Platform::Real => {
-            let listeners = Listeners::of(config);
+            let listeners = config.peer_listeners();
             let result = in_own_runtime(async move {
-                let _transport = Transport::start(local, listeners, states, &inbox)?;
-                Ok(run(inbox).await)
+                let _transport = Transport::start(local, listeners, states, sink)?;
+                Ok(run.await)
             });
             let unusable = |error| StartError::Io { what: "cannot serve the peer URL", error };
             result.await.map_err(unusable)
         }
         #[cfg(feature = "testing")]
         Platform::Memory(host) => {
-            let _transport = Transport::in_memory(local, &host.network, states, &inbox);
-            Ok(run(inbox).await)
+            let _transport = Transport::in_memory(local, &host.network.switch, states, sink);
+            Ok(run.await)
         }
     }
 }
@@ -102,24 +101,19 @@ async fn in_own_runtime<T: Send + 'static>(
 
 /// Answers the surveys of other members, until `on_call` returns a result.
 async fn answer<T>(
-    inbox: &Inbox<EmptyMachine>,
+    mut events: mpsc::UnboundedReceiver<PeerEvent>,
     own: &Survivor,
     on_call: fn(Witness) -> Option<T>,
 ) -> T {
     loop {
-        inbox.wait().await;
-        let mut events = Vec::new();
-        inbox.take(&mut events);
-
-        for event in events {
-            if let Event::Survey(waiter) = event {
-                waiter.send(own.clone()).ok();
-            } else if let Event::Contacted(peer, history) | Event::Expected(peer, history, _) =
-                event
-                && let Some(result) = Witness::new(peer, history).and_then(on_call)
-            {
-                return result;
-            }
+        let event = events.recv().await.expect("the transport keeps its sink");
+        if let PeerEvent::Survey(waiter) = event {
+            waiter.send(own.clone()).ok();
+        } else if let PeerEvent::Contacted(peer, history) | PeerEvent::Expected(peer, history, _) =
+            event
+            && let Some(result) = Witness::new(peer, history).and_then(on_call)
+        {
+            return result;
         }
     }
 }

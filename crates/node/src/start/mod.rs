@@ -24,13 +24,14 @@ use tokio::time::sleep;
 
 use self::founders::Outcome;
 pub use self::join::Contacts;
-use self::join::{JoinError, Joined};
+use self::join::Joined;
 use self::listen::Witness;
-use crate::config::{Bootstrap, ConfigError, NodeConfig};
-use crate::error::StartError;
-use crate::internal::{Platform, Storage};
+use crate::config::{Bootstrap, NodeConfig};
+use crate::error::{JoinError, StartError};
 use crate::membership::peer_urls;
-use crate::transport::Dialer;
+use crate::platform::Platform;
+use crate::settings::ConfigError;
+use crate::storage::Storage;
 
 /// The pause before a waiting member asks its cluster again.
 const WAIT_INTERVAL: Duration = Duration::from_secs(1);
@@ -367,7 +368,7 @@ impl Start {
         }
 
         // The log gets a new directory id, so the cluster relies on nothing in an earlier one.
-        let dialer = Dialer::of(&self.config);
+        let dialer = self.config.dialer();
         let urls = peer_urls(&members).into_values().flat_map(|urls| dialer.select(&urls));
         let is_trusted = self.trusts_contacts || self.knows_cluster();
         self.reset_directory(if is_trusted { urls.collect() } else { Vec::new() })?;

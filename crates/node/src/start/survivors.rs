@@ -7,70 +7,21 @@ use std::collections::BTreeSet;
 
 use futures_util::future::try_join_all;
 use quorate_log::Identity;
-use quorate_raft::EntryId;
-use quorate_replica::{Precedence, Survivor};
+use quorate_replica::Survivor;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::listen::{RETRY_INTERVAL, while_answering};
 use crate::config::NodeConfig;
 use crate::driver::{log_options, logging};
-use crate::error::StartError;
-use crate::internal::Storage;
+use crate::error::{ForceError, StartError};
+use crate::ids::member_number;
 use crate::membership::peer_urls;
-use crate::transport::{Dialer, Peers, member_number, members};
+use crate::storage::Storage;
+use crate::transport::{Dialer, Peers, members};
 
 /// The number of maximum election timeouts for which each member is asked. It may be starting at
 /// the same moment, or may be about to elect a leader.
 const ELECTION_TIMEOUTS_MAX: u32 = 3;
-
-/// The refusal to force a new cluster, because another member should continue instead.
-#[derive(Debug, thiserror::Error)]
-#[error("cannot force a new cluster: {}", self.explanation())]
-pub struct ForceError {
-    precedence: Precedence,
-    /// The name and URL of the other member.
-    other: String,
-    other_last: EntryId,
-    own_last: EntryId,
-}
-
-impl ForceError {
-    /// Returns the reason why the other member takes precedence.
-    #[doc(hidden)]
-    #[must_use]
-    pub const fn precedence(&self) -> Precedence {
-        self.precedence
-    }
-
-    /// Returns the reason why the other member takes precedence, and the fix for the operator.
-    fn explanation(&self) -> String {
-        let Self { precedence, other, other_last, own_last } = self;
-        let entry = |id: &EntryId| format!("term {}, index {}", id.term.value(), id.index.value());
-        let rejoin = "Add this host to that cluster with an empty data directory";
-
-        let text = match precedence {
-            Precedence::Forced => format!("{other} already belongs to a forced cluster. {rejoin}"),
-            Precedence::HasLeader => format!(
-                "{other} has a leader, so its cluster still has a majority. Forcing would split \
-                 that cluster. Start this member normally"
-            ),
-            Precedence::NewerLog => format!(
-                "{other} has a newer log ({}) than this member ({}). Acknowledged writes could be \
-                 lost. Force the new cluster on that member instead",
-                entry(other_last),
-                entry(own_last)
-            ),
-            Precedence::LowerId => {
-                format!("{other} has the same log, and is forcing a new cluster too. {rejoin}")
-            }
-        };
-
-        format!(
-            "{text}. To continue with this member's data anyway, accept the data loss in its \
-             settings"
-        )
-    }
-}
 
 /// Returns the refusal if a reachable member takes precedence over the one on `disk`.
 pub(super) async fn compare(
@@ -91,7 +42,7 @@ pub(super) async fn compare(
 
     let survey = Survey {
         config: config.clone(),
-        dialer: Dialer::of(config),
+        dialer: config.dialer(),
         own: own.clone(),
         ends_at: Instant::now() + duration,
     };

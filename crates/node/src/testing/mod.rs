@@ -5,11 +5,7 @@
 //!
 //! With `#[tokio::test(start_paused = true)]`, elections take no real time.
 
-pub(crate) mod hang;
-pub(crate) mod host;
 mod ledger;
-pub(crate) mod network;
-pub(crate) mod storage;
 mod upgrade;
 
 use std::fmt;
@@ -18,14 +14,13 @@ use std::time::Duration;
 use quorate_replica::typed::{StateMachine, Typed};
 use tokio::time::{Instant, sleep, timeout};
 
-pub(crate) use self::hang::Checkpoints;
-pub(crate) use self::host::MemoryHost;
 use self::ledger::Ledger;
-use self::network::address_of;
-pub(crate) use self::network::{Network, Port};
 use crate::handle::client::Target;
 use crate::handle::failover::{Failover, TEST_TIMEOUT};
-use crate::{Client, Halted, MemberKind, Node, Timing};
+use crate::platform::Platform;
+use crate::platform::host::MemoryHost;
+use crate::platform::network::Network;
+use crate::{Client, Halted, MemberKind, Node, NodeBuilder, Timing};
 
 /// The timers of a test cluster.
 const TIMING: Timing = Timing::new(Duration::from_millis(20), Duration::from_millis(200));
@@ -186,6 +181,29 @@ impl<M: StateMachine> fmt::Debug for Cluster<M> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("Cluster").field(&self.members.nodes()).finish()
     }
+}
+
+impl Network {
+    /// Returns the settings that start or restart a member. Its election timeout is 200 ms. A
+    /// member that is no founder joins through all others.
+    pub fn builder(&self, id: u64) -> NodeBuilder {
+        let mut builder = NodeBuilder::new(id, "").timing(TIMING);
+        builder = if self.founders.contains(&id) {
+            builder.members(self.founders.iter().map(|id| (*id, address_of(*id))))
+        } else {
+            let contacts = self.ids().into_iter().filter(|other| *other != id);
+            builder.members([(id, address_of(id))]).join(contacts.map(address_of))
+        };
+
+        let host = MemoryHost { network: self.clone(), root: self.disk_of(id) };
+        builder.platform = Platform::Memory(host);
+        builder
+    }
+}
+
+/// Returns the peer address of a member.
+fn address_of(id: u64) -> String {
+    format!("member-{id}:1")
 }
 
 async fn start<M: StateMachine>(network: &Network, id: u64, machine: Typed<M>) -> Node<M> {

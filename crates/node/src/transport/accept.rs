@@ -32,7 +32,8 @@ use tokio::time::{Instant, sleep, timeout};
 use tonic::codegen::BoxFuture;
 use tonic::transport::server::Connected;
 
-use super::{Dialer, member_number};
+use super::Dialer;
+use crate::ids::member_number;
 
 /// The maximum number of connections in each stage, for each listener.
 const HANDSHAKES_MAX: usize = 256;

@@ -14,7 +14,7 @@ use super::{LocalIdentity, PEERS_MAX, Peers, SharedPeers, identity};
 
 const NOT_CONNECTED: &str = "it is not connected";
 
-/// A request from another member, sent with [`RawNode::call`](crate::internal::RawNode::call).
+/// A request from another member, sent with [`RawNode::call`](crate::handle::RawNode::call).
 #[derive(Debug)]
 pub struct PeerCall {
     /// The request.
@@ -57,7 +57,7 @@ pub(crate) async fn call(
     let to = NodeId::new(to);
 
     #[cfg(feature = "testing")]
-    if let Some(network) = peers.network.get() {
+    if let Some(network) = peers.switch.get() {
         let callee = network.callee(local.member, to).ok_or_else(CallError::not_connected)?;
         return deliver(&callee, body).await.map_err(CallError::of_status);
     }

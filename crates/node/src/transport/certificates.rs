@@ -8,8 +8,8 @@ use quorate_tls::{Certificate, TlsConfig};
 use tokio::net::lookup_host;
 use tokio::task::JoinSet;
 
-use crate::config::Names;
 use crate::membership::PeerUrls;
+use crate::settings::Names;
 
 /// The maximum number of names that one address check resolves.
 const LOOKUPS_MAX: usize = 32;

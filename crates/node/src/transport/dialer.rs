@@ -26,48 +26,38 @@ use tower::service_fn;
 use super::accept::Handshakes;
 use super::certificates::check_name;
 use super::outbound::causes;
-use super::{SharedPort, Timeouts, member_number};
-use crate::config::{Names, NodeConfig, Peer, Timing};
+use super::{SharedPort, Timeouts};
+use crate::ids::member_number;
+use crate::settings::{Names, Peer, Timing};
 
 /// The settings for outbound connections.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Dialer {
     pub(super) tls: Option<Tls>,
     /// True if `http://` URLs are dialled with TLS too. A peer with a certificate accepts that.
-    pub(super) requires_certificates: bool,
+    pub(crate) requires_certificates: bool,
     local_address: Option<IpAddr>,
     /// The peer URLs of this member.
     pub(crate) own_urls: Arc<[String]>,
     /// The other members in the settings. Their ids may differ from those in the log.
-    pub(super) configured_peers: Arc<[Peer]>,
+    pub(crate) configured_peers: Arc<[Peer]>,
     /// The URLs at which a [search](super::search) has found peers, by member number.
     found_urls: Arc<Mutex<BTreeMap<NodeId, String>>>,
     /// The longest pause between two attempts to connect. A sole founder that lost its disk waits
     /// only briefly for its peers.
     pub(super) backoff_max: Duration,
     pub(super) timeouts: Timeouts,
-    pub(super) names: Names,
+    pub(crate) names: Names,
     /// The port whose secret the peers require.
-    shared_port: Option<SharedPort>,
+    pub(crate) shared_port: Option<SharedPort>,
     /// The thread for handshakes. It is `None` until the transport has started.
     pub(super) handshakes: Option<Handshakes>,
-    pub(super) platform: crate::internal::Platform,
+    /// The network that replaces the sockets in a test cluster.
+    #[cfg(feature = "testing")]
+    pub(crate) switch: Option<super::memory::Switch>,
 }
 
 impl Dialer {
-    pub(crate) fn of(config: &NodeConfig) -> Self {
-        let dialer =
-            Self::new(config.tls.as_ref(), &config.urls, config.timing, config.local_address);
-        Self {
-            requires_certificates: config.requires_certificates(),
-            configured_peers: config.peers.as_slice().into(),
-            names: config.names.clone(),
-            shared_port: config.shared_port.clone(),
-            platform: config.platform.clone(),
-            ..dialer
-        }
-    }
-
     /// Returns the dialer of a member with the `own` URLs, which knows no names yet.
     pub(crate) fn new(
         tls: Option<&Tls>,

@@ -22,7 +22,7 @@ use std::time::Duration;
 use quorate_log::EARLIER_RELEASE;
 use quorate_net::RemoteAddress;
 use quorate_raft::NodeId;
-use quorate_replica::{HistoryId, RawStateMachine};
+use quorate_replica::HistoryId;
 use quorate_wire::Route;
 use tokio::sync::Mutex;
 use tokio::task::JoinSet;
@@ -36,9 +36,9 @@ use tonic::service::Routes;
 
 use super::accept::{Caller, Rejections};
 use super::certificates::{check_address, check_hosts, check_name, check_owner};
-use super::{LocalIdentity, SharedPeers, Timeouts, identity, member_number, members};
-use crate::driver::Machine;
-use crate::driver::inbox::{Event, Inbox};
+use super::event::{PeerEvent, SharedSink};
+use super::{LocalIdentity, SharedPeers, Timeouts, identity, members};
+use crate::ids::member_number;
 use crate::membership::{PeerUrls, peer_urls};
 
 pub(super) const PACKAGE: &str = "/quorate.peer.v2.";
@@ -98,10 +98,10 @@ impl Admitted {
 }
 
 /// The checks of callers, with the state that all connections share.
-pub(super) struct Gate<M: RawStateMachine> {
+pub(super) struct Gate {
     pub(super) local: LocalIdentity,
     pub(super) states: SharedPeers,
-    pub(super) inbox: Arc<Inbox<M>>,
+    pub(super) sink: SharedSink,
     pub(super) timeouts: Timeouts,
     /// True if a caller's address must match a host of its certificate.
     checks_address: bool,
@@ -110,17 +110,17 @@ pub(super) struct Gate<M: RawStateMachine> {
     rejections: Rejections,
 }
 
-impl<M: Machine> Gate<M> {
+impl Gate {
     pub(super) fn new(
         local: &LocalIdentity,
         states: &SharedPeers,
-        inbox: &Arc<Inbox<M>>,
+        sink: &SharedSink,
         checks_address: bool,
     ) -> Self {
         Self {
             local: local.clone(),
             states: states.clone(),
-            inbox: inbox.clone(),
+            sink: sink.clone(),
             timeouts: local.dialer.timeouts,
             checks_address,
             fetched: Mutex::new(None),
@@ -207,7 +207,7 @@ impl<M: Machine> Gate<M> {
         if is_founded && own_history != history {
             let authenticated = self.authenticate(caller, route.from, &urls).await;
             authenticated.map_err(Status::permission_denied)?;
-            self.inbox.push(Event::Contacted(route.from, history));
+            self.sink.push(PeerEvent::Contacted(route.from, history));
         }
 
         if let Some(conflict) = conflict {
@@ -228,7 +228,7 @@ impl<M: Machine> Gate<M> {
         let urls = identity::advertised_urls(metadata, from);
 
         if self.authenticate(caller, from, &urls).await.is_ok() {
-            self.inbox.push(Event::Expected(from, history, urls));
+            self.sink.push(PeerEvent::Expected(from, history, urls));
         }
     }
 
@@ -242,7 +242,7 @@ impl<M: Machine> Gate<M> {
         // An only voter must learn of such a caller before it elects itself. The confirmation below
         // would wait for that election.
         if is_unlisted && self.authenticate(caller, from, &claim.urls).await.is_ok() {
-            self.inbox.push(Event::Unlisted(from, claim.urls.clone()));
+            self.sink.push(PeerEvent::Unlisted(from, claim.urls.clone()));
         }
 
         self.confirm(caller, from, &claim.urls).await.map_err(|denial| {
@@ -275,7 +275,7 @@ impl<M: Machine> Gate<M> {
         self.rejections.log(Some(caller.address), reason);
 
         let peer = id("x-server-from").map_or(NodeId::ZERO, NodeId::new);
-        self.inbox.push(Event::EtcdCalled(peer, joined_urls.to_owned()));
+        self.sink.push(PeerEvent::EtcdCalled(peer, joined_urls.to_owned()));
     }
 
     /// Returns true if the caller is the member `from`, and false if it is unconfirmed. Fails with
@@ -399,9 +399,9 @@ impl<M: Machine> Gate<M> {
 
         // An empty member has no leader. If it is a sole founder, it must not wait for its own.
         if self.local.history() != HistoryId::EMPTY {
-            let inbox = self.inbox.clone();
+            let sink = self.sink.clone();
             let timeouts = self.timeouts;
-            requests.spawn(async move { members::list_locally(&inbox, timeouts).await });
+            requests.spawn(async move { members::list_locally(&sink, timeouts).await });
         }
 
         let own = member_number(self.local.member);
@@ -442,18 +442,13 @@ enum Denial {
 }
 
 /// The peer services behind the gate.
-pub(super) struct Gated<M: RawStateMachine> {
-    pub(super) gate: Arc<Gate<M>>,
+#[derive(Clone)]
+pub(super) struct Gated {
+    pub(super) gate: Arc<Gate>,
     pub(super) routes: Routes,
 }
 
-impl<M: RawStateMachine> Clone for Gated<M> {
-    fn clone(&self) -> Self {
-        Self { gate: self.gate.clone(), routes: self.routes.clone() }
-    }
-}
-
-impl<M: Machine> Gated<M> {
+impl Gated {
     /// Passes a request to its service if the gate admits it, and rejects it otherwise.
     async fn respond(
         self,
@@ -504,7 +499,7 @@ impl<M: Machine> Gated<M> {
     }
 }
 
-impl<M: Machine> Service<Request<Body>> for Gated<M> {
+impl Service<Request<Body>> for Gated {
     type Response = Response<Body>;
     type Error = Infallible;
     type Future = BoxFuture<Self::Response, Infallible>;

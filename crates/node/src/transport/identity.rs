@@ -11,8 +11,8 @@ use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Code, Request, Status};
 
 use super::LocalIdentity;
-use crate::config::check_urls;
 use crate::log_texts::ID_MISMATCH;
+use crate::settings::check_urls;
 
 const CLUSTER: &str = "quorate-cluster";
 const FROM: &str = "quorate-from";

@@ -6,7 +6,7 @@ use std::time::Duration;
 use hyper_util::client::legacy::connect::HttpConnector;
 use quorate_net::Url;
 use quorate_raft::{EntryId, Index, NodeId, Term};
-use quorate_replica::{Members, RawStateMachine, Survivor};
+use quorate_replica::{Members, Survivor};
 use quorate_wire::peer::{
     ChangeRequest, ChangeResponse, ListRequest, ListResponse, SurveyRequest, SurveyResponse,
 };
@@ -15,45 +15,40 @@ use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status};
 
 use super::dialer::Dial;
+use super::event::{MembersView, PeerEvent, SharedSink};
 use super::services::members_client::MembersClient;
-pub(crate) use super::services::members_server::Members as MembersApi;
+pub(super) use super::services::members_server::Members as MembersApi;
 use super::{Dialer, LocalIdentity, Peers, Timeouts, identity, outbound};
-use crate::driver::Machine;
-use crate::driver::inbox::{Event, Inbox, MembersView};
-use crate::internal::Platform;
 use crate::membership::change::{Change, ChangeError, ChangeErrorKind, ChangeReply};
 
 /// The pause before a rejected read is repeated, and between two looks at the leader.
 const PAUSE: Duration = Duration::from_millis(50);
 
 /// The service that answers these RPCs, from the state of the driver.
-pub(super) struct MembersService<M: RawStateMachine> {
+pub(super) struct MembersService {
     /// The id that the cluster was founded with.
     pub(super) founded: u64,
-    pub(super) inbox: Arc<Inbox<M>>,
+    pub(super) sink: SharedSink,
     pub(super) timeouts: Timeouts,
 }
 
 /// Returns the service of a member in a test cluster.
 #[cfg(feature = "testing")]
-pub(crate) fn service<M: Machine>(
-    local: &LocalIdentity,
-    inbox: &Arc<Inbox<M>>,
-) -> Arc<dyn MembersApi> {
+pub(super) fn service(local: &LocalIdentity, sink: &SharedSink) -> Arc<dyn MembersApi> {
     let timeouts = local.dialer.timeouts;
-    Arc::new(MembersService { founded: local.founded, inbox: inbox.clone(), timeouts })
+    Arc::new(MembersService { founded: local.founded, sink: sink.clone(), timeouts })
 }
 
 #[tonic::async_trait]
-impl<M: Machine> MembersApi for MembersService<M> {
+impl MembersApi for MembersService {
     async fn list(&self, _: Request<ListRequest>) -> Result<Response<ListResponse>, Status> {
-        let members = list_locally(&self.inbox, self.timeouts).await?;
+        let members = list_locally(&self.sink, self.timeouts).await?;
         Ok(Response::new(ListResponse { cluster: self.founded, members: members.encode().into() }))
     }
 
     async fn survey(&self, _: Request<SurveyRequest>) -> Result<Response<SurveyResponse>, Status> {
         let Survivor { founded, member, last, members, is_forcing, leader } =
-            self.inbox.ask(Event::Survey).await.map_err(|_| stopped())?;
+            self.sink.ask(PeerEvent::Survey).await.map_err(|_| stopped())?;
 
         Ok(Response::new(SurveyResponse {
             cluster: founded,
@@ -73,7 +68,7 @@ impl<M: Machine> MembersApi for MembersService<M> {
         let change = Change::of_request(request.into_inner())
             .ok_or_else(|| Status::invalid_argument("unknown kind of membership change"))?;
 
-        let reply = self.inbox.ask(|waiter| Event::Change(change, waiter));
+        let reply = self.sink.ask(|waiter| PeerEvent::Change(change, waiter));
         let error = match reply.await.map_err(|_| stopped())? {
             ChangeReply::Done => return Ok(Response::new(ChangeResponse::default())),
             ChangeReply::Redirect(_) => ChangeError::not_leader(),
@@ -88,13 +83,10 @@ impl<M: Machine> MembersApi for MembersService<M> {
 ///
 /// The wait outlasts an ordinary election. A slow apply can also exhaust it, so the error names any
 /// leader that this member heard from meanwhile.
-pub(super) async fn list_locally<M: Machine>(
-    inbox: &Inbox<M>,
-    timeouts: Timeouts,
-) -> Result<Members, Status> {
+pub(super) async fn list_locally(sink: &SharedSink, timeouts: Timeouts) -> Result<Members, Status> {
     let leader = tokio::select! {
-        listed = read_members(inbox) => return listed,
-        leader = watch_leader(inbox, 2 * timeouts.silence_max) => leader?,
+        listed = read_members(sink) => return listed,
+        leader = watch_leader(sink, 2 * timeouts.silence_max) => leader?,
     };
 
     let Some(leader) = leader else {
@@ -111,32 +103,29 @@ pub(super) async fn list_locally<M: Machine>(
 ///
 /// A caller that has lost its disk relies on this list, and a stale list might not show the caller
 /// as a voter.
-async fn read_members<M: Machine>(inbox: &Inbox<M>) -> Result<Members, Status> {
+async fn read_members(sink: &SharedSink) -> Result<Members, Status> {
     loop {
-        if let Ok(Ok(())) = inbox.ask(Event::Read).await {
-            return Ok(view(inbox).await?.applied);
+        if let Ok(Ok(())) = sink.ask(PeerEvent::Read).await {
+            return Ok(view(sink).await?.applied);
         }
         sleep(PAUSE).await;
     }
 }
 
 /// Waits for `duration`, and returns the last leader that this member heard from meanwhile.
-async fn watch_leader<M: Machine>(
-    inbox: &Inbox<M>,
-    duration: Duration,
-) -> Result<Option<NodeId>, Status> {
+async fn watch_leader(sink: &SharedSink, duration: Duration) -> Result<Option<NodeId>, Status> {
     let ends_at = Instant::now() + duration;
     let mut leader = None;
 
     while Instant::now() < ends_at {
-        leader = view(inbox).await?.leader.or(leader);
+        leader = view(sink).await?.leader.or(leader);
         sleep(PAUSE).await;
     }
     Ok(leader)
 }
 
-async fn view<M: Machine>(inbox: &Inbox<M>) -> Result<MembersView, Status> {
-    inbox.ask(Event::Members).await.map_err(|_| stopped())
+async fn view(sink: &SharedSink) -> Result<MembersView, Status> {
+    sink.ask(PeerEvent::Members).await.map_err(|_| stopped())
 }
 
 fn stopped() -> Status {
@@ -221,41 +210,35 @@ pub(crate) async fn list(
     peer: Option<NodeId>,
     url: &str,
 ) -> Result<MemberList, Status> {
-    let request = anonymous_request(dialer, ListRequest {});
+    let call = call_list(dialer, peer, url, anonymous_request(dialer, ListRequest {}));
+    let response = call.await?.into_inner();
+    Ok(MemberList { founded: response.cluster, members: decode(&response.members)? })
+}
+
+async fn call_list(
+    dialer: &Dialer,
+    peer: Option<NodeId>,
+    url: &str,
+    request: Request<ListRequest>,
+) -> Result<Response<ListResponse>, Status> {
     let too_late = |_| Status::deadline_exceeded("the member did not send the member list in time");
 
-    let response = match &dialer.platform {
-        Platform::Real => {
-            let mut connection = Connection::open(dialer, peer, url).await?;
-            let call = timeout(dialer.timeouts.list(), connection.client.list(request));
-            let result = call.await.map_err(too_late)?;
-            result.map_err(|status| connection.explain(status))?
-        }
-        #[cfg(feature = "testing")]
-        Platform::Memory(host) => {
-            let service = host.network.service_at(url)?;
-            timeout(dialer.timeouts.list(), service.list(request)).await.map_err(too_late)??
-        }
-    };
+    #[cfg(feature = "testing")]
+    if let Some(switch) = &dialer.switch {
+        let service = switch.service_at(url)?;
+        return timeout(dialer.timeouts.list(), service.list(request)).await.map_err(too_late)?;
+    }
 
-    let response = response.into_inner();
-    Ok(MemberList { founded: response.cluster, members: decode(&response.members)? })
+    let mut connection = Connection::open(dialer, peer, url).await?;
+    let call = timeout(dialer.timeouts.list(), connection.client.list(request));
+    let result = call.await.map_err(too_late)?;
+    result.map_err(|status| connection.explain(status))
 }
 
 /// Fetches the state of a peer's log, which needs no leader.
 pub(crate) async fn survey(dialer: &Dialer, url: &str) -> Result<Survivor, Status> {
-    let request = anonymous_request(dialer, SurveyRequest {});
-    let response = match &dialer.platform {
-        Platform::Real => {
-            let mut connection = Connection::open(dialer, None, url).await?;
-            let result = connection.client.survey(request).await;
-            result.map_err(|status| connection.explain(status))?
-        }
-        #[cfg(feature = "testing")]
-        Platform::Memory(host) => host.network.service_at(url)?.survey(request).await?,
-    };
-
-    let response = response.into_inner();
+    let call = call_survey(dialer, url, anonymous_request(dialer, SurveyRequest {}));
+    let response = call.await?.into_inner();
     Ok(Survivor {
         founded: response.cluster,
         member: NodeId::new(response.member),
@@ -264,6 +247,21 @@ pub(crate) async fn survey(dialer: &Dialer, url: &str) -> Result<Survivor, Statu
         is_forcing: response.is_forcing,
         leader: response.leader.map(NodeId::new),
     })
+}
+
+async fn call_survey(
+    dialer: &Dialer,
+    url: &str,
+    request: Request<SurveyRequest>,
+) -> Result<Response<SurveyResponse>, Status> {
+    #[cfg(feature = "testing")]
+    if let Some(switch) = &dialer.switch {
+        return switch.service_at(url)?.survey(request).await;
+    }
+
+    let mut connection = Connection::open(dialer, None, url).await?;
+    let result = connection.client.survey(request).await;
+    result.map_err(|status| connection.explain(status))
 }
 
 /// Returns a request without ids, for an RPC that is open to non-members. The receiver checks the
@@ -338,7 +336,6 @@ mod tests {
     use super::*;
     use crate::NodeBuilder;
     use crate::driver::EmptyMachine;
-    use crate::internal::StartRaw;
 
     /// Lists the members at a node that has `others` peers, all of them down.
     async fn list_with_peers_down(others: u64) -> Result<MemberList, Status> {
@@ -350,7 +347,7 @@ mod tests {
         let others = (0..others).map(|other| (2 + other, format!("127.0.0.1:{}", 1 + other)));
         let members = [(1, own.clone())].into_iter().chain(others);
         let node = NodeBuilder::new(1, dir.path()).members(members).listener(listener);
-        let node = node.start_raw(EmptyMachine).await.unwrap();
+        let node = node.start_machine(EmptyMachine).await.unwrap();
         if is_only {
             node.linearize().await.unwrap();
         }

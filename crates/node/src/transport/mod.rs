@@ -28,10 +28,13 @@ mod accept;
 pub(crate) mod calls;
 mod certificates;
 mod dialer;
+mod event;
 mod gate;
 mod identity;
 mod inbound;
 pub(crate) mod members;
+#[cfg(feature = "testing")]
+pub(crate) mod memory;
 mod outbound;
 pub(crate) mod removal;
 mod search;
@@ -63,7 +66,7 @@ use parking_lot::{Mutex, RwLock};
 use prost::Message;
 use quorate_net::Listener;
 use quorate_raft::{Message as RaftMessage, NodeId};
-use quorate_replica::{Body, ConnectionClass, Greeting, HistoryId, PeerMessage, RawStateMachine};
+use quorate_replica::{Body, ConnectionClass, Greeting, HistoryId, PeerMessage};
 use quorate_wire::peer::{
     AppendEntriesRequest, AppendEntriesResponse, ForwardRequest, ForwardResponse,
     RequestVoteRequest, RequestVoteResponse,
@@ -76,14 +79,14 @@ use tonic::transport::Channel;
 
 use self::accept::{Acceptor, Socket, Sockets};
 pub(crate) use self::dialer::Dialer;
+pub(crate) use self::event::{MembersView, PeerEvent, PeerSink, SharedSink, event_queue};
 use self::gate::Gate;
 use self::inbound::shared_port::Mounted;
 pub use self::inbound::shared_port::SharedPort;
-use crate::config::Names;
-use crate::driver::Machine;
-use crate::driver::inbox::{Event, Inbox};
+use crate::ids::member_number;
 use crate::membership::PeerUrls;
 use crate::metrics::{Counter, Gauge, PeerMetrics, ReceivedMetrics, SentMetrics};
+use crate::settings::Names;
 
 /// The capacity of a stream's queue, in messages. The driver sends entries only while more than
 /// half of it is free.
@@ -104,7 +107,7 @@ pub(crate) struct LocalIdentity {
     /// The id that the cluster was founded with. It differs from `cluster` after
     /// `--force-new-cluster`.
     pub(crate) founded: u64,
-    /// See [`NodeConfig::token`](crate::internal::NodeConfig::token).
+    /// See [`NodeConfig::token`](crate::config::NodeConfig::token).
     pub(crate) token: u64,
     pub(crate) member: NodeId,
     /// The history of the data directory, as the driver last published it.
@@ -158,24 +161,6 @@ pub(crate) struct Listeners {
     pub(crate) shared: Option<SharedPort>,
     /// True if a caller's address must match a host of its certificate.
     pub(crate) checks_address: bool,
-}
-
-impl Listeners {
-    pub(crate) fn of(config: &crate::internal::NodeConfig) -> Self {
-        Self {
-            clear: config.listeners.clone(),
-            tls: config.tls_listeners.clone(),
-            shared: config.shared_port.clone(),
-            checks_address: !config.skip_client_san_verification,
-        }
-    }
-}
-
-/// Returns the member number: the id without its data directory part. A member runs one process at
-/// a time, so connections are keyed by this number. The public API also identifies members by
-/// number.
-pub(crate) const fn member_number(id: NodeId) -> NodeId {
-    NodeId::new(id.value())
 }
 
 /// The streams to and from one peer.
@@ -370,7 +355,7 @@ pub(crate) struct Peers {
     tunnelled: OnceLock<mpsc::Sender<Socket>>,
     /// The network that carries the application's calls in a test cluster.
     #[cfg(feature = "testing")]
-    pub(crate) network: OnceLock<crate::testing::Network>,
+    switch: OnceLock<memory::Switch>,
     /// True while all Raft messages from and to the peers are dropped.
     pub(crate) is_isolated: AtomicBool,
     /// True if this member started as the only one, and therefore closed its listeners.
@@ -500,14 +485,14 @@ impl Peers {
 }
 
 /// The streams to all peers, and the tasks that maintain them.
-pub(crate) struct Transport<M: RawStateMachine> {
+pub(crate) struct Transport {
     local: LocalIdentity,
     /// `None` in a test cluster, which has no sockets.
     listening: Option<Listening>,
     /// The network that replaces all streams in a test cluster.
     #[cfg(feature = "testing")]
-    pub(crate) port: Option<crate::testing::Port>,
-    inbox: Arc<Inbox<M>>,
+    pub(crate) port: Option<memory::Port>,
+    sink: SharedSink,
     states: SharedPeers,
     /// The tasks that connect to the peers.
     links: BTreeMap<NodeId, JoinHandle<()>>,
@@ -533,13 +518,13 @@ impl Timeouts {
     }
 }
 
-impl<M: Machine> Transport<M> {
+impl Transport {
     /// Starts listening for peers. The streams run in the current runtime.
     pub(crate) fn start(
         mut local: LocalIdentity,
         listeners: Listeners,
         states: SharedPeers,
-        inbox: &Arc<Inbox<M>>,
+        sink: SharedSink,
     ) -> io::Result<Self> {
         // A founder knows the names of its peers only from the settings.
         local.dialer.names.trusts_initial = local.history() == HistoryId::EMPTY;
@@ -547,7 +532,7 @@ impl<M: Machine> Transport<M> {
         // The gate dials peers too, so its copy of the dialer needs the accept thread.
         let acceptor = Acceptor::start()?;
         local.dialer.handshakes = Some(acceptor.handshakes.clone());
-        let gate = Arc::new(Gate::new(&local, &states, inbox, listeners.checks_address));
+        let gate = Arc::new(Gate::new(&local, &states, &sink, listeners.checks_address));
 
         for (listeners, requires_tls) in [(listeners.clear, false), (listeners.tls, true)] {
             for listener in listeners {
@@ -563,28 +548,28 @@ impl<M: Machine> Transport<M> {
 
         let shared_port = listeners.shared.map(|port| port.mount(&gate)).transpose()?;
         let listening = Listening { _acceptor: acceptor, _shared_port: shared_port };
-        Ok(Self { listening: Some(listening), ..Self::new(local, states, inbox) })
+        Ok(Self { listening: Some(listening), ..Self::new(local, states, sink) })
     }
 
     /// Attaches the member to the network of a test cluster.
     #[cfg(feature = "testing")]
     pub(crate) fn in_memory(
         local: LocalIdentity,
-        network: &crate::testing::Network,
+        switch: &memory::Switch,
         states: SharedPeers,
-        inbox: &Arc<Inbox<M>>,
+        sink: SharedSink,
     ) -> Self {
-        let port = network.attach(&local, &states, inbox);
-        Self { port: Some(port), ..Self::new(local, states, inbox) }
+        let port = switch.attach(&local, &states, &sink);
+        Self { port: Some(port), ..Self::new(local, states, sink) }
     }
 
-    fn new(local: LocalIdentity, states: SharedPeers, inbox: &Arc<Inbox<M>>) -> Self {
+    fn new(local: LocalIdentity, states: SharedPeers, sink: SharedSink) -> Self {
         Self {
             local,
             listening: None,
             #[cfg(feature = "testing")]
             port: None,
-            inbox: inbox.clone(),
+            sink,
             states,
             links: BTreeMap::new(),
         }
@@ -638,7 +623,7 @@ impl<M: Machine> Transport<M> {
             // The aborted task cannot report the end of its connections.
             let Some(state) = self.states.get(id) else { continue };
             if let Some(outbound) = state.outbound.lock().take() {
-                self.inbox.push(Event::Disconnected(outbound.peer));
+                self.sink.push(PeerEvent::Disconnected(outbound.peer));
             }
         }
     }
@@ -661,7 +646,7 @@ impl<M: Machine> Transport<M> {
         *state.urls.lock() = urls;
         self.links
             .entry(id)
-            .or_insert_with(|| outbound::start(&self.local, &self.states, state, &self.inbox));
+            .or_insert_with(|| outbound::start(&self.local, &self.states, state, &self.sink));
     }
 
     /// Sets the members whose calls are admitted without a request to the cluster.

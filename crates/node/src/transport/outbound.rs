@@ -12,7 +12,7 @@ use hyper_util::client::legacy::connect::HttpConnector;
 use prost::Message;
 use quorate_net::{Url, is_tls_url};
 use quorate_raft::NodeId;
-use quorate_replica::{ConnectionClass, Greeting, RawStateMachine};
+use quorate_replica::{ConnectionClass, Greeting};
 use quorate_wire::peer::{AppendEntriesResponse, ForwardResponse, RequestVoteResponse};
 use quorate_wire::{Incoming, Route};
 use tokio::sync::{Notify, mpsc};
@@ -22,6 +22,7 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Status, Streaming};
 
 use super::dialer::Dial;
+use super::event::{PeerEvent, SharedSink};
 use super::search::Search;
 use super::services::raft_client::RaftClient;
 use super::tunnel::{self, Offer};
@@ -29,8 +30,6 @@ use super::{
     ByClass, CONNECTION_WINDOW, LocalIdentity, MESSAGE_BYTES_MAX, Outbound, Path, PeerState,
     QUEUE_MAX, Requests, STREAM_WINDOW, SharedPeers, Timeouts, identity,
 };
-use crate::driver::Machine;
-use crate::driver::inbox::{Event, Inbox};
 use crate::log_texts;
 
 /// The first reconnect backoff.
@@ -44,31 +43,31 @@ const TUNNEL_DELAY_DIVISOR: u32 = 4;
 
 /// Spawns a task that keeps both connections to a peer open, and reconnects until the task is
 /// aborted.
-pub(super) fn start<M: Machine>(
+pub(super) fn start(
     local: &LocalIdentity,
     peers: &SharedPeers,
     state: Arc<PeerState>,
-    inbox: &Arc<Inbox<M>>,
+    sink: &SharedSink,
 ) -> JoinHandle<()> {
     let link = Link {
         local: local.clone(),
         id: state.id,
         peers: peers.clone(),
         state,
-        inbox: inbox.clone(),
+        sink: sink.clone(),
         is_refused: AtomicBool::new(false),
     };
     tokio::spawn(link.maintain())
 }
 
 /// The task that connects to one peer.
-struct Link<M: RawStateMachine> {
+struct Link {
     local: LocalIdentity,
     /// The peer's member number, without a data directory id.
     id: NodeId,
     peers: SharedPeers,
     state: Arc<PeerState>,
-    inbox: Arc<Inbox<M>>,
+    sink: SharedSink,
     /// True if the last attempt reached the peer, but either side refused the other. A tunnel must
     /// not hide that.
     is_refused: AtomicBool,
@@ -127,7 +126,7 @@ impl Failure {
     }
 }
 
-impl<M: Machine> Link<M> {
+impl Link {
     /// Keeps the peer connected, until the task is aborted.
     async fn maintain(self) {
         loop {
@@ -308,7 +307,7 @@ impl<M: Machine> Link<M> {
         }
 
         if identity::is_removal(status) {
-            self.inbox.push(Event::Rejected);
+            self.sink.push(PeerEvent::Rejected);
             sleep(BACKOFF_REMOVED).await;
         }
     }
@@ -423,7 +422,7 @@ impl<M: Machine> Link<M> {
         // The driver may send as soon as it learns of the connection, so the queues come first.
         let requests = ByClass { control: control.requests, data: data.requests };
         *self.state.outbound.lock() = Some(Outbound { peer, url, requests });
-        self.inbox.push(Event::Connected(peer, control.replies.greeting));
+        self.sink.push(PeerEvent::Connected(peer, control.replies.greeting));
 
         let ended = tokio::select! {
             ended = self.receive_all(control.replies) => ended,
@@ -432,7 +431,7 @@ impl<M: Machine> Link<M> {
 
         *self.state.outbound.lock() = None;
         self.state.disconnects.increment();
-        self.inbox.push(Event::Disconnected(peer));
+        self.sink.push(PeerEvent::Disconnected(peer));
         ended
     }
 
@@ -502,7 +501,7 @@ impl<M: Machine> Link<M> {
             };
 
             match self.state.decode(frame, route) {
-                Ok(message) => self.inbox.push(Event::Message(message)),
+                Ok(message) => self.sink.push(PeerEvent::Message(message)),
                 Err(status) => return status,
             }
         }
@@ -513,16 +512,16 @@ impl<M: Machine> Link<M> {
         &self,
         mut queue: mpsc::Receiver<T>,
         class: ConnectionClass,
-    ) -> Request<impl Stream<Item = T> + Send + use<T, M>> {
+    ) -> Request<impl Stream<Item = T> + Send + use<T>> {
         let state = self.state.clone();
-        let inbox = self.inbox.clone();
+        let sink = self.sink.clone();
 
         let frames = stream::poll_fn(move |context| {
             let frame = ready!(queue.poll_recv(context));
 
             let is_driver_waiting = state.wants_capacity.swap(false, Ordering::Relaxed);
             if is_driver_waiting {
-                inbox.poke();
+                sink.on_capacity();
             }
             Poll::Ready(frame)
         });

@@ -5,22 +5,20 @@
 //! claim of a single peer therefore cannot stop a member.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use quorate_raft::{Membership, NodeId};
 use quorate_replica::Members;
 use tokio::task::JoinSet;
 
-use crate::driver::Machine;
-use crate::driver::inbox::{Event, Inbox};
+use super::event::{PeerEvent, SharedSink};
+use super::{LocalIdentity, members};
 use crate::error::Halted;
 use crate::membership::urls;
-use crate::transport::{LocalIdentity, members};
 
-/// Asks the voters in `known`, the membership in the local log, and pushes [`Event::Removed`] if a
+/// Asks the voters in `known`, the membership in the local log, and pushes [`PeerEvent::Removed`] if a
 /// quorum confirms the removal. If any voter lists a newer data directory of this member, the
 /// reason is [`Halted::Replaced`].
-pub(crate) async fn check<M: Machine>(local: LocalIdentity, known: Members, inbox: Arc<Inbox<M>>) {
+pub(crate) async fn check(local: LocalIdentity, known: Members, sink: SharedSink) {
     let voters = voters_to_ask(known.membership, local.member);
 
     let mut requests = JoinSet::new();
@@ -48,7 +46,7 @@ pub(crate) async fn check<M: Machine>(local: LocalIdentity, known: Members, inbo
 
     let is_replaced = reasons.values().any(|reason| *reason == Halted::Replaced);
     let reason = if is_replaced { Halted::Replaced } else { Halted::Removed };
-    inbox.push(Event::Removed(reason));
+    sink.push(PeerEvent::Removed(reason));
 }
 
 /// Returns the voters whose quorum can confirm the removal of `member`.
@@ -85,8 +83,9 @@ mod tests {
     use super::*;
     use crate::NodeBuilder;
     use crate::driver::EmptyMachine;
-    use crate::internal::StartRaw;
     use crate::membership::MemberMetadata;
+    use crate::transport::event_queue;
+    use crate::transport::tests::take_queued;
 
     const ME: NodeId = NodeId::new(9);
 
@@ -98,11 +97,9 @@ mod tests {
         let contexts = contexts.map(|(id, urls)| (NodeId::new(id), context(urls))).into();
         let members = Members { contexts, ..membership.into() };
 
-        let inbox: Arc<Inbox<EmptyMachine>> = Arc::new(Inbox::new());
-        check(local, members, inbox.clone()).await;
-        let mut events = Vec::new();
-        inbox.take(&mut events);
-        matches!(events[..], [Event::Removed(Halted::Removed)])
+        let (sink, mut events) = event_queue();
+        check(local, members, sink).await;
+        matches!(take_queued(&mut events)[..], [PeerEvent::Removed(Halted::Removed)])
     }
 
     #[tokio::test(flavor = "multi_thread")]
@@ -111,7 +108,7 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let node = NodeBuilder::new(1, dir.path()).members([(1, address.clone())]);
-        let node = node.listener(listener).start_raw(EmptyMachine).await.unwrap();
+        let node = node.listener(listener).start_machine(EmptyMachine).await.unwrap();
         node.linearize().await.unwrap();
 
         let cluster = node.cluster();

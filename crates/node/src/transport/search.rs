@@ -17,7 +17,8 @@ use quorate_net::is_tls_url;
 use tokio::time::{sleep, timeout};
 
 use super::outbound::BACKOFF_MIN;
-use super::{LocalIdentity, PeerState, Peers, member_number, members};
+use super::{LocalIdentity, PeerState, Peers, members};
+use crate::ids::member_number;
 
 /// The search for one peer.
 pub(super) struct Search<'a> {
@@ -102,8 +103,7 @@ mod tests {
     use super::*;
     use crate::NodeBuilder;
     use crate::driver::EmptyMachine;
-    use crate::internal::Peer;
-    use crate::internal::StartRaw;
+    use crate::settings::Peer;
 
     const ME: NodeId = NodeId::new(1);
 
@@ -129,7 +129,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let address = quorate_harness::ports::free_address();
         let builder = NodeBuilder::new(2, dir.path()).members([(2, &address)]);
-        let node = builder.start_raw(EmptyMachine).await.unwrap();
+        let node = builder.start_machine(EmptyMachine).await.unwrap();
         let own = node.cluster();
 
         for (cluster, member, is_found) in [(own, 2, true), (own, 3, false), (!own, 2, false)] {

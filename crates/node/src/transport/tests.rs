@@ -14,7 +14,8 @@ use tokio::io::{AsyncReadExt, copy};
 use tokio::net::{TcpListener, TcpStream};
 
 use super::*;
-use crate::driver::EmptyMachine;
+
+pub(super) type Events = mpsc::UnboundedReceiver<PeerEvent>;
 
 const ME: NodeId = NodeId::new(1);
 const PEER: NodeId = NodeId::new(2);
@@ -23,10 +24,10 @@ const TIMEOUTS: Timeouts = Timeouts { silence_max: Duration::from_secs(30) };
 /// Bytes that the link carries on each connection before it stops.
 const LINK_BYTES_MAX: u64 = 256 * 1024;
 
-/// A running transport, with the inbox that it fills and the address at which it listens.
+/// A running transport, with the events that it reports and the address at which it listens.
 pub(super) struct Started {
-    pub(super) transport: Transport<EmptyMachine>,
-    pub(super) inbox: Arc<Inbox<EmptyMachine>>,
+    pub(super) transport: Transport,
+    pub(super) events: Events,
     pub(super) address: SocketAddr,
 }
 
@@ -52,7 +53,7 @@ fn start_dialling(member: NodeId, dialer: Dialer) -> Started {
     let local = LocalIdentity { dialer, ..LocalIdentity::for_test(1, member) };
     local.publish_history(HistoryId::from_numbers([0xa, 0, 0]));
 
-    let inbox = Arc::new(Inbox::new());
+    let (sink, events) = event_queue();
     let listeners = Listeners {
         clear: vec![listener.into()],
         tls: Vec::new(),
@@ -60,9 +61,9 @@ fn start_dialling(member: NodeId, dialer: Dialer) -> Started {
         checks_address: true,
     };
 
-    let transport = Transport::start(local, listeners, SharedPeers::default(), &inbox).unwrap();
+    let transport = Transport::start(local, listeners, SharedPeers::default(), sink).unwrap();
     transport.admit([(ME, Vec::new()), (PEER, Vec::new())].into());
-    Started { transport, inbox, address }
+    Started { transport, events, address }
 }
 
 /// Starts a proxy to `target`. Each connection forwards [`LINK_BYTES_MAX`] bytes and then stalls
@@ -89,13 +90,19 @@ async fn stopping_link(target: SocketAddr) -> SocketAddr {
     address
 }
 
+/// Removes and returns the events that are already queued.
+pub(super) fn take_queued(events: &mut Events) -> Vec<PeerEvent> {
+    std::iter::from_fn(|| events.try_recv().ok()).collect()
+}
+
 /// Waits for a matching event.
-async fn wait_for(inbox: &Inbox<EmptyMachine>, fits: impl Fn(&Event<EmptyMachine>) -> bool) {
-    let mut events = Vec::new();
+async fn wait_for(events: &mut Events, fits: impl Fn(&PeerEvent) -> bool) {
     let wait = async {
-        while !events.iter().any(&fits) {
-            inbox.wait().await;
-            inbox.take(&mut events);
+        loop {
+            let event = events.recv().await.expect("the transport runs");
+            if fits(&event) {
+                return;
+            }
         }
     };
 
@@ -104,11 +111,11 @@ async fn wait_for(inbox: &Inbox<EmptyMachine>, fits: impl Fn(&Event<EmptyMachine
 
 #[tokio::test]
 async fn a_heartbeat_does_not_wait_for_entries_on_a_slow_link() {
-    let Started { mut transport, inbox, .. } = start(ME);
-    let Started { transport: _peer, inbox: peer_inbox, address } = start(PEER);
+    let Started { mut transport, mut events, .. } = start(ME);
+    let Started { transport: _peer, events: mut peer_events, address } = start(PEER);
     let url = format!("http://{}", stopping_link(address).await);
     transport.connect_to(&BTreeMap::from([(PEER, Some(vec![url]))]));
-    wait_for(&inbox, |event| matches!(event, Event::Connected(PEER, _))).await;
+    wait_for(&mut events, |event| matches!(event, PeerEvent::Connected(PEER, _))).await;
 
     let mut builder = BlockBuilder::new();
     builder.push(EntryKind::Command, 1, 1, &vec![7; 1 << 20]);
@@ -131,9 +138,9 @@ async fn a_heartbeat_does_not_wait_for_entries_on_a_slow_link() {
         });
     }
 
-    let is_heartbeat = |event: &Event<EmptyMachine>| {
-        let Event::Message(message) = event else { return false };
+    let is_heartbeat = |event: &PeerEvent| {
+        let PeerEvent::Message(message) = event else { return false };
         matches!(message.body, Body::Raft(RaftMessage::Heartbeat { .. }))
     };
-    wait_for(&peer_inbox, is_heartbeat).await;
+    wait_for(&mut peer_events, is_heartbeat).await;
 }

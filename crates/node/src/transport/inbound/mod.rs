@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures_util::{StreamExt, stream};
 use prost::Message;
 use quorate_raft::{Message as RaftMessage, NodeId};
-use quorate_replica::{Body, ConnectionClass, RawStateMachine};
+use quorate_replica::{Body, ConnectionClass};
 use quorate_wire::Incoming;
 use quorate_wire::peer::{
     AppendEntriesRequest, AppendEntriesResponse, ForwardRequest, ForwardResponse,
@@ -23,6 +23,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::accept::Sockets;
 use super::calls::CallService;
+use super::event::{PeerEvent, SharedSink};
 use super::gate::{Admitted, Gate, Gated};
 use super::members::MembersService;
 use super::services::application_server::ApplicationServer;
@@ -33,8 +34,6 @@ use super::tunnel::TunnelService;
 use super::{
     CONNECTION_WINDOW, MESSAGE_BYTES_MAX, PeerState, QUEUE_MAX, Replies, STREAM_WINDOW, identity,
 };
-use crate::driver::Machine;
-use crate::driver::inbox::{Event, Inbox};
 
 /// The time that a caller has to answer a ping. It is long because, on a slow link, the answer
 /// waits behind all data that the caller sent earlier. The caller itself notices a dead connection
@@ -51,11 +50,11 @@ const FRAME_BYTES_MAX: u32 = 256 * 1024;
 const CALLS_MAX: u32 = 512;
 
 /// Returns all peer services, behind `gate`.
-fn service<M: Machine>(gate: &Arc<Gate<M>>) -> Gated<M> {
+fn service(gate: &Arc<Gate>) -> Gated {
     let raft = RaftService { gate: gate.clone() };
     let members = MembersService {
         founded: gate.local.founded,
-        inbox: gate.inbox.clone(),
+        sink: gate.sink.clone(),
         timeouts: gate.timeouts,
     };
 
@@ -67,7 +66,7 @@ fn service<M: Machine>(gate: &Arc<Gate<M>>) -> Gated<M> {
 }
 
 /// Serves the peers for as long as the runtime lives.
-pub(super) fn start<M: Machine>(gate: &Arc<Gate<M>>, sockets: Sockets) {
+pub(super) fn start(gate: &Arc<Gate>, sockets: Sockets) {
     let service = service(gate);
     let server = Server::builder()
         // The members of etcd call with HTTP/1.1, and the gate must recognise them.
@@ -87,18 +86,18 @@ pub(super) fn start<M: Machine>(gate: &Arc<Gate<M>>, sockets: Sockets) {
 }
 
 /// The service that accepts the Raft streams of peers.
-struct RaftService<M: RawStateMachine> {
-    gate: Arc<Gate<M>>,
+struct RaftService {
+    gate: Arc<Gate>,
 }
 
-impl<M: Machine> RaftService<M> {
+impl RaftService {
     /// Starts receiving the stream of an admitted caller. At the end of the stream, the driver
     /// receives the event that `ended` returns, unless a newer stream has replaced this one.
     fn open<Frame: Incoming + Message + 'static, Reply: Send + 'static>(
         &self,
         mut request: Request<Streaming<Frame>>,
         sender_of: SenderOf<Reply>,
-        ended: fn(NodeId) -> Option<Event<M>>,
+        ended: fn(NodeId) -> Option<PeerEvent>,
     ) -> Result<Response<BoxStream<Reply>>, Status> {
         let admitted: Admitted = request.extensions_mut().remove().expect("it passed the gate");
         let caller = admitted.route.from;
@@ -111,8 +110,8 @@ impl<M: Machine> RaftService<M> {
         let queue = ReplyQueue::register(state.clone(), class, caller, sender_of, sender);
 
         let frames = request.into_inner();
-        let inbox = self.gate.inbox.clone();
-        let mut receiver = tokio::spawn(receive(frames, admitted.clone(), state, inbox));
+        let sink = self.gate.sink.clone();
+        let mut receiver = tokio::spawn(receive(frames, admitted.clone(), state, sink));
 
         // A separate task keeps the gate's timers out of the path of each message.
         let gate = self.gate.clone();
@@ -121,7 +120,7 @@ impl<M: Machine> RaftService<M> {
                 _ = &mut receiver => {}
                 () = gate.expelled(&admitted) => receiver.abort(),
             }
-            queue.close(&gate.inbox, ended(caller));
+            queue.close(&gate.sink, ended(caller));
         });
 
         Ok(self.response(replies))
@@ -184,7 +183,7 @@ impl<Reply> ReplyQueue<Reply> {
     }
 
     /// Ends the stream and pushes `event`, unless a newer stream has replaced this one.
-    fn close<M: Machine>(&self, inbox: &Inbox<M>, event: Option<Event<M>>) {
+    fn close(&self, sink: &SharedSink, event: Option<PeerEvent>) {
         let mut connections = self.state.replies.lock();
         let current = (self.sender_of)(connections.of_mut(self.class));
         if !current.as_ref().is_some_and(|sender| self.is_own(sender)) {
@@ -193,7 +192,7 @@ impl<Reply> ReplyQueue<Reply> {
 
         *current = None;
         if let Some(event) = event {
-            inbox.push(event);
+            sink.push(event);
         }
     }
 
@@ -203,11 +202,11 @@ impl<Reply> ReplyQueue<Reply> {
 }
 
 /// Passes the messages of a stream to the driver, until the stream ends or a frame is malformed.
-async fn receive<Frame: Incoming + Message, M: Machine>(
+async fn receive<Frame: Incoming + Message>(
     mut frames: Streaming<Frame>,
     admitted: Admitted,
     state: Arc<PeerState>,
-    inbox: Arc<Inbox<M>>,
+    sink: SharedSink,
 ) {
     loop {
         let frame = match frames.message().await {
@@ -227,7 +226,7 @@ async fn receive<Frame: Incoming + Message, M: Machine>(
         // messages are dropped. The gate may confirm it while the stream runs.
         let is_confirmed = admitted.is_confirmed.load(Ordering::Relaxed);
         if is_confirmed || !needs_member(&message.body) {
-            inbox.push(Event::Message(message));
+            sink.push(PeerEvent::Message(message));
         }
     }
 }
@@ -249,7 +248,7 @@ const fn needs_member(body: &Body) -> bool {
 }
 
 #[tonic::async_trait]
-impl<M: Machine> Raft for RaftService<M> {
+impl Raft for RaftService {
     type AppendEntriesStream = BoxStream<AppendEntriesResponse>;
     type RequestVoteStream = BoxStream<RequestVoteResponse>;
     type ForwardStream = BoxStream<ForwardResponse>;
@@ -261,7 +260,11 @@ impl<M: Machine> Raft for RaftService<M> {
         // `Disconnected` is queued after all messages of the stream, so that a late message cannot
         // make a dead peer look alive. The control and data connections both push this event,
         // because either may end last.
-        self.open(request, |replies| &mut replies.append, |peer| Some(Event::Disconnected(peer)))
+        self.open(
+            request,
+            |replies| &mut replies.append,
+            |peer| Some(PeerEvent::Disconnected(peer)),
+        )
     }
 
     async fn request_vote(
@@ -293,11 +296,9 @@ mod tests {
     use tonic::transport::Endpoint;
 
     use super::*;
-    use crate::driver::EmptyMachine;
-    use crate::driver::inbox::MembersView;
     use crate::transport::services::raft_client::RaftClient;
-    use crate::transport::tests::{Started, start, start_with};
-    use crate::transport::{LocalIdentity, Removed, Timeouts};
+    use crate::transport::tests::{Events, Started, start, start_with, take_queued};
+    use crate::transport::{LocalIdentity, MembersView, Removed, Timeouts};
 
     const ME: NodeId = NodeId::new(1);
     const PEER: NodeId = NodeId::new(2);
@@ -340,7 +341,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_damaged_frame_ends_its_stream_and_never_reaches_the_replica() {
-        let Started { transport: _transport, inbox, address } = start(ME);
+        let Started { transport: _transport, mut events, address } = start(ME);
         let url = format!("http://{address}");
 
         let damaged = AppendEntriesRequest { term: 3, ..heartbeat(2) };
@@ -354,9 +355,8 @@ mod tests {
         let ended = tokio::time::timeout(TIMEOUT, answers.message()).await;
         assert!(ended.expect("the stream ends").expect("it ends cleanly").is_none());
 
-        let mut events = Vec::new();
-        inbox.take(&mut events);
-        let [Event::Message(message), Event::Disconnected(PEER)] = &events[..] else {
+        let events = take_queued(&mut events);
+        let [PeerEvent::Message(message), PeerEvent::Disconnected(PEER)] = &events[..] else {
             panic!("expected one message and a disconnect, got {} events", events.len());
         };
         let Body::Raft(Message::Heartbeat { round, .. }) = message.body else {
@@ -367,7 +367,7 @@ mod tests {
 
     #[tokio::test]
     async fn an_unconfirmed_caller_only_leads_and_is_expelled_by_the_next_list() {
-        let Started { transport, inbox, address } = start_with(ME, SHORT);
+        let Started { transport, mut events, address } = start_with(ME, SHORT);
         transport.admit([(ME, Vec::new())].into());
         let channel = Endpoint::from_shared(format!("http://{address}")).unwrap().connect_lazy();
 
@@ -396,20 +396,15 @@ mod tests {
 
         // This driver confirms no read until it has received the heartbeat.
         let driver = async {
-            let mut events = Vec::new();
             let mut has_quorum = false;
-            loop {
-                inbox.wait().await;
-                inbox.take(&mut events);
-                for event in events.drain(..) {
-                    if let Event::Message(message) = event {
-                        assert!(matches!(message.body, Body::Raft(Message::Heartbeat { .. })));
-                        has_quorum = true;
-                    } else if let Event::Members(waiter) = event {
-                        waiter.send(view(None)).ok();
-                    } else if has_quorum && let Event::Read(waiter) = event {
-                        waiter.send(Ok(())).ok();
-                    }
+            while let Some(event) = events.recv().await {
+                if let PeerEvent::Message(message) = event {
+                    assert!(matches!(message.body, Body::Raft(Message::Heartbeat { .. })));
+                    has_quorum = true;
+                } else if let PeerEvent::Members(waiter) = event {
+                    waiter.send(view(None)).ok();
+                } else if has_quorum && let PeerEvent::Read(waiter) = event {
+                    waiter.send(Ok(())).ok();
                 }
             }
         };
@@ -436,19 +431,15 @@ mod tests {
     }
 
     /// Acts as a driver that hears from `leader`, but whose reads never complete.
-    async fn apply_slowly(inbox: &Inbox<EmptyMachine>, leader: Option<NodeId>) -> Infallible {
-        let mut events = Vec::new();
+    async fn apply_slowly(mut events: Events, leader: Option<NodeId>) -> Infallible {
         let mut reads = Vec::new();
         loop {
-            inbox.wait().await;
-            inbox.take(&mut events);
-            for event in events.drain(..) {
-                if let Event::Members(waiter) = event {
-                    waiter.send(view(leader)).ok();
-                } else if let Event::Read(waiter) = event {
-                    // Reject the first read, as an overloaded member does.
-                    reads.push((!reads.is_empty()).then_some(waiter));
-                }
+            let event = events.recv().await.expect("the transport runs");
+            if let PeerEvent::Members(waiter) = event {
+                waiter.send(view(leader)).ok();
+            } else if let PeerEvent::Read(waiter) = event {
+                // Reject the first read, as an overloaded member does.
+                reads.push((!reads.is_empty()).then_some(waiter));
             }
         }
     }
@@ -464,8 +455,8 @@ mod tests {
             (None, None, true),
         ] {
             let timeouts = Timeouts { silence_max: Duration::from_millis(400) };
-            let Started { transport, inbox, address } = start_with(ME, timeouts);
-            let Started { transport: _other, inbox: other_inbox, address: other } =
+            let Started { transport, events, address } = start_with(ME, timeouts);
+            let Started { transport: _other, events: other_events, address: other } =
                 start_with(OTHER, SHORT);
             transport.admit([(ME, Vec::new()), (OTHER, vec![format!("http://{other}")])].into());
 
@@ -473,15 +464,15 @@ mod tests {
                 opened = open(address) => {
                     assert_eq!(opened.is_ok(), is_admitted, "{own:?} {others:?}");
                 }
-                never = apply_slowly(&inbox, own) => match never {},
-                never = apply_slowly(&other_inbox, others) => match never {},
+                never = apply_slowly(events, own) => match never {},
+                never = apply_slowly(other_events, others) => match never {},
             }
         }
     }
 
     #[tokio::test]
     async fn a_caller_of_another_history_is_rejected_and_reported() {
-        let Started { transport: _transport, inbox, address } = start(ME);
+        let Started { transport: _transport, mut events, address } = start(ME);
         let caller = local(PEER);
         let history = HistoryId::from_numbers([0xb, 0, 0]);
         caller.publish_history(history);
@@ -491,9 +482,8 @@ mod tests {
         assert!(error.message().contains(both), "{error}");
         assert!(error.message().contains("different bootstraps or restores"), "{error}");
 
-        let mut events = Vec::new();
-        inbox.take(&mut events);
-        assert!(matches!(events[..], [Event::Contacted(PEER, theirs)] if theirs == history));
+        let events = take_queued(&mut events);
+        assert!(matches!(events[..], [PeerEvent::Contacted(PEER, theirs)] if theirs == history));
     }
 
     #[tokio::test]

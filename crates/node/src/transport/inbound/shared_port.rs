@@ -19,7 +19,6 @@ use tonic::transport::server::TcpConnectInfo;
 use tower::util::BoxCloneService;
 use tower::{ServiceExt, service_fn};
 
-use crate::driver::Machine;
 use crate::transport::SharedPeers;
 use crate::transport::accept::Caller;
 use crate::transport::gate::{Gate, PACKAGE};
@@ -118,10 +117,7 @@ impl SharedPort {
     }
 
     /// Serves the member of `gate` in the current runtime, until the result is dropped.
-    pub(in crate::transport) fn mount<M: Machine>(
-        &self,
-        gate: &Arc<Gate<M>>,
-    ) -> io::Result<Mounted> {
+    pub(in crate::transport) fn mount(&self, gate: &Arc<Gate>) -> io::Result<Mounted> {
         let mut member = self.member.lock();
         if member.is_some() {
             return Err(io::Error::other("another member uses this `SharedPort`; stop it first"));

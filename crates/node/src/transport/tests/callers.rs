@@ -11,7 +11,7 @@ use quorate_log::{Identity, Options, RealDisk};
 use quorate_net::Url;
 use quorate_raft::Membership;
 use quorate_replica::start::FirstStart;
-use quorate_replica::{Members, OpenError, bootstrap};
+use quorate_replica::{Members, OpenError, RawStateMachine, bootstrap};
 use tempfile::TempDir;
 use tokio::io::AsyncWriteExt;
 use tokio::time::timeout;
@@ -21,8 +21,8 @@ use tower::ServiceExt;
 
 use super::certificates::{TIMEOUT, single, two_certificates};
 use super::*;
-use crate::internal::RawNode;
-use crate::internal::StartRaw;
+use crate::driver::EmptyMachine;
+use crate::handle::RawNode;
 use crate::transport::services::raft_client::RaftClient;
 use crate::{Halted, NodeBuilder, StartError};
 
@@ -103,7 +103,7 @@ async fn only_a_contradiction_stops_the_only_voter_and_only_a_certificate_makes_
 
             node.stop().await;
             if is_stored {
-                let refusal = host.builder().start_raw(EmptyMachine).await.expect_err(&case);
+                let refusal = host.builder().start_machine(EmptyMachine).await.expect_err(&case);
                 assert!(
                     matches!(refusal, StartError::Open(OpenError::Superseded { .. })),
                     "{case}"
@@ -124,7 +124,7 @@ async fn only_a_caller_with_a_certificate_binds_the_later_starts_of_an_empty_fou
         // This member cannot found its cluster before the call, because a founder is missing.
         let host = Host::new(certificate);
         let builder = host.builder().members([(3, "127.0.0.1:2")]);
-        let node = builder.start_raw(EmptyMachine).await.unwrap();
+        let node = builder.start_machine(EmptyMachine).await.unwrap();
 
         host.call(Caller::OtherClusterId, node.cluster(), 7).await;
         let urls = vec![host.url(CALLER_ADDRESS)];
@@ -145,14 +145,14 @@ async fn an_unknown_caller_does_not_lead_an_only_voter_that_starts() {
     let history = founder.history_id().unwrap();
     founder.stop().await;
 
-    let node = host.builder().start_raw(EmptyMachine).await.unwrap();
+    let node = host.builder().start_machine(EmptyMachine).await.unwrap();
     let refusal = host.call_as_member(node.cluster(), history).await.unwrap_err();
     assert!(refusal.message().contains("is not a member"), "{refusal}");
     node.stop().await;
 }
 
 async fn serve(builder: NodeBuilder) -> RawNode<EmptyMachine> {
-    let node = builder.start_raw(EmptyMachine).await.unwrap();
+    let node = builder.start_machine(EmptyMachine).await.unwrap();
     timeout(TIMEOUT, node.linearize()).await.unwrap().unwrap();
     node
 }

@@ -7,7 +7,7 @@ use quorate_tls::{HANDSHAKE_RECORD, Tls, TlsConfig};
 use tokio::time::timeout;
 
 use super::*;
-use crate::internal::StartRaw;
+use crate::driver::EmptyMachine;
 use crate::{NodeBuilder, Timing};
 
 pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
@@ -33,12 +33,14 @@ async fn a_member_that_requires_certificates_sends_no_clear_text_to_a_clear_url(
     let [tls, _] = two_certificates(dir.path());
     let address = quorate_harness::ports::free_address();
     let builder = single(dir.path(), &address).tls(tls);
-    let node = builder.start_raw(EmptyMachine).await.unwrap();
+    let node = builder.start_machine(EmptyMachine).await.unwrap();
     node.linearize().await.unwrap();
 
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let urls = vec![format!("http://{}", listener.local_addr().unwrap())];
-    node.change(crate::internal::Change::Add { id: PEER, urls, promote: false }).await.unwrap();
+    node.change(crate::membership::change::Change::Add { id: PEER, urls, promote: false })
+        .await
+        .unwrap();
 
     let (mut stream, _) = timeout(TIMEOUT, listener.accept()).await.unwrap().unwrap();
     assert_eq!(stream.read_u8().await.unwrap(), HANDSHAKE_RECORD);
@@ -56,7 +58,7 @@ async fn a_joining_member_that_requires_certificates_trusts_no_answer_in_clear_t
     let first_byte = async { listener.accept().await.unwrap().0.read_u8().await.unwrap() };
     tokio::select! {
         byte = first_byte => assert_eq!(byte, HANDSHAKE_RECORD),
-        _ = builder.join(peers).start_raw(EmptyMachine) => panic!("no dial"),
+        _ = builder.join(peers).start_machine(EmptyMachine) => panic!("no dial"),
     }
 }
 
@@ -68,11 +70,11 @@ async fn a_member_that_has_moved_to_tls_connects_to_one_that_has_not() {
 
     let mut own = dialer(TIMEOUTS, Some(&own_tls));
     own.requires_certificates = true;
-    let Started { mut transport, inbox, .. } = start_dialling(ME, own);
+    let Started { mut transport, mut events, .. } = start_dialling(ME, own);
     let peer = dialer(TIMEOUTS, Some(&peer_tls));
     let Started { transport: peer_transport, address, .. } = start_dialling(PEER, peer);
     peer_transport.admit([(ME, vec!["https://127.0.0.1:1".to_owned()])].into());
 
     transport.connect_to(&BTreeMap::from([(PEER, Some(vec![format!("http://{address}")]))]));
-    wait_for(&inbox, |event| matches!(event, Event::Connected(PEER, _))).await;
+    wait_for(&mut events, |event| matches!(event, PeerEvent::Connected(PEER, _))).await;
 }

@@ -10,7 +10,7 @@ use quorate_log::{Disk, DiskFile, MemDisk, RealDisk};
 pub enum Storage {
     /// A directory of the file system.
     Real(RealDisk),
-    /// The disk of a member in a [`super::Network`].
+    /// The disk of a member in a test cluster.
     Memory(MemDisk),
 }
 

@@ -1,13 +1,20 @@
 //! The file system and the peer network of a member: those of its host, or those of a test.
 
+#[cfg(feature = "testing")]
+pub(crate) mod hang;
+#[cfg(feature = "testing")]
+pub(crate) mod host;
+#[cfg(feature = "testing")]
+pub(crate) mod network;
+
 use std::path::Path;
 use std::{fs, io};
 
 use quorate_log::RealDisk;
 
-use crate::internal::Storage;
 #[cfg(feature = "testing")]
-use crate::testing::MemoryHost;
+use self::host::MemoryHost;
+use crate::storage::{Storage, storage};
 
 /// The file system and the peer network of a member.
 #[derive(Clone, Debug, Default)]
@@ -58,14 +65,4 @@ impl Platform {
             Self::Memory(host) => host.remove_dir(path),
         }
     }
-}
-
-#[cfg(feature = "testing")]
-pub(crate) const fn storage(disk: RealDisk) -> Storage {
-    Storage::Real(disk)
-}
-
-#[cfg(not(feature = "testing"))]
-pub(crate) const fn storage(disk: RealDisk) -> Storage {
-    disk
 }

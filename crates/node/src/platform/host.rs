@@ -5,7 +5,7 @@ use std::path::Path;
 
 use quorate_log::{Disk, MemDisk};
 
-use super::Network;
+use super::network::Network;
 
 /// The disk of one member, and the network to its peers.
 #[derive(Clone, Debug)]

@@ -5,11 +5,9 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use quorate_replica::{CheckpointJob, CheckpointWrite};
+use quorate_replica::{CheckpointDone, CheckpointJob, CheckpointWrite};
 
-use super::storage::Storage;
-use crate::driver::Machine;
-use crate::driver::inbox::{Event, Inbox};
+use crate::storage::Storage;
 
 /// The control of one member's checkpoints. Resume them before that member stops.
 #[derive(Clone, Default)]
@@ -51,14 +49,14 @@ impl Checkpoints {
     }
 
     /// Takes over the write of a checkpoint if it may have to hang. Otherwise returns it.
-    pub(crate) fn intercept<M: Machine>(
+    /// `report` receives the result of a job that was taken over.
+    pub(crate) fn intercept(
         &self,
         mut job: CheckpointJob<Storage>,
-        inbox: Arc<Inbox<M>>,
+        report: impl FnOnce(CheckpointDone<Storage>) + Send + 'static,
     ) -> Option<CheckpointJob<Storage>> {
         let mut state = self.0.lock();
         let State::Armed(must_hang) = *state else { return Some(job) };
-        let report = move |done| inbox.push(Event::CheckpointDone(Box::new(done)));
 
         while !matches!(&job, CheckpointJob::Write(write) if must_hang(write)) {
             match job.step() {
