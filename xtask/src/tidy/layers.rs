@@ -1,5 +1,5 @@
-//! The check that each folder of the server and of the replica uses only the rows below it. No two
-//! folders can then import each other.
+//! The check that each folder of a crate with rows uses only the rows below it. No two folders can
+//! then import each other.
 
 use std::collections::BTreeMap;
 use std::iter::Peekable;
@@ -31,6 +31,25 @@ const SERVER: Layers = Layers {
     ],
 };
 
+/// The module `internal` re-exports items of all rows. It is the top row, so no file may use it.
+const NODE: Layers = Layers {
+    root: "crates/node/src",
+    rows: &[
+        &["internal"],
+        &["testing"],
+        &["builder"],
+        &["start"],
+        &["handle"],
+        &["driver"],
+        &["config"],
+        &["platform"],
+        &["transport"],
+        &["membership", "status", "metrics"],
+        &["error"],
+        &["settings", "storage", "ids", "log_texts"],
+    ],
+};
+
 const REPLICA: Layers = Layers {
     root: "crates/replica/src",
     rows: &[
@@ -51,7 +70,7 @@ const HERE: &str = "xtask/src/tidy/layers.rs";
 
 /// Finds uses of a folder in the same row or a higher one, and folders without a row.
 pub(super) fn upward(tree: &Tree) -> Vec<Finding> {
-    [SERVER, REPLICA].iter().flat_map(|layers| layers.upward(tree)).collect()
+    [SERVER, NODE, REPLICA].iter().flat_map(|layers| layers.upward(tree)).collect()
 }
 
 impl Layers {
@@ -179,10 +198,28 @@ fn take<'a>(tokens: &mut Peekable<impl Iterator<Item = Token<'a>>>, word: &str) 
     tokens.next_if(|(_, _, next)| *next == word).is_some()
 }
 
+/// Returns the lines of product code, without those whose paths are no dependencies.
+fn lines_with_uses(text: &str) -> Vec<(usize, &str)> {
+    let mut lines = Vec::new();
+    let mut previous = "";
+    for (line, code) in product_lines(text) {
+        // Such an import only serves the links in the documentation.
+        let is_for_links = previous == "#[cfg(doc)]";
+        // An exported macro expands in other crates, so it must use the public path of its items.
+        let is_public_path = code.contains("$crate::internal::");
+
+        if !is_for_links && !is_public_path {
+            lines.push((line, code));
+        }
+        previous = code;
+    }
+    lines
+}
+
 /// Splits the code outside tests into tokens. Inline modules are recognized by rustfmt's layout.
 fn tokens(text: &str, depth: usize) -> Vec<Token<'_>> {
     let (mut tokens, mut module_indents) = (Vec::new(), Vec::new());
-    for (line, code) in product_lines(text) {
+    for (line, code) in lines_with_uses(text) {
         let mut rest = code.trim();
         let indent = code.len() - code.trim_start().len();
         if rest.ends_with('{') && rest.rsplit(' ').nth(2) == Some("mod") {
@@ -286,6 +323,28 @@ mod tests {
             let tree = Tree::sample([lib, (path.as_str(), "use crate::Replica;")]);
             assert_eq!(upward(&tree).len(), 1, "{part}");
         }
+    }
+
+    #[test]
+    fn no_part_of_the_node_may_import_internal() {
+        for part in NODE.rows[1..].concat() {
+            let path = format!("{}/{part}/mod.rs", NODE.root);
+            let tree = Tree::sample([(path.as_str(), "use crate::internal::Storage;")]);
+            assert_eq!(upward(&tree).len(), 1, "{part}");
+        }
+    }
+
+    #[test]
+    fn an_exported_macro_may_name_internal() {
+        let text = "macro_rules! m { () => { $crate::internal::metrics::Row } }";
+        let tree = Tree::sample([("crates/node/src/metrics/mod.rs", text)]);
+        assert_eq!(upward(&tree).len(), 0);
+    }
+
+    #[test]
+    fn only_an_import_for_the_documentation_may_point_up() {
+        let text = "#[cfg(doc)]\nuse crate::router;\nuse crate::grpc;\n";
+        assert_eq!(found("api/kv.rs", text), ["3: api uses grpc, which is not below it"]);
     }
 
     #[test]
