@@ -15,9 +15,9 @@ use super::{LocalIdentity, members};
 use crate::error::Halted;
 use crate::membership::urls;
 
-/// Asks the voters in `known`, the membership in the local log, and pushes [`PeerEvent::Removed`] if a
-/// quorum confirms the removal. If any voter lists a newer data directory of this member, the
-/// reason is [`Halted::Replaced`].
+/// Asks the voters in `known`, the membership in the local log, whether this member was removed.
+/// If a quorum confirms that, pushes [`PeerEvent::Removed`]. If any voter lists a newer data
+/// directory of this member, the reason is [`Halted::Replaced`].
 pub(crate) async fn check(local: LocalIdentity, known: Members, sink: SharedSink) {
     let voters = voters_to_ask(known.membership, local.member);
 
