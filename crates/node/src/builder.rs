@@ -24,8 +24,8 @@ use crate::{Node, SharedPort, start};
 /// The settings of a node. Finish them with [`Self::start`].
 ///
 /// All founders must use the same [`Self::members`] and [`Self::cluster`], because the name and the
-/// member ids identify the cluster. After that, the data directory has the identity. `members` may
-/// then list the founders or the present members, and their addresses may change.
+/// member ids identify the cluster. After the first start, the data directory stores the cluster
+/// id. `members` may then list the founders or the present members, and their addresses may change.
 #[derive(Debug)]
 #[must_use = "a builder does nothing until `start` is called"]
 pub struct NodeBuilder {
@@ -337,7 +337,8 @@ impl NodeBuilder {
     where
         M: RawStateMachine<Reply: Send + 'static> + Send + 'static,
     {
-        // The configuration has no fields for these settings.
+        // Keep the settings that `NodeConfig` has no fields for, because `into_config` consumes the
+        // builder.
         let listen = mem::replace(&mut self.listen, Listen::Own);
         let own_address = self.own_member().map(|member| member.address.clone());
         let name = self.cluster.clone();
@@ -397,7 +398,8 @@ impl NodeBuilder {
     }
 }
 
-/// Validates one member, and checks that it shares nothing with the `earlier` ones in the list.
+/// Validates one member, and checks that none of the `earlier` members in the list has its id or
+/// its address.
 fn check_member(member: &InitialMember, earlier: &[InitialMember]) -> Result<(), ConfigError> {
     if member.id == NodeId::ZERO {
         return Err(ConfigError::IdZero);
@@ -418,7 +420,8 @@ fn check_member(member: &InitialMember, earlier: &[InitialMember]) -> Result<(),
     Ok(())
 }
 
-/// Binds the peer listener. The result is independent of this runtime, so the driver can use it.
+/// Binds the peer listener. Returns a standard socket, because the driver registers it with another
+/// runtime.
 async fn bind(address: String) -> Result<TcpListener, StartError> {
     tokio::net::TcpListener::bind(&address)
         .await

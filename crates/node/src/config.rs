@@ -44,7 +44,7 @@ pub struct NodeConfig {
     pub listeners: Vec<Listener>,
     /// The peer listeners for TLS.
     pub tls_listeners: Vec<Listener>,
-    /// If false, a member that starts as the only one closes its listeners unused.
+    /// If false, a member closes its peer listeners if it is the only member at its start.
     pub listens_without_peers: bool,
     /// The routes on the application's server, which can replace the listeners.
     pub shared_port: Option<SharedPort>,
@@ -151,7 +151,8 @@ impl NodeConfig {
         urls
     }
 
-    /// Returns whether the member listens for peers, and only for those with a certificate.
+    /// Returns whether the member has only TLS listeners, and requires a certificate from each
+    /// caller.
     pub(crate) fn requires_certificates(&self) -> bool {
         let has_only_tls = self.listeners.is_empty() && !self.tls_listeners.is_empty();
         has_only_tls && self.tls.as_ref().is_some_and(Tls::requires_client_certificate)

@@ -21,7 +21,8 @@ pub enum Error {
     #[error(transparent)]
     Rejected(#[from] EnqueueError),
     /// The outcome is unknown. This member installed a snapshot instead of applying the entries
-    /// that may have contained the command. A [`crate::Client`] fails only if its session expired.
+    /// that may have contained the command. A [`crate::Client`] retries, and returns this error
+    /// only if its session has expired.
     #[error("the outcome is unknown: the command may or may not have been applied")]
     Unknown,
     /// The command has more than [`COMMAND_BYTES_MAX`] bytes; it will not be applied.
@@ -33,7 +34,7 @@ pub enum Error {
         /// The size of the command.
         bytes: usize,
     },
-    /// The command does not survive its encoding with serde; it will not be applied.
+    /// The command cannot be encoded and decoded again with serde; it will not be applied.
     #[error("cannot encode and decode the command ({0}); change its type")]
     Encoding(String),
     /// The cluster version is too low for the command; it will not be applied.
@@ -147,7 +148,7 @@ pub enum StartError {
 }
 
 impl StartError {
-    /// Returns the conversion of an I/O error that concerns the data directory `path`.
+    /// Returns a function that converts an I/O error to an error about the data directory `path`.
     #[doc(hidden)]
     pub fn of_data_dir(path: &Path) -> impl Fn(std::io::Error) -> Self + Copy {
         move |error| Self::DataDir { path: path.display().to_string(), error }
@@ -175,10 +176,10 @@ pub enum JoinError {
          started with"
     )]
     Unknown {
-        /// Its URLs.
+        /// The peer URLs of the joining member.
         urls: String,
     },
-    /// The data directory is left from a member that another one has replaced.
+    /// The data directory belongs to a former member, whose peer URL a new member has taken over.
     #[error(
         "the cluster at {url} has added a new member with this peer URL, but the data directory \
          belongs to an earlier member. Starting it could revive its old cluster. Keep a copy of \
@@ -287,7 +288,8 @@ impl Halted {
             return None;
         }
 
-        // A member whose number remains has rejoined with another data directory.
+        // If the membership still has the number, the member has rejoined with another data
+        // directory.
         let is_replaced = membership.members().any(|id| id.value() == member.value());
         Some(if is_replaced { Self::Replaced } else { Self::Removed })
     }

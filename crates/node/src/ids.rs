@@ -12,11 +12,11 @@ pub(crate) const fn member_number(id: NodeId) -> NodeId {
 /// Returns a random id for a new data directory.
 #[must_use]
 pub fn new_directory_id() -> u64 {
-    // An id with the directory 0 is a plain member number.
+    // Avoid 0, because an id with the directory 0 stands for a member number without a directory.
     u64::from_le_bytes(random_bytes()).max(1)
 }
 
-/// Returns bytes that no other process chooses or guesses, for ids and secrets.
+/// Returns bytes from the operating system's secure random generator, for ids and secrets.
 #[must_use]
 pub fn random_bytes<const N: usize>() -> [u8; N] {
     let mut bytes = [0; N];

@@ -287,8 +287,9 @@ impl Names {
 
     /// Adds the names from the settings, for the member numbers that the lookup does not know yet.
     ///
-    /// A member that starts with data uses them only in log messages. If the numbers are derived
-    /// from URLs, a member that has moved may be listed under the number of another.
+    /// A member that starts with data uses these names only in log messages, and not to check
+    /// certificates. The settings may derive the numbers from URLs, so after a move they could
+    /// assign a name to the wrong member.
     #[must_use]
     pub fn with_initial(self, names: BTreeMap<u64, String>) -> Self {
         Self { initial: Arc::new(names), ..self }
@@ -301,7 +302,8 @@ impl Names {
         name.unwrap_or_else(|| format!("{:x}", id.value()))
     }
 
-    /// Returns the name that a member's certificate must have. An empty name gives `None`.
+    /// Returns the name that a member's certificate must have. Returns `None` if the name is
+    /// unknown or empty.
     pub(crate) fn find(&self, id: NodeId) -> Option<String> {
         let lookup = self.lookup.as_ref()?;
         match lookup(id) {

@@ -47,7 +47,8 @@ pub struct NodeStatus {
     /// True if proposals are rejected because a disk is full: the local one, the leader's, or those
     /// of a majority.
     pub rejects_writes: bool,
-    /// True if a further snapshot would free much space, which only the previous one still uses.
+    /// True if files that only the previous snapshot needs occupy much space. Another snapshot
+    /// would free that space.
     #[doc(hidden)]
     pub has_replaced_files: bool,
     /// The cluster version as of the applied index.
@@ -84,7 +85,7 @@ impl Leadership {
 /// A time without a leader.
 #[derive(Clone, Copy, Debug)]
 struct Outage {
-    /// The term of the leader that has ended it.
+    /// The term of the leader whose election ended the outage.
     ended_in: u64,
     duration: Duration,
 }
@@ -100,8 +101,9 @@ pub(crate) struct SharedStatus {
     applied_index: AtomicU64,
     last_term: AtomicU64,
     last_index: AtomicU64,
-    /// The position of the member kind in [`MEMBER_KINDS`], combined with [`AWAITS_VOTE`]. One
-    /// value holds both, so that a new voter never appears to count too early.
+    /// The position of the member kind in [`MEMBER_KINDS`], combined with [`AWAITS_VOTE`]. Both
+    /// share one atomic. Otherwise a reader could see a new voter without the flag, and assume that
+    /// its vote already counts.
     member_kind: AtomicU8,
     disk_full: AtomicBool,
     rejects_writes: AtomicBool,
@@ -325,9 +327,9 @@ impl PeerDetail {
 /// An entry of the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EntryDetail {
-    /// Its index.
+    /// The index of the entry.
     pub index: u64,
-    /// Its term.
+    /// The term of the entry.
     pub term: u64,
     /// True if the entry is known to be committed.
     pub is_committed: bool,
@@ -426,7 +428,7 @@ fn can_show(log: &Log<Storage>, first: u64, end: u64) -> bool {
 }
 
 /// Returns one peer for each member. While a data directory is replaced, its member has several
-/// ids, of which the one that responded last is the current one.
+/// ids. The function keeps the id that responded last.
 fn current_peers(mut peers: Vec<PeerView>) -> Vec<PeerView> {
     peers.sort_by_key(|peer| (peer.id.value(), Reverse(peer.heard_at)));
     peers.dedup_by_key(|peer| peer.id.value());

@@ -22,7 +22,7 @@ use super::inbox::{Event, Inbox};
 #[derive(Debug)]
 pub(super) struct IdentityFile {
     path: PathBuf,
-    /// The open file, which prevents the reuse of its inode number.
+    /// The open file. While it is open, no replacement can get the same inode number.
     file: File,
 }
 
@@ -39,7 +39,8 @@ impl IdentityFile {
         let mut known_segments = BTreeSet::new();
 
         loop {
-            // A hung disk must not block the driver. If the task fails, the default proves no loss.
+            // Inspect on a blocking thread, so that a hung disk cannot block the driver. If that
+            // task fails, assume that nothing is lost.
             let inspected = identity.clone();
             let found = spawn_blocking(move || inspected.inspect()).await.unwrap_or_default();
             if found.is_identity_gone {
@@ -69,8 +70,8 @@ impl IdentityFile {
         Inspection { is_identity_gone: self.is_gone(), segments: self.segments() }
     }
 
-    /// Returns the numbers of the log's segments, or `None` if they are uncertain. A listing is not
-    /// atomic, so two of them must agree.
+    /// Returns the numbers of the log's segments, or `None` if they are uncertain. The directory is
+    /// listed twice, because a single listing can miss files during a concurrent change.
     fn segments(&self) -> Option<BTreeSet<u32>> {
         let data_dir = self.path.parent()?;
         let first = list_segments(data_dir).ok()?;
@@ -78,7 +79,8 @@ impl IdentityFile {
         (first == second).then_some(first)
     }
 
-    /// Returns true only with proof. Any other error may be temporary, and the log reports it.
+    /// Returns whether the file was certainly deleted or replaced. Other errors return false,
+    /// because they may be temporary.
     fn is_gone(&self) -> bool {
         match (self.path.metadata(), self.file.metadata()) {
             (Ok(found), Ok(own)) => (found.dev(), found.ino()) != (own.dev(), own.ino()),
@@ -88,7 +90,7 @@ impl IdentityFile {
     }
 }
 
-/// The result of one look at the data directory. The default proves no loss.
+/// The result of one inspection of the data directory. The default value reports no loss.
 #[derive(Debug, Default)]
 struct Inspection {
     is_identity_gone: bool,

@@ -33,7 +33,7 @@ pub(crate) enum Event<M: RawStateMachine> {
     Abandon(ProposalTicket),
     /// A client wants a linearizable read.
     Read(ReadWaiter),
-    /// A client wants a read with this maximum staleness.
+    /// A client wants a read whose state is at most this old.
     ReadWithin(Duration, ReadWaiter),
     /// A client wants to run a linearizable query on the state machine.
     Query(Box<dyn Query<M>>),
@@ -58,7 +58,8 @@ pub(crate) enum Event<M: RawStateMachine> {
     Peer(PeerEvent),
     /// The member cannot continue, for this reason.
     Failed(String),
-    /// A quorum confirmed these members, after the local membership entry at this index.
+    /// A peer has sent a member list that a quorum confirmed. The index is that of the local
+    /// membership entry at the time of the request.
     Listed(Index, Box<Members>),
     /// A log write finished.
     Synced(Result<Synced<Storage>, SyncFailure<Storage>>),
@@ -90,7 +91,8 @@ pub(crate) enum Event<M: RawStateMachine> {
 /// A caller that waits for the result of [`crate::handle::RawNode::capture`].
 pub(crate) type BackupWaiter = oneshot::Sender<(EntryId, Version, WriteSnapshot)>;
 
-/// The name of a proposal before it has a sequence number. Tickets ascend in the order of events.
+/// The id with which a caller can abandon its proposal, even before the replica has assigned a
+/// sequence number. Later proposals have higher tickets.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct ProposalTicket(u64);
 

@@ -24,7 +24,8 @@ use crate::storage::Storage;
 /// that space was freed.
 const FULL_PAUSE: Duration = Duration::from_millis(250);
 
-/// The pause after each freed MiB of a removed file. It is several times as long as that step.
+/// The pause after each MiB that is freed from a removed file. It is several times as long as
+/// freeing that MiB takes.
 const REMOVAL_PAUSE: Duration = Duration::from_millis(7);
 
 /// The nice value of a thread with [`Priority::Low`].
@@ -48,7 +49,8 @@ pub(crate) struct Workers<M: Machine> {
     apply: Worker<MachineJob<M>>,
     log_reads: Worker<AppendJob<Storage>>,
     checkpoints: Worker<CheckpointJob<Storage>>,
-    /// The other snapshot jobs, so that a transfer never waits for a checkpoint.
+    /// The worker for the short snapshot jobs. It is separate, so that a transfer never waits for
+    /// the write of a checkpoint.
     transfers: Worker<CheckpointJob<Storage>>,
     is_stopping: Arc<AtomicBool>,
     /// The number of jobs in flight, without the log write.
@@ -56,8 +58,8 @@ pub(crate) struct Workers<M: Machine> {
 }
 
 impl<M: Machine> Workers<M> {
-    /// Starts the threads. They exit when this handle is dropped. A disk in memory never blocks, so
-    /// with `is_inline` the driver runs all jobs itself.
+    /// Starts the threads. They exit when this handle is dropped. With `is_inline`, the driver runs
+    /// all jobs itself instead. That suits a disk in memory, which never blocks.
     pub(crate) fn start(
         inbox: &Arc<Inbox<M>>,
         metrics: &Arc<NodeMetrics>,
@@ -171,7 +173,8 @@ impl<M: Machine> Runner<M> {
     ) -> io::Result<Worker<J>> {
         let runner = self.clone();
         let run_and_report = move |job: J| {
-            // The driver resumes a panic. It would otherwise wait for the result forever.
+            // Catch a panic and pass it to the driver, which would otherwise wait forever for the
+            // result.
             let result = catch_unwind(AssertUnwindSafe(|| run(&runner, job)));
             runner.inbox.push(result.unwrap_or_else(Event::Panicked));
         };
@@ -190,7 +193,8 @@ impl<M: Machine> Runner<M> {
             }
         })?;
 
-        // The thread runs as long as the sender exists.
+        // Ignore the result of the send. It cannot fail, because the thread runs as long as the
+        // sender exists.
         Ok(Box::new(move |job| drop(sender.send(job))))
     }
 
@@ -332,7 +336,8 @@ fn run_queries<M>(machine: &M, queries: Vec<Box<dyn Query<M>>>) -> Vec<Box<dyn F
     finished
 }
 
-/// Leaves the device to the log between two steps of a removal.
+/// Sleeps between two steps of a file's removal, so that the removal does not delay the log's
+/// syncs.
 pub(super) fn pause_removal() {
     thread::sleep(REMOVAL_PAUSE);
 }

@@ -80,7 +80,8 @@ impl Leadership {
     pub(super) fn update(&mut self, now: Instant, contact: Option<Contact>) -> Option<Report> {
         let leader = contact.map(|contact| contact.leader);
 
-        // Writes have stalled since the last heartbeat, not only since the election timer fired.
+        // If the leader is lost or replaced, date the outage from its last heartbeat. Writes have
+        // stalled since then, although the election timer fires later.
         if let Some(previous) = std::mem::replace(&mut self.last_contact, contact)
             && Some(previous.leader) != leader
         {
@@ -130,7 +131,8 @@ impl<M: Machine> Driver<M> {
             self.leadership.founders_missing.clone_from(&founders_missing);
         }
 
-        // Each heartbeat sets the election timer. A leader and a learner have no such timer.
+        // Take the time of the last heartbeat from the election timer, which each heartbeat resets.
+        // A leader and a learner have no such timer, and use the current time.
         let heard_at = self.replica.raft().election_timer().map_or(now, |timer| timer.set_at);
         let contact = leader.map(|leader| Contact { leader, at: heard_at });
 

@@ -20,7 +20,7 @@ const PEERS_MAX: usize = 64;
 
 /// Logs a notice from the replica.
 pub(crate) fn notice(notice: &Notice, peers: &Peers) {
-    // The replica knows only ids, so the notices about one member get its name here.
+    // Add the member's name to a notice about one member, because the replica knows only ids.
     if let Notice::Replaced { member } = notice {
         tracing::warn!(
             member = %peers.name(*member),
@@ -170,7 +170,7 @@ impl PeerWarnings {
     }
 
     fn record_warning(&mut self, now: Instant, peer: NodeId) {
-        // Forgetting all peers bounds the map, and costs only a few early warnings.
+        // If the map is full, clear it. At worst, a few warnings are then repeated too early.
         if PEERS_MAX <= self.warned_at.len() {
             self.warned_at.clear();
         }

@@ -40,7 +40,8 @@ pub(super) struct MembershipState {
     promote_at: Instant,
     /// The most recent member whose removal is final.
     last_removed: Option<NodeId>,
-    /// The task that checks with the peers whether this member was removed, or is an old copy.
+    /// The task that checks with the peers whether this member was removed, or runs from an old
+    /// copy of its data directory.
     check: Option<JoinHandle<()>>,
     /// The pending shutdown, if this member was removed.
     shutdown: Option<PendingShutdown>,
@@ -108,7 +109,8 @@ impl MembershipState {
 
 impl<M: Machine> Driver<M> {
     pub(super) fn members_view(&self) -> MembersView {
-        // An only voter needs no other leader, so the gate must admit none before its election.
+        // An only voter names itself as the leader even before its election. Otherwise the gate
+        // would admit an unknown caller as a possible leader.
         let raft = self.replica.raft();
         let own = self.is_only_voter_with_data().then(|| raft.id());
 
@@ -148,7 +150,8 @@ impl<M: Machine> Driver<M> {
 
     /// Starts a change, or redirects the caller to the leader.
     pub(super) fn on_change(&mut self, now: Instant, change: &Change, waiter: ChangeWaiter) {
-        // The caller may have timed out while this process was paused.
+        // Skip the change if its caller has stopped waiting, for example while this process was
+        // paused.
         if waiter.is_closed() {
             return;
         }
@@ -157,7 +160,8 @@ impl<M: Machine> Driver<M> {
         if !self.replica.raft().is_leader() {
             let leader = self.replica.raft().leader();
 
-            // A cluster in memory has no URLs that the caller could follow.
+            // In a test cluster, pass the change directly to the leader. The caller could not
+            // follow a redirect, because there are no sockets.
             #[cfg(feature = "testing")]
             if let Some(port) = &self.transport.port {
                 port.forward(leader, change, waiter);
@@ -182,7 +186,7 @@ impl<M: Machine> Driver<M> {
     }
 
     fn count_rejected_promotion(&self, error: &ChangeError) {
-        // This is no rejection, because the caller retries by itself until the leader is ready.
+        // Do not count this error, because the caller retries until the leader is ready.
         if error.kind == ChangeErrorKind::NotLeader {
             return;
         }
@@ -240,7 +244,7 @@ impl<M: Machine> Driver<M> {
     fn maybe_log_upgrade_ready(&self, upgrade: &Upgrade) {
         let Upgrade::Ready { target, delay } = upgrade else { return };
 
-        // Only the leader knows which members respond.
+        // Log only on the leader, because no other member knows which members respond.
         if !self.replica.raft().is_leader() {
             return;
         }
@@ -310,7 +314,8 @@ impl<M: Machine> Driver<M> {
 
         self.reject_removed();
 
-        // The peers can also change without an event, for example with a new leader.
+        // Also compare the peers, because they can change without an event, for example with a new
+        // leader.
         if events.iter().any(is_membership_change) || self.have_peers_changed() {
             self.connect();
         }
@@ -390,7 +395,8 @@ impl<M: Machine> Driver<M> {
     /// Logs the beginning and the end of a difference between this member's URLs in its settings
     /// and in `members`.
     fn compare_own_urls(&mut self, members: &Members) {
-        // The URLs of a member without a peer port are only a default.
+        // Skip a member that has closed its listeners. Its configured URLs are only a default, so a
+        // difference is harmless.
         if self.shared.peers.has_closed_listeners.load(Ordering::Relaxed) {
             return;
         }
@@ -438,8 +444,9 @@ impl<M: Machine> Driver<M> {
         targets
     }
 
-    /// Handles a call from a cluster that lists this member under other ids than the settings
-    /// yield. An empty member must join that cluster, and a sole founder must stop serving.
+    /// Handles a call from a cluster that lists this member under another member id or cluster id
+    /// than its settings produce. An empty member must join that cluster, and a sole founder must
+    /// stop serving.
     pub(super) fn on_expected(
         &mut self,
         now: Instant,
@@ -447,7 +454,8 @@ impl<M: Machine> Driver<M> {
         history: HistoryId,
         urls: Vec<String>,
     ) {
-        // If this member has founded a cluster by itself, the replica's next poll fails.
+        // Report the call to a replica without peers. If that replica has founded a cluster of its
+        // own, its next poll fails, which stops the member.
         if self.peers.is_empty() {
             self.replica.contacted(now, peer, history);
         }
@@ -467,7 +475,8 @@ impl<M: Machine> Driver<M> {
     /// stops. Otherwise it first asks the other voters to confirm the removal.
     pub(super) fn on_rejected(&mut self) {
         if !self.is_stopping && self.replica.raft().is_blank() {
-            // If the member was added again, its peers call during the delay.
+            // Schedule the stop instead of stopping at once. If the member was added again, its
+            // peers can still call it during that delay.
             self.on_removed(self.clock.now(), Halted::NotAFounder);
         }
         if !self.can_check() {
@@ -476,7 +485,8 @@ impl<M: Machine> Driver<M> {
 
         let members = self.current_members();
         if self.replica.is_only_voter() {
-            // No other voter can confirm a removal, but the learners may have become voters.
+            // Ask the learners, because this log lists no other voter. If the log is outdated, they
+            // may have become voters.
             let learners = members.membership.learners.iter();
             let learners = learners.filter_map(|id| find_peer(&members, *id)).collect();
             self.check_only_voter(learners);
@@ -488,15 +498,17 @@ impl<M: Machine> Driver<M> {
         self.membership.check = Some(tokio::spawn(removal::check(local, members, inbox)));
     }
 
-    /// Asks `peers` for the current members, because one of them contradicts this member's log. An
-    /// old copy of the only voter follows no leader, so no heartbeat reveals it.
+    /// Checks whether this member, the only voter in its log, runs from an old copy of its data
+    /// directory. It requests the current members from `peers`, one of which has contradicted the
+    /// log. Such a copy elects itself, so it would never learn of the change from a leader.
     pub(super) fn check_only_voter(&mut self, peers: Vec<Peer>) {
         if !self.is_only_voter_with_data() || !self.can_check() {
             return;
         }
 
-        // During this leader's own change, a list may still show the earlier membership. Before its
-        // election, the check must not wait, because nothing is applied yet.
+        // Skip the check while this leader is changing the membership, because a peer may still
+        // list the earlier one. A member that is not elected yet has applied nothing, so this
+        // exception must not cover it.
         let raft = self.replica.raft();
         let membership_index = raft.membership_index();
         let is_changing = raft.is_leader() && self.replica.applied().index < membership_index;
@@ -507,8 +519,8 @@ impl<M: Machine> Driver<M> {
         let local = self.transport.local().clone();
         let inbox = self.shared.inbox.clone();
         self.membership.check = Some(tokio::spawn(async move {
-            // One list suffices. The index lets the replica ignore it if the membership has changed
-            // in the meantime.
+            // Report the first list that arrives. The index lets the replica ignore that list if
+            // the membership has changed in the meantime.
             for peer in peers {
                 let listed = transport::members::list_at(&local, peer.id, &peer.urls).await;
                 if let Ok(current) = listed {

@@ -50,14 +50,16 @@ use crate::status::{PendingDetail, Priorities, SharedStatus, Space};
 use crate::storage::Storage;
 use crate::transport::{PeerEvent, SharedPeers, Transport};
 
-/// The interval at which the driver reads its processor time, because that needs a system call.
+/// The minimum interval between two readings of the processor time. Each reading costs a system
+/// call.
 const CPU_SAMPLE_INTERVAL: Duration = Duration::from_millis(4);
 
 /// The longest time that a requested stop waits for a checkpoint, which shortens the next start.
 const LAST_CHECKPOINT_MAX: Duration = Duration::from_secs(3);
 
-/// The stack of each thread that runs the state machine. It equals that of a usual main thread, on
-/// which a command may have been checked.
+/// The stack size of each thread that runs the state machine. It is as large as that of a usual
+/// main thread. Otherwise a deeply nested command could pass its check there, and overflow the
+/// stack here.
 const STACK_BYTES: usize = 8 << 20;
 
 /// A fatal error that stops the driver.
@@ -166,7 +168,8 @@ impl<M: Machine> Driver<M> {
                 () = expired => {}
             }
         } else if !self.transport.is_in_memory() {
-            // Otherwise a steady flow of events would starve the peer streams.
+            // Let the peer streams run although an event is ready. Otherwise a steady flow of
+            // events would starve them.
             yield_now().await;
         }
 
@@ -214,11 +217,12 @@ impl<M: Machine> Driver<M> {
             return Ok(NextRound::Never);
         }
 
-        // A command can be abandoned only after its proposal, which gives it a sequence number.
+        // Propose before abandoning, because the replica identifies an abandoned command by the
+        // sequence number that the proposal assigns.
         self.propose(now);
         self.abandon();
 
-        // A timeline measures the stages of a batch, which is identified by its last command.
+        // Track the stages of this round's commands, under the sequence number of the last one.
         let next_sequence = self.pending.next_sequence();
         if first_sequence < next_sequence {
             let last_sequence = next_sequence - 1;
@@ -307,7 +311,7 @@ impl<M: Machine> Driver<M> {
             }
             PeerEvent::Disconnected(peer) => self.replica.disconnected(now, peer),
 
-            // The requests behind the RPCs of the member list.
+            // Requests with which the transport answers the RPCs of peers.
             PeerEvent::Members(waiter) => respond(waiter, self.members_view()),
             PeerEvent::Read(waiter) => self.readers.push(Reader::Confirm(waiter)),
             PeerEvent::Survey(waiter) => respond(waiter, self.as_survivor()),
@@ -351,7 +355,8 @@ impl<M: Machine> Driver<M> {
         suspension: Option<Duration>,
         waiter: TransferWaiter,
     ) {
-        // Callers know only member numbers, but the core's ids include the data directory.
+        // Look up the target's full id. Callers know only member numbers, but the core's ids
+        // include the data directory.
         let target = to.map(|member| voter(self.replica.raft().membership(), member));
         let begun = match suspension {
             Some(suspension) => self.replica.move_leadership(now, target, suspension),
@@ -402,7 +407,8 @@ impl<M: Machine> Driver<M> {
         Ok(())
     }
 
-    /// Begins the shutdown if that of a removed member, or a requested one, is due.
+    /// Begins the shutdown if it is due, either after the removal of this member or after a request
+    /// to stop.
     fn maybe_stop(&mut self, now: Instant) {
         if !self.is_stopping
             && let Some(reason) = self.shutdown_due(now)
@@ -507,7 +513,8 @@ impl<M: Machine> Driver<M> {
             self.workers.sync(job);
         }
 
-        // Queries need the state machine, which leaves this thread with the apply job.
+        // Serve the reads before submitting the apply job, because that job moves the state machine
+        // to the apply thread.
         self.serve_reads(reads, apply.as_ref());
         if let Some(job) = apply {
             let queries = if job.is_loan() { self.pending.take_queries() } else { Vec::new() };
@@ -529,8 +536,8 @@ impl<M: Machine> Driver<M> {
             self.pending.reply(sequence, reply, &mut self.answers);
         }
 
-        // An installed snapshot may contain these commands, so their outcome is unknown. The
-        // replies come first, because some of these commands have one.
+        // Fail the commands that an installed snapshot may contain, because their outcome is
+        // unknown. This step follows the replies, so that a command with a reply does not fail.
         if let Some(through) = unanswered {
             self.pending.fail_unknown(through, &mut self.answers);
         }
@@ -545,8 +552,8 @@ impl<M: Machine> Driver<M> {
             self.pending.serve(ticket, &mut self.answers);
         }
 
-        // A job that has not started yet can lend the state machine. If an earlier job is still
-        // running, the queries wait for a later round.
+        // Borrow the state machine from the replica, or from an apply job that has not started yet.
+        // If an earlier job is still running, the queries wait for a later round.
         let machine = self.replica.machine().or(apply.and_then(ApplyJob::machine));
         if let Some(machine) = machine {
             self.pending.run_short_queries(machine, &mut self.answers);
@@ -677,7 +684,8 @@ impl<M: Machine> Driver<M> {
         metrics.reads_waiting.set(self.pending.reader_count() as u64);
 
         for &peer in &self.peers {
-            // While a data directory is replaced, its member has several ids.
+            // Publish the highest match index among the ids of the member. It has several while its
+            // data directory is replaced.
             let ids = self.peers.iter().filter(|id| id.value() == peer.value());
             let match_index = ids.filter_map(|id| self.replica.raft().match_index(*id)).max();
             self.transport.publish_match_index(peer, match_index.map(|index| index.value()));
@@ -729,7 +737,8 @@ fn publish<T: Copy + PartialEq>(channel: &watch::Sender<T>, current: T) {
     });
 }
 
-/// The measurement of *turns*. A turn is a round, with the work of the peer streams before it.
+/// The measurement of the processor time of each *turn*: one round of the driver, and the work of
+/// the peer streams before that round.
 struct Turns {
     /// The end of the previous turn.
     ended_at: std::time::Instant,
@@ -759,7 +768,7 @@ impl Turns {
         self.sampled_at = now;
         self.cpu_time = cpu_time;
 
-        // The sample may span several turns, but this one cannot have used more than its duration.
+        // Cap the value at the duration of this turn, because the sample may include earlier turns.
         metrics.turn_max.record(used.min(turn_duration));
     }
 }

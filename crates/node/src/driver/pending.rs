@@ -90,7 +90,8 @@ impl<M: Machine> PendingRequests<M> {
         }
     }
 
-    /// Returns the sequence of an unanswered command, and forgets its caller if that has left.
+    /// Returns the sequence number of the command with this ticket, unless it is answered. If its
+    /// caller has stopped waiting, also removes the proposal.
     pub(super) fn abandon(&mut self, ticket: ProposalTicket) -> Option<u64> {
         let position = self
             .proposals
@@ -99,21 +100,23 @@ impl<M: Machine> PendingRequests<M> {
         let proposal = &self.proposals[position];
         let sequence = proposal.sequence;
 
-        // A caller that has only cancelled still wants the reply if the command is applied.
+        // Keep the proposal if its channel is open. Such a caller has cancelled, but still wants
+        // the reply if the command is applied.
         if proposal.proposer.waiter.is_closed() {
             self.proposals.remove(position);
         }
         Some(sequence)
     }
 
-    /// Answers the proposer of an applied command, unless that has left.
+    /// Answers the proposer of an applied command, unless the proposer has stopped waiting.
     pub(super) fn reply(
         &mut self,
         sequence: u64,
         reply: M::Reply,
         answers: &mut Answers<M::Reply>,
     ) {
-        // Commands are applied in order, so an earlier one that still waits was cancelled.
+        // Fail all earlier commands that still wait. Commands are applied in order, so these were
+        // cancelled and will get no reply.
         self.fail_unknown(sequence - 1, answers);
 
         if let Some(proposal) = self.proposals.pop_front_if(|oldest| oldest.sequence == sequence) {
@@ -189,7 +192,7 @@ impl<M: Machine> PendingRequests<M> {
         !self.queries.is_empty()
     }
 
-    /// Returns those queries, which the caller must run.
+    /// Removes and returns the queries that wait for the apply thread. The caller must run them.
     pub(super) fn take_queries(&mut self) -> Vec<Box<dyn Query<M>>> {
         mem::take(&mut self.queries)
     }
@@ -209,7 +212,8 @@ impl<M: Machine> PendingRequests<M> {
         self.flushes.push_back(PendingFlush { end: self.next_sequence, waiter });
     }
 
-    /// Answers the flushes that wait for no command after `finished`.
+    /// Answers each flush whose commands have all finished. `finished` is the sequence number of
+    /// the last finished command.
     pub(super) fn answer_flushes(&mut self, finished: u64) {
         while let Some(flush) = self.flushes.pop_front_if(|oldest| oldest.end <= finished + 1) {
             respond(flush.waiter, ());
@@ -255,7 +259,8 @@ impl PendingTransfers {
         match begun {
             Ok(to) => self.transfers.push(PendingTransfer { to, waiter }),
             Err(mut error) => {
-                // Callers know members only by their numbers.
+                // Remove the data directory from the leader's id, because callers know only member
+                // numbers.
                 if let TransferError::NotLeader { leader: Some(leader) } = &mut error {
                     *leader = member_number(*leader);
                 }

@@ -52,7 +52,8 @@ impl<M: Machine> Driver<M> {
             tracing::warn!(error = error.to_string(), "unclean shutdown: the log was not closed");
         }
 
-        // After a failure or a crash, the next run learns the same from its peers.
+        // Record the reason for the next start. If that fails, the next run learns the reason from
+        // its peers again.
         if let Err(error) = prepare_next_start(&self.disk, &reason, authenticates_peers) {
             tracing::warn!(%error, "cannot record why the member has stopped");
         }
@@ -60,7 +61,8 @@ impl<M: Machine> Driver<M> {
     }
 
     /// Handles an event that was still queued when the loop ended. Collects the callers that
-    /// [`Self::halt`] must fail, and corrects `reason` if the event shows its cause.
+    /// [`Self::halt`] must fail, and replaces `reason` if the event shows the root cause of a
+    /// failure.
     fn on_late_event(&mut self, event: Event<M>, reason: &mut Halted) {
         match event {
             Event::Propose(_, proposer) => self.proposers.push(proposer),
@@ -117,7 +119,8 @@ fn prepare_next_start(
         return marker::write(disk, REMOVED, "").map_err(marker::failed(disk, REMOVED));
     }
 
-    // Stored URLs make every later start join through them, so not just anyone may name them.
+    // Store the caller's URLs only if peers are authenticated. Every later start joins through
+    // these URLs, so an attacker must not be able to choose them.
     if let Halted::MustRejoin { urls } = reason
         && authenticates_peers
     {
@@ -125,7 +128,8 @@ fn prepare_next_start(
         FirstStart { contacts: urls.clone(), ..first_start }.write(disk)?;
     }
 
-    // These members wrongly began as founders. With their logs, they would continue that founding.
+    // Discard the empty log of a member that wrongly started as a founder. With that log, its next
+    // start would try to found the cluster again.
     if matches!(reason, Halted::NotAFounder | Halted::MustRejoin { .. }) && is_empty(disk) {
         discard(disk)?;
     }

@@ -40,7 +40,7 @@ enum Stage {
 /// The number of variants of [`Stage`].
 const STAGE_COUNT: usize = 3;
 
-/// The end of a stage that the batch has not passed yet.
+/// The placeholder for the end of a stage that the batch has not passed yet.
 const UNFINISHED: u64 = u64::MAX;
 
 /// The progress of one batch.
@@ -130,13 +130,15 @@ impl Timelines {
         let (term, sent) = progress.sent;
         if self.term != term {
             self.term = term;
-            // The old leader did not commit the remaining writes, so they waited for the new one.
+            // Return the uncommitted writes to the first stage. They must be sent again, so the
+            // time until then counts as waiting for a leader.
             self.writes.passed[Stage::Leader as usize] = self.writes.passed[Stage::Log as usize];
         }
 
         self.writes.pass(Stage::Leader, sent, || now);
         self.writes.pass(Stage::Log, progress.committed.max(progress.finished), || now);
-        // Short commands are applied during the round, so `now` is too early.
+        // Read the clock again for the last stage. Short commands are applied during the round, and
+        // thus after `now`.
         self.writes.pass(Stage::Apply, progress.finished, Instant::now);
 
         // A read writes nothing to the log, so it passes the first two stages together.
@@ -154,7 +156,7 @@ impl Timelines {
 #[derive(Debug, Default)]
 pub(super) struct Batches {
     pending: VecDeque<Batch>,
-    /// The last number that has passed each stage.
+    /// The number of the last batch that has passed each stage.
     passed: [u64; STAGE_COUNT],
 }
 

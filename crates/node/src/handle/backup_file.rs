@@ -60,7 +60,7 @@ impl fmt::Debug for BackupError {
     }
 }
 
-/// Returns the conversion of an I/O error that concerns `path`.
+/// Returns a function that adds `path` to an I/O error.
 fn file_error(path: &Path) -> impl FnOnce(io::Error) -> BackupError {
     |error| BackupError::File { path: path.to_owned(), error }
 }
@@ -100,7 +100,7 @@ fn write_file(
     out.write_all(&version.to_number().to_be_bytes())?;
     write_state(&mut out)?;
 
-    // The checksum covers only the bytes that have left the buffer.
+    // Flush first, because the checksum covers only the bytes that have left the buffer.
     out.flush()?;
     let checksum = out.get_ref().crc32c();
     (&file).write_all(&checksum.to_be_bytes())?;
@@ -134,7 +134,8 @@ pub(crate) fn restore(
     let Backup { last, version, checksum, mut state } =
         Backup::open(path).map_err(file_error(path))?;
 
-    // These numbers identify the state, so founders with different backups refuse each other.
+    // Identify the state by its last entry and its checksum, so that founders with different
+    // backups refuse each other.
     let state_id = [last.term.value(), last.index.value(), checksum.into()];
     let founders = Members { version, ..members }.restored(state_id);
 
@@ -182,7 +183,7 @@ impl Backup {
         let index = Index::new(read_u64(&file)?);
         let version = Version::from_number(read_u64(&file)?);
 
-        // The checksum covers the head as well.
+        // Read again from the start, because the checksum also covers the head.
         file.rewind()?;
         let checksum = verify_checksum(&file, HEAD_BYTES + state_bytes)?;
         if !version.covers(Version::FIRST) {
@@ -197,7 +198,8 @@ impl Backup {
     }
 }
 
-/// Returns the checksum of the next `content_bytes` bytes. Fails unless it follows them in `file`.
+/// Returns the checksum of the next `content_bytes` bytes. Fails unless the checksum that is stored
+/// after those bytes is the same.
 fn verify_checksum(file: &File, content_bytes: u64) -> io::Result<u32> {
     let mut content = Crc32cReader::new(file.take(content_bytes));
     io::copy(&mut content, &mut io::sink())?;

@@ -45,7 +45,8 @@ impl<M: StateMachine> Client<M> {
     pub async fn propose(&self, command: M::Command) -> Result<M::Reply, Error> {
         let session = Session::take(&self.idle_sessions);
 
-        // With a committed index, the cluster can tell whether it has evicted the session since.
+        // Send the applied index with the request. If the cluster does not know the session, that
+        // index shows whether the session is new or may have been evicted.
         let applied_index = self.target.node().status().applied_index;
         let header = RequestHeader {
             client: session.client,
@@ -114,7 +115,8 @@ impl<M: StateMachine> Client<M> {
                 return Ok(value);
             }
 
-            // A condition may take any time, so an earlier attempt is no sign of an outage.
+            // Use a new clone of the target for each wait. A clone in a test cluster fails after 30
+            // s without a reply, but the condition may take any time.
             let mut target = self.target.clone();
             let query = query.clone();
             let wait = |node: Node<M>| async move { node.wait_locally(query).await };
@@ -151,7 +153,8 @@ impl<M: StateMachine> Client<M> {
             match target.attempt(propose).await {
                 Ok(Ok(reply)) => return value_of(reply),
 
-                // No attempt was applied, so the request can safely begin again from that index.
+                // The session may have expired, but no attempt was applied. It is therefore safe to
+                // retry with the newer index.
                 Ok(Err(SessionError::Expired { at })) if !may_be_applied => header.since = Some(at),
                 Ok(Err(SessionError::ReplyTooLarge { .. })) => return Err(Error::ReplyLost),
                 Ok(Err(_)) => return Err(Error::Unknown),
@@ -159,7 +162,8 @@ impl<M: StateMachine> Client<M> {
                 // A retry is safe, because the session applies the command at most once.
                 Err(Error::Unknown) => may_be_applied = true,
                 Err(Error::Rejected(EnqueueError::Overloaded)) => {}
-                // Returning a rejection would promise that the command is never applied.
+                // Keep retrying. A rejection would promise that the command is never applied, but
+                // an earlier attempt may have been.
                 Err(Error::Rejected(_)) if may_be_applied => {}
                 Err(error) => return Err(error),
             }
@@ -182,7 +186,7 @@ impl<M: StateMachine> fmt::Debug for Client<M> {
     }
 }
 
-/// The receiver of a client's requests. Each request makes all its attempts at one clone.
+/// The receiver of a client's requests. Each request uses its own clone for all its attempts.
 pub(crate) enum Target<M: StateMachine> {
     Member(Node<M>),
     #[cfg(feature = "testing")]

@@ -1,4 +1,5 @@
-//! The rules of a test cluster's client: it changes its member, and fails the test in an outage.
+//! The failover of a test cluster's client. The client tries the members in turn, and fails the
+//! test if none replies for a long time.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -70,7 +71,8 @@ impl<M: StateMachine> Failover<M> {
             "no member has replied for {TEST_TIMEOUT:?}; restart or heal a majority"
         );
 
-        // After a panic of the state machine, a test must fail instead of waiting.
+        // End the retries if a member has failed, for example by a panic of the state machine. The
+        // test must then fail instead of waiting.
         if self.has_failed_member() { Err(Error::Stopped) } else { Err(Error::Unknown) }
     }
 
@@ -80,7 +82,7 @@ impl<M: StateMachine> Failover<M> {
 }
 
 impl<M: StateMachine> Clone for Failover<M> {
-    /// Returns a handle to the same members, which has not failed yet.
+    /// Returns a handle to the same members, without the record of earlier failures.
     fn clone(&self) -> Self {
         Self { nodes: self.nodes.clone(), position: self.position.clone(), failing_since: None }
     }

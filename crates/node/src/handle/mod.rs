@@ -97,7 +97,8 @@ struct Inner<M: RawStateMachine> {
     leadership: watch::Receiver<Leadership>,
     availability: watch::Receiver<Availability>,
     applied_index: watch::Receiver<u64>,
-    /// True once the state is known to include everything that an earlier incarnation has applied.
+    /// True once the state is known to include everything that this member had applied before its
+    /// restart.
     has_caught_up: AtomicBool,
     local: LocalIdentity,
 }
@@ -259,7 +260,8 @@ where
         &self,
         query: impl FnOnce(&M) -> T + Send + 'static,
     ) -> Result<T, Error> {
-        // A member cannot know how far it had applied before a crash, but a read index covers that.
+        // Wait for one read index after each start. The member does not know how far it had applied
+        // before a crash, but the read index is at least that high.
         if !self.inner.has_caught_up.load(Ordering::Acquire) {
             self.linearize_within(Duration::MAX).await?;
             self.inner.has_caught_up.store(true, Ordering::Release);
@@ -288,7 +290,8 @@ where
         self.stopped().await
     }
 
-    /// Runs `query` between two commands. `event` selects its thread, and the age of the state.
+    /// Runs `query` between two commands. `event` determines on which thread the query runs, and
+    /// whether the state may be stale.
     async fn query<T: Send + 'static>(
         &self,
         query: impl FnOnce(&M) -> T + Send + 'static,
@@ -514,7 +517,8 @@ where
         let own = member_number(self.inner.local.member);
         let removes_itself = matches!(change, Change::Remove { id } if *id == own);
 
-        // A removed member may never hear from the cluster again.
+        // Do not wait if this member has removed itself, because it may never hear from the cluster
+        // again.
         if !removes_itself {
             self.linearize().await.ok();
         }
@@ -604,7 +608,8 @@ where
             return Ok(());
         }
 
-        // The parts of a version rise independently, so name a version that lowers neither.
+        // Report the higher value of each part of the version. The parts rise independently, so
+        // `needed` alone could suggest a downgrade of one.
         Err(Error::NeedsUpgrade { needed: needed.highest(current), current })
     }
 
@@ -793,8 +798,9 @@ where
     /// Returns the reason why the node stopped, or `None` while it runs.
     #[must_use]
     pub fn halted(&self) -> Option<Halted> {
-        // The driver publishes its reason before it closes the channel. In the other order, a clean
-        // stop between the two reads would look like an exit without a reason.
+        // Check whether the channel is closed before reading the reason, which the driver publishes
+        // first. In the other order, a clean stop between the two reads would look like an exit
+        // without a reason.
         let is_driver_gone = self.inner.halted.has_changed().is_err();
         let reason = self.inner.halted.borrow().clone();
 

@@ -48,7 +48,8 @@ impl<M: RawStateMachine> Future for Proposal<'_, M> {
 impl<M: RawStateMachine> Drop for Proposal<'_, M> {
     fn drop(&mut self) {
         if self.ticket.is_some() {
-            // The driver forgets a caller only if it finds the channel closed.
+            // Close the channel before abandoning. If the driver found it open, it would keep the
+            // proposal for a later reply.
             self.reply.close();
             self.abandon();
         }

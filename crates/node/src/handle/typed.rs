@@ -110,7 +110,7 @@ impl<M: StateMachine> Node<M> {
         &self,
         query: impl FnOnce(&M) -> Option<T> + Clone + Send + 'static,
     ) -> Result<T, Error> {
-        // The subscription precedes the first query, so that no change falls between them.
+        // Subscribe before the first query. Otherwise a change between the two would be missed.
         let mut changes = self.raw.applied_changes();
 
         loop {
@@ -197,7 +197,7 @@ impl<M: StateMachine> Node<M> {
     /// Returns the current term and leader, and then each change. A slow reader sees only the
     /// latest one. The stream ends when the member stops.
     pub fn leadership_changes(&self) -> impl Stream<Item = Leadership> + Send + Unpin + use<M> {
-        // The mark makes the stream begin with the current value.
+        // Mark the value as changed, so that the stream begins with the current leadership.
         let mut channel = self.raw.leadership();
         channel.mark_changed();
 
@@ -223,7 +223,8 @@ impl<M: StateMachine> Node<M> {
     }
 
     /// Like [`Self::transfer_leadership`], but also suspends the
-    /// [priorities](NodeBuilder::leader_priority) of all members. A suspension of zero ends one.
+    /// [priorities](NodeBuilder::leader_priority) of all members. A duration of zero ends an
+    /// earlier suspension.
     ///
     /// # Errors
     /// As [`Self::transfer_leadership`]. A rejected transfer suspends nothing.
@@ -303,7 +304,8 @@ impl<M: StateMachine> Node<M> {
         self.raw.backup(path).await
     }
 
-    /// Requests a snapshot before it is due, without waiting for it. A state on disk only syncs.
+    /// Requests a snapshot before it is due, without waiting for it. A state machine on disk only
+    /// syncs its database instead.
     pub fn take_snapshot(&self) {
         self.raw.take_snapshot();
     }

@@ -176,8 +176,9 @@ impl From<ChangeRejected> for ChangeError {
 
 fn kind_of_core_error(error: &CoreError) -> ChangeErrorKind {
     match error {
-        // `RawNode::change` retries these. A change in progress may be the leader's own, such as a
-        // promotion, whose end the caller cannot observe.
+        // Report these as `NotLeader`, which `RawNode::change` retries. That includes a change in
+        // progress, because the leader may have begun it by itself, and the caller could not wait
+        // for its end.
         CoreError::NotLeader { .. }
         | CoreError::InProgress { .. }
         | CoreError::Transferring { .. }
@@ -272,7 +273,8 @@ impl Plan {
         }
         self.target.voters.insert(id);
 
-        // If the flag remained, the leader would undo a later demotion.
+        // Clear `auto_promote`. Otherwise the leader would promote the member again after a later
+        // demotion.
         if let Some(known) = MemberMetadata::of(members, id) {
             let metadata = MemberMetadata { auto_promote: false, ..known };
             self.contexts.insert(id, metadata.encode());
@@ -399,7 +401,8 @@ fn target_of(
             ids_of(current, *voter).partition(|id| current.incoming.contains(id));
 
         if !voting.is_empty() {
-            // The member keeps its one vote. A directory that is replacing it remains a learner.
+            // The member is a voter and keeps its vote. A new data directory that is replacing the
+            // old one remains a learner.
             target.voters.extend(voting);
             target.learners.extend(others);
         } else if !others.is_empty() {

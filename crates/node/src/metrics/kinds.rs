@@ -193,7 +193,7 @@ pub struct Histogram {
     /// The size of each bucket, not cumulative. An extra last bucket holds the durations above all
     /// bounds.
     counts: Box<[Counter]>,
-    /// The sum overflows only after 584 years.
+    /// The sum of all durations in nanoseconds. It overflows only after 584 years.
     nanos: Counter,
 }
 
@@ -214,7 +214,8 @@ impl Histogram {
         self.nanos.add(nanos(duration));
     }
 
-    /// Returns each upper bound with the number of durations up to it, and the number of all.
+    /// Returns each upper bound with the number of durations up to that bound, and the total number
+    /// of durations.
     pub fn buckets(&self) -> (Vec<(Duration, u64)>, u64) {
         let mut buckets = Vec::new();
         let mut total = 0;

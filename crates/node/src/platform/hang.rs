@@ -9,7 +9,8 @@ use quorate_replica::{CheckpointDone, CheckpointJob, CheckpointWrite};
 
 use crate::storage::Storage;
 
-/// The control of one member's checkpoints. Resume them before that member stops.
+/// A handle with which a test pauses the checkpoints of one member. Resume them before that member
+/// stops.
 #[derive(Clone, Default)]
 pub struct Checkpoints(Arc<Mutex<State>>);
 
@@ -48,8 +49,8 @@ impl Checkpoints {
         }
     }
 
-    /// Takes over the write of a checkpoint if it may have to hang. Otherwise returns it.
-    /// `report` receives the result of a job that was taken over.
+    /// Returns the job unless a test has requested a hang. Otherwise runs the job until the step
+    /// that must hang, and passes its eventual result to `report`.
     pub(crate) fn intercept(
         &self,
         mut job: CheckpointJob<Storage>,

@@ -28,7 +28,8 @@ impl MemoryHost {
     }
 
     pub(crate) fn remove_dir(&self, path: &Path) -> io::Result<()> {
-        // As on a real disk, a crash can leave any of the files.
+        // Remove the files one by one, so that a simulated crash can leave some of them, as on a
+        // real disk.
         let directory = self.open_dir(path)?;
         for name in directory.list()? {
             directory.remove(&name)?;

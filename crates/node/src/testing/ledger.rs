@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use quorate_raft::Index;
 use quorate_replica::typed::Witness;
 
-/// A handle to the findings of all members.
+/// The record of the replies and of the first divergence, which all members share.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Ledger {
     findings: Arc<Mutex<Findings>>,

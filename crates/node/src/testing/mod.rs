@@ -166,9 +166,10 @@ impl<M: StateMachine> Cluster<M> {
 }
 
 impl<M: StateMachine> Drop for Cluster<M> {
-    /// Fails the test after a divergence, which may have stopped only a member that it did not use.
+    /// Fails the test if the members have diverged. The test may not have noticed, if only a member
+    /// that it did not use has stopped.
     fn drop(&mut self) {
-        // A second panic would abort the process.
+        // Do not panic during another panic, because that would abort the process.
         if let Some(divergence) = self.ledger.divergence()
             && !std::thread::panicking()
         {
@@ -213,7 +214,8 @@ async fn start<M: StateMachine>(network: &Network, id: u64, machine: Typed<M>) -
 
 /// Stops a member after a snapshot.
 async fn stop<M: StateMachine>(id: u64, node: &Node<M>) {
-    // After a failed snapshot, the member would only log the error, and restart from its log.
+    // Write a trial snapshot, so that an error fails the test. The member itself would only log the
+    // error, and restart from its log.
     if let Ok(write) = node.raw.stale_read(|sessions| sessions.machine().machine().snapshot()).await
         && let Err(error) = write(&mut std::io::sink())
     {
@@ -231,8 +233,8 @@ async fn is_confirmed_leader<M: StateMachine>(node: &Node<M>) -> bool {
         return false;
     }
 
-    // A leader that is cut off keeps its role for a while, but cannot complete a read. A follower
-    // can, so the role is checked again afterwards.
+    // Confirm the role with a read, which a leader that is cut off cannot complete. Then check the
+    // role again, because the read also succeeds if the member has become a follower.
     let read = timeout(TIMING.election_timeout, node.linearize()).await;
     read == Ok(Ok(())) && is_leader()
 }

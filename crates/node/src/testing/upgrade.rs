@@ -81,7 +81,7 @@ impl<Old: StateMachine> Cluster<Old> {
 /// The encoded commands of a test.
 #[derive(Default)]
 struct Commands {
-    /// Those that the old version allows, as each program encodes them.
+    /// The commands that the old version allows, as each program encodes them.
     by_old: Vec<Encoded>,
     by_new: Vec<Encoded>,
     /// All commands, as the new program encodes them.
@@ -195,7 +195,7 @@ struct UpgradeTest<'a, Old: StateMachine, New: StateMachine> {
     phase: Phase,
     /// The idempotency key of the last command.
     last_key: u128,
-    /// The highest id that a state has received.
+    /// The highest id that was passed to `old` or `new`.
     last_id: u64,
 }
 
@@ -224,7 +224,8 @@ impl<Old: StateMachine, New: StateMachine> UpgradeTest<'_, Old, New> {
         for Encoded { position, bytes } in commands {
             let replies = self.replies_to(bytes).await;
 
-            // The old program ignores the fields that the new one has added to a reply.
+            // During the rollout, compare the replies as the old program reads them, because it
+            // ignores the fields that the new one has added.
             let are_equal = match self.phase {
                 Phase::Rollout => are_equal_for::<Old>,
                 Phase::Finalized => are_equal_for::<New>,
@@ -260,13 +261,15 @@ impl<Old: StateMachine, New: StateMachine> UpgradeTest<'_, Old, New> {
         for position in 0..self.members.len() {
             let snapshot = either!(&self.members[position], node => self.snapshot_of(node).await);
 
-            // Until the finalization, an old member may receive this snapshot.
+            // Check that the old program can restore the snapshot, because an old member may
+            // receive it until the finalization.
             if self.phase == Phase::Rollout {
                 self.last_id += 1;
                 restored((self.old)(self.last_id), &snapshot, "old");
             }
 
-            // The bytes of equal databases may differ, so only a query can compare them.
+            // Compare the states through the query, because equal databases may have different
+            // bytes.
             self.last_id += 1;
             let copy = restored((self.new)(self.last_id), &snapshot, "new");
             answers.push(query(copy.machine().machine()));

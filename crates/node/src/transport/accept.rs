@@ -5,8 +5,9 @@
 //! 2. The driver thread serves HTTP/2, within limits on bytes, calls and time. These limits end
 //!    when the [gate](super::gate) admits a call.
 //!
-//! A full stage closes an old connection, so stalled callers cannot lock a member out. All sockets
-//! are registered with the driver's runtime, so an established stream needs no thread switch.
+//! If a stage is full, it closes an old connection. Otherwise stalled callers could lock a member
+//! out. All sockets are registered with the driver's runtime, so an established stream needs no
+//! thread switch.
 
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
@@ -46,7 +47,8 @@ const READY_MAX: usize = 8;
 const UNIDENTIFIED_BYTES_MAX: usize = 32 * 1024;
 const UNIDENTIFIED_CALLS_MAX: usize = 8;
 
-/// The time for the first stage. The second one also gets the time to fetch a member list.
+/// The timeout of the first stage. The second stage has this timeout plus the time to fetch a
+/// member list.
 const STAGE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The pause after a failed accept, for example for lack of file descriptors.
@@ -64,7 +66,7 @@ pub(super) struct Acceptor {
 }
 
 struct AcceptThread {
-    /// The signal whose drop ends the thread.
+    /// Dropping this sender ends the thread.
     stop: oneshot::Sender<()>,
     handle: thread::JoinHandle<()>,
 }
@@ -203,8 +205,8 @@ impl FirstStage {
             let stage = self.clone();
             let permit = handshakes.admit_from(address.ip());
             tokio::spawn(async move {
-                // A caller that hangs up was not rejected. A starting member does that to all its
-                // peers, once one of them has answered.
+                // Log each failure, unless the caller has hung up. That is normal: a starting
+                // member hangs up on all its peers once one of them has answered.
                 if let Err(error) = permit.run(stage.pass(stream, address)).await
                     && error.kind() != io::ErrorKind::UnexpectedEof
                 {
@@ -212,7 +214,8 @@ impl FirstStage {
                 }
             });
 
-            // Let the running handshakes proceed before a flood displaces them.
+            // Yield to the running handshakes. Otherwise a flood of new connections could evict
+            // them before they have made progress.
             yield_now().await;
         }
     }
@@ -229,7 +232,8 @@ impl FirstStage {
 
         let stream = self.register_with_driver(stream)?;
 
-        // At a TLS port, the handshake rejects clear text.
+        // Use TLS if the port requires it or the caller begins a handshake. At a TLS port, a caller
+        // in clear text then fails the handshake.
         let mut caller = Caller::at(address);
         let io: Box<dyn Io> = match &self.tls {
             Some(tls) if self.requires_tls || first == [HANDSHAKE_RECORD] => {
@@ -278,7 +282,7 @@ pub(super) struct Caller {
     calls: AtomicUsize,
 }
 
-/// The end of a connection's second stage. The first verdict is final.
+/// The outcome of a connection's second stage. The first verdict is final.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Verdict {
     /// The gate has admitted a call, which lifts the limits.
@@ -288,7 +292,7 @@ enum Verdict {
 }
 
 impl Caller {
-    /// Returns a caller that has proven nothing yet.
+    /// Returns a caller at `address` that is not identified yet.
     pub(super) fn at(address: RemoteAddress) -> Self {
         Self {
             address,
@@ -383,8 +387,8 @@ impl Socket {
         Ok(Pin::new(&mut *self.io))
     }
 
-    /// Fails if the second stage has failed, and lifts the limits if it has succeeded. Until then,
-    /// its end wakes the task of `context`.
+    /// Fails if the second stage has failed, and lifts the limits if it has succeeded. While the
+    /// stage lasts, registers the task of `context`, so that the end of the stage wakes it.
     fn check_limits(&mut self, context: &mut Context<'_>) -> io::Result<()> {
         let Some(limits) = &mut self.limits else { return Ok(()) };
         if limits.bytes_left == 0 {
@@ -488,7 +492,8 @@ pub(super) struct Rejections {
 #[derive(Default)]
 struct LogInterval {
     began: Option<Instant>,
-    /// The reasons that were logged. A peer repeats its calls several times a second.
+    /// The reasons that were logged in this interval. Each is logged only once, because a peer
+    /// repeats its calls several times a second.
     reasons: Vec<String>,
     /// The number of rejections since the last line.
     omitted: u64,

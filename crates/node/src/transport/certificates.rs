@@ -27,7 +27,7 @@ pub(super) fn check_name(
     }
 }
 
-/// Fails if the certificate's name or hosts belong to one of `members`, but not to `member`.
+/// Fails if the certificate's name or hosts identify one of `members` other than `member`.
 pub(super) fn check_owner(
     certificate: &Certificate,
     member: NodeId,
@@ -54,7 +54,8 @@ fn find_owner(
         }
     }
 
-    // Members may share a certificate with several hosts, so the claimed member comes first.
+    // Try the claimed member first. Several members may share a certificate with all their hosts,
+    // and the caller must not be mistaken for another of them.
     let mut candidates = [claimed].into_iter().chain(members.keys().copied());
     candidates.find(|id| members.get(id).is_some_and(|urls| covers(certificate, urls)))
 }

@@ -34,7 +34,8 @@ use crate::settings::{Names, Peer, Timing};
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Dialer {
     pub(super) tls: Option<Tls>,
-    /// True if `http://` URLs are dialled with TLS too. A peer with a certificate accepts that.
+    /// True if `http://` URLs are dialled with TLS too. A peer that has a certificate accepts TLS
+    /// at such a URL.
     pub(crate) requires_certificates: bool,
     local_address: Option<IpAddr>,
     /// The peer URLs of this member.
@@ -43,8 +44,8 @@ pub(crate) struct Dialer {
     pub(crate) configured_peers: Arc<[Peer]>,
     /// The URLs at which a [search](super::search) has found peers, by member number.
     found_urls: Arc<Mutex<BTreeMap<NodeId, String>>>,
-    /// The longest pause between two attempts to connect. A sole founder that lost its disk waits
-    /// only briefly for its peers.
+    /// The longest pause between two attempts to connect. It must be short, because a sole founder
+    /// that has lost its disk waits only briefly for a peer's call before it founds a new cluster.
     pub(super) backoff_max: Duration,
     pub(super) timeouts: Timeouts,
     pub(crate) names: Names,
@@ -65,7 +66,8 @@ impl Dialer {
         timing: Timing,
         local_address: Option<IpAddr>,
     ) -> Self {
-        // Before a start, the listeners are unknown here. The advertised URLs stand for them.
+        // Infer from the advertised URLs whether the member accepts only TLS, because this function
+        // does not know the listeners.
         let has_only_tls = !own.is_empty() && own.iter().all(|url| is_tls_url(url));
 
         Self {
@@ -97,8 +99,8 @@ impl Dialer {
         urls.iter().filter(|url| !needs_tls || is_tls_url(url)).cloned().collect()
     }
 
-    /// Like [`Self::select`], but begins with the URL at which a search has found `peer`. Another
-    /// member may now be at the `listed` URLs.
+    /// Like [`Self::select`], but begins with the URL at which a search has found `peer`. That URL
+    /// comes first, because another member may now be at the `listed` URLs.
     pub(super) fn urls_of(&self, peer: NodeId, listed: &[String]) -> Vec<String> {
         let mut urls = Vec::from_iter(self.found_url(peer).filter(|url| !listed.contains(url)));
         urls.extend_from_slice(listed);

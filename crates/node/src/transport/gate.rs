@@ -1,8 +1,8 @@
 //! The check that every call at the peer URL passes, before its body is read.
 //!
 //! A caller must be a member of this cluster, and its certificate must fit that member. Only the
-//! member list and the survey are open to other peers, because joining, removed and surviving
-//! members need them.
+//! member list and the survey are open to other peers, because a member needs them to join, to
+//! confirm its removal, or to force a new cluster.
 //!
 //! The local log may lack the entry that added the caller. Before the gate rejects a caller, it
 //! therefore requests the current member list from all members that it knows. If none has another
@@ -43,8 +43,9 @@ use crate::membership::{PeerUrls, peer_urls};
 
 pub(super) const PACKAGE: &str = "/quorate.peer.v2.";
 
-/// The package of the releases that this one cannot follow. Neither side serves the other's, so no
-/// call can change or end a member.
+/// The gRPC package of the earlier, incompatible releases. The gate rejects its calls, and those
+/// releases do not serve the current package. Neither release can therefore change or stop a member
+/// of the other.
 const EARLIER_PACKAGE: &str = "/quorate.peer.v1.";
 
 /// The start of the paths that the members of etcd request from each other.
@@ -128,7 +129,8 @@ impl Gate {
         }
     }
 
-    /// Returns when an admitted stream must end, because its caller is not a member.
+    /// Waits until the caller of an admitted stream turns out not to be a member, or is removed.
+    /// The stream must then end.
     pub(super) async fn expelled(&self, admitted: &Admitted) {
         let Admitted { route, urls, is_confirmed, caller } = admitted;
 
@@ -147,7 +149,8 @@ impl Gate {
             sleep(self.timeouts.list()).await;
         }
 
-        // A removed leader needs time to transfer its leadership.
+        // Keep the stream a little longer, because a removed leader needs it to transfer its
+        // leadership.
         sleep(self.timeouts.list()).await;
     }
 
@@ -158,7 +161,8 @@ impl Gate {
         metadata: &MetadataMap,
         caller: &Arc<Caller>,
     ) -> Result<Option<Admitted>, Status> {
-        // Joining, removed and surviving members need these methods, so the caller needs no id.
+        // Check only the certificate for these methods. Their callers may be joining, removed or
+        // about to force a new cluster, and then have no valid id.
         if matches!(method, "Members/List" | "Members/Survey") {
             let unknown_id = NodeId::ZERO;
             let urls = identity::advertised_urls(metadata, unknown_id);
@@ -181,8 +185,8 @@ impl Gate {
         Ok(Some(Admitted { route, urls, is_confirmed, caller: caller.clone() }))
     }
 
-    /// Checks the ids and the history in `metadata`. The driver learns of an authenticated caller
-    /// with other data, even if the call is rejected.
+    /// Checks the ids and the history in `metadata`. If an authenticated caller has other ids or
+    /// another history, reports that to the driver, even if the call is rejected.
     async fn check_identity(
         &self,
         metadata: &MetadataMap,
@@ -192,18 +196,20 @@ impl Gate {
         let history = identity::history(metadata);
         let is_founded = matches!(history, HistoryId::Founded(_));
 
-        // A caller with other ids is rejected below, so it must be reported first.
+        // Report a caller with other ids now, because `identity::admit` below rejects it.
         if is_founded || history.is_restored() {
             self.maybe_report_other_ids(metadata, caller, history).await;
         }
 
-        // The removals in this history prove nothing about the members of another one.
+        // Ignore removals if the caller has another history. Its member ids are unrelated to those
+        // that this history has removed.
         let conflict = own_history.conflict(history);
         let is_removed = |id| conflict.is_none() && self.states.is_removed(id);
         let route = identity::admit(metadata, &self.local, is_removed)?;
         let urls = identity::advertised_urls(metadata, route.from);
 
-        // The caller proves that the cluster exists, even if this member does not know it.
+        // Report a caller whose founded history differs from this member's. Such a caller proves
+        // that the cluster already exists, even if it is not a known member.
         if is_founded && own_history != history {
             let authenticated = self.authenticate(caller, route.from, &urls).await;
             authenticated.map_err(Status::permission_denied)?;
@@ -239,8 +245,9 @@ impl Gate {
         let is_known = self.states.members.lock().contains_key(&member_number(from));
         let is_unlisted = claim.shares_history && !is_known;
 
-        // An only voter must learn of such a caller before it elects itself. The confirmation below
-        // would wait for that election.
+        // Report the caller before confirming it. An only voter that runs from an old copy must
+        // learn of the caller before it elects itself, and the confirmation would wait for that
+        // election.
         if is_unlisted && self.authenticate(caller, from, &claim.urls).await.is_ok() {
             self.sink.push(PeerEvent::Unlisted(from, claim.urls.clone()));
         }
@@ -255,7 +262,8 @@ impl Gate {
         })
     }
 
-    /// Handles a request that is no gRPC call. One of etcd's may prove that the cluster exists.
+    /// Handles a request that is not a gRPC call. If it comes from a member of etcd with this
+    /// cluster's id, reports it, because that proves that the cluster already exists.
     async fn on_foreign_request(&self, headers: &HeaderMap, caller: &Caller) {
         let header = |name| headers.get(name)?.to_str().ok();
         let id = |name| u64::from_str_radix(header(name)?, 16).ok();
@@ -286,7 +294,7 @@ impl Gate {
         from: NodeId,
         urls: &[String],
     ) -> Result<bool, Denial> {
-        // One proof suffices for all calls on a connection.
+        // Skip the checks if an earlier call on this connection has passed them.
         let from = member_number(from);
         if caller.member.get() == Some(&from) {
             return Ok(true);
@@ -299,27 +307,32 @@ impl Gate {
             match self.current_members(&known).await {
                 Listing::Members(current) => self.check_member(caller, from, &current).await?,
                 Listing::Unavailable { leaders } => {
-                    // A slow reply must never admit a caller, so even a possible leader counts.
+                    // Reject the caller if any member may have another leader. That includes a
+                    // member that did not reply in time, because a slow reply must never admit a
+                    // caller.
                     if has_other_leader(&leaders, from, &known) {
                         return Err(denial);
                     }
 
-                    // The caller may be the leader that this member needs, or may need its vote.
+                    // Admit the caller as unconfirmed. It may be the leader that this member needs,
+                    // or a candidate that needs this member's vote.
                     self.authenticate(caller, from, urls).await.map_err(Denial::Credentials)?;
                     return Ok(false);
                 }
             }
         }
 
-        // A concurrent call on this connection may have stored its proof first.
+        // Remember the result for later calls. Ignore the error if a concurrent call has stored it
+        // first.
         caller.member.set(from).ok();
         Ok(true)
     }
 
     /// Checks the certificate of a caller that no member list has confirmed.
     ///
-    /// The caller may have inherited the name or host of a member whose removal is not applied here
-    /// yet, so `check_owner` could prevent every election.
+    /// Unlike [`Self::check_member`], this does not check whether the certificate belongs to
+    /// another member. The caller may have inherited the name or host of a member whose removal is
+    /// not applied here yet, and rejecting it could prevent every election.
     async fn authenticate(
         &self,
         caller: &Caller,
@@ -353,8 +366,9 @@ impl Gate {
             return Ok(());
         }
 
-        // A member that has moved has a certificate for its new host. A caller can advertise any
-        // URL, so the check uses the one at which this member has found it.
+        // Also accept the URL at which a search has found the member, because a member that has
+        // moved has a certificate for its new host. The advertised URLs are not used, because a
+        // caller can claim any URL.
         let mut urls = urls.clone();
         urls.extend(self.local.dialer.found_url(from));
         let mut members = members.clone();
@@ -397,7 +411,8 @@ impl Gate {
     async fn fetch_members(&self, known: &PeerUrls) -> Listing {
         let mut requests = JoinSet::new();
 
-        // An empty member has no leader. If it is a sole founder, it must not wait for its own.
+        // Ask this member too, unless it has no data. An empty member has no leader, and a sole
+        // founder would wait here for its own election.
         if self.local.history() != HistoryId::EMPTY {
             let sink = self.sink.clone();
             let timeouts = self.timeouts;
@@ -426,7 +441,8 @@ impl Gate {
 }
 
 /// Returns whether one of the `leaders` may be another member than the caller, which claims to be
-/// `from`. If `from` is `known`, it counts too, because the certificate does not fit that member.
+/// `from`. If `from` is `known`, a leader with that id counts as another member. The caller has
+/// then failed that member's certificate check, so it is not that member.
 fn has_other_leader(leaders: &BTreeSet<NodeId>, from: NodeId, known: &PeerUrls) -> bool {
     leaders.iter().any(|leader| *leader != from || known.contains_key(leader))
 }
@@ -458,7 +474,8 @@ impl Gated {
         let Self { gate, mut routes } = self;
         let (mut head, body) = request.into_parts();
 
-        // Such a request is no gRPC call. It may come from a member of etcd, which is reported.
+        // Answer a request that is not a gRPC call with 404. If it comes from a member of etcd,
+        // also report it.
         if head.version != Version::HTTP_2 || head.uri.path().starts_with(ETCD_PREFIX) {
             gate.on_foreign_request(&head.headers, &caller).await;
 
@@ -474,7 +491,7 @@ impl Gated {
         }
 
         let Some(method) = head.uri.path().strip_prefix(PACKAGE) else {
-            // Clients recognise an unknown service by the empty message.
+            // Leave the message empty, because callers recognise an unknown service by that.
             return Ok(Status::unimplemented("").into_http());
         };
 

@@ -55,8 +55,8 @@ const UPGRADE_DELAY: &str = "quorate-upgrade-delay";
 
 /// Adds the identities of the caller and the receiver to a request.
 pub(super) fn introduce<T>(request: &mut Request<T>, local: &LocalIdentity, to: NodeId) {
-    // If the receiver's log lacks this member, it needs these to check the certificate, and to
-    // call back.
+    // Send this member's URLs. If the receiver's log lacks this member, the receiver needs them to
+    // check the certificate and to call back.
     advertise_urls(request, &local.dialer.own_urls);
 
     let metadata = request.metadata_mut();
@@ -121,9 +121,9 @@ pub(super) fn name_url<T>(request: &mut Request<T>, url: &str) {
     }
 }
 
-/// Returns the caller if it means this member, but expects other ids. That is the case after a
-/// restore, a forced new cluster or a change of the URL. A cluster with another token means another
-/// member.
+/// Returns the caller's number if the call is meant for this member, but names another member id or
+/// cluster id. That happens after a restore, a forced new cluster or a change of the URL. A call
+/// with another member id and another token is not meant for this member.
 pub(super) fn caller_with_other_ids(
     metadata: &MetadataMap,
     local: &LocalIdentity,
@@ -144,8 +144,9 @@ fn names_own_url(metadata: &MetadataMap, local: &LocalIdentity) -> bool {
     local.dialer.own_urls.iter().any(|own| url == own)
 }
 
-/// Returns the rejection of a caller from another history. It lacks the flag of another cluster,
-/// because the ids are equal, and the caller may have the data that must survive.
+/// Returns the rejection of a caller from another history. The rejection omits the flag
+/// [`OTHER_CLUSTER`]. That flag can make scripts delete the caller's data, which may be the data
+/// that must survive.
 pub(super) fn other_history(route: Route, conflict: HistoryConflict) -> Status {
     let from = route.from.value();
     let to = route.to.value();
@@ -156,8 +157,9 @@ pub(super) fn other_history(route: Route, conflict: HistoryConflict) -> Status {
     Status::failed_precondition(text)
 }
 
-/// Returns the rejection of a caller from another cluster. A receiver that was never part of a
-/// cluster proves nothing about the caller, so its rejection lacks the flag.
+/// Returns the rejection of a caller from another cluster. It has the flag [`OTHER_CLUSTER`] only
+/// if the receiver has data. An empty receiver may itself be misconfigured, so it must not make
+/// scripts delete the caller's data.
 fn other_cluster(text: String, own: HistoryId) -> Status {
     let has_data = matches!(own, HistoryId::Founded(_));
     if has_data { flagged(OTHER_CLUSTER, text) } else { Status::failed_precondition(text) }
@@ -170,11 +172,12 @@ fn flagged(flag: &'static str, text: String) -> Status {
     status
 }
 
-/// Returns the reason for a rejection, for the receiver's log. The caller logs only the message,
-/// because [`ID_MISMATCH`] would make scripts delete the caller's data.
+/// Returns the reason for a rejection, for the receiver's log. If the call was meant for another
+/// member, the reason begins with [`ID_MISMATCH`], which makes scripts delete the data directory.
+/// The status itself lacks that text, because the caller logs it and must keep its data.
 ///
-/// If the call was meant for a member that the receiver knows, one of the two has only moved, and
-/// the receiver's data must stay too.
+/// The text is omitted if the receiver knows the addressee. One of the two members has then only
+/// moved, so the receiver must keep its data too.
 pub(super) fn reason_to_log(status: &Status, knows_addressee: bool) -> String {
     let text = status.message();
     if status.metadata().contains_key(OTHER_MEMBER) && !knows_addressee {
@@ -200,7 +203,7 @@ pub(super) fn is_other_cluster(status: &Status) -> bool {
     status.metadata().contains_key(OTHER_CLUSTER)
 }
 
-/// Adds to an error the leader that this member hears from.
+/// Records in an error which leader this member hears from.
 pub(super) fn name_leader(status: &mut Status, leader: NodeId) {
     put_number(status.metadata_mut(), LEADER, leader.value());
 }
@@ -286,7 +289,7 @@ pub(super) fn admit(
     let cluster = required_number(metadata, CLUSTER)?;
     let to = NodeId::new(required_number(metadata, TO)?);
 
-    // The cluster comes first, because member ids and removals mean nothing in another one.
+    // Check the cluster first, because member ids and removals mean nothing in another one.
     if cluster != local.cluster {
         return Err(wrong_cluster(metadata, cluster, local));
     }
@@ -313,7 +316,8 @@ fn wrong_receiver(to: NodeId, own: NodeId, was_removed: bool) -> Status {
     let to = to.value();
     let own = own.value();
 
-    // This caller only lags. The flag would put a text into the log on which scripts delete data.
+    // Omit the flag if the addressee was removed, because the caller merely lags behind. With the
+    // flag, this member would log a text that makes scripts delete its data.
     if was_removed {
         return Status::failed_precondition(format!(
             "member {to:x} was removed, and member {own:x} now has its peer URL; the caller \

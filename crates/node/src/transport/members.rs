@@ -21,7 +21,7 @@ pub(super) use super::services::members_server::Members as MembersApi;
 use super::{Dialer, LocalIdentity, Peers, Timeouts, identity, outbound};
 use crate::membership::change::{Change, ChangeError, ChangeErrorKind, ChangeReply};
 
-/// The pause before a rejected read is repeated, and between two looks at the leader.
+/// The pause before a rejected read is repeated, and between two checks of the current leader.
 const PAUSE: Duration = Duration::from_millis(50);
 
 /// The service that answers these RPCs, from the state of the driver.
@@ -81,8 +81,8 @@ impl MembersApi for MembersService {
 
 /// Returns the members that this member has applied, once a quorum has confirmed them.
 ///
-/// The wait outlasts an ordinary election. A slow apply can also exhaust it, so the error names any
-/// leader that this member heard from meanwhile.
+/// The timeout is longer than an ordinary election. It can also expire because this member applies
+/// slowly, so the error names any leader that this member heard from meanwhile.
 pub(super) async fn list_locally(sink: &SharedSink, timeouts: Timeouts) -> Result<Members, Status> {
     let leader = tokio::select! {
         listed = read_members(sink) => return listed,
@@ -139,13 +139,14 @@ pub(crate) async fn forward(
     (leader, urls): (NodeId, Vec<String>),
     change: &Change,
 ) -> Result<(), ChangeError> {
-    // A tunnel is in use only if this member cannot dial the leader.
+    // Use the tunnel if there is one, because this member then cannot dial the leader.
     if let Some(channel) = peers.tunnel_to(leader) {
         let connection = Connection { client: MembersClient::new(channel), dial: None };
         return connection.change(local, leader, change).await;
     }
 
-    // A new connection proves that the leader runs. If it fails, the change is certainly unsent.
+    // Open a new connection instead of reusing one. If connecting fails, the change was certainly
+    // not sent, so the caller can safely retry.
     for url in &local.dialer.urls_of(leader, &urls) {
         if let Ok(connection) = Connection::open(&local.dialer, Some(leader), url).await {
             return connection.change(local, leader, change).await;
@@ -168,7 +169,8 @@ pub(crate) async fn list_at(
             Ok(_) => {
                 return Err(Status::failed_precondition("the member belongs to another cluster"));
             }
-            // The gate must learn of this leader, so the failure of another URL must not hide it.
+            // Return at once if the failure indicates a leader. The gate needs that fact, and the
+            // failure of a later URL would overwrite it.
             Err(status) if possible_leader(&status).is_some() => return Err(status),
             Err(status) => failure = status,
         }
@@ -302,7 +304,8 @@ impl Connection {
         let mut request = Request::new(change.to_request());
         identity::introduce(&mut request, local, leader);
 
-        // After an error, the change may have reached the leader's log.
+        // Report a failed call as an unknown outcome, because the change may have reached the
+        // leader's log.
         let result = self.client.change(request).await;
         let response = result.map_err(|status| {
             ChangeError::new(ChangeErrorKind::Unknown, self.explain(status).message())

@@ -282,7 +282,8 @@ impl PeerState {
         Some(requests.channel.clone())
     }
 
-    /// Stores the reason why a connection failed. Returns false if the last one had the same.
+    /// Stores the reason why a connection failed. Returns whether it differs from the previous
+    /// reason.
     fn record_failure(&self, reason: &str) -> bool {
         let previous = self.failure.lock().replace(reason.to_owned());
         previous.as_deref() != Some(reason)
@@ -299,12 +300,14 @@ impl PeerState {
         let outbound = self.outbound.lock();
         let inbound = self.replies.lock();
 
-        // A founder requests votes before it knows its peers' directory ids.
+        // Address such a message to whichever data directory is connected. A founder requests votes
+        // before it knows its peers' directory ids.
         if is_for_any_directory && let Some(outbound) = &*outbound {
             to = outbound.peer;
         }
 
-        // Each data directory is a separate Raft member, so only the addressee's streams qualify.
+        // Use a stream only if it leads to the addressee's data directory, because each directory
+        // is a separate Raft member.
         let requests = match &*outbound {
             Some(outbound) if outbound.peer == to => Some(outbound.requests.of(class)),
             Some(_) | None => None,
@@ -419,7 +422,8 @@ impl Peers {
         Some(state.clone())
     }
 
-    /// Marks the peers, and forgets the other callers that have no open stream.
+    /// Records which of the tracked members are peers. Removes the others, unless they have an open
+    /// stream.
     fn tidy(&self, is_peer: impl Fn(NodeId) -> bool) {
         self.states.write().retain(|id, state| {
             let is_known = is_peer(*id);
@@ -494,11 +498,11 @@ pub(crate) struct Transport {
     pub(crate) port: Option<memory::Port>,
     sink: SharedSink,
     states: SharedPeers,
-    /// The tasks that connect to the peers.
+    /// The *link* of each peer: the task that keeps the connections to that peer open.
     links: BTreeMap<NodeId, JoinHandle<()>>,
 }
 
-/// The guards that let peers connect until they are dropped.
+/// The guards of the listeners and of the shared port. Dropping them stops accepting peers.
 struct Listening {
     _acceptor: Acceptor,
     _shared_port: Option<Mounted>,
@@ -526,10 +530,12 @@ impl Transport {
         states: SharedPeers,
         sink: SharedSink,
     ) -> io::Result<Self> {
-        // A founder knows the names of its peers only from the settings.
+        // If this member has no data, check certificates against the names in the settings. It has
+        // no other source of names yet.
         local.dialer.names.trusts_initial = local.history() == HistoryId::EMPTY;
 
-        // The gate dials peers too, so its copy of the dialer needs the accept thread.
+        // Start the accept thread before creating the gate. The gate copies the dialer, which needs
+        // that thread for its TLS handshakes.
         let acceptor = Acceptor::start()?;
         local.dialer.handshakes = Some(acceptor.handshakes.clone());
         let gate = Arc::new(Gate::new(&local, &states, &sink, listeners.checks_address));
@@ -605,7 +611,8 @@ impl Transport {
         self.states.tidy(|id| peers.contains_key(&id));
     }
 
-    /// Stops the links to all members but `peers`, and those that still try outdated URLs.
+    /// Stops the links to members that are not in `peers`, and the links that still try to connect
+    /// to outdated URLs.
     fn stop_obsolete_links(&mut self, peers: &BTreeMap<NodeId, Option<&[String]>>) {
         let is_obsolete = |id: &NodeId| match peers.get(id) {
             Some(Some(urls)) => {
@@ -620,7 +627,7 @@ impl Transport {
             link.abort();
             self.local.dialer.forget_found_url(id);
 
-            // The aborted task cannot report the end of its connections.
+            // Report the end of the connections here, because the aborted task can no longer do so.
             let Some(state) = self.states.get(id) else { continue };
             if let Some(outbound) = state.outbound.lock().take() {
                 self.sink.push(PeerEvent::Disconnected(outbound.peer));

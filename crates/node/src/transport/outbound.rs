@@ -38,7 +38,8 @@ pub(super) const BACKOFF_MIN: Duration = Duration::from_millis(10);
 /// The backoff after this member was reported as removed. Each such report starts a removal check.
 const BACKOFF_REMOVED: Duration = Duration::from_secs(5);
 
-/// The time for which a direct connection is preferred to a tunnel, as a part of the timeout.
+/// The connect timeout divided by this number is the time that a direct connection gets before a
+/// tunnel is used.
 const TUNNEL_DELAY_DIVISOR: u32 = 4;
 
 /// Spawns a task that keeps both connections to a peer open, and reconnects until the task is
@@ -68,8 +69,8 @@ struct Link {
     peers: SharedPeers,
     state: Arc<PeerState>,
     sink: SharedSink,
-    /// True if the last attempt reached the peer, but either side refused the other. A tunnel must
-    /// not hide that.
+    /// True if the last attempt reached the peer, but either side refused the other. No tunnel is
+    /// used then, because it would bypass the refusal.
     is_refused: AtomicBool,
 }
 
@@ -79,7 +80,7 @@ struct Streams {
     replies: Replies,
 }
 
-/// The replies that come on the streams of one connection.
+/// The replies that arrive on the streams of one connection.
 struct Replies {
     /// The member that answers.
     from: NodeId,
@@ -171,7 +172,8 @@ impl Link {
 
     /// Opens both connections at a listed URL. After a failure, also searches for another URL.
     async fn connect(&self) -> Direct {
-        // The listed URLs get the first attempt, because the peer may have returned to them.
+        // Forget the result of an earlier search, so that the listed URLs are tried first. The peer
+        // may have returned to them.
         let dialer = &self.local.dialer;
         dialer.forget_found_url(self.id);
 
@@ -185,7 +187,8 @@ impl Link {
             never = search => match never {},
         };
 
-        // The search may have changed its result meanwhile, but other calls must follow this URL.
+        // Record the URL that has worked, so that other calls to this peer use it too. The search
+        // may have stored another one meanwhile.
         if self.state.urls.lock().contains(&direct.url) {
             dialer.forget_found_url(self.id);
         } else {
@@ -205,7 +208,7 @@ impl Link {
         loop {
             let began = Instant::now();
 
-            // The driver and the search may change the URLs between two attempts.
+            // Read the URLs for each attempt, because the driver and the search may change them.
             let urls = self.local.dialer.urls_of(self.id, &self.state.urls.lock());
             let url = &urls[attempt % urls.len()];
             attempt += 1;
@@ -219,7 +222,8 @@ impl Link {
             }
             failed.notify_one();
 
-            // The backoff includes the attempt, and is shared among the peer's URLs.
+            // Measure the backoff from the start of the attempt, and divide it by the number of
+            // URLs. Each URL is then tried once per backoff.
             let url_count = u32::try_from(urls.len()).unwrap_or(u32::MAX);
             let retry_at = began + backoff / url_count;
             sleep_until(retry_at.max(Instant::now() + BACKOFF_MIN)).await;
@@ -254,7 +258,8 @@ impl Link {
 
     /// Records and logs a failed attempt at `url`.
     async fn on_failure(&self, url: &str, failure: Failure) {
-        // The failure of a former URL would hide the reason why the new one fails.
+        // Ignore the failure if the search has found the peer at another URL. Recording it would
+        // hide the reason why that new URL fails.
         let has_moved = self.local.dialer.found_url(self.id).is_some_and(|found| found != url);
         if has_moved {
             return;
@@ -278,7 +283,8 @@ impl Link {
             return self.report(SUMMARY, url, status);
         }
 
-        // The URL is probably a mistake. The cluster's status shows this text too.
+        // Explain that the URL in clear text is the likely mistake. The advice is part of the
+        // recorded reason, so that the cluster's status shows it too.
         let reason = format!(
             "the peer's URL selects clear text, but this member requires peer certificates, and \
              TLS failed ({}). Start the peer with a certificate, and give it an https URL in the \
@@ -370,7 +376,8 @@ impl Link {
         self.open_streams(ByClass { control, data }, Path::Tunnel).await
     }
 
-    /// Keeps one tunnel on offer on the connection to `url`, until this future is dropped.
+    /// Offers the peer a tunnel on the connection to `url`, and a new one whenever it ends, until
+    /// this future is dropped.
     async fn offer_tunnels(
         &self,
         url: &str,
@@ -419,7 +426,8 @@ impl Link {
         let ByClass { control, data } = streams;
         let peer = control.replies.from;
 
-        // The driver may send as soon as it learns of the connection, so the queues come first.
+        // Store the queues before reporting the connection, because the driver may send as soon as
+        // it learns of it.
         let requests = ByClass { control: control.requests, data: data.requests };
         *self.state.outbound.lock() = Some(Outbound { peer, url, requests });
         self.sink.push(PeerEvent::Connected(peer, control.replies.greeting));
@@ -457,8 +465,9 @@ impl Link {
             forward_client.forward(self.request(forward_queue, class)),
         )?;
 
-        // tonic reports an HTTP error only at the end of a stream. Until then, only the missing
-        // greeting reveals a server that is no peer.
+        // Treat a response without a greeting as one from a server that is not a peer. That
+        // server's HTTP error would come too late, because tonic reports it only at the end of the
+        // stream.
         let Some(greeting) = identity::greeting(appends.metadata()) else {
             return Err(Status::unimplemented(
                 "the server at this address has no peer service; correct the address, or add the \
@@ -533,7 +542,8 @@ impl Link {
         identity::introduce(&mut request, &self.local, self.id);
         identity::name_connection(&mut request, class);
 
-        // If the peer has other ids than this member expects, it recognises itself by its URL.
+        // Send the peer's URL. If the peer has other ids than this member expects, the URL shows
+        // that the call is still meant for it.
         if let Some(url) = self.state.urls.lock().first() {
             identity::name_url(&mut request, url);
         }

@@ -1,8 +1,9 @@
 //! The search for a peer that cannot be reached at the URLs that the membership lists.
 //!
-//! The settings may have its new URL, but cannot identify it, because a server derives their ids
-//! from the URLs. The search therefore asks each URL for its member. It uses the survey, which
-//! needs no leader and names no receiver, so it has no effect on the wrong member.
+//! The settings may contain the peer's new URL, but under another id, because the server derives
+//! the ids in its settings from the URLs. The search therefore asks at each URL which member runs
+//! there. It uses the RPC `Survey`, which needs no leader and names no receiver, so it has no
+//! effect on the wrong member.
 //!
 //! **Invariants**
 //! - The result is never stored, and never changes the membership.
@@ -34,7 +35,7 @@ impl Search<'_> {
         let candidates = self.candidates();
         join_all(candidates.iter().map(|url| self.watch(url))).await;
 
-        // The loops never end, but there may be none.
+        // Wait forever if there are no candidates. Otherwise this line is never reached.
         pending().await
     }
 
@@ -46,7 +47,9 @@ impl Search<'_> {
             urls.extend(dialer.select(&peer.urls));
         }
 
-        // A server derives its own id for a peer at its former URL, so its list omits that peer.
+        // Also try the URLs at which the membership lists this member. If a peer has moved there,
+        // the server derives this member's own id for it, and so omits it from the configured
+        // peers.
         if let Some(former) = self.peers.members.lock().get(&member_number(self.local.member)) {
             urls.extend(dialer.select(former));
         }
@@ -54,7 +57,8 @@ impl Search<'_> {
         let listed = self.peer.urls.lock();
         urls.retain(|url| !listed.contains(url) && !dialer.own_urls.contains(url));
 
-        // Otherwise, an attacker who disturbs TLS could obtain a connection in clear text.
+        // If the peer is listed with TLS, try only URLs with TLS. Otherwise an attacker who
+        // disturbs TLS could obtain a connection in clear text.
         if listed.iter().any(|url| is_tls_url(url)) {
             urls.retain(|url| is_tls_url(url));
         }
@@ -78,12 +82,14 @@ impl Search<'_> {
     }
 
     async fn is_peer_at(&self, url: &str) -> bool {
-        // While one member is down, the healthy ones would otherwise get constant handshakes.
+        // Skip a URL at which another peer is connected. Otherwise the healthy members would get
+        // constant handshakes while one member is down.
         if self.peers.is_connected_at(url) {
             return false;
         }
 
-        // The task outlives the search, because the receiver logs an aborted handshake as an error.
+        // Run the survey as a task, so that it completes even if the search is dropped. The
+        // receiver would log an aborted handshake as an error.
         let dialer = self.local.dialer.clone();
         let url = url.to_owned();
         let survey = tokio::spawn(async move {

@@ -8,8 +8,9 @@
 //! - A member offers a tunnel only at a URL that the membership lists for the peer, or at which
 //!   its search has found the peer. It accepts only that peer's calls from the tunnel.
 //! - A tunnel in clear text never replaces a connection that needs TLS.
-//! - A caller in a tunnel shows no certificate, because the connection around it has checked one. A
-//!   member that requires certificates dials only with TLS, so its tunnels admit nobody else.
+//! - A caller in a tunnel shows no certificate, because this member checked the peer's when it
+//!   dialled the outer connection. A member that requires certificates dials only with TLS, so its
+//!   tunnels admit nobody else.
 
 use std::io;
 
@@ -98,7 +99,8 @@ pub(super) async fn offer(
     let request = introduce(Request::new(())).map(|()| payloads(reader));
     let mut incoming = TunnelClient::new(channel).offer(request).await?.into_inner();
 
-    // The server learns of the connection only once it is used, because it pings its callers.
+    // Wait for the peer's first bytes before passing the connection to the server. The server pings
+    // its callers, and would close an idle tunnel that does not answer.
     let Some(first) = incoming.message().await? else { return Ok(()) };
     let Some(server) = peers.tunnelled.get() else { return Ok(()) };
     server.send(Socket::of_tunnel(pipe, peer)).await.ok();
@@ -126,7 +128,7 @@ struct PayloadReader {
 impl PayloadReader {
     /// Returns the next payload, or `None` if the local end is closed.
     async fn read(&mut self) -> Option<Payload> {
-        // Most payloads are small, so they share one allocation.
+        // Reserve space only if little is left, so that many small payloads share one allocation.
         if self.buffer.capacity() < PAYLOAD_BYTES_MAX / 4 {
             self.buffer.reserve(PAYLOAD_BYTES_MAX);
         }

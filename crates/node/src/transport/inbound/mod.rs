@@ -43,7 +43,7 @@ const PING_TIMEOUT: Duration = Duration::from_secs(60);
 /// The maximum size of a request to list or change the members.
 const MEMBERS_REQUEST_MAX: usize = 16 * 1024;
 
-/// The size of an HTTP/2 frame. Each frame needs a system call on both sides.
+/// The size of an HTTP/2 frame. It is large because each frame needs a system call on both sides.
 const FRAME_BYTES_MAX: u32 = 256 * 1024;
 
 /// The maximum number of concurrent calls on a connection.
@@ -113,7 +113,8 @@ impl RaftService {
         let sink = self.gate.sink.clone();
         let mut receiver = tokio::spawn(receive(frames, admitted.clone(), state, sink));
 
-        // A separate task keeps the gate's timers out of the path of each message.
+        // End the stream if the gate expels its caller. A separate task waits for that, so that the
+        // gate's timers are not polled for each message.
         let gate = self.gate.clone();
         tokio::spawn(async move {
             tokio::select! {
@@ -160,7 +161,7 @@ struct ReplyQueue<Reply> {
 }
 
 impl<Reply> ReplyQueue<Reply> {
-    /// Directs the replies for `caller` to `sender`, which ends the stream that received them.
+    /// Directs the replies for `caller` to `sender`. Any earlier stream for these replies ends.
     fn register(
         state: Arc<PeerState>,
         class: ConnectionClass,

@@ -84,8 +84,8 @@ impl SharedPort {
             return stopped();
         };
 
-        // The gate needs a caller, but the application has accepted this connection. Only a tonic
-        // server provides the address.
+        // Create the `Caller` that the gate needs, because the application has accepted this
+        // connection. Only a tonic server provides the remote address, so it may be unspecified.
         let address = request.extensions().get().and_then(TcpConnectInfo::remote_addr);
         let address = address.unwrap_or((Ipv4Addr::UNSPECIFIED, 0).into());
         request.extensions_mut().insert(Arc::new(Caller::at(RemoteAddress::Tcp(address))));
@@ -108,7 +108,8 @@ impl SharedPort {
             return false;
         }
 
-        // The time of the comparison must not reveal the length of a correct prefix.
+        // Compare all bytes, even after a difference. Otherwise the duration would reveal the
+        // length of a correct prefix.
         let mut difference = 0_u8;
         for (own_byte, sent_byte) in self.secret.iter().zip(sent) {
             difference |= black_box(*own_byte ^ sent_byte);
@@ -135,8 +136,8 @@ impl fmt::Debug for SharedPort {
     }
 }
 
-/// A member's use of a shared port. The connections outlive the member, so its streams must be
-/// ended explicitly.
+/// A guard that detaches a member from a shared port when it is dropped. It also ends the member's
+/// streams, because the application's connections outlive the member.
 pub(in crate::transport) struct Mounted {
     port: SharedPort,
     states: SharedPeers,
