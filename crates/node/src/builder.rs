@@ -443,54 +443,85 @@ fn cluster_id(name: &str, mut members: Vec<NodeId>) -> u64 {
 mod tests {
     use super::*;
 
+    /// Returns the error for the member `id`, if it is started with this member list.
     fn rejection(id: u64, members: &[(u64, &str)]) -> ConfigError {
         let builder = NodeBuilder::new(id, "").members(members.iter().copied());
-        builder.check().expect_err("it is wrong")
+        builder.check().expect_err("the settings are invalid")
+    }
+
+    fn id_of(name: &str, members: &[u64]) -> u64 {
+        cluster_id(name, members.iter().copied().map(NodeId::new).collect())
     }
 
     #[test]
-    fn invalid_members_are_rejected_with_a_fix() {
+    fn an_empty_member_list_is_rejected() {
         assert_eq!(rejection(1, &[]), ConfigError::NoMembers);
+    }
+
+    #[test]
+    fn the_id_zero_is_rejected() {
         assert_eq!(rejection(1, &[(0, "h:1"), (1, "h:2")]), ConfigError::IdZero);
+    }
 
-        let twice = ConfigError::DuplicateId { id: NodeId::new(1) };
-        assert_eq!(rejection(1, &[(1, "h:1"), (1, "h:2")]), twice);
+    #[test]
+    fn two_members_cannot_share_an_id() {
+        let error = rejection(1, &[(1, "h:1"), (1, "h:2")]);
 
-        let non_member = rejection(3, &[(1, "h:1"), (2, "h:2")]);
+        assert_eq!(error, ConfigError::DuplicateId { id: NodeId::new(1) });
+    }
+
+    #[test]
+    fn a_member_must_be_in_its_own_list() {
+        let error = rejection(3, &[(1, "h:1"), (2, "h:2")]);
+
         let known = "1, 2".to_owned();
-        assert_eq!(non_member, ConfigError::NotAMember { id: NodeId::new(3), known });
+        assert_eq!(error, ConfigError::NotAMember { id: NodeId::new(3), known });
+    }
+
+    #[test]
+    fn two_members_cannot_share_an_address() {
+        let error = rejection(1, &[(1, "h:1"), (2, "h:1")]);
 
         assert_eq!(
-            rejection(1, &[(1, "h:1"), (2, "h:1")]).to_string(),
+            error.to_string(),
             "members 1 and 2 are both at h:1; each member needs its own address"
         );
+    }
+
+    #[test]
+    fn an_invalid_address_is_rejected_with_the_expected_form() {
+        let error = rejection(1, &[(1, "h")]);
+
         assert_eq!(
-            rejection(1, &[(1, "h")]).to_string(),
+            error.to_string(),
             "'h' is not a valid peer address: it has no port; use host:port"
         );
     }
 
     #[test]
-    fn timers_are_checked_as_well() {
+    fn invalid_timers_are_rejected() {
         let timing = Timing { heartbeat_interval: Duration::ZERO, ..Timing::default() };
         let builder = NodeBuilder::new(1, "").members([(1, "h:1")]).timing(timing);
-        assert_eq!(builder.check().unwrap_err(), ConfigError::HeartbeatZero);
+
+        assert_eq!(builder.check(), Err(ConfigError::HeartbeatZero));
     }
 
     #[test]
-    fn a_cluster_is_its_name_and_its_members_ids() {
-        let ids = |ids: &[u64]| ids.iter().copied().map(NodeId::new).collect::<Vec<_>>();
-        let id = cluster_id("counter", ids(&[1, 2, 3]));
-        assert_eq!(id, cluster_id("counter", ids(&[3, 1, 2])));
-        assert_ne!(id, cluster_id("counter", ids(&[1, 2])));
-        assert_ne!(id, cluster_id("counters", ids(&[1, 2, 3])));
+    fn the_cluster_id_ignores_the_order_of_the_members() {
+        assert_eq!(id_of("counter", &[1, 2, 3]), id_of("counter", &[3, 1, 2]));
     }
 
+    #[test]
+    fn the_cluster_id_depends_on_the_name_and_the_members() {
+        let id = id_of("counter", &[1, 2, 3]);
+
+        assert_ne!(id, id_of("counter", &[1, 2]));
+        assert_ne!(id, id_of("counters", &[1, 2, 3]));
+    }
+
+    /// Logs store the id. If it changed, a new founder could not join the existing ones.
     #[test]
     fn the_cluster_id_is_stable() {
-        assert_eq!(
-            format!("{:x}", cluster_id("quorate", vec![NodeId::new(1)])),
-            "f41385d5b3eac4a0"
-        );
+        assert_eq!(id_of("quorate", &[1]), 0xf413_85d5_b3ea_c4a0);
     }
 }

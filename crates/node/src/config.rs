@@ -190,6 +190,7 @@ mod tests {
         Peer { id: NodeId::new(id), urls: urls.iter().map(|&url| url.into()).collect() }
     }
 
+    /// Validates a configuration in which only the member and its peers can be wrong.
     fn check(member: u64, peers: Vec<Peer>) -> Result<(), ConfigError> {
         NodeConfig {
             token: 1,
@@ -222,21 +223,36 @@ mod tests {
     }
 
     #[test]
-    fn members_that_contradict_each_other_are_rejected() {
-        assert_eq!(check(1, vec![peer(2, &["http://h:1", "http://[::1]:2/"])]), Ok(()));
+    fn a_peer_may_have_several_urls() {
+        let peers = vec![peer(2, &["http://h:1", "http://[::1]:2/"])];
+
+        assert_eq!(check(1, peers), Ok(()));
+    }
+
+    #[test]
+    fn neither_the_member_nor_a_peer_may_have_the_id_zero() {
         assert_eq!(check(0, vec![]), Err(ConfigError::IdZero));
         assert_eq!(check(1, vec![peer(0, &["http://h:1"])]), Err(ConfigError::IdZero));
+    }
 
-        let twice = Err(ConfigError::DuplicateId { id: NodeId::new(1) });
-        assert_eq!(check(1, vec![peer(1, &["http://h:1"])]), twice);
+    #[test]
+    fn a_peer_may_not_have_the_id_of_the_member() {
+        let result = check(1, vec![peer(1, &["http://h:1"])]);
 
-        let unreachable = Err(ConfigError::Unreachable { id: NodeId::new(2) });
-        assert_eq!(check(1, vec![peer(2, &[])]), unreachable);
+        assert_eq!(result, Err(ConfigError::DuplicateId { id: NodeId::new(1) }));
+    }
+
+    #[test]
+    fn a_peer_needs_a_url() {
+        let result = check(1, vec![peer(2, &[])]);
+
+        assert_eq!(result, Err(ConfigError::Unreachable { id: NodeId::new(2) }));
     }
 
     #[test]
     fn a_peer_url_needs_a_scheme() {
         let error = check(1, vec![peer(2, &["h:1"])]).unwrap_err().to_string();
+
         assert!(error.ends_with("https:// or http://; use http://host:port"), "{error}");
     }
 }

@@ -345,22 +345,37 @@ mod tests {
         }
     }
 
+    fn timing(heartbeat_millis: u64, election_millis: u64) -> Timing {
+        Timing::new(Duration::from_millis(heartbeat_millis), Duration::from_millis(election_millis))
+    }
+
     #[test]
-    fn timers_that_cannot_work_together_are_rejected() {
-        let timing = |heartbeat, election| {
-            Timing::new(Duration::from_millis(heartbeat), Duration::from_millis(election)).check()
-        };
+    fn the_heartbeat_interval_must_not_be_zero() {
+        assert_eq!(timing(0, 1000).check(), Err(ConfigError::HeartbeatZero));
+    }
 
-        assert_eq!(timing(100, 1000), Ok(()));
-        assert_eq!(timing(0, 1000), Err(ConfigError::HeartbeatZero));
-        assert!(matches!(timing(400, 1000), Err(ConfigError::HeartbeatTooLong { .. })));
+    #[test]
+    fn three_heartbeats_must_fit_into_an_election_timeout() {
+        let frequent = timing(100, 1000);
+        let rare = timing(400, 1000);
 
-        let long = 10_000_000;
-        assert!(matches!(timing(100, long), Err(ConfigError::ElectionTimeoutTooLong { .. })));
+        assert_eq!(frequent.check(), Ok(()));
+        assert!(matches!(rare.check(), Err(ConfigError::HeartbeatTooLong { .. })));
+    }
 
-        let timing = Timing::default();
-        let alike = Timing { election_timeout_max: timing.election_timeout, ..timing }.check();
-        assert!(matches!(alike, Err(ConfigError::ElectionTimeoutRangeEmpty { .. })));
+    #[test]
+    fn an_election_timeout_of_hours_is_rejected() {
+        let result = timing(100, 10_000_000).check();
+
+        assert!(matches!(result, Err(ConfigError::ElectionTimeoutTooLong { .. })));
+    }
+
+    #[test]
+    fn the_range_of_election_timeouts_must_not_be_empty() {
+        let default = Timing::default();
+        let fixed = Timing { election_timeout_max: default.election_timeout, ..default };
+
+        assert!(matches!(fixed.check(), Err(ConfigError::ElectionTimeoutRangeEmpty { .. })));
     }
 
     #[test]
@@ -371,8 +386,9 @@ mod tests {
             _ => None,
         });
 
-        let shown = [1, 2, 0x1f].map(|id| names.of(NodeId::new(id)));
-        assert_eq!(shown, ["n1", "2", "1f"]);
+        assert_eq!(names.of(NodeId::new(1)), "n1");
+        assert_eq!(names.of(NodeId::new(2)), "2", "an empty name counts as missing");
+        assert_eq!(names.of(NodeId::new(0x1f)), "1f", "the id is hexadecimal");
         assert_eq!(Names::default().of(NodeId::new(1)), "1");
     }
 }

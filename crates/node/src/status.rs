@@ -439,26 +439,41 @@ fn current_peers(mut peers: Vec<PeerView>) -> Vec<PeerView> {
 mod tests {
     use super::*;
 
-    #[test]
-    fn a_member_is_listed_once_while_its_data_directory_is_replaced() {
-        let peer = |number, directory, heard_at| PeerView {
-            id: NodeId::new(number).in_directory(directory),
+    /// Returns a leader's view of the peer `id`, which it last heard from at the given second.
+    fn peer(id: NodeId, heard_at_secs: u64) -> PeerView {
+        PeerView {
+            id,
             match_index: Default::default(),
             next_index: Default::default(),
             state: ReplicationState::Probing,
-            heard_at: Instant::new(Duration::from_secs(heard_at)),
+            heard_at: Instant::new(Duration::from_secs(heard_at_secs)),
             advanced_at: Instant::default(),
-        };
-
-        let peers = [peer(2, 1, 5), peer(2, 2, 9), peer(2, 3, 7), peer(3, 1, 8)];
-        assert_eq!(current_peers(peers.into()), [peers[1], peers[3]]);
+        }
     }
 
     #[test]
-    fn role_and_kind_codes_round_trip() {
+    fn a_member_is_listed_once_while_its_data_directory_is_replaced() {
+        let replaced = NodeId::new(2);
+        let heard_first = peer(replaced.in_directory(1), 5);
+        let heard_last = peer(replaced.in_directory(2), 9);
+        let heard_between = peer(replaced.in_directory(3), 7);
+        let other_member = peer(NodeId::new(3).in_directory(1), 8);
+
+        let listed = current_peers(vec![heard_first, heard_last, heard_between, other_member]);
+
+        assert_eq!(listed, [heard_last, other_member]);
+    }
+
+    /// The shared status stores a role as its discriminant, and reads it back from the table.
+    #[test]
+    fn each_role_is_at_the_position_of_its_discriminant() {
         for role in ROLES {
             assert_eq!(ROLES[role as usize], role);
         }
+    }
+
+    #[test]
+    fn each_member_kind_is_at_the_position_of_its_discriminant() {
         for member_kind in MEMBER_KINDS {
             assert_eq!(MEMBER_KINDS[member_kind as usize], member_kind);
         }

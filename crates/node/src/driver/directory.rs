@@ -121,34 +121,59 @@ fn has_lost_segment(before: &BTreeSet<u32>, now: &BTreeSet<u32>) -> bool {
 mod tests {
     use super::*;
 
-    #[test]
-    fn only_the_oldest_segments_may_disappear() {
-        let is_lost =
-            |now: &[u32]| has_lost_segment(&[1, 2, 3].into(), &now.iter().copied().collect());
+    /// Returns whether a segment is lost if the segments 1 to 3 have changed to `remaining`.
+    fn is_loss(remaining: &[u32]) -> bool {
+        has_lost_segment(&[1, 2, 3].into(), &remaining.iter().copied().collect())
+    }
 
-        for now in [&[1, 2, 3, 4][..], &[2, 3], &[3], &[5, 6]] {
-            assert!(!is_lost(now), "{now:?}");
-        }
-        for now in [&[][..], &[1, 2], &[1, 3], &[2, 4]] {
-            assert!(is_lost(now), "{now:?}");
+    /// Returns a data directory with only an identity file, and that file.
+    fn open_identity() -> (tempfile::TempDir, IdentityFile) {
+        let directory = tempfile::tempdir().unwrap();
+        fs::write(directory.path().join(IDENTITY_FILE), "own").unwrap();
+        let identity = IdentityFile::open(directory.path()).unwrap();
+        (directory, identity)
+    }
+
+    #[test]
+    fn appending_and_compacting_lose_no_segment() {
+        for remaining in [&[1, 2, 3, 4][..], &[2, 3], &[3], &[5, 6]] {
+            assert!(!is_loss(remaining), "{remaining:?}");
         }
     }
 
     #[test]
-    fn a_deleted_or_replaced_file_is_noticed() {
-        let directory = tempfile::tempdir().unwrap();
-        let path = directory.path().join(IDENTITY_FILE);
-        fs::write(&path, "own").unwrap();
-        let identity = IdentityFile::open(directory.path()).unwrap();
+    fn a_missing_segment_is_lost_unless_all_remaining_ones_are_newer() {
+        for remaining in [&[][..], &[1, 2], &[1, 3], &[2, 4]] {
+            assert!(is_loss(remaining), "{remaining:?}");
+        }
+    }
+
+    #[test]
+    fn the_segments_are_listed_by_number() {
+        let (directory, identity) = open_identity();
+
+        fs::write(directory.path().join("log-0000000000000007.seg"), "").unwrap();
+
+        assert_eq!(identity.segments(), Some([7].into()));
+    }
+
+    #[test]
+    fn a_deleted_identity_file_is_noticed() {
+        let (_directory, identity) = open_identity();
         assert!(!identity.is_gone());
 
-        fs::write(directory.path().join(format!("log-{:016x}.seg", 7)), "").unwrap();
-        assert_eq!(identity.segments(), Some([7].into()));
+        fs::remove_file(&identity.path).unwrap();
 
-        fs::remove_file(&path).unwrap();
         assert!(identity.is_gone());
+    }
 
-        fs::write(&path, "restored").unwrap();
+    #[test]
+    fn a_replaced_identity_file_is_noticed() {
+        let (_directory, identity) = open_identity();
+
+        fs::remove_file(&identity.path).unwrap();
+        fs::write(&identity.path, "restored").unwrap();
+
         assert!(identity.is_gone());
     }
 }

@@ -301,71 +301,145 @@ mod tests {
         Some(Report::Missing(Duration::from_millis(millis)))
     }
 
+    /// Returns the state of a member with data, which starts at the time 0. Its election timeout is
+    /// one second, so it reports a missing leader after five.
+    fn started() -> Leadership {
+        let is_blank = false;
+        Leadership::new(at(0), Duration::from_secs(1), is_blank)
+    }
+
+    /// Returns the state of a member that has followed a leader until `millis`, and then lost it.
+    fn with_leader_lost_at(millis: u64) -> Leadership {
+        let mut leadership = started();
+        leadership.update(at(900), heard(ONE, 900));
+        leadership.update(at(millis), heard(ONE, millis));
+        leadership.update(at(millis), None);
+        leadership
+    }
+
+    fn back(leader: NodeId, outage_millis: u64) -> Option<Report> {
+        Some(Report::Back { leader, outage: Duration::from_millis(outage_millis) })
+    }
+
     #[test]
-    fn a_missing_leader_is_reported_again_and_again_until_there_is_one() {
-        let mut leadership = Leadership::new(at(0), Duration::from_secs(1), false);
-        assert_eq!(leadership.update(at(900), heard(ONE, 900)), None, "a start is not logged");
-        assert_eq!(leadership.update(at(10_000), heard(ONE, 10_000)), None);
+    fn the_first_leader_after_a_start_is_not_reported() {
+        let mut leadership = started();
+
+        let at_election = leadership.update(at(900), heard(ONE, 900));
+        let at_later_heartbeat = leadership.update(at(10_000), heard(ONE, 10_000));
+
+        assert_eq!(at_election, None);
+        assert_eq!(at_later_heartbeat, None);
         assert_eq!(leadership.deadline(), Instant::NEVER);
+    }
+
+    #[test]
+    fn a_missing_leader_is_reported_after_five_election_timeouts() {
+        let mut leadership = started();
+        leadership.update(at(10_000), heard(ONE, 10_000));
 
         assert_eq!(leadership.update(at(10_000), None), None);
         assert_eq!(leadership.deadline(), at(15_000));
-        assert_eq!(leadership.update(at(14_999), None), None);
 
+        assert_eq!(leadership.update(at(14_999), None), None);
+        assert_eq!(leadership.update(at(15_000), None), missing(5_000));
+    }
+
+    #[test]
+    fn the_interval_between_reports_doubles_up_to_a_minute() {
+        let mut leadership = with_leader_lost_at(10_000);
+
+        // The next report is due when the outage has lasted twice as long.
         assert_eq!(leadership.update(at(15_000), None), missing(5_000));
         assert_eq!(leadership.deadline(), at(20_000));
         assert_eq!(leadership.update(at(20_000), None), missing(10_000));
-        assert_eq!(leadership.update(at(110_000), None), missing(100_000));
-        assert_eq!(leadership.deadline(), at(170_000), "at least once a minute");
 
-        let back = Report::Back { leader: TWO, outage: Duration::from_secs(101) };
-        assert_eq!(leadership.update(at(111_000), heard(TWO, 111_000)), Some(back));
-        assert_eq!(leadership.update(at(111_001), heard(TWO, 111_000)), None);
+        // Another 100 seconds would exceed the limit.
+        assert_eq!(leadership.update(at(110_000), None), missing(100_000));
+        assert_eq!(leadership.deadline(), at(170_000));
+    }
+
+    #[test]
+    fn the_end_of_an_outage_is_reported_once() {
+        let mut leadership = with_leader_lost_at(10_000);
+        leadership.update(at(110_000), None);
+
+        let at_election = leadership.update(at(111_000), heard(TWO, 111_000));
+        let afterwards = leadership.update(at(111_001), heard(TWO, 111_000));
+
+        assert_eq!(at_election, back(TWO, 101_000));
+        assert_eq!(afterwards, None);
     }
 
     #[test]
     fn an_outage_begins_at_the_last_heartbeat() {
+        const LAST_HEARTBEAT: u64 = 1_000;
+        const ELECTION: u64 = 2_750;
+
+        // The member may hear from the new leader before its own election timer fires.
         for notices_loss in [true, false] {
-            let mut leadership = Leadership::new(at(0), Duration::from_secs(1), false);
-            leadership.update(at(1_000), heard(ONE, 1_000));
-            leadership.update(at(2_700), heard(ONE, 1_000));
+            let mut leadership = started();
+            leadership.update(at(LAST_HEARTBEAT), heard(ONE, LAST_HEARTBEAT));
+            leadership.update(at(2_700), heard(ONE, LAST_HEARTBEAT));
             if notices_loss {
                 leadership.update(at(2_746), None);
             }
 
-            let back = Report::Back { leader: TWO, outage: Duration::from_millis(1_750) };
-            assert_eq!(leadership.update(at(2_750), heard(TWO, 2_750)), Some(back));
+            let report = leadership.update(at(ELECTION), heard(TWO, ELECTION));
+
+            assert_eq!(report, back(TWO, ELECTION - LAST_HEARTBEAT));
         }
     }
 
     #[test]
-    fn a_member_that_never_finds_a_leader_reports_it_too() {
-        let mut leadership = Leadership::new(at(0), Duration::from_secs(1), false);
-        assert_eq!(leadership.update(at(5_000), None), missing(5_000));
+    fn a_late_first_leader_is_reported_as_an_outage_since_the_start() {
+        let mut leadership = started();
 
-        let back = Report::Back { leader: ONE, outage: Duration::from_secs(6) };
-        assert_eq!(leadership.update(at(6_000), heard(ONE, 6_000)), Some(back));
+        let before_election = leadership.update(at(5_000), None);
+        let at_election = leadership.update(at(6_000), heard(ONE, 6_000));
+
+        assert_eq!(before_election, missing(5_000));
+        assert_eq!(at_election, back(ONE, 6_000));
+    }
+
+    fn ids(numbers: &[u64]) -> BTreeSet<NodeId> {
+        numbers.iter().copied().map(NodeId::new).collect()
+    }
+
+    fn describe_reach(membership: &Membership, reachable: &[u64]) -> String {
+        Reach::of(membership, |id| reachable.contains(&id.value())).to_string()
     }
 
     #[test]
-    fn the_half_without_a_majority_is_counted() {
-        let ids = |ids: &[u64]| ids.iter().copied().map(NodeId::new).collect::<BTreeSet<_>>();
-        let reach = |membership: &Membership, up: &[u64]| {
-            Reach::of(membership, |id| up.contains(&id.value())).to_string()
-        };
+    fn the_reachable_voters_are_compared_with_a_majority() {
+        let membership = Membership::of_voters(ids(&[1, 2, 3]));
 
-        let three = Membership::of_voters(ids(&[1, 2, 3]));
-        assert_eq!(reach(&three, &[1]), "1 of 3 voters reachable, 2 needed");
-
-        let joint = Membership { incoming: ids(&[1, 4]), outgoing: ids(&[1, 2, 3]), ..three };
-        assert_eq!(reach(&joint, &[1, 4]), "1 of 3 voters reachable, 2 needed");
-        assert_eq!(reach(&joint, &[1, 2]), "1 of 2 voters reachable, 2 needed");
+        assert_eq!(describe_reach(&membership, &[1]), "1 of 3 voters reachable, 2 needed");
     }
 
     #[test]
-    fn durations_are_short() {
-        let shown = [36, 949, 950, 1_440, 5_003, 9_960, 76_400];
-        let shown = shown.map(|millis| HumanDuration(Duration::from_millis(millis)).to_string());
-        assert_eq!(shown, ["36 ms", "949 ms", "1 s", "1.4 s", "5 s", "10 s", "76 s"]);
+    fn a_joint_configuration_is_described_by_the_half_without_a_majority() {
+        let joint = Membership { outgoing: ids(&[1, 2, 3]), ..Membership::of_voters(ids(&[1, 4])) };
+
+        let outgoing_blocked = describe_reach(&joint, &[1, 4]);
+        let incoming_blocked = describe_reach(&joint, &[1, 2]);
+
+        assert_eq!(outgoing_blocked, "1 of 3 voters reachable, 2 needed");
+        assert_eq!(incoming_blocked, "1 of 2 voters reachable, 2 needed");
+    }
+
+    #[test]
+    fn a_longer_duration_is_shown_with_less_precision() {
+        for (millis, expected) in [
+            (36, "36 ms"),
+            (949, "949 ms"),
+            (950, "1 s"),
+            (1_440, "1.4 s"),
+            (5_003, "5 s"),
+            (9_960, "10 s"),
+            (76_400, "76 s"),
+        ] {
+            assert_eq!(HumanDuration(Duration::from_millis(millis)).to_string(), expected);
+        }
     }
 }

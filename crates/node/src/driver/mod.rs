@@ -846,6 +846,8 @@ mod tests {
         let due = uptime + Duration::from_secs(1);
 
         assert_eq!(clock.at(Instant::new(due)), clock.epoch + due);
+
+        // The most distant deadline is capped, but must not fall before the near one.
         assert!(clock.at(Instant::new(Duration::MAX)) > clock.epoch + due);
     }
 }

@@ -210,43 +210,141 @@ impl Batch {
 mod tests {
     use super::*;
 
+    /// The last sequence numbers of the two batches of writes, and the ticket of the reads.
+    const FIRST: u64 = 3;
+    const SECOND: u64 = 5;
+    const READ: u64 = 9;
+
+    /// The second at which the callers look at their stages.
+    const END: u64 = 100;
+
+    /// Two batches of writes and one of reads, which all began at second 0.
+    struct Requests {
+        start: Instant,
+        timelines: Timelines,
+        first: Arc<Timeline>,
+        second: Arc<Timeline>,
+        read: Arc<Timeline>,
+    }
+
+    impl Requests {
+        /// Returns the requests after the first batch was sent at second 1, in term 1.
+        fn with_first_sent() -> Self {
+            let start = Instant::now();
+            let [first, second, read] = [start; 3].map(Timeline::new);
+
+            let mut timelines = Timelines::default();
+            timelines.writes.add(FIRST, Some(first.clone()));
+            timelines.writes.add(SECOND, Some(second.clone()));
+            timelines.reads.add(READ, Some(read.clone()));
+
+            let mut requests = Self { start, timelines, first, second, read };
+            requests.advance(1, sent(Term::new(1), FIRST));
+            requests
+        }
+
+        /// Continues to second 10, when the first batch was committed and the second one was sent.
+        fn with_first_committed() -> Self {
+            let mut requests = Self::with_first_sent();
+            requests
+                .advance(10, RequestProgress { committed: FIRST, ..sent(Term::new(1), SECOND) });
+            requests
+        }
+
+        /// Continues to second 30, when a new leader received the second batch and confirmed the
+        /// read.
+        fn with_new_leader() -> Self {
+            let mut requests = Self::with_first_committed();
+            let progress = RequestProgress {
+                committed: FIRST,
+                confirmed: Some(ReadTicket(READ)),
+                ..sent(Term::new(2), SECOND)
+            };
+            requests.advance(30, progress);
+            requests
+        }
+
+        fn at(&self, second: u64) -> Instant {
+            self.start + Duration::from_secs(second)
+        }
+
+        fn advance(&mut self, second: u64, progress: RequestProgress) {
+            self.timelines.advance(self.at(second), progress, None);
+        }
+
+        fn apply_first(&mut self, second: u64) {
+            let now = self.at(second);
+            self.timelines.writes.pass(Stage::Apply, FIRST, || now);
+        }
+
+        /// Returns the stages of a batch as of the second [`END`].
+        fn seconds(&self, timeline: &Timeline) -> Seconds {
+            let Stages { leader, log, apply, .. } = timeline.stages(self.start, || self.at(END));
+            Seconds { leader: leader.as_secs(), log: log.as_secs(), apply: apply.as_secs() }
+        }
+    }
+
+    #[derive(Debug, PartialEq, Eq)]
+    struct Seconds {
+        leader: u64,
+        log: u64,
+        apply: u64,
+    }
+
+    /// Returns the progress of a member that has only sent its writes up to `sequence`.
+    fn sent(term: Term, sequence: u64) -> RequestProgress {
+        RequestProgress { sent: (term, sequence), committed: 0, finished: 0, confirmed: None }
+    }
+
     #[test]
-    fn each_second_belongs_to_the_stage_in_which_it_passed() {
-        let start = Instant::now();
-        let at = |seconds| start + Duration::from_secs(seconds);
-        let first = Timeline::new(start);
-        let second = Timeline::new(start);
-        let read = Timeline::new(start);
-        let seconds = |timeline: &Timeline| {
-            let stages = timeline.stages(start, || at(100));
-            [stages.leader, stages.log, stages.apply].map(|time| time.as_secs())
-        };
+    fn a_write_waits_for_the_leader_until_it_is_sent() {
+        let requests = Requests::with_first_sent();
 
-        let mut timelines = Timelines::default();
-        timelines.writes.add(3, Some(first.clone()));
-        timelines.writes.add(5, Some(second.clone()));
-        timelines.reads.add(9, Some(read.clone()));
-        let mut advance = |now, term, sent, committed, confirmed| {
-            let sent = (Term::new(term), sent);
-            let progress = RequestProgress { sent, committed, finished: 0, confirmed };
-            timelines.advance(at(now), progress, None);
-        };
+        assert_eq!(requests.seconds(&requests.first), Seconds { leader: 1, log: 99, apply: 0 });
+        assert_eq!(requests.seconds(&requests.second), Seconds { leader: END, log: 0, apply: 0 });
+    }
 
-        advance(1, 1, 3, 0, None);
-        assert_eq!([seconds(&first), seconds(&second)], [[1, 99, 0], [100, 0, 0]]);
+    #[test]
+    fn a_write_waits_for_the_log_until_it_is_committed() {
+        let requests = Requests::with_first_committed();
 
-        advance(10, 1, 5, 3, None);
-        assert_eq!([seconds(&first), seconds(&second)], [[1, 9, 90], [10, 90, 0]]);
+        assert_eq!(requests.seconds(&requests.first), Seconds { leader: 1, log: 9, apply: 90 });
+        assert_eq!(requests.seconds(&requests.second), Seconds { leader: 10, log: 90, apply: 0 });
+    }
 
-        advance(30, 2, 5, 3, Some(ReadTicket(9)));
-        assert_eq!([seconds(&first), seconds(&second)], [[1, 9, 90], [30, 70, 0]]);
-        assert_eq!(seconds(&read), [30, 0, 70]);
+    #[test]
+    fn only_an_uncommitted_write_waits_again_for_a_new_leader() {
+        let requests = Requests::with_new_leader();
 
-        timelines.writes.pass(Stage::Apply, 3, || at(50));
-        assert_eq!(seconds(&first), [1, 9, 40]);
+        assert_eq!(requests.seconds(&requests.first), Seconds { leader: 1, log: 9, apply: 90 });
+        assert_eq!(requests.seconds(&requests.second), Seconds { leader: 30, log: 70, apply: 0 });
+    }
 
-        drop(second);
-        timelines.writes.add(6, None);
-        assert!(timelines.writes.pending.is_empty(), "both batches are finished or abandoned");
+    #[test]
+    fn a_read_spends_no_time_in_the_log() {
+        let requests = Requests::with_new_leader();
+
+        assert_eq!(requests.seconds(&requests.read), Seconds { leader: 30, log: 0, apply: 70 });
+    }
+
+    #[test]
+    fn the_last_stage_ends_when_the_write_is_applied() {
+        let mut requests = Requests::with_new_leader();
+
+        requests.apply_first(50);
+
+        assert_eq!(requests.seconds(&requests.first), Seconds { leader: 1, log: 9, apply: 40 });
+    }
+
+    #[test]
+    fn applied_and_abandoned_batches_are_forgotten() {
+        let mut requests = Requests::with_new_leader();
+        requests.apply_first(50);
+        drop(requests.second);
+
+        // Only the next batch triggers the cleanup.
+        requests.timelines.writes.add(SECOND + 1, None);
+
+        assert!(requests.timelines.writes.pending.is_empty());
     }
 }

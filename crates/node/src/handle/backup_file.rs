@@ -232,16 +232,25 @@ fn read_array<const N: usize>(mut file: &File) -> io::Result<[u8; N]> {
 mod tests {
     use super::*;
 
-    #[test]
-    fn a_backup_of_an_earlier_release_is_refused() {
-        for (minor, is_accepted) in [(2_u64, false), (3, false), (4, true)] {
-            let mut bytes = MAGIC.to_vec();
-            bytes.extend([1, 1, minor << 32].map(u64::to_be_bytes).as_flattened());
-            bytes.extend(crc32c::crc32c(&bytes).to_be_bytes());
+    /// Opens a backup with an empty state, whose cluster version is that of the release 0.`minor`.
+    fn open_backup_of_release(minor: u64) -> io::Result<Backup> {
+        let term = 1;
+        let index = 1;
+        let version = minor << 32;
 
-            let file = tempfile::NamedTempFile::new().unwrap();
-            fs::write(&file, bytes).unwrap();
-            assert_eq!(Backup::open(file.path()).is_ok(), is_accepted, "0.{minor}");
-        }
+        let mut bytes = MAGIC.to_vec();
+        bytes.extend([term, index, version].map(u64::to_be_bytes).as_flattened());
+        bytes.extend(crc32c::crc32c(&bytes).to_be_bytes());
+
+        let file = tempfile::NamedTempFile::new().unwrap();
+        fs::write(&file, bytes).unwrap();
+        Backup::open(file.path())
+    }
+
+    #[test]
+    fn a_backup_of_a_release_before_0_4_is_refused() {
+        assert!(open_backup_of_release(2).is_err());
+        assert!(open_backup_of_release(3).is_err());
+        assert!(open_backup_of_release(4).is_ok());
     }
 }

@@ -449,76 +449,111 @@ fn check_urls(members: &Members, id: NodeId, urls: &[String]) -> Result<(), Chan
 mod tests {
     use super::*;
 
-    const ONE: NodeId = NodeId::new(1);
-    const TWO: NodeId = NodeId::new(2);
+    const VOTER: NodeId = NodeId::new(1);
+    const LEARNER: NodeId = NodeId::new(2);
+    const NON_MEMBER: NodeId = NodeId::new(3);
 
+    const LEARNER_URL: &str = "http://h:2";
+    const FREE_URL: &str = "http://h:3";
+
+    /// Returns a cluster of one voter, and one learner that waits for its promotion.
     fn members() -> Members {
-        let membership = Membership { learners: [TWO].into(), ..Membership::of_voters([ONE]) };
+        let membership =
+            Membership { learners: [LEARNER].into(), ..Membership::of_voters([VOTER]) };
         let context =
             |url: &str| MemberMetadata { urls: vec![url.to_owned()], auto_promote: true }.encode();
-        let contexts = [(ONE, context("http://h:1")), (TWO, context("http://h:2"))].into();
+        let contexts = [(VOTER, context("http://h:1")), (LEARNER, context(LEARNER_URL))].into();
         Members { contexts, ..membership.into() }
     }
 
+    fn add(id: NodeId, url: &str) -> Change {
+        Change::Add { id, urls: vec![url.to_owned()], promote: false }
+    }
+
     fn rejection(change: &Change) -> ChangeErrorKind {
-        change.plan(&members()).expect_err("it is wrong").kind
+        change.plan(&members()).expect_err("the change is invalid").kind
     }
 
     #[test]
-    fn a_plan_is_based_on_the_current_members() {
-        let plan = Change::Promote { id: TWO }.plan(&members()).unwrap();
-        assert_eq!(plan.target.voters, [ONE, TWO].into());
-        assert_eq!(plan.target.learners, [].into());
-        let context = MemberMetadata::decode(&plan.contexts[&TWO]).unwrap();
-        assert_eq!((context.urls.len(), context.auto_promote), (1, false));
+    fn a_promotion_moves_the_learner_to_the_voters() {
+        let plan = Change::Promote { id: LEARNER }.plan(&members()).unwrap();
 
-        let plan = Change::Remove { id: TWO }.plan(&members()).unwrap();
+        assert_eq!(plan.target.voters, [VOTER, LEARNER].into());
         assert_eq!(plan.target.learners, [].into());
     }
 
     #[test]
-    fn a_conflicting_change_is_rejected() {
-        let urls = |url: &str| vec![url.to_owned()];
-        let add = |id, url| Change::Add { id, urls: urls(url), promote: false };
-        let three = NodeId::new(3);
+    fn a_promotion_keeps_the_urls_and_ends_the_automatic_promotion() {
+        let plan = Change::Promote { id: LEARNER }.plan(&members()).unwrap();
 
-        assert_eq!(rejection(&add(ONE, "http://h:3")), ChangeErrorKind::Exists);
-        assert_eq!(rejection(&add(three, "http://h:2")), ChangeErrorKind::AddressTaken);
-        assert_eq!(rejection(&add(three, "h:3")), ChangeErrorKind::Invalid);
-        assert_eq!(rejection(&add(NodeId::ZERO, "http://h:3")), ChangeErrorKind::Invalid);
+        let metadata = MemberMetadata::decode(&plan.contexts[&LEARNER]).unwrap();
+        assert_eq!(metadata.urls, [LEARNER_URL]);
+        assert!(!metadata.auto_promote);
+    }
 
-        assert_eq!(rejection(&Change::Promote { id: ONE }), ChangeErrorKind::NotALearner);
-        assert_eq!(rejection(&Change::Promote { id: three }), ChangeErrorKind::NotFound);
-        assert_eq!(rejection(&Change::Remove { id: three }), ChangeErrorKind::NotFound);
+    #[test]
+    fn a_removed_learner_is_missing_from_the_target() {
+        let plan = Change::Remove { id: LEARNER }.plan(&members()).unwrap();
 
-        let update = Change::Update { id: ONE, urls: urls("http://h:2") };
+        assert_eq!(plan.target.learners, [].into());
+    }
+
+    #[test]
+    fn a_new_member_needs_a_new_valid_id_and_a_valid_url() {
+        assert_eq!(rejection(&add(VOTER, FREE_URL)), ChangeErrorKind::Exists);
+        assert_eq!(rejection(&add(NodeId::ZERO, FREE_URL)), ChangeErrorKind::Invalid);
+        assert_eq!(rejection(&add(NON_MEMBER, "h:3")), ChangeErrorKind::Invalid);
+    }
+
+    #[test]
+    fn no_member_gets_the_url_of_another() {
+        let update = Change::Update { id: VOTER, urls: vec![LEARNER_URL.to_owned()] };
+
+        assert_eq!(rejection(&add(NON_MEMBER, LEARNER_URL)), ChangeErrorKind::AddressTaken);
         assert_eq!(rejection(&update), ChangeErrorKind::AddressTaken);
+    }
+
+    #[test]
+    fn a_voter_is_not_promoted() {
+        assert_eq!(rejection(&Change::Promote { id: VOTER }), ChangeErrorKind::NotALearner);
+    }
+
+    #[test]
+    fn a_non_member_is_neither_promoted_nor_removed() {
+        assert_eq!(rejection(&Change::Promote { id: NON_MEMBER }), ChangeErrorKind::NotFound);
+        assert_eq!(rejection(&Change::Remove { id: NON_MEMBER }), ChangeErrorKind::NotFound);
     }
 
     #[test]
     fn a_learner_is_not_promoted_while_its_data_directory_is_replaced() {
         let mut members = members();
-        members.membership.learners.insert(TWO.in_directory(5));
-        let error = Change::Promote { id: TWO }.plan(&members).expect_err("it has two ids");
+        members.membership.learners.insert(LEARNER.in_directory(5));
+
+        let error = Change::Promote { id: LEARNER }.plan(&members).unwrap_err();
+
         assert_eq!(error.kind, ChangeErrorKind::NotReady);
     }
 
     #[test]
-    fn changes_and_error_kinds_round_trip() {
+    fn each_change_survives_its_encoding() {
         let urls = vec!["http://h:1".to_owned()];
-        let voters = [ONE].into();
-        let learners = [TWO].into();
+        let voters = [VOTER].into();
+        let learners = [LEARNER].into();
+
         for change in [
-            Change::Add { id: ONE, urls: urls.clone(), promote: true },
-            Change::Promote { id: ONE },
-            Change::Remove { id: ONE },
-            Change::Update { id: ONE, urls },
+            Change::Add { id: VOTER, urls: urls.clone(), promote: true },
+            Change::Promote { id: VOTER },
+            Change::Remove { id: VOTER },
+            Change::Update { id: VOTER, urls },
             Change::Set { voters, learners, expected: Some(Index::new(7)) },
             Change::FinalizeUpgrade,
         ] {
             assert_eq!(Change::of_request(change.to_request()), Some(change));
         }
+    }
 
+    #[test]
+    fn each_error_kind_survives_its_encoding() {
         for kind in KINDS {
             assert_eq!(ChangeErrorKind::of_number(kind.number()), kind);
         }

@@ -94,8 +94,18 @@ mod tests {
         ] {
             assert_eq!(MemberMetadata::decode(&context.encode()), Some(context));
         }
-        for bad in [&b""[..], b"\x01", b"\x02\x00", b"\x01\x02", b"\x01\x00\xff"] {
-            assert_eq!(MemberMetadata::decode(bad), None);
+    }
+
+    #[test]
+    fn a_malformed_context_is_rejected() {
+        for (bytes, fault) in [
+            (&b""[..], "it is empty"),
+            (b"\x01", "the flag is missing"),
+            (b"\x02\x00", "the version is unknown"),
+            (b"\x01\x02", "the flag is neither 0 nor 1"),
+            (b"\x01\x00\xff", "the URLs are not UTF-8"),
+        ] {
+            assert_eq!(MemberMetadata::decode(bytes), None, "{fault}");
         }
     }
 }

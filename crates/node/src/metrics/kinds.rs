@@ -259,14 +259,26 @@ mod tests {
     const BOUNDS: [Duration; 2] = [Duration::from_millis(1), Duration::from_millis(2)];
 
     #[test]
-    fn histogram_buckets_are_cumulative() {
+    fn a_new_histogram_has_an_empty_bucket_for_each_bound() {
         let histogram = Histogram::new(doubling(1000, 2));
-        assert_eq!(histogram.buckets(), (vec![(BOUNDS[0], 0), (BOUNDS[1], 0)], 0));
 
+        let (buckets, total) = histogram.buckets();
+        assert_eq!(buckets, [(BOUNDS[0], 0), (BOUNDS[1], 0)]);
+        assert_eq!(total, 0);
+    }
+
+    #[test]
+    fn histogram_buckets_are_cumulative() {
+        let histogram = Histogram::new(BOUNDS);
+
+        // Two durations belong to each bucket, which includes its bound. Two exceed all bounds.
         for micros in [0, 1000, 1001, 2000, 2001, 90_000] {
             histogram.record(Duration::from_micros(micros));
         }
-        assert_eq!(histogram.buckets(), (vec![(BOUNDS[0], 2), (BOUNDS[1], 4)], 6));
+
+        let (buckets, total) = histogram.buckets();
+        assert_eq!(buckets, [(BOUNDS[0], 2), (BOUNDS[1], 4)]);
+        assert_eq!(total, 6);
         assert_eq!(histogram.sum(), Duration::from_micros(96_002));
     }
 }

@@ -225,24 +225,41 @@ mod tests {
         let metrics = NodeMetrics::default();
         let mut last = None;
 
-        let seen = [(None, 0), (Some(1), 1), (Some(1), 1), (None, 1), (Some(1), 1), (Some(2), 2)];
-        for (leader, expected) in seen {
+        // Each step has the known leader, and the number of changes so far.
+        let steps = [(None, 0), (Some(1), 1), (Some(1), 1), (None, 1), (Some(1), 1), (Some(2), 2)];
+        for (leader, changes) in steps {
             metrics.on_leader(&mut last, leader.map(NodeId::new));
-            assert_eq!(metrics.leader_changes.value(), expected, "after {leader:?}");
+            assert_eq!(metrics.leader_changes.value(), changes, "after {leader:?}");
         }
     }
 
     #[test]
-    fn an_attempt_fails_unless_it_succeeds() {
-        let failed = Counter::new();
-        assert_eq!(Attempt::new(&failed).end(Ok::<_, ()>(1)), Ok(1));
-        assert_eq!(failed.value(), 0);
+    fn a_successful_attempt_is_not_counted() {
+        let failures = Counter::new();
 
-        assert_eq!(Attempt::new(&failed).end(Err::<(), _>(2)), Err(2));
-        assert_eq!(failed.value(), 1);
+        let result = Attempt::new(&failures).end(Ok::<_, ()>("reply"));
 
-        drop(Attempt::new(&failed));
-        assert_eq!(failed.value(), 2, "a dropped attempt is a failure");
+        assert_eq!(result, Ok("reply"));
+        assert_eq!(failures.value(), 0);
+    }
+
+    #[test]
+    fn a_failed_attempt_is_counted() {
+        let failures = Counter::new();
+
+        let result = Attempt::new(&failures).end(Err::<(), _>("error"));
+
+        assert_eq!(result, Err("error"));
+        assert_eq!(failures.value(), 1);
+    }
+
+    #[test]
+    fn a_dropped_attempt_counts_as_a_failure() {
+        let failures = Counter::new();
+
+        drop(Attempt::new(&failures));
+
+        assert_eq!(failures.value(), 1);
     }
 
     #[test]
@@ -252,8 +269,12 @@ mod tests {
 
         let rows = metrics.rows();
         let row = rows.iter().find(|row| row.labels == [("Reason", "not caught up")]).unwrap();
+
         assert_eq!(row.name, "etcd_server_learner_promote_failures");
-        assert!(row.help.starts_with("The number") && row.help.ends_with("as the leader."));
+        assert_eq!(
+            row.help,
+            "The number of requested promotions that this member rejected as the leader."
+        );
         assert!(matches!(row.sample, Sample::Counter(2.0)));
     }
 }

@@ -124,8 +124,10 @@ mod tests {
 
     #[test]
     fn a_damaged_payload_is_rejected() {
-        let payload = with_checksum("renew".into());
-        assert_eq!(verify(payload.clone()).unwrap(), "renew");
-        verify(Payload { body: "renev".into(), ..payload }).unwrap_err();
+        let intact = with_checksum("renew".into());
+        let damaged = Payload { body: "renev".into(), checksum: intact.checksum };
+
+        assert_eq!(verify(intact).unwrap(), "renew");
+        assert!(verify(damaged).is_err());
     }
 }

@@ -396,108 +396,168 @@ pub(super) fn is_removal(status: &Status) -> bool {
 mod tests {
     use super::*;
 
-    fn local(cluster: u64, founded: u64, member: u64) -> LocalIdentity {
-        let member = NodeId::new(member).in_directory(0xd0 + member);
-        let founders = format!("http://h:{cluster}").into();
-        LocalIdentity { founded, founders, ..LocalIdentity::for_test(cluster, member) }
+    /// The receiver's cluster, which was forced from the cluster [`FOUNDED`].
+    const CLUSTER_ID: u64 = 0xc;
+    const FOUNDED: u64 = 0xa;
+    const FOREIGN: u64 = 0xd;
+
+    /// The member numbers.
+    const RECEIVER: u64 = 1;
+    const CALLER: u64 = 2;
+    const THIRD: u64 = 3;
+    const REMOVED_MEMBER: u64 = 4;
+
+    /// Returns the id of a member, with its data directory.
+    fn full_id(member: u64) -> NodeId {
+        NodeId::new(member).in_directory(0xd0 + member)
     }
 
-    fn call(cluster: u64, from: u64, to: u64) -> Result<Route, Status> {
+    /// Returns a member without data. The port of its founder is the cluster id.
+    fn member_of(cluster: u64, member: u64) -> LocalIdentity {
+        let founders = format!("http://h:{cluster}").into();
+        LocalIdentity { founders, ..LocalIdentity::for_test(cluster, full_id(member)) }
+    }
+
+    fn receiver() -> LocalIdentity {
+        LocalIdentity { founded: FOUNDED, ..member_of(CLUSTER_ID, RECEIVER) }
+    }
+
+    fn founded_history(id: u64) -> HistoryId {
+        HistoryId::from_numbers([id, 0, 0])
+    }
+
+    fn introduction(caller: &LocalIdentity, to: u64) -> MetadataMap {
         let mut request = Request::new(());
-        introduce(&mut request, &local(cluster, cluster, from), NodeId::new(to));
-        admit(request.metadata(), &local(0xc, 0xa, 1), |peer| peer.value() == 4)
+        introduce(&mut request, caller, NodeId::new(to));
+        request.metadata().clone()
+    }
+
+    /// Returns the receiver's verdict on a call that the member `from` of `cluster` sends to `to`.
+    fn call(cluster: u64, from: u64, to: u64) -> Result<Route, Status> {
+        let metadata = introduction(&member_of(cluster, from), to);
+        admit(&metadata, &receiver(), |peer| peer.value() == REMOVED_MEMBER)
+    }
+
+    #[track_caller]
+    fn assert_mentions(rejection: &Status, text: &str) {
+        assert!(rejection.message().contains(text), "{rejection}");
     }
 
     #[test]
     fn each_introduction_has_the_urls_for_the_check_of_the_certificate() {
         let urls = ["https://n2:2380".to_owned()];
-        let mut caller = local(0xc, 0xc, 2);
+        let mut caller = member_of(CLUSTER_ID, CALLER);
         caller.dialer.own_urls = urls.clone().into();
 
-        let mut request = Request::new(());
-        introduce(&mut request, &caller, NodeId::new(1));
-        assert_eq!(advertised_urls(request.metadata(), caller.member), urls);
+        let metadata = introduction(&caller, RECEIVER);
+
+        assert_eq!(advertised_urls(&metadata, caller.member), urls);
     }
 
     #[test]
     fn only_a_member_with_data_reports_another_cluster() {
-        let founded = HistoryId::from_numbers([0xb, 0, 0]);
-        assert!(is_other_cluster(&other_cluster(String::new(), founded)));
-        assert!(!is_other_cluster(&call(0xb, 2, 1).unwrap_err()), "the receiver has no data");
+        let with_data = other_cluster(String::new(), founded_history(0xb));
+        let without_data = call(0xb, CALLER, RECEIVER).unwrap_err();
+
+        assert!(is_other_cluster(&with_data));
+        assert!(!is_other_cluster(&without_data));
     }
 
     #[test]
     fn the_empty_side_of_a_call_between_two_clusters_is_advised_to_join() {
-        let empty = local(0xd, 0xd, 4);
-        let running = local(0xc, 0xc, 1);
-        running.publish_history(HistoryId::from_numbers([0xb, 0, 0]));
+        let empty = member_of(FOREIGN, 4);
+        let running = member_of(CLUSTER_ID, 1);
+        running.publish_history(founded_history(0xb));
 
-        for (from, to, side) in
+        for (from, to, empty_side) in
             [(&empty, &running, "the caller"), (&running, &empty, "the receiver")]
         {
-            let mut request = Request::new(());
-            introduce(&mut request, from, to.member);
+            let metadata = introduction(from, to.member.value());
 
-            let rejection = admit(request.metadata(), to, |_| false).unwrap_err();
-            let text = rejection.message();
-            assert!(text.starts_with(side) && text.contains("let it join"), "{text}");
+            let rejection = admit(&metadata, to, |_| false).unwrap_err();
+
+            assert!(rejection.message().starts_with(empty_side), "{rejection}");
+            assert_mentions(&rejection, "let it join");
         }
     }
 
     #[test]
     fn another_history_is_not_reported_as_another_cluster() {
-        let own = HistoryId::from_numbers([0xa, 0, 0]);
-        let peer = HistoryId::from_numbers([0xb, 0, 0]);
-        let status = other_history(call(0xc, 2, 1).unwrap(), HistoryConflict { own, peer });
-        assert!(!is_other_cluster(&status));
+        let route = call(CLUSTER_ID, CALLER, RECEIVER).unwrap();
+        let conflict = HistoryConflict { own: founded_history(0xa), peer: founded_history(0xb) };
+
+        let rejection = other_history(route, conflict);
+
+        assert!(!is_other_cluster(&rejection));
     }
 
     #[test]
     fn a_peer_of_the_same_cluster_is_admitted() {
-        let route = call(0xc, 2, 1).expect("it is a peer");
-        let one = NodeId::new(1).in_directory(0xd1);
-        let two = NodeId::new(2).in_directory(0xd2);
-        assert_eq!((route.from, route.to), (two, one));
+        let route = call(CLUSTER_ID, CALLER, RECEIVER).unwrap();
 
-        let mut reply = MetadataMap::new();
-        name_directory(&mut reply, one);
-        assert_eq!(answered_by(&reply, NodeId::new(1)), one);
+        assert_eq!(route.from, full_id(CALLER));
+        assert_eq!(route.to, full_id(RECEIVER));
+    }
+
+    #[test]
+    fn a_response_completes_the_id_of_the_receiver() {
+        let mut response = MetadataMap::new();
+
+        name_directory(&mut response, full_id(RECEIVER));
+
+        assert_eq!(answered_by(&response, NodeId::new(RECEIVER)), full_id(RECEIVER));
+    }
+
+    #[test]
+    fn a_response_without_versions_has_no_greeting() {
+        assert_eq!(greeting(&MetadataMap::new()), None);
     }
 
     #[test]
     fn a_greeting_survives_its_encoding() {
-        assert_eq!(greeting(&MetadataMap::new()), None);
-
         let supported = Version::from_number(0x0001_0007_0000_0009);
+
         for delay in [None, Some(Duration::ZERO), Some(Duration::from_hours(24))] {
             let sent = Greeting { cluster: Version::FIRST, supported, delay };
-            let mut reply = MetadataMap::new();
-            greet(&mut reply, sent);
+            let mut response = MetadataMap::new();
 
-            assert_eq!(greeting(&reply), Some(sent));
-            assert_eq!(reply.get("quorate-cluster-version").unwrap(), "400000000");
-            assert_eq!(reply.get("quorate-supported-version").unwrap(), "1000700000009");
+            greet(&mut response, sent);
+
+            assert_eq!(greeting(&response), Some(sent));
+            // Other releases read these headers, so their names and encoding are frozen.
+            assert_eq!(response.get("quorate-cluster-version").unwrap(), "400000000");
+            assert_eq!(response.get("quorate-supported-version").unwrap(), "1000700000009");
         }
     }
 
     #[test]
     fn a_caller_advertises_its_urls() {
         let urls = ["http://h:1".to_owned(), "http://[::1]:2".to_owned()];
-        let caller = NodeId::new(2);
         let mut request = Request::new(());
-        assert!(advertised_urls(request.metadata(), caller).is_empty());
 
         advertise_urls(&mut request, &urls);
-        assert_eq!(advertised_urls(request.metadata(), caller), urls);
 
-        advertise_urls(&mut request, &["nowhere".to_owned()]);
-        assert!(advertised_urls(request.metadata(), caller).is_empty());
+        assert_eq!(advertised_urls(request.metadata(), full_id(CALLER)), urls);
+    }
+
+    #[test]
+    fn missing_or_invalid_urls_yield_an_empty_list() {
+        let missing = Request::new(());
+        let mut invalid = Request::new(());
+        advertise_urls(&mut invalid, &["nowhere".to_owned()]);
+
+        assert!(advertised_urls(missing.metadata(), full_id(CALLER)).is_empty());
+        assert!(advertised_urls(invalid.metadata(), full_id(CALLER)).is_empty());
+    }
+
+    #[test]
+    fn a_request_without_a_class_belongs_to_the_control_connection() {
+        assert_eq!(connection_class(&MetadataMap::new()), ConnectionClass::Control);
     }
 
     #[test]
     fn a_caller_sends_its_connection_class() {
         let mut request = Request::new(());
-        assert_eq!(connection_class(request.metadata()), ConnectionClass::Control);
 
         for class in [ConnectionClass::Data, ConnectionClass::Control] {
             name_connection(&mut request, class);
@@ -507,32 +567,63 @@ mod tests {
 
     #[test]
     fn a_call_for_a_moved_or_removed_member_does_not_make_scripts_delete_the_data() {
-        let is_mismatch = |(to, is_known)| {
-            // Scripts search for exactly this text.
-            let reason = reason_to_log(&call(0xc, 2, to).unwrap_err(), is_known);
-            reason.contains("ignored streaming request; ID mismatch")
+        // Scripts delete the data directory if the log contains exactly this text.
+        const TRIGGER: &str = "ignored streaming request; ID mismatch";
+        let logged = |to, knows_addressee| {
+            reason_to_log(&call(CLUSTER_ID, CALLER, to).unwrap_err(), knows_addressee)
         };
-        assert_eq!([(3, false), (3, true), (4, false)].map(is_mismatch), [true, false, false]);
+
+        let for_unknown_member = logged(THIRD, false);
+        let for_moved_member = logged(THIRD, true);
+        let for_removed_member = logged(REMOVED_MEMBER, false);
+
+        assert!(for_unknown_member.contains(TRIGGER));
+        assert!(!for_moved_member.contains(TRIGGER));
+        assert!(!for_removed_member.contains(TRIGGER));
     }
 
     #[test]
-    fn others_are_rejected_with_the_reason() {
-        let reason =
-            |result: Result<Route, Status>| result.expect_err("refused").message().to_owned();
+    fn a_caller_of_another_cluster_learns_the_founders_of_both() {
+        let rejection = call(FOREIGN, CALLER, RECEIVER).unwrap_err();
 
-        let foreign = reason(call(0xd, 2, 1));
-        assert!(foreign.contains("cluster id d of the caller is not c"), "{foreign}");
-        assert!(foreign.contains("http://h:13") && foreign.contains("http://h:12"), "{foreign}");
+        assert_mentions(&rejection, "cluster id d of the caller is not c");
+        assert_mentions(&rejection, &format!("http://h:{FOREIGN}"));
+        assert_mentions(&rejection, &format!("http://h:{CLUSTER_ID}"));
+        assert!(!is_removal(&rejection));
+    }
 
-        assert!(reason(call(0xa, 2, 1)).contains("cluster c, which began when a member"));
-        assert!(reason(call(0xc, 2, 3)).contains("this is member 1, not member 3"));
-        assert!(reason(call(0xc, 1, 1)).contains("member 1 calls itself"));
+    #[test]
+    fn a_caller_of_the_former_cluster_learns_that_a_new_one_was_forced() {
+        let rejection = call(FOUNDED, CALLER, RECEIVER).unwrap_err();
 
-        let removed = call(0xc, 4, 1).expect_err("refused");
-        assert!(is_removal(&removed), "{removed}");
-        assert!(!is_removal(&call(0xd, 2, 1).expect_err("refused")));
+        assert_mentions(&rejection, "cluster c, which began when a member");
+    }
 
-        let non_member = admit(&MetadataMap::new(), &local(0xc, 0xa, 1), |_| false);
-        assert!(reason(non_member).contains("clients connect to a client URL"));
+    #[test]
+    fn a_call_for_another_member_is_rejected() {
+        let rejection = call(CLUSTER_ID, CALLER, THIRD).unwrap_err();
+
+        assert_mentions(&rejection, "this is member 1, not member 3");
+    }
+
+    #[test]
+    fn a_member_that_calls_itself_is_rejected() {
+        let rejection = call(CLUSTER_ID, RECEIVER, RECEIVER).unwrap_err();
+
+        assert_mentions(&rejection, "member 1 calls itself");
+    }
+
+    #[test]
+    fn a_removed_caller_learns_of_its_removal() {
+        let rejection = call(CLUSTER_ID, REMOVED_MEMBER, RECEIVER).unwrap_err();
+
+        assert!(is_removal(&rejection), "{rejection}");
+    }
+
+    #[test]
+    fn a_caller_without_ids_is_referred_to_the_client_url() {
+        let rejection = admit(&MetadataMap::new(), &receiver(), |_| false).unwrap_err();
+
+        assert_mentions(&rejection, "clients connect to a client URL");
     }
 }

@@ -340,35 +340,42 @@ mod tests {
     use crate::NodeBuilder;
     use crate::driver::EmptyMachine;
 
-    /// Lists the members at a node that has `others` peers, all of them down.
-    async fn list_with_peers_down(others: u64) -> Result<MemberList, Status> {
+    /// Starts member 1 with these `peers`, which are down, and requests its member list.
+    async fn list_with_peers_down(peers: &[(u64, &str)]) -> Result<MemberList, Status> {
         let dir = tempfile::tempdir().unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let own = listener.local_addr().unwrap().to_string();
+        let address = listener.local_addr().unwrap().to_string();
+        let builder = NodeBuilder::new(1, dir.path()).listener(listener);
+        let builder = builder.members([(1, &address)]).members(peers.iter().copied());
 
-        let is_only = others == 0;
-        let others = (0..others).map(|other| (2 + other, format!("127.0.0.1:{}", 1 + other)));
-        let members = [(1, own.clone())].into_iter().chain(others);
-        let node = NodeBuilder::new(1, dir.path()).members(members).listener(listener);
-        let node = node.start_machine(EmptyMachine).await.unwrap();
-        if is_only {
+        let node = builder.start_machine(EmptyMachine).await.unwrap();
+        if peers.is_empty() {
+            // Wait until the only member has elected itself.
             node.linearize().await.unwrap();
         }
 
         let dialer = LocalIdentity::for_test(1, NodeId::new(9)).dialer;
-        let result = list(&dialer, None, &format!("http://{own}")).await;
+        let result = list(&dialer, None, &format!("http://{address}")).await;
         node.stop().await;
         result
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn the_only_member_lists_itself() {
+        let listed = list_with_peers_down(&[]).await.unwrap();
+
+        let voters = listed.members.membership.incoming;
+        assert!(voters.iter().any(|id| id.value() == 1));
     }
 
     /// A member must not answer from its own state alone. It may lag behind and not know yet that
     /// the caller is a voter.
     #[tokio::test(flavor = "multi_thread")]
     async fn listing_members_requires_a_quorum() {
-        let members = list_with_peers_down(0).await.unwrap().members;
-        assert!(members.membership.incoming.iter().any(|id| id.value() == 1));
+        let peers = [(2, "127.0.0.1:1"), (3, "127.0.0.1:2")];
 
-        let error = list_with_peers_down(2).await.unwrap_err();
+        let error = list_with_peers_down(&peers).await.unwrap_err();
+
         assert!(error.message().contains("no leader"), "{error}");
     }
 }

@@ -643,8 +643,9 @@ mod tests {
         connection.accept().await;
     }
 
+    /// `reason` matches an error text of hyper and tonic, which an update of either may change.
     #[tokio::test]
-    async fn the_text_of_the_libraries_for_a_dead_peer_is_recognised() {
+    async fn a_dead_peer_is_reported_as_a_closed_connection() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         let peer = tokio::spawn(begin_response(listener));
@@ -656,6 +657,7 @@ mod tests {
 
         peer.abort();
         let status = replies.message().await.unwrap_err();
+
         assert_eq!(reason(&status), "the connection was closed");
     }
 }

@@ -83,47 +83,100 @@ mod tests {
     use super::*;
     use crate::NodeBuilder;
     use crate::driver::EmptyMachine;
+    use crate::handle::RawNode;
     use crate::membership::MemberMetadata;
     use crate::transport::event_queue;
     use crate::transport::tests::take_queued;
 
+    /// The member that checks its removal.
     const ME: NodeId = NodeId::new(9);
+    /// A running voter, whose member list lacks [`ME`].
+    const WITNESS: NodeId = NodeId::new(1);
+    /// A voter that does not reply.
+    const SILENT: NodeId = NodeId::new(2);
 
-    /// Returns whether member 9, with this membership in its log, stops when only member 1 replies.
-    async fn stops(membership: Membership, cluster: u64, url: &str) -> bool {
-        let local = LocalIdentity::for_test(cluster, ME);
-        let context = |urls| MemberMetadata { urls, auto_promote: false }.encode();
-        let contexts = [(1, vec![url.to_owned()]), (2, vec!["http://127.0.0.1:1".to_owned()])];
-        let contexts = contexts.map(|(id, urls)| (NodeId::new(id), context(urls))).into();
-        let members = Members { contexts, ..membership.into() };
+    /// The member [`WITNESS`], which is the only member of its cluster.
+    struct Witness {
+        node: RawNode<EmptyMachine>,
+        url: String,
+        _dir: tempfile::TempDir,
+    }
 
-        let (sink, mut events) = event_queue();
-        check(local, members, sink).await;
-        matches!(take_queued(&mut events)[..], [PeerEvent::Removed(Halted::Removed)])
+    impl Witness {
+        async fn start() -> Self {
+            let dir = tempfile::tempdir().unwrap();
+            let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+            let address = listener.local_addr().unwrap().to_string();
+
+            let builder = NodeBuilder::new(WITNESS.value(), dir.path()).listener(listener);
+            let builder = builder.members([(WITNESS.value(), &address)]);
+            let node = builder.start_machine(EmptyMachine).await.unwrap();
+            node.linearize().await.unwrap();
+
+            Self { node, url: format!("http://{address}"), _dir: dir }
+        }
+
+        /// Runs the check of [`ME`], which belongs to `cluster` and has `membership` in its log.
+        /// Then stops the witness, and returns whether the removal was confirmed.
+        async fn confirms_removal(self, cluster: u64, membership: Membership) -> bool {
+            let context = |url: &str| {
+                MemberMetadata { urls: vec![url.to_owned()], auto_promote: false }.encode()
+            };
+            let contexts = [(WITNESS, context(&self.url)), (SILENT, context("http://127.0.0.1:1"))];
+            let known = Members { contexts: contexts.into(), ..membership.into() };
+
+            let (sink, mut events) = event_queue();
+            check(LocalIdentity::for_test(cluster, ME), known, sink).await;
+            self.node.stop().await;
+
+            matches!(take_queued(&mut events)[..], [PeerEvent::Removed(Halted::Removed)])
+        }
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn one_peer_cannot_confirm_a_removal() {
-        let dir = tempfile::tempdir().unwrap();
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let address = listener.local_addr().unwrap().to_string();
-        let node = NodeBuilder::new(1, dir.path()).members([(1, address.clone())]);
-        let node = node.listener(listener).start_machine(EmptyMachine).await.unwrap();
-        node.linearize().await.unwrap();
+    async fn a_quorum_confirms_a_removal() {
+        let witness = Witness::start().await;
+        let cluster = witness.node.cluster();
 
-        let cluster = node.cluster();
-        let url = format!("http://{address}");
-        let voters = |ids: &[u64]| ids.iter().copied().map(NodeId::new).collect::<BTreeSet<_>>();
-        let of = |ids: &[u64]| Membership::of_voters(voters(ids));
+        let is_confirmed =
+            witness.confirms_removal(cluster, Membership::of_voters([WITNESS])).await;
 
-        assert!(!stops(of(&[1, 2, 9]), cluster, &url).await, "member 2 does not reply");
-        assert!(!stops(of(&[1, 9]), cluster, &url).await, "1 of 2 voters is not a quorum");
-        assert!(stops(of(&[1]), cluster, &url).await);
-        assert!(!stops(of(&[1]), cluster + 1, &url).await, "that is another cluster");
+        assert!(is_confirmed);
+    }
 
-        let leaving = Membership { outgoing: voters(&[1, 9]), ..of(&[1]) };
-        assert!(stops(leaving, cluster, &url).await, "its own log has the removal");
+    #[tokio::test(flavor = "multi_thread")]
+    async fn one_of_several_voters_cannot_confirm_a_removal() {
+        for voters in [vec![WITNESS, SILENT, ME], vec![WITNESS, ME]] {
+            let witness = Witness::start().await;
+            let cluster = witness.node.cluster();
+            let membership = Membership::of_voters(voters.clone());
 
-        node.stop().await;
+            let is_confirmed = witness.confirms_removal(cluster, membership).await;
+
+            assert!(!is_confirmed, "{voters:?}");
+        }
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_member_of_another_cluster_cannot_confirm_a_removal() {
+        let witness = Witness::start().await;
+        let other_cluster = witness.node.cluster() + 1;
+        let membership = Membership::of_voters([WITNESS]);
+
+        let is_confirmed = witness.confirms_removal(other_cluster, membership).await;
+
+        assert!(!is_confirmed);
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn the_incoming_voters_suffice_if_the_own_log_has_the_removal() {
+        let witness = Witness::start().await;
+        let cluster = witness.node.cluster();
+        let outgoing = BTreeSet::from([WITNESS, ME]);
+        let leaving = Membership { outgoing, ..Membership::of_voters([WITNESS]) };
+
+        let is_confirmed = witness.confirms_removal(cluster, leaving).await;
+
+        assert!(is_confirmed);
     }
 }

@@ -113,38 +113,51 @@ mod tests {
 
     const ME: NodeId = NodeId::new(1);
 
+    /// Returns the URLs at which `local` seeks a peer that the membership lists at `listed_url`.
+    fn candidates(local: &LocalIdentity, listed_url: &str) -> Vec<String> {
+        let peer = PeerState::default();
+        peer.urls.lock().push(listed_url.to_owned());
+
+        let search = Search { local, peers: &Peers::default(), peer: &peer };
+        Vec::from_iter(search.candidates())
+    }
+
+    /// Returns whether a member of `cluster` finds its peer `sought` at `url`.
+    async fn finds(cluster: u64, sought: u64, url: &str) -> bool {
+        let local = LocalIdentity::for_test(cluster, ME);
+        let peer = PeerState { id: NodeId::new(sought), ..PeerState::default() };
+
+        let search = Search { local: &local, peers: &Peers::default(), peer: &peer };
+        search.is_peer_at(url).await
+    }
+
     #[test]
     fn a_peer_that_is_listed_with_tls_is_not_sought_in_clear_text() {
         let mut local = LocalIdentity::for_test(1, ME);
         let configured = |url: &str| Peer { id: NodeId::new(9), urls: vec![url.to_owned()] };
         local.dialer.configured_peers = ["http://a:1", "https://b:1"].map(configured).into();
 
-        for (listed, expected) in
-            [("http://old:1", "http://a:1,https://b:1"), ("https://old:1", "https://b:1")]
-        {
-            let peer = PeerState::default();
-            peer.urls.lock().push(listed.to_owned());
-
-            let search = Search { local: &local, peers: &Peers::default(), peer: &peer };
-            assert_eq!(Vec::from_iter(search.candidates()).join(","), expected);
-        }
+        assert_eq!(candidates(&local, "http://old:1"), ["http://a:1", "https://b:1"]);
+        assert_eq!(candidates(&local, "https://old:1"), ["https://b:1"]);
     }
 
     #[tokio::test(flavor = "multi_thread")]
     async fn only_the_sought_member_of_the_own_cluster_is_found() {
+        const RUNNING: u64 = 2;
+        const ABSENT: u64 = 3;
+
         let dir = tempfile::tempdir().unwrap();
         let address = quorate_harness::ports::free_address();
-        let builder = NodeBuilder::new(2, dir.path()).members([(2, &address)]);
+        let builder = NodeBuilder::new(RUNNING, dir.path()).members([(RUNNING, &address)]);
         let node = builder.start_machine(EmptyMachine).await.unwrap();
-        let own = node.cluster();
+        let url = format!("http://{address}");
+        let own_cluster = node.cluster();
+        let other_cluster = !own_cluster;
 
-        for (cluster, member, is_found) in [(own, 2, true), (own, 3, false), (!own, 2, false)] {
-            let local = LocalIdentity::for_test(cluster, ME);
-            let peer = PeerState { id: NodeId::new(member), ..PeerState::default() };
+        assert!(finds(own_cluster, RUNNING, &url).await);
+        assert!(!finds(own_cluster, ABSENT, &url).await);
+        assert!(!finds(other_cluster, RUNNING, &url).await);
 
-            let search = Search { local: &local, peers: &Peers::default(), peer: &peer };
-            assert_eq!(search.is_peer_at(&format!("http://{address}")).await, is_found);
-        }
         node.stop().await;
     }
 }

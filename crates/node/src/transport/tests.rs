@@ -1,4 +1,4 @@
-//! Tests of the transport over a link that stalls partway through a large append.
+//! Tests of the transport over real sockets, and the helpers that its unit tests share.
 
 mod callers;
 mod certificates;
@@ -21,7 +21,7 @@ const ME: NodeId = NodeId::new(1);
 const PEER: NodeId = NodeId::new(2);
 const TIMEOUTS: Timeouts = Timeouts { silence_max: Duration::from_secs(30) };
 
-/// Bytes that the link carries on each connection before it stops.
+/// The number of bytes that the proxy forwards on each connection before it stalls.
 const LINK_BYTES_MAX: u64 = 256 * 1024;
 
 /// A running transport, with the events that it reports and the address at which it listens.
@@ -46,6 +46,7 @@ fn dialer(timeouts: Timeouts, tls: Option<&Tls>) -> Dialer {
     dialer
 }
 
+/// Starts a transport with the history `0xa`, which admits `ME` and `PEER`.
 fn start_dialling(member: NodeId, dialer: Dialer) -> Started {
     let listener = StdListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
@@ -68,7 +69,7 @@ fn start_dialling(member: NodeId, dialer: Dialer) -> Started {
 
 /// Starts a proxy to `target`. Each connection forwards [`LINK_BYTES_MAX`] bytes and then stalls
 /// without closing.
-async fn stopping_link(target: SocketAddr) -> SocketAddr {
+async fn stalling_proxy(target: SocketAddr) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
 
@@ -106,41 +107,47 @@ async fn wait_for(events: &mut Events, fits: impl Fn(&PeerEvent) -> bool) {
         }
     };
 
-    tokio::time::timeout(TIMEOUTS.silence_max, wait).await.expect("it happens");
+    tokio::time::timeout(TIMEOUTS.silence_max, wait).await.expect("the event arrives");
 }
 
-#[tokio::test]
-async fn a_heartbeat_does_not_wait_for_entries_on_a_slow_link() {
-    let Started { mut transport, mut events, .. } = start(ME);
-    let Started { transport: _peer, events: mut peer_events, address } = start(PEER);
-    let url = format!("http://{}", stopping_link(address).await);
-    transport.connect_to(&BTreeMap::from([(PEER, Some(vec![url]))]));
-    wait_for(&mut events, |event| matches!(event, PeerEvent::Connected(PEER, _))).await;
+/// Returns a message from `ME` to `PEER`.
+fn message(body: Body) -> PeerMessage {
+    PeerMessage { from: ME, to: PEER, term: Term::new(1), history: HistoryId::EMPTY, body }
+}
 
+/// Returns an append of one command with 1 MiB, which exceeds [`LINK_BYTES_MAX`].
+fn large_append() -> PeerMessage {
     let mut builder = BlockBuilder::new();
     builder.push(EntryKind::Command, 1, 1, &vec![7; 1 << 20]);
     let blocks = vec![builder.finish(Index::new(1), Term::new(1))];
-    let append = Append { previous: EntryId::ZERO, blocks, commit_index: Index::ZERO };
-    let heartbeat = RaftMessage::Heartbeat {
+    message(Body::Append(Append { previous: EntryId::ZERO, blocks, commit_index: Index::ZERO }))
+}
+
+fn heartbeat() -> PeerMessage {
+    message(Body::Raft(RaftMessage::Heartbeat {
         commit_index: Index::ZERO,
         acknowledged: EntryId::ZERO,
         round: 1,
         sent_at: Instant::default(),
-    };
+    }))
+}
 
-    for body in [Body::Append(append), Body::Raft(heartbeat)] {
-        transport.send(PeerMessage {
-            from: ME,
-            to: PEER,
-            term: Term::new(1),
-            history: HistoryId::EMPTY,
-            body,
-        });
-    }
+fn is_heartbeat(event: &PeerEvent) -> bool {
+    let PeerEvent::Message(message) = event else { return false };
+    matches!(message.body, Body::Raft(RaftMessage::Heartbeat { .. }))
+}
 
-    let is_heartbeat = |event: &PeerEvent| {
-        let PeerEvent::Message(message) = event else { return false };
-        matches!(message.body, Body::Raft(RaftMessage::Heartbeat { .. }))
-    };
-    wait_for(&mut peer_events, is_heartbeat).await;
+#[tokio::test]
+async fn a_heartbeat_does_not_wait_for_entries_on_a_slow_link() {
+    let mut own = start(ME);
+    let mut peer = start(PEER);
+    let url = format!("http://{}", stalling_proxy(peer.address).await);
+    own.transport.connect_to(&BTreeMap::from([(PEER, Some(vec![url]))]));
+    wait_for(&mut own.events, |event| matches!(event, PeerEvent::Connected(PEER, _))).await;
+
+    // The append stalls its connection forever.
+    own.transport.send(large_append());
+    own.transport.send(heartbeat());
+
+    wait_for(&mut peer.events, is_heartbeat).await;
 }

@@ -294,7 +294,7 @@ mod tests {
     use quorate_raft::{EntryId, Index, Instant, Membership, Message, Term};
     use quorate_replica::{Body, HistoryId, Members, PeerMessage};
     use quorate_wire::{Outgoing, encode};
-    use tonic::transport::Endpoint;
+    use tonic::transport::{Channel, Endpoint};
 
     use super::*;
     use crate::transport::services::raft_client::RaftClient;
@@ -327,6 +327,12 @@ mod tests {
         MembersView { current: applied.clone(), applied, leader }
     }
 
+    /// Encodes a message from `PEER` to `ME`.
+    fn frame(body: Body) -> Outgoing {
+        let term = Term::new(1);
+        encode(PeerMessage { from: PEER, to: ME, term, history: HistoryId::EMPTY, body })
+    }
+
     fn heartbeat(round: u64) -> AppendEntriesRequest {
         let body = Body::Raft(Message::Heartbeat {
             commit_index: Index::new(1),
@@ -334,89 +340,33 @@ mod tests {
             round,
             sent_at: Instant::default(),
         });
-        let message =
-            PeerMessage { from: PEER, to: ME, term: Term::new(1), history: HistoryId::EMPTY, body };
-        let Outgoing::Append(frame) = encode(message) else { panic!("a leader sends heartbeats") };
+        let Outgoing::Append(frame) = frame(body) else { panic!("a leader sends heartbeats") };
         frame
     }
 
-    #[tokio::test]
-    async fn a_damaged_frame_ends_its_stream_and_never_reaches_the_replica() {
-        let Started { transport: _transport, mut events, address } = start(ME);
-        let url = format!("http://{address}");
-
-        let damaged = AppendEntriesRequest { term: 3, ..heartbeat(2) };
-        let frames = Frames(vec![heartbeat(1), damaged, heartbeat(3)].into_iter());
-        let mut request = Request::new(frames);
-        identity::introduce(&mut request, &local(PEER), ME);
-
-        let channel = Endpoint::from_shared(url).unwrap().connect().await.unwrap();
-        let mut client = RaftClient::new(channel);
-        let mut answers = client.append_entries(request).await.unwrap().into_inner();
-        let ended = tokio::time::timeout(TIMEOUT, answers.message()).await;
-        assert!(ended.expect("the stream ends").expect("it ends cleanly").is_none());
-
-        let events = take_queued(&mut events);
-        let [PeerEvent::Message(message), PeerEvent::Disconnected(PEER)] = &events[..] else {
-            panic!("expected one message and a disconnect, got {} events", events.len());
-        };
-        let Body::Raft(Message::Heartbeat { round, .. }) = message.body else {
-            panic!("a heartbeat was sent: {message:?}");
-        };
-        assert_eq!(round, 1);
-    }
-
-    #[tokio::test]
-    async fn an_unconfirmed_caller_only_leads_and_is_expelled_by_the_next_list() {
-        let Started { transport, mut events, address } = start_with(ME, SHORT);
-        transport.admit([(ME, Vec::new())].into());
-        let channel = Endpoint::from_shared(format!("http://{address}")).unwrap().connect_lazy();
-
+    fn snapshot_request() -> ForwardRequest {
         let body = Body::SnapshotRequest {
             last_included: EntryId::ZERO,
             delta: 0,
             offset: 0,
             accepts_damage: false,
         };
-        let message =
-            PeerMessage { from: PEER, to: ME, term: Term::new(1), history: HistoryId::EMPTY, body };
-        let Outgoing::Forward(download) = encode(message) else { panic!("a follower sends it") };
-
-        let caller = async {
-            let mut forward = Request::new(Frames(vec![download].into_iter()));
-            let mut append = Request::new(Frames(vec![heartbeat(1)].into_iter()));
-            identity::introduce(&mut forward, &local(PEER), ME);
-            identity::introduce(&mut append, &local(PEER), ME);
-
-            let mut client = RaftClient::new(channel);
-            let mut forward = client.forward(forward).await.unwrap().into_inner();
-            let mut append = client.append_entries(append).await.unwrap().into_inner();
-            assert!(forward.message().await.unwrap().is_none());
-            assert!(append.message().await.unwrap().is_none());
-        };
-
-        // This driver confirms no read until it has received the heartbeat.
-        let driver = async {
-            let mut has_quorum = false;
-            while let Some(event) = events.recv().await {
-                if let PeerEvent::Message(message) = event {
-                    assert!(matches!(message.body, Body::Raft(Message::Heartbeat { .. })));
-                    has_quorum = true;
-                } else if let PeerEvent::Members(waiter) = event {
-                    waiter.send(view(None)).ok();
-                } else if has_quorum && let PeerEvent::Read(waiter) = event {
-                    waiter.send(Ok(())).ok();
-                }
-            }
-        };
-
-        tokio::select! {
-            () = caller => {}
-            _ = tokio::time::timeout(TIMEOUT, driver) => panic!("the streams did not end"),
-        }
+        let Outgoing::Forward(frame) = frame(body) else { panic!("a follower sends it") };
+        frame
     }
 
-    /// Opens a stream as `PEER`.
+    fn client(address: SocketAddr) -> RaftClient<Channel> {
+        RaftClient::new(Endpoint::from_shared(format!("http://{address}")).unwrap().connect_lazy())
+    }
+
+    /// Returns the request for a stream from `caller` to `ME`, which stays open after `frames`.
+    fn request<T>(caller: &LocalIdentity, frames: Vec<T>) -> Request<Frames<T>> {
+        let mut request = Request::new(Frames(frames.into_iter()));
+        identity::introduce(&mut request, caller, ME);
+        request
+    }
+
+    /// Opens a leader's stream as `PEER`, and sends one heartbeat.
     async fn open(address: SocketAddr) -> Result<Streaming<AppendEntriesResponse>, Status> {
         open_as(&local(PEER), address).await
     }
@@ -425,22 +375,88 @@ mod tests {
         caller: &LocalIdentity,
         address: SocketAddr,
     ) -> Result<Streaming<AppendEntriesResponse>, Status> {
-        let mut request = Request::new(Frames(vec![heartbeat(1)].into_iter()));
-        identity::introduce(&mut request, caller, ME);
-        let channel = Endpoint::from_shared(format!("http://{address}")).unwrap().connect_lazy();
-        Ok(RaftClient::new(channel).append_entries(request).await?.into_inner())
+        let response = client(address).append_entries(request(caller, vec![heartbeat(1)])).await?;
+        Ok(response.into_inner())
+    }
+
+    /// Asserts that the receiver ends a stream, without a reply or an error.
+    async fn assert_ends<T>(mut replies: Streaming<T>) {
+        let next = tokio::time::timeout(TIMEOUT, replies.message()).await;
+        assert!(next.expect("the stream ends").expect("it ends cleanly").is_none());
+    }
+
+    /// Acts as a driver that confirms reads only after a heartbeat, and whose member list lacks the
+    /// caller. Panics if it receives any other message.
+    async fn follow_caller(mut events: Events) -> Infallible {
+        let mut has_leader = false;
+        loop {
+            let event = events.recv().await.expect("the transport runs");
+            if let PeerEvent::Message(message) = event {
+                assert!(matches!(message.body, Body::Raft(Message::Heartbeat { .. })));
+                has_leader = true;
+            } else if let PeerEvent::Members(waiter) = event {
+                waiter.send(view(None)).ok();
+            } else if has_leader && let PeerEvent::Read(waiter) = event {
+                waiter.send(Ok(())).ok();
+            }
+        }
     }
 
     /// Acts as a driver that hears from `leader`, but whose reads never complete.
     async fn apply_slowly(mut events: Events, leader: Option<NodeId>) -> Infallible {
-        let mut reads = Vec::new();
+        let mut has_rejected_read = false;
+        let mut waiting_reads = Vec::new();
         loop {
             let event = events.recv().await.expect("the transport runs");
             if let PeerEvent::Members(waiter) = event {
                 waiter.send(view(leader)).ok();
             } else if let PeerEvent::Read(waiter) = event {
-                // Reject the first read, as an overloaded member does.
-                reads.push((!reads.is_empty()).then_some(waiter));
+                // Drop the first read, as an overloaded member would reject it.
+                waiting_reads.extend(has_rejected_read.then_some(waiter));
+                has_rejected_read = true;
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn a_damaged_frame_ends_its_stream_and_never_reaches_the_replica() {
+        let Started { transport: _transport, mut events, address } = start(ME);
+        // The changed term no longer matches the frame's checksum.
+        let damaged = AppendEntriesRequest { term: 3, ..heartbeat(2) };
+        let frames = vec![heartbeat(1), damaged, heartbeat(3)];
+
+        let response = client(address).append_entries(request(&local(PEER), frames)).await;
+        assert_ends(response.unwrap().into_inner()).await;
+
+        // Only the heartbeat before the damaged frame has arrived.
+        let events = take_queued(&mut events);
+        let [PeerEvent::Message(message), PeerEvent::Disconnected(PEER)] = &events[..] else {
+            panic!("expected one message and a disconnect, got {} events", events.len());
+        };
+        assert!(matches!(message.body, Body::Raft(Message::Heartbeat { round: 1, .. })));
+    }
+
+    #[tokio::test]
+    async fn an_unconfirmed_caller_only_leads_and_is_expelled_by_the_next_list() {
+        // The receiver neither lists the caller nor has a leader, so the caller is unconfirmed.
+        let Started { transport, events, address } = start_with(ME, SHORT);
+        transport.admit([(ME, Vec::new())].into());
+
+        let caller = async {
+            let mut client = client(address);
+            let forward = client.forward(request(&local(PEER), vec![snapshot_request()])).await;
+            let append = client.append_entries(request(&local(PEER), vec![heartbeat(1)])).await;
+
+            // The heartbeat makes a member list available, which ends both streams.
+            assert_ends(forward.unwrap().into_inner()).await;
+            assert_ends(append.unwrap().into_inner()).await;
+        };
+
+        // The driver panics if the request for a snapshot reaches it.
+        tokio::select! {
+            () = caller => {}
+            _ = tokio::time::timeout(TIMEOUT, follow_caller(events)) => {
+                panic!("the streams did not end")
             }
         }
     }
@@ -448,26 +464,28 @@ mod tests {
     #[tokio::test]
     async fn a_slow_apply_admits_no_non_member_while_any_member_has_another_leader() {
         const OTHER: NodeId = NodeId::new(3);
-        for (own, others, is_admitted) in [
+        const TIMEOUTS: Timeouts = Timeouts { silence_max: Duration::from_millis(400) };
+
+        // The leader that `ME` hears, the leader that `OTHER` hears, and the verdict on `PEER`.
+        for (own_leader, other_leader, is_admitted) in [
             (Some(ME), None, false),
             (Some(OTHER), None, false),
             (None, Some(OTHER), false),
             (None, Some(PEER), true),
             (None, None, true),
         ] {
-            let timeouts = Timeouts { silence_max: Duration::from_millis(400) };
-            let Started { transport, events, address } = start_with(ME, timeouts);
-            let Started { transport: _other, events: other_events, address: other } =
-                start_with(OTHER, SHORT);
-            transport.admit([(ME, Vec::new()), (OTHER, vec![format!("http://{other}")])].into());
+            let own = start_with(ME, TIMEOUTS);
+            let other = start_with(OTHER, SHORT);
+            let other_urls = vec![format!("http://{}", other.address)];
+            own.transport.admit([(ME, Vec::new()), (OTHER, other_urls)].into());
 
-            tokio::select! {
-                opened = open(address) => {
-                    assert_eq!(opened.is_ok(), is_admitted, "{own:?} {others:?}");
-                }
-                never = apply_slowly(events, own) => match never {},
-                never = apply_slowly(other_events, others) => match never {},
-            }
+            let opened = tokio::select! {
+                opened = open(own.address) => opened,
+                never = apply_slowly(own.events, own_leader) => match never {},
+                never = apply_slowly(other.events, other_leader) => match never {},
+            };
+
+            assert_eq!(opened.is_ok(), is_admitted, "{own_leader:?} {other_leader:?}");
         }
     }
 
@@ -479,6 +497,7 @@ mod tests {
         caller.publish_history(history);
 
         let error = open_as(&caller, address).await.unwrap_err();
+
         let both = "2 has history 000000000000000b, but member 1 has history 000000000000000a";
         assert!(error.message().contains(both), "{error}");
         assert!(error.message().contains("different bootstraps or restores"), "{error}");
@@ -488,15 +507,15 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_streams_of_a_removed_member_end() {
+    async fn a_removed_member_loses_its_stream_and_cannot_open_another() {
         let Started { transport, address, .. } = start_with(ME, SHORT);
-        let mut answers = open(address).await.unwrap();
+        let replies = open(address).await.unwrap();
 
         transport.reject(Removed { ids: [PEER].into(), members: [ME.value()].into() });
-        let ended = tokio::time::timeout(TIMEOUT, answers.message()).await;
-        assert!(ended.expect("the stream ends").unwrap().is_none());
 
-        assert!(identity::is_removal(&open(address).await.unwrap_err()));
+        assert_ends(replies).await;
+        let rejection = open(address).await.unwrap_err();
+        assert!(identity::is_removal(&rejection));
     }
 
     /// In clear text, any caller can open a stream in a peer's name and receive its replies. The
@@ -504,8 +523,10 @@ mod tests {
     #[tokio::test]
     async fn a_stream_ends_when_another_one_gets_the_replies() {
         let Started { transport: _transport, address, .. } = start(ME);
-        let mut opened = [open(address).await.unwrap(), open(address).await.unwrap()];
-        let ended = tokio::time::timeout(TIMEOUT, opened[0].message()).await;
-        assert!(ended.expect("the first stream ends").expect("it ends cleanly").is_none());
+        let first = open(address).await.unwrap();
+
+        let _second = open(address).await.unwrap();
+
+        assert_ends(first).await;
     }
 }

@@ -1,4 +1,4 @@
-//! The effect of each kind of caller on a member that no other voter protects.
+//! The effect of each kind of caller on a member that is the only voter of its cluster.
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -49,7 +49,7 @@ enum After {
     Nothing,
     RemovalOfCaller,
     Restore,
-    /// The import of a single etcd, which had removed this member.
+    /// The import of a single etcd, whose cluster had removed the member with this id.
     Import(NodeId),
     ForcedCluster,
 }
@@ -61,83 +61,130 @@ enum Certificate {
     Missing,
 }
 
+/// The effect that a call has if the receiver trusts its caller.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Effect {
+    None,
+    /// The call shows that the cluster exists elsewhere, so the receiver must stop.
+    Contradiction,
+}
+
+const CASES: [(Caller, After, Effect); 14] = [
+    // These are the first bytes of HTTP/2 and of a TLS handshake.
+    (Caller::Bytes(b"PRI"), After::Nothing, Effect::None),
+    (Caller::Bytes(b"\x16\x03\x01"), After::Nothing, Effect::None),
+    (Caller::EtcdOfAnotherCluster, After::Nothing, Effect::None),
+    (Caller::EtcdOfThisCluster, After::Nothing, Effect::Contradiction),
+    (Caller::EtcdOfThisCluster, After::Restore, Effect::None),
+    (Caller::EtcdOfThisCluster, After::Import(PEER), Effect::None),
+    (Caller::EtcdOfThisCluster, After::Import(NodeId::new(3)), Effect::Contradiction),
+    (Caller::OtherHistory, After::Nothing, Effect::Contradiction),
+    (Caller::OtherClusterId, After::Nothing, Effect::Contradiction),
+    (Caller::EarlierRelease, After::Nothing, Effect::None),
+    // No quorum confirms this caller, so it does not prove that the receiver is an old copy.
+    (Caller::SameHistory, After::Nothing, Effect::None),
+    (Caller::SameHistory, After::RemovalOfCaller, Effect::None),
+    (Caller::SameHistory, After::Restore, Effect::None),
+    (Caller::SameHistory, After::ForcedCluster, Effect::None),
+];
+
+/// The state of the receiver after a call.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Outcome {
+    Serves,
+    /// The member has stopped, but serves the same history after a restart.
+    StopsOnce,
+    /// The member has stored the contradiction, and starts again only as a forced new cluster.
+    StopsForGood,
+}
+
 #[tokio::test(flavor = "multi_thread")]
-async fn only_a_contradiction_stops_the_only_voter_and_only_a_certificate_makes_that_last() {
-    let table = [
-        (Caller::Bytes(b"PRI"), After::Nothing, false),
-        (Caller::Bytes(b"\x16\x03\x01"), After::Nothing, false),
-        (Caller::EtcdOfAnotherCluster, After::Nothing, false),
-        (Caller::EtcdOfThisCluster, After::Nothing, true),
-        (Caller::EtcdOfThisCluster, After::Restore, false),
-        (Caller::EtcdOfThisCluster, After::Import(PEER), false),
-        (Caller::EtcdOfThisCluster, After::Import(NodeId::new(3)), true),
-        (Caller::OtherHistory, After::Nothing, true),
-        (Caller::OtherClusterId, After::Nothing, true),
-        (Caller::EarlierRelease, After::Nothing, false),
-        // No quorum confirms this caller, so it proves no old copy.
-        (Caller::SameHistory, After::Nothing, false),
-        (Caller::SameHistory, After::RemovalOfCaller, false),
-        (Caller::SameHistory, After::Restore, false),
-        (Caller::SameHistory, After::ForcedCluster, false),
-    ];
+async fn a_contradiction_in_clear_text_stops_the_only_voter_until_its_restart() {
+    check_cases(Certificate::NotRequired, Outcome::StopsOnce).await;
+}
 
-    for (caller, after, contradicts) in table {
-        for certificate in [Certificate::NotRequired, Certificate::Presented, Certificate::Missing]
-        {
-            let case = format!("{caller:?} after {after:?}, certificate {certificate:?}");
-            let host = Host::new(certificate);
-            let founder = serve(host.builder()).await;
-            let cluster = founder.cluster();
-            let history = founder.history_id().unwrap();
-            let node = host.advance(founder, after).await;
-            let served_history = node.history_id();
-            let files_before = host.file_names();
+#[tokio::test(flavor = "multi_thread")]
+async fn a_contradiction_with_a_certificate_stops_the_only_voter_for_good() {
+    check_cases(Certificate::Presented, Outcome::StopsForGood).await;
+}
 
-            // The driver learns of a call before its rejection, so the read comes after its effect.
-            host.call(caller, cluster, history).await;
-            let has_stopped = timeout(TIMEOUT, node.linearize()).await.unwrap().is_err();
-            assert_eq!(has_stopped, contradicts && certificate != Certificate::Missing, "{case}");
+#[tokio::test(flavor = "multi_thread")]
+async fn a_caller_without_the_required_certificate_never_stops_the_only_voter() {
+    check_cases(Certificate::Missing, Outcome::Serves).await;
+}
 
-            let is_stored = host.file_names() != files_before;
-            assert_eq!(is_stored, has_stopped && certificate == Certificate::Presented, "{case}");
+/// Checks that each contradiction has the given outcome, and that no other call has any effect.
+async fn check_cases(certificate: Certificate, after_contradiction: Outcome) {
+    for (caller, after, effect) in CASES {
+        let expected = match effect {
+            Effect::None => Outcome::Serves,
+            Effect::Contradiction => after_contradiction,
+        };
+        check_call(&Host::new(certificate), caller, after, expected).await;
+    }
+}
 
-            node.stop().await;
-            if is_stored {
-                let refusal = host.builder().start_machine(EmptyMachine).await.expect_err(&case);
-                assert!(
-                    matches!(refusal, StartError::Open(OpenError::Superseded { .. })),
-                    "{case}"
-                );
-                serve(host.builder().force_new_cluster().accept_data_loss()).await.stop().await;
-            } else if has_stopped {
-                let node = serve(host.builder()).await;
-                assert_eq!(node.history_id(), served_history, "{case}");
-                node.stop().await;
-            }
+async fn check_call(host: &Host, caller: Caller, after: After, expected: Outcome) {
+    let case = format!("{caller:?} after {after:?}");
+    let founder = serve(host.builder()).await;
+    let cluster = founder.cluster();
+    let history = founder.history_id().unwrap();
+    let node = host.advance(founder, after).await;
+    let served_history = node.history_id();
+    let files_before = host.file_names();
+
+    // The driver learns of a call before the caller is rejected, so the read sees its effect.
+    host.call(caller, cluster, history).await;
+    let serves = timeout(TIMEOUT, node.linearize()).await.unwrap().is_ok();
+    let has_new_files = host.file_names() != files_before;
+    node.stop().await;
+
+    assert_eq!(serves, expected == Outcome::Serves, "{case}");
+    assert_eq!(has_new_files, expected == Outcome::StopsForGood, "{case}");
+
+    match expected {
+        Outcome::Serves => {}
+        Outcome::StopsOnce => {
+            let restarted = serve(host.builder()).await;
+            assert_eq!(restarted.history_id(), served_history, "{case}");
+            restarted.stop().await;
+        }
+        Outcome::StopsForGood => {
+            let refusal = host.builder().start_machine(EmptyMachine).await.expect_err(&case);
+            assert!(matches!(refusal, StartError::Open(OpenError::Superseded { .. })), "{case}");
+
+            let forced = serve(host.builder().force_new_cluster().accept_data_loss()).await;
+            forced.stop().await;
         }
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn only_a_caller_with_a_certificate_binds_the_later_starts_of_an_empty_founder() {
+    const ANY_HISTORY: u64 = 7;
+
     for certificate in [Certificate::NotRequired, Certificate::Presented] {
         // This member cannot found its cluster before the call, because a founder is missing.
         let host = Host::new(certificate);
         let builder = host.builder().members([(3, "127.0.0.1:2")]);
         let node = builder.start_machine(EmptyMachine).await.unwrap();
+        let caller_urls = vec![host.url(CALLER_ADDRESS)];
 
-        host.call(Caller::OtherClusterId, node.cluster(), 7).await;
-        let urls = vec![host.url(CALLER_ADDRESS)];
+        host.call(Caller::OtherClusterId, node.cluster(), ANY_HISTORY).await;
         let halted = timeout(TIMEOUT, node.stopped()).await.unwrap();
-        assert_eq!(halted, Halted::MustRejoin { urls: urls.clone() });
 
-        let stored = if certificate == Certificate::Presented { urls } else { Vec::new() };
+        assert_eq!(halted, Halted::MustRejoin { urls: caller_urls.clone() });
+
+        // The next start joins the cluster through the stored contacts.
         let disk = RealDisk::at(host.data_dir()).unwrap();
-        assert_eq!(FirstStart::read(&disk).unwrap().unwrap().contacts, stored);
+        let contacts = FirstStart::read(&disk).unwrap().unwrap().contacts;
+        let expected = if certificate == Certificate::Presented { caller_urls } else { Vec::new() };
+        assert_eq!(contacts, expected);
     }
 }
 
-/// A member without a leader usually admits an unknown caller, which may be its leader.
+/// A member without a leader usually admits an unknown caller, which may be its leader. An only
+/// voter needs no other leader, so it rejects that caller even before its own election.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_unknown_caller_does_not_lead_an_only_voter_that_starts() {
     let host = Host::new(Certificate::NotRequired);
@@ -147,10 +194,12 @@ async fn an_unknown_caller_does_not_lead_an_only_voter_that_starts() {
 
     let node = host.builder().start_machine(EmptyMachine).await.unwrap();
     let refusal = host.call_as_member(node.cluster(), history).await.unwrap_err();
+
     assert!(refusal.message().contains("is not a member"), "{refusal}");
     node.stop().await;
 }
 
+/// Starts a member, and waits until it serves reads.
 async fn serve(builder: NodeBuilder) -> RawNode<EmptyMachine> {
     let node = builder.start_machine(EmptyMachine).await.unwrap();
     timeout(TIMEOUT, node.linearize()).await.unwrap().unwrap();
