@@ -103,7 +103,7 @@ pub(crate) struct SharedStatus {
     last_index: AtomicU64,
     /// The position of the member kind in [`MEMBER_KINDS`], combined with [`AWAITS_VOTE`]. Both
     /// share one atomic. Otherwise a reader could see a new voter without the flag, and assume that
-    /// its vote already counts.
+    /// its vote is already valid.
     member_kind: AtomicU8,
     disk_full: AtomicBool,
     rejects_writes: AtomicBool,

@@ -186,7 +186,7 @@ impl<M: Machine> Driver<M> {
     }
 
     fn count_rejected_promotion(&self, error: &ChangeError) {
-        // Do not count this error, because the caller retries until the leader is ready.
+        // Omit this error from the metrics, because the caller retries until the leader is ready.
         if error.kind == ChangeErrorKind::NotLeader {
             return;
         }

@@ -131,7 +131,7 @@ impl Timelines {
         if self.term != term {
             self.term = term;
             // Return the uncommitted writes to the first stage. They must be sent again, so the
-            // time until then counts as waiting for a leader.
+            // time until then is spent waiting for a leader.
             self.writes.passed[Stage::Leader as usize] = self.writes.passed[Stage::Log as usize];
         }
 

@@ -225,7 +225,7 @@ mod tests {
         let metrics = NodeMetrics::default();
         let mut last = None;
 
-        // Each step has the known leader, and the number of changes so far.
+        // Each step has the known leader, and the expected total of changes.
         let steps = [(None, 0), (Some(1), 1), (Some(1), 1), (None, 1), (Some(1), 1), (Some(2), 2)];
         for (leader, changes) in steps {
             metrics.on_leader(&mut last, leader.map(NodeId::new));

@@ -441,8 +441,8 @@ impl Gate {
 }
 
 /// Returns whether one of the `leaders` may be another member than the caller, which claims to be
-/// `from`. If `from` is `known`, a leader with that id counts as another member. The caller has
-/// then failed that member's certificate check, so it is not that member.
+/// `from`. If `from` is `known`, a leader with that id is another member too. The caller has then
+/// failed that member's certificate check, so it is not that member.
 fn has_other_leader(leaders: &BTreeSet<NodeId>, from: NodeId, known: &PeerUrls) -> bool {
     leaders.iter().any(|leader| *leader != from || known.contains_key(leader))
 }
