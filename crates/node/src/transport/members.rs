@@ -1,5 +1,6 @@
 //! The peer RPCs that list the members, compare survivors, and forward membership changes.
 
+#[cfg(feature = "testing")]
 use std::sync::Arc;
 use std::time::Duration;
 
