@@ -11,6 +11,7 @@ use quorate_proto::etcdserverpb::{
 };
 
 use crate::Error;
+pub use crate::limits::TXN_DEPTH_MAX;
 use crate::ops::range::sorting;
 
 /// The request limits of a member.
@@ -26,11 +27,6 @@ impl Default for Limits {
         Self { txn_ops_max: 128 }
     }
 }
-
-/// The maximum nesting depth of transactions. The protobuf decoder accepts 100 levels of messages,
-/// and each nested transaction uses two levels. The reply is nested as deeply as the request. It
-/// must stay decodable, because members cache it in encoded form.
-pub const TXN_DEPTH_MAX: usize = 32;
 
 /// Checks a range request.
 ///

@@ -1,10 +1,12 @@
-//! Request errors. Their texts and codes are in the table of [`ErrorKind`].
+//! The errors of requests and of restores.
+//!
+//! The texts and codes of the request errors are in the table of [`ErrorKind`].
+
+use std::io;
 
 use quorate_proto::{Code, ErrorKind};
 
-use crate::check::TXN_DEPTH_MAX;
-use crate::ops::txn::REPEATED_PAIRS_MAX;
-use crate::ops::work::TXN_STEPS_MAX;
+use crate::limits::{REPEATED_PAIRS_MAX, TXN_DEPTH_MAX, TXN_STEPS_MAX};
 
 /// The reason for rejecting a request. A rejected request changes nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -126,9 +128,57 @@ impl Error {
     }
 }
 
-impl From<Error> for std::io::Error {
+impl From<Error> for io::Error {
     fn from(error: Error) -> Self {
         Self::other(error)
+    }
+}
+
+/// The reason for rejecting a snapshot. The store is left unchanged.
+#[derive(Debug, thiserror::Error)]
+pub enum RestoreError {
+    /// The input ends too early.
+    #[error("the snapshot is truncated: it ends at byte {at}, before its end marker")]
+    Truncated {
+        /// The length of the input, in bytes.
+        at: u64,
+    },
+    /// The snapshot contains an invalid value or is out of order.
+    #[error("the snapshot is damaged: before byte {at}, {what}")]
+    Damaged {
+        /// The offset at which the damage was detected.
+        at: u64,
+        /// A description of the damage.
+        what: &'static str,
+    },
+    /// The deltas are valid, but are not parts of one history.
+    #[error("the deltas of the snapshot do not match: {0}")]
+    Mismatch(&'static str),
+    /// Another version of quorate wrote the snapshot.
+    #[error("snapshot format {found} is unknown; use the version that wrote it")]
+    Incompatible {
+        /// The format version of the snapshot.
+        found: u32,
+    },
+    /// The input does not start with the magic bytes.
+    #[error("the data is not a store snapshot")]
+    NoSnapshot,
+    /// The bytes could not be read.
+    #[error("cannot read the snapshot: {0}")]
+    Read(#[from] io::Error),
+}
+
+impl From<RestoreError> for io::Error {
+    /// Maps format errors to [`io::ErrorKind::InvalidData`].
+    fn from(error: RestoreError) -> Self {
+        match error {
+            RestoreError::Read(error) => error,
+            RestoreError::Truncated { .. }
+            | RestoreError::Damaged { .. }
+            | RestoreError::Mismatch(_)
+            | RestoreError::Incompatible { .. }
+            | RestoreError::NoSnapshot => Self::new(io::ErrorKind::InvalidData, error),
+        }
     }
 }
 

@@ -1,17 +1,9 @@
-//! The running hash of all applied changes, and the hash of the readable content.
+//! The running hash of all applied changes.
 //!
 //! Members compare the running hash at the same log index to detect divergence. It is chained, so
-//! it also covers the order of changes. Neither hash is cryptographic.
-
-use std::ops::ControlFlow;
+//! it also covers the order of changes. It is not cryptographic.
 
 use quorate_codec::fold;
-
-use crate::Error;
-use crate::mvcc::leaf::{HistoryVisitor, Revisions};
-use crate::mvcc::version::Version;
-use crate::mvcc::{ReadContext, Walk};
-use crate::values::load::Loader;
 
 /// The hash of all applied changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -114,67 +106,6 @@ impl StateHash {
 
         let length = u64::try_from(bytes.len()).expect("a length fits");
         self.0 = fold(left ^ length, right ^ SEEDS[7]);
-    }
-}
-
-/// Returns a hash of the history from the compacted revision to `revision`. A `revision` of 0 or
-/// less means the current revision.
-///
-/// The simulator compares this hash between stores with the same compacted revision. It covers
-/// only readable versions, in key order, so the progress of physical compaction has no effect.
-pub(crate) fn content_hash(context: &ReadContext<'_>, revision: i64) -> Result<u32, Error> {
-    let revision = context.status.revision_to_read(revision)?;
-    let mut content = ContentHasher { hash: StateHash::new(), key: Vec::new(), stub: None };
-    content.hash.compact(context.status.compacted);
-
-    let revisions = Revisions { after: 0, through: revision, compacted: context.status.compacted };
-    let mut walk = Walk::new(revisions);
-    let mut loader = Loader::for_scan();
-    while context.walk(&mut walk, &mut content) {
-        if let Some(stub) = content.stub.take() {
-            content.add(&loader.load_in(context, &stub)?);
-        }
-    }
-
-    Ok(content.hash.short())
-}
-
-/// A visitor that hashes every version.
-struct ContentHasher {
-    hash: StateHash,
-    /// The current key.
-    key: Vec<u8>,
-    /// The version at which the walk has paused, because its value must be loaded without the lock.
-    stub: Option<Version>,
-}
-
-impl HistoryVisitor for ContentHasher {
-    fn key(&mut self, key: &[u8], _versions: usize) {
-        self.key.clear();
-        self.key.extend_from_slice(key);
-    }
-
-    fn version(&mut self, version: &Version) -> ControlFlow<()> {
-        if version.is_stub() {
-            self.stub = Some(version.clone());
-            return ControlFlow::Break(());
-        }
-
-        self.add(version);
-        ControlFlow::Continue(())
-    }
-}
-
-impl ContentHasher {
-    fn add(&mut self, version: &Version) {
-        let metadata = version.metadata();
-        let position = (version.revision(), metadata.sub);
-        if version.is_tombstone() {
-            self.hash.remove(position, &self.key);
-        } else {
-            self.hash.set(position, &self.key, version.value(&metadata), metadata.lease);
-            self.hash.generation(metadata.create_revision, metadata.version);
-        }
     }
 }
 

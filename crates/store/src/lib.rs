@@ -42,42 +42,49 @@ mod error;
 mod hash;
 mod interrupt;
 mod lease;
+mod lessor;
+mod limits;
 mod mvcc;
 mod ops;
+mod reader;
+mod rebuild;
+mod shared;
 mod snapshot;
 mod store;
 mod values;
 mod view;
 mod watch;
 
-pub use error::Error;
+pub use error::{Error, RestoreError};
 pub use interrupt::Interrupt;
-pub use lease::{Grantee, LEASE_TTL_MAX, LeaseStatus, Lessor, set_lease};
-pub use mvcc::Status;
-pub use mvcc::activity::{Activity, Counter};
-pub use mvcc::records::Record;
+pub use lease::{Grantee, LEASE_TTL_MAX, LeaseStatus, set_lease};
+pub use lessor::Lessor;
+pub use limits::TXN_STEPS_MAX;
 pub use mvcc::usage::Usage;
-pub use ops::cost::Cost;
-pub use ops::cursor::RangeCursor;
-pub use ops::prefetch::Write;
 pub use ops::range::has_filter;
-pub use ops::summary::{FirstKey, KeySummary};
 pub use ops::txn::{is_read_only, is_short_txn};
-pub use ops::work::{TXN_STEPS_MAX, WorkLimit};
+pub use ops::work::WorkLimit;
 pub use quorate_codec::ReplyMode;
-pub use snapshot::{
-    Batch, Decoder, Delta, Estimate, Gap, Import, ImportError, Loaded, Remains, RestoreError,
-    Salvaged, Snapshot, Values, load,
-};
+pub use reader::Reader;
+pub use reader::cost::Cost;
+pub use reader::cursor::RangeCursor;
+pub use reader::prefetch::Write;
+pub use rebuild::{Estimate, Gap, Import, ImportError, Remains, Salvaged};
+pub use shared::Status;
+pub use shared::activity::{Activity, Counter};
+pub use shared::unloaded::{HasPairs, Unloaded};
+pub use snapshot::{Batch, Decoder, Delta, Loaded, Snapshot, Values, load};
+pub use store::flush::FlushBacklog;
+pub use store::recover::Recovery;
 pub use store::{AdvanceError, IncompleteReply, Store};
 pub use values::files::{FilesStatus, LostValue, ValueFiles};
-pub use values::flush::FlushBacklog;
-pub use values::recover::{Recovery, SearchScope};
 pub use values::salvage::identify_value_file;
 pub use values::spool::{MemorySpool, Spool};
-pub use values::unloaded::{HasPairs, Unloaded};
 pub use values::{ValueLimits, ValueSize};
-pub use view::{Reader, View};
+pub use view::View;
+pub use view::records::Record;
+pub use view::summary::{FirstKey, KeySummary};
+pub use view::values::SearchScope;
 pub use watch::{
     Dispatched, Event, Events, Lag, Notification, WatchError, WatchLimits, WatchStatus, WatchStep,
     WatchStream,

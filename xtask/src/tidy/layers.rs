@@ -16,6 +16,23 @@ struct Layers {
     rows: &'static [&'static [&'static str]],
 }
 
+const STORE: Layers = Layers {
+    root: "crates/store/src",
+    rows: &[
+        &["rebuild"],
+        &["store"],
+        &["reader"],
+        &["snapshot"],
+        &["view", "check"],
+        &["ops", "watch", "lessor"],
+        &["shared"],
+        &["values", "lease"],
+        &["mvcc"],
+        &["error", "hash", "interrupt"],
+        &["limits"],
+    ],
+};
+
 const SERVER: Layers = Layers {
     root: "crates/server/src",
     rows: &[
@@ -70,7 +87,7 @@ const HERE: &str = "xtask/src/tidy/layers.rs";
 
 /// Finds uses of a folder in the same row or a higher one, and folders without a row.
 pub(super) fn upward(tree: &Tree) -> Vec<Finding> {
-    [SERVER, NODE, REPLICA].iter().flat_map(|layers| layers.upward(tree)).collect()
+    [STORE, SERVER, NODE, REPLICA].iter().flat_map(|layers| layers.upward(tree)).collect()
 }
 
 impl Layers {

@@ -1,9 +1,9 @@
 //! Leases (`docs/using/leases.md`).
 //!
 //! The replicated state has each lease's time to live and keys, but no time. Only the leader has
-//! timers ([`Lessor`]). It ends a lease by proposing an expiry.
+//! timers ([`Lessor`](crate::Lessor)). It ends a lease by proposing an expiry.
 
-mod lessor;
+mod timers;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU32;
@@ -14,8 +14,7 @@ use bytes::Bytes;
 use quorate_proto::etcdserverpb::TxnRequest;
 use quorate_proto::etcdserverpb::request_op::Request;
 
-pub use self::lessor::Lessor;
-use self::lessor::Timers;
+use self::timers::Timers;
 
 /// The longest time to live in seconds, as in etcd.
 pub const LEASE_TTL_MAX: i64 = 9_000_000_000;
@@ -197,7 +196,8 @@ impl LeaseTable {
     }
 }
 
-/// The replicated leases, with this member's timers and counters.
+/// The replicated leases, with this member's timers and counters. The methods that use the timers
+/// are in `lease/timers.rs`.
 #[derive(Debug, Default)]
 pub(crate) struct Leases {
     pub(crate) table: LeaseTable,

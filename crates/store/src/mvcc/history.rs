@@ -10,7 +10,6 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 
-use crate::mvcc::Shared;
 use crate::mvcc::version::Version;
 
 /// The number of changes in a chunk.
@@ -212,6 +211,20 @@ impl History {
         low
     }
 
+    /// Returns a cursor at the first change at or after `position`.
+    pub(crate) fn cursor_at(&self, position: Position) -> Result<Cursor, Missing> {
+        if self.is_discarded {
+            return Err(Missing::Discarded);
+        }
+        if position.revision < self.oldest {
+            return Err(Missing::Compacted(self.oldest));
+        }
+
+        let number = self.find(position);
+        let chunk = self.chunks.get(self.chunk_of(number)).cloned();
+        Ok(Cursor { chunk, slot: slot_of(number), number })
+    }
+
     /// Returns the number of changes at or after `position`.
     pub(crate) fn count_from(&self, position: Position) -> u64 {
         self.end - self.find(position)
@@ -341,26 +354,9 @@ pub(crate) struct Found<'a> {
 }
 
 impl Cursor {
-    /// Returns the first change at or after `position`, which may be unpublished.
-    pub(crate) fn seek(
-        &mut self,
-        shared: &Shared,
-        position: Position,
-    ) -> Result<Option<Found<'_>>, Missing> {
-        if self.current().is_none_or(|found| found.update.is_before(position)) {
-            let history = &shared.read().history;
-            if history.is_discarded {
-                return Err(Missing::Discarded);
-            }
-            if position.revision < history.oldest {
-                return Err(Missing::Compacted(history.oldest));
-            }
-
-            let number = history.find(position);
-            let chunk = history.chunks.get(history.chunk_of(number)).cloned();
-            *self = Self { chunk, slot: slot_of(number), number };
-        }
-        Ok(self.current())
+    /// Returns whether the cursor needs a search to reach the first change at or after `position`.
+    pub(crate) fn is_before(&self, position: Position) -> bool {
+        self.current().is_none_or(|found| found.update.is_before(position))
     }
 
     /// Moves past the last returned change, so that the next one needs no search.
@@ -369,7 +365,8 @@ impl Cursor {
         self.number += 1;
     }
 
-    fn current(&self) -> Option<Found<'_>> {
+    /// Returns the change at the cursor, if its chunk has one there.
+    pub(crate) fn current(&self) -> Option<Found<'_>> {
         let chunk = self.chunk.as_ref()?;
         let slot = self.slot;
         let number = self.number;

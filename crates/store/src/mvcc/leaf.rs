@@ -13,7 +13,8 @@
 use std::collections::VecDeque;
 use std::ops::{ControlFlow, Range};
 
-use crate::mvcc::compact::Floor;
+use crate::mvcc::changes::{EarliestChanges, SearchCursor};
+use crate::mvcc::floor::Floor;
 use crate::mvcc::history::Position;
 use crate::mvcc::node::Summary;
 use crate::mvcc::slot_set::SlotSet;
@@ -21,7 +22,6 @@ use crate::mvcc::span::{Direction, End, Span};
 use crate::mvcc::tree::Scan;
 use crate::mvcc::usage::Usage;
 use crate::mvcc::version::Version;
-use crate::watch::{EarliestChanges, SearchCursor};
 
 /// A sorted run of keys with their histories.
 #[derive(Clone, Debug, Default)]

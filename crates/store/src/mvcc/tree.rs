@@ -7,12 +7,12 @@
 
 use std::sync::Arc;
 
+use crate::limits::STEP_BYTES;
+use crate::mvcc::changes::{EarliestChanges, SearchCursor};
 use crate::mvcc::leaf::{HistoryVisitor, Leaf, Revisions, Searched, Visitor, WalkCursor};
 use crate::mvcc::node::{Body, Next, Node, Summary};
 use crate::mvcc::span::{Direction, Span};
 use crate::mvcc::version::Version;
-use crate::ops::cost::STEP_BYTES;
-use crate::watch::{EarliestChanges, SearchCursor};
 
 /// All keys with all their versions.
 #[derive(Debug)]
@@ -369,7 +369,7 @@ mod tests {
     use std::ops::ControlFlow;
 
     use super::*;
-    use crate::mvcc::compact::Floor;
+    use crate::mvcc::floor::Floor;
     use crate::mvcc::leaf::Removed;
     use crate::mvcc::version::Fields;
 

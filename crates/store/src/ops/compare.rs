@@ -14,14 +14,14 @@ use quorate_proto::etcdserverpb::Compare;
 use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 
 use crate::Error;
-use crate::mvcc::ReadContext;
+use crate::limits::STEP_BYTES;
 use crate::mvcc::leaf::Visitor;
 use crate::mvcc::span::Span;
 use crate::mvcc::version::Version;
-use crate::ops::cost::STEP_BYTES;
 use crate::ops::loads;
 use crate::ops::work::Work;
-use crate::values::load::Loader;
+use crate::shared::ReadContext;
+use crate::shared::load::Loader;
 
 /// The number of large values that one scan collects.
 const LARGE_BATCH: usize = 1024;
@@ -106,7 +106,7 @@ fn holds_for_lost(compare: &Compare, stub: &Version) -> Result<bool, Error> {
 }
 
 /// Returns whether a comparison needs the values of its keys.
-pub(super) fn compares_values(compare: &Compare) -> bool {
+pub(crate) fn compares_values(compare: &Compare) -> bool {
     compare.target == i32::from(CompareTarget::Value)
 }
 
@@ -164,7 +164,7 @@ impl Visitor for Comparer<'_> {
 }
 
 /// Evaluates a comparison for one key. If it compares values, `version` must not be a stub.
-pub(super) fn holds_for(compare: &Compare, version: &Version) -> bool {
+pub(crate) fn holds_for(compare: &Compare, version: &Version) -> bool {
     let metadata = version.metadata();
     let ordering = match CompareTarget::try_from(compare.target) {
         Ok(CompareTarget::Value) => version.value(&metadata).cmp(value(compare)),

@@ -7,17 +7,17 @@ use quorate_proto::etcdserverpb::RangeRequest;
 use quorate_proto::etcdserverpb::range_request::SortTarget;
 
 use crate::Error;
-use crate::mvcc::ReadContext;
 use crate::mvcc::version::Version;
 use crate::ops::range::{ends_at_limit, has_filter, limit, uses_values};
 use crate::ops::work::STEP_VALUE_BYTES;
-use crate::values::load::Loader;
+use crate::shared::ReadContext;
+use crate::shared::load::Loader;
 
 /// The steps for the other values in a block of 16 KiB, which a read decompresses too.
 const BLOCK_STEPS: u64 = 64;
 
 /// Returns the steps for loading some large `values`, which have `bytes` with their keys.
-pub(super) fn steps(values: u64, bytes: u64) -> u64 {
+pub(crate) fn steps(values: u64, bytes: u64) -> u64 {
     values * BLOCK_STEPS + bytes / STEP_VALUE_BYTES
 }
 
@@ -31,7 +31,7 @@ pub(super) fn steps_of(context: &ReadContext<'_>, version: &Version) -> u64 {
 
 /// Returns a version with its value, and reports the work to the metrics and the interrupt. The
 /// caller must not hold the store's lock.
-pub(super) fn load(
+pub(crate) fn load(
     context: &ReadContext<'_>,
     loader: &mut Loader,
     version: &Version,
@@ -46,7 +46,7 @@ pub(super) fn load(
 ///
 /// The number refers to the state before the transaction. Its earlier operations delete at most
 /// `deleted_keys`, and each of those may move another key within the limit.
-pub(super) fn candidates_max(request: &RangeRequest, deleted_keys: usize) -> usize {
+pub(crate) fn candidates_max(request: &RangeRequest, deleted_keys: usize) -> usize {
     if !uses_values(request) {
         return 0;
     }

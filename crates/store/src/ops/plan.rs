@@ -1,7 +1,7 @@
 //! The evaluation of a transaction: everything that precedes its first change.
 //!
 //! **Invariant:** only [`Plan::checked`] selects the branches of a transaction. Reads, apply and
-//! the [prefetch](super::prefetch) all use it, so a write has the same bound wherever it runs.
+//! the [prefetch](crate::reader::prefetch) all use it, so a write has the same bound everywhere.
 
 use std::convert::Infallible;
 use std::ops::ControlFlow;
@@ -10,24 +10,24 @@ use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest};
 
 use crate::Error;
-use crate::mvcc::ReadContext;
+use crate::limits::REPEATED_PAIRS_MAX;
 use crate::mvcc::leaf::Visitor;
 use crate::mvcc::span::Span;
 use crate::mvcc::version::Version;
 use crate::ops::compare;
 use crate::ops::range::{is_get, limit, sorting};
-use crate::ops::txn::REPEATED_PAIRS_MAX;
 use crate::ops::work::{Puts, Work, WorkLimit, deleted_keys_max};
 use crate::ops::write::{check_ignore_flags, check_lease};
+use crate::shared::ReadContext;
 
 /// The branch that the comparisons of a transaction selected. `txn.rs` executes it.
-pub(super) struct Plan<'r> {
+pub(crate) struct Plan<'r> {
     pub(super) succeeded: bool,
-    pub(super) steps: Vec<Step<'r>>,
+    pub(crate) steps: Vec<Step<'r>>,
 }
 
 /// One operation of a [`Plan`].
-pub(super) enum Step<'r> {
+pub(crate) enum Step<'r> {
     Range(&'r RangeRequest),
     Put(&'r PutRequest),
     DeleteRange(&'r DeleteRangeRequest),
@@ -38,7 +38,7 @@ pub(super) enum Step<'r> {
 
 impl<'r> Plan<'r> {
     /// Returns a plan whose execution cannot fail.
-    pub(super) fn checked(
+    pub(crate) fn checked(
         context: &ReadContext<'_>,
         request: &'r TxnRequest,
         work_limit: WorkLimit,
@@ -165,7 +165,7 @@ impl<'r> Plan<'r> {
     }
 
     /// Calls `visit` for each operation, including nested ones, until it fails.
-    pub(super) fn for_each<E>(
+    pub(crate) fn for_each<E>(
         &self,
         visit: &mut impl FnMut(&Step<'r>) -> Result<(), E>,
     ) -> Result<(), E> {

@@ -23,15 +23,15 @@ use quorate_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use quorate_proto::etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader};
 use quorate_proto::mvccpb::KeyValue;
 
+use crate::Error;
+use crate::limits::{PAIR_BYTES, STEP_BYTES};
 use crate::mvcc::leaf::Visitor;
 use crate::mvcc::span::{Direction, End, Span};
 use crate::mvcc::tree::Scan;
 use crate::mvcc::version::{Metadata, Version};
-use crate::mvcc::{ReadContext, Status};
-use crate::ops::cost::STEP_BYTES;
 use crate::ops::sort::sort_by_value;
-use crate::values::unloaded::Stubs;
-use crate::{Error, Reader};
+use crate::shared::unloaded::Stubs;
+use crate::shared::{ReadContext, Status};
 
 /// The limit on the size of a read's response.
 #[derive(Clone, Copy, Debug)]
@@ -49,7 +49,7 @@ impl SizeLimit {
 
     /// Adds a pair whose key and value together have this length.
     fn charge(&mut self, bytes: usize) -> Result<(), Error> {
-        self.bytes += bytes + Reader::PAIR_BYTES;
+        self.bytes += bytes + PAIR_BYTES;
         self.pairs += 1;
         if self.bytes_max < self.bytes {
             Err(Error::ReadTooLarge { bytes_max: self.bytes_max })
@@ -62,7 +62,7 @@ impl SizeLimit {
 
     /// Returns an upper bound on the number of further pairs that fit.
     fn pairs_left(&self) -> usize {
-        ((self.bytes_max - self.bytes) / Reader::PAIR_BYTES).min(self.pairs_max - self.pairs)
+        ((self.bytes_max - self.bytes) / PAIR_BYTES).min(self.pairs_max - self.pairs)
     }
 }
 
@@ -99,14 +99,14 @@ pub(crate) fn range(
 }
 
 /// Returns the direction in which a request scans its range.
-pub(super) fn direction(request: &RangeRequest) -> Direction {
+pub(crate) fn direction(request: &RangeRequest) -> Direction {
     let is_reversed =
         request.sort_order() == SortOrder::Descend && request.sort_target() == SortTarget::Key;
     if is_reversed { Direction::Descending } else { Direction::Ascending }
 }
 
 /// Returns whether the first keys that pass the filters suffice for the response.
-pub(super) fn ends_at_limit(request: &RangeRequest) -> bool {
+pub(crate) fn ends_at_limit(request: &RangeRequest) -> bool {
     // If the request has neither a sort order nor a filter, etcd applies the limit before it sorts.
     request.sort_target() == SortTarget::Key
         || (request.sort_order() == SortOrder::None && !has_filter(request))
@@ -150,12 +150,12 @@ pub(crate) fn sorts_values(request: &RangeRequest) -> bool {
 }
 
 /// Returns whether the response to a request has values.
-pub(super) fn returns_values(request: &RangeRequest) -> bool {
+pub(crate) fn returns_values(request: &RangeRequest) -> bool {
     !request.count_only && !request.keys_only
 }
 
 /// Returns whether a request returns or sorts values.
-pub(super) fn uses_values(request: &RangeRequest) -> bool {
+pub(crate) fn uses_values(request: &RangeRequest) -> bool {
     returns_values(request) || (sorts_values(request) && !request.count_only)
 }
 
@@ -479,7 +479,7 @@ impl<'r> Collector<'r> {
     }
 }
 
-pub(super) fn passes_filters(
+pub(crate) fn passes_filters(
     request: &RangeRequest,
     version: &Version,
     metadata: &Metadata,
@@ -546,7 +546,7 @@ pub(crate) fn header(revision: i64) -> Option<ResponseHeader> {
     Some(ResponseHeader { revision, ..ResponseHeader::default() })
 }
 
-pub(super) fn limit(request: &RangeRequest) -> usize {
+pub(crate) fn limit(request: &RangeRequest) -> usize {
     usize::try_from(request.limit).ok().filter(|&limit| limit > 0).unwrap_or(usize::MAX)
 }
 
@@ -597,7 +597,7 @@ mod tests {
         assert_eq!(collect(&newest(5), None).1, SORT_PAIRS_MIN - 1);
         assert_eq!(collect(&newest(999), None).1, 1_999);
 
-        let mut size_limit = SizeLimit::new(698 * Reader::PAIR_BYTES);
+        let mut size_limit = SizeLimit::new(698 * PAIR_BYTES);
         assert_eq!(collect(&newest(5_000), Some(&mut size_limit)).1, 1_399);
     }
 

@@ -9,10 +9,10 @@ use std::collections::BinaryHeap;
 use bytes::Bytes;
 
 use crate::Error;
-use crate::mvcc::ReadContext;
+use crate::limits::STEP_BYTES;
 use crate::mvcc::version::Version;
-use crate::ops::cost::STEP_BYTES;
-use crate::values::load::Loader;
+use crate::shared::ReadContext;
+use crate::shared::load::Loader;
 
 /// Returns the first `count` of the `versions` in the order of their values. The sort is stable.
 pub(super) fn sort_by_value<'v>(

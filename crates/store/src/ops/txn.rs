@@ -20,18 +20,13 @@ use quorate_proto::etcdserverpb::{
 };
 
 use crate::mvcc::version::Version;
-use crate::mvcc::{ReadContext, Shared, Versions};
 use crate::ops::plan::{Plan, Step};
 use crate::ops::range::{SizeLimit, header, limit, range};
 use crate::ops::work::WorkLimit;
 use crate::ops::write::{Change, delete_range, put, put_response};
-use crate::values::unloaded::Stubs;
+use crate::shared::unloaded::Stubs;
+use crate::shared::{ReadContext, Shared, Versions};
 use crate::{Error, ReplyMode};
-
-/// The number of pairs by which the reads of a transaction may exceed the number of keys in the
-/// store. Without this limit, a small request could repeat a large range until memory runs out.
-/// It must be equal on all members.
-pub(crate) const REPEATED_PAIRS_MAX: usize = 1 << 22;
 
 /// The number of puts after which a transaction briefly releases the lock.
 const PUT_STEP: usize = 64;

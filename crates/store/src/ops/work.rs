@@ -29,7 +29,7 @@ use quorate_proto::etcdserverpb::range_request::SortTarget;
 use quorate_proto::etcdserverpb::{Compare, DeleteRangeRequest, PutRequest, RangeRequest};
 
 use crate::Error;
-use crate::mvcc::ReadContext;
+use crate::limits::TXN_STEPS_MAX;
 use crate::mvcc::leaf::Visitor;
 use crate::mvcc::node::{Summary, long_key_bytes};
 use crate::mvcc::span::{Direction, Span};
@@ -39,10 +39,7 @@ use crate::ops::range::{
     direction, has_filter, limit, passes_filters, returns_values, sorts_values,
 };
 use crate::ops::{compare, loads};
-
-/// The steps that a transaction may need, apart from its costliest comparison and its costliest
-/// read. They take about 50 to 100 ms, or 300 ms for deleted keys or for values in files.
-pub const TXN_STEPS_MAX: u64 = 1 << 20;
+use crate::shared::ReadContext;
 
 /// The steps for finding both ends of a range.
 const RANGE_STEPS: u64 = 64;
@@ -64,7 +61,7 @@ const STEP_COMPARISONS: u64 = 4;
 const SORT_PAIRS_EXTRA: u64 = 32;
 
 /// The number of times that a [sort by value](super::sort) loads each value.
-pub(super) const SORT_LOADS: u64 = 2;
+pub(crate) const SORT_LOADS: u64 = 2;
 
 /// The bytes of values that are one step if they are compared, copied or loaded.
 pub(super) const STEP_VALUE_BYTES: u64 = 256;
@@ -95,7 +92,7 @@ pub(super) struct Work {
 
 impl Work {
     /// Starts a count. Returns `None` if the limit needs none.
-    pub(super) fn new(limit: WorkLimit) -> Option<Self> {
+    pub(crate) fn new(limit: WorkLimit) -> Option<Self> {
         let reserved = match limit {
             WorkLimit::Unlimited => return None,
             WorkLimit::Bounded => u64::MAX,
@@ -201,17 +198,17 @@ impl Work {
 }
 
 /// Returns the steps for copying a stored value of `bytes`. Any `load_steps` include those bytes.
-pub(super) fn copy_steps(bytes: u64, load_steps: u64) -> u64 {
+pub(crate) fn copy_steps(bytes: u64, load_steps: u64) -> u64 {
     KEY_STEPS + load_steps.max(bytes / STEP_VALUE_BYTES)
 }
 
 /// Returns the steps of a deletion, apart from those for the keys that it deletes.
-pub(super) fn deletion_steps(request: &DeleteRangeRequest) -> u64 {
+pub(crate) fn deletion_steps(request: &DeleteRangeRequest) -> u64 {
     if request.range_end.is_empty() { 0 } else { RANGE_STEPS }
 }
 
 /// Returns an upper bound on the stored keys that a deletion removes.
-pub(super) fn deleted_keys_max(context: &ReadContext<'_>, request: &DeleteRangeRequest) -> usize {
+pub(crate) fn deleted_keys_max(context: &ReadContext<'_>, request: &DeleteRangeRequest) -> usize {
     if request.range_end.is_empty() {
         return 1;
     }
@@ -222,35 +219,35 @@ pub(super) fn deleted_keys_max(context: &ReadContext<'_>, request: &DeleteRangeR
 
 /// The properties of a range that determine the work on it.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Extent {
+pub(crate) struct Extent {
     /// The number of live keys.
-    pub(super) live: u64,
+    pub(crate) live: u64,
     /// The number of keys that have changed after the revision of a read. They may be deleted.
-    pub(super) changed: u64,
+    pub(crate) changed: u64,
     /// The total length of the long keys among both.
-    pub(super) long_key_bytes: u64,
+    pub(crate) long_key_bytes: u64,
     /// The total length of the values. Only a sort by value needs it.
-    pub(super) value_bytes: u64,
+    pub(crate) value_bytes: u64,
     /// The [maximum number](loads::candidates_max) of keys whose values a read may use.
-    pub(super) candidates: u64,
+    pub(crate) candidates: u64,
 }
 
 impl Extent {
     /// Takes the totals of the live keys. The other parts of a summary differ between members.
-    pub(super) fn of(summary: Summary) -> Self {
+    pub(crate) fn of(summary: Summary) -> Self {
         let live = summary.live as u64;
         let long_key_bytes = summary.long_key_bytes as u64;
         Self { live, long_key_bytes, ..Self::default() }
     }
 
     /// Returns the steps of a comparison on this range, if it holds for every key.
-    pub(super) fn comparison_steps(self, compare: &Compare) -> u64 {
+    pub(crate) fn comparison_steps(self, compare: &Compare) -> u64 {
         let compared_bytes = self.live * compare::value(compare).len() as u64;
         self.search_steps() + self.live * KEY_STEPS + compared_bytes / STEP_VALUE_BYTES
     }
 
     /// Returns the steps of a read of this range, if its filters and its order are the worst.
-    pub(super) fn read_steps(self, request: &RangeRequest) -> u64 {
+    pub(crate) fn read_steps(self, request: &RangeRequest) -> u64 {
         let keys = self.live + self.changed;
         let limit = if 0 < request.limit { request.limit.unsigned_abs() } else { keys };
         let limit = limit.min(keys);
@@ -312,7 +309,7 @@ pub(super) struct Puts<'r> {
 }
 
 impl<'r> Puts<'r> {
-    pub(super) fn new(mut requests: Vec<&'r PutRequest>) -> Self {
+    pub(crate) fn new(mut requests: Vec<&'r PutRequest>) -> Self {
         requests.sort_unstable_by(|left, right| left.key.cmp(&right.key));
 
         let mut total = Extent::default();

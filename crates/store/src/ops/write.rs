@@ -15,18 +15,21 @@ use quorate_proto::mvccpb::KeyValue;
 
 use crate::hash::StateHash;
 use crate::lease::{Attachment, LeaseTable};
+use crate::limits::STEP_BYTES;
 use crate::mvcc::history::Position;
 use crate::mvcc::leaf::Visitor;
 use crate::mvcc::span::Span;
 use crate::mvcc::usage::Usage;
 use crate::mvcc::version::{Fields, Version};
-use crate::mvcc::{ReadContext, Shared, Status, Versions};
-use crate::ops::cost::{STEP_BYTES, WRITE_STEPS};
 use crate::ops::loads;
 use crate::ops::range::header;
+use crate::shared::load::Loader;
+use crate::shared::{ReadContext, Shared, Status, Versions};
 use crate::values::ValueSize;
-use crate::values::load::Loader;
 use crate::{Error, ReplyMode};
+
+/// The steps for adding a version, apart from its bytes.
+pub(crate) const WRITE_STEPS: usize = 32;
 
 /// The size of the smallest encoded pair. That many bytes from a file equal one pair of a reply.
 const PAIR_BYTES_MIN: usize = 8;

@@ -4,7 +4,7 @@ use std::io::{ErrorKind, Read};
 
 use quorate_codec::{InvalidVarint, decode_varint};
 
-use super::RestoreError;
+use crate::RestoreError;
 
 /// A buffered reader. The buffer grows only as data arrives, so a damaged length cannot exhaust
 /// memory.

@@ -11,16 +11,16 @@ use std::collections::binary_heap::PeekMut;
 use std::io::Read;
 use std::vec;
 
+use super::Preamble;
 use super::read::{Batch, Decoded, Delta, Header};
-use super::{Preamble, RestoreError};
 use crate::lease::{Attachment, LeaseTable};
 use crate::mvcc::history::{History, Update};
 use crate::mvcc::leaf::Revisions;
 use crate::mvcc::tree::Tree;
 use crate::mvcc::usage::Usage;
 use crate::mvcc::version::Version;
-use crate::mvcc::{Keys, Status};
-use crate::{ValueFiles, ValueLimits, ValueSize};
+use crate::shared::{Keys, Status};
+use crate::{RestoreError, ValueFiles, ValueLimits, ValueSize};
 
 /// The size of a key's history above which a merge avoids copies of its versions.
 const COPIED_BYTES_MAX: i64 = 1 << 20;

@@ -6,10 +6,11 @@ use std::ops::{Range, RangeInclusive};
 use quorate_codec::{Page, take_varint};
 
 use super::input::Input;
-use super::salvage::Boundary;
-use super::{MAGIC, NUMBER_MAX, Preamble, RestoreError, VERSION};
+use super::{MAGIC, Preamble, VERSION};
+use crate::RestoreError;
 use crate::hash::StateHash;
 use crate::lease::{LEASE_TTL_MAX, Lease};
+use crate::limits::NUMBER_MAX;
 use crate::mvcc::history::Position;
 use crate::mvcc::leaf::Revisions;
 use crate::mvcc::version::{Fields, Omitted, Version};
@@ -17,10 +18,10 @@ use crate::mvcc::version::{Fields, Omitted, Version};
 /// An open delta, whose versions come from the iterator `I`.
 #[derive(Debug)]
 pub struct Delta<I> {
-    pub(super) preamble: Preamble,
-    pub(super) batches: I,
+    pub(crate) preamble: Preamble,
+    pub(crate) batches: I,
     /// The leases of the store. Only the last delta lists them.
-    pub(super) leases: Vec<(i64, Lease)>,
+    pub(crate) leases: Vec<(i64, Lease)>,
 }
 
 impl<R: Read> Delta<Decoder<R>> {
@@ -66,7 +67,7 @@ impl<I> Delta<I> {
         (Delta { preamble: self.preamble, leases: self.leases, batches }, self.batches)
     }
 
-    pub(super) fn map<J>(self, wrap: impl FnOnce(I) -> J) -> Delta<J> {
+    pub(crate) fn map<J>(self, wrap: impl FnOnce(I) -> J) -> Delta<J> {
         Delta { preamble: self.preamble, leases: self.leases, batches: wrap(self.batches) }
     }
 }
@@ -75,26 +76,26 @@ impl<I> Delta<I> {
 #[derive(Debug, Default)]
 pub struct Batch {
     /// The keys, concatenated. Merging compares these copies, which share few cache lines.
-    pub(super) keys: Vec<u8>,
-    pub(super) versions: Vec<Decoded>,
+    pub(crate) keys: Vec<u8>,
+    pub(crate) versions: Vec<Decoded>,
 }
 
 /// A version in a [`Batch`].
 #[derive(Debug)]
-pub(super) struct Decoded {
+pub(crate) struct Decoded {
     /// The position of the key in [`Batch::keys`].
-    pub(super) key: Range<usize>,
+    pub(crate) key: Range<usize>,
     pub(super) header: Header,
     /// A copy of the version's checksum, so that merging never reads the version's record.
-    pub(super) checksum: u32,
-    pub(super) version: Version,
+    pub(crate) checksum: u32,
+    pub(crate) version: Version,
 }
 
 /// An iterator that decodes and validates a delta. It ends after an error.
 #[derive(Debug)]
 pub struct Decoder<R> {
     input: Input<R>,
-    pub(super) revisions: Revisions,
+    pub(crate) revisions: Revisions,
     /// The current key.
     key: Option<Vec<u8>>,
     /// The number of its unread versions. A long history is split between batches.
@@ -124,7 +125,7 @@ impl<R: Read> Iterator for Decoder<R> {
 
 impl<'p> Decoder<&'p [u8]> {
     /// Returns a decoder for a later page of a delta, in the state that its context describes.
-    pub(super) fn resume(page: &'p Page) -> Result<Self, RestoreError> {
+    pub(crate) fn resume(page: &'p Page) -> Result<Self, RestoreError> {
         let input = Input::new(&page.data[..]);
         let mut context = &page.context[..];
         let mut next = || {
@@ -148,10 +149,19 @@ impl<'p> Decoder<&'p [u8]> {
     }
 }
 
+/// A point between two pages.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Boundary {
+    /// The last key that has begun, if any.
+    pub(crate) key: Option<Vec<u8>>,
+    /// The number of its versions that follow.
+    pub(crate) unread: u64,
+}
+
 /// A version without its lease and value.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Header {
-    pub(super) revision: i64,
+    pub(crate) revision: i64,
     sub: i64,
     /// The generation, or `None` for a tombstone.
     generation: Option<Generation>,
@@ -159,7 +169,7 @@ pub(super) struct Header {
 
 impl Header {
     /// Returns whether this version can directly follow `last` in the history of a key.
-    pub(super) fn follows(self, last: Option<Self>) -> bool {
+    pub(crate) fn follows(self, last: Option<Self>) -> bool {
         match (last.and_then(|last| last.generation), self.generation) {
             (last, None) => last.is_some(),
             (None, Some(next)) => next.version == 1,
@@ -184,7 +194,7 @@ struct Generation {
 
 impl<R: Read> Decoder<R> {
     /// Reads the versions that begin before the offset `end`.
-    pub(super) fn read_through(&mut self, end: u64) -> Result<Batch, RestoreError> {
+    pub(crate) fn read_through(&mut self, end: u64) -> Result<Batch, RestoreError> {
         let mut batch = Batch::default();
         while !self.is_ended && self.input.consumed() < end {
             self.read_key(&mut batch, end)?;
@@ -193,7 +203,7 @@ impl<R: Read> Decoder<R> {
     }
 
     /// Returns the current point in the delta, or `None` after its end marker.
-    pub(super) fn boundary(&self) -> Option<Boundary> {
+    pub(crate) fn boundary(&self) -> Option<Boundary> {
         (!self.is_ended).then(|| Boundary { key: self.key.clone(), unread: self.unread })
     }
 

@@ -8,14 +8,15 @@ use std::sync::Arc;
 use quorate_codec::{NewValueFile, NewValueFiles, PAGE_BYTES, Page, Pages};
 
 use super::merge::Merge;
+use super::value_files::{self, OnLoss};
 use super::{Decoder, Delta, HAS_CHECKPOINT, MAGIC, Preamble, VERSION};
+use crate::View;
 use crate::hash::StateHash;
 use crate::lease::Lease;
-use crate::mvcc::Walk;
 use crate::mvcc::leaf::{HistoryVisitor, Revisions};
 use crate::mvcc::version::{Metadata, Omitted, Version};
-use crate::values::write::OnLoss;
-use crate::{View, values};
+use crate::shared::Walk;
+use crate::values::format::new_file;
 
 /// A [`View`] with its state hash and leases, ready to be serialized.
 /// [`Store::snapshot`](crate::Store::snapshot) creates it.
@@ -49,13 +50,13 @@ impl Snapshot {
     pub fn value_files_through(&self, after: i64, through: i64) -> NewValueFiles {
         let limits = self.view.context().shared.value_limits();
         let through = through.min(self.view.revision());
-        values::write::flush(&self.view, after, through, limits, self.on_loss)
+        value_files::flush(&self.view, after, through, limits, self.on_loss)
     }
 
     /// Returns a file without values, for a range of revisions that has none.
     pub fn empty_value_file(&self, after: i64, through: i64) -> NewValueFile {
         let block_bytes = self.view.context().shared.value_limits().block_bytes;
-        values::write::new_file(after, through, std::iter::empty(), block_bytes)
+        new_file(after, through, std::iter::empty(), block_bytes)
     }
 
     pub(crate) fn shared_view(&self) -> &Arc<View> {
@@ -226,7 +227,7 @@ impl Snapshot {
 
 /// The result of one step of an encoding.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Filled {
+pub(crate) enum Filled {
     /// More versions may follow.
     More,
     /// Only the end marker follows.
@@ -235,7 +236,7 @@ pub(super) enum Filled {
 
 /// The output and the state of the encoder.
 #[derive(Debug)]
-pub(super) struct Encoder {
+pub(crate) struct Encoder {
     revisions: Revisions,
     /// The complete pages that were not read yet.
     pages: VecDeque<Page>,
@@ -266,7 +267,7 @@ struct Last {
 
 impl Encoder {
     /// Begins a delta with its preamble and the leases.
-    pub(super) fn new(
+    pub(crate) fn new(
         preamble: &Preamble,
         leases: &[(i64, Lease)],
         inline_bytes_max: usize,
@@ -306,7 +307,7 @@ impl Encoder {
     }
 
     /// Returns the pages of the delta. `fill` adds its next versions whenever a page is needed.
-    pub(super) fn into_pages(
+    pub(crate) fn into_pages(
         mut self,
         fill: impl FnMut(&mut Self) -> io::Result<Filled> + Send + 'static,
     ) -> Pages {
@@ -328,7 +329,7 @@ impl Encoder {
     }
 
     /// Encodes a key with all its versions.
-    pub(super) fn history(&mut self, key: &[u8], history: &[Version]) {
+    pub(crate) fn history(&mut self, key: &[u8], history: &[Version]) {
         self.key(key, history.len());
         for version in history {
             self.push(version);

@@ -5,7 +5,6 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::io;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -14,12 +13,11 @@ use quorate_codec::{ValueFile, ValueFileBody};
 
 use super::ValueLimits;
 use super::format::Table;
-use super::load::Loader;
 use super::plan::{self, FileUsage};
 use crate::RestoreError;
+use crate::limits::NUMBER_MAX;
 use crate::mvcc::history::Position;
 use crate::mvcc::version::Version;
-use crate::snapshot::NUMBER_MAX;
 
 /// The open value files of one state, in the order of their revisions.
 #[derive(Debug, Default)]
@@ -39,27 +37,27 @@ struct Slot {
 
 /// One open file.
 #[derive(Debug)]
-pub(super) struct File {
+pub(crate) struct File {
     after: i64,
-    pub(super) through: i64,
-    pub(super) body: Arc<dyn ValueFileBody>,
+    pub(crate) through: i64,
+    pub(crate) body: Arc<dyn ValueFileBody>,
     /// The table. If it was rebuilt, it lacks the damaged blocks.
-    pub(super) table: Table,
+    pub(crate) table: Table,
     /// The result of the last repair, if it has failed.
     loss: Mutex<Option<Loss>>,
-    /// The file with the [recovered](super::recover) copy of each unreadable value that has one.
+    /// The recovered copies of unreadable values: for each position, the file that has the copy.
     copies: Mutex<BTreeMap<Position, Arc<Self>>>,
 }
 
 /// The values that a repair could not read.
 #[derive(Clone, Debug)]
-pub(super) struct Loss {
+pub(crate) struct Loss {
     /// The file's live bytes at that time. Without help, a repair fails again until they change.
-    pub(super) live_bytes: u64,
+    pub(crate) live_bytes: u64,
     /// The values, in revision order.
-    pub(super) values: Vec<LostValue>,
+    pub(crate) values: Vec<LostValue>,
     /// True if another repair may have another result, for example after a read error has ended.
-    pub(super) is_uncertain: bool,
+    pub(crate) is_uncertain: bool,
 }
 
 /// A version whose value is in a damaged part of a file.
@@ -69,6 +67,12 @@ pub struct LostValue {
     pub key: Bytes,
     /// The revision of the put.
     pub revision: i64,
+}
+
+impl LostValue {
+    pub(crate) fn of(version: &Version) -> Self {
+        Self { key: Bytes::copy_from_slice(version.key_bytes()), revision: version.revision() }
+    }
 }
 
 impl fmt::Display for LostValue {
@@ -96,7 +100,7 @@ pub struct FilesStatus {
 
 impl File {
     /// Reads the table of a file. If that fails, the file is marked as damaged, and stays usable.
-    pub(super) fn open(ValueFile { after, through, body }: ValueFile) -> Self {
+    pub(crate) fn open(ValueFile { after, through, body }: ValueFile) -> Self {
         let table = Table::read(&*body).unwrap_or_default();
 
         let after = after.try_into().unwrap_or(i64::MAX);
@@ -105,7 +109,7 @@ impl File {
     }
 
     /// Returns the handle from which this file was opened.
-    pub(super) fn handle(&self) -> ValueFile {
+    pub(crate) fn handle(&self) -> ValueFile {
         ValueFile {
             after: self.after.cast_unsigned(),
             through: self.through.cast_unsigned(),
@@ -114,7 +118,7 @@ impl File {
     }
 
     /// Records that the value of a stub is unreadable, so that a checkpoint attempts a repair.
-    pub(super) fn on_unreadable(&self, stub: &Version, cause: &str) {
+    pub(crate) fn on_unreadable(&self, stub: &Version, cause: &str) {
         self.body.mark_damaged(cause);
 
         // Otherwise further damage in this file would never be reported.
@@ -125,7 +129,7 @@ impl File {
     }
 
     /// Lets all reads of the value at `position` use another file.
-    pub(super) fn redirect(&self, position: Position, to: &Arc<Self>) {
+    pub(crate) fn redirect(&self, position: Position, to: &Arc<Self>) {
         self.copies().insert(position, Arc::clone(to));
 
         // The last repair has lacked this copy, so the next one must not be skipped.
@@ -133,7 +137,7 @@ impl File {
     }
 
     /// Returns the file to which the value at `position` is redirected, if any.
-    pub(super) fn copy_of(&self, position: Position) -> Option<Arc<Self>> {
+    pub(crate) fn copy_of(&self, position: Position) -> Option<Arc<Self>> {
         self.copies().get(&position).cloned()
     }
 
@@ -146,11 +150,11 @@ impl File {
     }
 
     /// Returns whether the file's own range has this revision.
-    pub(super) fn covers(&self, revision: i64) -> bool {
+    pub(crate) fn covers(&self, revision: i64) -> bool {
         self.after < revision && revision <= self.through
     }
 
-    pub(super) fn loss(&self) -> MutexGuard<'_, Option<Loss>> {
+    pub(crate) fn loss(&self) -> MutexGuard<'_, Option<Loss>> {
         self.loss.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -208,28 +212,17 @@ impl ValueFiles {
     }
 
     /// Returns the file for a revision.
-    pub(super) fn find(&self, revision: i64) -> Option<&Arc<File>> {
+    pub(crate) fn find(&self, revision: i64) -> Option<&Arc<File>> {
         self.slot_of(revision).map(|slot| &slot.file)
     }
 
-    /// Returns a version with its value, without a store and its cache.
-    pub(crate) fn read(&self, version: &Version) -> io::Result<Version> {
-        if !version.is_stub() {
-            return Ok(version.clone());
-        }
-
-        let missing = || io::Error::other("a value is missing from its file");
-        let file = self.find(version.revision()).ok_or_else(missing)?;
-        Loader::for_scan().read(file, version)?.ok_or_else(missing)
-    }
-
     /// Returns the file with this number in the list.
-    pub(super) fn get(&self, number: usize) -> &Arc<File> {
+    pub(crate) fn get(&self, number: usize) -> &Arc<File> {
         &self.slots[number].file
     }
 
     /// Returns the revision after which the file with this number is the first to cover revisions.
-    pub(super) fn start_of(&self, number: usize) -> i64 {
+    pub(crate) fn start_of(&self, number: usize) -> i64 {
         number.checked_sub(1).map_or(0, |previous| self.get(previous).through)
     }
 
@@ -282,7 +275,7 @@ impl ValueFiles {
     }
 
     /// Describes each file. The live bytes are complete only through the revision `evicted`.
-    pub(super) fn usages(&self, evicted: i64) -> Vec<FileUsage> {
+    pub(crate) fn usages(&self, evicted: i64) -> Vec<FileUsage> {
         let usage = |Slot { file, live_bytes }: &Slot| FileUsage {
             value_bytes: file.table.value_bytes,
             live_bytes: live_bytes.load(Ordering::Relaxed),

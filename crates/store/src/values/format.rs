@@ -11,7 +11,7 @@ use std::iter::Peekable;
 use std::ops::Range;
 
 use bytes::{Buf, BufMut};
-use quorate_codec::{Magic, ValueFileBody, encode_varint, take_varint};
+use quorate_codec::{Magic, NewValueFile, ValueFileBody, encode_varint, take_varint};
 
 use crate::mvcc::history::Position;
 use crate::mvcc::version::Version;
@@ -36,21 +36,21 @@ const COMPRESSION_RATIO_MAX: u64 = 255;
 
 /// One value in a block.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Record<'a> {
-    pub(super) position: Position,
+pub(crate) struct Record<'a> {
+    pub(crate) position: Position,
     /// The key, with which a rewrite finds the version in the tree.
-    pub(super) key: &'a [u8],
-    pub(super) value: &'a [u8],
+    pub(crate) key: &'a [u8],
+    pub(crate) value: &'a [u8],
 }
 
 /// The locations of a file's blocks.
 #[derive(Debug, Default)]
-pub(super) struct Table {
+pub(crate) struct Table {
     blocks: Vec<BlockInfo>,
     /// The total length of the values.
     pub(super) value_bytes: u64,
     /// True if the disk has failed a read, so another attempt may find more blocks.
-    pub(super) has_read_error: bool,
+    pub(crate) has_read_error: bool,
 }
 
 /// The location of one block.
@@ -77,7 +77,7 @@ struct BlockHeader {
 
 /// A verified and decompressed block.
 #[derive(Debug)]
-pub(super) struct Block {
+pub(crate) struct Block {
     plain: Vec<u8>,
     records: Vec<RecordRanges>,
 }
@@ -93,7 +93,7 @@ struct RecordRanges {
 impl Table {
     /// Reads the table of a file. If it is unusable, marks the file as damaged, and reads all of it
     /// to list its intact blocks. Fails if it certainly has none.
-    pub(super) fn read(body: &dyn ValueFileBody) -> io::Result<Self> {
+    pub(crate) fn read(body: &dyn ValueFileBody) -> io::Result<Self> {
         let error = match Self::read_stored(body) {
             Ok(table) => return Ok(table),
             Err(error) => error,
@@ -166,23 +166,23 @@ impl Table {
     }
 
     /// Returns the number of blocks.
-    pub(super) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.blocks.len()
     }
 
     /// Returns the number of the only block that may have the value at `position`.
-    pub(super) fn find(&self, position: Position) -> Option<usize> {
+    pub(crate) fn find(&self, position: Position) -> Option<usize> {
         self.blocks.partition_point(|block| block.first <= position).checked_sub(1)
     }
 
     /// Reads, verifies and decompresses the block with this number.
-    pub(super) fn read_block(&self, body: &dyn ValueFileBody, number: usize) -> io::Result<Block> {
+    pub(crate) fn read_block(&self, body: &dyn ValueFileBody, number: usize) -> io::Result<Block> {
         let info = self.blocks[number];
         Block::read(body, info.start, info.compressed_bytes)
     }
 
     /// Works like [`Self::read_block`], but returns `None` instead of blocking or failing.
-    pub(super) fn try_read_block(&self, body: &dyn ValueFileBody, number: usize) -> Option<Block> {
+    pub(crate) fn try_read_block(&self, body: &dyn ValueFileBody, number: usize) -> Option<Block> {
         let info = self.blocks[number];
         let mut bytes = vec![0; HEADER_BYTES + info.compressed_bytes as usize];
 
@@ -191,7 +191,7 @@ impl Table {
     }
 
     /// Returns the size of the block with this number, before its compression.
-    pub(super) fn plain_bytes(&self, number: usize) -> usize {
+    pub(crate) fn plain_bytes(&self, number: usize) -> usize {
         self.blocks[number].plain_bytes as usize
     }
 
@@ -261,7 +261,7 @@ impl BlockHeader {
 
 impl Block {
     /// Returns the values in the order of their positions.
-    pub(super) fn records(&self) -> impl Iterator<Item = Record<'_>> {
+    pub(crate) fn records(&self) -> impl Iterator<Item = Record<'_>> {
         self.records.iter().map(|ranges| Record {
             position: ranges.position,
             key: &self.plain[ranges.key.clone()],
@@ -270,7 +270,7 @@ impl Block {
     }
 
     /// Returns the whole version for a stub, unless the block lacks it or has another value there.
-    pub(super) fn load(&self, stub: &Version) -> Option<Version> {
+    pub(crate) fn load(&self, stub: &Version) -> Option<Version> {
         let position = stub.position();
         let record = self.records().find(|record| record.position == position)?;
         stub.with_value(record.value)
@@ -319,7 +319,7 @@ impl Block {
 }
 
 /// A reader that encodes the body of a file. Its versions must ascend, and have their values.
-pub(super) struct Encoder<I: Iterator> {
+struct Encoder<I: Iterator> {
     /// The remaining versions, or `None` once the trailer is encoded.
     versions: Option<Peekable<I>>,
     block_bytes: usize,
@@ -331,7 +331,7 @@ pub(super) struct Encoder<I: Iterator> {
 }
 
 impl<I: Iterator<Item = io::Result<Version>>> Encoder<I> {
-    pub(super) fn new(versions: I, block_bytes: usize) -> Self {
+    fn new(versions: I, block_bytes: usize) -> Self {
         Self {
             versions: Some(versions.peekable()),
             block_bytes,
@@ -426,8 +426,22 @@ impl<I: Iterator<Item = io::Result<Version>>> Read for Encoder<I> {
     }
 }
 
+/// Returns a file with these versions, which must ascend and have their values.
+pub(crate) fn new_file(
+    after: i64,
+    through: i64,
+    versions: impl Iterator<Item = io::Result<Version>> + Send + 'static,
+    block_bytes: usize,
+) -> NewValueFile {
+    NewValueFile {
+        after: after.cast_unsigned(),
+        through: through.cast_unsigned(),
+        body: Box::new(Encoder::new(versions, block_bytes)),
+    }
+}
+
 /// Returns whether the disk has failed a read. Unlike wrong or missing bytes, that may end.
-pub(super) fn is_read_error(error: &io::Error) -> bool {
+pub(crate) fn is_read_error(error: &io::Error) -> bool {
     !matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof)
 }
 

@@ -8,15 +8,20 @@
 //! |---|---|
 //! | [`format`] | the blocks and the table of one file |
 //! | [`files`] | the open files of a store, and their live bytes |
-//! | [`load`] | the way from a stub to its value, through the cache |
-//! | [`unloaded`] | responses whose values are read in a separate step |
-//! | [`flush`] | the store's part in a checkpoint: it hands out new files, and adopts them |
 //! | [`plan`] | the choice of the files that a checkpoint rewrites |
-//! | [`write`] | the content of new files |
-//! | [`recover`] | the search for local copies of unreadable values |
-//! | [`evict`] | the replacement of versions with stubs |
 //! | [`salvage`] | files whose checkpoint is damaged |
 //! | [`spool`] | files for a store that belongs to no member |
+//!
+//! These modules of the higher rows use the files:
+//!
+//! | module | purpose |
+//! |---|---|
+//! | `shared::load` | the loading of a stub's value, through the cache |
+//! | `shared::unloaded` | responses whose values are read in a separate step |
+//! | `snapshot::value_files` | the content of new files |
+//! | `store::flush` | the store's part in a checkpoint: it hands out new files, and adopts them |
+//! | `store::evict` | the replacement of versions with stubs |
+//! | `store::recover` | the search for local copies of unreadable values |
 //!
 //! # Invariants
 //!
@@ -26,17 +31,11 @@
 //!   also protects the values that it can read.
 //! - No file is read under the store's lock.
 
-pub(crate) mod evict;
 pub(crate) mod files;
-pub(crate) mod flush;
-mod format;
-pub(crate) mod load;
-mod plan;
-pub(crate) mod recover;
+pub(crate) mod format;
+pub(crate) mod plan;
 pub(crate) mod salvage;
 pub(crate) mod spool;
-pub(crate) mod unloaded;
-pub(crate) mod write;
 
 use std::ops::{AddAssign, SubAssign};
 

@@ -27,12 +27,12 @@ const COPY_FACTOR: u64 = 2;
 
 /// The use of one file. Its sizes are the lengths of values.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct FileUsage {
+pub(crate) struct FileUsage {
     pub(super) value_bytes: u64,
-    pub(super) live_bytes: u64,
+    pub(crate) live_bytes: u64,
     /// True once its values are evicted. Until then, `live_bytes` is too low.
-    pub(super) is_settled: bool,
-    pub(super) is_damaged: bool,
+    pub(crate) is_settled: bool,
+    pub(crate) is_damaged: bool,
 }
 
 impl FileUsage {
@@ -51,7 +51,7 @@ impl FileUsage {
 }
 
 /// Returns the runs of neighbours that each become one new file, in ascending order.
-pub(super) fn rewrites(files: &[FileUsage], limits: &ValueLimits) -> Vec<Range<usize>> {
+pub(crate) fn rewrites(files: &[FileUsage], limits: &ValueLimits) -> Vec<Range<usize>> {
     let mut is_chosen = vec![false; files.len()];
     choose_emptiest(files, limits, &mut is_chosen);
     choose_small(files, limits, &mut is_chosen);

@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use quorate_codec::{ValueFile, ValueFileBody};
 
+use super::format::new_file;
 use super::format::{Record, Table};
 use super::spool::Spool;
-use super::write::new_file;
 use crate::mvcc::version::{Fields, Version};
 
 /// Returns a value file whose range is that of its intact blocks, or `None` if it has none.

@@ -7,9 +7,9 @@ use std::task::Waker;
 
 use super::Watches;
 use super::index::{Entry, WatcherId};
-use crate::mvcc::Shared;
 use crate::mvcc::history::{Cursor, Missing, Position};
 use crate::mvcc::version::Version;
+use crate::shared::Shared;
 
 /// The work of a step, as a multiple of a watcher's turn.
 const TURNS_PER_STEP: usize = 4;
@@ -97,7 +97,7 @@ impl Watches {
         let revision = self.hub.head + 1;
         let Round { through, sub, .. } = self.hub.round;
 
-        match cursor.seek(shared, Position { revision, sub }) {
+        match shared.seek(cursor, Position { revision, sub }) {
             Ok(Some(found)) if found.update.version.revision() == revision => {
                 let is_complete = self.dispatch_change(&found.update.version, budget);
                 if is_complete {

@@ -1,6 +1,6 @@
 //! Events, which share the memory of the store's versions.
 //!
-//! An event may have stubs. Its sizes are then known, but its pairs need [`Reader::load_events`].
+//! An event may have stubs. Its sizes are then known, but its pairs need [`Events::load`].
 
 use std::collections::VecDeque;
 use std::sync::{Arc, OnceLock};
@@ -11,10 +11,11 @@ use quorate_proto::mvccpb::event::EventType;
 use quorate_proto::mvccpb::{self, KeyValue};
 
 use super::stream::Filter;
+use crate::Error;
 use crate::mvcc::history::{Chunk, Found, Position, Update};
 use crate::mvcc::version::{Metadata, Version};
-use crate::values::load::Loader;
-use crate::{Error, Reader};
+use crate::shared::Shared;
+use crate::shared::load::Loader;
 
 /// The size of the largest event whose encoding is cached. Above it, the copy dominates the cost.
 const CACHED_BYTES_MAX: usize = 1024;
@@ -64,7 +65,7 @@ impl Event {
     ///
     /// # Panics
     /// This method and those that encode the event panic unless its values are
-    /// [loaded](Reader::load_events).
+    /// [loaded](crate::Reader::load_events).
     pub fn pair(&self) -> KeyValue {
         let pair = self.version.key_value(&self.version.metadata());
         if self.is_delete() { KeyValue { create_revision: 0, ..pair } } else { pair }
@@ -188,7 +189,8 @@ impl Events {
         self.encoded_len
     }
 
-    /// Returns the memory that [`Reader::load_events`] would add, or 0 if no value is in a file.
+    /// Returns the memory that [loading](crate::Reader::load_events) would add, or 0 if no value is
+    /// in a file.
     pub fn unloaded_bytes(&self) -> usize {
         if self.unloaded_bytes == 0 {
             return 0;
@@ -277,6 +279,22 @@ impl Events {
         }
     }
 
+    /// Returns these events with all their values. This may block on the disk.
+    pub(crate) fn load(self, shared: &Shared) -> Result<Self, Error> {
+        if self.unloaded_bytes == 0 {
+            return Ok(self);
+        }
+
+        let files = Arc::clone(&shared.read().files);
+        let mut loader = Loader::for_request();
+        self.with_values(|stub| loader.load(shared, &files, stub))
+    }
+
+    /// Returns these events with all their values, or `None` if the cache lacks one.
+    pub(crate) fn load_cached(&self, shared: &Shared) -> Option<Self> {
+        self.with_values(|stub| shared.cache.get(stub).ok_or(())).ok()
+    }
+
     /// Returns these events with the versions that `load` returns for their stubs.
     fn with_values<E>(
         &self,
@@ -295,28 +313,6 @@ impl Events {
 
         let loaded_bytes = self.loaded_bytes + self.unloaded_bytes;
         Ok(Self { first, rest: None, unloaded_bytes: 0, loaded_bytes, ..*self })
-    }
-}
-
-impl Reader {
-    /// Returns the events of a notification with all their values. This may block on the disk.
-    ///
-    /// # Errors
-    /// Fails with [`Error::Compacted`] if a value was compacted and has left the files since the
-    /// notification. The watcher must then end as compacted. Also fails if a file is damaged.
-    pub fn load_events(&self, events: Events) -> Result<Events, Error> {
-        if events.unloaded_bytes == 0 {
-            return Ok(events);
-        }
-
-        let files = Arc::clone(&self.shared.read().files);
-        let mut loader = Loader::for_request();
-        events.with_values(|stub| loader.load(&self.shared, &files, stub))
-    }
-
-    /// Works like [`Self::load_events`] if the cache has all values, and otherwise returns `None`.
-    pub fn load_cached_events(&self, events: &Events) -> Option<Events> {
-        events.with_values(|stub| self.shared.cache.get(stub).ok_or(())).ok()
     }
 }
 

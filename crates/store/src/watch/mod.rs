@@ -29,7 +29,7 @@ mod search;
 mod stream;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::Waker;
 
 use quorate_proto::ErrorKind;
@@ -40,9 +40,8 @@ use self::event::Cache;
 pub use self::event::{Event, Events};
 use self::index::{Index, WatcherId};
 use self::search::Search;
-pub(crate) use self::search::{EarliestChanges, SearchCursor};
 use self::stream::Stream;
-use crate::mvcc::Shared;
+use crate::shared::{NO_PANIC, Shared};
 
 /// The number of watchers that a closing stream removes before it releases the lock.
 const CLOSE_STEP: usize = 256;
@@ -169,12 +168,13 @@ pub struct WatchStatus {
 #[derive(Debug)]
 pub struct WatchStream {
     shared: Arc<Shared>,
+    watches: SharedWatches,
     number: u64,
 }
 
 impl WatchStream {
-    pub(crate) fn new(shared: Arc<Shared>) -> Self {
-        let mut watches = shared.watches();
+    pub(crate) fn new(shared: Arc<Shared>, shared_watches: SharedWatches) -> Self {
+        let mut watches = shared_watches.lock();
         if watches.streams.is_empty() {
             let mut versions = shared.write();
             let revision = versions.status.revision;
@@ -187,13 +187,13 @@ impl WatchStream {
         let number = watches.streams_opened;
         watches.streams.insert(number, Stream::new(number));
         drop(watches);
-        Self { shared, number }
+        Self { shared, watches: shared_watches, number }
     }
 
     /// Sets the name by which a [`Lag`] identifies this stream's client.
     #[must_use]
     pub fn with_client(self, client: &str) -> Self {
-        if let Some(stream) = self.shared.watches().streams.get_mut(&self.number) {
+        if let Some(stream) = self.watches.lock().streams.get_mut(&self.number) {
             stream.client = client.into();
         }
         self
@@ -205,7 +205,7 @@ impl WatchStream {
     /// # Errors
     /// Fails if the request is invalid.
     pub fn create(&mut self, request: &WatchCreateRequest) -> Result<(i64, i64), WatchError> {
-        dispatch(&self.shared);
+        self.watches.dispatch(&self.shared);
         self.with(|stream, hub| {
             let status = self.shared.read().status;
             Ok((stream.create(hub, request, &status)?, status.revision))
@@ -235,20 +235,20 @@ impl WatchStream {
     /// Requests the progress of the whole stream, at the current revision or later. As in etcd,
     /// there is no reply if the stream has no watcher, or one that starts in the future.
     pub fn request_progress(&mut self) {
-        dispatch(&self.shared);
+        self.watches.dispatch(&self.shared);
         self.with(|stream, _| stream.request_progress(self.shared.read().status.revision));
     }
 
     /// Returns the progress of each synced watcher with `progress_notify` that has had no event
     /// since the previous call.
     pub fn periodic_progress(&mut self) -> Vec<Notification> {
-        dispatch(&self.shared);
+        self.watches.dispatch(&self.shared);
         self.with(|stream, hub| stream.periodic_progress(hub))
     }
 
     /// Does a bounded amount of work for the next watcher in turn.
     pub fn step(&mut self, waker: &Waker) -> WatchStep {
-        let mut watches = self.shared.watches();
+        let mut watches = self.watches.lock();
         // An awake stream helps with the dispatch, so it never has to wait for it.
         let helps = watches.hub.is_dispatching()
             || watches.streams[&self.number].awaits_dispatch(&watches.hub);
@@ -263,7 +263,7 @@ impl WatchStream {
     }
 
     fn with<T>(&self, change: impl FnOnce(&mut Stream, &mut Hub) -> T) -> T {
-        let Watches { hub, streams, .. } = &mut *self.shared.watches();
+        let Watches { hub, streams, .. } = &mut *self.watches.lock();
         change(streams.get_mut(&self.number).expect(IS_OPEN), hub)
     }
 }
@@ -272,7 +272,7 @@ impl Drop for WatchStream {
     fn drop(&mut self) {
         while self.with(|stream, hub| stream.close(hub, CLOSE_STEP)) {}
 
-        let Watches { hub, streams, .. } = &mut *self.shared.watches();
+        let Watches { hub, streams, .. } = &mut *self.watches.lock();
         streams.remove(&self.number);
         if streams.is_empty() {
             self.shared.write().history.unwatch();
@@ -282,6 +282,24 @@ impl Drop for WatchStream {
 }
 
 const IS_OPEN: &str = "the stream is open";
+
+/// A handle to the watches of a store. The store, its readers and its streams each have one.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct SharedWatches(Arc<Mutex<Watches>>);
+
+impl SharedWatches {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, Watches> {
+        self.0.lock().expect(NO_PANIC)
+    }
+
+    /// Runs one step of the dispatch.
+    pub(crate) fn dispatch(&self, shared: &Shared) -> Dispatched {
+        let Step { wakers, has_more } = self.lock().dispatch(shared);
+        let dispatched = Dispatched { woken: wakers.len(), has_more };
+        wakers.into_iter().for_each(Waker::wake);
+        dispatched
+    }
+}
 
 /// All watch streams of a store.
 #[derive(Debug, Default)]
@@ -331,12 +349,4 @@ impl Watches {
     pub(crate) fn lags(&self) -> Vec<Lag> {
         self.streams.values().filter_map(|stream| stream.lag(&self.hub)).collect()
     }
-}
-
-/// Runs one step of the dispatch.
-pub(crate) fn dispatch(shared: &Shared) -> Dispatched {
-    let Step { wakers, has_more } = shared.watches().dispatch(shared);
-    let dispatched = Dispatched { woken: wakers.len(), has_more };
-    wakers.into_iter().for_each(Waker::wake);
-    dispatched
 }

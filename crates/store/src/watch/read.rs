@@ -10,8 +10,8 @@ use super::index::WatcherId;
 use super::search::Search;
 use super::stream::Filter;
 use super::{Events, Hub};
-use crate::mvcc::Shared;
 use crate::mvcc::history::{Cursor, Found, Missing, Position};
+use crate::shared::Shared;
 
 /// The number of searches that a member keeps between turns. Each needs up to 32 KiB.
 const SEARCHES_MAX: usize = 256;
@@ -156,7 +156,7 @@ impl Read {
         wanted: Position,
         end: Position,
     ) -> Result<Option<Found<'c>>, Missing> {
-        let found = if wanted < end { cursor.seek(shared, wanted)? } else { None };
+        let found = if wanted < end { shared.seek(cursor, wanted)? } else { None };
         self.position = found.map_or(end, |found| found.update.version.position().min(end));
         Ok(if self.position < end { found } else { None })
     }

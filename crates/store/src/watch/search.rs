@@ -1,11 +1,9 @@
 //! Searches of the tree, which find the changes to a narrow range without reading all others.
 
-use std::collections::BinaryHeap;
-
-use crate::mvcc::Shared;
+use crate::mvcc::changes::{EarliestChanges, SearchCursor};
 use crate::mvcc::history::Position;
 use crate::mvcc::span::Span;
-use crate::mvcc::version::Version;
+use crate::shared::Shared;
 
 /// The size of the longest key at which a search pauses between turns.
 const KEY_BYTES_MAX: usize = 16 << 10;
@@ -20,7 +18,7 @@ pub(super) enum Search {
 
 impl Search {
     pub(super) fn new(span: &Span<'_>, from: Position, end: Position, limit: usize) -> Self {
-        let earliest = EarliestChanges { from, end, limit, found: BinaryHeap::new() };
+        let earliest = EarliestChanges::new(from, end, limit);
         Self::Running(SearchCursor { key: span.start.into(), position: from }, earliest)
     }
 
@@ -51,7 +49,7 @@ impl Search {
             let end = earliest.covered();
             self = match next {
                 Some(next) => Self::Running(next, earliest),
-                None => Self::Finished(earliest.found.into_sorted_vec(), end),
+                None => Self::Finished(earliest.into_positions(), end),
             };
         }
 
@@ -69,60 +67,11 @@ impl Search {
     }
 }
 
-/// The point at which a search for changes resumes.
-#[derive(Clone, Debug)]
-pub(crate) struct SearchCursor {
-    /// The key to resume at. If it no longer exists, the search resumes at the next key.
-    pub(crate) key: Box<[u8]>,
-    /// The position in that key's history at which the search resumes.
-    pub(crate) position: Position,
-}
-
-/// A collector that receives changes in key order and keeps the earliest `limit` of them.
-#[derive(Debug)]
-pub(crate) struct EarliestChanges {
-    from: Position,
-    /// The exclusive upper bound of the search.
-    end: Position,
-    limit: usize,
-    /// The collected changes, with the latest on top.
-    found: BinaryHeap<Position>,
-}
-
-impl EarliestChanges {
-    /// Returns the inclusive lower bound of the search.
-    pub(crate) fn from(&self) -> Position {
-        self.from
-    }
-
-    /// Returns the exclusive upper bound of the search. Once the collector is full, the bound is
-    /// the position of its latest change.
-    pub(crate) fn end(&self) -> Position {
-        self.latest_if_full().unwrap_or(self.end)
-    }
-
-    /// Adds a change, which must be within the bounds.
-    pub(crate) fn add(&mut self, version: &Version) {
-        if self.latest_if_full().is_some() {
-            self.found.pop();
-        }
-        self.found.push(version.position());
-    }
-
-    /// Returns the position before which the collector has omitted no change.
-    fn covered(&self) -> Position {
-        self.latest_if_full().map_or(self.end, Position::successor)
-    }
-
-    fn latest_if_full(&self) -> Option<Position> {
-        self.found.peek().copied().filter(|_| self.found.len() == self.limit)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::mvcc::tree::Tree;
+    use crate::mvcc::version::Version;
 
     #[test]
     fn a_search_releases_the_lock_after_a_bounded_number_of_keys_and_changes() {
@@ -133,12 +82,10 @@ mod tests {
 
         let step = |revision, end: &[u8]| {
             let from = Position::start_of(revision);
-            let found = BinaryHeap::new();
-            let mut earliest =
-                EarliestChanges { from, end: Position::start_of(9), limit: 999, found };
+            let mut earliest = EarliestChanges::new(from, Position::start_of(9), 999);
             let cursor = SearchCursor { key: [10].into(), position: from };
             let next = tree.changes(&cursor, &Span::new(&[10], end), &mut earliest, &mut 0);
-            (next.map(|next| next.key[0]), earliest.found.len())
+            (next.map(|next| next.key[0]), earliest.into_positions().len())
         };
 
         assert_eq!(step(2, &[0]), (Some(74), 64));

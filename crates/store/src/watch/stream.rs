@@ -13,7 +13,7 @@ use super::{Events, Hub, Lag, Notification, WatchError, WatchStatus, WatchStep};
 use crate::mvcc::history::{Missing, Position, Update};
 use crate::mvcc::span::{End, Span};
 use crate::mvcc::version::Version;
-use crate::mvcc::{Shared, Status};
+use crate::shared::{Shared, Status};
 
 /// The approximate memory of a watcher with its hits, but without its keys.
 const WATCHER_BYTES: usize = 768;

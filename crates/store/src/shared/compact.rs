@@ -8,39 +8,16 @@ use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use crate::mvcc::floor::Floor;
 use crate::mvcc::history::{Position, Update};
 use crate::mvcc::leaf::Removed;
 use crate::mvcc::tree::Tree;
 use crate::mvcc::version::Version;
-use crate::mvcc::{Shared, Versions};
+use crate::shared::{Shared, Versions};
 use crate::values::ValueSize;
 
 /// The number of changes that one step compacts.
 const STEP_UPDATES: usize = 64;
-
-/// The oldest history that the store must retain.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Floor {
-    /// The oldest readable revision.
-    pub(crate) revision: i64,
-    /// The revision after which a key's last tombstone is retained, even if it is compacted. The
-    /// next delta needs the tombstone, because an earlier delta may contain the key.
-    pub(crate) tombstones_after: i64,
-}
-
-impl Floor {
-    /// Returns the floor at `revision` for a checkpoint whose deltas end at `stored`. Without
-    /// deltas, `stored` is 0.
-    pub(crate) fn new(revision: i64, stored: i64) -> Self {
-        let tombstones_after = if stored == 0 { revision } else { stored.min(revision) };
-        Self { revision, tombstones_after }
-    }
-
-    /// Returns whether the next delta needs this tombstone, even if it is compacted.
-    fn retains_tombstone(self, tombstone: &Version) -> bool {
-        self.tombstones_after < tombstone.revision()
-    }
-}
 
 /// The compacted or evicted versions that responses or watchers still hold.
 /// The usage excludes them.

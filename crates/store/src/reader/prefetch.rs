@@ -15,7 +15,6 @@ use quorate_proto::etcdserverpb::{
     Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
 
-use crate::mvcc::ReadContext;
 use crate::mvcc::history::Position;
 use crate::mvcc::leaf::Visitor;
 use crate::mvcc::span::Span;
@@ -27,8 +26,9 @@ use crate::ops::plan::{Plan, Step};
 use crate::ops::range::{direction, limit, passes_filters, sorts_values, uses_values};
 use crate::ops::txn::is_short_txn;
 use crate::ops::work::deleted_keys_max;
+use crate::shared::ReadContext;
+use crate::shared::load::Loader;
 use crate::values::files::ValueFiles;
-use crate::values::load::Loader;
 use crate::{Error, Reader, ReplyMode, WorkLimit};
 
 /// The bytes of a reply's values that are loaded in advance. A session saves no larger reply.

@@ -5,10 +5,10 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 
 use crate::View;
-use crate::mvcc::Walk;
 use crate::mvcc::leaf::{HistoryVisitor, Revisions, Visitor};
 use crate::mvcc::span::Span;
 use crate::mvcc::version::Version;
+use crate::shared::Walk;
 
 /// One key with all its readable versions. The key may be deleted.
 #[derive(Clone, Copy, Debug)]

@@ -7,12 +7,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use quick_cache::Weighter;
 use quick_cache::unsync::DefaultLifecycle;
 
-use super::files::{File, ValueFiles};
-use super::format::Block;
 use crate::Error;
 use crate::mvcc::history::Position;
 use crate::mvcc::version::Version;
-use crate::mvcc::{ReadContext, Shared};
+use crate::shared::{ReadContext, Shared};
+use crate::values::files::{File, ValueFiles};
+use crate::values::format::Block;
 
 /// The memory of an entry in the cache, apart from its version.
 const CACHE_ENTRY_BYTES: u64 = 96;
@@ -157,7 +157,7 @@ impl Loader {
     }
 
     /// Reads the value of a stub. Returns `None` if the file lacks it, or has another one there.
-    pub(super) fn read(&mut self, file: &Arc<File>, stub: &Version) -> io::Result<Option<Version>> {
+    pub(crate) fn read(&mut self, file: &Arc<File>, stub: &Version) -> io::Result<Option<Version>> {
         let copy = file.copy_of(stub.position());
         let file = copy.as_ref().unwrap_or(file);
         let Some(number) = file.table.find(stub.position()) else { return Ok(None) };
@@ -172,6 +172,17 @@ impl Loader {
 
         Ok(self.last.insert(last).block.load(stub))
     }
+}
+
+/// Returns a version with its value, without a store and its cache.
+pub(crate) fn read_uncached(files: &ValueFiles, version: &Version) -> io::Result<Version> {
+    if !version.is_stub() {
+        return Ok(version.clone());
+    }
+
+    let missing = || io::Error::other("a value is missing from its file");
+    let file = files.find(version.revision()).ok_or_else(missing)?;
+    Loader::for_scan().read(file, version)?.ok_or_else(missing)
 }
 
 /// The state between the calls of [`try_load`] for one response.

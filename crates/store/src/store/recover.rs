@@ -14,29 +14,19 @@ use quorate_codec::ValueFile;
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::{PutRequest, TxnRequest};
 
-use super::files::{File, LostValue};
-use super::load::Loader;
-use super::spool::Spool;
-use super::write::{Sources, new_file};
-use crate::mvcc::records::LargeVersions;
 use crate::mvcc::version::Version;
 use crate::ops::compare;
-use crate::{Store, View, Write};
+use crate::snapshot::value_files::Sources;
+use crate::values::files::File;
+use crate::values::format::new_file;
+use crate::values::spool::Spool;
+use crate::{SearchScope, Store, View, Write};
 
 /// The number of mismatches after which a key's lost versions are tried only in their order.
 ///
 /// Comparing each put of a busy key with each of its lost versions would take quadratic time, and
 /// would eventually find a wrong value with the right checksum.
 const MISMATCHES_MAX: usize = 4096;
-
-/// The files in which a search looks for unreadable values.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SearchScope {
-    /// All files, so the search reads every large value.
-    AllFiles,
-    /// The files that are known to be damaged.
-    DamagedFiles,
-}
 
 /// A search for copies of a store's unreadable values.
 #[derive(Debug)]
@@ -197,36 +187,5 @@ impl LostVersions {
         let position = self.stubs.iter().position(|stub| stub.with_value(value).is_some());
         self.mismatches += position.unwrap_or(self.stubs.len());
         self.stubs.rotate_left(position.unwrap_or(0));
-    }
-}
-
-impl View {
-    /// Works like [`Self::find_lost_values`], but reads only the files with known damage.
-    pub fn find_lost_in_damaged_files(&self) -> Vec<LostValue> {
-        self.unreadable_stubs(SearchScope::DamagedFiles).iter().map(LostValue::of).collect()
-    }
-
-    /// Returns the stubs whose files do not yield their values, in revision order.
-    fn unreadable_stubs(&self, scope: SearchScope) -> Vec<Version> {
-        let context = self.context();
-        let files = context.files();
-        let mut loader = Loader::for_scan();
-        let mut unreadable = Vec::new();
-
-        let mut versions = LargeVersions::new(&context, 0, self.revision());
-        while let Some(version) = versions.next(&context) {
-            let Some(file) = files.find(version.revision()) else { break };
-            let is_in_scope = scope == SearchScope::AllFiles || file.body.is_damaged();
-            if !is_in_scope || !version.is_stub() {
-                continue;
-            }
-
-            let loaded = loader.read(file, &version);
-            if !matches!(loaded, Ok(Some(_))) {
-                file.on_unreadable(&version, "a value is unreadable");
-                unreadable.push(version);
-            }
-        }
-        unreadable
     }
 }

@@ -11,8 +11,8 @@ use quorate_proto::mvccpb::KeyValue;
 use crate::Error;
 use crate::mvcc::leaf::{HistoryVisitor, Revisions};
 use crate::mvcc::version::Version;
-use crate::mvcc::{ReadContext, Walk};
-use crate::values::load::Loader;
+use crate::shared::load::Loader;
+use crate::shared::{ReadContext, Walk};
 
 /// The maximum number of passes. A pass buffers twice its share, or 6 bytes per stored version.
 const PASSES_MAX: usize = 8;

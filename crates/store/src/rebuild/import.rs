@@ -13,15 +13,17 @@ use bytes::Bytes;
 use quorate_codec::{Pages, ValueFile};
 
 use super::estimate::{Estimate, Estimator};
-use super::write::{Encoder, Filled};
-use super::{NUMBER_MAX, Preamble, RestoreError};
 use crate::hash::StateHash;
 use crate::lease::Lease;
+use crate::limits::NUMBER_MAX;
 use crate::mvcc::history::Position;
 use crate::mvcc::leaf::Revisions;
 use crate::mvcc::version::{Fields, Version};
-use crate::values::write::new_file;
-use crate::{MemorySpool, Record, Spool, Store, ValueFiles, ValueLimits};
+use crate::shared::load::read_uncached;
+use crate::snapshot::Preamble;
+use crate::snapshot::write::{Encoder, Filled};
+use crate::values::format::new_file;
+use crate::{MemorySpool, Record, RestoreError, Spool, Store, ValueFiles, ValueLimits};
 
 /// A store under construction. Equal calls produce stores with equal state hashes.
 #[derive(Debug)]
@@ -323,7 +325,7 @@ pub(super) fn check_history(history: &[Version], compacted: i64) -> Result<(), I
 
 /// Returns a put without its lease. That changes its checksum, which needs the value.
 fn without_lease(put: &Version, files: &ValueFiles, limits: &ValueLimits) -> io::Result<Version> {
-    let whole = files.read(put)?;
+    let whole = read_uncached(files, put)?;
     let metadata = whole.metadata();
     let fields = Fields { lease: 0, ..metadata.fields(whole.value(&metadata)) };
 

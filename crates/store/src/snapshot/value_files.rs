@@ -7,15 +7,14 @@ use std::iter::{Peekable, from_fn, once, once_with};
 use std::ops::Range;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use quorate_codec::{NewValueFile, NewValueFiles, ValueFile};
 
-use super::files::{File, Loss, LostValue, ValueFiles};
-use super::format::{Encoder, Record, is_read_error};
-use super::load::Loader;
-use super::{ValueLimits, plan};
-use crate::mvcc::records::LargeVersions;
 use crate::mvcc::version::Version;
+use crate::shared::load::Loader;
+use crate::values::files::{File, Loss, LostValue, ValueFiles};
+use crate::values::format::{Record, is_read_error, new_file};
+use crate::values::{ValueLimits, plan};
+use crate::view::records::LargeVersions;
 use crate::{Error, View};
 
 /// The effect of an unreadable value on a new file.
@@ -117,22 +116,8 @@ fn next_batch(
     Some(batch)
 }
 
-/// Returns a file with these versions, which must ascend and have their values.
-pub(crate) fn new_file(
-    after: i64,
-    through: i64,
-    versions: impl Iterator<Item = io::Result<Version>> + Send + 'static,
-    block_bytes: usize,
-) -> NewValueFile {
-    NewValueFile {
-        after: after.cast_unsigned(),
-        through: through.cast_unsigned(),
-        body: Box::new(Encoder::new(versions, block_bytes)),
-    }
-}
-
 /// Returns the readable versions with large values in a range of revisions, in revision order.
-pub(super) fn large_versions(
+pub(crate) fn large_versions(
     view: &Arc<View>,
     after: i64,
     through: i64,
@@ -153,7 +138,7 @@ struct SourceBlock {
 /// Returns one file with the live values of a `run` of neighbours. It reads only those in `live`.
 ///
 /// It scans these files and not the tree, so its cost does not grow with the store.
-pub(super) fn rewrite(
+pub(crate) fn rewrite(
     view: &Arc<View>,
     files: &ValueFiles,
     run: Range<usize>,
@@ -249,14 +234,8 @@ impl Repair {
     }
 }
 
-impl LostValue {
-    pub(crate) fn of(version: &Version) -> Self {
-        Self { key: Bytes::copy_from_slice(version.key_bytes()), revision: version.revision() }
-    }
-}
-
 /// The files from which a repair may take a value, each with a loader of its own.
-pub(super) struct Sources {
+pub(crate) struct Sources {
     files: Vec<(Arc<File>, Loader)>,
     /// True if the disk has failed a read of any of them.
     has_read_error: bool,
@@ -264,7 +243,7 @@ pub(super) struct Sources {
 
 impl Sources {
     /// Opens the spares that have any of the revisions after `after`, up to `through`.
-    pub(super) fn overlapping(mut spares: Vec<ValueFile>, after: i64, through: i64) -> Self {
+    pub(crate) fn overlapping(mut spares: Vec<ValueFile>, after: i64, through: i64) -> Self {
         spares.retain(|spare| {
             spare.after < through.cast_unsigned() && after.cast_unsigned() < spare.through
         });
@@ -286,7 +265,7 @@ impl Sources {
     }
 
     /// Returns the version with its value, if the memory or any file has it.
-    pub(super) fn load(&mut self, version: &Version) -> Option<Version> {
+    pub(crate) fn load(&mut self, version: &Version) -> Option<Version> {
         if !version.is_stub() {
             return Some(version.clone());
         }

@@ -11,6 +11,7 @@ use quorate_proto::etcdserverpb::{
 };
 
 use crate::Reader;
+use crate::limits::STEP_BYTES;
 use crate::mvcc::node::Summary;
 use crate::mvcc::span::{Direction, End, Span};
 use crate::ops::compare::{self, compares_values};
@@ -19,12 +20,7 @@ use crate::ops::range::{
     direction, ends_at_limit, has_filter, is_get, limit, returns_values, sorts_values, uses_values,
 };
 use crate::ops::work::{self, Extent, SORT_LOADS};
-
-/// The bytes of values that are one step if they are compared, sorted or copied.
-pub(crate) const STEP_BYTES: usize = 256;
-
-/// The steps for adding a version, apart from its bytes.
-pub(crate) const WRITE_STEPS: usize = 32;
+use crate::ops::write::WRITE_STEPS;
 
 /// The steps for finding one key, and for finding both ends of a range.
 const KEY_STEPS: usize = 8;

@@ -8,14 +8,15 @@ use std::sync::atomic::Ordering;
 use quorate_codec::{NewValueFiles, ValueFile};
 
 use super::evict::Evictor;
-use super::files::{LostValue, ValueFiles};
-use super::load::Loader;
-use super::spool::{MemorySpool, Spool};
-use super::{ValueLimits, ValueSize, plan, write};
-use crate::mvcc::Walk;
 use crate::mvcc::leaf::{HistoryVisitor, Revisions};
-use crate::mvcc::records::LargeVersions;
 use crate::mvcc::version::Version;
+use crate::shared::Walk;
+use crate::shared::load::Loader;
+use crate::snapshot::value_files;
+use crate::values::files::{LostValue, ValueFiles};
+use crate::values::format::new_file;
+use crate::values::spool::{MemorySpool, Spool};
+use crate::values::{ValueLimits, plan};
 use crate::{RestoreError, Snapshot, Store, View};
 
 /// The large values that are in memory because checkpoints or evictions have not kept up.
@@ -98,7 +99,10 @@ impl Store {
         self.on_flush();
 
         if self.flushes.has_durable_files {
-            write::for_checkpoint(snapshot.shared_view(), std::mem::take(&mut self.flushes.spares))
+            value_files::for_checkpoint(
+                snapshot.shared_view(),
+                std::mem::take(&mut self.flushes.spares),
+            )
         } else {
             snapshot.value_files(0)
         }
@@ -209,7 +213,13 @@ impl Store {
             let old = view.context().files();
             let live = run.clone().filter(|number| 0 < usages[*number].live_bytes).collect();
 
-            match spool.write(write::rewrite(&view, &old, run.clone(), live, limits.block_bytes)) {
+            match spool.write(value_files::rewrite(
+                &view,
+                &old,
+                run.clone(),
+                live,
+                limits.block_bytes,
+            )) {
                 Ok(file) => self.replace_files(run, Some(file))?,
                 // The intact blocks of such a file remain usable.
                 Err(_) if run.clone().any(|number| old.get(number).body.is_damaged()) => {}
@@ -231,12 +241,12 @@ impl Store {
         }
 
         let view = Arc::new(self.reader().view());
-        let versions = write::large_versions(&view, after, through);
+        let versions = value_files::large_versions(&view, after, through);
         let mut loader = Loader::for_scan();
         let load = move |version: Version| Ok(loader.load_in(&view.context(), &version)?);
 
         let block_bytes = self.shared.value_limits().block_bytes;
-        spool.write(write::new_file(after, through, versions.map(load), block_bytes)).map(Some)
+        spool.write(new_file(after, through, versions.map(load), block_bytes)).map(Some)
     }
 
     fn replace_files(&mut self, numbers: Range<usize>, new: Option<ValueFile>) -> io::Result<()> {
@@ -287,52 +297,6 @@ impl Store {
             self.flushes.evictor.restart();
         }
         Ok(())
-    }
-}
-
-impl View {
-    /// Returns the length of the readable large values in consecutive ranges of revisions. The
-    /// ranges begin at the first revision, and `ends` has the last revision of each. This visits
-    /// all versions, but reads no file.
-    pub fn large_bytes_by_range(&self, ends: &[i64]) -> Vec<u64> {
-        let context = self.context();
-        let inline_bytes_max = context.shared.inline_bytes_max;
-        let mut visitor = RangeSums { ends, inline_bytes_max, sums: vec![0; ends.len()] };
-
-        let compacted = self.status().compacted;
-        let mut walk = Walk::new(Revisions { after: 0, through: self.revision(), compacted });
-        while context.walk(&mut walk, &mut visitor) {}
-        visitor.sums
-    }
-
-    /// Reads all large values, and returns the versions for which that fails, in revision order.
-    pub fn find_lost_values(&self) -> Vec<LostValue> {
-        let context = self.context();
-        let mut versions = LargeVersions::new(&context, 0, self.revision());
-        let mut loader = Loader::for_scan();
-
-        let all = std::iter::from_fn(|| versions.next(&context));
-        let lost = all.filter(|version| loader.load_in(&context, version).is_err());
-        lost.map(|version| LostValue::of(&version)).collect()
-    }
-}
-
-/// A visitor that sums the lengths of the large values in each range of revisions.
-struct RangeSums<'a> {
-    ends: &'a [i64],
-    inline_bytes_max: usize,
-    sums: Vec<u64>,
-}
-
-impl HistoryVisitor for RangeSums<'_> {
-    fn key(&mut self, _key: &[u8], _versions: usize) {}
-
-    fn version(&mut self, version: &Version) -> ControlFlow<()> {
-        let range = self.ends.partition_point(|end| *end < version.revision());
-        if let Some(sum) = self.sums.get_mut(range) {
-            *sum += ValueSize::of(version, self.inline_bytes_max).bytes;
-        }
-        ControlFlow::Continue(())
     }
 }
 

@@ -6,14 +6,15 @@
 use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 
-use super::ValueSize;
+use crate::View;
 use crate::mvcc::history::Position;
 use crate::mvcc::leaf::{HistoryVisitor, Revisions, WalkCursor};
 use crate::mvcc::tree::Tree;
 use crate::mvcc::usage::Usage;
 use crate::mvcc::version::Version;
-use crate::mvcc::{Holder, Shared, Versions};
-use crate::{Reader, View};
+use crate::ops::range::SizeLimit;
+use crate::shared::{Holder, Shared, Versions};
+use crate::values::ValueSize;
 
 /// The number of changes that one step visits, and of versions that it frees.
 const STEP_VERSIONS: usize = 128;
@@ -89,7 +90,8 @@ impl Evictor {
         }
 
         // The flush has omitted the versions that were compacted then, so they stay in memory.
-        let view = Reader::new(Arc::clone(shared)).view_for(Holder::Store);
+        let no_limit = SizeLimit::new(usize::MAX);
+        let view = View::new(Arc::clone(shared), &shared.read(), no_limit, Holder::Store);
         let revisions =
             Revisions { after, through: self.target, compacted: view.status().compacted };
         Some(Pass { revisions, phase: Phase::Tree { cursor: WalkCursor::default(), _view: view } })

@@ -1,5 +1,9 @@
 //! The state machine that applies commands.
 
+mod evict;
+pub(crate) mod flush;
+pub(crate) mod recover;
+
 use std::io::Read;
 use std::num::NonZeroU32;
 use std::sync::Arc;
@@ -15,20 +19,23 @@ use quorate_proto::etcdserverpb::{
 use quorate_proto::lessor::{Expiry, LeaseCheckpoint};
 
 use crate::hash::StateHash;
-use crate::lease::{self, LEASE_TTL_MAX, Lease, Lessor, set_lease};
-use crate::mvcc::compact::Compactor;
+use crate::lease::{self, LEASE_TTL_MAX, Lease, set_lease};
+use crate::lessor::Lessor;
+use crate::limits::NUMBER_MAX;
 use crate::mvcc::history::History;
 use crate::mvcc::tree::Tree;
 use crate::mvcc::version::Version;
-use crate::mvcc::{Holder, Keys, Shared, Status};
 use crate::ops::range::header;
 use crate::ops::txn;
 use crate::ops::write::{
     Change, check_ignore_flags, check_lease, delete_range, maybe_end_unused, put, put_response,
     revoke,
 };
+use crate::shared::compact::Compactor;
+use crate::shared::{Holder, Keys, Shared, Status};
 use crate::snapshot::{self, Delta, Loaded, Values};
-use crate::values::flush::Flushes;
+use crate::store::flush::Flushes;
+use crate::watch::SharedWatches;
 use crate::{
     Error, Reader, ReplyMode, RestoreError, Snapshot, ValueFiles, ValueLimits, WatchLimits,
     WorkLimit,
@@ -38,13 +45,14 @@ use crate::{
 /// [`reader`](Self::reader). The header of a response contains only the revision.
 ///
 /// A command that needs a value from a file blocks on the disk. The methods that move values into
-/// files are in `values/flush.rs`.
+/// files are in `store/flush.rs`, and those that recover unreadable ones in `store/recover.rs`.
 #[derive(Debug)]
 pub struct Store {
-    pub(crate) shared: Arc<Shared>,
+    shared: Arc<Shared>,
+    watches: SharedWatches,
     hash: StateHash,
     compactor: Compactor,
-    pub(crate) flushes: Flushes,
+    flushes: Flushes,
 }
 
 impl Store {
@@ -57,6 +65,7 @@ impl Store {
     pub fn with_value_limits(limits: ValueLimits) -> Self {
         Self {
             shared: Arc::new(Shared::new(limits)),
+            watches: SharedWatches::default(),
             hash: StateHash::new(),
             compactor: Compactor::new(-1),
             flushes: Flushes::default(),
@@ -66,7 +75,7 @@ impl Store {
     /// Sets the limits of the watches, before any stream is opened.
     #[must_use]
     pub fn with_watch_limits(self, limits: WatchLimits) -> Self {
-        self.shared.watches().set_limits(limits);
+        self.watches.lock().set_limits(limits);
         self
     }
 
@@ -288,7 +297,7 @@ impl Store {
 
     /// Returns a read handle for use on other threads.
     pub fn reader(&self) -> Reader {
-        Reader::new(Arc::clone(&self.shared))
+        Reader::new(Arc::clone(&self.shared), self.watches.clone())
     }
 
     /// Returns the handle to the lease timers. After an election, each lease lasts `grace` longer,
@@ -555,7 +564,7 @@ pub struct AdvanceError {
 const FREE_STEPS: usize = 8;
 
 /// The highest revision to advance to. It leaves half of the valid revisions for later commands.
-const REVISION_MAX: i64 = snapshot::NUMBER_MAX / 2;
+const REVISION_MAX: i64 = NUMBER_MAX / 2;
 
 impl Default for Store {
     fn default() -> Self {

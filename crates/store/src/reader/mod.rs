@@ -1,4 +1,8 @@
-//! Read handles and views.
+//! The handle through which other threads read a store.
+
+pub(crate) mod cost;
+pub(crate) mod cursor;
+pub(crate) mod prefetch;
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -7,31 +11,30 @@ use bytes::Bytes;
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::{RangeRequest, RangeResponse, TxnRequest, TxnResponse};
 
-use crate::hash::content_hash;
-use crate::mvcc::records::{self, Record};
-use crate::mvcc::{Holder, Pin, ReadContext, Shared, Status, Versions};
-use crate::ops::range::{SizeLimit, get, is_get, range, sorts_values};
-use crate::ops::txn;
-use crate::values::unloaded::Stubs;
+use crate::ops::range::{SizeLimit, get, is_get, sorts_values};
+use crate::shared::unloaded::Stubs;
+use crate::shared::{Holder, Shared, Status};
+use crate::watch::SharedWatches;
 use crate::{
-    Activity, Dispatched, Error, FilesStatus, HasPairs, Interrupt, LeaseStatus, LostValue,
-    Snapshot, Unloaded, ValueLimits, WatchStatus, WatchStream, watch,
+    Activity, Dispatched, Error, Events, FilesStatus, Interrupt, Lag, LeaseStatus, LostValue,
+    Snapshot, Unloaded, ValueLimits, View, WatchStatus, WatchStream, limits,
 };
 
 /// A handle that reads a store from any thread while commands are applied.
 ///
-/// Its estimates of a [`Cost`](crate::Cost) are in `ops/cost.rs`. The methods that prepare a write
-/// are in `ops/prefetch.rs`, and those that load events are in `watch/event.rs`.
+/// Its estimates of a [`Cost`](crate::Cost) are in `reader/cost.rs`. The methods that prepare a
+/// write are in `reader/prefetch.rs`.
 #[derive(Clone, Debug)]
 pub struct Reader {
-    pub(crate) shared: Arc<Shared>,
+    shared: Arc<Shared>,
+    watches: SharedWatches,
     size_limit: SizeLimit,
     interrupt: Option<Interrupt>,
 }
 
 impl Reader {
-    pub(crate) fn new(shared: Arc<Shared>) -> Self {
-        Self { shared, size_limit: SizeLimit::new(usize::MAX), interrupt: None }
+    pub(crate) fn new(shared: Arc<Shared>, watches: SharedWatches) -> Self {
+        Self { shared, watches, size_limit: SizeLimit::new(usize::MAX), interrupt: None }
     }
 
     /// Limits the size of this reader's responses. The size includes all keys and values, plus
@@ -51,7 +54,7 @@ impl Reader {
     }
 
     /// The bytes charged for each returned pair in addition to its key and value.
-    pub const PAIR_BYTES: usize = 32;
+    pub const PAIR_BYTES: usize = limits::PAIR_BYTES;
 
     /// Runs `read`, whose ranges, transactions and summaries end early once `interrupt` is raised.
     /// Returns `None` in that case, because their results are incomplete.
@@ -127,12 +130,8 @@ impl Reader {
 
     /// Pins the current revision, in constant time.
     pub fn view(&self) -> View {
-        self.view_for(Holder::Reader)
-    }
-
-    pub(crate) fn view_for(&self, holder: Holder) -> View {
-        let mut view =
-            View::new(Arc::clone(&self.shared), &self.shared.read(), self.size_limit, holder);
+        let shared = Arc::clone(&self.shared);
+        let mut view = View::new(shared, &self.shared.read(), self.size_limit, Holder::Reader);
         view.interrupt.clone_from(&self.interrupt);
         view
     }
@@ -160,12 +159,26 @@ impl Reader {
 
     /// Opens a stream without watchers. While any stream exists, the store keeps recent events.
     pub fn watch(&self) -> WatchStream {
-        WatchStream::new(Arc::clone(&self.shared))
+        WatchStream::new(Arc::clone(&self.shared), self.watches.clone())
     }
 
     /// Passes the applied changes to the watchers, for a bounded amount of work.
     pub fn dispatch(&self) -> Dispatched {
-        watch::dispatch(&self.shared)
+        self.watches.dispatch(&self.shared)
+    }
+
+    /// Returns the events of a notification with all their values. This may block on the disk.
+    ///
+    /// # Errors
+    /// Fails with [`Error::Compacted`] if a value was compacted and has left the files since the
+    /// notification. The watcher must then end as compacted. Also fails if a file is damaged.
+    pub fn load_events(&self, events: Events) -> Result<Events, Error> {
+        events.load(&self.shared)
+    }
+
+    /// Works like [`Self::load_events`] if the cache has all values, and otherwise returns `None`.
+    pub fn load_cached_events(&self, events: &Events) -> Option<Events> {
+        events.load_cached(&self.shared)
     }
 
     /// Moves the versions of some keys to new allocations, starting at the key `from`. Returns the
@@ -179,12 +192,12 @@ impl Reader {
 
     /// Returns the load of the watches. This visits every watcher.
     pub fn watch_status(&self) -> WatchStatus {
-        self.shared.watches().status()
+        self.watches.lock().status()
     }
 
     /// Returns the lag of each stream that has one. This visits every watcher.
-    pub fn watch_lags(&self) -> Vec<watch::Lag> {
-        self.shared.watches().lags()
+    pub fn watch_lags(&self) -> Vec<Lag> {
+        self.watches.lock().lags()
     }
 
     /// Returns the ids of all leases, in ascending order.
@@ -253,12 +266,7 @@ impl Reader {
     /// Returns the readable versions whose values the last repair could not find, in revision
     /// order. Only a checkpoint attempts a repair, so new damage appears after the next one.
     pub fn lost_values(&self) -> Vec<LostValue> {
-        let files = Arc::clone(&self.shared.read().files);
-        let mut lost = files.lost_values();
-
-        // A compaction may have removed some of them since.
-        lost.retain(|LostValue { key, revision }| self.shared.read().is_readable(key, *revision));
-        lost
+        self.shared.lost_values()
     }
 
     /// Returns the memory of the cache in bytes.
@@ -317,126 +325,6 @@ impl Reader {
     }
 }
 
-/// An immutable view of the store and its history at one revision.
-///
-/// Neither a compaction nor a [restore](crate::Store::restore) frees the versions that a view can
-/// read. Views should therefore be short-lived.
-#[derive(Debug)]
-pub struct View {
-    shared: Arc<Shared>,
-    status: Status,
-    pub(crate) pin: Pin,
-    size_limit: SizeLimit,
-    interrupt: Option<Interrupt>,
-}
-
-impl View {
-    /// Pins the current revision of `versions`, which belong to `shared`.
-    pub(crate) fn new(
-        shared: Arc<Shared>,
-        versions: &Versions,
-        size_limit: SizeLimit,
-        holder: Holder,
-    ) -> Self {
-        Self {
-            status: versions.status,
-            pin: shared.pin(versions, holder),
-            shared,
-            size_limit,
-            interrupt: None,
-        }
-    }
-
-    /// Executes a range request.
-    ///
-    /// # Errors
-    /// Fails if the revision is outside the view's history, a sort option is invalid, the response
-    /// is too large, or a value is unreadable.
-    pub fn range(&self, request: &RangeRequest) -> Result<RangeResponse, Error> {
-        self.range_unloaded(request)?.load()
-    }
-
-    fn range_unloaded(&self, request: &RangeRequest) -> Result<Unloaded<RangeResponse>, Error> {
-        let mut stubs = Stubs::default();
-        let response = range(&self.context(), request, Some(&mut { self.size_limit }), &mut stubs)?;
-        Ok(self.unloaded(response, stubs))
-    }
-
-    /// Executes a [read-only](crate::is_read_only) transaction.
-    ///
-    /// # Errors
-    /// Fails like [`range`](Self::range), or with [`Error::WritesInRead`] if the transaction
-    /// writes.
-    pub fn txn(&self, request: &TxnRequest) -> Result<TxnResponse, Error> {
-        self.txn_unloaded(request)?.load()
-    }
-
-    fn txn_unloaded(&self, request: &TxnRequest) -> Result<Unloaded<TxnResponse>, Error> {
-        self.status.check_readable()?;
-
-        let mut stubs = Stubs::default();
-        let response = txn::read(&self.context(), request, &mut { self.size_limit }, &mut stubs)?;
-        Ok(self.unloaded(response, stubs))
-    }
-
-    /// Combines a response from this view with the files that have its missing values.
-    pub(crate) fn unloaded<T: HasPairs>(&self, response: T, stubs: Stubs) -> Unloaded<T> {
-        Unloaded::new(response, stubs, &self.shared, || self.context().files())
-    }
-
-    /// Returns a hash of the readable history up to `revision`, where 0 or less means the view's
-    /// revision. Stores with the same compacted revision and the same history up to `revision` have
-    /// the same hash. This method reads all keys, in bounded steps.
-    ///
-    /// # Errors
-    /// Fails if the revision is outside the view's history, or if a value is unreadable.
-    pub fn content_hash(&self, revision: i64) -> Result<u32, Error> {
-        content_hash(&self.context(), revision)
-    }
-
-    /// Returns all readable versions in revision order. This reads all keys several times, and
-    /// needs a few bytes of memory for each version. An unreadable value yields an error.
-    pub fn records(&self) -> impl Iterator<Item = Result<Record, Error>> {
-        records::all(self.context())
-    }
-
-    /// Returns the [records](Self::records) that etcd's `HashKV` covers at `revision`, where 0 or
-    /// less means the view's revision.
-    ///
-    /// # Errors
-    /// Fails if the revision is outside the view's history.
-    pub fn hashed_records(
-        &self,
-        revision: i64,
-    ) -> Result<impl Iterator<Item = Result<Record, Error>>, Error> {
-        Ok(records::hashed(self.context(), self.status.revision_to_read(revision)?))
-    }
-
-    /// Returns the store's current [`Reader::lost_values`].
-    pub fn lost_values(&self) -> Vec<LostValue> {
-        Reader::new(Arc::clone(&self.shared)).lost_values()
-    }
-
-    /// Returns the pinned revision.
-    pub fn revision(&self) -> i64 {
-        self.status.revision
-    }
-
-    /// Returns the status of the store when the view was created.
-    pub fn status(&self) -> Status {
-        self.status
-    }
-
-    pub(crate) fn context(&self) -> ReadContext<'_> {
-        ReadContext {
-            shared: &self.shared,
-            status: self.status,
-            pin: Some(self.pin),
-            interrupt: self.interrupt.as_ref(),
-        }
-    }
-}
-
 /// Returns whether a request may sort the values of an earlier revision, whose size is unknown.
 fn sorts_old_values(request: &RangeRequest) -> bool {
     request.revision > 0 && sorts_values(request)
@@ -456,9 +344,3 @@ const SHORT_STEPS_MAX: u64 = 4_000;
 
 /// The number of leases, or keys of a lease, that are listed before the lock is briefly released.
 const LIST_STEP: usize = 256;
-
-impl Drop for View {
-    fn drop(&mut self) {
-        self.shared.unpin(self.pin);
-    }
-}

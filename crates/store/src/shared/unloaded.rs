@@ -9,11 +9,11 @@ use quorate_proto::etcdserverpb::response_op::Response;
 use quorate_proto::etcdserverpb::{RangeResponse, TxnResponse};
 use quorate_proto::mvccpb::KeyValue;
 
-use super::files::ValueFiles;
-use super::load::{Loader, TryLoad, try_load};
 use crate::Error;
-use crate::mvcc::Shared;
 use crate::mvcc::version::Version;
+use crate::shared::Shared;
+use crate::shared::load::{Loader, TryLoad, try_load};
+use crate::values::files::ValueFiles;
 
 /// The pairs of a response that still lack their values.
 #[derive(Debug, Default)]

@@ -10,15 +10,16 @@ use std::io;
 use quorate_codec::{Page, ValueFile};
 
 use super::import::{VersionCounts, check_history, count_obsolete, encode};
-use super::read::{Decoder, Delta};
-use super::write::Encoder;
-use super::{Loaded, NUMBER_MAX, Preamble, RestoreError, load};
 use crate::hash::StateHash;
 use crate::lease::{LEASE_TTL_MAX, Lease};
+use crate::limits::NUMBER_MAX;
 use crate::mvcc::leaf::Revisions;
 use crate::mvcc::version::Version;
+use crate::snapshot::read::{Boundary, Decoder, Delta};
+use crate::snapshot::write::Encoder;
+use crate::snapshot::{Loaded, Preamble, load};
 use crate::values::salvage::{chain, stubs};
-use crate::{Store, ValueFiles};
+use crate::{RestoreError, Store, ValueFiles};
 
 /// The changes of some keys that are lost. Each of these keys may be missing, may have an older
 /// value, or may exist although it was deleted.
@@ -76,15 +77,6 @@ struct Run {
     start: Boundary,
     /// `None` if the run reaches the end of its delta.
     end: Option<Boundary>,
-}
-
-/// A point between two pages.
-#[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Boundary {
-    /// The last key that has begun, if any.
-    pub(super) key: Option<Vec<u8>>,
-    /// The number of its versions that follow.
-    pub(super) unread: u64,
 }
 
 impl Remains {

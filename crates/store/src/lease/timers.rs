@@ -21,13 +21,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Unbounded};
-use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_proto::lessor::{ExpiredLease, Expiry, LeaseCheckpoint, TimerQuery, TimerState};
 
 use super::{Lease, LeaseTable, Leases};
-use crate::mvcc::Shared;
 
 /// The maximum number of leases in one expiry, and the number that one call examines.
 const EXPIRY_LEASES_MAX: usize = 1024;
@@ -39,75 +37,53 @@ const CHECKPOINT_INTERVAL: Duration = Duration::from_mins(5);
 /// need no log entry.
 const CHECKPOINT_SECONDS_MIN: i64 = 150;
 
-/// A handle to the lease timers of a member, created by [`Store::lessor`](crate::Store::lessor).
-///
-/// All times come from one monotonic clock. A `clock` argument is read under the store's lock, so
-/// that no timer starts before its grant.
-#[derive(Clone, Debug)]
-pub struct Lessor {
-    shared: Arc<Shared>,
-    grace: Duration,
-    has_checkpoints: bool,
-}
-
-impl Lessor {
-    pub(crate) fn new(shared: Arc<Shared>, grace: Duration) -> Self {
-        Self { shared, grace, has_checkpoints: false }
-    }
-
-    /// Selects whether this member creates checkpoints. It always honours those of other leaders.
-    #[must_use]
-    pub fn with_checkpoints(self, has_checkpoints: bool) -> Self {
-        Self { has_checkpoints, ..self }
-    }
-
-    /// Renews leases before the leadership is confirmed, so that they do not expire meanwhile.
-    pub fn on_received(&self, now: Duration, queries: &[TimerQuery]) {
-        let Leases { table, timers, .. } = &mut self.shared.write().leases;
+impl Leases {
+    /// Renews leases before the leadership is confirmed.
+    pub(crate) fn on_received(&mut self, now: Duration, queries: &[TimerQuery]) {
+        let Self { table, timers, .. } = self;
         let Some(timers) = timers else { return };
         for query in queries {
             timers.answer(table, now, *query);
         }
     }
 
-    /// Answers queries as the leader of `term`. Returns `None` if that leadership has ended. The
-    /// first call in a term starts all timers, in constant time.
-    ///
-    /// After the queries have arrived, the caller must complete a linearizable read. It must be the
-    /// leader of `term` both before and after that read.
-    pub fn answer(
-        &self,
+    /// Answers queries as the leader of `term`, or returns `None` if that leadership has ended. The
+    /// first call in a term starts the timers of all leases, with `grace` as extra time.
+    pub(crate) fn answer(
+        &mut self,
         term: u64,
-        clock: impl FnOnce() -> Duration,
+        now: Duration,
+        grace: Duration,
         queries: &[TimerQuery],
     ) -> Option<Vec<TimerState>> {
-        let leases = &mut self.shared.write().leases;
-        let now = clock();
-        if leases.term < term {
-            leases.term = term;
-            leases.timers = Some(Timers { start: now + self.grace, ..Timers::default() });
+        if self.term < term {
+            self.term = term;
+            self.timers = Some(Timers { start: now + grace, ..Timers::default() });
         }
 
-        let timers = leases.timers.as_mut().filter(|_| leases.term == term)?;
+        let timers = self.timers.as_mut().filter(|_| self.term == term)?;
         let answer = |query: &TimerQuery| {
-            let state = timers.answer(&leases.table, now, *query);
-            leases.counters.renewed += u64::from(query.renews && state.ttl > 0);
+            let state = timers.answer(&self.table, now, *query);
+            self.counters.renewed += u64::from(query.renews && state.ttl > 0);
             state
         };
         Some(queries.iter().map(answer).collect())
     }
 
-    /// Starts the timers of new leases. If a timer is due, returns the time for [`Self::expire`].
-    /// The caller should first process the renewals that have arrived by then.
-    pub fn tick(&self, clock: impl FnOnce() -> Duration) -> Option<Duration> {
-        let Leases { table, timers, .. } = &mut self.shared.write().leases;
+    /// Starts the timers of new leases. Returns the current time if [`Self::expire`] has work.
+    pub(crate) fn tick(
+        &mut self,
+        clock: impl FnOnce() -> Duration,
+        has_checkpoints: bool,
+    ) -> Option<Duration> {
+        let Self { table, timers, .. } = self;
         let timers = timers.as_mut()?;
         let now = clock();
 
         while let Some(id) = timers.granted.pop_first() {
             timers.extend(id, now + seconds(table.leases[&id].ttl));
         }
-        if self.has_checkpoints && timers.round_at <= now && timers.checkpoints.is_empty() {
+        if has_checkpoints && timers.round_at <= now && timers.checkpoints.is_empty() {
             timers.continue_round(table, now);
         }
 
@@ -115,11 +91,9 @@ impl Lessor {
         (is_due || !timers.expiring.is_empty() || !timers.checkpoints.is_empty()).then_some(now)
     }
 
-    /// Returns the time from which [`Self::tick`] has work, or `None` if it has none in sight. Only
-    /// a grant, or an answer with `is_expiring`, can bring that time forward.
-    #[must_use]
-    pub fn deadline(&self) -> Option<Duration> {
-        let Leases { table, timers, .. } = &self.shared.read().leases;
+    /// Returns the time from which [`Self::tick`] has work, if any.
+    pub(crate) fn deadline(&self, has_checkpoints: bool) -> Option<Duration> {
+        let Self { table, timers, .. } = self;
         let timers = timers.as_ref()?;
 
         let is_waiting = timers.expiring.is_empty() && timers.checkpoints.is_empty();
@@ -129,15 +103,13 @@ impl Lessor {
 
         let renewed = timers.by_deadline.first().map(|(deadline, _)| *deadline);
         let inherited = timers.next_inherited(table).map(|(ttl, _)| timers.start + seconds(ttl));
-        let round = self.has_checkpoints.then_some(timers.round_at);
+        let round = has_checkpoints.then_some(timers.round_at);
         [renewed, inherited, round].into_iter().flatten().min()
     }
 
-    /// Returns the next batch of leases that were due at `now`, or `None` after the last batch. The
-    /// caller proposes the expiry unless it is empty, and calls again. A lease is included until it
-    /// has ended, so a failed proposal needs no other retry.
-    pub fn expire(&self, now: Duration) -> Option<Expiry> {
-        let Leases { table, timers, term, .. } = &mut self.shared.write().leases;
+    /// Returns the next batch of leases that were due at `now`, or `None` after the last batch.
+    pub(crate) fn expire(&mut self, now: Duration) -> Option<Expiry> {
+        let Self { table, timers, term, .. } = self;
         let timers = timers.as_mut()?;
         let has_more = timers.advance(table, now);
 
@@ -156,20 +128,15 @@ impl Lessor {
         has_work.then_some(Expiry { term: *term, leases, checkpoints })
     }
 
-    /// Frees the timers of `term` and of earlier terms.
-    pub fn step_down(&self, term: u64) {
-        let mut versions = self.shared.write();
-        let leases = &mut versions.leases;
-        let timers = leases.timers.take_if(|_| leases.term <= term);
-        // Freeing many timers is slow, so do it outside the lock.
-        drop(versions);
-        drop(timers);
+    /// Removes and returns the timers, if they belong to `term` or to an earlier term.
+    pub(crate) fn take_timers(&mut self, term: u64) -> Option<Timers> {
+        self.timers.take_if(|_| self.term <= term)
     }
 }
 
 /// The timers of one term. A lease is in at most one of `granted`, `deadlines` and `expiring`.
 #[derive(Debug, Default)]
-pub(super) struct Timers {
+pub(crate) struct Timers {
     /// The start of the timers of the inherited leases.
     start: Duration,
     /// The last examined entry of [`LeaseTable::by_ttl`].

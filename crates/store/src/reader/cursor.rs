@@ -6,11 +6,11 @@ use bytes::Bytes;
 use quorate_proto::etcdserverpb::{RangeRequest, RangeResponse};
 use quorate_proto::mvccpb::KeyValue;
 
-use super::range::{header, limit};
 use crate::mvcc::leaf::Visitor;
 use crate::mvcc::span::Span;
 use crate::mvcc::version::Version;
-use crate::values::unloaded::Stubs;
+use crate::ops::range::{header, limit};
+use crate::shared::unloaded::Stubs;
 use crate::{Error, Reader, Unloaded};
 
 /// A position in a range at one revision. It returns the keys in order, and ignores filters.
