@@ -124,8 +124,9 @@ fn ops(request: &TxnRequest, ops_max: usize) -> Result<(), Error> {
 
 /// The keys that a list of operations may set or delete, in any branch.
 ///
-/// Each union and each search for a conflict iterates over its smaller side. A level of nesting
-/// thus costs nothing for the keys below it, and each key moves a logarithmic number of times.
+/// Each union and each search for a conflict iterates over the smaller of its two sets. Deep
+/// nesting therefore does not multiply the work, and each key is moved a logarithmic number of
+/// times.
 #[derive(Default)]
 struct Writes<'r> {
     sets: BTreeSet<&'r [u8]>,
@@ -170,7 +171,8 @@ impl<'r> Writes<'r> {
             return Err(Error::DuplicateKey);
         }
 
-        // The union is smaller than its parts if they share a key.
+        // Detect a key that is set twice by counting: the union is then smaller than the sum of its
+        // parts.
         let count = self.sets.len() + nested_sets.len();
         self.sets = union(std::mem::take(&mut self.sets), nested_sets);
         if self.sets.len() < count {

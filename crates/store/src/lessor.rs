@@ -55,7 +55,7 @@ impl Lessor {
         self.shared.write().leases.tick(clock, self.has_checkpoints)
     }
 
-    /// Returns the time from which [`Self::tick`] has work, or `None` if it has none in sight. Only
+    /// Returns the time from which [`Self::tick`] has work, or `None` if no timer is running. Only
     /// a grant, or an answer with `is_expiring`, can bring that time forward.
     #[must_use]
     pub fn deadline(&self) -> Option<Duration> {

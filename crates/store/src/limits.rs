@@ -5,8 +5,9 @@
 /// must stay decodable, because members cache it in encoded form.
 pub const TXN_DEPTH_MAX: usize = 32;
 
-/// The steps that a transaction may need, apart from its costliest comparison and its costliest
-/// read. They take about 50 to 100 ms, or 300 ms for deleted keys or for values in files.
+/// The maximum number of steps of a transaction, apart from its costliest comparison and its
+/// costliest read. That many steps take about 50 to 100 ms, or 300 ms for deleted keys or for
+/// values in files.
 pub const TXN_STEPS_MAX: u64 = 1 << 20;
 
 /// The number of pairs by which the reads of a transaction may exceed the number of keys in the
@@ -14,7 +15,7 @@ pub const TXN_STEPS_MAX: u64 = 1 << 20;
 /// It must be equal on all members.
 pub(crate) const REPEATED_PAIRS_MAX: usize = 1 << 22;
 
-/// The bytes of values that are one step if they are compared, sorted or copied.
+/// The number of bytes that count as one step if a value is compared, sorted or copied.
 pub(crate) const STEP_BYTES: usize = 256;
 
 /// The largest revision or counter that a snapshot may contain. No real store reaches this value,

@@ -40,7 +40,8 @@ pub struct LeaseStatus {
     pub renewed: u64,
 }
 
-/// The party that is charged for a lease without keys. Apply never depends on it.
+/// The user or the group of clients whose quota covers a lease without keys. The result of a
+/// command never depends on it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Grantee {
     /// The user with this number.
@@ -91,7 +92,8 @@ pub(crate) struct LeaseTable {
     /// The remaining time and id of each lease. Unless renewed, they expire in this order after an
     /// election.
     by_ttl: BTreeSet<(i64, i64)>,
-    /// The keys of each lease. The access check of each put reads one, and must not copy it.
+    /// The keys of each lease. They are reference-counted, so that the access check of each put can
+    /// read one without copying it.
     keys: BTreeMap<i64, BTreeSet<Arc<[u8]>>>,
     /// The estimated memory of `keys`.
     key_bytes: u64,
@@ -249,14 +251,15 @@ impl Leases {
         self.table.keys.remove(&id);
     }
 
-    /// Installs the leases of a snapshot, and returns the old state. A leader that can confirm a
-    /// read never installs a snapshot, so any timers are obsolete.
+    /// Installs the leases of a snapshot, and returns the old state. The timers are dropped: a
+    /// member that installs a snapshot is no longer the leader.
     pub(crate) fn replace(&mut self, table: LeaseTable) -> Self {
         std::mem::replace(self, Self { table, timers: None, ..*self })
     }
 }
 
-/// Returns positive ids in the order of preference. The first one that is free is used.
+/// Returns all positive lease ids, starting at one that `random` selects. The caller uses the first
+/// free one.
 pub(crate) fn ids(random: u64) -> impl Iterator<Item = i64> {
     let first = (random.cast_signed() & i64::MAX).max(1);
     (first..=i64::MAX).chain(1..first)

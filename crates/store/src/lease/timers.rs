@@ -16,8 +16,9 @@
 //!   leader first resets it, which changes the generation and so voids all earlier proposals.
 //!   A later checkpoint follows the new deadline.
 //!
-//! A new leader creates no timers. A lease without one expires at its remaining time after a common
-//! start, so one cursor through the leases in that order finds them.
+//! A new leader creates no timer for the *inherited* leases, which were granted before its term.
+//! Each of them expires at its remaining time after a common start. One cursor through the leases,
+//! sorted by that time, finds the due ones.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Unbounded};
@@ -33,8 +34,8 @@ const EXPIRY_LEASES_MAX: usize = 1024;
 /// The time between two rounds of checkpoints, as in etcd.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_mins(5);
 
-/// The number of seconds that a checkpoint must deduct at least. Most renewals come sooner, and so
-/// need no log entry.
+/// The minimum number of seconds by which a checkpoint lowers a lease's remaining time. Most leases
+/// are renewed sooner, and so need no log entry.
 const CHECKPOINT_SECONDS_MIN: i64 = 150;
 
 impl Leases {
@@ -184,7 +185,8 @@ impl Timers {
         let full = TimerState { granted_ttl: lease.ttl, ttl: lease.ttl, is_expiring: false };
         let refused = TimerState { ttl: 0, is_expiring: true, ..full };
 
-        // An expiry may already be in the log, and would end the lease despite a renewal.
+        // Refuse a lease that is expiring. Its expiry may already be in the log, and would end it
+        // despite a renewal.
         if self.expiring.contains(&id) {
             return refused;
         }
@@ -197,8 +199,9 @@ impl Timers {
         if renews {
             self.extend(id, now + seconds(lease.ttl));
 
-            // The next leader would start from the checkpoint, and end the lease too early. The
-            // renewal therefore succeeds only after the log has reset that checkpoint.
+            // If a checkpoint has lowered the remaining time, or may still do so, refuse the
+            // renewal until the log has reset it. Otherwise the next leader would start from the
+            // checkpoint, and end the lease too early.
             if lease.remaining < lease.ttl || self.checkpoints.contains_key(&id) {
                 self.checkpoints.insert(id, lease.ttl);
                 return refused;
@@ -206,7 +209,8 @@ impl Timers {
             return full;
         }
 
-        // The grace after an election can put the deadline beyond the granted time.
+        // Report at most the granted time to live. The grace after an election can put the deadline
+        // beyond it.
         let remaining = self.deadline(id, lease).saturating_sub(now).as_secs().cast_signed();
         TimerState { ttl: remaining.min(lease.ttl), ..full }
     }
@@ -224,7 +228,8 @@ impl Timers {
             let remaining = deadline.saturating_sub(now).as_secs().cast_signed() + 1;
             if remaining + CHECKPOINT_SECONDS_MIN <= lease.remaining && !self.expiring.contains(&id)
             {
-                // The checkpoint would otherwise move an inherited deadline.
+                // Give the lease an explicit deadline first. An inherited deadline is computed from
+                // the remaining time, so the checkpoint would bring it forward.
                 self.extend(id, deadline);
                 self.checkpoints.insert(id, remaining);
             }
@@ -235,7 +240,8 @@ impl Timers {
         }
     }
 
-    /// Sets a deadline, unless a thread with a later reading of the clock was faster.
+    /// Sets a lease's deadline, but never moves it earlier. Another thread may already have set one
+    /// from a later reading of the clock.
     fn extend(&mut self, id: i64, deadline: Duration) {
         let known = self.deadlines.entry(id).or_default();
         self.by_deadline.remove(&(*known, id));
@@ -247,7 +253,7 @@ impl Timers {
         self.by_deadline.first().filter(|(deadline, _)| *deadline <= now).map(|(_, id)| *id)
     }
 
-    /// Returns the next entry of [`LeaseTable::by_ttl`], if its common timer is due.
+    /// Returns the remaining time and the id of the next inherited lease, if its time has passed.
     fn inherited_due(&self, table: &LeaseTable, now: Duration) -> Option<(i64, i64)> {
         self.next_inherited(table).filter(|(ttl, _)| self.start + seconds(*ttl) <= now)
     }

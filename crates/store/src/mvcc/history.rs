@@ -46,7 +46,8 @@ impl Update {
     pub(crate) const BYTES: u64 = size_of::<OnceLock<Self>>() as u64;
 
     fn is_before(&self, position: Position) -> bool {
-        // The revision usually decides, and is known without decoding the version.
+        // Compare the revisions first. That usually decides, and avoids decoding the version for
+        // its sub-revision.
         let revision = self.version.revision();
         revision < position.revision
             || (revision == position.revision
@@ -87,10 +88,11 @@ pub(crate) struct History {
     end: u64,
     /// The revision from which all changes are present.
     oldest: i64,
-    /// The number below which the tree has freed the changes' garbage, for `floor`.
+    /// The number of the first change whose old versions the tree has not freed yet. `floor` is the
+    /// revision of that compaction.
     released: u64,
     floor: i64,
-    /// The number below which the history has also freed that garbage.
+    /// The number of the first change that [`Self::trim`] has not compacted yet.
     trimmed: u64,
     recent: Option<Recent>,
     is_discarded: bool,
@@ -299,7 +301,8 @@ impl History {
             self.oldest = self.oldest.max(revision + 1);
             self.chunks.pop_front_if(|_| slot_of(number + 1) == 0);
         } else {
-            // A watcher may start at the compacted revision.
+            // Keep a change at the compacted revision, because a watcher may start there. Drop only
+            // its previous version.
             self.slot_mut(number).get_mut()?.previous = None;
         }
 

@@ -210,7 +210,8 @@ impl Leaf {
         steps: &mut usize,
         visitor: &mut impl Visitor,
     ) -> ControlFlow<()> {
-        // The summary counts all keys in their newest state, so it is wrong for any other scan.
+        // Use the summary if the scan only counts the whole leaf, and no key has changed since its
+        // revision. The summary describes the newest state of all keys.
         if self.summary.newest <= revision && span.is_all() && visitor.counts_only() {
             visitor.count(self.summary.live);
             return ControlFlow::Continue(());
@@ -240,8 +241,8 @@ impl Leaf {
         ControlFlow::Continue(())
     }
 
-    /// Loads the live records among `slots` into the processor's cache. The misses of this short
-    /// loop overlap, whereas the visits would wait for each one in turn.
+    /// Loads the live records among `slots` into the processor's cache. In this short loop, the
+    /// processor overlaps the cache misses. The visits would otherwise wait for each miss in turn.
     #[inline]
     fn prefetch(&self, slots: SlotSet, direction: Direction) {
         let live = slots.intersection(self.live).iter(direction);
@@ -263,8 +264,8 @@ impl Leaf {
 
     /// Returns the bound at which a scan enters this leaf, or `None` if it needs no key here.
     ///
-    /// The bound is never a key that was deleted before the scan's revision. Such a key may be
-    /// long, and the [count of steps](crate::ops::work) cannot include it.
+    /// The bound is never a key that was deleted before the scan's revision. Copying such a key may
+    /// be slow, and the [count of steps](crate::ops::work) does not cover deleted keys.
     pub(crate) fn edge(&self, Scan { span, direction, revision }: Scan<'_>) -> Option<Box<[u8]>> {
         let is_needed = |newest: &Version| !newest.is_tombstone() || revision < newest.revision();
         let mut slots = self.slots_at(span, revision).iter(direction);
@@ -319,7 +320,8 @@ impl Leaf {
         budget: &mut usize,
         visitor: &mut impl HistoryVisitor,
     ) -> Option<WalkCursor> {
-        // A skipped leaf costs a unit too. One step could otherwise cross the whole tree.
+        // Skip a leaf without newer changes, but charge one unit for it. Otherwise one step could
+        // cross the whole tree.
         if self.summary.newest <= revisions.after {
             *budget -= 1;
             return None;
@@ -377,8 +379,8 @@ impl Leaf {
                 return Searched::Ended;
             }
 
-            // The cursor's position applies only to its own key. For any other key, it would skip
-            // the earlier changes.
+            // Resume at the cursor's position only for the cursor's own key. Any other key must be
+            // searched from the start, or its earlier changes would be missed.
             let position = if key == &*from.key { from.position } else { earliest.from() };
             if *budget == 0 {
                 return Searched::Paused(SearchCursor { key: key.into(), position });
@@ -494,8 +496,9 @@ impl Leaf {
         start..end
     }
 
-    /// Returns the slots in `span` that a scan at `revision` must examine. If nothing has changed
-    /// since, it omits the deleted keys, which the [count of steps](crate::ops::work) cannot see.
+    /// Returns the slots in `span` that a scan at `revision` must examine. If the leaf has not
+    /// changed since, this omits the deleted keys. The [count of steps](crate::ops::work) does not
+    /// cover those, so visiting them would be unbounded work.
     fn slots_at(&self, span: Span<'_>, revision: i64) -> SlotSet {
         let slots = SlotSet::of(self.slots(span));
         if self.summary.newest <= revision { slots.intersection(self.live) } else { slots }
@@ -618,7 +621,8 @@ impl Entry {
 
     /// Returns the offset of the version at `position`.
     fn offset_of(&self, position: Position) -> Option<usize> {
-        // The revision usually decides, and is known without decoding the version.
+        // Compare the revisions first. That usually decides, and avoids decoding the version for
+        // its sub-revision.
         let is_before = |version: &Version| {
             let by_position = || version.position().cmp(&position);
             version.revision().cmp(&position.revision).then_with(by_position).is_lt()
@@ -640,7 +644,8 @@ impl Entry {
             let version = self.version(at);
             let position = version.position();
 
-            // The end moves closer as the collector fills, so it cannot be computed in advance.
+            // Ask for the end again for each version, because it moves earlier as the collector
+            // fills.
             if earliest.end() <= position {
                 return None;
             }
@@ -723,7 +728,7 @@ const _: () = assert!(KEYS_MAX < SlotSet::CAPACITY);
 /// The total key size above which a leaf splits, so that moving keys stays cheap.
 const BYTES_MAX: usize = 1 << 16;
 
-/// The number of copied bytes that take as long as an allocation.
+/// The cost of one allocation in a defragmentation's budget, as a number of copied bytes.
 const RELOCATION_BYTES: usize = 512;
 
 /// The number of slots by which a full leaf grows.

@@ -26,7 +26,8 @@ pub(super) enum Body {
     Branch(Vec<Node>),
 }
 
-/// The totals of some keys, after all changes. They also hold at any revision from `newest` on.
+/// The totals of a set of keys in their newest state. They are valid for a read at the revision
+/// `newest` or later.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Summary {
     /// The number of keys, including deleted ones that no compaction has freed yet.
@@ -113,7 +114,7 @@ impl Node {
         Self { fence: Arc::clone(&children[0].fence), summary, body: Body::Branch(children) }
     }
 
-    /// Returns a copy for another branch, in which `fence` precedes it unless it is the first.
+    /// Returns a copy of this node with another fence. The first child of a branch needs none.
     pub(super) fn with_fence(&self, fence: Option<&Arc<[u8]>>) -> Self {
         Self { fence: fence.cloned().unwrap_or_default(), body: self.body.clone(), ..*self }
     }
@@ -161,7 +162,8 @@ impl Node {
             self.summary.add(upper.summary);
             children.insert(at + 1, upper);
         } else if children[at].summary.keys == 0 {
-            // Sparse nodes are never merged, so empty ones would otherwise accumulate.
+            // Remove a child that has become empty. Sparse nodes are never merged, so empty ones
+            // would otherwise accumulate.
             children.remove(at);
         }
 
@@ -169,15 +171,17 @@ impl Node {
             return None;
         }
 
-        // With ascending keys, the lower half never grows again and would waste its capacity.
+        // Split the branch, and free the spare capacity of its lower half. If keys are inserted in
+        // ascending order, that half never grows again.
         let upper = Self::branch(children.split_off(children.len() / 2));
         children.shrink_to_fit();
         self.summary = children.iter().map(|child| child.summary).collect();
         Some(upper)
     }
 
-    /// Offers the nodes that overlap `span` to `decide`, parents first. Each comes with a span that
-    /// has only the bounds which may lie inside that node. Returns true if `decide` has stopped.
+    /// Calls `decide` for each node that overlaps `span`, parents first. The span that it receives
+    /// omits the bounds which lie outside that node. Returns true if `decide` has stopped the
+    /// traversal.
     pub(super) fn traverse<'s>(
         &self,
         span: Span<'s>,
@@ -215,7 +219,8 @@ fn slot(children: &[Node], key: &[u8]) -> usize {
     children[1..].partition_point(|child| *child.fence <= *key)
 }
 
-/// The length above which a key is long. It is a part of the [count of steps](crate::ops::work).
+/// The length above which a key is long. The [count of steps](crate::ops::work) depends on it, so
+/// it must be equal on all members.
 const SHORT_KEY_BYTES_MAX: usize = 1024;
 
 /// The maximum number of children of a branch.

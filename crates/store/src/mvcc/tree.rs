@@ -79,8 +79,9 @@ impl Tree {
         result.expect("every key belongs to a leaf")
     }
 
-    /// Returns a tree that shares some leaves, for reads from the key `from` on. Returns `None` if
-    /// copying the first leaf would delay the writer more than the lock does.
+    /// Returns an excerpt: a small tree that shares the next leaves from the key `from` on, and is
+    /// read without the lock. Returns `None` if the first leaf is too expensive for the writer to
+    /// copy.
     pub(crate) fn excerpt(&self, from: &[u8]) -> Option<Self> {
         let mut leaves = Vec::with_capacity(EXCERPT_LEAVES);
         let mut end = None::<&Arc<[u8]>>;
@@ -194,7 +195,8 @@ impl Tree {
         self.root.traverse(rest, Direction::Ascending, &mut |node, _| {
             *steps += 1;
 
-            // Without this shortcut, a few changes in a wide range would cost a visit of each key.
+            // Skip a subtree that has not changed since the start of the search. Otherwise finding
+            // a few changes in a wide range would visit every key.
             if node.summary.newest < earliest.from().revision {
                 return Next::Skip;
             }
@@ -230,8 +232,8 @@ impl Tree {
         Some(from)
     }
 
-    /// Returns the leaves from that of the key `from` on, each with the lowest key that it may have
-    /// from there on.
+    /// Returns the leaves in order, starting with the one that holds `from`. Each comes with its
+    /// fence, except that the first comes with `from`.
     fn leaves<'t>(&'t self, from: &'t [u8]) -> impl Iterator<Item = (&'t [u8], &'t Leaf)> {
         let mut from = Some(from);
         std::iter::from_fn(move || {
@@ -258,7 +260,7 @@ impl Tree {
 
 /// One bounded part of a scan, which runs under the lock.
 struct Scanner<'s> {
-    /// True if leaves are left to the caller wherever possible.
+    /// True if the caller should visit the leaves without the lock, wherever that is possible.
     shares: bool,
     /// The number of leaves that were visited or copied under the lock.
     locked_leaves: usize,
@@ -281,7 +283,8 @@ impl<'s> Scanner<'s> {
     fn on_node(&mut self, node: &Node, scan: Scan<'s>, visitor: &mut impl Visitor) -> Next {
         self.scanned.steps += 1;
 
-        // A summary describes the newest state, so it is wrong for a scan before its last change.
+        // Use the summary to skip or count the subtree, but only if it has not changed since the
+        // scan's revision. A summary describes the newest state.
         let Summary { live, newest, .. } = node.summary;
         if newest <= scan.revision {
             if live == 0 {
@@ -299,7 +302,8 @@ impl<'s> Scanner<'s> {
         }
     }
 
-    /// Reads a leaf, or ends this part before it. Copied keys count as steps, as they may be long.
+    /// Reads a leaf, or ends this part of the scan before it. The bytes of copied keys count as
+    /// steps, because keys may be long.
     fn on_leaf(&mut self, leaf: &Arc<Leaf>, scan: Scan<'s>, visitor: &mut impl Visitor) -> Next {
         match self.choose_access(leaf, visitor.is_slow()) {
             Access::Share => {
@@ -319,7 +323,8 @@ impl<'s> Scanner<'s> {
                 if flow.is_break() { Next::Stop } else { Next::Skip }
             }
             Access::Postpone => {
-                // The tree may change before the next part, so that part resumes at a key.
+                // Remember the key at which the next part resumes. A reference to the leaf would
+                // not do, because the tree may change in between.
                 let Some(edge) = leaf.edge(scan) else { return Next::Skip };
                 self.scanned.steps += edge.len() / STEP_BYTES;
                 self.scanned.rest = Some(edge);
@@ -333,12 +338,14 @@ impl<'s> Scanner<'s> {
             return Access::Postpone;
         }
 
-        // The writer copies a shared leaf before a change, so a long history would delay it.
+        // Share only a leaf that is cheap to copy. The writer must copy a shared leaf before
+        // changing it, and a long history would delay it.
         if (self.shares || is_visitor_slow) && leaf.is_cheap_to_copy() {
             return Access::Share;
         }
 
-        // The writer waits for all other kinds of access, so they must be few and quick.
+        // Limit the leaves that are visited or copied under the lock, because the writer waits
+        // meanwhile.
         if SCAN_LEAVES <= self.locked_leaves {
             return Access::Postpone;
         }
@@ -346,7 +353,8 @@ impl<'s> Scanner<'s> {
             return Access::Copy;
         }
 
-        // A visit under the lock would overtake the shared leaves, and break the order of the keys.
+        // Visit the leaf now only if no earlier leaf was shared. The caller visits shared leaves
+        // later, so the keys would otherwise be out of order.
         if self.scanned.shared.is_empty() { Access::Visit } else { Access::Postpone }
     }
 }

@@ -168,7 +168,7 @@ impl Version {
         self.stamp & IS_STUB != 0
     }
 
-    /// Returns whether the value belongs into a file, or is already there.
+    /// Returns whether the value is large enough to be moved to a file, or is already in one.
     pub(crate) fn is_large(&self, inline_bytes_max: usize) -> bool {
         // Most records are short, and need not be decoded.
         let may_be_large = inline_bytes_max < self.record.len();
@@ -196,7 +196,7 @@ impl Version {
         u32::from_le_bytes(*self.record.first_chunk().expect("the record is valid"))
     }
 
-    /// Returns the size of this version in memory, if it has its value.
+    /// Returns the size that this version has in memory with its value, even if it is a stub.
     pub(crate) fn bytes(&self) -> i64 {
         let bytes = self.record_bytes() - CHECKSUM_BYTES + Self::OVERHEAD_BYTES;
         i64::try_from(bytes).expect("a size fits")
@@ -274,7 +274,7 @@ impl Version {
         &self.record[metadata.key_at..metadata.value_at]
     }
 
-    /// Returns the value. This method and the next two panic for a stub.
+    /// Returns the value. Panics for a stub, as do [`Self::value_shared`] and [`Self::key_value`].
     pub(crate) fn value(&self, metadata: &Metadata) -> &[u8] {
         assert!(!self.is_stub(), "{IS_LOADED}");
         &self.record[metadata.value_at..]

@@ -60,7 +60,8 @@ fn holds(
             return Ok(false);
         }
 
-        // Only a full batch has ended its scan before the end of the range.
+        // If the batch is full, the scan has stopped early, so continue after its last key.
+        // Otherwise the whole range is compared.
         let Some(last) = batch.large.get(LARGE_BATCH - 1) else { return Ok(true) };
         let next_key = [last.key_bytes(), &[0]].concat();
         batch = Comparer::scan(context, compare, &next_key);
@@ -146,8 +147,9 @@ impl Visitor for Comparer<'_> {
         self.has_keys = true;
         self.bytes += value(self.compare).len().min(version.record_bytes());
 
-        // A scan may hold the lock, so it reads no file. A large value in memory waits too, or the
-        // count would depend on this member's checkpoints.
+        // Collect a large value for later, because a scan may hold the lock and must not read a
+        // file. Do so even if the value is in memory. Otherwise the counted steps would depend on
+        // this member's checkpoints.
         if compares_values(self.compare) && version.is_large(self.inline_bytes_max) {
             self.large.push(version.clone());
             let is_full = self.large.len() == LARGE_BATCH;

@@ -16,7 +16,8 @@ use crate::shared::load::Loader;
 /// The steps for the other values in a block of 16 KiB, which a read decompresses too.
 const BLOCK_STEPS: u64 = 64;
 
-/// Returns the steps for loading some large `values`, which have `bytes` with their keys.
+/// Returns the steps for loading a number of large `values`. `bytes` is their total length,
+/// including their keys.
 pub(crate) fn steps(values: u64, bytes: u64) -> u64 {
     values * BLOCK_STEPS + bytes / STEP_VALUE_BYTES
 }
@@ -54,7 +55,8 @@ pub(crate) fn candidates_max(request: &RangeRequest, deleted_keys: usize) -> usi
         return usize::MAX;
     }
 
-    // A sort without an order also ranks the first key after the limit.
+    // With a sort target but no sort order, etcd sorts the first `limit + 1` keys, so one more key
+    // is a candidate.
     let extra_keys = usize::from(request.sort_target() != SortTarget::Key);
     limit(request).saturating_add(extra_keys).saturating_add(deleted_keys)
 }

@@ -47,7 +47,8 @@ impl<'r> Plan<'r> {
         let plan = Self::new(context, request, &mut work)?;
         plan.check(context)?;
 
-        // A bound on the steps also bounds the pairs.
+        // Count the steps if they are limited, which also bounds the returned pairs. Otherwise
+        // check the number of pairs directly.
         match &mut work {
             Some(work) => plan.count(context, work)?,
             None => plan.check_pairs(context)?,
@@ -93,7 +94,7 @@ impl<'r> Plan<'r> {
 
     /// Adds the steps of the operations to `work`, until they exceed its limit.
     fn count(&self, context: &ReadContext<'_>, work: &mut Work) -> Result<(), Error> {
-        // Most transactions read no range, and need no list of their puts.
+        // Build the list of puts only for the first range, because most transactions have none.
         let mut puts = None;
         let mut deleted_keys = 0;
 
@@ -120,13 +121,15 @@ impl<'r> Plan<'r> {
             (!is_get(request) && !request.count_only).then_some(*request)
         });
 
-        // Counting needs a scan of each range, which most transactions can avoid.
+        // Skip the count if the reads cannot exceed the limit, because it needs a scan of each
+        // range.
         let limits = ranges.iter().map(|request| limit(request)).fold(0, usize::saturating_add);
         if ranges.len() < 2 || limits <= REPEATED_PAIRS_MAX {
             return Ok(());
         }
 
-        // An earlier revision may have more keys than the current one.
+        // Track the largest number of keys that any read sees. An earlier revision may have more
+        // keys than the current one.
         let mut keys = usize::try_from(context.status.keys).expect("the keys are in memory");
         let mut pairs = 0_usize;
         let puts = self.puts();

@@ -81,7 +81,8 @@ pub(crate) fn range(
     let span = Span::new(&request.key, &request.range_end);
     context.run(Scan { span, direction: direction(request), revision }, &mut collector);
 
-    // A scan may hold the lock, so it has given up at the first value that its sort must load.
+    // If a sort by value has met a value that is in a file, start again with a sort that can load
+    // it. The first scan may hold the lock, so it must not read files.
     if collector.needs_files() {
         collector = Collector::new(request, sorting, size_limit);
         collector.sort_stored_values(context, span, revision)?;
@@ -122,7 +123,7 @@ pub(crate) fn get<'v>(
     let sorting = sorting(request)?;
     let revision = status.revision_to_read(request.revision)?;
 
-    // No size limit is needed, because a single pair is no larger than the put that stored it.
+    // Read without a size limit, because a single pair is no larger than the put that stored it.
     let mut collector = Collector::new(request, sorting, None);
 
     let found = at(&request.key, revision);
@@ -130,7 +131,8 @@ pub(crate) fn get<'v>(
         if collector.counts_only() {
             collector.count(1);
         } else {
-            // A plain push would allocate four pairs, which the response would shrink again.
+            // Reserve exactly one pair. A plain push would allocate four, and the response would
+            // then reallocate to shrink them.
             collector.pairs.reserve_exact(1);
             collector.add(version);
         }
@@ -171,7 +173,8 @@ pub(crate) fn sorting(request: &RangeRequest) -> Result<Sorting, Error> {
     let order = SortOrder::try_from(request.sort_order).map_err(|_| Error::InvalidSortOption)?;
     let target = SortTarget::try_from(request.sort_target).map_err(|_| Error::InvalidSortOption)?;
 
-    // One pair needs no sort, which might otherwise read its value.
+    // Ignore the sort options for a single key. A sort by value would read the value from its file
+    // needlessly.
     if is_get(request) {
         return Ok(Sorting { order: SortOrder::None, target: SortTarget::Key });
     }
@@ -202,7 +205,7 @@ struct Collector<'r> {
     error: Option<Error>,
 }
 
-/// The part of a collector's pairs that has the order of the response.
+/// The part of a collector's pairs that is already sorted.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Sorted {
     Nothing,
@@ -216,7 +219,7 @@ fn pairs_to_collect(request: &RangeRequest) -> usize {
     if request.count_only {
         0
     } else if ends_at_limit(request) {
-        // One pair after the limit reveals that more exist.
+        // Collect one pair beyond the limit, so that the response can set `more`.
         limit(request).saturating_add(1)
     } else {
         usize::MAX
@@ -225,11 +228,12 @@ fn pairs_to_collect(request: &RangeRequest) -> usize {
 
 /// Returns the number of pairs that a sort keeps, if at most `pairs_left` fit into the response.
 fn pairs_to_keep(request: &RangeRequest, pairs_left: usize) -> usize {
-    // An oversized response must still exceed the size limit, or it would be silently cut short.
+    // Keep one pair more than fits, so that an oversized response fails. It would otherwise be cut
+    // short silently.
     let oversized = pairs_left.saturating_add(1);
     let returned_max = limit(request).min(oversized);
 
-    // One further pair reveals that more exist.
+    // Keep one further pair, so that the response can set `more`.
     returned_max.saturating_add(1)
 }
 
@@ -242,8 +246,8 @@ impl<'r> Collector<'r> {
         let pairs_left = size_limit.as_deref().map_or(usize::MAX, SizeLimit::pairs_left);
         let is_in_scan_order = target == SortTarget::Key;
 
-        // Without a limit, a sort drops no pair. A sort by value may still collect values that the
-        // response omits, so its pairs cannot be charged during the scan.
+        // Without a limit, every collected pair is returned, so the scan can charge it at once. A
+        // sort by value is the exception, because it may collect values that the response omits.
         let returns_all = limit(request) == usize::MAX && target != SortTarget::Value;
 
         Self {
@@ -279,17 +283,18 @@ impl<'r> Collector<'r> {
         let more = limit(self.request) < pairs.len();
         pairs.truncate(limit(self.request));
 
-        // A response is charged only for its pairs, so it must not keep spare capacity.
+        // Free the spare capacity, because the memory of a response is reserved only for its pairs.
         pairs.shrink_to_fit();
 
-        // These values were collected only for the sort.
+        // Remove the values that only the sort needed, because the client has asked for keys only.
         if self.request.keys_only && self.target == SortTarget::Value {
             for pair in &mut pairs {
                 pair.value.clear();
             }
         }
 
-        // Most responses have all their values, and were charged during the scan.
+        // Skip this second pass for most responses, which have all their values and were charged
+        // during the scan.
         if self.has_stubs || !self.is_final {
             self.account_for(&pairs, version_of, stubs)?;
         }
@@ -341,7 +346,8 @@ impl<'r> Collector<'r> {
             return;
         }
 
-        // A sort by value cannot rank a stub, so that case must be excluded first.
+        // Check for a stub before ranking the version, because a sort by value cannot compare a
+        // value that is in a file.
         let needs_value = !self.request.keys_only || self.target == SortTarget::Value;
         self.has_stubs |= needs_value && version.is_stub();
         if self.needs_files() || self.is_outranked(version, &metadata) {
@@ -354,7 +360,8 @@ impl<'r> Collector<'r> {
             version.key_only(&metadata)
         };
 
-        // An early charge ends the scan before an oversized response has used the memory.
+        // Charge the pair now if it is certain to be returned. The scan then ends before an
+        // oversized response has used the memory.
         let is_returned = self.is_final && self.pairs.len() < limit(self.request);
         if is_returned {
             let value_len = if needs_value { version.value_len_in(&metadata) } else { 0 };
@@ -396,7 +403,8 @@ impl<'r> Collector<'r> {
         let is_descending = self.order == SortOrder::Descend;
         let best = sort_by_value(context, &candidates.versions, is_descending, self.kept_max)?;
 
-        // The sort has dropped the loaded values, because their memory is not reserved yet.
+        // Leave out the values that are in files, although the sort has read them. The caller loads
+        // them again once it has reserved their memory.
         for version in best {
             let metadata = version.metadata();
             self.pairs.push(if version.is_stub() {
@@ -444,8 +452,8 @@ impl<'r> Collector<'r> {
 
     /// Merges the sorted pairs that an earlier sort has kept with those from `middle` on.
     ///
-    /// Only the new pairs are searched for. Otherwise each intermediate sort would compare the kept
-    /// values again, and many small keys could multiply the work for a few large values.
+    /// Each new pair finds its place by a binary search, so the kept pairs are never compared with
+    /// each other again. Otherwise many small keys could multiply the work for a few large values.
     fn merge(&self, mut pairs: Vec<KeyValue>, middle: usize) -> Vec<KeyValue> {
         let mut merged = Vec::with_capacity(pairs.len());
         let new_pairs = pairs.split_off(middle);
@@ -495,7 +503,7 @@ pub(crate) fn passes_filters(
 /// A visitor that collects the versions which a sort must compare.
 struct Candidates<'r> {
     request: &'r RangeRequest,
-    /// [`Collector::collected_max`].
+    /// The number of versions to collect. Further keys are only counted.
     collected_max: usize,
     versions: Vec<Version>,
     /// The number of keys visited.

@@ -83,13 +83,14 @@ impl Source<'_> {
     }
 }
 
-/// A loaded value. The greatest one is the next in the result.
+/// A loaded value in the heap. The order is chosen so that the next value of the result is the
+/// greatest.
 #[derive(PartialEq, Eq)]
 struct Head {
     value: Bytes,
     is_descending: bool,
     run: usize,
-    /// The number of its version, which decides between equal values.
+    /// The index of the value's version. Of two equal values, the lower index comes first.
     number: usize,
 }
 

@@ -87,7 +87,8 @@ pub(crate) fn apply(
     shared.activity.txns.add(1);
     let plan = Plan::checked(&change.context(shared), request, work_limit)?;
 
-    // A lost value must be found before the first change, which cannot be undone.
+    // Load the values that `ignore_value` copies before changing anything. A load can fail, and a
+    // change cannot be undone.
     plan.for_each(&mut |step| match step {
         Step::Put(request) => change.load_kept(request),
         Step::Range(_) | Step::DeleteRange(_) | Step::Txn(_) | Step::Nothing => Ok(()),
@@ -173,7 +174,9 @@ impl<'s> Writer<'s> {
         let versions = self.versions.get_or_insert_with(|| self.shared.write());
         let previous = put(versions, change, request, reply_mode);
 
-        // With `ignore_value`, a small request may have copied a large value.
+        // Release the lock after a batch of puts, and before the reply reads a file. Also release
+        // it after `ignore_value`, which may have copied a large value. Otherwise readers could
+        // wait for a long time.
         self.puts += 1;
         let reads_file = previous.as_ref().is_some_and(Version::is_stub);
         if self.puts == PUT_STEP || request.ignore_value || reads_file {
@@ -200,7 +203,8 @@ fn range_in_change(
         return Ok(RangeResponse::default());
     }
 
-    // A reply with further pairs is too large to be saved, so nobody would receive them.
+    // Lower the limit to the pairs that the reply may still have. A larger reply is too large for a
+    // session to save, so no client would receive it.
     let mut request = Cow::Borrowed(request);
     if change.pairs_left < limit(&request)
         && let Ok(pairs_left) = i64::try_from(change.pairs_left)
@@ -210,8 +214,8 @@ fn range_in_change(
 
     let mut stubs = Stubs::default();
     let mut response = match range(&change.context(shared), &request, None, &mut stubs) {
-        // A sort by value has read a damaged file. The changes must still be made, as on all other
-        // members.
+        // If a sort by value has met an unreadable value, mark the reply as incomplete and
+        // continue. The transaction must still make its changes, as it does on all other members.
         Err(Error::Unreadable) => {
             change.on_failed_sort();
             return Ok(RangeResponse::default());

@@ -54,7 +54,7 @@ const CHANGED_KEY_STEPS: u64 = 32;
 /// The additional steps for returning a key, or for keeping it until a sort.
 const PAIR_STEPS: u64 = 2;
 
-/// The comparisons of a sort that are one step, apart from their bytes.
+/// The number of a sort's comparisons that count as one step, apart from the compared bytes.
 const STEP_COMPARISONS: u64 = 4;
 
 /// The number of pairs that a sort handles at once, in addition to twice its limit.
@@ -63,10 +63,11 @@ const SORT_PAIRS_EXTRA: u64 = 32;
 /// The number of times that a [sort by value](super::sort) loads each value.
 pub(crate) const SORT_LOADS: u64 = 2;
 
-/// The bytes of values that are one step if they are compared, copied or loaded.
+/// The number of bytes that count as one step if a value is compared, copied or loaded.
 pub(super) const STEP_VALUE_BYTES: u64 = 256;
 
-/// The bytes of long keys that are one step. A scan may copy such a key, and then search for it.
+/// The number of bytes of long keys that count as one step. A scan may copy such a key, and then
+/// search for it.
 const STEP_KEY_BYTES: u64 = 64;
 
 /// The limit on the work of a transaction. It must be equal on all members.
@@ -74,9 +75,10 @@ const STEP_KEY_BYTES: u64 = 64;
 pub enum WorkLimit {
     /// No limit on the steps, as in etcd.
     Unlimited,
-    /// The limit [`TXN_STEPS_MAX`].
+    /// At most [`TXN_STEPS_MAX`] steps, apart from the costliest comparison and the costliest read.
     Bounded,
-    /// That limit, and the steps that the proposer has reserved. No part is exempt from those.
+    /// The same limit as `Bounded`. In addition, the total of all steps must not exceed this
+    /// number, which the proposer has reserved.
     Reserved(u64),
 }
 
@@ -141,8 +143,8 @@ impl Work {
         self.add_load(context, &version)
     }
 
-    /// Counts a valid read of a range. It may also see the transaction's own `puts`, and follows
-    /// the deletion of at most `deleted_keys`.
+    /// Counts a valid read of a range. The read may also see the transaction's own `puts`. Earlier
+    /// operations of the transaction delete at most `deleted_keys` keys.
     pub(super) fn add_range(
         &mut self,
         context: &ReadContext<'_>,
@@ -155,7 +157,7 @@ impl Work {
         let mut extent = Extent::of_span(context, span).plus(puts.within(span));
         extent.candidates = candidates as u64;
 
-        // The census is work too, so it must not begin if the reservation is already exceeded.
+        // Check the reservation before the census, because its scan is work too.
         let steps_left = self.steps_left_after(extent.read_steps(request))?;
         let census = Census::take(context, request, extent, steps_left)?;
 
@@ -197,7 +199,8 @@ impl Work {
     }
 }
 
-/// Returns the steps for copying a stored value of `bytes`. Any `load_steps` include those bytes.
+/// Returns the steps for copying a stored value of `bytes`. If the value must be loaded,
+/// `load_steps` already includes those bytes.
 pub(crate) fn copy_steps(bytes: u64, load_steps: u64) -> u64 {
     KEY_STEPS + load_steps.max(bytes / STEP_VALUE_BYTES)
 }
@@ -224,7 +227,7 @@ pub(crate) struct Extent {
     pub(crate) live: u64,
     /// The number of keys that have changed after the revision of a read. They may be deleted.
     pub(crate) changed: u64,
-    /// The total length of the long keys among both.
+    /// The total length of the long keys, whether they are live or changed.
     pub(crate) long_key_bytes: u64,
     /// The total length of the values. Only a sort by value needs it.
     pub(crate) value_bytes: u64,
@@ -233,7 +236,8 @@ pub(crate) struct Extent {
 }
 
 impl Extent {
-    /// Takes the totals of the live keys. The other parts of a summary differ between members.
+    /// Returns the extent of a summary's live keys. It ignores the other totals, which differ
+    /// between members.
     pub(crate) fn of(summary: Summary) -> Self {
         let live = summary.live as u64;
         let long_key_bytes = summary.long_key_bytes as u64;
@@ -246,7 +250,7 @@ impl Extent {
         self.search_steps() + self.live * KEY_STEPS + compared_bytes / STEP_VALUE_BYTES
     }
 
-    /// Returns the steps of a read of this range, if its filters and its order are the worst.
+    /// Returns the steps of a read of this range, in the worst case for its filters and its sort.
     pub(crate) fn read_steps(self, request: &RangeRequest) -> u64 {
         let keys = self.live + self.changed;
         let limit = if 0 < request.limit { request.limit.unsigned_abs() } else { keys };
@@ -262,7 +266,8 @@ impl Extent {
             keys.min(limit + 1)
         };
 
-        // At an earlier revision, the tree's totals cannot replace the visits, even for a count.
+        // Count a visit of every key for a filter or an explicit revision. The tree's summaries
+        // describe only the current revision, so even a count must then visit the keys.
         let visits_all = 0 < request.revision || (has_filter(request) && !request.count_only);
         let visits = if visits_all { keys } else { self.candidates.clamp(pairs, keys) };
         let scan_steps = visits * KEY_STEPS + self.changed * CHANGED_KEY_STEPS + pairs * PAIR_STEPS;
@@ -361,8 +366,9 @@ impl<'r> Census<'r> {
         extent: Extent,
         steps_left: u64,
     ) -> Result<Self, Error> {
-        // Without large values, a visit would find nothing to load. Omitting it does not change the
-        // count, so it is harmless that this total includes unfreed versions.
+        // Skip the sizes of the values if the store has no large ones. `large.bytes` includes
+        // unfreed versions, so members may decide differently here. Their counts still agree,
+        // because the skipped visits would add nothing.
         let needs_sizes = sorts_values(request) || 0 < context.status.large.bytes;
         let mut census = Self {
             context,
@@ -408,7 +414,8 @@ impl Visitor for Census<'_> {
             self.load_steps_max = self.load_steps_max.max(steps);
         }
 
-        // Only a read of an earlier revision has changed keys, which may follow the candidates.
+        // Stop after the last candidate, unless the read names a revision. Its changed keys must be
+        // counted too, and may follow the candidates.
         let is_done = self.candidates_left == 0 && self.request.revision <= 0;
         if is_done { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     }

@@ -31,7 +31,8 @@ use crate::{Error, ReplyMode};
 /// The steps for adding a version, apart from its bytes.
 pub(crate) const WRITE_STEPS: usize = 32;
 
-/// The size of the smallest encoded pair. That many bytes from a file equal one pair of a reply.
+/// The size of the smallest encoded pair. Loading this many bytes from a file counts as one pair of
+/// a reply.
 const PAIR_BYTES_MIN: usize = 8;
 
 /// The unpublished changes of one command.
@@ -73,7 +74,8 @@ impl<'c> Change<'c> {
         }
     }
 
-    /// Loads the value that a put keeps, if it is in a file. This must precede the first change.
+    /// Loads the old value for a put with `ignore_value`, if it is in a file. This can fail, so it
+    /// must precede the command's first change.
     pub(crate) fn load_kept(&mut self, request: &PutRequest) -> Result<(), Error> {
         if !request.ignore_value {
             return Ok(());
@@ -90,8 +92,9 @@ impl<'c> Change<'c> {
 
     /// Returns the pair of a version for the reply. The caller must not hold the store's lock.
     ///
-    /// The pair lacks its value if the reply is already too large to be of use. Zeros replace an
-    /// unreadable one. The command then still succeeds, because it must on all members.
+    /// If the reply has already used up `pairs_left`, a value in a file is omitted. An unreadable
+    /// value is replaced with zeros. The command must not fail for that reason, because it succeeds
+    /// on the other members.
     pub(crate) fn reply_pair(&mut self, version: &Version) -> KeyValue {
         let metadata = version.metadata();
         if !version.is_stub() {
@@ -103,7 +106,8 @@ impl<'c> Change<'c> {
 
         self.pairs_left = self.pairs_left.saturating_sub(version.value_len() / PAIR_BYTES_MIN);
 
-        // After one failure, only the size of the reply matters, and a failing disk may be slow.
+        // Read no further file after a failure. The reply is then used only for its size, and a
+        // failing disk may be slow.
         let context = self.context(self.shared);
         if !self.lacks_value {
             match loads::load(&context, &mut self.loader, version) {
@@ -150,7 +154,8 @@ impl<'c> Change<'c> {
         Position { revision: self.status.revision + 1, sub: self.made }
     }
 
-    /// Returns a version with its value. For a stub, [`Self::load_kept`] has loaded that.
+    /// Returns the version `old` with its value. If it is a stub, [`Self::load_kept`] must have
+    /// loaded it.
     fn take_kept(&mut self, old: &Version) -> Version {
         if !old.is_stub() {
             return old.clone();
@@ -171,13 +176,15 @@ impl<'c> Change<'c> {
         self.steps += WRITE_STEPS + new.record_bytes() / STEP_BYTES;
         self.status.checksum ^= old.map_or(0, Version::checksum) ^ new.checksum();
 
-        // The old version stays until its compaction, so the history only grows.
+        // Add the new version to the totals of all versions. The old one still counts until it is
+        // compacted.
         self.status.versions += 1;
         self.status.bytes += new.bytes();
         self.status.usage.add(new.key_bytes(), new);
         self.status.usage.add_update(new);
 
-        // Only a checkpoint frees the memory of large values, so they must make one urgent.
+        // Add a large value to the unflushed bytes, which trigger a checkpoint. Only a checkpoint
+        // frees its memory.
         let inline_bytes_max = self.shared.inline_bytes_max;
         let large = ValueSize::of(new, inline_bytes_max);
         self.status.large += large;
@@ -186,7 +193,8 @@ impl<'c> Change<'c> {
             self.shared.unflushed_bytes.fetch_add(large.memory, Ordering::Relaxed);
         }
 
-        // A tombstone has no part in the totals of the live keys.
+        // Replace the old version with the new one in the totals of the live keys, which exclude
+        // tombstones.
         if let Some(old) = old.filter(|old| !old.is_tombstone()) {
             self.status.keys -= 1;
             self.status.bytes_live -= old.bytes();
@@ -201,7 +209,7 @@ impl<'c> Change<'c> {
     }
 }
 
-/// Ends a lease that needs keys and has none. Returns whether it did.
+/// Ends a lease that exists only for its keys, if it has none left. Returns whether it has ended.
 pub(crate) fn maybe_end_unused(versions: &mut Versions, hash: &mut StateHash, id: i64) -> bool {
     let is_unused = versions.leases.table.is_unused(id);
     if is_unused {
@@ -284,7 +292,8 @@ fn next_version(
         }
     }
 
-    // The caller holds the lock, so a kept value must not be read from its file here.
+    // For `ignore_value`, use the old value that was loaded in advance. The caller holds the lock,
+    // so no file may be read here.
     let kept = match old {
         Some(old) if request.ignore_value => Some(change.take_kept(old)),
         Some(_) | None => None,
@@ -329,7 +338,8 @@ pub(crate) fn delete_range(
             change.pairs_left = change.pairs_left.saturating_sub(pairs);
         }
 
-        // Each step releases the lock, or readers would wait for the whole deletion.
+        // Delete the keys in small steps, and release the lock after each. Otherwise readers would
+        // wait for the whole deletion.
         for step in batch.versions.chunks(DELETE_STEP) {
             let mut versions = shared.write();
             for old in step {
@@ -354,7 +364,8 @@ pub(crate) fn revoke(shared: &Shared, mut change: Change<'_>, id: i64) -> Result
             delete(&mut versions, &mut change, key);
         }
 
-        // One lock covers both, so that no snapshot has keys whose lease has ended.
+        // After the last keys, end the lease and publish the deletions under the same lock.
+        // Otherwise a snapshot could contain keys whose lease has ended.
         if keys.len() < DELETE_STEP {
             change.hash.revoke(id);
             versions.leases.revoke(id);

@@ -26,10 +26,12 @@ use crate::ops::write::WRITE_STEPS;
 const KEY_STEPS: usize = 8;
 const RANGE_STEPS: usize = 128;
 
-/// The most deleted keys that a scan examines for each live one, because they share its leaf.
+/// The maximum number of keys that a scan examines for each live key. The others are deleted keys
+/// in the same leaf.
 const NEIGHBOURS_MAX: usize = 64;
 
-/// The steps that a put of a transaction adds to the count of a range that sorts its key.
+/// The counted steps for each combination of a put and a range in one transaction. The range may
+/// have to visit and sort the new key.
 const COUNTED_PUT_STEPS: u64 = 8;
 
 /// The estimated cost of a request if it ran now.
@@ -45,8 +47,8 @@ pub struct Cost {
     /// The encoded size of those pairs. It is close at the current revision, in key order and
     /// without filters. Otherwise it assumes that the pairs have an average size.
     pub bytes: u64,
-    /// An upper bound on the values that the reply to a write loads from files. Apply cannot wait
-    /// for their memory, so an average would not do.
+    /// An upper bound on the bytes that the reply to a write loads from files. An average is not
+    /// enough, because a command that is being applied cannot wait for more memory.
     pub loaded_bytes: u64,
     /// The size of the stored values that `ignore_value` copies.
     pub growth: u64,
@@ -86,8 +88,8 @@ impl Add for Cost {
     }
 }
 
-/// The way in which a request runs. The caller knows it, because a transaction without changes to
-/// keys may still be a part of a write.
+/// The way in which a request is executed. The caller must state it, because even a transaction
+/// that only reads may be applied from the log.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Path {
     /// A read of one member's view.
@@ -105,7 +107,8 @@ impl Reader {
     fn cost_of_read(&self, request: &RangeRequest, path: Path) -> Cost {
         let all = self.summary(Span::new(&request.key, &request.range_end));
 
-        // In a write, the keys may change first. Any explicit revision may then be old.
+        // Treat any explicit revision in a write as an old one. The keys may change before the
+        // write is applied.
         let may_be_old = is_old(request, all) || (path == Path::Write && 0 < request.revision);
         let scan = if may_be_old {
             self.cost_of_old_scan(request, all, path)
@@ -126,7 +129,8 @@ impl Reader {
         let span = Span::new(&request.key, &request.range_end);
         let pairs_max = pairs_max(request);
 
-        // The tree's totals count the keys after the limit, unless a sort or a filter needs them.
+        // Charge only for the keys up to the limit, unless a sort or a filter must visit all. The
+        // tree's summaries count the remaining keys without visiting them.
         let is_prefix = request.count_only || (ends_at_limit(request) && !has_filter(request));
         let examined = if is_prefix && pairs_max < all.live {
             self.shared.read().tree.summary(span, direction(request), pairs_max)
@@ -145,13 +149,16 @@ impl Reader {
         let status = self.status();
         let average_bytes = usize::try_from(status.bytes / status.versions.max(1)).unwrap_or(0);
 
-        // A client controls the average size. Only apply can correct an estimate that uses it.
+        // For a read, assume that a sort compares all stored bytes, because a client can manipulate
+        // the average size. A write may use the average, since its real work is counted again when
+        // it is applied.
         let sorted_bytes = match path {
             Path::Read => usize::try_from(status.bytes).unwrap_or(usize::MAX),
             Path::Write => average_bytes.saturating_mul(all.keys),
         };
 
-        // Any key may have been live at that revision. Even a count examines changed keys.
+        // Charge for every key, including the deleted ones, which may have been live at that
+        // revision. Even a count must examine each key that has changed since.
         let span = Span::new(&request.key, &request.range_end);
         let scan_steps = seek_steps(span) + all.keys + all.long_key_bytes / STEP_BYTES;
         let steps = scan_steps + sort_steps(request, sorted_bytes);
@@ -168,7 +175,8 @@ impl Reader {
             return if uses_values(request) { counted_for_value(all) } else { Cost::default() };
         }
 
-        // Only a scan could find the changed keys and their old values.
+        // For an old revision, assume that all keys have changed since. Finding the real number
+        // would need a scan.
         let changed = if is_old(request, all) { all.keys as u64 } else { 0 };
         let extent = Extent { changed, value_bytes: all.bytes as u64, ..Extent::of(all) };
         let mut steps = extent.read_steps(request);
@@ -184,7 +192,8 @@ impl Reader {
         Cost::of_counted_steps(steps)
     }
 
-    /// Bounds the steps for loading all large values among `keys`. The tree has no totals for them.
+    /// Returns an upper bound on the steps for loading the large values of `keys`. A summary does
+    /// not say how many values are large, so this assumes the worst case.
     fn load_steps_max(&self, keys: Summary) -> u64 {
         let value_bytes = self.status().large.bytes.min((keys.bytes - keys.key_bytes) as u64);
         let large_bytes_min = (self.shared.inline_bytes_max as u64).saturating_add(1);
@@ -193,8 +202,9 @@ impl Reader {
         if values == 0 { 0 } else { loads::steps(values, keys.bytes as u64) }
     }
 
-    /// Bounds the values that a read in a write loads, if `all` summarizes its keys. The write may
-    /// first delete the keys before them, so the limit may select the largest values.
+    /// Returns an upper bound on the bytes that a read inside a write loads from files. `all`
+    /// summarizes the keys of its range. Earlier deletions can move any key within the limit, so
+    /// this assumes the largest values.
     fn loaded_for_read(&self, request: &RangeRequest, all: Summary) -> Cost {
         if !returns_values(request) {
             return Cost::default();
@@ -205,7 +215,8 @@ impl Reader {
         self.loaded(limit(request).min(all.keys), bytes)
     }
 
-    /// Bounds the values that are loaded for some `pairs`, among versions with this total size.
+    /// Returns an upper bound on the bytes that are loaded for a number of `pairs`. `bytes` is the
+    /// total size of the versions from which they are selected.
     fn loaded(&self, pairs: usize, bytes: usize) -> Cost {
         let record_bytes_max = self.shared.read().files.record_bytes_max();
         let loaded_bytes = bytes.min(pairs.saturating_mul(record_bytes_max)) as u64;
@@ -274,7 +285,8 @@ impl Reader {
             Some(Request::RequestPut(request)) => self.cost_of_put(request),
             Some(Request::RequestDeleteRange(request)) => self.cost_of_delete_range(request),
             Some(Request::RequestTxn(request)) => {
-                // Nesting allows thousands of responses, and each needs the memory of a pair.
+                // Charge each nested response like a pair. Nesting allows thousands of responses,
+                // whose memory would otherwise not be reserved.
                 let responses = 1 + request.success.len().max(request.failure.len());
                 self.cost_of_level(request, path) + Cost::of_pairs(responses, 0)
             }
@@ -312,7 +324,8 @@ impl Reader {
 
 /// Estimates the steps that apply counts for the value of a single `key`.
 ///
-/// A small value may grow before then. Without any steps, its entry would have no reservation.
+/// The value is treated as large, because it may grow before the entry is applied. With an estimate
+/// of 0, the entry would reserve no steps.
 fn counted_for_value(key: Summary) -> Cost {
     Cost::of_counted_steps(loads::steps(1, key.bytes as u64))
 }

@@ -50,7 +50,8 @@ impl RangeCursor {
         let request = &self.request;
         let revision = view.status().revision_to_read(request.revision)?;
 
-        // A chunk has room for at least one pair, or the cursor would never advance.
+        // Allow at least one byte, so that each chunk has a pair. Otherwise the cursor would never
+        // advance.
         let mut chunk = Chunk {
             keys_only: request.keys_only,
             pairs_max: if request.count_only { 0 } else { limit(request) - self.returned },
@@ -66,7 +67,8 @@ impl RangeCursor {
             return Ok((view.unloaded(response, chunk.stubs), Some(self)));
         }
 
-        // Clients merge the chunks, so the totals describe the whole range.
+        // Report `more` and `count` for the whole range, because clients merge the chunks into one
+        // response.
         let last = RangeResponse {
             header: header(self.header_revision),
             kvs: chunk.pairs,

@@ -82,8 +82,8 @@ impl Reader {
         }
 
         self.shared.activity.ranges.add(1);
-        // A single key is read without releasing the lock, so no view is needed to pin the
-        // revision.
+        // Read a single key under one acquisition of the lock. No compaction can run meanwhile, so
+        // no view is needed.
         let versions = self.shared.read();
         let at = |key: &[u8], revision| versions.tree.at(key, revision);
 
@@ -184,8 +184,9 @@ impl Reader {
     /// Moves the versions of some keys to new allocations, starting at the key `from`. Returns the
     /// key to resume at. This changes nothing that a command or a read can observe.
     ///
-    /// A version that survives its neighbours keeps their whole page resident. Its copy fills a
-    /// hole in another page, so one pass over all keys empties most sparse pages.
+    /// One surviving version keeps a whole page of the allocator resident, even if its neighbours
+    /// were freed. Its copy fills a hole in another page, so one pass over all keys empties most
+    /// sparse pages.
     pub fn defragment(&self, from: &[u8]) -> Option<Box<[u8]>> {
         self.shared.write().tree.defragment(from)
     }
@@ -279,7 +280,8 @@ impl Reader {
         self.shared.value_limits()
     }
 
-    /// Changes those limits, for example because the member has received more memory.
+    /// Changes the limits of the value files and of their cache, for example because the member has
+    /// received more memory.
     ///
     /// # Panics
     /// Panics if [`ValueLimits::inline_bytes_max`] differs from the store's.

@@ -1,11 +1,11 @@
 //! The values that a write needs from files.
 //!
-//! A member loads them before it proposes the write. It can then refuse a write whose value is
-//! lost, and its own apply finds the others in the cache. It also keeps such a write off any thread
-//! that must not block.
+//! A member loads these values before it proposes the write. It can then reject a write whose value
+//! is lost, and it finds the other values in the cache when it applies the write. It also keeps
+//! such a write off any thread that must not block.
 //!
 //! **Invariant:** a prefetch follows the transaction's [`Plan`], and visits only the keys that the
-//! plan has counted or deletes. It therefore has the bound of apply.
+//! plan has counted or deletes. Its work thus has the same bound as applying the write.
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -164,7 +164,8 @@ impl Reader {
     /// Returns whether a transaction succeeds now, and would otherwise use only the compared key.
     /// Kubernetes updates an object like this.
     ///
-    /// It can fail only after another write to that key, whose value is then in memory.
+    /// Such a transaction reads no file. It can fail only if another write changes that key first,
+    /// and the new value is then still in memory.
     fn is_successful_update(&self, txn: &TxnRequest) -> bool {
         let ([compare], [failure]) = (&txn.compare[..], &txn.failure[..]) else { return false };
         let uses_compared_key = Use::of_operation(failure)
@@ -189,7 +190,8 @@ impl Reader {
             return true;
         }
 
-        // An eviction may still reach a version that is already in a file.
+        // Treat every large value that a file covers as stored. Even if it is still in memory, it
+        // may be evicted before the write is applied.
         let current = versions.tree.at(used.key, i64::MAX);
         current.is_some_and(|version| {
             version.revision() <= versions.files.through()
@@ -198,14 +200,14 @@ impl Reader {
     }
 }
 
-/// The loading of the values for one write.
+/// The state of the prefetch for one write.
 struct Prefetch<'a> {
     context: ReadContext<'a>,
     loader: Loader,
     /// The values that have proved to be readable.
     loaded: BTreeSet<Position>,
     reply_mode: ReplyMode,
-    /// The rest of [`REPLY_BYTES_MAX`].
+    /// The part of [`REPLY_BYTES_MAX`] that is still unused.
     reply_bytes_left: usize,
     /// An upper bound on the keys that the visited operations delete.
     deleted_keys: usize,
@@ -267,8 +269,9 @@ impl<'a> Prefetch<'a> {
         }
         self.load_first_values(request)?;
 
-        // A sort or an earlier deletion may select any other candidate. A sort by value reads all
-        // of them. Otherwise only those in files with known damage are worth a read.
+        // The reply may also need later keys, because of a sort or an earlier deletion. For a sort
+        // by value, load all of them. Otherwise load only those in files with known damage, so that
+        // a lost value is found before the proposal.
         let files = self.context.files();
         let is_sorted = sorts_values(request);
         if !is_sorted && !files.has_damage() {
@@ -315,8 +318,9 @@ impl<'a> Prefetch<'a> {
             return Ok(());
         }
 
-        // The count omits deleted keys, because apply visits each one once. Each scan must thus
-        // begin after the earlier ones, or overlapping deletions would multiply the work.
+        // Sort the ranges, and begin each scan after the last key of the previous one. The work
+        // limit does not count deleted keys, so overlapping deletions could otherwise multiply the
+        // work.
         self.deleted_ranges.sort_unstable_by_key(|span| span.start);
         let mut next_key = Vec::new();
         let mut stubs = Vec::new();
@@ -341,7 +345,8 @@ impl<'a> Prefetch<'a> {
         self.load(&stubs)
     }
 
-    /// Loads values into the cache. It keeps none, because no memory is reserved for them.
+    /// Loads values into the cache. The prefetch does not hold on to them, because no memory is
+    /// reserved for it.
     fn load(&mut self, versions: &[Version]) -> Result<(), Error> {
         for version in versions.iter().take_while(|_| !self.context.is_interrupted()) {
             let is_new = self.loaded.insert(version.position());

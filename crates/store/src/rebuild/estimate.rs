@@ -18,7 +18,7 @@ pub struct Estimate {
     pub usage_live: u64,
     /// The length of the large values, which need no memory, with the whole history.
     pub large_bytes: u64,
-    /// That length after a compaction at the current revision.
+    /// The length of the large values after a compaction at the current revision.
     pub large_live_bytes: u64,
     /// The number of live keys.
     pub keys: usize,
@@ -67,7 +67,8 @@ impl Estimator {
             false => self.live.insert(hash, live),
         };
 
-        // An import completes the compaction that etcd has begun.
+        // Subtract a version that was replaced before the compacted revision, because a real import
+        // drops it.
         if let Some(obsolete) = replaced.filter(|_| version.revision() <= compacted) {
             self.usage.values -= obsolete.memory;
             self.large_bytes -= obsolete.large_bytes;

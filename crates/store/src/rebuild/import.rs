@@ -3,7 +3,8 @@
 //! The records pass through the snapshot format. An imported state is therefore always one that a
 //! member can write to a checkpoint and load again.
 //!
-//! The records have the order of value files, so the large values stream into a spool.
+//! The records arrive in revision order, which is also the order of value files. The large values
+//! can therefore be written to a spool as they arrive.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -40,7 +41,7 @@ pub struct Import {
     unflushed: Vec<Version>,
     unflushed_bytes: u64,
     files: Vec<ValueFile>,
-    /// The receiver of the versions, if they are only measured.
+    /// The estimator of a dry run, which measures the versions instead of keeping them.
     estimator: Option<Estimator>,
 }
 
@@ -126,7 +127,8 @@ impl Import {
         let Record { revision, sub, is_tombstone, ref pair } = *record;
         self.check_record(record)?;
 
-        // A read finds its file by the revision, so a file ends only between two revisions.
+        // End a full file only when a new revision begins. A read finds its file by the revision,
+        // so one revision must not span two files.
         let is_file_full = self.limits.unflushed_bytes_max <= self.unflushed_bytes;
         let begins_revision = self.last.revision < revision;
         if is_file_full && begins_revision {
@@ -177,7 +179,8 @@ impl Import {
             return Err(ImportError::Invalid(revision));
         }
 
-        // Only a compaction leaves gaps. After any other gap, watchers would silently miss events.
+        // After the compacted revision, each record must directly follow the previous one.
+        // Otherwise watchers would silently miss events.
         let continues_revision = revision == self.last.revision && sub - 1 == self.last.sub;
         let begins_revision = revision - 1 == self.revision() && sub == 0;
         let is_next = continues_revision || begins_revision;
@@ -216,8 +219,9 @@ impl Import {
         let mut counts = Vec::new();
         let mut detached = Vec::new();
         for history in versions.chunk_by_mut(|one, other| one.key_bytes() == other.key_bytes()) {
-            // etcd compacts in the background, so its database may still have compacted versions. A
-            // snapshot with those would be rejected.
+            // Omit the versions that the compaction makes obsolete. etcd removes them in the
+            // background, so its database may still have some, and loading a snapshot with them
+            // would fail.
             let obsolete = count_obsolete(history, compacted);
             check_history(&history[obsolete..], compacted)?;
             counts.push(VersionCounts { total: history.len(), obsolete });
@@ -323,7 +327,8 @@ pub(super) fn check_history(history: &[Version], compacted: i64) -> Result<(), I
     Ok(())
 }
 
-/// Returns a put without its lease. That changes its checksum, which needs the value.
+/// Returns a copy of a put without its lease. This loads the value, because the checksum must be
+/// computed again.
 fn without_lease(put: &Version, files: &ValueFiles, limits: &ValueLimits) -> io::Result<Version> {
     let whole = read_uncached(files, put)?;
     let metadata = whole.metadata();

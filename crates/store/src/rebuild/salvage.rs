@@ -1,7 +1,7 @@
-//! Building a store from the intact pages of deltas, and from what value files add to them.
+//! Building a store from the intact pages of deltas, and from the puts that value files contain.
 //!
-//! A page proves everything about a range of keys in a range of revisions: it has each of their
-//! changes. The pages may come from several checkpoints. Whatever no page covers is a [`Gap`].
+//! A page contains every change to a range of keys within a range of revisions. The pages may come
+//! from several checkpoints. The keys and revisions that no page covers form a [`Gap`].
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,7 +31,7 @@ pub struct Gap {
     pub range_end: Option<Vec<u8>>,
     /// The revision before the first lost change.
     pub after: i64,
-    /// The revision of the last one, or `None` if the store's last revision is unknown.
+    /// The revision of the last lost change, or `None` if the store's last revision is unknown.
     pub through: Option<i64>,
 }
 
@@ -42,7 +42,7 @@ pub struct Remains {
     runs: Vec<Run>,
     /// The preamble of the part that follows all deltas.
     last: Option<Preamble>,
-    /// The last revision of the store, which each page of that part has.
+    /// The last revision of the store. It is known if any page of the last part is intact.
     revision: Option<i64>,
     leases: BTreeMap<i64, Lease>,
     files: Vec<ValueFile>,
@@ -57,15 +57,16 @@ pub struct Salvaged {
     pub gaps: Vec<Gap>,
     /// The number of keys that only a value file had. They have no lease, and the version 1.
     pub rebuilt_keys: usize,
-    /// The leases that only their keys name, or `None` if the list of leases is intact. They have
-    /// the longest time to live, because a shorter one could delete keys too early.
+    /// The ids of the leases that were recreated from their keys, or `None` if the list of leases
+    /// is intact. These leases have the longest time to live, because a shorter one could delete
+    /// keys too early.
     pub unknown_leases: Option<Vec<i64>>,
 }
 
 #[derive(Debug)]
 struct Found {
     version: Version,
-    /// The last revision of the delta that has it, or 0 for a value file.
+    /// The last revision of the delta in which the version was found, or 0 for a value file.
     through: i64,
 }
 
@@ -141,7 +142,8 @@ impl Remains {
         self.add_stubs_within(&gaps);
         self.sort_versions(revision);
 
-        // A history cannot have a gap, so any loss leaves only the newest version of each key.
+        // If anything is lost, keep only the newest version of each key. The store cannot represent
+        // a history with a gap.
         let complete = self.last.filter(|_| gaps.is_empty());
         let mut preamble = complete.unwrap_or_else(|| self.drop_history(revision));
         preamble.revisions.after = 0;
@@ -206,7 +208,8 @@ impl Remains {
         gaps
     }
 
-    /// Adds the puts of large values that lie in a gap. Their files have the keys too.
+    /// Adds the puts that lie in a gap but have a large value. A value file stores the key with
+    /// each value, so these puts can be rebuilt.
     fn add_stubs_within(&mut self, gaps: &[Gap]) {
         for file in &self.files {
             if !gaps.iter().any(|gap| gap.overlaps(file)) {
@@ -226,8 +229,9 @@ impl Remains {
         self.versions.sort_by(|one, other| one.rank().cmp(&other.rank()));
         self.versions.dedup_by(|one, other| one.version.position() == other.version.position());
 
-        // A deleted key leaves no tombstone in a later delta with the whole history. Only its
-        // absence there keeps an earlier delta from bringing it back.
+        // Drop each version that a later delta covers but does not contain. A compaction has
+        // removed it there, perhaps together with its tombstone, so keeping it could bring back a
+        // deleted key.
         let runs = &self.runs;
         self.versions.retain(|found| {
             found.version.revision() <= revision && !runs.iter().any(|run| run.omits(found))
@@ -241,14 +245,16 @@ impl Remains {
         self.versions.retain(|found| !found.version.is_tombstone());
         self.versions.reverse();
 
-        // Members that have lost different parts must not found one cluster.
+        // Derive a new state hash from the surviving versions. Members that have lost different
+        // parts then have different hashes, and cannot found one cluster.
         let mut hash = StateHash::new();
         for Found { version, .. } in &self.versions {
             let checksum = version.checksum().to_le_bytes();
             hash.set((version.revision(), 0), version.key_bytes(), &checksum, 0);
         }
 
-        // The end of a lease has deleted its keys, even if a gap hides that.
+        // If the list of leases is intact, drop the keys whose lease is not in it. The end of that
+        // lease has deleted them, although the deletions may be lost.
         if self.last.is_some() {
             let leases = &self.leases;
             self.versions.retain(|found| found.lease().is_none_or(|id| leases.contains_key(&id)));
@@ -258,7 +264,7 @@ impl Remains {
         Preamble { revisions, hash, checksum: None }
     }
 
-    /// Replaces a lost list of leases. See [`Salvaged::unknown_leases`].
+    /// Recreates the leases from their keys if the list of leases is lost, and returns their ids.
     fn add_unknown_leases(&mut self) -> Option<Vec<i64>> {
         if self.last.is_some() {
             return None;
@@ -335,7 +341,8 @@ impl Run {
         self.start.key.as_deref() < key && self.end.as_ref().is_none_or(is_before_end)
     }
 
-    /// Returns whether the run covers a version that only an earlier delta has.
+    /// Returns whether a version from an earlier delta lies within this run's keys and revisions.
+    /// The run would contain that version unless it was compacted.
     fn omits(&self, Found { version, through }: &Found) -> bool {
         let has_revision = (self.after + 1..=self.through).contains(&version.revision());
         has_revision && *through < self.through && self.has_key(version.key_bytes())

@@ -19,8 +19,8 @@ use crate::values::ValueSize;
 /// The number of changes that one step compacts.
 const STEP_UPDATES: usize = 64;
 
-/// The compacted or evicted versions that responses or watchers still hold.
-/// The usage excludes them.
+/// The compacted or evicted versions that responses or watchers still hold. Their memory is not
+/// part of the store's usage.
 #[derive(Debug, Default)]
 pub(crate) struct Retained {
     versions: Mutex<Vec<Version>>,
@@ -43,7 +43,7 @@ impl Retained {
         self.bytes.store(bytes_of(&versions), Ordering::Relaxed);
     }
 
-    /// Adds the versions that somebody else holds.
+    /// Keeps those of the `versions` that are still referenced elsewhere, and frees the others.
     pub(crate) fn keep_shared(&self, mut versions: Vec<Version>) {
         versions.retain(Version::is_shared);
         if !versions.is_empty() {
@@ -108,7 +108,8 @@ impl Compactor {
     pub(crate) fn step(&mut self, shared: &Shared) -> bool {
         self.maybe_begin_pass(shared);
 
-        // Most calls have no work, and must not block the readers with the lock.
+        // Return before taking the lock if there is no work. This runs after each write, and would
+        // otherwise block the readers needlessly.
         let has_pass = self.pass.is_some();
         if !has_pass && self.is_trimmed {
             return false;
@@ -119,12 +120,13 @@ impl Compactor {
         let steps = self.free_some(&mut versions, &mut removed);
         subtract(&mut versions, &removed, shared.inline_bytes_max);
 
-        // Watchers can hold the history back. At the pace of the tree, it would never catch up.
+        // Trim twice as many changes as the tree has freed. Watchers can delay the trimming, and at
+        // the same pace it would never catch up.
         let trimmed = versions.history.trim(2 * STEP_UPDATES);
         self.is_trimmed = versions.history.is_trimmed();
         drop(versions);
 
-        // This frees the memory of the versions, which is too slow to do under the lock.
+        // Free the removed versions outside the lock, because that is slow.
         shared.retained.keep_shared(removed.list);
         shared.activity.freed.add(removed.versions.unsigned_abs());
         shared.activity.read_steps.add((steps + trimmed) as u64);
@@ -137,7 +139,7 @@ impl Compactor {
             return;
         }
 
-        // An open view may still read versions below the target.
+        // Lower the target to the oldest open view, which may still read those versions.
         let floor = shared.floor(self.target);
         if self.done < floor {
             self.pass = Some(Pass { floor, number: self.first_number(shared, floor) });
@@ -168,7 +170,8 @@ impl Compactor {
         let Versions { tree, history, .. } = versions;
         let Some(Pass { floor, number }) = self.pass else { return false };
 
-        // No pass revisits the change of a retained tombstone, so only this queue can free it.
+        // First free a retained tombstone that the next delta no longer needs. No later pass visits
+        // its change, so it would otherwise stay for ever.
         let expired = self.tombstones.pop_front_if(|oldest| !floor.retains_tombstone(oldest));
         if let Some(tombstone) = expired {
             compact_key(tree, &tombstone, floor, removed);
@@ -181,14 +184,16 @@ impl Compactor {
             return false;
         };
 
-        // Only the creation of a key leaves no garbage. A change at the last floor may merely look
-        // like one, because the history drops its previous version.
+        // Compact the key, unless the change has only created it and so left no garbage. A change
+        // at the previous floor is always compacted: the history has dropped its previous version,
+        // so it only looks like a creation.
         let is_at_last_floor = version.revision() == self.done.revision;
         if previous.is_some() || version.is_tombstone() || is_at_last_floor {
             compact_key(tree, version, floor, removed);
         }
 
-        // A change at the floor stays in the history, because a watcher may start there.
+        // Only a change below the floor leaves the history. One at the floor must stay, because a
+        // watcher may start there.
         if version.revision() < floor.revision {
             removed.usage.add_update(version);
             if version.is_tombstone() && floor.retains_tombstone(version) {
@@ -202,7 +207,7 @@ impl Compactor {
     }
 
     fn finish_pass(&mut self, floor: Floor) {
-        // A large delete must not leave its capacity behind.
+        // Shrink the queue, which would otherwise keep the size of the largest delete.
         self.tombstones.shrink_to(2 * self.tombstones.len());
         self.done = floor;
         self.pass = None;
@@ -211,7 +216,8 @@ impl Compactor {
 
 /// Removes the versions of a key that its change `version` has made unreadable at `floor`.
 fn compact_key(tree: &mut Tree, version: &Version, floor: Floor, removed: &mut Removed) {
-    // A floor just after the change limits the work, even for a key with many versions.
+    // Compact only up to the revision after this change. Otherwise one step could have to free all
+    // versions of a key with a long history.
     let floor = Floor { revision: floor.revision.min(version.revision() + 1), ..floor };
     let key = version.key_bytes();
     tree.edit(key, |leaf| leaf.compact(key, floor, removed));

@@ -1,4 +1,4 @@
-//! The way from a stub to its value: the cache, and then one block of a file.
+//! The loading of a stub's value, from the cache or else from one block of a file.
 
 use std::hash::{BuildHasherDefault, DefaultHasher};
 use std::io;
@@ -23,7 +23,8 @@ pub(crate) struct Cache {
     versions: Mutex<CachedVersions>,
 }
 
-/// The hasher has fixed keys, so that a simulation can be repeated. No client chooses a position.
+/// A cache whose hasher has fixed keys, so that a simulation can be repeated. That is safe, because
+/// clients cannot choose positions to provoke collisions.
 type CachedVersions = quick_cache::unsync::Cache<
     Position,
     Version,
@@ -52,7 +53,8 @@ impl Cache {
     pub(crate) fn get(&self, stub: &Version) -> Option<Version> {
         let cached = self.lock().get(&stub.position()).cloned();
 
-        // A restore may have brought another history, with other values at the same positions.
+        // Check that the cached version belongs to this stub. After a restore, the same position
+        // may have another value.
         cached.filter(|version| version.checksum() == stub.checksum())
     }
 
@@ -102,7 +104,8 @@ impl Loader {
         Self { fills_cache: true, last: None }
     }
 
-    /// Returns a loader for a pass over all values, which would only displace the cached ones.
+    /// Returns a loader for a pass over all values. It does not fill the cache, because it would
+    /// displace the values that requests need.
     pub(crate) fn for_scan() -> Self {
         Self::default()
     }
@@ -118,11 +121,12 @@ impl Loader {
             return Ok(version.clone());
         }
 
-        // The files are fetched after the stub was found, because it may be newer than the view.
+        // Fetch the current list of files. The value may have been evicted after the view was
+        // created, into a file that an older list lacks.
         self.load(context.shared, &context.files(), version)
     }
 
-    /// Works like [`Self::load_in`], with files that the store had after `version` was found.
+    /// Works like [`Self::load_in`]. The caller must have fetched `files` after it found `version`.
     pub(crate) fn load(
         &mut self,
         shared: &Shared,
@@ -187,7 +191,7 @@ pub(crate) fn read_uncached(files: &ValueFiles, version: &Version) -> io::Result
 
 /// The state between the calls of [`try_load`] for one response.
 pub(super) struct TryLoad {
-    /// The plain size of the blocks that may still be decompressed.
+    /// The number of bytes that may still be decompressed.
     budget_bytes: usize,
     last: Option<LastBlock>,
 }
@@ -200,7 +204,8 @@ impl TryLoad {
 
 /// Loads a stub from the cache, or from a block that the operating system has in memory.
 ///
-/// Returns `None` if a [`Loader`] must do it. Only that one diagnoses a failure.
+/// Returns `None` if the value needs a blocking read, or if anything fails. The caller then uses a
+/// [`Loader`], which also reports the cause of a failure.
 pub(super) fn try_load(
     shared: &Shared,
     files: &ValueFiles,
@@ -229,8 +234,8 @@ pub(super) fn try_load(
 
 /// Returns the error for a value that its file lacks.
 ///
-/// That is no damage if the value is compacted. An event can outlive its version in the tree, and a
-/// repair restores only the readable values.
+/// The file is not damaged if the value is compacted. An event can outlive its version in the tree,
+/// and a repair restores only the readable values.
 fn on_absent(shared: &Shared, file: Option<&Arc<File>>, stub: &Version) -> Error {
     let versions = shared.read();
     if versions.status.is_discarded {

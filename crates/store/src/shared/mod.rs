@@ -48,12 +48,13 @@ pub(crate) struct Shared {
     pins: Mutex<Pins>,
     pub(crate) retained: Retained,
     pub(crate) cache: Cache,
-    /// A copy of the only limit that never changes, which each put needs.
+    /// A copy of [`ValueLimits::inline_bytes_max`], which never changes. Each put reads it without
+    /// a lock.
     pub(crate) inline_bytes_max: usize,
     value_limits: Mutex<ValueLimits>,
     /// True if the reply to a command lacks a value, because its file was unreadable.
     pub(crate) has_incomplete_reply: AtomicBool,
-    /// True if that reply also lacks pairs, because they could not be sorted.
+    /// True if the reply to a command lacks pairs, because a sort needed an unreadable value.
     pub(crate) has_unsorted_reply: AtomicBool,
     /// True if no peer can supply a lost value.
     pub(crate) is_sole_member: AtomicBool,
@@ -79,7 +80,7 @@ pub(crate) struct Versions {
     pub(crate) files: Arc<ValueFiles>,
     /// The revision through which the values in those files have left the memory.
     pub(crate) evicted: i64,
-    /// The trees of earlier epochs that views still read.
+    /// The trees that a restore has replaced but views still read, by their epochs.
     replaced: BTreeMap<u64, Replaced>,
 }
 
@@ -117,10 +118,10 @@ pub(crate) struct Pin {
     holder: Holder,
 }
 
-/// The work for which a view exists.
+/// The kind of work that holds a view.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Holder {
-    /// A checkpoint or an eviction. If it is too slow, its member stops applying entries.
+    /// A checkpoint or an eviction. If this work falls behind, the member pauses applying entries.
     Store,
     /// Any other work, such as a backup or a long read.
     Reader,
@@ -151,8 +152,8 @@ pub struct Status {
     pub large_live: ValueSize,
     /// True if the versions were freed for a restore. The other fields then describe the old state.
     pub is_discarded: bool,
-    /// The XOR of the checksums of all live keys. Unlike the state hash, a restore recomputes it,
-    /// so it reveals a delta of a member that had diverged.
+    /// The XOR of the checksums of all live keys. A restore recomputes it, whereas it only copies
+    /// the state hash. It therefore detects a delta from a member whose state had diverged.
     pub(crate) checksum: u32,
 }
 
@@ -258,12 +259,14 @@ impl Shared {
         pins.lowest(pins.epoch).map_or(floor, |lowest| lowest.min(floor))
     }
 
-    /// Returns whether a reader has the oldest view, and that precedes the revision `compacted`.
+    /// Returns whether a [`Holder::Reader`] holds the oldest view, and so retains versions from
+    /// before the revision `compacted`.
     pub(crate) fn has_reader_before(&self, compacted: i64) -> bool {
         let pins = self.pins();
         let Some(oldest) = pins.lowest(pins.epoch) else { return false };
 
-        // Behind an older checkpoint, the end of a reader would free nothing.
+        // Consider only the oldest views. If a checkpoint holds an even older one, ending a
+        // reader's view would free nothing.
         let is_oldest =
             |pin: &&Pin| pin.epoch == pins.epoch && pin.floor.revision == oldest.revision;
         let mut oldest_pins = pins.views.keys().filter(is_oldest);
@@ -281,7 +284,8 @@ impl Shared {
         let mut versions = self.write();
         let old_leases = leases.map(|leases| versions.leases.replace(leases));
 
-        // Older deltas may have brought whole versions, although the files have their values too.
+        // If the restored tree has large values in memory, evict from the first revision on. Older
+        // deltas may contain values that the files have too.
         versions.evicted = if status.large.memory == 0 { files.through() } else { 0 };
 
         let old = Replaced {
@@ -292,7 +296,8 @@ impl Shared {
         versions.status = status;
         versions.hash = hash;
 
-        // The deltas of the old state are no basis for the next one.
+        // Forget the stored deltas. They describe the old state, so the next delta must not
+        // continue them.
         versions.stored = 0;
 
         let unused_tree = self.end_epoch(&mut versions, old);
@@ -406,7 +411,8 @@ pub(crate) struct ReadContext<'a> {
     pub(crate) status: Status,
     /// The view's pin, or `None` for the writer.
     pub(crate) pin: Option<Pin>,
-    /// The signal after which all scans visit nothing. The read's result is then discarded.
+    /// The signal that ends the read early. Once it is raised, scans visit nothing, and the result
+    /// is discarded.
     pub(crate) interrupt: Option<&'a Interrupt>,
 }
 
@@ -422,7 +428,8 @@ impl ReadContext<'_> {
         while !self.is_interrupted() {
             let rest = bound.as_deref().map(|bound| whole.span.rest(whole.direction, bound));
             let scan = Scan { span: rest.unwrap_or(whole.span), ..whole };
-            // Most scans end in their first part, which is cheaper without shared leaves.
+            // Read the first part under the lock, and share leaves only in later parts. Most scans
+            // end in their first part, for which sharing costs more than it saves.
             let mut part = self.shared.read().tree_of(self.pin).scan(scan, rest.is_some(), visitor);
             let flow = part.shared.into_iter().try_for_each(|(leaf, span)| {
                 if self.is_interrupted() {
@@ -439,7 +446,7 @@ impl ReadContext<'_> {
         }
     }
 
-    /// Adds to the counter of the steps of commands or of reads.
+    /// Adds `steps` to the metrics of reads or of commands, and reports them to the interrupt.
     pub(crate) fn on_steps(&self, steps: usize) {
         let Activity { apply_steps, read_steps, .. } = &self.shared.activity;
         if self.pin.is_some() { read_steps } else { apply_steps }.add(steps as u64);
@@ -454,7 +461,8 @@ impl ReadContext<'_> {
         self.interrupt.is_some_and(Interrupt::is_raised)
     }
 
-    /// Runs one step of a read at the key `from`, on `excerpt` if possible.
+    /// Runs one step of a read at the key `from`. If possible, it uses an `excerpt` of the tree,
+    /// which needs no lock.
     fn step<T>(&self, excerpt: &mut Option<Tree>, from: &[u8], read: impl FnOnce(&Tree) -> T) -> T {
         let tree = match excerpt.take().filter(|tree| tree.reaches(from)) {
             Some(tree) => tree,
@@ -468,7 +476,8 @@ impl ReadContext<'_> {
         read(excerpt.insert(tree))
     }
 
-    /// Returns the files for all stubs that the read has already found.
+    /// Returns the current value files. They have the values of all stubs that the read has found
+    /// so far.
     pub(crate) fn files(&self) -> Arc<ValueFiles> {
         let versions = self.shared.read();
         let replaced = versions.replaced_for(self.pin);

@@ -1,7 +1,7 @@
 //! Responses whose values are read in a separate step.
 //!
-//! Finding the pairs needs only the memory. The caller then knows the size of the values in files,
-//! and can reserve memory for them and choose a thread that may block.
+//! The first step finds the pairs, and reads no file. The caller then knows the size of the missing
+//! values. It can reserve memory for them, and load them on a thread that may block.
 
 use std::sync::Arc;
 
@@ -70,7 +70,7 @@ impl HasPairs for TxnResponse {
             match &mut operation.response {
                 Some(Response::ResponseRange(range)) => range.for_each_pair(visit),
                 Some(Response::ResponseTxn(txn)) => txn.for_each_pair(visit),
-                // Only a read has unloaded values.
+                // Skip the pairs of writes, whose values are always loaded.
                 Some(Response::ResponsePut(_) | Response::ResponseDeleteRange(_)) | None => {}
             }
         }
@@ -146,7 +146,8 @@ impl<T: HasPairs> Unloaded<T> {
         let Some(missing) = missing else { return Ok(response) };
         let Missing { mut stubs, shared, files } = *missing;
 
-        // In the order of the files, each block is read once.
+        // Load the values in revision order, which is their order in the files. Each block is then
+        // read only once.
         let mut loader = Loader::for_request();
         stubs.sort_by_key(|stub| stub.version.revision());
         for Stub { version, .. } in &mut stubs {

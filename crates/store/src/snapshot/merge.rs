@@ -29,9 +29,9 @@ const COPIED_BYTES_MAX: i64 = 1 << 20;
 #[derive(Debug)]
 pub struct Loaded {
     pub(crate) keys: Keys,
-    /// [`Values::is_durable`].
+    /// True if the value files are those of the member's checkpoint.
     pub(crate) has_durable_files: bool,
-    /// [`Values::inline_bytes_max`].
+    /// The size above which the totals in `keys` count a value as large.
     pub(crate) inline_bytes_max: usize,
     /// The revision at which the checkpoint's deltas end, or 0.
     pub(crate) stored: i64,
@@ -73,8 +73,8 @@ where
     let mut last = Delta::open(last)?;
     let mut leases = LeaseTable::new(std::mem::take(&mut last.leases));
 
-    // If the last delta has changes, no stored delta has them. The next checkpoint then cannot
-    // continue the stored ones.
+    // The next checkpoint can continue the stored deltas only if the last delta is empty. Otherwise
+    // that delta has changes which the stored ones lack.
     let Revisions { after, through, .. } = last.preamble.revisions;
     let stored = if after == through { through } else { 0 };
 
@@ -86,7 +86,8 @@ where
         return Err(RestoreError::Mismatch("the first delta is missing"));
     }
 
-    // A flush begins after the last file, so it would skip the values of the next revisions.
+    // Reject files that end after the current revision. A flush begins after the last file, so it
+    // would skip the values of the next revisions.
     if through < files.through() {
         return Err(RestoreError::Mismatch("a value file is newer than the keys"));
     }
@@ -126,7 +127,8 @@ fn build_keys(
             count_version(&mut status, &merge.key, version, inline_bytes_max);
             count_stub(&files, version)?;
 
-            // An older version is still readable, but no watcher can receive it as an event.
+            // Add only the uncompacted changes to the history. An older version may still be
+            // readable, but no watcher can receive it as an event.
             if compacted <= version.revision() {
                 status.usage.add_update(version);
                 updates.push(Update { version: version.clone(), previous: previous.cloned() });
@@ -143,7 +145,8 @@ fn build_keys(
         tree.append(&merge.key, &mut merge.history);
     }
 
-    // The state hash is only copied, so it cannot reveal a delta from a member that had diverged.
+    // Compare the recomputed checksum with the stored one, to detect a delta from a member whose
+    // state had diverged. The state hash cannot do that, because it is only copied.
     if checksum.is_some_and(|checksum| checksum != status.checksum) {
         return Err(RestoreError::Mismatch("the checksum of the live keys is wrong"));
     }
@@ -183,7 +186,7 @@ fn count_stub(files: &ValueFiles, version: &Version) -> Result<(), RestoreError>
 
 /// Adds a live key to its lease, if it has one.
 fn attach(leases: &mut LeaseTable, live: &Version) -> Result<(), RestoreError> {
-    // Decoding the version is a cache miss, which a store without leases avoids.
+    // Skip the lookup if the store has no leases, because decoding the version causes a cache miss.
     let to = if leases.is_empty() { 0 } else { live.metadata().lease };
     if to != 0 {
         leases.get(to).ok_or(RestoreError::Mismatch("the lease of a key is missing"))?;
@@ -215,7 +218,9 @@ impl<I: Iterator<Item = Result<Batch, RestoreError>>> Merge<I> {
         let mut cursors = BinaryHeap::new();
         for delta in deltas.into_iter().chain([last]) {
             let Revisions { after, through, compacted } = delta.preamble.revisions;
-            // A whole snapshot lacks the tombstones that would cancel keys of earlier deltas.
+            // Each delta must continue the revisions that are covered so far. A whole snapshot may
+            // only come first, because it lacks the tombstones that would delete keys of earlier
+            // deltas.
             let is_next = (after..=through).contains(&covered) && (0 < after || covered == 0);
             if !is_next || preamble.revisions.compacted < compacted {
                 return Err(RestoreError::Mismatch("a delta is missing or out of order"));
@@ -289,7 +294,8 @@ impl<I: Iterator<Item = Result<Batch, RestoreError>>> Merge<I> {
     }
 }
 
-/// The position in one delta. The cursor with the next version of the merge is the greatest.
+/// The position in one delta. The order is reversed, so that the heap returns the cursor with the
+/// lowest key first.
 struct Cursor<I> {
     batches: I,
     /// The last revision that earlier deltas cover.

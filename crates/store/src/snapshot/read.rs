@@ -62,7 +62,8 @@ impl<I> Delta<I> {
         self.preamble.revisions.compacted
     }
 
-    /// Exchanges the iterator, so that another thread can run it and send its items to `batches`.
+    /// Replaces the delta's iterator with `batches`, and returns the old one. Another thread can
+    /// then run the old iterator, and send its items to the new one.
     pub fn replace<J>(self, batches: J) -> (Delta<J>, I) {
         (Delta { preamble: self.preamble, leases: self.leases, batches }, self.batches)
     }
@@ -75,7 +76,8 @@ impl<I> Delta<I> {
 /// Consecutive decoded versions of a delta.
 #[derive(Debug, Default)]
 pub struct Batch {
-    /// The keys, concatenated. Merging compares these copies, which share few cache lines.
+    /// The keys, concatenated. The merge compares these copies, because they occupy fewer cache
+    /// lines than the versions.
     pub(crate) keys: Vec<u8>,
     pub(crate) versions: Vec<Decoded>,
 }
@@ -98,9 +100,9 @@ pub struct Decoder<R> {
     pub(crate) revisions: Revisions,
     /// The current key.
     key: Option<Vec<u8>>,
-    /// The number of its unread versions. A long history is split between batches.
+    /// The number of the current key's unread versions. A long history is split between batches.
     unread: u64,
-    /// The header of its previous version.
+    /// The header of the current key's previous version.
     last: Option<Header>,
     /// The totals that the end marker must repeat.
     keys: u64,
@@ -141,7 +143,8 @@ impl<'p> Decoder<&'p [u8]> {
         let [unread, keys, versions, live] =
             [next()?, next()?, next()?, next()?].map(i64::cast_unsigned);
 
-        // The encoder counts a live key only when the next one begins.
+        // If the previous page has completed a live key, count it now. The encoder counts such a
+        // key only when the next one begins, so the context lacks it.
         let live = live + u64::from(unread == 0 && generation.is_some());
         let key = Some(context.to_vec());
         let last = Some(Header { generation, ..last });
@@ -154,7 +157,7 @@ impl<'p> Decoder<&'p [u8]> {
 pub(crate) struct Boundary {
     /// The last key that has begun, if any.
     pub(crate) key: Option<Vec<u8>>,
-    /// The number of its versions that follow.
+    /// The number of that key's versions that follow this point.
     pub(crate) unread: u64,
 }
 
@@ -290,8 +293,9 @@ impl<R: Read> Decoder<R> {
             return Ok(Header { generation: Some(generation), ..header });
         }
 
-        // In a whole snapshot, a tombstone outlives its put only at the compacted revision. In a
-        // later delta, the put may be in an earlier one.
+        // In a whole snapshot, reject a key that begins with a tombstone, unless that is at the
+        // compacted revision. A later delta may begin with one, because the put may be in an
+        // earlier delta.
         let Revisions { after, compacted, .. } = self.revisions;
         if after == 0 && header.revision != compacted {
             return Err(self.input.damaged("a key begins with a tombstone"));
@@ -306,7 +310,8 @@ impl<R: Read> Decoder<R> {
             return Ok(Generation { create_revision: revision, version: 1 });
         }
 
-        // The previous put would still be readable, so a whole snapshot must not lack it.
+        // Reject a whole snapshot that lacks the key's previous put. No compaction can have removed
+        // that put, because it is still readable.
         let Revisions { after, through, compacted } = self.revisions;
         if after == 0 && compacted < revision {
             return Err(self.input.damaged("a key begins in the middle of its history"));
@@ -325,12 +330,14 @@ impl<R: Read> Decoder<R> {
         let Stamp { since, is_tombstone } = self.stamp()?;
         let header = self.position(last.revision, since)?;
 
-        // One transaction may change a key twice. Searches in its history rely on the order.
+        // Two versions may share a revision, because a transaction can change a key twice. Their
+        // sub-revisions must then ascend, or binary searches in the key's history would fail.
         if header.revision == last.revision && header.sub <= last.sub {
             return Err(self.input.damaged("versions are out of order"));
         }
 
-        // A compaction would have removed `last`. If it were loaded, it might never be freed.
+        // Reject a `last` version that the compaction should have removed. The compactor does not
+        // visit such old changes, so it might never be freed.
         let compacted = self.revisions.compacted;
         if last.revision < compacted && header.revision <= compacted {
             return Err(self.input.damaged("a version cannot be read at any revision"));
@@ -385,7 +392,8 @@ impl<R: Read> Decoder<R> {
         let length = marked_length >> 1;
 
         if is_omitted {
-            // The end of the input does not limit this length, and a stub has only 32 bits for it.
+            // Check the length of an omitted value explicitly. No bytes follow that would limit it,
+            // and a stub stores it in 32 bits.
             if VALUE_BYTES_MAX < length {
                 return Err(self.input.damaged("a value is longer than any request"));
             }

@@ -24,7 +24,8 @@ pub(crate) enum OnLoss {
     Omit,
 }
 
-/// Returns the files for a checkpoint whose predecessor has the store's current files.
+/// Returns the new files for a checkpoint, if the previous checkpoint already has the store's
+/// current files.
 ///
 /// The flush comes first, because only it frees memory. `spares` are copies from peers, with which
 /// damaged files can be repaired.
@@ -47,8 +48,8 @@ pub(crate) fn for_checkpoint(view: &Arc<View>, spares: Vec<ValueFile>) -> NewVal
             block_bytes: limits.block_bytes,
         };
 
-        // A repair reads files, which would stall the commands here. It runs only once the
-        // checkpoint's writer asks for its result.
+        // Defer the repair until the checkpoint's writer asks for its result. It reads files, which
+        // would stall the commands if it ran on this thread.
         let spares = spares.clone();
         let replacement = once_with(move || repair.run(spares)).flatten();
         work.push(Box::new(replacement));
@@ -104,7 +105,8 @@ fn next_batch(
     let mut through = first.revision();
     let mut batch = vec![first];
 
-    // A read finds its file by the revision, so a file ends only between two revisions.
+    // Fill the batch, and then complete its last revision. A read finds its file by the revision,
+    // so one revision must not span two files.
     while let Some(version) =
         versions.next_if(|next| bytes < file_bytes || next.revision() == through)
     {
@@ -130,7 +132,7 @@ pub(crate) fn large_versions(
 /// A block that a rewrite reads.
 struct SourceBlock {
     file: Arc<File>,
-    /// The last revision that earlier files serve.
+    /// The last revision that earlier files cover. The block's values up to it are skipped.
     after: i64,
     number: usize,
 }
@@ -160,8 +162,8 @@ pub(crate) fn rewrite(
         match live_in_block(&view, &file, after, number) {
             Ok(versions) => versions.into_iter().map(Ok).collect(),
             Err(error) => {
-                // Without the mark, each checkpoint would fail at this rewrite instead of repairing
-                // the file.
+                // Mark the file as damaged, so that the next checkpoint repairs it. Otherwise each
+                // checkpoint would fail at this rewrite again.
                 file.body.mark_damaged(&error.to_string());
                 vec![Err(error)]
             }
@@ -177,7 +179,7 @@ fn live_in_block(view: &View, file: &File, after: i64, number: usize) -> io::Res
     let mut live = Vec::new();
 
     for Record { position, key, value } in block.records() {
-        // An earlier file serves the revisions in which two files overlap.
+        // Skip the revisions that an earlier file also covers, because reads use that file.
         if position.revision <= after {
             continue;
         }
@@ -193,8 +195,9 @@ fn live_in_block(view: &View, file: &File, after: i64, number: usize) -> io::Res
 
 /// An attempt to replace a damaged file.
 ///
-/// Its own blocks may be unreadable, so the tree lists the values. Each comes from the memory, from
-/// an intact block, or from a peer's file. Damage that hits only compacted values needs no peer.
+/// The file's blocks may be unreadable, so the list of its values comes from the tree. Each value
+/// is taken from the memory, from an intact block, or from a peer's file. Damage that affects only
+/// compacted values needs no peer.
 struct Repair {
     view: Arc<View>,
     after: i64,
@@ -210,7 +213,8 @@ impl Repair {
         let through = file.through;
         let mut sources = Sources::overlapping(spares, after, through);
 
-        // If nothing has changed, another attempt would read the whole file only to fail again.
+        // Skip the repair if the last one failed and nothing has changed since. It would read the
+        // whole file only to fail again.
         let is_final = |loss: &Loss| loss.live_bytes == live_bytes && !loss.is_uncertain;
         if file.loss().as_ref().is_some_and(is_final) && sources.files.is_empty() {
             return None;
@@ -226,7 +230,8 @@ impl Repair {
             return None;
         }
 
-        // The values are read again, because the memory need not hold a whole file.
+        // Read the values a second time as the new file is written. Keeping them from the check
+        // would hold a whole file in memory.
         let load = move |version: Version| {
             sources.load(&version).ok_or_else(|| io::Error::other("a value has become unreadable"))
         };
@@ -256,7 +261,8 @@ impl Sources {
     fn add_damaged(&mut self, damaged: &Arc<File>) {
         self.files.insert(0, (Arc::clone(damaged), Loader::for_scan()));
 
-        // Its table lacks the blocks that were unreadable when it was opened.
+        // If a read failed while the file was opened, open it again. Its first table lacks the
+        // affected blocks, which may be readable now.
         if damaged.table.has_read_error {
             let reopened = File::open(damaged.handle());
             self.has_read_error |= reopened.table.has_read_error;

@@ -33,8 +33,8 @@ impl Snapshot {
         Self { view: Arc::new(view), hash, leases, on_loss: OnLoss::Fail }
     }
 
-    /// Lets the value files omit each unreadable value, instead of failing. Its stub stays in the
-    /// keys, so [`View::find_lost_values`] names it after a restore.
+    /// Makes the value files omit each unreadable value, instead of failing. The snapshot keeps the
+    /// value's stub, so [`View::find_lost_values`] reports it after a restore.
     #[must_use]
     pub fn omitting_lost_values(self) -> Self {
         Self { on_loss: OnLoss::Omit, ..self }
@@ -98,9 +98,9 @@ impl Snapshot {
     /// Writes the readable history of the view. Members that applied the same commands write
     /// identical bytes, on every call.
     ///
-    /// Each write to `out` contains one page. The store's lock is held only while
-    /// the data for the next write is collected. Memory use does not depend on the size of the
-    /// store. `out` is not flushed.
+    /// Each write to `out` contains one page. The store's lock is held only while the data for the
+    /// next write is collected. Memory use does not depend on the size of the store. `out` is not
+    /// flushed.
     ///
     /// # Errors
     /// Fails if `out` fails. The partial output is not a valid snapshot.
@@ -188,11 +188,13 @@ impl Snapshot {
         let encoder = self.encoder(&merge.preamble, &[]);
         let view = self.view;
 
-        // A long history spans several pages, so the position in it must outlive each call.
+        // This counts the encoded versions of the current key. It must persist between the calls,
+        // because a long history spans several pages.
         let mut written = 0;
         encoder.into_pages(move |encoder| {
             if written == merge.history.len() {
-                // Without sharing, a long history would be in memory twice.
+                // Move to the next key, and reuse the tree's copies of its versions. A long history
+                // would otherwise be in memory twice.
                 let has_key = merge.advance(|version| view.context().share(version))?;
                 if !has_key {
                     return Ok(Filled::End);
@@ -281,7 +283,8 @@ impl Encoder {
         bytes.extend(preamble.hash.value().to_le_bytes());
         bytes.extend(after.to_le_bytes());
 
-        // The checksum reveals mismatched deltas. A whole snapshot continues no other delta.
+        // Write the checksum of the live keys, with which a restore detects deltas that do not
+        // belong together. A whole snapshot needs none, because it continues no other delta.
         if after != 0 {
             bytes.extend(preamble.checksum.expect("a later delta has a checksum").to_le_bytes());
         }
@@ -311,7 +314,7 @@ impl Encoder {
         mut self,
         fill: impl FnMut(&mut Self) -> io::Result<Filled> + Send + 'static,
     ) -> Pages {
-        // The function holds a view of the store, so it is dropped as early as possible.
+        // Drop `fill` after its last call. It holds a view of the store, which delays compactions.
         let mut fill = Some(fill);
 
         Pages::new(move || {
@@ -358,7 +361,7 @@ impl Encoder {
             self.value(version, &metadata);
         }
 
-        // Only the bytes decide where a page ends, so all members write the same pages.
+        // End the page by its size alone, so that all members write the same pages.
         self.unwritten -= 1;
         if PAGE_BYTES <= self.bytes.len() {
             self.end_page();
@@ -379,7 +382,8 @@ impl Encoder {
         self.bytes.extend_from_slice(value);
     }
 
-    /// Completes the page. The context of the next one is the input of [`Decoder::resume`].
+    /// Completes the current page, and records the encoder's state as the context of the next one.
+    /// [`Decoder::resume`] needs that context to read a page on its own.
     fn end_page(&mut self) {
         let context = std::mem::take(&mut self.context);
         let data = std::mem::replace(&mut self.bytes, Vec::with_capacity(2 * PAGE_BYTES));

@@ -25,7 +25,8 @@ pub(crate) struct Evictor {
     /// The revision through which the files have the values.
     target: i64,
     pass: Option<Pass>,
-    /// The whole versions that have left the tree. The history may still share them.
+    /// The versions, with their values, that stubs have replaced in the tree. The history may still
+    /// refer to them.
     replaced: Vec<Version>,
     /// False if no work remains, so that most commands need no lock for the eviction.
     is_busy: bool,
@@ -81,7 +82,7 @@ impl Evictor {
     }
 
     fn begin(&mut self, shared: &Arc<Shared>) -> Option<Pass> {
-        // A large flush must not leave its capacity behind.
+        // Free the list's buffer, which would otherwise keep the size of the largest flush.
         self.replaced = Vec::new();
 
         let after = shared.read().evicted;
@@ -89,7 +90,8 @@ impl Evictor {
             return None;
         }
 
-        // The flush has omitted the versions that were compacted then, so they stay in memory.
+        // Skip the compacted versions. The flush may not have written their values, so a stub could
+        // not be loaded.
         let no_limit = SizeLimit::new(usize::MAX);
         let view = View::new(Arc::clone(shared), &shared.read(), no_limit, Holder::Store);
         let revisions =
@@ -110,11 +112,13 @@ impl Evictor {
                     self.evict(&mut versions, version, shared.inline_bytes_max);
                 }
 
-                // Later changes may have an evicted version as their previous one, too.
+                // Select all changes from the first evicted revision to the end of the history. A
+                // later change may refer to an evicted version as its previous one.
                 let first = Position::start_of(pass.revisions.after + 1);
                 let numbers = versions.history.numbers_from(first);
 
-                // The end of this phase drops its view, which may take the lock and would deadlock.
+                // Release the lock before changing the phase. That drops the view, which may take
+                // the lock itself and would deadlock.
                 drop(versions);
                 match next {
                     Some(next) => *cursor = next,
@@ -122,7 +126,8 @@ impl Evictor {
                 }
             }
             Phase::History(numbers) => {
-                // A value stays in memory until the history has released it too.
+                // Put the stubs into the history too. A value is freed only once neither the tree
+                // nor the history refers to it.
                 let Versions { tree, history, .. } = &mut *versions;
                 let stub_of = |version: &Version| find_stub(tree, version, shared.inline_bytes_max);
                 history.replace_versions(numbers, STEP_VERSIONS, stub_of);
@@ -139,7 +144,8 @@ impl Evictor {
 
     /// Replaces one version in the tree with its stub.
     fn evict(&mut self, versions: &mut Versions, version: Version, inline_bytes_max: usize) {
-        // The memory may have the only intact copy, from which a checkpoint repairs the file.
+        // Keep the value in memory if its file is damaged. This may be the only intact copy, from
+        // which a checkpoint repairs the file.
         if !versions.files.is_intact_at(version.revision()) {
             return;
         }

@@ -22,7 +22,7 @@ use crate::{RestoreError, Snapshot, Store, View};
 /// The large values that are in memory because checkpoints or evictions have not kept up.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct FlushBacklog {
-    /// Their size in bytes, without the one flush that may always be in progress.
+    /// The size of these values in bytes, excluding one flush that is in progress.
     pub bytes: u64,
     /// The size of an ordinary flush: [`crate::ValueLimits::unflushed_bytes_max`].
     pub flush_bytes: u64,
@@ -32,18 +32,20 @@ pub struct FlushBacklog {
 #[derive(Debug, Default)]
 pub(crate) struct Flushes {
     pub(crate) evictor: Evictor,
-    /// True if the store has any file. The writer asks that for each command, without a lock.
+    /// True if the store has any value file. This copy lets each command check that without the
+    /// lock.
     has_files: bool,
     /// True if the store's files are those of the member's newest checkpoint.
     has_durable_files: bool,
     /// The copies from peers, which the next checkpoint may use for a repair.
     spares: Vec<ValueFile>,
-    /// The spool, unless the store belongs to a member or must fit into the memory.
+    /// The spool for temporary files. It is `None` for a member's store, and for a store that keeps
+    /// all values in memory.
     spool: Option<Arc<dyn Spool>>,
 }
 
 impl Flushes {
-    /// Starts over for a restored state, whose files end at the revision `through`.
+    /// Resets the progress for a restored state, whose files end at the revision `through`.
     pub(crate) fn reset(&mut self, through: i64, has_durable_files: bool) {
         *self = Self { has_durable_files, spool: self.spool.take(), ..Self::default() };
         self.has_files = 0 < through;
@@ -79,14 +81,15 @@ impl Store {
         self.shared.value_limits().unflushed_bytes_max <= self.unflushed_bytes()
     }
 
-    /// Returns the backlog of large values. It needs no further command to shrink: the start of the
-    /// next checkpoint and the end of the eviction remove it.
+    /// Returns the backlog of large values. It shrinks without further commands, once the next
+    /// checkpoint begins and the eviction ends.
     pub fn flush_backlog(&self) -> FlushBacklog {
         let flush_bytes = self.shared.value_limits().unflushed_bytes_max;
         let mut bytes = self.unflushed_bytes();
 
-        // An eviction visits all changes, so it falls behind after a huge delete, for example.
-        // The values of any number of flushes could then pile up in memory.
+        // Also count the flushed values that are not evicted yet. An eviction visits all changes,
+        // so it can fall behind, for example after a huge delete. The values of many flushes could
+        // then pile up in memory unnoticed.
         if self.flushes.evictor.is_busy() {
             bytes = bytes.max(self.status().large.memory.saturating_sub(flush_bytes));
         }
@@ -126,9 +129,9 @@ impl Store {
         Ok(())
     }
 
-    /// Moves the large values to the spool, if there is one and they need too much memory. It
-    /// replaces the checkpoints for a store that applies a log outside a member, so it also
-    /// removes compacted values from the files.
+    /// Moves the large values to the spool, if there is one and they need too much memory. Also
+    /// removes compacted values from the files. A store that applies a log outside a member calls
+    /// this instead of taking checkpoints.
     ///
     /// # Errors
     /// Fails if the spool fails.
@@ -151,7 +154,8 @@ impl Store {
         spool: &dyn Spool,
         is_own: impl Fn(&ValueFile) -> bool,
     ) -> io::Result<()> {
-        // Only a read shows that a file has the value of each stub.
+        // Read every large value first. A file that is kept unchanged could otherwise lack a value
+        // without anyone noticing.
         if let Some(LostValue { key, revision }) = self.reader().view().find_lost_values().first() {
             let key = key.escape_ascii();
             let text = format!("the value of {key} at revision {revision} is unreadable");
@@ -159,7 +163,9 @@ impl Store {
         }
         self.remove_garbage(spool)?;
 
-        // A file that covered future revisions would keep their values from being flushed.
+        // Copy each file that is foreign, damaged or ends after the current revision. A flush
+        // begins after the last file, so it would skip the future revisions that such a file
+        // covers.
         let revision = self.status().revision;
         for number in (0..self.value_files().len()).rev() {
             let file = self.value_files().swap_remove(number);
@@ -192,22 +198,25 @@ impl Store {
         Ok(())
     }
 
-    /// Rewrites the files that a member's checkpoints would. Each is released before the next one.
+    /// Rewrites the files with much garbage, as a member's checkpoints do. Each old file is
+    /// released before the next one is written.
     fn remove_garbage(&mut self, spool: &dyn Spool) -> io::Result<()> {
         while self.free_step() {}
 
         let versions = self.shared.read();
         let mut usages = versions.files.usages(versions.evicted);
         for (number, usage) in usages.iter_mut().enumerate() {
-            // If someone else has a handle, the old file stays, and a rewrite only costs space.
+            // Skip a file that has another open handle. It cannot be deleted yet, so a rewrite
+            // would only use more space.
             usage.is_settled &= Arc::strong_count(&versions.files.get(number).body) == 1;
         }
         drop(versions);
 
-        // No command waits for these copies, so their amount needs no limit.
+        // Lift the limit on the copied bytes, because no command waits for these rewrites.
         let limits = ValueLimits { unflushed_bytes_max: u64::MAX, ..self.shared.value_limits() };
 
-        // In descending order, a replacement does not change the numbers of the remaining runs.
+        // Replace the runs from the last to the first, so that the numbers of the remaining files
+        // stay valid.
         for run in plan::rewrites(&usages, &limits).into_iter().rev() {
             let view = Arc::new(self.reader().view());
             let old = view.context().files();
@@ -221,7 +230,8 @@ impl Store {
                 limits.block_bytes,
             )) {
                 Ok(file) => self.replace_files(run, Some(file))?,
-                // The intact blocks of such a file remain usable.
+                // Keep a damaged file that cannot be rewritten, because its intact blocks are still
+                // readable.
                 Err(_) if run.clone().any(|number| old.get(number).body.is_damaged()) => {}
                 Err(error) => return Err(error),
             }
@@ -269,19 +279,23 @@ impl Store {
         let old = Arc::clone(&self.shared.read().files);
         let new = old.reopen(files)?;
 
-        // A file without live bytes is replaced by an empty one, so a low count could lose values.
+        // Carry the live bytes over from the old files, or else count them again. A checkpoint
+        // drops the content of a file without live bytes, so a count that is too low could lose
+        // values.
         let has_inherited = new.inherit_live_bytes(&old);
         if !has_inherited {
             count_stubs(&self.reader().view(), &new);
         }
 
-        // If the new files end earlier, the revisions after them need another eviction later.
+        // If the new files end earlier than the old ones, mark the later revisions as not evicted.
+        // Otherwise their values would stay in memory after the next flush.
         let mut versions = self.shared.write();
         versions.evicted = versions.evicted.min(new.through());
         let is_shorter = new.through() < old.through();
         let repaired = old.first_repaired(&new);
 
-        // The values of a damaged file have stayed in memory, and may leave it after the repair.
+        // Repeat the eviction from the first repaired file on. Its values were kept in memory while
+        // it was damaged.
         if let Some(after) = repaired {
             versions.evicted = versions.evicted.min(after);
         }
@@ -291,8 +305,9 @@ impl Store {
         versions.files = Arc::new(new);
         drop(versions);
 
-        // A running pass would end by marking those revisions as evicted. It owns a view, so it
-        // must be dropped outside the lock.
+        // Restart the eviction, because a running pass would end by marking the reset revisions as
+        // evicted. Dropping the pass drops its view, which may take the lock, so this must follow
+        // the unlock.
         if is_shorter || repaired.is_some() {
             self.flushes.evictor.restart();
         }

@@ -79,11 +79,11 @@ impl Store {
         self
     }
 
-    /// Sets a key. Without a reply, the response lacks the previous value.
+    /// Sets a key. With [`ReplyMode::NoReply`], the response omits the previous value.
     ///
     /// # Errors
-    /// Fails if the lease does not exist, or a key whose value or lease the put keeps. Also fails
-    /// if the kept value is unreadable.
+    /// Fails if the lease does not exist, or if `ignore_value` or `ignore_lease` refers to a
+    /// missing key. Also fails if `ignore_value` needs a value that is unreadable.
     pub fn put(
         &mut self,
         request: &PutRequest,
@@ -96,15 +96,16 @@ impl Store {
         let mut change = Change::new(&self.shared, versions.status, &mut self.hash);
         change.pairs_left = usize::MAX;
 
-        // No file is read under the lock. Most puts read none, and take the lock only once.
+        // Release the lock while the old value is loaded, because it may be in a file. Otherwise
+        // all readers would wait for the disk.
         if request.ignore_value {
             drop(versions);
             change.load_kept(request)?;
             versions = self.shared.write();
         }
 
-        // The reply may need a value from a file too. Releasing the lock for it is safe, because
-        // readers ignore the change until it is published.
+        // If the previous value is in a file, release the lock again to build the reply. Readers
+        // cannot see the change before it is published, so this is safe.
         let previous = put(&mut versions, &mut change, request, reply_mode);
         let response = if previous.as_ref().is_some_and(Version::is_stub) {
             drop(versions);
@@ -153,8 +154,8 @@ impl Store {
     }
 
     /// Applies a transaction like [`txn`](Self::txn), but stops reading once the response has
-    /// `pairs_max` pairs. Eight bytes from a file are one pair too. The response is therefore
-    /// complete if its encoding has fewer than eight bytes for each of `pairs_max`.
+    /// `pairs_max` pairs. Every eight bytes that are loaded from a file also count as one pair. A
+    /// response whose encoding is smaller than `8 * pairs_max` bytes is therefore complete.
     ///
     /// # Errors
     /// Fails like [`txn`](Self::txn), or if the work exceeds `work_limit`. No error depends on
@@ -237,13 +238,14 @@ impl Store {
         Ok(LeaseRevokeResponse { header: header(self.status().revision) })
     }
 
-    /// Ends the leases whose time has passed at the leader, and records the checkpoints of others.
-    /// `term` is that of the log entry.
+    /// Ends the leases that the leader has found to be expired, and records the remaining time of
+    /// those in `expiry.checkpoints`. `term` is the term of the log entry.
     ///
     /// # Errors
     /// Fails like [`Self::revoke_lease`].
     pub fn expire(&mut self, term: u64, expiry: &Expiry) -> Result<(), Error> {
-        // A deposed leader forwards its proposals to the new one, which may have renewed a lease.
+        // Ignore an expiry that was created in another term. A deposed leader forwards its
+        // proposals to the new leader, which may have renewed these leases in the meantime.
         let leases = if expiry.term == term { &expiry.leases[..] } else { &[] };
         for expired in leases {
             let lease = self.shared.read().leases.table.get(expired.id);
@@ -268,10 +270,12 @@ impl Store {
         Ok(())
     }
 
-    /// Returns the defect of a reply since the last call that has needed an unreadable value. No
-    /// client may see that reply. The command itself has been applied as on all other members.
+    /// Reports whether a reply since the last call was incomplete, because it needed an unreadable
+    /// value. The caller must not send such a reply to a client. The command itself has been
+    /// applied, as on all other members.
     pub fn take_incomplete_reply(&mut self) -> Option<IncompleteReply> {
-        // The flag is nearly never set, and a load is cheaper than an atomic change.
+        // Read the flag before changing it. It is almost never set, and a load is cheaper than an
+        // atomic swap.
         if !self.shared.has_incomplete_reply.load(Ordering::Relaxed) {
             return None;
         }
@@ -281,10 +285,11 @@ impl Store {
         Some(if is_unsorted { IncompleteReply::LacksPairs } else { IncompleteReply::LacksValues })
     }
 
-    /// Records whether the store has no peer that could supply a lost value. The length and the
-    /// checksum of such a value then decide whether it equals the operand of a comparison.
+    /// Records whether this member is the only one, so that no peer can supply a lost value. A
+    /// comparison for equality with a lost value is then decided by its length and its checksum.
     pub fn set_sole_member(&mut self, is_sole_member: bool) {
-        // This precedes each batch, and a write would evict the readers' cache line.
+        // Write the flag only if it changes. This method runs before each batch, and every write
+        // would evict the flag's cache line from the readers' processors.
         if self.is_sole_member() != is_sole_member {
             self.shared.is_sole_member.store(is_sole_member, Ordering::Relaxed);
         }
@@ -392,7 +397,7 @@ impl Store {
         Ok(())
     }
 
-    /// Describes the large values of a state that will be [loaded](crate::load) for this store.
+    /// Returns the [`Values`] with which a state must be [loaded](crate::load) for this store.
     pub fn values_in(&self, files: ValueFiles, is_durable: bool) -> Values {
         Values { files, is_durable, inline_bytes_max: self.shared.inline_bytes_max }
     }
@@ -416,7 +421,7 @@ impl Store {
     /// Frees all versions, so that a restore needs no memory for two states. Only a restore may
     /// follow. Until it succeeds, reads fail with [`Error::Discarded`], and watchers wait.
     ///
-    /// The leases stay, because the access to a lease depends on its keys.
+    /// The leases are kept, because checking the access to a lease requires its list of keys.
     pub fn discard(&mut self) {
         let status = Status { is_discarded: true, ..self.status() };
         let history = History::discarded();
@@ -433,12 +438,13 @@ impl Store {
         self.shared.has_replaced_tree()
     }
 
-    /// Creates the snapshot for a checkpoint whose durable deltas end at revision `stored`, which
-    /// is 0 without deltas. From now on, the store retains the tombstones that later deltas
+    /// Creates the snapshot for a checkpoint. `stored` is the revision at which the deltas on disk
+    /// end, or 0 if there are none. From now on, the store retains the tombstones that later deltas
     /// need.
     pub fn checkpoint(&mut self, stored: i64) -> Snapshot {
         let snapshot = self.reader().snapshot_for(Holder::Store);
-        // If this checkpoint fails, the next one continues from `stored` again.
+        // Keep the tombstones after `stored`, although this checkpoint contains them. If it fails,
+        // the next checkpoint must continue from `stored` again.
         let revision = snapshot.view().revision();
         self.retain_tombstones(if snapshot.can_continue(stored) { stored } else { revision });
         snapshot
@@ -456,8 +462,8 @@ impl Store {
         self.compactor.freed()
     }
 
-    /// Frees a few compacted versions and flushed values. A call after each write lets both keep
-    /// up. Returns whether more can be freed.
+    /// Frees a few compacted versions, and evicts a few values that are already in files. One call
+    /// after each write is enough to keep up. Returns whether more can be freed.
     pub fn free_step(&mut self) -> bool {
         let has_more_evictions = self.flushes.evictor.step(&self.shared);
         let has_more_garbage = self.compactor.step(&self.shared);
@@ -505,7 +511,8 @@ impl Store {
     }
 
     fn grant(&mut self, id: i64, ttl: i64, needs_keys: bool) -> Result<LeaseGrantResponse, Error> {
-        // A snapshot with such a lease could not be loaded. The id 0 means that a key has no lease.
+        // Reject the id 0, which means that a key has no lease, and a time to live below one
+        // second. A snapshot with such a lease could not be loaded.
         if id == 0 || ttl < 1 {
             return Err(Error::Malformed);
         }
@@ -524,7 +531,8 @@ impl Store {
         }
         versions.hash = self.hash;
 
-        // Without a generation, a late expiry could end a new lease that reuses the id.
+        // Use the state hash as the lease's generation, which each expiry must repeat. Otherwise a
+        // late expiry could end a new lease that reuses the id.
         let generation = self.hash.value();
         let lease = Lease { ttl, remaining: ttl, generation, needs_keys, user: None };
         versions.leases.grant(id, lease);
@@ -542,7 +550,7 @@ impl Store {
     }
 }
 
-/// The defect of a reply that has needed an unreadable value.
+/// The part that a reply lacks, because a value was unreadable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum IncompleteReply {
     /// Zeros replace some values, so the reply has the size of the complete one.

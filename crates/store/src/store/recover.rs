@@ -43,7 +43,8 @@ pub struct Recovery {
 /// The stubs of one key whose values are still lost.
 #[derive(Debug, Default)]
 struct LostVersions {
-    /// The stubs in revision order, rotated so that the first one follows the last match.
+    /// The stubs in revision order. The list is rotated, so that it begins after the last stub that
+    /// was found.
     stubs: VecDeque<Version>,
     mismatches: usize,
 }
@@ -86,7 +87,8 @@ impl Recovery {
         self.lost.is_empty()
     }
 
-    /// Takes the lost values that a write puts or compares. Pass writes in the order of the log.
+    /// Looks for lost values among those that a write puts or compares. Pass the writes in the
+    /// order of the log.
     ///
     /// # Errors
     /// Fails if the spool fails.
@@ -125,7 +127,8 @@ impl Recovery {
         let Some(versions) = self.lost.get_mut(key) else { return Ok(()) };
         versions.seek(value);
 
-        // With `ignore_value`, the following versions have this value without a put of their own.
+        // Restore all consecutive versions that have this value. A put with `ignore_value` creates
+        // a version without repeating the value in the log.
         while let Some(copy) = self.take_next(key, value) {
             self.add(copy)?;
         }
@@ -178,7 +181,8 @@ impl Recovery {
 }
 
 impl LostVersions {
-    /// Moves the first stub with this value to the front, because the log may lack earlier ones.
+    /// Rotates the stubs until the first one with this value is at the front. The earlier stubs may
+    /// never match, because the log may no longer have their puts.
     fn seek(&mut self, value: &[u8]) {
         if MISMATCHES_MAX <= self.mismatches {
             return;

@@ -23,11 +23,12 @@ use crate::mvcc::version::Version;
 #[derive(Debug, Default)]
 pub struct ValueFiles {
     slots: Vec<Slot>,
-    /// The size of the largest version that any stub has stood for. Only the writer changes it.
+    /// The size, including its value, of the largest version that was ever replaced with a stub.
+    /// Only the writer changes it.
     record_bytes_max: AtomicUsize,
 }
 
-/// A file in its list.
+/// A file with the number of its bytes that are still in use.
 #[derive(Debug)]
 struct Slot {
     file: Arc<File>,
@@ -52,7 +53,8 @@ pub(crate) struct File {
 /// The values that a repair could not read.
 #[derive(Clone, Debug)]
 pub(crate) struct Loss {
-    /// The file's live bytes at that time. Without help, a repair fails again until they change.
+    /// The file's live bytes at the time of the repair. Unless they change or a copy arrives,
+    /// another repair would fail too.
     pub(crate) live_bytes: u64,
     /// The values, in revision order.
     pub(crate) values: Vec<LostValue>,
@@ -121,18 +123,20 @@ impl File {
     pub(crate) fn on_unreadable(&self, stub: &Version, cause: &str) {
         self.body.mark_damaged(cause);
 
-        // Otherwise further damage in this file would never be reported.
+        // If the last repair did not list this value as lost, request another repair. Otherwise
+        // further damage in this file would never be reported.
         if let Some(loss) = &mut *self.loss() {
             let known = loss.values.binary_search_by_key(&stub.revision(), |lost| lost.revision);
             loss.is_uncertain |= known.is_err();
         }
     }
 
-    /// Lets all reads of the value at `position` use another file.
+    /// Redirects all reads of the value at `position` to another file.
     pub(crate) fn redirect(&self, position: Position, to: &Arc<Self>) {
         self.copies().insert(position, Arc::clone(to));
 
-        // The last repair has lacked this copy, so the next one must not be skipped.
+        // Forget the result of the last repair. The next one would otherwise be skipped, although
+        // it can now use this copy.
         *self.loss() = None;
     }
 
@@ -221,17 +225,20 @@ impl ValueFiles {
         &self.slots[number].file
     }
 
-    /// Returns the revision after which the file with this number is the first to cover revisions.
+    /// Returns the last revision of the previous file, or 0. The file with this number serves the
+    /// revisions after it.
     pub(crate) fn start_of(&self, number: usize) -> i64 {
         number.checked_sub(1).map_or(0, |previous| self.get(previous).through)
     }
 
-    /// Returns whether the value of a version from this revision may leave the memory.
+    /// Returns whether a file without known damage covers `revision`. Only then may its values be
+    /// evicted.
     pub(crate) fn is_intact_at(&self, revision: i64) -> bool {
         self.find(revision).is_some_and(|file| !file.body.is_damaged())
     }
 
-    /// Returns the revision after which the first damaged file begins that `new` has replaced.
+    /// Finds the first damaged file that `new` has replaced, and returns the revision after which
+    /// it begins.
     pub(crate) fn first_repaired(&self, new: &Self) -> Option<i64> {
         let is_repaired = |Slot { file, .. }: &Slot| {
             let is_kept = new.find(file.through).is_some_and(|heir| Arc::ptr_eq(heir, file));
@@ -257,8 +264,9 @@ impl ValueFiles {
         }
     }
 
-    /// Takes the live bytes from the files that these replace. Returns false, and changes nothing,
-    /// if one of those was divided or dropped. The caller must then visit all stubs.
+    /// Copies the counts of live bytes from the `old` files, which these files replace. Returns
+    /// false, and changes nothing, if an old file was divided or dropped. The caller must then
+    /// count all stubs again.
     pub(crate) fn inherit_live_bytes(&self, old: &Self) -> bool {
         let is_old_end = |end: i64| old.find(end).is_none_or(|file| file.through == end);
         let is_aligned = self.slots.iter().all(|slot| is_old_end(slot.file.through));

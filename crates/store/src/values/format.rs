@@ -28,7 +28,8 @@ const BLOCK_MAGIC: Magic = Magic(*b"qvb1");
 /// The size of an encoded [`BlockHeader`].
 const HEADER_BYTES: usize = 20;
 
-/// The size of each read in the search for a header. A disk fails in no smaller unit.
+/// The size of each read in the search for a header. It is one sector, the smallest unit in which a
+/// disk fails.
 const SEARCH_BYTES: usize = 512;
 
 /// The highest ratio that LZ4 can reach.
@@ -91,8 +92,9 @@ struct RecordRanges {
 }
 
 impl Table {
-    /// Reads the table of a file. If it is unusable, marks the file as damaged, and reads all of it
-    /// to list its intact blocks. Fails if it certainly has none.
+    /// Reads the table of a file. If the table is unusable, marks the file as damaged, and scans
+    /// the whole file for intact blocks. Fails if the scan finds no block, unless a read error may
+    /// have hidden one.
     pub(crate) fn read(body: &dyn ValueFileBody) -> io::Result<Self> {
         let error = match Self::read_stored(body) {
             Ok(table) => return Ok(table),
@@ -129,7 +131,8 @@ impl Table {
     /// Searches a few bytes from `offset` on for a header, and adds its block if that is intact.
     /// Returns the offset at which the search continues.
     fn add_next_block(&mut self, body: &dyn ValueFileBody, offset: u64) -> u64 {
-        // Most blocks follow an intact one. A longer read could reach damage behind a small block.
+        // Directly after an intact block, read only one header, because the next block usually
+        // begins there. A longer read could fail at damage that lies behind a small intact block.
         let wanted = if offset == self.end() { HEADER_BYTES } else { SEARCH_BYTES };
         let remaining = usize::try_from(body.bytes() - offset).unwrap_or(usize::MAX);
         let mut window = vec![0; wanted.min(remaining)];
@@ -147,7 +150,8 @@ impl Table {
             return end_of_block(start, header.compressed_bytes);
         }
 
-        // The windows overlap, or a header on their border would be missed.
+        // Let the next window overlap this one. Otherwise a header that crosses their border would
+        // be missed.
         offset + (wanted - HEADER_BYTES + 1) as u64
     }
 
@@ -388,7 +392,8 @@ impl<I: Iterator<Item = io::Result<Version>>> Encoder<I> {
     fn finish_block(&mut self, first: Position) -> Vec<u8> {
         let compressed = lz4_flex::block::compress(&self.plain);
 
-        // A value could otherwise forge a header, or the trailer of a file that is cut off there.
+        // Escape both magic numbers. A value could otherwise imitate a block header, or the trailer
+        // of a file that is cut off after it.
         let compressed = MAGIC.escape(BLOCK_MAGIC.escape(compressed));
 
         let size_of = |bytes: &[u8]| bytes.len().try_into().expect("a request has less than 2 GiB");
@@ -440,7 +445,8 @@ pub(crate) fn new_file(
     }
 }
 
-/// Returns whether the disk has failed a read. Unlike wrong or missing bytes, that may end.
+/// Returns whether the disk has failed a read. Unlike wrong or missing bytes, such an error may be
+/// temporary.
 pub(crate) fn is_read_error(error: &io::Error) -> bool {
     !matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof)
 }
@@ -449,7 +455,8 @@ fn end_of_block(start: u64, compressed_bytes: u32) -> u64 {
     start.saturating_add(HEADER_BYTES as u64 + u64::from(compressed_bytes))
 }
 
-/// Repeats a failed read from its end, up to the last unreadable byte. The rest becomes zeros.
+/// Repeats a failed read byte by byte, backwards from the end of `window`. Fills the first
+/// unreadable byte and all before it with zeros.
 fn read_suffix(body: &dyn ValueFileBody, window: &mut [u8], offset: u64) {
     for position in (0..window.len()).rev() {
         let read = body.read_at(&mut window[position..=position], offset + position as u64);
@@ -488,8 +495,8 @@ fn take_position(bytes: &mut &[u8]) -> Option<Position> {
     Some(Position { revision, sub })
 }
 
-/// Consumes a length and that many bytes. Returns their offsets in a block of `block_bytes`, whose
-/// end `unread` is.
+/// Consumes a length and that many bytes, and returns their offsets in the block. `unread` is the
+/// remaining part of the block, whose whole size is `block_bytes`.
 fn take_range(unread: &mut &[u8], block_bytes: usize) -> Option<Range<usize>> {
     let length = usize::try_from(take_varint(unread)?).ok()?;
     let start = block_bytes - unread.len();

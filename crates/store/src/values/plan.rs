@@ -12,20 +12,20 @@ use std::ops::Range;
 
 use super::ValueLimits;
 
-/// The divisor of all bytes that yields the dead bytes which the files may keep.
+/// The share of dead bytes that the files may keep, as a divisor of their total size.
 const DEAD_DIVISOR: u64 = 3;
 
-/// The divisor of a full file's size that yields the size of a small one.
+/// The size below which a file is small, as a divisor of the size of a full file.
 const SMALL_DIVISOR: u64 = 8;
 
 /// The number of small neighbours that are joined.
 const SMALL_FILES_MAX: usize = 16;
 
-/// The bytes that one checkpoint may copy, in multiples of the largest flush. The rewrites then
-/// free as much as a flush adds.
+/// The bytes that one checkpoint may copy, in multiples of the largest flush. Copying two bytes
+/// frees at least one, so the rewrites keep up with the flushes.
 const COPY_FACTOR: u64 = 2;
 
-/// The use of one file. Its sizes are the lengths of values.
+/// The usage of one file. Its sizes are total lengths of values, before the compression.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct FileUsage {
     pub(super) value_bytes: u64,
@@ -81,7 +81,8 @@ pub(crate) fn rewrites(files: &[FileUsage], limits: &ValueLimits) -> Vec<Range<u
 fn choose_emptiest(files: &[FileUsage], limits: &ValueLimits, is_chosen: &mut [bool]) {
     let candidates = emptiest_first(files);
 
-    // The sizes come from the tables of the files, so a plain sum could overflow.
+    // Add with saturation. The sizes are read from the files, so a damaged one could cause an
+    // overflow.
     let sum = u64::saturating_add;
     let mut total_bytes = files.iter().map(|file| file.value_bytes).fold(0, sum);
     let mut dead_bytes = candidates.iter().map(|number| files[*number].dead_bytes()).fold(0, sum);
@@ -90,11 +91,13 @@ fn choose_emptiest(files: &[FileUsage], limits: &ValueLimits, is_chosen: &mut [b
     for number in candidates {
         let file = files[number];
 
-        // A little garbage is not worth the checkpoints that an idle member would take for it.
+        // Always tolerate as many dead bytes as a small file has. Otherwise an idle member would
+        // take checkpoints to free almost nothing.
         let dead_bytes_max = (total_bytes / DEAD_DIVISOR).max(limits.file_bytes / SMALL_DIVISOR);
         let is_worthwhile = dead_bytes_max < dead_bytes;
 
-        // Unlimited copying would delay the next flush. A file without live values needs no copy.
+        // Stop once this checkpoint has copied enough, or it would delay the next flush. A file
+        // without live values is always chosen, because it needs no copying.
         let has_time = copied_bytes < COPY_FACTOR.saturating_mul(limits.unflushed_bytes_max);
         let is_due = file.live_bytes == 0 || (is_worthwhile && has_time);
         if !is_due {
@@ -126,8 +129,8 @@ fn emptiest_first(files: &[FileUsage]) -> Vec<usize> {
 
 /// Chooses small files from each long series of them.
 ///
-/// A file that is larger than all later ones together stays. A value thus usually doubles its file
-/// with each join, and is copied a logarithmic number of times.
+/// A file is skipped if it is larger than all later ones together. Each join thus usually doubles
+/// the size of a value's file, so a value is copied a logarithmic number of times.
 fn choose_small(files: &[FileUsage], limits: &ValueLimits, is_chosen: &mut [bool]) {
     let mut start = 0;
 

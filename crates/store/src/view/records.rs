@@ -14,7 +14,8 @@ use crate::mvcc::version::Version;
 use crate::shared::load::Loader;
 use crate::shared::{ReadContext, Walk};
 
-/// The maximum number of passes. A pass buffers twice its share, or 6 bytes per stored version.
+/// The maximum number of passes over the tree. A pass buffers up to twice the versions that it
+/// returns, which is 6 bytes per stored version.
 const PASSES_MAX: usize = 8;
 
 /// The minimum number of versions that a pass selects.
@@ -33,7 +34,7 @@ pub struct Record {
     pub pair: KeyValue,
 }
 
-/// The selection among the versions at or before the compacted revision.
+/// The rule that selects among the versions at or before the compacted revision.
 #[derive(Clone, Copy)]
 enum Oldest {
     All,
@@ -103,12 +104,14 @@ pub(crate) fn hashed(
         probe.found.clear();
     }
 
-    // etcd treats an empty set of live versions as the absence of a filter.
+    // If no key is live, select all puts. etcd does the same, because it treats an empty set of
+    // live versions as no filter.
     let oldest = if probe.has_live { Oldest::Live } else { Oldest::Puts };
     in_order(context, Pass::new(&context, through, oldest))
 }
 
-/// Loads each value. This is the order of the files, so each block is read once.
+/// Returns the records in revision order, and loads their values. The files have the same order, so
+/// each block is read once.
 fn in_order(context: ReadContext<'_>, first: Pass) -> impl Iterator<Item = Result<Record, Error>> {
     let mut versions = InOrder::new(first);
     let mut loader = Loader::for_scan();
@@ -166,13 +169,15 @@ impl Pass {
 
     /// Returns the earliest versions in order. If more than `limit` remain, it may set `end`.
     fn run(&mut self, context: &ReadContext<'_>, limit: usize) -> Vec<Version> {
-        // The spare capacity is for the step that exceeds the threshold. A flush needs far less.
+        // Allocate the whole buffer at once, with room for the step that crosses the threshold. A
+        // flush starts at a later revision and finds far fewer versions, so it skips this.
         if self.revisions.after == 0 {
             self.found.reserve_exact(2 * limit + PASS_VERSIONS_MIN);
         }
         let mut walk = Walk::new(self.revisions);
         while context.walk(&mut walk, self) {
-            // The selection runs between steps, because a step may hold the store's lock.
+            // If the buffer is full, keep only the earliest `limit` versions. This runs between the
+            // steps of the walk, because a step may hold the store's lock.
             if 2 * limit <= self.found.len() {
                 self.end = Some(self.found.select_nth_unstable_by(limit, order).1.clone());
                 self.found.truncate(limit);

@@ -1,4 +1,4 @@
-//! The reads behind reports: the first key of a range, and each key with its history.
+//! The reads that reports use: the first key of a range, and each key with the size of its history.
 
 use std::ops::ControlFlow;
 

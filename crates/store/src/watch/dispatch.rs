@@ -11,7 +11,7 @@ use crate::mvcc::history::{Cursor, Missing, Position};
 use crate::mvcc::version::Version;
 use crate::shared::Shared;
 
-/// The work of a step, as a multiple of a watcher's turn.
+/// The budget of one step of the dispatch, in multiples of a watcher's turn.
 const TURNS_PER_STEP: usize = 4;
 
 /// The number of compacted changes that a step frees, once watchers no longer need them.
@@ -22,7 +22,8 @@ const TRIMMED_MAX: usize = 128;
 pub(super) struct Round {
     /// The last revision of the round.
     pub(super) through: i64,
-    /// The sub-revision of the next change, in the revision after the head.
+    /// The sub-revision of the next change to dispatch. It belongs to the revision after the last
+    /// dispatched one.
     sub: i64,
     /// The last watcher that has received this change.
     after: Option<Entry>,
@@ -51,13 +52,15 @@ impl Watches {
         drop(versions);
         self.set_paused(is_discarded);
 
-        // A running round keeps its end. Under steady writes, it might otherwise never wake anyone.
+        // Extend the dispatch to the newest revision only between rounds. Otherwise a round might
+        // never end under steady writes, and no stream would be woken.
         if !self.hub.is_dispatching() {
             self.hub.round.through = published;
         }
         self.continue_round(shared);
 
-        // The compactor has left the undispatched changes, and may not run again soon.
+        // Free the compacted changes that were kept only until their dispatch. The compactor has
+        // skipped them, and may not run again soon.
         let hub = &mut self.hub;
         let history = &mut shared.write().history;
         hub.recent_after = history.on_dispatched(hub.head);
@@ -71,7 +74,8 @@ impl Watches {
     }
 
     fn set_paused(&mut self, is_paused: bool) {
-        // During a pause, streams sleep despite their queued turns, and might otherwise never wake.
+        // Wake all streams at the end of a pause. They have gone to sleep with queued turns, and no
+        // later change might wake them.
         if self.hub.is_paused && !is_paused {
             let wakers = self.streams.values_mut().filter_map(|stream| stream.waker.take());
             self.hub.round.wakers.extend(wakers);
@@ -107,8 +111,8 @@ impl Watches {
             // The next change belongs to a later revision, which may lie beyond this round.
             Ok(Some(found)) => self.advance_head(through.min(found.update.version.revision() - 1)),
             Ok(None) => self.advance_head(through),
-            // A snapshot has replaced the store, so any key may have changed. Each watcher must
-            // learn that before the head skips the missing revisions.
+            // A restore has skipped revisions, so any key may have changed. Make each watcher scan
+            // the history, one per step, before the dispatch skips those revisions too.
             Err(Missing::Compacted(oldest)) => match self.hub.index.pop_first() {
                 Some(entry) => self.request_scan(entry.watcher, revision),
                 None => self.advance_head(oldest - 1),
@@ -134,7 +138,8 @@ impl Watches {
             }
         });
 
-        // An interrupted visit resumes after its last watcher, so that none gets the change twice.
+        // If the budget has run out, remember the last visited watcher. The next step resumes after
+        // it, so that no watcher receives the change twice.
         *after = flow.break_value().cloned();
         for entry in &leaving {
             hub.index.remove(entry);
@@ -149,7 +154,8 @@ impl Watches {
 
     /// Completes the revisions through `head`, or first notifies one watcher that waits for them.
     fn advance_head(&mut self, head: i64) {
-        // A waiting watcher is not in the index, so it would otherwise miss these revisions.
+        // First give a turn to each watcher that waits for one of these revisions. It is not in the
+        // index, so it would otherwise miss their changes.
         if let Some(&(next, watcher)) = self.hub.waiting.first()
             && next <= head
         {

@@ -17,7 +17,8 @@ use crate::mvcc::version::{Metadata, Version};
 use crate::shared::Shared;
 use crate::shared::load::Loader;
 
-/// The size of the largest event whose encoding is cached. Above it, the copy dominates the cost.
+/// The size of the largest event whose encoding is cached. For a larger one, copying the value
+/// costs more than encoding it, so a cache would save little.
 const CACHED_BYTES_MAX: usize = 1024;
 
 /// The number of events whose encodings are cached.
@@ -196,7 +197,8 @@ impl Events {
             return 0;
         }
 
-        // The events of a large revision then need a list of their own.
+        // Add a list of all events, because loading copies even those that now share the history's
+        // chunks.
         self.unloaded_bytes + self.len * size_of::<Event>()
     }
 
@@ -224,7 +226,8 @@ impl Events {
         self.rest.is_some()
     }
 
-    /// Appends a change that `filter` selects. A recent one gets its encoding from a `cache`.
+    /// Appends a change that `filter` selects. With a `cache`, the event shares its encoding with
+    /// other watchers.
     pub(super) fn push(
         &mut self,
         filter: &Arc<Filter>,
@@ -259,7 +262,8 @@ impl Events {
             Box::new(Rest { filter, chunks, slot, last_number: 0, last })
         });
 
-        // A compaction may copy a chunk, so its address does not identify it.
+        // Identify the chunk by the number of its first change. Its address would not do, because a
+        // compaction may copy it.
         let first_number = number - slot as u64;
         if rest.chunks.is_empty() || rest.last_number != first_number {
             rest.chunks.push_back(chunk.clone());
@@ -302,7 +306,8 @@ impl Events {
     ) -> Result<Self, E> {
         let mut first: VecDeque<Event> = self.clone().collect();
 
-        // The new versions follow each other in the files, so they are loaded in their own pass.
+        // Load all new versions first, and the previous ones afterwards. The new ones are adjacent
+        // in the files, so each of their blocks is read only once.
         for event in first.iter_mut().filter(|event| event.version.is_stub()) {
             event.version = load(&event.version)?;
         }

@@ -71,7 +71,8 @@ impl Index {
     }
 
     /// Visits the watchers of `key` that follow `after`. Each node whose subtree reaches the key
-    /// costs one unit of `budget`. Breaks with the first watcher that is visited with none left.
+    /// costs one unit of `budget`. Once the budget is used up, returns `Break` with the last
+    /// visited watcher.
     pub(super) fn visit<'a>(
         &'a self,
         key: &[u8],
@@ -88,7 +89,7 @@ impl Index {
         }
         *budget = budget.saturating_sub(1);
 
-        // An earlier call has visited the watchers up to `after`, which must not be repeated.
+        // Skip the watchers up to `after`, because an earlier call has already visited them.
         let is_unvisited = after.is_none_or(|after| after.order() < node.entry.order());
         if is_unvisited {
             lower.visit(key, after, budget, on_watcher)?;
@@ -99,7 +100,8 @@ impl Index {
             return ControlFlow::Continue(());
         }
 
-        // The lookup pauses only after a visit. The next call might otherwise make no progress.
+        // Check the budget only after visiting a watcher. Otherwise a call with a small budget
+        // might make no progress.
         if is_unvisited && reaches(&node.entry.filter, key) {
             on_watcher(&node.entry);
             if *budget == 0 {

@@ -249,7 +249,8 @@ impl WatchStream {
     /// Does a bounded amount of work for the next watcher in turn.
     pub fn step(&mut self, waker: &Waker) -> WatchStep {
         let mut watches = self.watches.lock();
-        // An awake stream helps with the dispatch, so it never has to wait for it.
+        // Run a step of the dispatch here if a round is unfinished, or if this stream needs one.
+        // The stream then never waits for another thread to do that.
         let helps = watches.hub.is_dispatching()
             || watches.streams[&self.number].awaits_dispatch(&watches.hub);
         let wakers = if helps { watches.dispatch(&self.shared).wakers } else { Vec::new() };
@@ -315,13 +316,14 @@ struct Hub {
     limits: WatchLimits,
     /// The last dispatched revision.
     head: i64,
-    /// The revision after which the changes are recent.
+    /// The revision after which the changes are recent, and so outlive a compaction.
     recent_after: i64,
     round: Round,
     /// True while the store waits for a snapshot.
     is_paused: bool,
     index: Index,
-    /// The synced watchers that wait for a revision, regardless of its keys.
+    /// The synced watchers that are not in the index. Each gets a turn once the dispatch reaches
+    /// its revision, whichever keys have changed.
     waiting: BTreeSet<(i64, WatcherId)>,
     searches: BTreeMap<WatcherId, Search>,
     cache: Cache,

@@ -1,8 +1,8 @@
 //! A watcher's turn, which reads a bounded part of the history.
 //!
 //! If the positions of its changes are known, a watcher reads only those. Otherwise it scans all
-//! changes in revision order. While that finds little, each turn also advances a [`Search`] in key
-//! order. A replay thus costs a small multiple of the cheaper order.
+//! changes in revision order. While few of them match, each turn also advances a [`Search`] of the
+//! tree in key order. A replay thus costs only a small multiple of the cheaper of the two methods.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ use crate::shared::Shared;
 /// The number of searches that a member keeps between turns. Each needs up to 32 KiB.
 const SEARCHES_MAX: usize = 256;
 
-/// The number of a turn's changes for which a search may take one step.
+/// The number of scanned changes that cost about as much as one step of a search.
 const EVENTS_PER_SEARCH_STEP: usize = 64;
 
 /// The number of scanned changes per match above which a watcher also searches.
@@ -51,7 +51,8 @@ impl Read {
     ) -> Result<(), Missing> {
         let search = if hits.is_some() { None } else { self.search(hub, shared, scope) };
         let result = match &search {
-            // The search knows no positions after its end, so a longer scan would skip changes.
+            // Read the positions that the search has found, and stop at its end. It knows no later
+            // positions, so a longer scan would skip changes.
             Some(Search::Finished(found, end)) => {
                 self.scan(hub, shared, Scope { end: scope.end.min(*end), ..scope }, Some(found))
             }
@@ -65,7 +66,8 @@ impl Read {
             self.position.sub = 0;
         }
 
-        // A search pays off only while the scan finds little, and each one occupies memory.
+        // Keep the search for the next turn only if the scan still finds few matches. Each search
+        // occupies memory, so their number is limited too.
         if let Some(search) = search
             && !self.is_dense
             && hub.searches.len() < SEARCHES_MAX
@@ -114,7 +116,8 @@ impl Read {
             };
             let Some(found) = self.seek(&mut cursor, shared, wanted, scope.end)? else { break };
 
-            // Only a huge revision shares chunks of the history, and it is sent on its own.
+            // End the turn after a huge revision, which is the only kind that shares chunks of the
+            // history. It must be the only revision in its notification.
             let has_whole_revision = self.events.has_before(self.position.revision);
             let has_huge_revision = has_whole_revision && self.events.is_shared();
             if has_huge_revision || scanned == hub.limits.turn_events_max {
@@ -126,7 +129,8 @@ impl Read {
                 self.push_event(hub, scope.filter, found)?;
                 matches += 1;
 
-                // The first revision may exceed the limit, or it could never be sent.
+                // End the turn at the size limit, but only after a whole revision. Otherwise a
+                // revision above the limit could never be sent.
                 if has_whole_revision && hub.limits.batch_bytes_max < self.events.retained_bytes() {
                     break;
                 }
@@ -138,7 +142,8 @@ impl Read {
 
         shared.activity.read_steps.add(scanned as u64);
 
-        // Known positions lie in the range anyway, so they reveal nothing about a full scan.
+        // Judge the density only by a full scan. Known positions always match, so they say nothing
+        // about the other changes.
         self.is_dense = hits.is_none() && scanned <= SCANNED_PER_MATCH_MAX * matches;
         Ok(())
     }
@@ -168,12 +173,13 @@ impl Read {
         filter: &Arc<Filter>,
         found: Found<'_>,
     ) -> Result<(), Missing> {
-        // Without its previous pair, the event would wrongly suggest that the key was absent.
+        // End the watcher as compacted if the previous pair that it wants is gone. An event without
+        // that pair would wrongly suggest that the key was absent.
         if filter.lacks_previous(found.update) {
             return Err(Missing::Compacted(self.position.revision));
         }
 
-        // Only a recent change is likely to be sent to other watchers too.
+        // Cache the encoding only for a recent change, which other watchers are likely to need too.
         let is_recent = hub.recent_after < self.position.revision;
         let cache = is_recent.then_some(&mut hub.cache);
         self.events.push(filter, found, self.position, cache);

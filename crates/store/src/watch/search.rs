@@ -12,7 +12,8 @@ const KEY_BYTES_MAX: usize = 16 << 10;
 #[derive(Debug)]
 pub(super) enum Search {
     Running(SearchCursor, EarliestChanges),
-    /// The positions of all changes before an end, in order.
+    /// The ordered positions of all changes to the range, and the position before which that list
+    /// is complete.
     Finished(Vec<Position>, Position),
 }
 
@@ -33,8 +34,9 @@ impl Search {
         for _ in 0..steps {
             let Self::Running(cursor, mut earliest) = self else { break };
 
-            // Each step takes the lock again, so that the writer never waits long. A compaction may
-            // remove versions in between, and the search would silently miss their changes.
+            // Take the lock for each step, so that the writer never waits long. Give up if a
+            // compaction has passed the watcher in between, because the search would silently miss
+            // the removed changes.
             let versions = shared.read();
             if revision < versions.status.compacted || versions.history.is_discarded() {
                 return None;
@@ -45,7 +47,8 @@ impl Search {
             drop(versions);
             shared.activity.read_steps.add(visited as u64);
 
-            // A full collector has dropped the later changes, so its result ends early.
+            // If the collector is full, it has dropped the later changes. The result is then
+            // complete only up to an earlier position.
             let end = earliest.covered();
             self = match next {
                 Some(next) => Self::Running(next, earliest),

@@ -15,7 +15,8 @@ use crate::mvcc::span::{End, Span};
 use crate::mvcc::version::Version;
 use crate::shared::{Shared, Status};
 
-/// The approximate memory of a watcher with its hits, but without its keys.
+/// The approximate memory of a watcher, including the positions of its unread changes but not its
+/// keys.
 const WATCHER_BYTES: usize = 768;
 
 /// The number of unread events above which a watcher leaves the index, and scans all changes.
@@ -30,13 +31,15 @@ pub(super) struct Stream {
     next_id: i64,
     /// An upper bound on the start revisions of the watchers.
     start_max: i64,
-    /// The store's revision at the last request. No progress may be lower.
+    /// The store's revision at the client's last request. No progress notification may report a
+    /// lower one.
     progress_min: i64,
     /// The memory of the watchers.
     pub(super) bytes: usize,
     turns: VecDeque<Turn>,
     replaying: BTreeSet<i64>,
-    /// The incomplete notification of the first turn. There is only one, which limits the memory.
+    /// The incomplete notification of the watcher whose turn is next. A stream keeps only one,
+    /// which limits its memory.
     read: Option<Box<Read>>,
     /// The number of unanswered progress requests.
     progress_requests: u64,
@@ -140,7 +143,8 @@ impl Filter {
         self.wants_previous(update) && update.previous.is_none() && replaces_pair()
     }
 
-    /// As in etcd, a watcher that starts at the compacted revision receives no compacted pairs.
+    /// Returns whether the event of a change should include the previous pair. As in etcd, an event
+    /// at the compacted revision does not.
     fn wants_previous(&self, update: &Update) -> bool {
         self.prev_kv && self.compacted < update.version.revision()
     }
@@ -173,8 +177,9 @@ impl Stream {
         let id = self.choose_id(request.watch_id)?;
         self.bytes += watcher_bytes(&filter.key, &filter.range_end);
 
-        // A client resumes all its watchers after the stream's last progress. Progress below these
-        // revisions would then bring events from before this watcher's start.
+        // Never report progress below this watcher's start or the current revision. A client
+        // resumes all its watchers after the last progress, and would then receive events from
+        // before that start.
         self.start_max = self.start_max.max(filter.start);
         self.progress_min = status.revision;
 
@@ -183,7 +188,8 @@ impl Stream {
         let watcher = Watcher { filter, next, hits: None, is_dense: false, has_sent: false };
         self.watchers.insert(id, watcher);
 
-        // A queued progress notification was chosen without this watcher, and may be too low now.
+        // Withdraw a queued progress notification. Its revision was chosen without this watcher,
+        // and may be too low now.
         self.postpone_progress();
         self.schedule(hub, id);
         Ok(id)
@@ -273,7 +279,8 @@ impl Stream {
     }
 
     pub(super) fn periodic_progress(&mut self, hub: &Hub) -> Vec<Notification> {
-        // A queued notification must not follow these with a lower revision.
+        // Withdraw a queued progress notification, which could otherwise follow these with a lower
+        // revision.
         self.postpone_progress();
         let revision = hub.head;
         if revision < self.progress_min {
@@ -289,7 +296,9 @@ impl Stream {
     }
 
     pub(super) fn step(&mut self, hub: &mut Hub, shared: &Shared, waker: &Waker) -> WatchStep {
-        // A barrier would make all watchers wait for a replay, so the progress waits instead.
+        // Queue the answer to a progress request, unless a watcher is replaying old changes. All
+        // watchers stop at the answer's revision until it is sent, so they would have to wait for
+        // that replay.
         let can_answer = self.replaying.is_empty() && !self.awaits_dispatch(hub);
         if self.progress_requests > 0 && self.barrier.is_none() && can_answer {
             self.barrier = Some(hub.head);
@@ -311,9 +320,11 @@ impl Stream {
     fn answer_progress(&mut self) -> Option<Notification> {
         let revision = self.barrier.take().expect("the turn has a barrier");
         self.progress_requests -= 1;
-        // A client resumes all its watchers at this revision, even one that starts later.
+        // Send no progress below the start revision of any watcher. A client would resume that
+        // watcher at the reported revision, which is too early.
         if revision < self.start_max {
-            // The latest request may follow that start, so it gets its own turn.
+            // Drop the other requests too, except for the latest, which may have arrived after that
+            // start. Then recompute the highest start, because its watcher may be cancelled.
             self.progress_requests = self.progress_requests.min(1);
             self.start_max = self.watchers.values().map(|watcher| watcher.filter.start).max()?;
         }
@@ -335,13 +346,14 @@ impl Stream {
             None => watcher.begin_read(),
         };
 
-        // The history may still have the changes, but that differs between members. A start before
-        // the compacted revision must fail on all of them.
+        // End a watcher that starts before the compacted revision, even if this member still has
+        // the changes. Otherwise the result would differ between members.
         if watcher.next < watcher.filter.compacted {
             return Some(self.end_compacted(hub, shared, id));
         }
 
-        // No event may overtake a queued progress notification, and no watcher may move back.
+        // Read only up to the revision of a queued progress notification, because later events must
+        // follow it. The end is never before the watcher's own position.
         let last_revision = self.barrier.unwrap_or(hub.head);
         let end = Position::start_of(watcher.next.max(last_revision + 1));
         let scope = Scope { watcher: (self.number, id), filter: &watcher.filter, end };
@@ -351,7 +363,8 @@ impl Stream {
             Err(Missing::Compacted(_)) => return Some(self.end_compacted(hub, shared, id)),
         }
 
-        // The stream keeps only one incomplete notification, so the same watcher must continue.
+        // If the notification is incomplete, give the same watcher the next turn too. The stream
+        // can keep only one incomplete notification.
         if !read.is_complete() {
             self.read = Some(Box::new(read));
             self.turns.push_front(Turn::Watcher(id));
@@ -383,7 +396,8 @@ impl Stream {
             return;
         }
 
-        // A queued progress notification would make all other watchers wait for the replay.
+        // Withdraw a queued progress notification when a replay begins. All other watchers would
+        // otherwise wait for that replay.
         let is_new = self.replaying.insert(id);
         if is_new {
             self.postpone_progress();
@@ -397,12 +411,16 @@ impl Stream {
             return;
         }
 
-        // A compaction may be ahead of the dispatch. Only a turn cancels a watcher that it passed.
+        // Mark a watcher as synced if it has read all dispatched revisions, unless its start is
+        // compacted. That can happen while the dispatch lags behind a compaction, and only a turn
+        // cancels such a watcher.
         let is_compacted = watcher.next < watcher.filter.compacted;
         if hub.head < watcher.next && watcher.hits.is_none() && !is_compacted {
             watcher.hits = Some(Vec::new());
             watcher.is_dense = false;
-            // During a round, the index may already have been searched for the next changes.
+            // A watcher that starts later waits for its revision outside the index. So does any
+            // watcher during a round, because the dispatch may already have searched the index for
+            // its next changes.
             if hub.head + 1 < watcher.next || hub.is_dispatching() {
                 hub.waiting.insert((watcher.next, (self.number, id)));
             } else {
