@@ -273,6 +273,7 @@ fn is_before(key: &[u8], end: Before<'_>) -> bool {
 mod tests {
     use proptest::prelude::*;
     use quorate_proto::etcdserverpb::Compare;
+    use quorate_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 
     use super::*;
 
@@ -294,10 +295,12 @@ mod tests {
         RequestOp { request: Some(request) }
     }
 
+    /// Checks a transaction with these operations, under the default limit of 128 operations.
     fn check(success: Vec<RequestOp>) -> Result<(), Error> {
         txn(&TxnRequest { success, ..Default::default() }, Limits::default())
     }
 
+    /// Returns puts of `count` different keys.
     fn puts(count: usize) -> Vec<RequestOp> {
         const NAMES: &str = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";
         let pair = |number: usize| [number / 50, number % 50].map(|at| &NAMES[at..=at]).concat();
@@ -306,36 +309,53 @@ mod tests {
     }
 
     #[test]
-    fn every_request_needs_a_key() {
+    fn a_read_or_a_write_needs_a_key() {
         assert_eq!(range(&RangeRequest::default()), Err(Error::EmptyKey));
         assert_eq!(put(&PutRequest::default()), Err(Error::EmptyKey));
         assert_eq!(delete_range(&DeleteRangeRequest::default()), Err(Error::EmptyKey));
-        assert_eq!(check(vec![put_op("")]), Err(Error::EmptyKey));
+    }
 
-        let compare = vec![Compare::default()];
-        let request = TxnRequest { compare, ..Default::default() };
-        assert_eq!(txn(&request, Limits::default()), Err(Error::EmptyKey));
+    #[test]
+    fn each_operation_and_comparison_of_a_transaction_needs_a_key() {
+        let empty_put = vec![put_op("")];
+        let empty_comparison =
+            TxnRequest { compare: vec![Compare::default()], ..Default::default() };
+
+        assert_eq!(check(empty_put), Err(Error::EmptyKey));
+        assert_eq!(txn(&empty_comparison, Limits::default()), Err(Error::EmptyKey));
+    }
+
+    #[test]
+    fn a_compaction_needs_no_field() {
         assert_eq!(compact(&CompactionRequest::default()), Ok(()));
     }
 
     #[test]
-    fn a_sorting_must_exist() {
-        let key = || RangeRequest { key: "a".into(), ..Default::default() };
-        assert_eq!(range(&RangeRequest { sort_order: 2, sort_target: 4, ..key() }), Ok(()));
-        let order = RangeRequest { sort_order: 3, ..key() };
-        assert_eq!(range(&order), Err(Error::InvalidSortOption));
-        let target = RangeRequest { sort_target: 5, ..key() };
-        assert_eq!(range(&target), Err(Error::InvalidSortOption));
+    fn an_unknown_sort_order_or_target_is_rejected() {
+        let sort_order = SortOrder::Descend.into();
+        let sort_target = SortTarget::Value.into();
+        let plain = RangeRequest { key: "a".into(), ..Default::default() };
+
+        // These are the highest numbers that the protocol defines.
+        let highest = RangeRequest { sort_order, sort_target, ..plain.clone() };
+        let unknown_order = RangeRequest { sort_order: sort_order + 1, ..plain.clone() };
+        let unknown_target = RangeRequest { sort_target: sort_target + 1, ..plain };
+
+        assert_eq!(range(&highest), Ok(()));
+        assert_eq!(range(&unknown_order), Err(Error::InvalidSortOption));
+        assert_eq!(range(&unknown_target), Err(Error::InvalidSortOption));
     }
 
     #[test]
     fn a_put_cannot_both_ignore_and_provide_a_field() {
-        let key = || PutRequest { key: "a".into(), ..Default::default() };
-        let value = PutRequest { ignore_value: true, value: "1".into(), ..key() };
-        assert_eq!(put(&value), Err(Error::ValueProvided));
-        let lease = PutRequest { ignore_lease: true, lease: 1, ..key() };
-        assert_eq!(put(&lease), Err(Error::LeaseProvided));
-        assert_eq!(put(&PutRequest { ignore_lease: true, ignore_value: true, ..key() }), Ok(()));
+        let plain = PutRequest { key: "a".into(), ..Default::default() };
+        let with_value = PutRequest { ignore_value: true, value: "1".into(), ..plain.clone() };
+        let with_lease = PutRequest { ignore_lease: true, lease: 1, ..plain.clone() };
+        let with_neither = PutRequest { ignore_lease: true, ignore_value: true, ..plain };
+
+        assert_eq!(put(&with_value), Err(Error::ValueProvided));
+        assert_eq!(put(&with_lease), Err(Error::LeaseProvided));
+        assert_eq!(put(&with_neither), Ok(()));
     }
 
     #[test]
@@ -343,52 +363,81 @@ mod tests {
         assert_eq!(check(vec![RequestOp { request: None }]), Err(Error::KeyNotFound));
     }
 
+    /// The default limit on the operations of a transaction, as in etcd.
+    const OPS_MAX: usize = 128;
+
     #[test]
-    fn each_nested_transaction_may_use_the_rest_of_the_limit() {
-        assert_eq!(check(puts(128)), Ok(()));
-        assert_eq!(check(puts(129)), Err(Error::TooManyOps));
-        assert_eq!(check(vec![txn_op(puts(127), vec![])]), Ok(()));
-        assert_eq!(check(vec![txn_op(puts(128), vec![])]), Err(Error::TooManyOps));
+    fn the_number_of_operations_is_limited() {
+        assert_eq!(check(puts(OPS_MAX)), Ok(()));
+        assert_eq!(check(puts(OPS_MAX + 1)), Err(Error::TooManyOps));
+    }
 
-        let two =
-            |count| vec![txn_op(puts(count), vec![]), txn_op(vec![], puts(252).split_off(126))];
-        assert_eq!(check(two(126)), Ok(()));
-        assert_eq!(check(two(127)), Err(Error::TooManyOps));
+    #[test]
+    fn a_nested_transaction_may_use_the_rest_of_the_limit() {
+        let nested = |count| vec![txn_op(puts(count), vec![])];
 
-        let compare = vec![Compare { key: "a".into(), ..Default::default() }; 129];
+        // The nested transaction is one operation itself.
+        assert_eq!(check(nested(OPS_MAX - 1)), Ok(()));
+        assert_eq!(check(nested(OPS_MAX)), Err(Error::TooManyOps));
+    }
+
+    #[test]
+    fn nested_transactions_do_not_share_the_rest_of_the_limit() {
+        // Two nested transactions are two operations. The second one uses the whole rest.
+        let rest = OPS_MAX - 2;
+        let second = txn_op(vec![], puts(2 * rest).split_off(rest));
+        let with_first_of = |count| vec![txn_op(puts(count), vec![]), second.clone()];
+
+        assert_eq!(check(with_first_of(rest)), Ok(()));
+        assert_eq!(check(with_first_of(rest + 1)), Err(Error::TooManyOps));
+    }
+
+    #[test]
+    fn the_configured_limit_also_applies_to_comparisons() {
+        let compare = vec![Compare { key: "a".into(), ..Default::default() }; OPS_MAX + 1];
         let request = TxnRequest { compare, ..Default::default() };
+
         assert_eq!(txn(&request, Limits::default()), Err(Error::TooManyOps));
-        assert_eq!(txn(&request, Limits { txn_ops_max: 129 }), Ok(()));
+        assert_eq!(txn(&request, Limits { txn_ops_max: OPS_MAX + 1 }), Ok(()));
     }
 
     #[test]
     fn transactions_have_a_bounded_depth() {
         let nested = |depth| (1..depth).fold(vec![put_op("k")], |ops, _| vec![txn_op(ops, vec![])]);
+
         assert_eq!(check(nested(TXN_DEPTH_MAX)), Ok(()));
         assert_eq!(check(nested(TXN_DEPTH_MAX + 1)), Err(Error::TooDeep));
     }
 
     #[test]
-    fn the_number_is_checked_before_the_keys_and_those_before_duplicates() {
-        let mut many = puts(129);
-        many.insert(0, put_op(""));
-        assert_eq!(check(many), Err(Error::TooManyOps));
-        let both = vec![put_op("k"), put_op("k"), put_op("")];
-        assert_eq!(check(both), Err(Error::EmptyKey));
+    fn too_many_operations_are_reported_before_an_empty_key() {
+        let mut ops = puts(OPS_MAX + 1);
+        ops.insert(0, put_op(""));
+
+        assert_eq!(check(ops), Err(Error::TooManyOps));
     }
 
     #[test]
-    fn no_key_is_set_twice_nor_set_and_removed() {
+    fn an_empty_key_is_reported_before_a_duplicate() {
+        let ops = vec![put_op("k"), put_op("k"), put_op("")];
+
+        assert_eq!(check(ops), Err(Error::EmptyKey));
+    }
+
+    #[test]
+    fn a_transaction_may_not_set_a_key_twice_or_both_set_and_delete_it() {
         let duplicates = [
             vec![put_op("k"), put_op("k")],
             vec![put_op("k"), delete_op("k", "")],
             vec![put_op("b"), delete_op("a", "c")],
+            // The conflict may also be with either branch of a nested transaction.
             vec![put_op("k"), txn_op(vec![put_op("k")], vec![])],
             vec![delete_op("k", ""), txn_op(vec![put_op("k")], vec![])],
             vec![txn_op(vec![delete_op("k", "")], vec![]), put_op("k")],
             vec![txn_op(vec![delete_op("k", "")], vec![]), txn_op(vec![put_op("k")], vec![])],
             vec![txn_op(vec![put_op("q")], vec![put_op("k")]), txn_op(vec![put_op("k")], vec![])],
         ];
+
         for ops in duplicates {
             assert_eq!(check(ops.clone()), Err(Error::DuplicateKey), "{ops:?}");
         }
@@ -397,22 +446,25 @@ mod tests {
     #[test]
     fn exclusive_or_harmless_overlaps_are_allowed() {
         let allowed = [
+            // Deletions may overlap, and a range excludes its end.
             vec![delete_op("a", "c"), delete_op("b", "d"), put_op("d")],
+            vec![put_op("c"), delete_op("a", "c")],
+            // Only one branch of a transaction runs.
             vec![txn_op(vec![put_op("k")], vec![put_op("k")])],
             vec![txn_op(vec![put_op("k")], vec![delete_op("k", "")])],
             vec![txn_op(vec![delete_op("k", "")], vec![put_op("k")])],
-            vec![put_op("c"), delete_op("a", "c")],
             // As in etcd, these conflicts are not detected.
             vec![txn_op(vec![put_op("k")], vec![]), txn_op(vec![delete_op("k", "")], vec![])],
             vec![put_op("b"), delete_op("a", "\0")],
             vec![put_op("b"), delete_op("b", "a")],
         ];
+
         for ops in allowed {
             assert_eq!(check(ops.clone()), Ok(()), "{ops:?}");
         }
     }
 
-    /// A key that remembers how often keys were compared.
+    /// A key with a shared counter, which each comparison increments.
     #[derive(PartialEq, Eq)]
     struct Counted<'c>(u32, &'c std::cell::Cell<u32>);
 
@@ -431,24 +483,28 @@ mod tests {
 
     #[test]
     #[expect(clippy::mutable_key_type, reason = "the counter does not affect the order")]
-    fn a_level_of_nesting_does_not_copy_the_keys_below_it() {
+    fn a_union_moves_only_the_keys_of_the_smaller_set() {
         let comparisons = std::cell::Cell::new(0);
         let one = |key| BTreeSet::from([Counted(key, &comparisons)]);
         let nested: BTreeSet<_> = (2..5_000).map(|key| Counted(key, &comparisons)).collect();
 
         comparisons.set(0);
-        assert_eq!(union(one(0), union(nested, one(1))).len(), 5_000);
+        let inner = union(nested, one(1));
+        let outer = union(one(0), inner);
+
+        // Moving the large set, from either side, would need thousands of comparisons.
+        assert_eq!(outer.len(), 5_000);
         assert!(comparisons.get() < 100, "{comparisons:?}");
     }
 
-    /// The puts and the deletions of a list of operations.
+    /// A naive model of [`Writes`], which lists the puts and the deletions of some operations.
     #[derive(Default)]
-    struct Listed<'r> {
+    struct NaiveWrites<'r> {
         keys: Vec<&'r [u8]>,
         deletions: Vec<&'r DeleteRangeRequest>,
     }
 
-    impl<'r> Listed<'r> {
+    impl<'r> NaiveWrites<'r> {
         /// Checks every key at every level. Returns `None` for a conflict.
         fn of(ops: &'r [RequestOp]) -> Option<Self> {
             let mut all = Self::default();
@@ -484,6 +540,7 @@ mod tests {
         }
     }
 
+    /// Generates puts and deletions of a few keys, in transactions up to three levels deep.
     fn nested_writes() -> impl Strategy<Value = Vec<RequestOp>> {
         const KEYS: &[&str] = &["a", "b", "c", "d", "e", "f", "g", "h", "i", "j", "k", "l"];
         let key = || prop::sample::select(KEYS);
@@ -504,32 +561,46 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(4_000))]
 
         #[test]
-        fn conflicts_equal_those_of_a_check_at_every_level(ops in nested_writes()) {
-            prop_assert_eq!(Writes::of(&ops).is_ok(), Listed::of(&ops).is_some());
+        fn the_check_finds_the_same_conflicts_as_a_naive_one(ops in nested_writes()) {
+            let is_accepted = Writes::of(&ops).is_ok();
+            let is_accepted_by_model = NaiveWrites::of(&ops).is_some();
+
+            prop_assert_eq!(is_accepted, is_accepted_by_model);
         }
     }
 
-    /// The union of spans does not depend on their insertion order.
-    #[test]
-    fn spans_are_joined_right() {
-        let spans =
-            [("b", "d"), ("d", "f"), ("c", ""), ("d", ""), ("h", ""), ("a", "b"), ("g", "z")];
-        for chosen in 0_u32..1 << spans.len() {
-            let chosen = |at: &usize| chosen >> at & 1 == 1;
-            for order in [1, 3, 5] {
-                let mut set = Spans::default();
-                for at in (0..spans.len()).map(|at| at * order % spans.len()).filter(chosen) {
-                    set.add(spans[at].0.as_bytes(), spans[at].1.as_bytes());
-                }
+    /// Returns whether a deletion with these fields removes `key`.
+    fn deletes((start, range_end): (&str, &str), key: &str) -> bool {
+        if range_end.is_empty() { key == start } else { start <= key && key < range_end }
+    }
 
-                for key in ["a", "b", "bb", "c", "d", "e", "f", "g", "h", "hh", "z"] {
-                    let within = |at: usize| match spans[at] {
-                        (start, "") => key == start,
-                        (start, end) => start <= key && key < end,
-                    };
-                    let expected = (0..spans.len()).filter(chosen).any(within);
-                    assert_eq!(set.contain(key.as_bytes()), expected, "{key}");
-                }
+    /// Asserts that the set of `ranges`, added in this order, contains exactly their keys.
+    fn assert_union(ranges: &[(&str, &str)]) {
+        let mut set = Spans::default();
+        for (start, range_end) in ranges {
+            set.add(start.as_bytes(), range_end.as_bytes());
+        }
+
+        for key in ["a", "b", "bb", "c", "d", "e", "f", "g", "h", "hh", "z"] {
+            let expected = ranges.iter().any(|range| deletes(*range, key));
+            assert_eq!(set.contain(key.as_bytes()), expected, "{key} in {ranges:?}");
+        }
+    }
+
+    #[test]
+    fn the_union_of_spans_does_not_depend_on_their_order() {
+        // The `key` and `range_end` of deletions that touch, overlap or contain each other.
+        let ranges =
+            [("b", "d"), ("d", "f"), ("c", ""), ("d", ""), ("h", ""), ("a", "b"), ("g", "z")];
+
+        // Each bit of `subset` selects one range. Each stride visits all ranges in another order.
+        for subset in 0_u32..1 << ranges.len() {
+            for stride in [1, 3, 5] {
+                let order = (0..ranges.len()).map(|step| step * stride % ranges.len());
+                let selected = order.filter(|index| subset >> index & 1 == 1);
+                let selected: Vec<_> = selected.map(|index| ranges[index]).collect();
+
+                assert_union(&selected);
             }
         }
     }

@@ -188,6 +188,7 @@ mod tests {
 
     #[test]
     fn texts_and_codes_are_those_that_clients_match() {
+        // The error, its gRPC code, and its text in etcd.
         let expected = [
             (Error::Compacted, 11, "etcdserver: mvcc: required revision has been compacted"),
             (Error::FutureRevision, 11, "etcdserver: mvcc: required revision is a future revision"),
@@ -200,6 +201,7 @@ mod tests {
             (Error::TooManyOps, 3, "etcdserver: too many operations in txn request"),
             (Error::ValueProvided, 3, "etcdserver: value is provided"),
         ];
+
         for (error, code, text) in expected {
             assert_eq!(error.to_string(), text);
             assert_eq!(error.code().number(), code, "{error:?}");
@@ -207,8 +209,9 @@ mod tests {
     }
 
     #[test]
-    fn each_text_has_its_numbers_and_reveals_its_kind() {
+    fn the_kind_of_each_error_can_be_parsed_from_its_text() {
         let of_reads = [Error::ReadTooLarge { bytes_max: 1 }, Error::TooManyPairs { pairs_max: 1 }];
+
         for error in Error::ALL.into_iter().chain(of_reads) {
             assert_eq!(ErrorKind::of(&error.to_string()), Some(error.kind()));
         }

@@ -138,7 +138,8 @@ mod tests {
 
     use super::*;
 
-    fn after(change: impl FnOnce(&mut StateHash)) -> u64 {
+    /// Returns the hash of an empty store after `change`.
+    fn hash_after(change: impl FnOnce(&mut StateHash)) -> u64 {
         let mut hash = StateHash::new();
         change(&mut hash);
         hash.value()
@@ -148,69 +149,83 @@ mod tests {
     #[test]
     fn the_hash_is_stable_across_releases() {
         let bytes: Vec<u8> = (1..=70).collect();
-        let hash = after(|hash| {
+
+        // The values end at each offset of the first two blocks of 32 bytes, and in the third one.
+        let hash = hash_after(|hash| {
             (0..=70).for_each(|length| hash.set((2, 1), b"key", &bytes[..length], -7));
             hash.remove((3, 0), b"key");
             hash.generation(2, 5);
             hash.compact(3);
             hash.advance(9);
         });
+
         assert_eq!(hash, 0x2e9c_1b67_b7d3_7217);
     }
 
     #[test]
     fn every_field_affects_the_hash() {
+        // Each change differs from another one in only its kind or one field.
         let hashes = [
-            after(|_| ()),
-            after(|hash| hash.set((2, 0), b"key", b"value", 0)),
-            after(|hash| hash.set((3, 0), b"key", b"value", 0)),
-            after(|hash| hash.set((2, 1), b"key", b"value", 0)),
-            after(|hash| hash.set((2, 0), b"kex", b"value", 0)),
-            after(|hash| hash.set((2, 0), b"key", b"valuf", 0)),
-            after(|hash| hash.set((2, 0), b"keyv", b"alue", 0)),
-            after(|hash| hash.set((2, 0), b"key", b"value\0", 0)),
-            after(|hash| hash.set((2, 0), b"key", b"value", 1)),
-            after(|hash| hash.set((2, 0), b"key", b"", 0)),
-            after(|hash| hash.remove((2, 0), b"key")),
-            after(|hash| hash.compact(2)),
-            after(|hash| hash.compact(3)),
-            after(|hash| hash.advance(2)),
-            after(|hash| hash.advance(3)),
-            after(|hash| hash.grant(2, 1)),
-            after(|hash| hash.grant(2, 2)),
-            after(|hash| hash.grant(3, 1)),
-            after(|hash| hash.revoke(2)),
-            after(|hash| hash.revoke(3)),
+            hash_after(|_| ()),
+            hash_after(|hash| hash.set((2, 0), b"key", b"value", 0)),
+            hash_after(|hash| hash.set((3, 0), b"key", b"value", 0)),
+            hash_after(|hash| hash.set((2, 1), b"key", b"value", 0)),
+            hash_after(|hash| hash.set((2, 0), b"kex", b"value", 0)),
+            hash_after(|hash| hash.set((2, 0), b"key", b"valuf", 0)),
+            hash_after(|hash| hash.set((2, 0), b"keyv", b"alue", 0)),
+            hash_after(|hash| hash.set((2, 0), b"key", b"value\0", 0)),
+            hash_after(|hash| hash.set((2, 0), b"key", b"value", 1)),
+            hash_after(|hash| hash.set((2, 0), b"key", b"", 0)),
+            hash_after(|hash| hash.remove((2, 0), b"key")),
+            hash_after(|hash| hash.compact(2)),
+            hash_after(|hash| hash.compact(3)),
+            hash_after(|hash| hash.advance(2)),
+            hash_after(|hash| hash.advance(3)),
+            hash_after(|hash| hash.grant(2, 1)),
+            hash_after(|hash| hash.grant(2, 2)),
+            hash_after(|hash| hash.grant(3, 1)),
+            hash_after(|hash| hash.revoke(2)),
+            hash_after(|hash| hash.revoke(3)),
         ];
-        assert_eq!(BTreeSet::from(hashes).len(), hashes.len());
+
+        let distinct = BTreeSet::from(hashes);
+
+        assert_eq!(distinct.len(), hashes.len());
     }
 
     #[test]
     fn every_bit_of_a_long_value_affects_the_hash() {
+        let original = [0xa5_u8; 100];
+        let bits = original.len() * 8;
+
         let mut hashes = BTreeSet::new();
-        let mut value = [0xa5; 100];
-        for bit in 0..value.len() * 8 {
-            value[bit / 8] ^= 1 << (bit % 8);
-            assert!(hashes.insert(after(|hash| hash.set((2, 0), b"key", &value, 0))));
-            value[bit / 8] ^= 1 << (bit % 8);
+        for bit in 0..bits {
+            let mut flipped = original;
+            flipped[bit / 8] ^= 1 << (bit % 8);
+            hashes.insert(hash_after(|hash| hash.set((2, 0), b"key", &flipped, 0)));
         }
+
+        assert_eq!(hashes.len(), bits, "two values have the same hash");
     }
 
     #[test]
     fn the_order_of_changes_affects_the_hash() {
-        let one = after(|hash| {
+        let one = hash_after(|hash| {
             hash.compact(1);
             hash.compact(2);
         });
-        let other = after(|hash| {
+        let other = hash_after(|hash| {
             hash.compact(2);
             hash.compact(1);
         });
+
         assert_ne!(one, other);
     }
 
     #[test]
     fn the_short_hash_is_the_xor_of_both_halves() {
-        assert_eq!(StateHash::from_value(0x1234_5678_0f0f_ff00).short(), 0x1d3b_a978);
+        let hash = StateHash::from_value(0x1234_5678_0f0f_ff00);
+
+        assert_eq!(hash.short(), 0x1234_5678 ^ 0x0f0f_ff00);
     }
 }

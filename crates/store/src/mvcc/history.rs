@@ -381,38 +381,77 @@ impl Cursor {
 mod tests {
     use super::*;
 
-    /// Returns a watched history with one change at each revision up to 600.
-    fn history(recent: usize) -> History {
+    /// A count that is larger than the history, so that a trim does all that it may.
+    const ALL: usize = 1_000;
+
+    /// Returns a watched history with one change at each revision from 1 to 600. The last
+    /// `recent_changes` are recent, and none is dispatched.
+    fn watched_history(recent_changes: usize) -> History {
         let version = |revision| Version::tombstone(revision, 0, b"k");
+
+        // A change has two versions: the new one and the previous one.
+        let change_bytes = 2 * usize::try_from(version(1).bytes()).unwrap();
         let mut history = History::default();
-        history.watch(0, 2 * recent * usize::try_from(version(1).bytes()).unwrap());
-        (1..=600).for_each(|revision| history.record(&version(revision), Some(&version(1))));
+        history.watch(0, recent_changes * change_bytes);
+
+        for revision in 1..=600 {
+            history.record(&version(revision), Some(&version(1)));
+        }
         history
     }
 
     #[test]
     fn a_trim_keeps_the_undispatched_and_the_recent_changes() {
-        let mut history = history(50);
+        // The store is compacted at its last revision. The changes after 550 are recent.
+        let mut history = watched_history(50);
         history.release(600, 600);
 
-        assert_eq!(history.trim(1_000), 0);
-        assert_eq!((history.on_dispatched(300), history.trim(1_000)), (300, 300));
-        assert_eq!((history.on_dispatched(600), history.trim(7)), (550, 7));
-        assert_eq!((history.trim(1_000), history.oldest, history.chunks.len()), (243, 551, 1));
+        // Before the dispatch, no change may be removed.
+        let trimmed = history.trim(ALL);
+        assert_eq!(trimmed, 0);
 
+        // The dispatched changes may be removed, and all later ones count as recent.
+        let recent_after = history.on_dispatched(300);
+        let trimmed = history.trim(ALL);
+        assert_eq!(recent_after, 300);
+        assert_eq!(trimmed, 300);
+
+        // After a complete dispatch, only the recent changes stay. A trim stops at its count.
+        let recent_after = history.on_dispatched(600);
+        let trimmed_first = history.trim(7);
+        let trimmed_rest = history.trim(ALL);
+        assert_eq!(recent_after, 550);
+        assert_eq!(trimmed_first, 7);
+        assert_eq!(trimmed_rest, 250 - 7);
+        assert_eq!(history.oldest, 551);
+        assert_eq!(history.chunks.len(), 1);
+
+        // Without a stream, only the change at the compacted revision stays.
         history.unwatch();
-        assert_eq!((history.trim(1_000), history.oldest, history.is_trimmed()), (50, 600, true));
-        assert!(history.get(599).unwrap().previous.is_none());
+        let trimmed = history.trim(ALL);
+        assert_eq!(trimmed, 50);
+        assert_eq!(history.oldest, 600);
+        assert!(history.is_trimmed());
+
+        let last = history.get(599).unwrap();
+        assert!(last.previous.is_none());
     }
 
     #[test]
     fn a_trim_does_not_change_a_shared_chunk() {
-        let mut history = history(0);
+        let mut history = watched_history(0);
         let shared = history.chunks[0].clone();
         history.unwatch();
         history.release(10, 10);
 
-        assert_eq!((history.trim(1_000), history.count_from(Position::default())), (10, 591));
-        assert!(shared.get(0).is_some() && shared.get(9).unwrap().previous.is_some());
+        let trimmed = history.trim(ALL);
+
+        // The history has removed nine changes, and the previous version of the tenth.
+        assert_eq!(trimmed, 10);
+        assert_eq!(history.count_from(Position::default()), 600 - 9);
+
+        // The reader's chunk still has both.
+        assert!(shared.get(0).is_some());
+        assert!(shared.get(9).unwrap().previous.is_some());
     }
 }

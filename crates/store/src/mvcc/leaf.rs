@@ -497,8 +497,8 @@ impl Leaf {
     }
 
     /// Returns the slots in `span` that a scan at `revision` must examine. If the leaf has not
-    /// changed since, this omits the deleted keys. The [count of steps](crate::ops::work) does not
-    /// cover those, so visiting them would be unbounded work.
+    /// changed since, this omits the deleted keys, because the [count of steps](crate::ops::work)
+    /// does not cover their visits.
     fn slots_at(&self, span: Span<'_>, revision: i64) -> SlotSet {
         let slots = SlotSet::of(self.slots(span));
         if self.summary.newest <= revision { slots.intersection(self.live) } else { slots }

@@ -73,14 +73,20 @@ mod tests {
 
     #[test]
     fn insertions_and_removals_move_the_later_slots() {
+        // The members lie on both sides of the 64th bit.
         let mut set = SlotSet::of(62..65);
+
+        // Insert a slot that is not a member.
         set.insert(63, false);
         assert_eq!(slots(set), [62, 64, 65]);
 
+        // Insert a member, which moves the others to 63, 65 and 66. Then remove the middle one.
         set.insert(0, true);
         set.remove(65);
         assert_eq!(slots(set), [0, 63, 65]);
-        assert_eq!(Vec::from_iter(set.iter(Direction::Descending)), [65, 63, 0]);
+
+        let descending: Vec<_> = set.iter(Direction::Descending).collect();
+        assert_eq!(descending, [65, 63, 0]);
     }
 
     #[test]

@@ -350,6 +350,7 @@ mod tests {
 
     #[test]
     fn versions_round_trip() {
+        // The numbers need varints of different lengths.
         for lease in [0, 1, i64::MAX, i64::MIN, -1] {
             let fields = Fields { create_revision: 300, version: 1 << 40, lease, value: b"value" };
             let version = Version::set(1 << 50, 129, b"key", fields);
@@ -377,16 +378,19 @@ mod tests {
     #[test]
     fn a_tombstone_has_its_key_and_position() {
         let version = Version::tombstone(9, 3, b"key");
+
         assert!(version.is_tombstone());
-        assert_eq!((version.revision(), version.metadata().sub), (9, 3));
+        assert_eq!(version.position(), Position { revision: 9, sub: 3 });
         assert_eq!(version.key(), "key");
     }
 
     #[test]
-    fn an_answer_shares_the_memory_of_the_version() {
+    fn a_pair_shares_the_memory_of_the_version() {
         let fields = Fields { create_revision: 2, version: 1, lease: 0, value: &[7; 100] };
         let version = Version::set(2, 0, b"key", fields);
+
         let pair = version.key_value(&version.metadata());
+
         assert!(version.record.as_ptr_range().contains(&pair.value.as_ptr()));
     }
 }

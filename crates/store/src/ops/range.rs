@@ -577,8 +577,14 @@ mod tests {
     use super::*;
     use crate::mvcc::version::Fields;
 
-    /// Visits 3,000 keys with ascending revisions. Returns the final and peak number of pairs.
-    fn collect(request: &RangeRequest, size_limit: Option<&mut SizeLimit>) -> (usize, usize) {
+    /// The number of pairs in a collector.
+    struct Held {
+        at_end: usize,
+        peak: usize,
+    }
+
+    /// Passes 3,000 keys with ascending revisions to a collector.
+    fn collect(request: &RangeRequest, size_limit: Option<&mut SizeLimit>) -> Held {
         let mut collector = Collector::new(request, sorting(request).unwrap(), size_limit);
         let mut peak = 0;
 
@@ -587,9 +593,10 @@ mod tests {
             collector.add(&Version::set(revision, 0, &revision.to_be_bytes(), fields));
             peak = peak.max(collector.pairs.len());
         }
-        (collector.pairs.len(), peak)
+        Held { at_end: collector.pairs.len(), peak }
     }
 
+    /// Returns a request for all keys. A `limit` of 0 means no limit.
     fn sorted(target: SortTarget, order: SortOrder, limit: i64) -> RangeRequest {
         let sort_target = target.into();
         let sort_order = order.into();
@@ -598,20 +605,44 @@ mod tests {
     }
 
     #[test]
-    fn a_sort_retains_only_pairs_that_may_be_returned() {
-        let oldest = sorted(SortTarget::Mod, SortOrder::Ascend, 5);
-        assert_eq!(collect(&oldest, None), (6, SORT_PAIRS_MIN - 1));
-        let newest = |limit| sorted(SortTarget::Mod, SortOrder::Descend, limit);
-        assert_eq!(collect(&newest(5), None).1, SORT_PAIRS_MIN - 1);
-        assert_eq!(collect(&newest(999), None).1, 1_999);
+    fn a_sort_does_not_collect_pairs_that_rank_below_its_limit() {
+        let five_oldest = sorted(SortTarget::Mod, SortOrder::Ascend, 5);
 
+        let held = collect(&five_oldest, None);
+
+        // The first sort keeps one pair more than the limit, and each later key ranks below those.
+        assert_eq!(held.peak, SORT_PAIRS_MIN - 1);
+        assert_eq!(held.at_end, 6);
+    }
+
+    #[test]
+    fn a_sort_holds_at_most_twice_the_pairs_that_it_may_return() {
+        // Each key ranks above all earlier ones, so the collector must add it.
+        let newest = |limit| sorted(SortTarget::Mod, SortOrder::Descend, limit);
+
+        let for_few = collect(&newest(5), None);
+        let for_many = collect(&newest(999), None);
+
+        // A small limit still waits for the minimum. A limit of 999 keeps 1,000 pairs.
+        assert_eq!(for_few.peak, SORT_PAIRS_MIN - 1);
+        assert_eq!(for_many.peak, 2 * 1_000 - 1);
+    }
+
+    #[test]
+    fn the_size_limit_also_bounds_the_pairs_of_a_sort() {
+        let request = sorted(SortTarget::Mod, SortOrder::Descend, 5_000);
         let mut size_limit = SizeLimit::new(698 * PAIR_BYTES);
-        assert_eq!(collect(&newest(5_000), Some(&mut size_limit)).1, 1_399);
+
+        let held = collect(&request, Some(&mut size_limit));
+
+        // The sort keeps the 698 pairs that fit, one that exceeds the size, and one for `more`.
+        assert_eq!(held.peak, 2 * 700 - 1);
     }
 
     #[test]
     fn only_a_sort_of_values_or_of_many_pairs_is_too_slow_for_the_lock() {
         let many = i64::try_from(SLOW_SORT_PAIRS).unwrap();
+
         for (target, limit, is_slow) in [
             (SortTarget::Value, 1, true),
             (SortTarget::Mod, many, true),
@@ -630,16 +661,22 @@ mod tests {
     fn a_scan_stops_at_the_first_pair_that_exceeds_the_size_limit() {
         let fields = Fields { create_revision: 2, version: 1, lease: 0, value: b"" };
         let version = Version::set(2, 0, b"k", fields);
+
         for (request, stops) in [
+            // Each of these reads is certain to return the pair.
             (sorted(SortTarget::Key, SortOrder::None, 5), true),
             (sorted(SortTarget::Mod, SortOrder::Descend, 0), true),
+            // These reads know their size only after the sort.
             (sorted(SortTarget::Mod, SortOrder::Descend, 5), false),
             (sorted(SortTarget::Value, SortOrder::Descend, 0), false),
         ] {
             let mut size_limit = SizeLimit::new(1);
             let mut collector =
                 Collector::new(&request, sorting(&request).unwrap(), Some(&mut size_limit));
-            assert_eq!(collector.visit(&version).is_break(), stops, "{request:?}");
+
+            let flow = collector.visit(&version);
+
+            assert_eq!(flow.is_break(), stops, "{request:?}");
         }
     }
 }

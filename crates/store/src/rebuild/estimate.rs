@@ -67,8 +67,8 @@ impl Estimator {
             false => self.live.insert(hash, live),
         };
 
-        // Subtract a version that was replaced before the compacted revision, because a real import
-        // drops it.
+        // Subtract a version that was replaced at or before the compacted revision, because a real
+        // import drops it.
         if let Some(obsolete) = replaced.filter(|_| version.revision() <= compacted) {
             self.usage.values -= obsolete.memory;
             self.large_bytes -= obsolete.large_bytes;

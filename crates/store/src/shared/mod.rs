@@ -541,50 +541,79 @@ pub(crate) const NO_PANIC: &str = "no thread panicked while it held the lock";
 mod tests {
     use super::*;
 
-    fn empty(status: Status) -> Keys {
+    fn no_keys(status: Status) -> Keys {
         let history = History::default();
         let files = ValueFiles::default();
         Keys { tree: Tree::new(), history, files, status, hash: StateHash::new() }
+    }
+
+    fn open_view(shared: &Shared) -> Pin {
+        shared.pin(&shared.read(), Holder::Reader)
+    }
+
+    /// Returns the epochs whose trees were replaced, but are not freed yet.
+    fn retained_epochs(shared: &Shared) -> Vec<u64> {
+        shared.read().replaced.keys().copied().collect()
     }
 
     #[test]
     fn a_replaced_tree_is_freed_with_its_last_view() {
         let shared = Shared::new(ValueLimits::STANDARD);
         let status = shared.read().status;
-        let first = shared.pin(&shared.read(), Holder::Reader);
-        let second = shared.pin(&shared.read(), Holder::Reader);
+        let first = open_view(&shared);
+        let second = open_view(&shared);
 
-        shared.replace(empty(Status { compacted: 5, ..status }), None);
-        let later = shared.pin(&shared.read(), Holder::Reader);
-        assert_eq!(shared.floor(Floor::new(7, 0)).revision, 5, "old views do not pin the new tree");
-        let replaced = || shared.read().replaced.keys().copied().collect::<Vec<_>>();
-        assert_eq!(replaced(), [0]);
+        shared.replace(no_keys(status), None);
+        let of_next_epoch = open_view(&shared);
+        assert_eq!(retained_epochs(&shared), [0]);
 
         shared.unpin(first);
-        shared.replace(empty(status), None);
-        assert_eq!((replaced(), shared.floor(Floor::new(7, 0)).revision), (vec![0, 1], 7));
+        shared.replace(no_keys(status), None);
+        assert_eq!(retained_epochs(&shared), [0, 1]);
 
-        shared.replace(empty(status), None);
-        assert_eq!(replaced(), [0, 1], "a tree without views is freed");
+        shared.replace(no_keys(status), None);
+        assert_eq!(retained_epochs(&shared), [0, 1], "a tree without views is freed at once");
 
         shared.unpin(second);
-        assert_eq!(replaced(), [1]);
-        shared.unpin(later);
-        assert_eq!(replaced(), [0; 0]);
+        assert_eq!(retained_epochs(&shared), [1]);
+
+        shared.unpin(of_next_epoch);
+        assert!(retained_epochs(&shared).is_empty());
     }
 
-    /// A reader that drops its view must not delay the writer. The poisoned lock reveals any use.
+    #[test]
+    fn only_views_of_the_current_tree_delay_its_compaction() {
+        let shared = Shared::new(ValueLimits::STANDARD);
+        let status = shared.read().status;
+        let target = Floor::new(7, 0);
+
+        // The view of the old tree has a lower floor, but only the second view counts.
+        open_view(&shared);
+        shared.replace(no_keys(Status { compacted: 5, ..status }), None);
+        open_view(&shared);
+        assert_eq!(shared.floor(target).revision, 5);
+
+        // After another restore, both views belong to old trees.
+        shared.replace(no_keys(status), None);
+        assert_eq!(shared.floor(target).revision, 7);
+    }
+
+    /// A reader that drops its view must not delay the writer.
     #[test]
     fn a_pin_of_the_current_tree_is_released_without_the_lock() {
         let shared = Shared::new(ValueLimits::STANDARD);
-        let pin = shared.pin(&shared.read(), Holder::Reader);
-        let poison = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
+        let pin = open_view(&shared);
+
+        // Poison the lock, so that any further use of it panics.
+        let unwound = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
             let _versions = shared.write();
             std::panic::resume_unwind(Box::new(()))
         }));
-        assert!(poison.is_err() && shared.versions.is_poisoned());
+        assert!(unwound.is_err());
+        assert!(shared.versions.is_poisoned());
 
         shared.unpin(pin);
+
         assert_eq!(shared.open_views(), 0);
     }
 }

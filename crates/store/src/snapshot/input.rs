@@ -118,35 +118,57 @@ const BUFFER_BYTES: usize = 1 << 16;
 mod tests {
     use super::*;
 
-    fn number(mut bytes: &[u8]) -> Result<u64, String> {
-        Input::new(&mut bytes).number().map_err(|error| error.to_string())
+    fn read_number(bytes: &[u8]) -> Result<u64, String> {
+        Input::new(bytes).number().map_err(|error| error.to_string())
     }
 
     #[test]
-    fn only_canonical_varints_are_accepted() {
-        assert_eq!(number(b"\0"), Ok(0));
-        assert_eq!(number(b"\x80\x01"), Ok(128));
-        assert_eq!(number(b"\xff\xff\xff\xff\xff\xff\xff\xff\xff\x01"), Ok(u64::MAX));
-        assert!(number(b"\x80\0").is_err_and(|text| text.contains("longer than it needs")));
-        for more in [&b"\xff\xff\xff\xff\xff\xff\xff\xff\xff\x02"[..], &[0xff; 20]] {
-            assert!(number(more).is_err_and(|text| text.contains("more than 64 bits")));
+    fn canonical_varints_are_accepted() {
+        assert_eq!(read_number(b"\0"), Ok(0));
+        assert_eq!(read_number(b"\x80\x01"), Ok(128));
+        assert_eq!(read_number(b"\xff\xff\xff\xff\xff\xff\xff\xff\xff\x01"), Ok(u64::MAX));
+    }
+
+    #[test]
+    fn an_invalid_varint_is_rejected_with_its_cause() {
+        // The input, and a part of the error's text.
+        let cases: [(&[u8], &str); 4] = [
+            (b"\x80\0", "longer than it needs"),
+            (b"\xff\xff\xff\xff\xff\xff\xff\xff\xff\x02", "more than 64 bits"),
+            (&[0xff; 20], "more than 64 bits"),
+            (b"\x80", "ends at byte 1"),
+        ];
+
+        for (bytes, cause) in cases {
+            let text = read_number(bytes).unwrap_err();
+
+            assert!(text.contains(cause), "{text}");
         }
-        assert!(number(b"\x80").is_err_and(|text| text.contains("ends at byte 1")));
     }
 
     #[test]
     fn the_buffer_grows_only_as_data_arrives() {
         let bytes = vec![7; 3 * BUFFER_BYTES];
-        let mut source = &bytes[..];
-        let mut input = Input::new(&mut source);
-        assert!(input.take(10).is_ok_and(|consumed| consumed == [7; 10]));
-        let error = input.take(usize::MAX / 2);
-        assert!(matches!(error, Err(RestoreError::Truncated { at: 196_608 })), "{error:?}");
-        assert_eq!(input.buffer.len(), 4 * BUFFER_BYTES);
+        let mut input = Input::new(&bytes[..]);
+        let first = input.take(10).unwrap();
+        assert_eq!(first, [7; 10]);
 
-        let mut source = &bytes[..];
-        let mut input = Input::new(&mut source);
-        assert!(input.take(bytes.len()).is_ok_and(|consumed| consumed == bytes));
-        assert!(input.finish().is_ok());
+        // A damaged length asks for far more than the input has.
+        let error = input.take(usize::MAX / 2).unwrap_err();
+
+        let RestoreError::Truncated { at } = error else { panic!("unexpected error: {error}") };
+        assert_eq!(at, count(bytes.len()));
+        assert_eq!(input.buffer.len(), 4 * BUFFER_BYTES, "the buffer has doubled only twice");
+    }
+
+    #[test]
+    fn one_read_may_exceed_the_initial_buffer() {
+        let bytes = vec![7; 3 * BUFFER_BYTES];
+        let mut input = Input::new(&bytes[..]);
+
+        let consumed = input.take(bytes.len()).unwrap();
+
+        assert_eq!(consumed, bytes);
+        input.finish().expect("no data remains");
     }
 }

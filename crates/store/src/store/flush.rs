@@ -163,9 +163,9 @@ impl Store {
         }
         self.remove_garbage(spool)?;
 
-        // Copy each file that is foreign, damaged or ends after the current revision. A flush
-        // begins after the last file, so it would skip the future revisions that such a file
-        // covers.
+        // Copy each file that belongs to another spool, is damaged, or ends after the current
+        // revision. A flush begins after the last file, so it would skip any future revisions that
+        // a file covers.
         let revision = self.status().revision;
         for number in (0..self.value_files().len()).rev() {
             let file = self.value_files().swap_remove(number);

@@ -514,6 +514,7 @@ mod tests {
     use super::*;
     use crate::mvcc::version::Fields;
 
+    /// Returns the body of a file that contains only this value.
     fn encode(value: &[u8]) -> Vec<u8> {
         let fields = Fields { create_revision: 2, version: 1, lease: 0, value };
         let versions = [Ok(Version::set(2, 0, b"key", fields))].into_iter();
@@ -528,25 +529,35 @@ mod tests {
         let body = encode(&MAGIC.0);
 
         let trailers = body.windows(MAGIC.0.len()).filter(|bytes| *bytes == MAGIC.0);
-        assert_eq!(trailers.count(), 1);
+        assert_eq!(trailers.count(), 1, "only the real trailer has the magic number");
+    }
+
+    /// Returns the number of offsets in `body` at which a search would accept a block header.
+    fn count_headers(body: &[u8]) -> usize {
+        let windows = (0..).zip(body.windows(HEADER_BYTES));
+        windows.filter_map(|(offset, bytes)| BlockHeader::decode(bytes, offset)).count()
+    }
+
+    /// Returns the first value in `body`.
+    fn first_value(body: &[u8]) -> Vec<u8> {
+        let header = BlockHeader::decode(&body[..HEADER_BYTES], 0).unwrap();
+        let block_end = HEADER_BYTES + header.compressed_bytes as usize;
+        let block = Block::decode(&body[..block_end], 0).unwrap();
+        block.records().next().unwrap().value.to_vec()
     }
 
     #[test]
     fn a_value_cannot_forge_a_header() {
+        let header = BlockHeader { compressed_bytes: 0x0102, plain_bytes: 0x0304, checksum: 5 };
+
+        // A header is valid only at its own offset, so try each offset at which the value may lie.
         for guessed_offset in 0..3 * HEADER_BYTES as u64 {
-            let header = BlockHeader { compressed_bytes: 0x0102, plain_bytes: 0x0304, checksum: 5 };
-            let value = header.encode(guessed_offset);
+            let forged = header.encode(guessed_offset);
 
-            let body = encode(&value);
+            let body = encode(&forged);
 
-            let candidates = (0..).zip(body.windows(HEADER_BYTES));
-            let found = candidates.filter(|(at, bytes)| BlockHeader::decode(bytes, *at).is_some());
-            assert_eq!(found.count(), 1, "a header for the offset {guessed_offset}");
-
-            let real = BlockHeader::decode(&body[..HEADER_BYTES], 0).unwrap();
-            let block_end = HEADER_BYTES + real.compressed_bytes as usize;
-            let block = Block::decode(&body[..block_end], 0).unwrap();
-            assert_eq!(block.records().next().unwrap().value, value);
+            assert_eq!(count_headers(&body), 1, "a header for the offset {guessed_offset}");
+            assert_eq!(first_value(&body), forged);
         }
     }
 }

@@ -153,55 +153,87 @@ fn choose_small(files: &[FileUsage], limits: &ValueLimits, is_chosen: &mut [bool
 mod tests {
     use super::*;
 
-    const LIMITS: ValueLimits =
-        ValueLimits { file_bytes: 800, unflushed_bytes_max: 800, ..ValueLimits::STANDARD };
+    const FILE_BYTES: u64 = 800;
+
+    const LIMITS: ValueLimits = ValueLimits {
+        file_bytes: FILE_BYTES,
+        unflushed_bytes_max: FILE_BYTES,
+        ..ValueLimits::STANDARD
+    };
 
     fn file(value_bytes: u64, live_bytes: u64) -> FileUsage {
         FileUsage { value_bytes, live_bytes, is_settled: true, is_damaged: false }
     }
 
-    /// Returns the first and the last file of each run.
+    /// Returns a full file, of which `live_bytes` are still in use.
+    fn full(live_bytes: u64) -> FileUsage {
+        file(FILE_BYTES, live_bytes)
+    }
+
+    /// Returns the first and the last file of each run that a checkpoint rewrites.
     fn runs_of(files: &[FileUsage]) -> Vec<(usize, usize)> {
         rewrites(files, &LIMITS).into_iter().map(|run| (run.start, run.end - 1)).collect()
     }
 
     #[test]
     fn files_without_live_values_are_replaced_together() {
-        let mut files = vec![file(800, 800); 10];
-        files[3..5].fill(file(800, 0));
-        assert_eq!(runs_of(&files), [(3, 4)]);
+        let mut files = vec![full(FILE_BYTES); 10];
+        files[3..=4].fill(full(0));
 
-        // Their replacement has no values, so it is no garbage itself.
-        assert_eq!(runs_of(&[file(800, 800), file(0, 0), file(800, 800)]), []);
+        assert_eq!(runs_of(&files), [(3, 4)]);
     }
 
     #[test]
-    fn the_emptiest_files_are_rewritten_until_a_third_is_dead() {
-        assert_eq!(runs_of(&[file(800, 600), file(800, 500), file(800, 500)]), []);
-        assert_eq!(runs_of(&[file(800, 600), file(800, 300), file(800, 500)]), [(1, 1)]);
-        assert_eq!(runs_of(&[file(800, 200), file(800, 300), file(800, 400)]), [(0, 1)]);
+    fn an_empty_file_is_not_rewritten_again() {
+        let files = [full(FILE_BYTES), file(0, 0), full(FILE_BYTES)];
+
+        assert_eq!(runs_of(&files), []);
+    }
+
+    #[test]
+    fn the_emptiest_files_are_rewritten_until_at_most_a_third_is_dead() {
+        // Exactly 800 of 2,400 bytes are dead.
+        assert_eq!(runs_of(&[full(600), full(500), full(500)]), []);
+
+        // Rewriting the emptiest file leaves 500 dead bytes of 1,900.
+        assert_eq!(runs_of(&[full(600), full(300), full(500)]), [(1, 1)]);
+
+        // One rewrite would leave 900 dead bytes of 1,800, so a second one follows.
+        assert_eq!(runs_of(&[full(200), full(300), full(400)]), [(0, 1)]);
     }
 
     #[test]
     fn one_checkpoint_copies_a_bounded_amount() {
-        let runs = runs_of(&[file(800, 400); 100]);
+        let half_dead = [full(FILE_BYTES / 2); 100];
+
+        let runs = runs_of(&half_dead);
+
+        // The limit is two full files, and each of those has room for two halves.
         assert_eq!(runs, [(0, 1), (2, 3)]);
     }
 
     #[test]
     fn a_file_with_unknown_live_bytes_or_with_damage_is_never_chosen() {
-        let unsettled = FileUsage { is_settled: false, ..file(800, 0) };
-        let damaged = FileUsage { is_damaged: true, ..file(800, 0) };
+        let unsettled = FileUsage { is_settled: false, ..full(0) };
+        let damaged = FileUsage { is_damaged: true, ..full(0) };
+
         assert_eq!(runs_of(&[unsettled; 20]), []);
         assert_eq!(runs_of(&[damaged; 20]), []);
     }
 
     #[test]
-    fn many_small_neighbours_are_joined_without_the_largest() {
-        let mut files = vec![file(1, 1); SMALL_FILES_MAX - 1];
-        assert_eq!(runs_of(&files), []);
+    fn a_few_small_neighbours_are_not_joined() {
+        let files = [file(1, 1); SMALL_FILES_MAX - 1];
 
-        files.insert(0, file(90, 90));
+        assert_eq!(runs_of(&files), []);
+    }
+
+    #[test]
+    fn many_small_neighbours_are_joined_without_the_largest() {
+        // The first file is still small, but larger than all others together.
+        let mut files = [file(1, 1); SMALL_FILES_MAX];
+        files[0] = file(90, 90);
+
         assert_eq!(runs_of(&files), [(1, SMALL_FILES_MAX - 1)]);
     }
 }

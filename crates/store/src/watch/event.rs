@@ -420,7 +420,20 @@ mod tests {
     use quorate_proto::etcdserverpb::{PutRequest, WatchCreateRequest};
 
     use super::*;
-    use crate::{Notification, ReplyMode, Store, WatchStep};
+    use crate::{Notification, ReplyMode, Store, WatchStep, WatchStream};
+
+    /// Returns the events of the stream's next notification.
+    fn next_events(stream: &mut WatchStream) -> Vec<Event> {
+        match stream.step(Waker::noop()) {
+            WatchStep::Send(Notification::Events { events, .. }) => events.collect(),
+            WatchStep::Send(_) | WatchStep::Again | WatchStep::Idle => panic!("expected events"),
+        }
+    }
+
+    /// Returns the address of an event's cached encoding, if it has one.
+    fn encoding_address(event: &Event) -> Option<*const u8> {
+        event.cached().map(Vec::as_ptr)
+    }
 
     #[test]
     fn the_watchers_of_a_small_event_share_its_encoding() {
@@ -431,6 +444,7 @@ mod tests {
             stream.create(&request).unwrap();
         }
 
+        // The first put creates the key, so that the others have a previous pair.
         for length in [100, 100, CACHED_BYTES_MAX] {
             let value = vec![7; length].into();
             let put = PutRequest { key: "k".into(), value, ..Default::default() };
@@ -438,13 +452,14 @@ mod tests {
         }
         store.reader().dispatch();
 
-        let lists = [(); 3].map(|()| match stream.step(Waker::noop()) {
-            WatchStep::Send(Notification::Events { events, .. }) => Vec::from_iter(events),
-            WatchStep::Send(_) | WatchStep::Again | WatchStep::Idle => panic!("expected events"),
-        });
-        let encoding = |list: usize, at: usize| lists[list][at].cached().map(Vec::as_ptr);
-        assert_eq!(encoding(0, 1).unwrap(), encoding(1, 1).unwrap());
-        assert_ne!(encoding(0, 1), encoding(2, 1));
-        assert_eq!(encoding(0, 2), None);
+        let first = next_events(&mut stream);
+        let second = next_events(&mut stream);
+        let without_previous = next_events(&mut stream);
+
+        // Only the watchers with the same `prev_kv` can share an encoding.
+        let shared = encoding_address(&first[1]).expect("a small event is cached");
+        assert_eq!(encoding_address(&second[1]), Some(shared));
+        assert_ne!(encoding_address(&without_previous[1]), Some(shared));
+        assert_eq!(encoding_address(&first[2]), None, "a large event is not cached");
     }
 }

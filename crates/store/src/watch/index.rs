@@ -203,6 +203,31 @@ mod tests {
         })
     }
 
+    fn entry(id: i64, key: Vec<u8>, range_end: Vec<u8>) -> Entry {
+        let request = WatchCreateRequest {
+            key: key.into(),
+            range_end: range_end.into(),
+            ..Default::default()
+        };
+        Entry { filter: Arc::new(Filter::new(&request, 0)), watcher: (0, id) }
+    }
+
+    /// Returns the sorted watchers of `key`, from a lookup that pauses after each `budget`.
+    fn look_up(index: &Index, key: &[u8], budget: usize) -> Vec<WatcherId> {
+        let mut visited = Vec::new();
+        let mut after = None;
+        loop {
+            let mut budget_left = budget;
+            let flow =
+                index.visit(key, after, &mut budget_left, &mut |entry| visited.push(entry.watcher));
+            let ControlFlow::Break(last) = flow else { break };
+            after = Some(last);
+        }
+
+        visited.sort_unstable();
+        visited
+    }
+
     proptest! {
         #[test]
         fn a_lookup_in_steps_visits_exactly_the_matching_watchers(
@@ -213,31 +238,26 @@ mod tests {
             let mut index = Index::default();
             let mut kept = Vec::new();
             let mut removed = Vec::new();
-            for (id, (key, end, stays)) in (0..).zip(ranges) {
-                let key = key.into();
-                let range_end = end.into();
-                let request = WatchCreateRequest { key, range_end, ..Default::default() };
-                let entry = Entry { filter: Arc::new(Filter::new(&request, 0)), watcher: (0, id) };
+            for (id, (start, range_end, is_kept)) in (0..).zip(ranges) {
+                let entry = entry(id, start, range_end);
                 index.insert(entry.clone());
-                if stays { kept.push(entry) } else { removed.push(entry) }
+                if is_kept { kept.push(entry) } else { removed.push(entry) }
             }
 
-            removed.iter().chain(&removed).for_each(|entry| index.remove(entry));
+            // Each watcher is removed twice, because removing an absent one must change nothing.
+            for entry in removed.iter().chain(&removed) {
+                index.remove(entry);
+            }
             prop_assert!(is_balanced(&index));
 
-            let mut visited = Vec::new();
-            let mut after = None;
-            let mut visit = |entry: &Entry| visited.push(entry.watcher);
-            while let Some(last) =
-                index.visit(&key, after, &mut { budget }, &mut visit).break_value()
-            {
-                after = Some(last);
-            }
-            visited.sort_unstable();
+            let visited = look_up(&index, &key, budget);
 
             let matching = kept.iter().filter(|entry| entry.filter.span().has(&key));
-            prop_assert_eq!(visited, Vec::from_iter(matching.map(|entry| entry.watcher)));
-            prop_assert_eq!(std::iter::from_fn(|| index.pop_first()).count(), kept.len());
+            let expected: Vec<_> = matching.map(|entry| entry.watcher).collect();
+            prop_assert_eq!(visited, expected);
+
+            let remaining = std::iter::from_fn(|| index.pop_first()).count();
+            prop_assert_eq!(remaining, kept.len());
         }
     }
 }

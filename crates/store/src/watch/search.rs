@@ -76,23 +76,61 @@ mod tests {
     use crate::mvcc::tree::Tree;
     use crate::mvcc::version::Version;
 
-    #[test]
-    fn a_search_releases_the_lock_after_a_bounded_number_of_keys_and_changes() {
+    /// The revision at which each key has changed.
+    const CHANGED_AT: i64 = 2;
+
+    /// The first key of each search.
+    const FIRST_KEY: u8 = 10;
+
+    /// The `range_end` of a range without an upper bound.
+    const NO_END: &[u8] = &[0];
+
+    /// The result of one step of a search.
+    #[derive(Debug, PartialEq, Eq)]
+    struct Outcome {
+        /// The number of changes that the step has found.
+        found: usize,
+        /// The key at which the search resumes, unless it has ended.
+        next_key: Option<u8>,
+    }
+
+    /// Runs the first step of a search for the changes from `revision` on, among 256 one-byte keys.
+    fn first_step(revision: i64, range_end: &[u8]) -> Outcome {
         let mut tree = Tree::new();
-        for number in 0..=255 {
-            tree.push(&[number], |_| Version::tombstone(2, number.into(), &[number]));
+        for number in 0..=u8::MAX {
+            tree.push(&[number], |_| Version::tombstone(CHANGED_AT, number.into(), &[number]));
         }
 
-        let step = |revision, end: &[u8]| {
-            let from = Position::start_of(revision);
-            let mut earliest = EarliestChanges::new(from, Position::start_of(9), 999);
-            let cursor = SearchCursor { key: [10].into(), position: from };
-            let next = tree.changes(&cursor, &Span::new(&[10], end), &mut earliest, &mut 0);
-            (next.map(|next| next.key[0]), earliest.into_positions().len())
-        };
+        // Neither the end nor the limit of the collector is reached.
+        let from = Position::start_of(revision);
+        let mut earliest = EarliestChanges::new(from, Position::start_of(9), 999);
+        let cursor = SearchCursor { key: [FIRST_KEY].into(), position: from };
+        let next =
+            tree.changes(&cursor, &Span::new(&[FIRST_KEY], range_end), &mut earliest, &mut 0);
 
-        assert_eq!(step(2, &[0]), (Some(74), 64));
-        assert_eq!(step(2, &[70]), (None, 60));
-        assert_eq!(step(3, &[0]), (None, 0), "the leaves without new changes are skipped");
+        Outcome { found: earliest.into_positions().len(), next_key: next.map(|next| next.key[0]) }
+    }
+
+    #[test]
+    fn a_search_pauses_after_a_bounded_number_of_keys_and_changes() {
+        let outcome = first_step(CHANGED_AT, NO_END);
+
+        // A step has a budget of 128. Each key costs one unit, and its change another.
+        assert_eq!(outcome, Outcome { found: 64, next_key: Some(FIRST_KEY + 64) });
+    }
+
+    #[test]
+    fn a_search_stops_at_the_end_of_its_range() {
+        let outcome = first_step(CHANGED_AT, &[FIRST_KEY + 60]);
+
+        assert_eq!(outcome, Outcome { found: 60, next_key: None });
+    }
+
+    #[test]
+    fn a_search_skips_the_leaves_without_new_changes() {
+        let outcome = first_step(CHANGED_AT + 1, NO_END);
+
+        // Visiting each key would have used up the budget before the end.
+        assert_eq!(outcome, Outcome { found: 0, next_key: None });
     }
 }

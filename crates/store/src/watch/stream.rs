@@ -466,13 +466,16 @@ mod tests {
     fn a_compacted_watcher_is_cancelled_although_its_start_is_not_dispatched() {
         let store = Store::new();
         let mut stream = store.reader().watch();
+
+        // The dispatch is still at revision 1, but the store has been compacted beyond the start.
         let status = Status { revision: 12, compacted: 10, ..store.status() };
         let request =
             WatchCreateRequest { key: "a".into(), start_revision: 5, ..Default::default() };
         stream.with(|state, hub| state.create(hub, &request, &status)).unwrap();
 
         let step = stream.step(Waker::noop());
-        assert!(matches!(step, WatchStep::Send(Notification::Compacted { .. })));
+
+        assert!(matches!(step, WatchStep::Send(Notification::Compacted { .. })), "{step:?}");
     }
 
     #[test]
@@ -481,11 +484,13 @@ mod tests {
         let request = WatchCreateRequest { key: "a".into(), ..Default::default() };
         let (id, _) = stream.create(&request).unwrap();
 
-        for (number, revision) in (0..=HITS_MAX).zip(2..) {
+        // Report one change for each revision, and let the watcher read none of them.
+        for (unread, revision) in (1..=HITS_MAX + 1).zip(2..) {
             let hit = Some(Position::start_of(revision));
-            let leaves =
+            let is_leaving =
                 stream.with(|state, _| state.on_change(id, revision, hit, &mut Vec::new()));
-            assert_eq!(leaves, number == HITS_MAX);
+
+            assert_eq!(is_leaving, HITS_MAX < unread, "{unread} unread events");
         }
     }
 }
