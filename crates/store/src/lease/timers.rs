@@ -271,6 +271,8 @@ impl Timers {
                 self.expiring.insert(id);
             } else if let Some((ttl, id)) = self.inherited_due(table, now) {
                 self.inherited = (ttl, id);
+
+                // The common start applies only to a lease that has no timer of its own.
                 if !self.deadlines.contains_key(&id) && !self.granted.contains(&id) {
                     self.expiring.insert(id);
                 }

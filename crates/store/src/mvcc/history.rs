@@ -150,11 +150,14 @@ impl History {
         self.oldest = revision;
     }
 
+    /// Appends a change. `previous` is the version that it replaces.
     pub(crate) fn record(&mut self, version: &Version, previous: Option<&Version>) {
         let update = Update { version: version.clone(), previous: previous.cloned() };
         let bytes = update.bytes();
         self.push(update);
 
+        // While a stream is open, the new change is recent. The oldest ones stop being recent until
+        // the rest fit into the limit.
         let Some(mut recent) = self.recent else { return };
         recent.bytes += bytes;
         while recent.bytes_max < recent.bytes {
@@ -287,6 +290,7 @@ impl History {
         self.released <= self.trimmed
     }
 
+    /// Compacts the next released change. Returns `None` if there is none, or if watchers need it.
     fn trim_one(&mut self) -> Option<()> {
         let number = self.trimmed;
         let revision = self.get(number).filter(|_| !self.is_trimmed())?.version.revision();

@@ -137,6 +137,8 @@ impl Leaf {
                 let is_live = !version.is_tombstone();
                 assert!(entry.newest.revision() <= version.revision(), "a revision decreased");
                 self.summary.replace(Summary::of(key, &entry.newest), Summary::of(key, &version));
+
+                // A replaced put becomes stale, and a tombstone is stale from the start.
                 self.stale = self.stale + usize::from(was_live) + usize::from(!is_live);
                 self.live.set(at, is_live);
                 entry.push(version);
@@ -435,6 +437,7 @@ impl Leaf {
             *budget = budget.saturating_sub(oldest.relocate() + RELOCATION_BYTES);
         }
 
+        // Move the leaf's own buffers to new allocations too.
         *budget = budget.saturating_sub(self.keys.len() + RELOCATION_BYTES);
         self.keys = self.keys.clone();
         self.ends = self.ends.clone();
@@ -602,6 +605,7 @@ impl Entry {
             return 0..0;
         }
 
+        // The range ends after the last version up to `through`.
         let happened = |version: &Version| version.revision() <= revisions.through;
         let older = self.older.as_ref();
         let end = if happened(&self.newest) {
@@ -610,6 +614,7 @@ impl Entry {
             older.map_or(0, |older| older.partition_point(happened))
         };
 
+        // The range begins after the versions that earlier deltas have, or that are compacted.
         let is_stored = |version: &Version| version.revision() <= revisions.after;
         let stored = older.map_or(0, |older| older.partition_point(is_stored));
         self.unneeded(Floor::new(revisions.compacted, revisions.after)).max(stored)..end
@@ -685,15 +690,20 @@ impl Entry {
         let version = |at: usize| older(at).unwrap_or(&self.newest);
         let count = 1 + self.older.as_ref().map_or(0, |older| older.len());
 
+        // Count the versions before the floor.
         let before_newest = self
             .older
             .as_ref()
             .map_or(0, |older| older.partition_point(|version| version.revision() < floor));
         let before = if self.newest.revision() < floor { count } else { before_newest };
 
+        // A change at the floor supersedes all of those.
         if before < count && version(before).revision() == floor {
             return before;
         }
+
+        // Otherwise the last of them stays if it is a put, which a read at the floor returns. It
+        // also stays if it is a tombstone that the next delta needs.
         match before.checked_sub(1) {
             Some(last) if !version(last).is_tombstone() => last,
             Some(last) if tombstones_after < version(last).revision() => last,

@@ -250,6 +250,7 @@ impl Tree {
             self.root = Node::branch(vec![std::mem::take(&mut self.root), upper]);
         }
 
+        // Remove each level at the top that has only one child left.
         while let Body::Branch(children) = &mut self.root.body
             && children.len() == 1
         {

@@ -45,6 +45,7 @@ pub(super) fn all_hold(
     Ok(true)
 }
 
+/// Returns whether one comparison holds for all of its keys. Large values are compared in batches.
 fn holds(
     context: &ReadContext<'_>,
     compare: &Compare,
@@ -179,6 +180,7 @@ pub(crate) fn holds_for(compare: &Compare, version: &Version) -> bool {
     relates(compare, ordering)
 }
 
+/// Evaluates a comparison for a missing key.
 fn holds_for_none(compare: &Compare) -> bool {
     match CompareTarget::try_from(compare.target) {
         Ok(CompareTarget::Value) => false,
@@ -192,6 +194,7 @@ fn holds_for_none(compare: &Compare) -> bool {
     }
 }
 
+/// Returns whether the comparison's operator accepts this order of the field and the operand.
 fn relates(compare: &Compare, ordering: Ordering) -> bool {
     match CompareResult::try_from(compare.result) {
         Ok(CompareResult::Equal) => ordering.is_eq(),

@@ -176,7 +176,7 @@ impl<'c> Change<'c> {
         self.steps += WRITE_STEPS + new.record_bytes() / STEP_BYTES;
         self.status.checksum ^= old.map_or(0, Version::checksum) ^ new.checksum();
 
-        // Add the new version to the totals of all versions. The old one still counts until it is
+        // Add the new version to the totals of all versions. The old one stays in them until it is
         // compacted.
         self.status.versions += 1;
         self.status.bytes += new.bytes();

@@ -192,8 +192,8 @@ impl Reader {
         Cost::of_counted_steps(steps)
     }
 
-    /// Returns an upper bound on the steps for loading the large values of `keys`. A summary does
-    /// not say how many values are large, so this assumes the worst case.
+    /// Returns an upper bound on the steps for loading the large values of `keys`. A summary has no
+    /// total of the large values, so this assumes the worst case.
     fn load_steps_max(&self, keys: Summary) -> u64 {
         let value_bytes = self.status().large.bytes.min((keys.bytes - keys.key_bytes) as u64);
         let large_bytes_min = (self.shared.inline_bytes_max as u64).saturating_add(1);

@@ -300,6 +300,9 @@ fn is_valid(record: &Record) -> bool {
 pub(super) fn count_obsolete(history: &[Version], compacted: i64) -> usize {
     let (before, rest) =
         history.split_at(history.partition_point(|one| one.revision() < compacted));
+
+    // The last version before the compacted revision stays if it is a put that no change at that
+    // revision has replaced.
     let is_readable = before.last().is_some_and(|last| !last.is_tombstone())
         && rest.first().is_none_or(|next| compacted < next.revision());
     before.len() - usize::from(is_readable)
@@ -312,6 +315,9 @@ pub(super) fn check_history(history: &[Version], compacted: i64) -> Result<(), I
         let metadata = version.metadata();
         let next =
             (!version.is_tombstone()).then_some((metadata.create_revision, metadata.version));
+
+        // After a put comes a tombstone, or the next put of the same key. Otherwise a put must
+        // create the key, unless a compaction may have removed the earlier versions.
         let follows = match last {
             Some((created, count)) => next.is_none_or(|next| next == (created, count + 1)),
             None if at == 0 && version.revision() <= compacted => true,

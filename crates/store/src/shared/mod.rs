@@ -587,7 +587,7 @@ mod tests {
         let status = shared.read().status;
         let target = Floor::new(7, 0);
 
-        // The view of the old tree has a lower floor, but only the second view counts.
+        // The first view has the lower floor, but it belongs to the old tree.
         open_view(&shared);
         shared.replace(no_keys(Status { compacted: 5, ..status }), None);
         open_view(&shared);

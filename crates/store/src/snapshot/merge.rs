@@ -256,6 +256,7 @@ impl<I: Iterator<Item = Result<Batch, RestoreError>>> Merge<I> {
         Ok(true)
     }
 
+    /// Collects the versions of the current key from all deltas, and checks that they have no gap.
     fn collect_history(&mut self, share: &impl Fn(Version) -> Version) -> Result<(), RestoreError> {
         let Revisions { after, compacted, .. } = self.preamble.revisions;
         let mut last = None::<Header>;
@@ -270,6 +271,9 @@ impl<I: Iterator<Item = Result<Batch, RestoreError>>> Merge<I> {
 
             last = Some(header);
             self.checksum = checksum;
+
+            // Omit a compacted tombstone from a whole history. A later delta keeps it, because an
+            // earlier delta may contain the key.
             let is_deleted = version.is_tombstone() && header.revision < compacted;
             if !is_deleted || 0 < after {
                 bytes += version.bytes();

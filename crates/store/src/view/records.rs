@@ -63,6 +63,8 @@ impl InOrder {
             let limit = versions.div_ceil(PASSES_MAX).max(PASS_VERSIONS_MIN);
 
             self.found = pass.run(context, limit).into_iter();
+
+            // If the pass has stopped early, the next one begins where it ended.
             pass.from = pass.end.take();
             self.pass = pass.from.is_some().then_some(pass);
         }
@@ -201,6 +203,7 @@ impl HistoryVisitor for Pass {
         let is_live = self.remaining == 0 && !version.is_tombstone() && !self.is_deleted;
         self.has_live |= is_live;
 
+        // This rule applies only up to the compacted revision. Every later version is selected.
         let is_selected = match self.oldest {
             Oldest::All => true,
             Oldest::Puts => !version.is_tombstone(),

@@ -93,6 +93,7 @@ impl Event {
         }
     }
 
+    /// Returns the shared encoding, if the event has a cache. The first call creates the encoding.
     fn cached(&self) -> Option<&Vec<u8>> {
         Some(self.encodings.as_ref()?[usize::from(self.previous.is_some())].get_or_init(|| {
             let mut bytes = Vec::with_capacity(self.bytes());
@@ -103,6 +104,8 @@ impl Event {
 
     fn encode_fields(&self, out: &mut impl BufMut) {
         let (pair, previous, length) = self.parts();
+
+        // The event is field 11 of `WatchResponse`. Its own fields are `type`, `kv` and `prev_kv`.
         begin_field(11, length, out);
         put_number(1, self.is_delete().into(), out);
         pair.encode(2, out);
@@ -139,6 +142,7 @@ impl Event {
 pub(super) struct Cache(Vec<Option<(Position, Arc<Encodings>)>>);
 
 impl Cache {
+    /// Returns the shared encodings of a change, or `None` if it is too large to be cached.
     fn get(&mut self, found: Found<'_>, position: Position) -> Option<Arc<Encodings>> {
         if CACHED_BYTES_MAX < found.update.bytes() {
             return None;
@@ -148,6 +152,8 @@ impl Cache {
         if self.0.len() <= slot {
             self.0.resize(slot + 1, None);
         }
+
+        // The slots form a ring, so this one may still belong to an older change.
         self.0[slot].take_if(|(cached, _)| *cached != position);
         Some(self.0[slot].get_or_insert_with(|| (position, Arc::default())).1.clone())
     }
@@ -236,9 +242,13 @@ impl Events {
         cache: Option<&mut Cache>,
     ) {
         let mut event = Event::new(found.update, filter);
+
+        // In a large revision, refer to the history's chunks instead of copying each event.
         let shares = COPIED_EVENTS <= self.len
             && found.chunk.is_one_revision()
             && !self.has_before(position.revision);
+
+        // Cache the encoding only for an event that is copied and has all its values.
         let unloaded_bytes = event.unloaded_bytes();
         let cache = cache.filter(|_| !shares && unloaded_bytes == 0);
         event.encodings = cache.and_then(|cache| cache.get(found, position));
@@ -254,6 +264,7 @@ impl Events {
         self.rest.as_mut().map_or(&mut self.first, |rest| &mut rest.last).push_back(event);
     }
 
+    /// Adds the chunk of a change to the shared chunks, unless it is already the last one.
     fn share(&mut self, filter: &Arc<Filter>, Found { chunk, slot, number, .. }: Found<'_>) {
         let rest = self.rest.get_or_insert_with(|| {
             let filter = filter.clone();

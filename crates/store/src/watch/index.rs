@@ -126,6 +126,8 @@ impl Index {
             return node.summarize();
         }
 
+        // Rotate the higher child up. If its inner subtree is the higher one, rotate that outwards
+        // first, or the imbalance would only change sides.
         let side = usize::from(heights[0] < heights[1]);
         let child = node.children[side].0.as_ref().expect("the higher side has a node");
         if child.children[side].height() < child.children[1 - side].height() {
@@ -147,6 +149,7 @@ impl Index {
 }
 
 impl Node {
+    /// Recomputes the height and the farthest range from the node's children.
     fn summarize(&mut self) {
         self.height = 1 + self.children[0].height().max(self.children[1].height());
         let below = self.children.iter().filter_map(|child| Some(&child.0.as_ref()?.farthest));

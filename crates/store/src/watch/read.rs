@@ -83,6 +83,8 @@ impl Read {
         self.position.sub == 0
     }
 
+    /// Advances the watcher's search. Starts one if few changes match and more than one turn of
+    /// them remains.
     fn search(&self, hub: &mut Hub, shared: &Shared, scope: Scope<'_>) -> Option<Search> {
         let span = scope.filter.span();
         let limit = hub.limits.turn_events_max;
@@ -142,8 +144,8 @@ impl Read {
 
         shared.activity.read_steps.add(scanned as u64);
 
-        // Judge the density only by a full scan. Known positions always match, so they say nothing
-        // about the other changes.
+        // Judge the density only by a full scan. A read of known positions skips all other changes,
+        // so it would always seem dense.
         self.is_dense = hits.is_none() && scanned <= SCANNED_PER_MATCH_MAX * matches;
         Ok(())
     }

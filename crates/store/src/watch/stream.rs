@@ -195,6 +195,7 @@ impl Stream {
         Ok(id)
     }
 
+    /// Returns the requested id, or the next free one if `requested` is 0.
     fn choose_id(&mut self, requested: i64) -> Result<i64, WatchError> {
         if requested != 0 {
             let is_free = !self.watchers.contains_key(&requested);
@@ -261,6 +262,8 @@ impl Stream {
             wakers.extend(self.waker.take());
         }
 
+        // Remember the position of the change. If it is unknown, or if there are too many, the
+        // watcher must scan the history instead.
         match (&mut watcher.hits, hit) {
             (Some(hits), Some(hit)) if hits.len() < HITS_MAX => hits.push(hit),
             (hits, _) => *hits = None,
@@ -295,6 +298,7 @@ impl Stream {
         self.watchers.iter_mut().filter_map(progress).collect()
     }
 
+    /// Runs the next turn. If there is none, saves `waker` for the next dispatch.
     pub(super) fn step(&mut self, hub: &mut Hub, shared: &Shared, waker: &Waker) -> WatchStep {
         // Queue the answer to a progress request, unless a watcher is replaying old changes. All
         // watchers stop at the answer's revision until it is sent, so they would have to wait for
