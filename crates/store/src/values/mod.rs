@@ -6,7 +6,7 @@
 //!
 //! | module | purpose |
 //! |---|---|
-//! | [`format`] | the blocks and the table of one file |
+//! | [`format`](mod@format) | the blocks and the table of one file |
 //! | [`files`] | the open files of a store, and their live bytes |
 //! | [`plan`] | the choice of the files that a checkpoint rewrites |
 //! | [`salvage`] | files whose checkpoint is damaged |
