@@ -56,7 +56,7 @@ enum Loan {
 
 /// The facts about the retained checkpoints that a job needs.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Checkpoints {
+pub(crate) struct RetainedCheckpoints {
     /// The index of the oldest one that a start may need, or zero if it may need the whole log.
     pub(crate) first_index: Index,
     /// True if the newest one has any value file.
@@ -260,7 +260,7 @@ impl<M: RawStateMachine> Machine<M> {
         now: Instant,
         task: Task<D>,
         awaited: Awaited,
-        checkpoints: Checkpoints,
+        checkpoints: RetainedCheckpoints,
     ) -> ApplyJob<D, M> {
         let State::Idle(machine, condition) = self.take_state() else {
             unreachable!("only an idle state machine gets a task")

@@ -61,7 +61,7 @@ type MayRejoin<'a> = dyn FnMut(u64, &str) -> Option<u64> + 'a;
 pub(crate) struct Started<D: Disk, M> {
     pub(crate) consensus: Consensus<D>,
     pub(crate) machine: Machine<M>,
-    pub(crate) snapshots: Checkpoints<D>,
+    pub(crate) checkpoints: Checkpoints<D>,
     pub(crate) checks: Checks,
     pub(crate) versions: Versions,
     pub(crate) notices: Vec<Notice>,
@@ -179,8 +179,8 @@ pub(crate) fn start<D: Disk, M: RawStateMachine>(
         is_on_disk: on_disk.is_some(),
     };
     let machine = Machine::new(machine, start.applied(), start.meta.clone());
-    let snapshots = start.into_snapshots(checkpoint_setup, setup, needs_pruning)?;
-    Ok(Started { consensus, machine, snapshots, checks, versions, notices })
+    let checkpoints = start.into_checkpoints(checkpoint_setup, setup, needs_pruning)?;
+    Ok(Started { consensus, machine, checkpoints, checks, versions, notices })
 }
 
 /// The relation between the log and the last command of a state on disk.
@@ -345,7 +345,7 @@ impl<D: Disk> StartCheckpoint<D> {
         if self.restored.is_some() { self.last_included } else { EntryId::ZERO }
     }
 
-    fn into_snapshots(
+    fn into_checkpoints(
         self,
         checkpoint_setup: CheckpointSetup<D>,
         setup: &Setup,

@@ -8,7 +8,7 @@ use quorate_raft::{EntryId, Index, Instant};
 
 use crate::checkpoint::install::Install;
 use crate::error::Fatal;
-use crate::machine::Checkpoints;
+use crate::machine::RetainedCheckpoints;
 use crate::machine::apply_job::{Applied, ApplyDone, BackupRequest, Outcome, Task};
 use crate::marker;
 use crate::notice::Notice;
@@ -62,15 +62,15 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
             Outcome::Captured(checkpoint) => {
                 let last_included = self.applied();
                 let job =
-                    self.snapshots.on_captured(checkpoint, last_included, self.machine.meta());
+                    self.checkpoints.on_captured(checkpoint, last_included, self.machine.meta());
                 self.effects.checkpoint_jobs.push(job);
             }
             Outcome::Restored(result) => {
-                self.snapshots.on_restored(now, result, &mut self.outbox);
+                self.checkpoints.on_restored(now, result, &mut self.outbox);
                 self.maybe_install(now)?;
             }
             Outcome::Discarded => {
-                self.snapshots.on_gave_way(self.machine.is_discarded(), &mut self.outbox)
+                self.checkpoints.on_gave_way(self.machine.is_discarded(), &mut self.outbox)
             }
             Outcome::Failed(failure) => self.on_failed(failure)?,
         }
@@ -86,11 +86,11 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         let Some(task) = self.next_task(now)? else { return Ok(()) };
 
         self.machine.set_sole_member(!self.has_peers());
-        let checkpoints = Checkpoints {
-            first_index: self.snapshots.first_needed().index,
-            has_value_files: self.snapshots.has_value_files(),
+        let retained = RetainedCheckpoints {
+            first_index: self.checkpoints.first_needed().index,
+            has_value_files: self.checkpoints.has_value_files(),
         };
-        let job = self.machine.begin_job(now, task, self.proposer.own.awaited(), checkpoints);
+        let job = self.machine.begin_job(now, task, self.proposer.own.awaited(), retained);
         if is_blocking || job.is_short() {
             return self.apply_done(now, job.run());
         }
@@ -103,11 +103,11 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
     pub(super) fn has_machine_work(&self) -> bool {
         let needs_state = self.machine.can_back_up()
             || self.machine.wants_loan()
-            || self.snapshots.can_adopt()
-            || self.snapshots.needs_search();
+            || self.checkpoints.can_adopt()
+            || self.checkpoints.needs_search();
         let has_work = self.can_apply()
             || (needs_state && !self.lacks_state())
-            || self.snapshots.can_give_way()
+            || self.checkpoints.can_give_way()
             || self.machine.needs_maintenance();
         self.machine.is_idle() && has_work
     }
@@ -117,7 +117,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         if !self.machine.is_installing() {
             return Ok(());
         }
-        let restored = self.snapshots.take_restored(&self.consensus.raft);
+        let restored = self.checkpoints.take_restored(&self.consensus.raft);
         let Some(Install { checkpoint, meta }) = restored else { return Ok(()) };
         let last_included = checkpoint.last_included();
 
@@ -134,7 +134,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         self.consensus.install(now, last_included, &meta.membership);
         self.machine.on_installed(last_included, meta);
         self.checks.on_snapshot();
-        self.snapshots.on_installed(checkpoint, &mut self.outbox);
+        self.checkpoints.on_installed(checkpoint, &mut self.outbox);
 
         self.process_ready();
         Ok(())
@@ -145,7 +145,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
     }
 
     fn can_apply(&self) -> bool {
-        let must_wait = self.lacks_state() || self.machine.must_wait(self.snapshots.is_writing());
+        let must_wait = self.lacks_state() || self.machine.must_wait(self.checkpoints.is_writing());
         self.applied().index < self.last_applicable() && !must_wait
     }
 
@@ -163,7 +163,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
 
     /// Returns the next task. Entries come last, because a steady load would starve all others.
     fn next_task(&mut self, now: Instant) -> Result<Option<Task<D>>, Fatal> {
-        if let Some(task) = self.next_snapshot_task(now) {
+        if let Some(task) = self.next_checkpoint_task(now) {
             return Ok(Some(task));
         }
         if self.machine.can_back_up() && !self.lacks_state() {
@@ -187,20 +187,20 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         Ok(Some(task))
     }
 
-    fn next_snapshot_task(&mut self, now: Instant) -> Option<Task<D>> {
+    fn next_checkpoint_task(&mut self, now: Instant) -> Option<Task<D>> {
         let context = context(now, &self.consensus, &self.machine);
-        if let Some(Install { checkpoint, meta }) = self.snapshots.begin_restore(&context) {
+        if let Some(Install { checkpoint, meta }) = self.checkpoints.begin_restore(&context) {
             return Some(Task::Restore(checkpoint.clone(), meta.members().version));
         }
 
-        self.snapshots.maybe_keep_state(context.raft.last().index);
-        if self.snapshots.can_give_way() {
+        self.checkpoints.maybe_keep_state(context.raft.last().index);
+        if self.checkpoints.can_give_way() {
             return Some(Task::Discard);
         }
 
         // A capture describes the changes to the adopted files, so the adoption precedes it.
         if !context.machine.lacks_state
-            && let Some(adoption) = self.snapshots.begin_adoption()
+            && let Some(adoption) = self.checkpoints.begin_adoption()
         {
             // The new files may have the value that the next entry needs.
             self.machine.retry_entry();
@@ -209,13 +209,13 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
 
         // The next checkpoint may remove the log and the files that have the lost values.
         if !context.machine.lacks_state
-            && let Some(files) = self.snapshots.begin_search()
+            && let Some(files) = self.checkpoints.begin_search()
         {
             self.machine.retry_entry();
             return Some(Task::SearchCopies { files, log: self.begin_reads_of_log() });
         }
 
-        self.snapshots.begin_capture(&context.machine).map(Task::Capture)
+        self.checkpoints.begin_capture(&context.machine).map(Task::Capture)
     }
 
     /// Prepares reads that together cover the whole log.
@@ -233,7 +233,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
 
     fn on_applied(&mut self, now: Instant, applied: Applied<M::Reply>) -> Result<(), Fatal> {
         let Applied { blocks, replies, digests, blocked } = applied;
-        self.snapshots.on_applied(&blocks, now.since(self.machine.job_began()));
+        self.checkpoints.on_applied(&blocks, now.since(self.machine.job_began()));
 
         let mut replies = replies.into_iter();
         let mut digests = digests.into_iter();
@@ -313,7 +313,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         // The entry is tried again after each checkpoint, which must not end the repair's backoff.
         let is_new = self.machine.on_failed(failure.index);
         if is_new {
-            self.snapshots.hurry_repair(self.consensus.setup.election_timeout);
+            self.checkpoints.hurry_repair(self.consensus.setup.election_timeout);
             self.outbox.notify(Notice::StateFailed(failure));
         }
     }

@@ -31,7 +31,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         let deadlines = [
             self.proposer.deadline(),
             self.proposer.admission.deadline(self.log().disk_space()),
-            self.snapshots.deadline(self.lacks_state()),
+            self.checkpoints.deadline(self.lacks_state()),
             self.checks.deadline(self.raft(), &self.machine.members().membership),
             self.monitor.deadline(),
         ];
@@ -93,20 +93,20 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
     pub fn checkpoint_done(&mut self, now: Instant, done: CheckpointDone<D>) {
         let context = context(now, &self.consensus, &self.machine);
         let admission = &self.proposer.admission;
-        let effect = self.snapshots.on_done(&context, admission, done, &mut self.outbox);
+        let effect = self.checkpoints.on_done(&context, admission, done, &mut self.outbox);
         self.execute(effect);
     }
 
     /// Requests a snapshot. The request is ignored if a snapshot is being written or no entry was
     /// applied since the last one.
     pub fn take_snapshot(&mut self) {
-        self.snapshots.request();
+        self.checkpoints.request();
     }
 
     /// Requests a snapshot if a restart would otherwise replay a long log. Call this before a clean
     /// stop, and then wait for a limited time while [`Self::is_taking_snapshot`].
     pub fn prepare_stop(&mut self) {
-        self.snapshots.prepare_stop();
+        self.checkpoints.prepare_stop();
     }
 
     /// Queues client commands, which [`Self::poll`] then proposes in order. The commands get
@@ -209,10 +209,10 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
             }
             Body::SnapshotRequest { last_included, delta, offset, accepts_damage } => {
                 let request = PartRequest { last_included, delta, offset, accepts_damage };
-                self.snapshots.on_request(&context, from, request, &mut self.outbox);
+                self.checkpoints.on_request(&context, from, request, &mut self.outbox);
             }
             Body::SnapshotChunk(chunk) => {
-                self.snapshots.on_chunk(&context, from, chunk, &mut self.outbox)
+                self.checkpoints.on_chunk(&context, from, chunk, &mut self.outbox)
             }
             Body::Digest { index, digest } => {
                 let digest = Digest { member: from, index, digest };

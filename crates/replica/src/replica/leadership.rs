@@ -74,7 +74,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
             newest_write: self.consensus.pending_writes().next_back(),
             proposer: &self.proposer,
             reads: &self.reads,
-            needs_snapshot: self.snapshots.is_replacing_state(),
+            needs_snapshot: self.checkpoints.is_replacing_state(),
             awaits_vote: self.awaits_vote(),
         };
         let before = context(now, &self.consensus, &self.machine);

@@ -42,7 +42,7 @@ use crate::upgrade::Versions;
 pub struct Replica<D: Disk, M: RawStateMachine> {
     consensus: Consensus<D>,
     machine: Machine<M>,
-    snapshots: Checkpoints<D>,
+    checkpoints: Checkpoints<D>,
     proposer: Proposer,
     reads: Reads,
     checks: Checks,
@@ -96,25 +96,25 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
     /// Returns the last entry of the newest local snapshot, or zero without a snapshot.
     #[must_use]
     pub fn last_included(&self) -> EntryId {
-        self.snapshots.last_included()
+        self.checkpoints.last_included()
     }
 
     /// Returns the deltas in chain 0 of the newest checkpoint.
     #[must_use]
     pub fn deltas(&self) -> Deltas<D> {
-        self.snapshots.newest().map_or(Deltas(Vec::new()), |newest| newest.chains.get(0))
+        self.checkpoints.newest().map_or(Deltas(Vec::new()), |newest| newest.chains.get(0))
     }
 
     /// Returns the chains of the newest checkpoint by number, up to the last one that has deltas.
     #[must_use]
     pub fn chains(&self) -> Vec<Deltas<D>> {
-        self.snapshots.chains()
+        self.checkpoints.chains()
     }
 
     /// Returns whether a snapshot is requested or being written.
     #[must_use]
     pub fn is_taking_snapshot(&self) -> bool {
-        self.snapshots.is_requested() || self.snapshots.is_writing()
+        self.checkpoints.is_requested() || self.checkpoints.is_writing()
     }
 
     /// Returns whether a further snapshot would free much space, and no peer would miss it.
@@ -124,7 +124,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
     #[must_use]
     pub fn has_replaced_files(&self, now: Instant) -> bool {
         let context = context(now, &self.consensus, &self.machine);
-        self.snapshots.has_replaced_files(&context, &self.proposer.admission)
+        self.checkpoints.has_replaced_files(&context, &self.proposer.admission)
     }
 
     /// Returns whether there is disk space for proposals, both locally and, as far as is known, on
@@ -205,10 +205,10 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
             ("read tickets", self.reads.pending_count(), 0),
             ("log reads", self.reading_for.len(), 0),
             ("bytes of proposals", own_bytes, 0),
-            ("snapshot jobs", self.snapshots.job_count(), 0),
-            ("snapshots being written", usize::from(self.snapshots.is_writing()), 0),
-            ("snapshots being fetched", usize::from(self.snapshots.is_fetching()), 0),
-            ("snapshots being installed", usize::from(self.snapshots.is_installing()), 0),
+            ("snapshot jobs", self.checkpoints.job_count(), 0),
+            ("snapshots being written", usize::from(self.checkpoints.is_writing()), 0),
+            ("snapshots being fetched", usize::from(self.checkpoints.is_fetching()), 0),
+            ("snapshots being installed", usize::from(self.checkpoints.is_installing()), 0),
             ("positions of proposals", self.proposer.positions.count(), 1),
             ("incarnations", self.machine.incarnation_count(), self.limits.incarnations_max),
             ("consistency checks", checks, checks_max),

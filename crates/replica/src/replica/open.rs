@@ -60,7 +60,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         now: Instant,
         may_rejoin: &mut dyn FnMut(u64, &str) -> Option<u64>,
     ) -> Result<(Self, Vec<Notice>), OpenError> {
-        let Started { consensus, machine, snapshots, checks, versions, notices } =
+        let Started { consensus, machine, checkpoints, checks, versions, notices } =
             recovery::start(&mut setup, disk, machine, now, may_rejoin)?;
 
         let election_timeout = setup.raft.election_timeout_min;
@@ -72,7 +72,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         let replica = Self {
             consensus,
             machine,
-            snapshots,
+            checkpoints,
             proposer: Proposer::new(own, admission, election_timeout),
             reads: Reads::default(),
             checks,

@@ -55,7 +55,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
 
         // No further input may arrive, so a snapshot that has become due begins in this poll.
         self.poll_checkpoints(now);
-        if self.snapshots.is_requested() {
+        if self.checkpoints.is_requested() {
             self.poll_machine(now, is_blocking)?;
         }
 
@@ -72,7 +72,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         let mut effects = Effects { messages, notices, ..mem::take(&mut self.effects) };
 
         let log = &mut self.consensus.log;
-        effects.checkpoint_jobs.extend(self.snapshots.next_job(log));
+        effects.checkpoint_jobs.extend(self.checkpoints.next_job(log));
         effects.job = log.begin_sync();
         if effects.job.is_none() {
             let wants_space = self.proposer.admission.take_space_request();
@@ -147,14 +147,14 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
     fn poll_fetch(&mut self, now: Instant) {
         let context = context(now, &self.consensus, &self.machine);
         if let Some(wanted) = self.wanted.take() {
-            self.snapshots.want_snapshot(
+            self.checkpoints.want_snapshot(
                 &context,
                 wanted.from,
                 wanted.last.index,
                 &mut self.outbox,
             );
         }
-        self.snapshots.poll_fetch(&context, &mut self.outbox);
+        self.checkpoints.poll_fetch(&context, &mut self.outbox);
     }
 
     fn poll_checks(&mut self, now: Instant) {
@@ -173,11 +173,11 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
 
     fn poll_checkpoints(&mut self, now: Instant) {
         let before = context(now, &self.consensus, &self.machine);
-        let effect = self.snapshots.maybe_release_held(&before, &self.proposer.admission);
+        let effect = self.checkpoints.maybe_release_held(&before, &self.proposer.admission);
         self.execute(effect);
 
         let after = context(now, &self.consensus, &self.machine);
-        let effect = self.snapshots.poll(&after, &self.proposer.admission, &mut self.outbox);
+        let effect = self.checkpoints.poll(&after, &self.proposer.admission, &mut self.outbox);
         self.execute(effect);
     }
 }

@@ -19,7 +19,7 @@ fn delta(disk: &MemDisk, index: u64) -> Delta<MemDisk> {
 /// Requests a prune, and returns whether a delta that no snapshot file lists survives.
 fn keeps_unlisted_delta(replica: &mut Replica<MemDisk, Stateless>) -> bool {
     let id = delta(&replica.consensus.setup.disk, 10).info.id();
-    replica.snapshots.prune();
+    replica.checkpoints.prune();
     for job in replica.poll_blocking(Instant::default()).unwrap().checkpoint_jobs {
         replica.checkpoint_done(Instant::default(), job.run());
     }
@@ -33,10 +33,10 @@ fn the_deltas_of_unfinished_checkpoints_are_not_pruned() {
     let mut replica = fetching_follower(now);
     assert!(!keeps_unlisted_delta(&mut replica));
 
-    replica.snapshots.set_writing(Some(Index::ZERO));
+    replica.checkpoints.set_writing(Some(Index::ZERO));
     assert!(keeps_unlisted_delta(&mut replica), "a checkpoint is being written");
 
-    replica.snapshots.set_writing(None);
+    replica.checkpoints.set_writing(None);
     deliver(&mut replica, now, &large(10), 0);
     assert!(keeps_unlisted_delta(&mut replica), "a checkpoint is being fetched");
 }

@@ -155,7 +155,7 @@ fn the_log_is_kept_and_no_fetch_starts_until_the_restore_has_finished() {
     replica.checkpoint_done(now, fetched(file));
     let job = replica.poll(now).unwrap().apply.expect("the restore runs in the background");
     want_snapshot(&mut replica, now, last_included.index);
-    assert!(!replica.snapshots.is_fetching() && replica.consensus.raft.last() < last_included);
+    assert!(!replica.checkpoints.is_fetching() && replica.consensus.raft.last() < last_included);
 
     replica.apply_done(now, job.run()).unwrap();
     assert_eq!(replica.applied(), last_included);
@@ -181,7 +181,7 @@ fn fetching_follower_of(all: &[u64], now: Instant) -> Replica<MemDisk, Stateless
         settle(&mut replica, now);
     }
 
-    assert!(replica.snapshots.is_fetching(), "a fetch has started");
+    assert!(replica.checkpoints.is_fetching(), "a fetch has started");
     replica
 }
 
@@ -212,7 +212,7 @@ fn deliver(
     let file_bytes = file.file_bytes();
     let chunk = SnapshotChunk { delta: 0, last_included, file_bytes, offset, bytes };
     let context = context(now, &replica.consensus, &replica.machine);
-    replica.snapshots.on_chunk(&context, NodeId::new(2), chunk, &mut replica.outbox);
+    replica.checkpoints.on_chunk(&context, NodeId::new(2), chunk, &mut replica.outbox);
 
     let mut notices = Vec::new();
     loop {
@@ -229,7 +229,7 @@ fn deliver(
 
 /// Returns the offset that the running transfer needs next, or `None` if no transfer is running.
 fn received(replica: &Replica<MemDisk, Stateless>) -> Option<u64> {
-    replica.snapshots.received_bytes()
+    replica.checkpoints.received_bytes()
 }
 
 /// Returns the result of the last job of a transfer.
@@ -240,7 +240,7 @@ fn fetched(file: SnapshotFile<MemDisk>) -> CheckpointDone<MemDisk> {
 /// Tells the replica to fetch a snapshot from member 2 that reaches at least `index_min`.
 fn want_snapshot(replica: &mut Replica<MemDisk, Stateless>, now: Instant, index_min: Index) {
     let context = context(now, &replica.consensus, &replica.machine);
-    replica.snapshots.want_snapshot(&context, NodeId::new(2), index_min, &mut replica.outbox);
+    replica.checkpoints.want_snapshot(&context, NodeId::new(2), index_min, &mut replica.outbox);
 }
 
 /// Duplicate, early and late parts are never written at the wrong offset.
@@ -447,7 +447,7 @@ fn an_older_snapshot_that_arrives_late_changes_nothing() {
     install(&mut replica, now, file.expect("the disk works"));
     assert_eq!(replica.applied(), applied);
     assert_eq!(replica.machine.meta().membership, (Index::ZERO, members(&[1])));
-    assert_eq!(replica.snapshots.last_included(), EntryId::ZERO, "the snapshot is not kept");
+    assert_eq!(replica.checkpoints.last_included(), EntryId::ZERO, "the snapshot is not kept");
 }
 
 #[test]
@@ -476,7 +476,7 @@ fn a_late_local_snapshot_does_not_replace_a_newer_one() {
     let mut replica = fetching_follower(now);
     let newer = large(10);
     let last_included = newer.last_included();
-    replica.snapshots.set_writing(Some(Index::new(4)));
+    replica.checkpoints.set_writing(Some(Index::new(4)));
     install(&mut replica, now, newer);
     settle(&mut replica, now);
 
@@ -489,5 +489,5 @@ fn a_late_local_snapshot_does_not_replace_a_newer_one() {
         })),
     );
     assert_eq!(replica.last_included(), last_included);
-    assert!(!replica.snapshots.is_writing(), "the next may be taken");
+    assert!(!replica.checkpoints.is_writing(), "the next may be taken");
 }
