@@ -16,6 +16,7 @@ use quorate_log::Disk;
 use quorate_raft::Index;
 
 use crate::checkpoint::Checkpoints;
+use crate::checkpoint::fetch::Incoming;
 use crate::checkpoint::fetch::assembly::Assembly;
 use crate::checkpoint::job::CheckpointJob;
 use crate::checkpoint::retained::Retained;
@@ -40,26 +41,30 @@ impl<D: Disk> Checkpoints<D> {
     /// Handles a full disk during the transfer of a snapshot that must reach the index `committed`.
     pub(super) fn on_no_space_for(&mut self, context: &Context<'_>, committed: Index) {
         if self.has_value_files() && context.raft.last().index < committed {
-            self.gives_way_to = Some(committed);
+            self.incoming = Incoming::GivingWay { committed };
         }
     }
 
     /// Returns whether the state must be discarded now.
     pub(crate) fn can_give_way(&self) -> bool {
         // A running checkpoint still writes and lists files.
-        self.gives_way_to.is_some() && !self.is_writing()
+        self.incoming.is_giving_way() && !self.is_writing()
     }
 
     /// Keeps the state if the log has caught up. This member may then count towards the majority
     /// that has stored it.
     pub(crate) fn maybe_keep_state(&mut self, last_index: Index) {
-        self.gives_way_to.take_if(|committed| *committed <= last_index);
+        if let Incoming::GivingWay { committed } = self.incoming
+            && committed <= last_index
+        {
+            self.incoming = Incoming::Idle;
+        }
     }
 
     /// Removes the files of the state, if the state machine has discarded it. No transfer has begun
     /// since the full disk, so none depends on them.
     pub(crate) fn on_gave_way(&mut self, is_discarded: bool, outbox: &mut Outbox) {
-        self.gives_way_to = None;
+        self.incoming = Incoming::Idle;
         if !is_discarded {
             return;
         }
@@ -70,8 +75,7 @@ impl<D: Disk> Checkpoints<D> {
         self.repair.spares.clear();
         self.needs_adoption = false;
 
-        self.is_pruning = true;
-        self.jobs.push_back(CheckpointJob::RemoveDeltas { disk: self.setup.disk.clone() });
+        self.jobs.push(CheckpointJob::RemoveDeltas { disk: self.setup.disk.clone() });
         outbox.notify(Notice::StateRemoved);
     }
 }

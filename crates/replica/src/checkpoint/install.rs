@@ -83,7 +83,7 @@ impl<D: Disk> Checkpoints<D> {
         outbox: &mut Outbox,
     ) {
         // A local delta may have caused the failure, so the next transfer fetches all deltas.
-        self.reuses = result.is_ok();
+        self.can_reuse_deltas = result.is_ok();
 
         if let Err(error) = result {
             let install = self.install.take().expect("a checkpoint was being restored");

@@ -15,6 +15,7 @@ mod give_way;
 pub(crate) mod install;
 pub(crate) mod job;
 pub(crate) mod meta;
+mod queue;
 mod repair;
 mod retained;
 pub(crate) mod schedule;
@@ -24,17 +25,17 @@ pub(crate) mod values;
 mod verify;
 pub(crate) mod write;
 
-use std::collections::VecDeque;
 use std::io;
 use std::time::Duration;
 
 use quorate_log::{Block, Disk, Identity, Log, is_full};
 use quorate_raft::{EntryId, Index, Instant, PeerView, ReplicationState};
 
-use crate::checkpoint::fetch::{Fetch, NextFetch};
+use crate::checkpoint::fetch::{Fetch, Incoming, NextFetch};
 use crate::checkpoint::install::Install;
 use crate::checkpoint::job::{CheckpointDone, CheckpointJob};
 use crate::checkpoint::meta::Meta;
+use crate::checkpoint::queue::JobQueue;
 use crate::checkpoint::repair::ValueRepair;
 use crate::checkpoint::retained::{Retained, Succession};
 use crate::checkpoint::schedule::{Schedule, SnapshotPolicy};
@@ -110,6 +111,15 @@ pub(crate) struct Adoption {
     pub(crate) spares: Vec<ValueFile>,
 }
 
+/// A checkpoint that is being captured or written.
+#[derive(Clone, Copy, Debug)]
+struct Writing {
+    /// The index up to which the log may be compacted afterwards.
+    cut: Index,
+    /// True if peers wait for this checkpoint, so that a state on disk writes all its data.
+    is_for_peers: bool,
+}
+
 /// The owner of a member's snapshots, and of all jobs on their files.
 ///
 /// This file takes and prunes them. The other methods send them (`serve.rs`), receive them
@@ -121,30 +131,21 @@ pub(crate) struct Checkpoints<D: Disk> {
     schedule: Schedule,
     /// True if the state machine's next job captures a snapshot.
     is_requested: bool,
-    /// Set while a snapshot is being written. The log may be compacted up to this index afterwards.
-    writing: Option<Index>,
+    writing: Option<Writing>,
     /// True until the state machine has received the value files of the newest snapshot.
     needs_adoption: bool,
     /// False after a failure that a local delta may have caused. The next checkpoint or transfer
     /// then uses no existing delta.
-    reuses: bool,
+    can_reuse_deltas: bool,
 
     /// Snapshots before this entry are removed once the log no longer needs them.
     prune_before: Option<EntryId>,
-    /// True while a job removes unlisted deltas, which would include that of a new checkpoint.
-    is_pruning: bool,
-    /// The queue of short jobs, which run one at a time.
-    jobs: VecDeque<CheckpointJob<D>>,
-    is_job_running: bool,
+    jobs: JobQueue<D>,
 
     receivers: Receivers,
 
-    /// The snapshot that is being received.
-    fetch: Option<Fetch<D>>,
+    incoming: Incoming<D>,
     next_fetch: NextFetch,
-    /// The committed index of a snapshot for which the own state must give way. Until it has, no
-    /// fetch begins.
-    gives_way_to: Option<Index>,
     /// The peer's checkpoint that is received, but not installed yet.
     install: Option<Install<D>>,
 
@@ -171,15 +172,12 @@ impl<D: Disk> Checkpoints<D> {
             is_requested: false,
             writing: None,
             needs_adoption: false,
-            reuses: true,
+            can_reuse_deltas: true,
             prune_before,
-            is_pruning: false,
-            jobs: VecDeque::new(),
-            is_job_running: false,
+            jobs: JobQueue::new(),
             receivers: Receivers::new(election_timeout),
-            fetch: None,
+            incoming: Incoming::Idle,
             next_fetch: NextFetch::new(election_timeout, existing.partial),
-            gives_way_to: None,
             install: None,
             verification,
             repair: ValueRepair::new(election_timeout),
@@ -218,8 +216,12 @@ impl<D: Disk> Checkpoints<D> {
         self.writing.is_some()
     }
 
+    fn is_writing_for_peers(&self) -> bool {
+        self.writing.is_some_and(|writing| writing.is_for_peers)
+    }
+
     pub(crate) fn is_fetching(&self) -> bool {
-        self.fetch.is_some()
+        self.incoming.fetch().is_some()
     }
 
     pub(crate) fn is_installing(&self) -> bool {
@@ -228,11 +230,11 @@ impl<D: Disk> Checkpoints<D> {
 
     /// Returns whether a peer's snapshot is on its way to replace this member's state.
     pub(crate) fn is_replacing_state(&self) -> bool {
-        self.is_installing() || self.fetch.as_ref().is_some_and(|fetch| !fetch.is_repair())
+        self.is_installing() || self.incoming.fetch().is_some_and(|fetch| !fetch.is_repair())
     }
 
     pub(crate) fn job_count(&self) -> usize {
-        self.jobs.len()
+        self.jobs.waiting().len()
     }
 
     /// Returns the time at which a request, a snapshot or a verification becomes due.
@@ -296,7 +298,7 @@ impl<D: Disk> Checkpoints<D> {
     /// Begins a requested snapshot. Returns the request that the state machine must now fulfil.
     pub(crate) fn begin_capture(&mut self, machine: &MachineStatus<'_>) -> Option<Capture> {
         // The request waits for the end of a prune, which would remove the new deltas.
-        if !self.is_requested || self.is_pruning {
+        if !self.is_requested || self.jobs.is_pruning() {
             return None;
         }
         self.is_requested = false;
@@ -309,10 +311,9 @@ impl<D: Disk> Checkpoints<D> {
             return None;
         }
 
-        self.writing = Some(self.schedule.cut(applied));
+        self.writing = Some(Writing { cut: self.schedule.cut(applied), is_for_peers });
         self.repair.needs_checkpoint = false;
         self.schedule.on_taken();
-        self.receivers.is_writing = is_for_peers;
 
         let stored = self.chains().iter().map(Deltas::revision).collect();
         Some(Capture { stored, is_for_peers })
@@ -326,12 +327,12 @@ impl<D: Disk> Checkpoints<D> {
         meta: Meta,
     ) -> CheckpointJob<D> {
         let verifies = self.schedule.begin_write();
-        let is_local = self.setup.is_on_disk && !self.receivers.is_writing;
+        let is_local = self.setup.is_on_disk && !self.is_writing_for_peers();
 
         // Suspect deltas can be written again from memory. The value files have no such copy, so
         // they stay listed in any case.
         let previous = self.newest();
-        let reusable = previous.filter(|_| self.reuses && !self.needs_repair());
+        let reusable = previous.filter(|_| self.can_reuse_deltas && !self.needs_repair());
         let destination = Destination {
             disk: self.setup.disk.clone(),
             identity: self.setup.identity,
@@ -427,28 +428,21 @@ impl<D: Disk> Checkpoints<D> {
         if !log.has_leftovers() {
             self.maybe_queue_prune();
         }
-        if self.is_job_running {
-            return None;
-        }
-
-        let job = self.jobs.pop_front()?;
-        self.is_job_running = true;
-        Some(job)
+        self.jobs.start_next()
     }
 
     fn maybe_queue_prune(&mut self) {
         // No snapshot file lists the deltas of a transfer yet, so the job would remove them.
         let is_receiving =
-            self.fetch.as_ref().is_some_and(Fetch::has_begun) || self.is_installing();
-        if is_receiving || self.is_pruning || !self.jobs.is_empty() {
+            self.incoming.fetch().is_some_and(Fetch::has_begun) || self.is_installing();
+        if is_receiving || self.jobs.is_pruning() || !self.jobs.waiting().is_empty() {
             return;
         }
         let Some(keep) = self.prune_before.take() else { return };
 
         let listed = self.retained.iter().flat_map(StoredCheckpoint::infos);
         let in_use = listed.map(|info| info.id()).collect();
-        self.is_pruning = true;
-        self.jobs.push_back(CheckpointJob::Prune {
+        self.jobs.push(CheckpointJob::Prune {
             disk: self.setup.disk.clone(),
             keep,
             identity: self.setup.identity,
@@ -465,15 +459,15 @@ impl<D: Disk> Checkpoints<D> {
         done: CheckpointDone<D>,
         outbox: &mut Outbox,
     ) -> Option<CheckpointEffect> {
-        // The write of a checkpoint runs beside the short jobs, so its end must not start one.
-        if !matches!(done, CheckpointDone::Written(_)) {
-            self.is_job_running = false;
-        }
+        self.jobs.on_done(&done);
 
         match done {
             CheckpointDone::Written(written) => {
+                let is_for_peers = self.is_writing_for_peers();
                 let effect = self.on_written(context, admission, written, outbox);
-                self.maybe_send_complete(context, outbox);
+                if is_for_peers {
+                    self.send_complete(context, outbox);
+                }
                 return effect;
             }
             CheckpointDone::Finished(Ok(fetched)) => {
@@ -494,12 +488,8 @@ impl<D: Disk> Checkpoints<D> {
             CheckpointDone::Verified { file, result } => {
                 self.on_verified(context, &file, result, outbox)
             }
-            CheckpointDone::Pruned(result) => {
-                self.is_pruning = false;
-                if let Err(error) = result {
-                    outbox.notify(Notice::NotPruned { error });
-                }
-            }
+            CheckpointDone::Pruned(Ok(())) => {}
+            CheckpointDone::Pruned(Err(error)) => outbox.notify(Notice::NotPruned { error }),
         }
         None
     }
@@ -511,7 +501,7 @@ impl<D: Disk> Checkpoints<D> {
         written: io::Result<Written<D>>,
         outbox: &mut Outbox,
     ) -> Option<CheckpointEffect> {
-        let cut = self.writing.take().expect("a snapshot is being written");
+        let Writing { cut, .. } = self.writing.take().expect("a snapshot is being written");
         let checkpoint = match written {
             Ok(written) => written.report(outbox),
             Err(error) => {
@@ -519,7 +509,7 @@ impl<D: Disk> Checkpoints<D> {
                 return None;
             }
         };
-        self.reuses = true;
+        self.can_reuse_deltas = true;
 
         let previous = self.last_included();
         if checkpoint.last_included() == previous {
@@ -549,7 +539,7 @@ impl<D: Disk> Checkpoints<D> {
     fn on_write_failed(&mut self, error: io::Error, outbox: &mut Outbox) {
         // A delta may have caused the failure. After a full disk, however, rewriting all deltas
         // would only need more space.
-        self.reuses &= is_full(&error);
+        self.can_reuse_deltas &= is_full(&error);
         self.schedule.on_failed();
         self.prune();
         outbox.notify(Notice::NotTaken { error });
@@ -566,6 +556,6 @@ impl<D: Disk> Checkpoints<D> {
     /// Pretends that a snapshot is being written, or no longer is.
     #[cfg(test)]
     pub(crate) fn set_writing(&mut self, cut: Option<Index>) {
-        self.writing = cut;
+        self.writing = cut.map(|cut| Writing { cut, is_for_peers: false });
     }
 }

@@ -19,6 +19,7 @@ use std::time::Duration;
 use quorate_log::Disk;
 use quorate_raft::NodeId;
 
+use crate::checkpoint::fetch::{Fetch, Incoming};
 use crate::checkpoint::values::{ValueFiles, handles};
 use crate::checkpoint::{CheckpointEffect, Checkpoints};
 use crate::context::{Context, Outbox};
@@ -106,7 +107,7 @@ impl<D: Disk> Checkpoints<D> {
 
         // A peer's whole checkpoint replaces the damaged files, and an own one may do so.
         let is_replaced =
-            context.machine.lacks_state || self.is_installing() || self.gives_way_to.is_some();
+            context.machine.lacks_state || self.is_installing() || self.incoming.is_giving_way();
         if is_replaced || self.is_requested || self.is_writing() {
             return None;
         }
@@ -115,8 +116,10 @@ impl<D: Disk> Checkpoints<D> {
             self.request();
         } else if damaged.is_empty() {
             // The spares that are on their way are no longer needed.
-            self.fetch.take_if(|fetch| fetch.is_repair());
-        } else if self.fetch.is_none() && self.repair.fetch_retry.is_due(context.now) {
+            if self.incoming.fetch().is_some_and(Fetch::is_repair) {
+                self.incoming = Incoming::Idle;
+            }
+        } else if !self.is_fetching() && self.repair.fetch_retry.is_due(context.now) {
             return self.fetch_spares(context, &damaged, outbox);
         }
         None

@@ -43,8 +43,6 @@ impl PartRequest {
 #[derive(Debug)]
 pub(super) struct Receivers {
     waiting: BTreeSet<NodeId>,
-    /// True if the checkpoint that is being written is complete.
-    pub(super) is_writing: bool,
     /// The pause after a failure. Without it, each request would fill a small disk again.
     retry: Retry,
 }
@@ -52,7 +50,7 @@ pub(super) struct Receivers {
 impl Receivers {
     pub(super) fn new(election_timeout: Duration) -> Self {
         let retry = Retry::new(election_timeout * RETRY_TIMEOUTS);
-        Self { waiting: BTreeSet::new(), is_writing: false, retry }
+        Self { waiting: BTreeSet::new(), retry }
     }
 
     pub(super) fn are_waiting(&self) -> bool {
@@ -105,13 +103,9 @@ impl<D: Disk> Checkpoints<D> {
         outbox.send(context, peer, Body::SnapshotChunk(SnapshotChunk::PREPARING));
     }
 
-    /// Handles the end of a write. If peers have waited for it, sends them its first part.
-    pub(super) fn maybe_send_complete(&mut self, context: &Context<'_>, outbox: &mut Outbox) {
-        let was_complete = mem::take(&mut self.receivers.is_writing);
-        if !was_complete {
-            return;
-        }
-
+    /// Sends the first part of a complete checkpoint to the peers that have waited for it. If its
+    /// write has failed, starts the pause before the next attempt instead.
+    pub(super) fn send_complete(&mut self, context: &Context<'_>, outbox: &mut Outbox) {
         let waiting = mem::take(&mut self.receivers.waiting);
         if self.newest().is_none_or(|newest| newest.is_local) {
             self.receivers.retry.start(context.now);
@@ -159,7 +153,7 @@ impl<D: Disk> Checkpoints<D> {
         if offset < file_bytes && self.may_queue_read(to, &chunk) {
             let bytes_max = self.setup.policy.part_bytes;
             let verifies = !is_spare;
-            self.jobs.push_back(CheckpointJob::Read { file, to, chunk, bytes_max, verifies });
+            self.jobs.push(CheckpointJob::Read { file, to, chunk, bytes_max, verifies });
         }
     }
 
@@ -167,7 +161,7 @@ impl<D: Disk> Checkpoints<D> {
     fn may_queue_read(&self, peer: NodeId, new: &SnapshotChunk) -> bool {
         let mut waiting = 0;
 
-        for job in &self.jobs {
+        for job in self.jobs.waiting() {
             let CheckpointJob::Read { to, chunk, .. } = job else { continue };
             if *to != peer {
                 continue;

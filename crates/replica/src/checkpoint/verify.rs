@@ -112,7 +112,7 @@ impl<D: Disk> Checkpoints<D> {
 
         // The result of this step sets the time of the next one.
         self.verification.due = Some(Instant::NEVER);
-        self.jobs.push_back(CheckpointJob::Verify {
+        self.jobs.push(CheckpointJob::Verify {
             disk: self.setup.disk.clone(),
             identity: self.setup.identity,
             file,

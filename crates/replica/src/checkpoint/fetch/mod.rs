@@ -33,6 +33,46 @@ pub(super) const SNAPSHOT_FILE: u32 = 0;
 /// time.
 pub(crate) const REQUESTS_MAX: u32 = 4;
 
+/// The state of this member as the receiver of a peer's snapshot.
+#[derive(Debug)]
+pub(super) enum Incoming<D: Disk> {
+    Idle,
+    Fetching(Box<Fetch<D>>),
+    /// A transfer has filled the disk, so the member must remove its own state (`give_way.rs`).
+    /// No fetch begins until then.
+    GivingWay {
+        /// The committed index that the peer's snapshot must reach.
+        committed: Index,
+    },
+}
+
+impl<D: Disk> Incoming<D> {
+    pub(super) fn is_giving_way(&self) -> bool {
+        matches!(self, Self::GivingWay { .. })
+    }
+
+    pub(super) fn fetch(&self) -> Option<&Fetch<D>> {
+        let Self::Fetching(fetch) = self else { return None };
+        Some(fetch)
+    }
+
+    fn fetch_mut(&mut self) -> Option<&mut Fetch<D>> {
+        let Self::Fetching(fetch) = self else { return None };
+        Some(fetch)
+    }
+
+    /// Ends the fetch and returns it. Without a fetch, the state does not change.
+    fn take_fetch(&mut self) -> Option<Box<Fetch<D>>> {
+        match mem::replace(self, Self::Idle) {
+            Self::Fetching(fetch) => Some(fetch),
+            other @ (Self::Idle | Self::GivingWay { .. }) => {
+                *self = other;
+                None
+            }
+        }
+    }
+}
+
 /// A snapshot that is being received.
 #[derive(Debug)]
 pub(crate) struct Fetch<D: Disk> {
@@ -196,7 +236,7 @@ impl<D: Disk> Fetch<D> {
 impl<D: Disk> Checkpoints<D> {
     /// Returns the time at which a response is overdue or the next fetch must start.
     pub(super) fn fetch_deadline(&self, lacks_state: bool) -> Option<Instant> {
-        if let Some(fetch) = &self.fetch {
+        if let Some(fetch) = self.incoming.fetch() {
             return fetch.deadline();
         }
 
@@ -215,14 +255,14 @@ impl<D: Disk> Checkpoints<D> {
         // Replace `index_min` even if the new value is lower. A former leader may have required an
         // index that no remaining member's snapshot reaches. If the snapshot being fetched is now
         // too old, `on_chunk` detects that with the next part.
-        if let Some(fetch) = &mut self.fetch {
+        if let Some(fetch) = self.incoming.fetch_mut() {
             fetch.index_min = index_min;
             fetch.repair = None;
             return;
         }
 
         // A transfer would reuse the files that are about to be removed.
-        if self.gives_way_to.is_some() {
+        if self.incoming.is_giving_way() {
             self.next_fetch.delay(context.now);
             return;
         }
@@ -236,7 +276,8 @@ impl<D: Disk> Checkpoints<D> {
             from = peer_after(context.raft, from);
         }
 
-        self.fetch = Some(Fetch::new(from, index_min, Retry::new(context.election_timeout)));
+        let fetch = Fetch::new(from, index_min, Retry::new(context.election_timeout));
+        self.incoming = Incoming::Fetching(Box::new(fetch));
         self.request_parts(context, outbox);
     }
 
@@ -252,7 +293,7 @@ impl<D: Disk> Checkpoints<D> {
         let index_min = file.last_included.index;
         let fetch = Fetch::new(from, index_min, Retry::new(context.election_timeout));
 
-        self.fetch = Some(Fetch { repair: Some(file), ..fetch });
+        self.incoming = Incoming::Fetching(Box::new(Fetch { repair: Some(file), ..fetch }));
         self.request_parts(context, outbox);
     }
 
@@ -271,12 +312,12 @@ impl<D: Disk> Checkpoints<D> {
             self.want_snapshot(context, from, machine.replacement_index_min, outbox);
         }
 
-        let Some(fetch) = &self.fetch else { return };
+        let Some(fetch) = self.incoming.fetch() else { return };
         let Some(deadline) = fetch.deadline() else { return };
         let needs_files = machine.needs_peer() || fetch.is_repair();
         if fetch.index_min <= raft.commit_index() && !needs_files {
             // The log has caught up without the snapshot.
-            self.fetch = None;
+            self.incoming = Incoming::Idle;
         } else if deadline <= context.now {
             self.on_overdue(context, outbox);
         }
@@ -284,7 +325,7 @@ impl<D: Disk> Checkpoints<D> {
 
     /// Handles a response timeout. The link may be slow or broken, or the sender may be restarting.
     fn on_overdue(&mut self, context: &Context<'_>, outbox: &mut Outbox) {
-        let Some(fetch) = &mut self.fetch else { return };
+        let Some(fetch) = self.incoming.fetch_mut() else { return };
         let was_answered = mem::take(&mut fetch.is_being_prepared);
         if was_answered {
             return self.request_parts(context, outbox);
@@ -305,7 +346,7 @@ impl<D: Disk> Checkpoints<D> {
 
     /// Requests a snapshot, or the next parts of the current one.
     fn request_parts(&mut self, context: &Context<'_>, outbox: &mut Outbox) {
-        let Some(fetch) = &mut self.fetch else { return };
+        let Some(fetch) = self.incoming.fetch_mut() else { return };
         let to = fetch.from;
         let accepts_damage = fetch.is_repair();
         let mut request = |last_included, delta, offset| {
@@ -336,7 +377,7 @@ impl<D: Disk> Checkpoints<D> {
     /// Switches to the leader, or to the next peer if the leader is unknown or was just tried.
     fn switch_sender(&mut self, context: &Context<'_>) {
         let Context { raft, machine, .. } = context;
-        let Some(fetch) = self.fetch.take() else { return };
+        let Some(fetch) = self.incoming.take_fetch() else { return };
 
         // A repair chooses its own peers.
         let awaits_repair = machine.failed_index.is_some() && !machine.lacks_state;
@@ -346,7 +387,8 @@ impl<D: Disk> Checkpoints<D> {
 
         let leader = raft.leader().filter(|leader| *leader != raft.id() && *leader != fetch.from);
         let other = leader.unwrap_or_else(|| peer_after(raft, fetch.from));
-        self.fetch = Some(Fetch::new(other, fetch.index_min, fetch.retry));
+        self.incoming =
+            Incoming::Fetching(Box::new(Fetch::new(other, fetch.index_min, fetch.retry)));
     }
 
     /// Handles a received part of a snapshot.
@@ -357,7 +399,9 @@ impl<D: Disk> Checkpoints<D> {
         chunk: SnapshotChunk,
         outbox: &mut Outbox,
     ) {
-        let Some(fetch) = self.fetch.as_mut().filter(|fetch| fetch.from == from) else { return };
+        let Some(fetch) = self.incoming.fetch_mut().filter(|fetch| fetch.from == from) else {
+            return;
+        };
 
         match &mut fetch.state {
             // No file can take the part. If it is needed, it is requested again after the job.
@@ -372,7 +416,7 @@ impl<D: Disk> Checkpoints<D> {
             }
             State::Requesting | State::Receiving(_) if chunk.is_damaged() => {
                 // Try another peer, and then this one again, which repairs its files meanwhile.
-                self.fetch = None;
+                self.incoming = Incoming::Idle;
                 self.next_fetch.avoid(Some(from));
                 self.next_fetch.delay(context.now);
                 outbox.notify(Notice::SenderDamaged { sender: from });
@@ -389,8 +433,9 @@ impl<D: Disk> Checkpoints<D> {
                     transfer.parts.on_part(context.now, chunk.offset, chunk.bytes, timeout);
                 if is_new {
                     fetch.timeouts = 0;
-                    let write = transfer.next_write();
-                    self.jobs.extend(write);
+                    if let Some(write) = transfer.next_write() {
+                        self.jobs.push(write);
+                    }
                     self.request_parts(context, outbox);
                 }
             }
@@ -400,7 +445,7 @@ impl<D: Disk> Checkpoints<D> {
 
     /// Handles a part of a snapshot that is not being received yet.
     fn on_offer(&mut self, now: Instant, chunk: &SnapshotChunk, outbox: &mut Outbox) {
-        let Some(fetch) = &self.fetch else { return };
+        let Some(fetch) = self.incoming.fetch() else { return };
 
         // This is a late response, because a transfer begins with the snapshot file.
         if chunk.delta != SNAPSHOT_FILE {
@@ -426,16 +471,16 @@ impl<D: Disk> Checkpoints<D> {
 
     /// Creates the file, or reopens a partial one.
     fn begin_file(&mut self, id: FileId, file_bytes: u64, part_bytes: usize) {
-        let Some(fetch) = &mut self.fetch else { return };
+        let Some(fetch) = self.incoming.fetch_mut() else { return };
         fetch.state = State::Busy;
         fetch.is_being_prepared = false;
         fetch.part_bytes = part_bytes as u64;
-        self.jobs.push_back(CheckpointJob::Begin { disk: self.setup.disk.clone(), id, file_bytes });
+        self.jobs.push(CheckpointJob::Begin { disk: self.setup.disk.clone(), id, file_bytes });
     }
 
     /// Abandons the current snapshot because it is no longer available or is too old.
     fn restart_transfer(&mut self, now: Instant, outbox: &mut Outbox) {
-        let Some(fetch) = &mut self.fetch else { return };
+        let Some(fetch) = self.incoming.fetch_mut() else { return };
         if let State::Receiving(transfer) = &fetch.state
             && 0 < transfer.parts.end()
         {
@@ -468,7 +513,7 @@ impl<D: Disk> Checkpoints<D> {
         }
 
         // The fetch may have been cancelled during the job.
-        let Some(fetch) = &mut self.fetch else { return };
+        let Some(fetch) = self.incoming.fetch_mut() else { return };
         let Some(transfer) = fetch.transfer_into(&file) else { return };
         fetch.state = State::Receiving(transfer);
 
@@ -484,7 +529,10 @@ impl<D: Disk> Checkpoints<D> {
         outbox: &mut Outbox,
     ) {
         // The transfer may have been abandoned during the write.
-        let Some(Fetch { state: State::Receiving(transfer), .. }) = &mut self.fetch else { return };
+        let Some(Fetch { state: State::Receiving(transfer), .. }) = self.incoming.fetch_mut()
+        else {
+            return;
+        };
         if transfer.id != file.id() {
             return;
         }
@@ -493,18 +541,19 @@ impl<D: Disk> Checkpoints<D> {
             self.finish_file(context, file);
         } else {
             transfer.file = Some(file);
-            let write = transfer.next_write();
-            self.jobs.extend(write);
+            if let Some(write) = transfer.next_write() {
+                self.jobs.push(write);
+            }
             self.request_parts(context, outbox);
         }
     }
 
     /// Queues the verification of a completely received file.
     fn finish_file(&mut self, context: &Context<'_>, file: SnapshotDownload<D>) {
-        let Some(fetch) = &mut self.fetch else { return };
+        let Some(fetch) = self.incoming.fetch_mut() else { return };
         fetch.state = State::Busy;
         if let Some(assembly) = fetch.assembly.take() {
-            self.jobs.push_back(CheckpointJob::FinishDelta { part: file, assembly });
+            self.jobs.push(CheckpointJob::FinishDelta { part: file, assembly });
             return;
         }
 
@@ -520,11 +569,14 @@ impl<D: Disk> Checkpoints<D> {
 
         let purpose = match fetch.repair {
             Some(damaged) => Purpose::Repair(damaged.after..damaged.through),
-            None => Purpose::Install { reuses: self.reuses, damaged: self.retained.all_damage() },
+            None => Purpose::Install {
+                reuses: self.can_reuse_deltas,
+                damaged: self.retained.all_damage(),
+            },
         };
         let disk = self.setup.disk.clone();
         let identity = self.setup.identity;
-        self.jobs.push_back(CheckpointJob::Finish { disk, purpose, part: file, identity });
+        self.jobs.push(CheckpointJob::Finish { disk, purpose, part: file, identity });
     }
 
     /// Handles the failure of any job of a transfer.
@@ -534,7 +586,7 @@ impl<D: Disk> Checkpoints<D> {
         error: SnapshotError,
         outbox: &mut Outbox,
     ) {
-        let fetch = self.fetch.take();
+        let fetch = self.incoming.take_fetch();
 
         // After a local I/O error, the same transfer resumes. Any other error is the sender's.
         if !matches!(error, SnapshotError::Io { .. }) {
@@ -579,7 +631,7 @@ impl<D: Disk> Checkpoints<D> {
 
     fn fetch_next_delta(&mut self, assembly: Box<Assembly<D>>) {
         let fits_after_removal = self.fits_after_removal(&assembly);
-        let Some(fetch) = &mut self.fetch else { return };
+        let Some(fetch) = self.incoming.fetch_mut() else { return };
         fetch.fits_after_removal = fits_after_removal;
 
         let (_, info) = assembly.missing().expect("a delta is missing");
@@ -588,14 +640,14 @@ impl<D: Disk> Checkpoints<D> {
     }
 
     fn end_fetch(&mut self) {
-        self.fetch = None;
+        self.incoming.take_fetch();
         self.next_fetch.partial = None;
     }
 
     /// Returns the received bytes of the current file.
     #[cfg(test)]
     pub(crate) fn received_bytes(&self) -> Option<u64> {
-        let State::Receiving(transfer) = &self.fetch.as_ref()?.state else { return None };
+        let State::Receiving(transfer) = &self.incoming.fetch()?.state else { return None };
         Some(transfer.parts.end())
     }
 }
