@@ -57,9 +57,9 @@ pub(crate) struct MachineStatus<'a> {
     pub(crate) replacement_index_min: Index,
     /// True once the state machine has returned a digest other than 0.
     pub(crate) has_digest: bool,
-    /// The result of [`crate::RawStateMachine::is_full`].
+    /// The last value of [`crate::ResourceStatus::is_full`].
     pub(crate) is_full: bool,
-    /// The result of [`crate::RawStateMachine::wants_checkpoint`].
+    /// The last value of [`crate::ResourceStatus::wants_checkpoint`].
     pub(crate) wants_checkpoint: bool,
 }
 

@@ -177,8 +177,8 @@ pub use replica::Replica;
 pub use replica::pull::{AppendJob, AppendRead, Pulled};
 pub use state_machine::{
     Base, Checkpoint, Command, DeltaReader, EncodeDelta, Failure, History, LocalCopies,
-    NewValueFile, NewValueFiles, OnDiskStatus, RawStateMachine, ReplyMode, ValueFile,
-    ValueFileBody, WriteSnapshot,
+    NewValueFile, NewValueFiles, OnDiskStatus, RawStateMachine, ReplyMode, ResourceStatus,
+    ValueFile, ValueFileBody, ValueStore, WriteSnapshot,
 };
 pub use upgrade::{Greeting, Upgrade, UpgradePolicy};
 pub use version::{Release, UnsupportedVersion, Version};

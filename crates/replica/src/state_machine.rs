@@ -18,6 +18,9 @@ pub type WriteSnapshot = Box<dyn FnOnce(&mut dyn Write) -> io::Result<()> + Send
 ///
 /// The same commands in the same order must produce the same state and replies on every member.
 /// [`Self::apply`] must not depend on clocks, randomness, hash map order or local settings.
+///
+/// A wrapper around another state machine must forward the methods that have defaults too. Put
+/// `#[deny(clippy::missing_trait_methods)]` on its `impl`, so that it cannot forget one.
 pub trait RawStateMachine {
     /// The result of a command, which is returned to the client that proposed it.
     type Reply;
@@ -111,10 +114,10 @@ pub trait RawStateMachine {
         0
     }
 
-    /// Returns whether the state is too large for this member. A full member is impaired, and a
-    /// full learner gets no vote. Each poll calls this method, so it must be fast.
-    fn is_full(&self) -> bool {
-        false
+    /// Returns the limits of memory and disk that the state has reached. Each poll calls this
+    /// method, so it must be fast.
+    fn resource_status(&self) -> ResourceStatus {
+        ResourceStatus::default()
     }
 
     /// Returns whether `command` is certain to be applied in microseconds, without blocking.
@@ -133,15 +136,6 @@ pub trait RawStateMachine {
         false
     }
 
-    /// Returns whether the memory that a checkpoint or [deferred work](Self::maintain) will free
-    /// has reached its limit. While such work runs, the member then applies nothing.
-    ///
-    /// This also delays its reads, so it is the last resort. Delay the proposals that cause the
-    /// backlog well before that.
-    fn retains_too_much(&self) -> bool {
-        false
-    }
-
     /// Captures the state for an incremental checkpoint. `stored` has the revision at which each
     /// durable chain of deltas ends. For a chain without deltas, it has 0 or no element.
     ///
@@ -152,34 +146,9 @@ pub trait RawStateMachine {
         Checkpoint { head: self.snapshot(), chains: Vec::new(), values: None }
     }
 
-    /// Returns whether the next checkpoint must not wait, because only it frees memory.
-    fn wants_checkpoint(&self) -> bool {
-        false
-    }
-
-    /// Receives the value files of the newest checkpoint, before the next one is captured. Their
-    /// values may now leave the memory. This method may block on the disk.
-    ///
-    /// `spares` are a peer's files for the revisions of a damaged one. The next checkpoint should
-    /// replace that file with their help, but must verify each value.
-    fn adopt(&mut self, _files: Vec<ValueFile>, _spares: Vec<ValueFile>) {}
-
-    /// Receives whether the member has no peer, before each job. It then stops after a
-    /// [failure](Self::failure), so a command should do without a lost value if it can. The effect
-    /// of that command and the digest must be the same as with the value.
-    fn set_sole_member(&mut self, _is_sole_member: bool) {}
-
-    /// Searches the member's other data for the values of damaged files, so that reads and the next
-    /// checkpoint can use them. This follows new damage, and may block on the disk.
-    fn search_copies(&mut self, _copies: LocalCopies<'_>) {}
-
-    /// Reads the values that the next command will need from value files, and changes nothing. The
-    /// replica calls this for a command that is not [short](Self::is_short).
-    ///
-    /// # Errors
-    /// Fails if a value file is damaged, and marks it. The command then waits for the repair.
-    fn load_values(&self, _command: &Bytes) -> io::Result<()> {
-        Ok(())
+    /// Returns the part of the state machine that manages value files, or `None` if it uses none.
+    fn values(&mut self) -> Option<&mut dyn ValueStore> {
+        None
     }
 
     /// Returns the failure if a command could not be applied, because a value file is damaged. The
@@ -213,6 +182,48 @@ pub trait RawStateMachine {
     }
 }
 
+/// A state that keeps large values in value files instead of in memory (docs/internals/values.md).
+pub trait ValueStore {
+    /// Receives the value files of the newest checkpoint, before the next one is captured. Their
+    /// values may now leave the memory. This method may block on the disk.
+    ///
+    /// `spares` are a peer's files for the revisions of a damaged one. The next checkpoint should
+    /// replace that file with their help, but must verify each value.
+    fn adopt(&mut self, files: Vec<ValueFile>, spares: Vec<ValueFile>);
+
+    /// Receives, before each job, whether the member has no peer. Such a member stops after a
+    /// [failure](RawStateMachine::failure), so a command should do without a lost value if it can.
+    /// The effect of that command and the digest must be the same as with the value.
+    fn set_sole_member(&mut self, is_sole_member: bool);
+
+    /// Searches the member's other data for the values of damaged files, so that reads and the next
+    /// checkpoint can use them. This follows new damage, and may block on the disk.
+    fn search_copies(&mut self, copies: LocalCopies<'_>);
+
+    /// Reads the values that the next command will need from value files, and changes no state. The
+    /// replica calls this for a command that is not [short](RawStateMachine::is_short).
+    ///
+    /// # Errors
+    /// Fails if a value file is damaged, and marks it. The command then waits for the repair.
+    fn load_values(&mut self, command: &Bytes) -> io::Result<()>;
+}
+
+/// The limits of memory and disk that a state has reached. By default, it has reached none.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ResourceStatus {
+    /// True if the state is too large for this member. A full member is impaired, and a full
+    /// learner is not promoted.
+    pub is_full: bool,
+    /// True if the memory that a checkpoint or [deferred work](RawStateMachine::maintain) will free
+    /// has reached its limit. While such work runs, the member then applies nothing.
+    ///
+    /// This also delays its reads, so it is the last resort. Delay the proposals that cause the
+    /// backlog well before that.
+    pub retains_too_much: bool,
+    /// True if the next checkpoint must begin at once, because nothing else frees memory.
+    pub wants_checkpoint: bool,
+}
+
 /// The digest of a state machine that has none. In a message, it asks the leader for a check.
 pub(crate) const NO_DIGEST: u64 = 0;
 
@@ -244,7 +255,7 @@ pub struct Checkpoint {
     /// The parts of the state that are stored in deltas, by the number of their chain. A part that
     /// does not exist at this entry is `None`, or lies beyond the end. At most 255 are allowed.
     pub chains: Vec<Option<History>>,
-    /// The changes to the value files that the state machine has [adopted](RawStateMachine::adopt),
+    /// The changes to the value files that the state machine has [adopted](ValueStore::adopt),
     /// or `None` if it uses none. If a file only replaces others and fails, those remain.
     pub values: Option<NewValueFiles>,
 }

@@ -13,8 +13,8 @@ use quorate_queue::{Proposal, Topics};
 use quorate_raft::Term;
 use quorate_replica::sessions::{Limits, SavedReply, SessionTable};
 use quorate_replica::{
-    Checkpoint, Command, DeltaReader, Failure, LocalCopies, RawStateMachine, ReplyMode, ValueFile,
-    Version, WriteSnapshot,
+    Checkpoint, Command, DeltaReader, Failure, LocalCopies, RawStateMachine, ReplyMode,
+    ResourceStatus, ValueFile, ValueStore, Version, WriteSnapshot,
 };
 use quorate_store::{IncompleteReply, SearchScope, Store, WorkLimit};
 
@@ -724,41 +724,17 @@ impl RawStateMachine for ServerState {
         self.snapshot_after(0)
     }
 
-    fn retains_too_much(&self) -> bool {
-        is_backlog_full(self.store().flush_backlog())
+    /// Never reports a full state, because only the running member knows its capacity.
+    fn resource_status(&self) -> ResourceStatus {
+        ResourceStatus {
+            is_full: false,
+            retains_too_much: is_backlog_full(self.store().flush_backlog()),
+            wants_checkpoint: self.store().wants_flush(),
+        }
     }
 
-    fn wants_checkpoint(&self) -> bool {
-        self.store().wants_flush()
-    }
-
-    fn adopt(&mut self, files: Vec<ValueFile>, spares: Vec<ValueFile>) {
-        // The replica has either written these files for this store, or restored it from them.
-        self.data.store.adopt(files, spares).expect("the files of a checkpoint have no gap");
-    }
-
-    fn set_sole_member(&mut self, is_sole_member: bool) {
-        self.data.store.set_sole_member(is_sole_member);
-    }
-
-    fn search_copies(&mut self, copies: LocalCopies<'_>) {
-        // After a failure, the values stay lost, which the next checkpoint reports.
-        self.recover_in(SearchScope::DamagedFiles, copies.files, copies.commands).ok();
-    }
-
-    fn load_values(&self, command: &Bytes) -> io::Result<()> {
-        // Apply handles an entry that cannot be decoded.
-        let Ok(entry) = Entry::decode(command) else { return Ok(()) };
-        let reader = self.store().reader();
-        let Some(write) = entry.write().filter(|write| reader.may_read_files(*write)) else {
-            return Ok(());
-        };
-
-        // Only a session makes the reply a part of the state. Without peers, its size is enough.
-        let needs_reply = entry.session.is_some() && !self.store().is_sole_member();
-        let reply_mode = if needs_reply { ReplyMode::Reply } else { ReplyMode::NoReply };
-        let loaded = reader.prefetch(write, reply_mode, entry.work_limit());
-        loaded.map_err(|_| io::Error::other(NEEDS_LOST_VALUE))
+    fn values(&mut self) -> Option<&mut dyn ValueStore> {
+        Some(self)
     }
 
     fn failure(&self) -> Option<Failure> {
@@ -815,5 +791,36 @@ impl RawStateMachine for ServerState {
             ^ self.alarms().digest()
             ^ self.auth().view().state_hash();
         self.sessions.digest(without_sessions)
+    }
+}
+
+impl ValueStore for ServerState {
+    fn adopt(&mut self, files: Vec<ValueFile>, spares: Vec<ValueFile>) {
+        // The replica has either written these files for this store, or restored it from them.
+        self.data.store.adopt(files, spares).expect("the files of a checkpoint have no gap");
+    }
+
+    fn set_sole_member(&mut self, is_sole_member: bool) {
+        self.data.store.set_sole_member(is_sole_member);
+    }
+
+    fn search_copies(&mut self, copies: LocalCopies<'_>) {
+        // After a failure, the values stay lost, which the next checkpoint reports.
+        self.recover_in(SearchScope::DamagedFiles, copies.files, copies.commands).ok();
+    }
+
+    fn load_values(&mut self, command: &Bytes) -> io::Result<()> {
+        // Apply handles an entry that cannot be decoded.
+        let Ok(entry) = Entry::decode(command) else { return Ok(()) };
+        let reader = self.store().reader();
+        let Some(write) = entry.write().filter(|write| reader.may_read_files(*write)) else {
+            return Ok(());
+        };
+
+        // Only a session makes the reply a part of the state. Without peers, its size is enough.
+        let needs_reply = entry.session.is_some() && !self.store().is_sole_member();
+        let reply_mode = if needs_reply { ReplyMode::Reply } else { ReplyMode::NoReply };
+        let loaded = reader.prefetch(write, reply_mode, entry.work_limit());
+        loaded.map_err(|_| io::Error::other(NEEDS_LOST_VALUE))
     }
 }

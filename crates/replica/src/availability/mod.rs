@@ -111,7 +111,7 @@ impl Availability {
 pub enum Impairment {
     /// The log has no space for new entries.
     DiskFull,
-    /// The state is [too large](crate::RawStateMachine::is_full) for this member.
+    /// The state is [too large](crate::ResourceStatus::is_full) for this member.
     LacksSpace,
     /// A write to the log has been waiting for a long time.
     DiskSlow,

@@ -187,12 +187,16 @@ impl<M: RawStateMachine> Worker<M> {
             Task::Capture(capture) => Outcome::Captured(self.capture(&capture)),
             Task::Lend => self.apply_no_entries(),
             Task::Adopt(Adoption { files, spares }) => {
-                self.machine.adopt(files, spares);
+                if let Some(values) = self.machine.values() {
+                    values.adopt(files, spares);
+                }
                 self.apply_no_entries()
             }
             Task::SearchCopies { files, log } => {
-                let commands = &mut log.into_iter().flat_map(read_commands);
-                self.machine.search_copies(LocalCopies { files, commands });
+                if let Some(values) = self.machine.values() {
+                    let commands = &mut log.into_iter().flat_map(read_commands);
+                    values.search_copies(LocalCopies { files, commands });
+                }
                 self.apply_no_entries()
             }
             Task::Discard => {
@@ -274,7 +278,9 @@ pub(crate) fn apply_blocks<M: RawStateMachine>(
             EntryKind::Command if loads_values && !machine.is_short(&entry.body) => {
                 // The earlier commands may change which values this one needs.
                 batch.flush(machine);
-                if let Err(error) = machine.load_values(&entry.body) {
+                if let Some(values) = machine.values()
+                    && let Err(error) = values.load_values(&entry.body)
+                {
                     let blocks = before(&blocks, entry.id.index);
                     let blocked = Some(Failure { index: entry.id.index, cause: error.to_string() });
                     return Applied { blocks, replies: batch.replies, digests, blocked };

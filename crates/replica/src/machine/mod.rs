@@ -19,7 +19,7 @@ use crate::membership::Members;
 use crate::notice::Notice;
 use crate::proposals::dedup::AppliedProposals;
 use crate::proposals::own::Awaited;
-use crate::state_machine::{OnDiskStatus, RawStateMachine};
+use crate::state_machine::{OnDiskStatus, RawStateMachine, ResourceStatus};
 
 /// The state machine, with the replicated state that the replica keeps beside it.
 #[derive(Debug)]
@@ -90,9 +90,7 @@ enum Condition {
 struct Report {
     has_digest: bool,
     needs_maintenance: bool,
-    retains_too_much: bool,
-    wants_checkpoint: bool,
-    is_full: bool,
+    resources: ResourceStatus,
 }
 
 impl<M: RawStateMachine> Machine<M> {
@@ -165,8 +163,8 @@ impl<M: RawStateMachine> Machine<M> {
             failed_index: (applied < self.failed_index).then_some(self.failed_index),
             replacement_index_min: applied.max(base).max(self.failed_index),
             has_digest: self.report.has_digest,
-            is_full: self.report.is_full,
-            wants_checkpoint: self.report.wants_checkpoint,
+            is_full: self.report.resources.is_full,
+            wants_checkpoint: self.report.resources.wants_checkpoint,
         }
     }
 
@@ -206,13 +204,13 @@ impl<M: RawStateMachine> Machine<M> {
 
         // Without such work, waiting would free nothing, and so would never end.
         let frees_memory = is_writing_checkpoint || self.report.needs_maintenance;
-        awaits_values || (frees_memory && self.report.retains_too_much)
+        awaits_values || (frees_memory && self.report.resources.retains_too_much)
     }
 
     /// Asks an idle state machine whether it is full, which also changes without any entry.
     pub(crate) fn poll_fullness(&mut self) {
         if let Some(machine) = self.get() {
-            self.report.is_full = machine.is_full();
+            self.report.resources.is_full = machine.resource_status().is_full;
         }
     }
 
@@ -249,8 +247,9 @@ impl<M: RawStateMachine> Machine<M> {
     /// Informs the idle state machine whether the member has no peer.
     pub(crate) fn set_sole_member(&mut self, is_sole_member: bool) {
         if let State::Idle(machine, Condition::Ready | Condition::AwaitingValues) = &mut self.state
+            && let Some(values) = machine.values()
         {
-            machine.set_sole_member(is_sole_member);
+            values.set_sole_member(is_sole_member);
         }
     }
 
@@ -305,9 +304,7 @@ impl<M: RawStateMachine> Machine<M> {
             return outcome;
         }
 
-        self.report.retains_too_much = machine.retains_too_much();
-        self.report.wants_checkpoint = machine.wants_checkpoint();
-        self.report.is_full = machine.is_full();
+        self.report.resources = machine.resource_status();
         self.on_disk = machine.on_disk();
 
         self.state = if matches!(outcome, Outcome::Restored(Ok(()))) {

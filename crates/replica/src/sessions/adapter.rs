@@ -9,7 +9,7 @@ use super::envelope::{self, Envelope, RequestHeader};
 use super::{Limits, SavedReply, SessionError, SessionTable};
 use crate::state_machine::{
     Checkpoint, Command, DeltaReader, Failure, LocalCopies, OnDiskStatus, RawStateMachine,
-    ReplyMode, ValueFile, WriteSnapshot,
+    ReplyMode, ResourceStatus, ValueFile, ValueStore, WriteSnapshot,
 };
 use crate::version::Version;
 
@@ -152,6 +152,7 @@ impl<R: SavedReply> SavedReply for Attempt<R> {
     }
 }
 
+#[deny(clippy::missing_trait_methods, reason = "a default would hide the inner method")]
 impl<M: RawStateMachine<Reply: SavedReply>> RawStateMachine for Sessions<M> {
     type Reply = Result<M::Reply, SessionError>;
 
@@ -202,10 +203,6 @@ impl<M: RawStateMachine<Reply: SavedReply>> RawStateMachine for Sessions<M> {
         }
     }
 
-    fn load_values(&self, command: &Bytes) -> io::Result<()> {
-        inner_command(command).map_or(Ok(()), |inner| self.machine.load_values(&inner))
-    }
-
     fn version(&self) -> u32 {
         self.machine.version()
     }
@@ -230,10 +227,6 @@ impl<M: RawStateMachine<Reply: SavedReply>> RawStateMachine for Sessions<M> {
         self.machine.maintain()
     }
 
-    fn retains_too_much(&self) -> bool {
-        self.machine.retains_too_much()
-    }
-
     fn snapshot(&self) -> WriteSnapshot {
         self.table.followed_by(self.machine.snapshot())
     }
@@ -243,21 +236,17 @@ impl<M: RawStateMachine<Reply: SavedReply>> RawStateMachine for Sessions<M> {
         Checkpoint { head: self.table.followed_by(checkpoint.head), ..checkpoint }
     }
 
-    fn wants_checkpoint(&self) -> bool {
-        self.machine.wants_checkpoint()
+    fn fork_command(&self) -> Option<Bytes> {
+        self.machine.fork_command().map(super::plain)
     }
 
-    fn adopt(&mut self, files: Vec<ValueFile>, spares: Vec<ValueFile>) {
-        self.machine.adopt(files, spares);
+    fn resource_status(&self) -> ResourceStatus {
+        self.machine.resource_status()
     }
 
-    fn set_sole_member(&mut self, is_sole_member: bool) {
-        self.machine.set_sole_member(is_sole_member);
-    }
-
-    fn search_copies(&mut self, copies: LocalCopies<'_>) {
-        let commands = &mut copies.commands.filter_map(|command| inner_command(&command));
-        self.machine.search_copies(LocalCopies { files: copies.files, commands });
+    fn values(&mut self) -> Option<&mut dyn ValueStore> {
+        let has_values = self.machine.values().is_some();
+        if has_values { Some(self) } else { None }
     }
 
     fn failure(&self) -> Option<Failure> {
@@ -293,8 +282,29 @@ impl<M: RawStateMachine<Reply: SavedReply>> RawStateMachine for Sessions<M> {
     fn digest(&self) -> u64 {
         self.machine.digest()
     }
+}
 
-    fn is_full(&self) -> bool {
-        self.machine.is_full()
+/// The inner state machine receives each command without its envelope, as it does in `apply`.
+impl<M: RawStateMachine> ValueStore for Sessions<M> {
+    fn adopt(&mut self, files: Vec<ValueFile>, spares: Vec<ValueFile>) {
+        let Some(values) = self.machine.values() else { return };
+        values.adopt(files, spares);
+    }
+
+    fn set_sole_member(&mut self, is_sole_member: bool) {
+        let Some(values) = self.machine.values() else { return };
+        values.set_sole_member(is_sole_member);
+    }
+
+    fn search_copies(&mut self, copies: LocalCopies<'_>) {
+        let Some(values) = self.machine.values() else { return };
+        let commands = &mut copies.commands.filter_map(|command| inner_command(&command));
+        values.search_copies(LocalCopies { files: copies.files, commands });
+    }
+
+    fn load_values(&mut self, command: &Bytes) -> io::Result<()> {
+        let Some(values) = self.machine.values() else { return Ok(()) };
+        let Some(inner) = inner_command(command) else { return Ok(()) };
+        values.load_values(&inner)
     }
 }

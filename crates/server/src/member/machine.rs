@@ -7,9 +7,10 @@ use std::thread;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use bytes::Bytes;
+use quorate_raft::Index;
 use quorate_replica::{
-    Checkpoint, Command, DeltaReader, Failure, LocalCopies, RawStateMachine, ValueFile, Version,
-    WriteSnapshot,
+    Checkpoint, Command, DeltaReader, Failure, OnDiskStatus, RawStateMachine, ResourceStatus,
+    ValueFile, ValueStore, Version, WriteSnapshot,
 };
 use quorate_state::{Backups, Changes, Entry, Principal, Reply, ServerState, forced_bump_at};
 use tokio::sync::{Notify, watch};
@@ -77,6 +78,7 @@ impl MeasuredState {
     }
 }
 
+#[deny(clippy::missing_trait_methods, reason = "a default would hide the inner method")]
 impl RawStateMachine for MeasuredState {
     type Reply = Reply;
 
@@ -88,9 +90,25 @@ impl RawStateMachine for MeasuredState {
         self.signal_changes();
     }
 
+    fn version(&self) -> u32 {
+        self.state.version()
+    }
+
     fn set_version(&mut self, version: Version) {
         self.state.set_version(version);
         self.quota.record(&self.state);
+    }
+
+    fn open(&mut self) -> io::Result<()> {
+        self.state.open()
+    }
+
+    fn on_disk(&self) -> Option<OnDiskStatus> {
+        self.state.on_disk()
+    }
+
+    fn commit(&mut self, first_checkpoint: Index) {
+        self.state.commit(first_checkpoint);
     }
 
     fn fork_command(&self) -> Option<Bytes> {
@@ -131,28 +149,17 @@ impl RawStateMachine for MeasuredState {
         has_more
     }
 
-    fn retains_too_much(&self) -> bool {
-        self.state.retains_too_much() || self.quota.is_memory_full()
+    fn resource_status(&self) -> ResourceStatus {
+        let of_state = self.state.resource_status();
+        ResourceStatus {
+            is_full: self.quota.lacking_resource().is_some(),
+            retains_too_much: of_state.retains_too_much || self.quota.is_memory_full(),
+            ..of_state
+        }
     }
 
-    fn wants_checkpoint(&self) -> bool {
-        self.state.wants_checkpoint()
-    }
-
-    fn adopt(&mut self, files: Vec<ValueFile>, spares: Vec<ValueFile>) {
-        self.state.adopt(files, spares);
-    }
-
-    fn set_sole_member(&mut self, is_sole_member: bool) {
-        self.state.set_sole_member(is_sole_member);
-    }
-
-    fn search_copies(&mut self, copies: LocalCopies<'_>) {
-        self.state.search_copies(copies);
-    }
-
-    fn load_values(&self, command: &Bytes) -> io::Result<()> {
-        self.state.load_values(command)
+    fn values(&mut self) -> Option<&mut dyn ValueStore> {
+        self.state.values()
     }
 
     fn failure(&self) -> Option<Failure> {
@@ -207,9 +214,5 @@ impl RawStateMachine for MeasuredState {
 
     fn digest(&self) -> u64 {
         self.state.digest()
-    }
-
-    fn is_full(&self) -> bool {
-        self.quota.lacking_resource().is_some()
     }
 }

@@ -5,7 +5,7 @@ use std::{io, iter};
 use bytes::Bytes;
 use quorate_proto::etcdserverpb::{DeleteRangeRequest, PutRequest};
 use quorate_replica::sessions::{ClientId, RequestHeader};
-use quorate_replica::{NewValueFile, RawStateMachine};
+use quorate_replica::{NewValueFile, RawStateMachine, ValueStore};
 use quorate_state::{Error, Principal, ServerState};
 
 use crate::fixture::{apply, entry, keyed, plain, put};

@@ -12,7 +12,7 @@ use quorate_proto::etcdserverpb::{
 };
 use quorate_queue::Topics;
 use quorate_replica::sessions::{ClientId, RequestHeader};
-use quorate_replica::{RawStateMachine, ReplyMode};
+use quorate_replica::{RawStateMachine, ReplyMode, ValueStore};
 use quorate_state::{Attributes, Entry, Error, ServerState};
 use quorate_store::Error::{TooCostly, Underestimated};
 use quorate_store::{MemorySpool, Store, ValueLimits};
@@ -107,7 +107,7 @@ fn the_cost_of_each_entry_includes_the_stored_values_of_its_reply() {
 
 #[test]
 fn the_reservation_of_an_entry_also_limits_the_loading_of_its_values() {
-    let state = with_stored_value();
+    let mut state = with_stored_value();
     let entry = Entry::decode(&keyed(1, txn([get()]))).unwrap();
 
     for (steps, file_reads) in [(1, 0), (1_000, 1)] {

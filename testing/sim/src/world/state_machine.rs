@@ -18,7 +18,7 @@ use quorate_raft::Index;
 use quorate_replica::sessions::{Limits, RequestHeader, SessionError, Sessions, plain};
 use quorate_replica::{
     Checkpoint, Command, DeltaReader, Failure, LocalCopies, OnDiskStatus, RawStateMachine, Release,
-    ReplyMode, ValueFile, Version, WriteSnapshot,
+    ReplyMode, ResourceStatus, ValueFile, ValueStore, Version, WriteSnapshot,
 };
 
 use crate::checkers::{AppliedLog, ApplyReport, ensure};
@@ -167,6 +167,7 @@ pub(crate) fn split_command(bytes: &Bytes) -> (Bytes, u64) {
     (bytes.slice(..end), u64::from_le_bytes(number.unwrap_or_default()))
 }
 
+#[deny(clippy::missing_trait_methods, reason = "a default would hide the inner method")]
 impl<M: Tested> RawStateMachine for Machine<M> {
     type Reply = CommandResponse;
 
@@ -275,28 +276,16 @@ impl<M: Tested> RawStateMachine for Machine<M> {
         Ok(())
     }
 
-    fn retains_too_much(&self) -> bool {
-        self.sessions.retains_too_much()
+    fn fork_command(&self) -> Option<Bytes> {
+        self.sessions.fork_command()
     }
 
-    fn wants_checkpoint(&self) -> bool {
-        self.sessions.wants_checkpoint()
+    fn resource_status(&self) -> ResourceStatus {
+        self.sessions.resource_status()
     }
 
-    fn adopt(&mut self, files: Vec<ValueFile>, spares: Vec<ValueFile>) {
-        self.sessions.adopt(files, spares);
-    }
-
-    fn set_sole_member(&mut self, is_sole_member: bool) {
-        self.sessions.set_sole_member(is_sole_member);
-    }
-
-    fn search_copies(&mut self, copies: LocalCopies<'_>) {
-        self.sessions.search_copies(copies);
-    }
-
-    fn load_values(&self, command: &Bytes) -> io::Result<()> {
-        self.sessions.load_values(command)
+    fn values(&mut self) -> Option<&mut dyn ValueStore> {
+        self.sessions.values()
     }
 
     fn failure(&self) -> Option<Failure> {
@@ -347,6 +336,7 @@ impl<M: Tested> Inner<M> {
     }
 }
 
+#[deny(clippy::missing_trait_methods, reason = "a default would hide the inner method")]
 impl<M: Tested> RawStateMachine for Inner<M> {
     type Reply = Token;
 
@@ -434,29 +424,22 @@ impl<M: Tested> RawStateMachine for Inner<M> {
         Ok(())
     }
 
-    fn retains_too_much(&self) -> bool {
-        self.machine.retains_too_much()
+    /// Drops the workload's command, because the checkers know only the operations of clients.
+    fn fork_command(&self) -> Option<Bytes> {
+        None
     }
 
-    fn wants_checkpoint(&self) -> bool {
-        self.machine.wants_checkpoint()
+    fn is_short(&self, command: &Bytes) -> bool {
+        self.machine.is_short(&split_command(command).0)
     }
 
-    fn adopt(&mut self, files: Vec<ValueFile>, spares: Vec<ValueFile>) {
-        self.machine.adopt(files, spares);
+    fn resource_status(&self) -> ResourceStatus {
+        self.machine.resource_status()
     }
 
-    fn set_sole_member(&mut self, is_sole_member: bool) {
-        self.machine.set_sole_member(is_sole_member);
-    }
-
-    fn search_copies(&mut self, copies: LocalCopies<'_>) {
-        let commands = &mut copies.commands.map(|command| split_command(&command).0);
-        self.machine.search_copies(LocalCopies { files: copies.files, commands });
-    }
-
-    fn load_values(&self, command: &Bytes) -> io::Result<()> {
-        self.machine.load_values(&split_command(command).0)
+    fn values(&mut self) -> Option<&mut dyn ValueStore> {
+        let has_values = self.machine.values().is_some();
+        if has_values { Some(self) } else { None }
     }
 
     fn failure(&self) -> Option<Failure> {
@@ -469,5 +452,28 @@ impl<M: Tested> RawStateMachine for Inner<M> {
 
     fn digest(&self) -> u64 {
         self.machine.digest()
+    }
+}
+
+impl<M: Tested> ValueStore for Inner<M> {
+    fn adopt(&mut self, files: Vec<ValueFile>, spares: Vec<ValueFile>) {
+        let Some(values) = self.machine.values() else { return };
+        values.adopt(files, spares);
+    }
+
+    fn set_sole_member(&mut self, is_sole_member: bool) {
+        let Some(values) = self.machine.values() else { return };
+        values.set_sole_member(is_sole_member);
+    }
+
+    fn search_copies(&mut self, copies: LocalCopies<'_>) {
+        let Some(values) = self.machine.values() else { return };
+        let commands = &mut copies.commands.map(|command| split_command(&command).0);
+        values.search_copies(LocalCopies { files: copies.files, commands });
+    }
+
+    fn load_values(&mut self, command: &Bytes) -> io::Result<()> {
+        let Some(values) = self.machine.values() else { return Ok(()) };
+        values.load_values(&split_command(command).0)
     }
 }

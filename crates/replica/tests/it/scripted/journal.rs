@@ -6,7 +6,7 @@ use std::io::{self, Cursor, Read};
 use bytes::Bytes;
 use quorate_replica::{
     Checkpoint, Command, DeltaReader, Failure, History, LocalCopies, NewValueFile, NewValueFiles,
-    OnDiskStatus, RawStateMachine, ReplyMode, ValueFile, WriteSnapshot,
+    OnDiskStatus, RawStateMachine, ReplyMode, ResourceStatus, ValueFile, ValueStore, WriteSnapshot,
 };
 
 /// A list of commands. Its revision, its digest and its reply are the number of applied commands.
@@ -219,16 +219,8 @@ impl RawStateMachine for Journal {
         self.revision
     }
 
-    fn is_full(&self) -> bool {
-        self.is_full
-    }
-
     fn is_short(&self, command: &Bytes) -> bool {
         command != "long" && command != "read"
-    }
-
-    fn retains_too_much(&self) -> bool {
-        self.commands.values().any(|body| body == b"retain")
     }
 
     fn maintain(&mut self) -> bool {
@@ -244,19 +236,13 @@ impl RawStateMachine for Journal {
         Checkpoint { head, chains: vec![Some(self.history()), second], values: self.new_values() }
     }
 
-    fn adopt(&mut self, files: Vec<ValueFile>, _spares: Vec<ValueFile>) {
-        self.values.files = files;
+    fn resource_status(&self) -> ResourceStatus {
+        let retains_too_much = self.commands.values().any(|body| body == b"retain");
+        ResourceStatus { is_full: self.is_full, retains_too_much, wants_checkpoint: false }
     }
 
-    fn search_copies(&mut self, copies: LocalCopies<'_>) {
-        self.values.copies = copies.files;
-    }
-
-    fn load_values(&self, command: &Bytes) -> io::Result<()> {
-        if command == "read" && self.values.files.iter().any(|file| self.values.is_lost(file)) {
-            return Err(io::Error::other("a value is lost"));
-        }
-        Ok(())
+    fn values(&mut self) -> Option<&mut dyn ValueStore> {
+        Some(self)
     }
 
     fn failure(&self) -> Option<Failure> {
@@ -284,6 +270,25 @@ impl RawStateMachine for Journal {
         self.values.files = values;
         Ok(())
     }
+}
+
+impl ValueStore for Journal {
+    fn adopt(&mut self, files: Vec<ValueFile>, _spares: Vec<ValueFile>) {
+        self.values.files = files;
+    }
+
+    fn search_copies(&mut self, copies: LocalCopies<'_>) {
+        self.values.copies = copies.files;
+    }
+
+    fn load_values(&mut self, command: &Bytes) -> io::Result<()> {
+        if command == "read" && self.values.files.iter().any(|file| self.values.is_lost(file)) {
+            return Err(io::Error::other("a value is lost"));
+        }
+        Ok(())
+    }
+
+    fn set_sole_member(&mut self, _is_sole_member: bool) {}
 }
 
 fn concatenate(deltas: Vec<DeltaReader>) -> DeltaReader {

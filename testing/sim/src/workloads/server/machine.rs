@@ -9,10 +9,11 @@ use std::sync::atomic::Ordering::Relaxed;
 use bytes::Bytes;
 use quorate_auth::Auth;
 use quorate_queue::Topics;
+use quorate_raft::Index;
 use quorate_replica::sessions::SavedReply;
 use quorate_replica::{
-    Checkpoint, Command, DeltaReader, Failure, LocalCopies, RawStateMachine, ValueFile, Version,
-    WriteSnapshot,
+    Checkpoint, Command, DeltaReader, Failure, LocalCopies, OnDiskStatus, RawStateMachine,
+    ResourceStatus, ValueFile, ValueStore, Version, WriteSnapshot,
 };
 use quorate_state::{Attributes, Error, Reply, Saved, ServerState};
 use quorate_store::{Status, Store, ValueFiles};
@@ -111,6 +112,7 @@ fn copy_of(store: &Store) -> io::Result<Store> {
     Ok(copy)
 }
 
+#[deny(clippy::missing_trait_methods, reason = "a default would hide the inner method")]
 impl RawStateMachine for CheckedState {
     type Reply = Reply;
 
@@ -141,37 +143,36 @@ impl RawStateMachine for CheckedState {
         self.state.set_version(version);
     }
 
+    fn open(&mut self) -> io::Result<()> {
+        self.state.open()
+    }
+
+    fn on_disk(&self) -> Option<OnDiskStatus> {
+        self.state.on_disk()
+    }
+
+    fn commit(&mut self, first_checkpoint: Index) {
+        self.state.commit(first_checkpoint);
+    }
+
+    fn fork_command(&self) -> Option<Bytes> {
+        self.state.fork_command()
+    }
+
+    fn is_short(&self, command: &Bytes) -> bool {
+        self.state.is_short(command)
+    }
+
     fn maintain(&mut self) -> bool {
         self.state.maintain()
     }
 
-    fn retains_too_much(&self) -> bool {
-        self.state.retains_too_much()
+    fn resource_status(&self) -> ResourceStatus {
+        self.state.resource_status()
     }
 
-    fn wants_checkpoint(&self) -> bool {
-        self.state.wants_checkpoint()
-    }
-
-    fn adopt(&mut self, files: Vec<ValueFile>, spares: Vec<ValueFile>) {
-        self.state.adopt(files, spares);
-    }
-
-    fn set_sole_member(&mut self, is_sole_member: bool) {
-        self.state.set_sole_member(is_sole_member);
-    }
-
-    fn search_copies(&mut self, copies: LocalCopies<'_>) {
-        self.state.search_copies(copies);
-    }
-
-    fn load_values(&self, command: &Bytes) -> io::Result<()> {
-        // A file may also fail after this step, in the middle of the entry. No simulated fault
-        // falls between the two, so half of the commands skip the step.
-        if command.len().is_multiple_of(2) {
-            return Ok(());
-        }
-        self.state.load_values(command)
+    fn values(&mut self) -> Option<&mut dyn ValueStore> {
+        Some(self)
     }
 
     fn failure(&self) -> Option<Failure> {
@@ -245,6 +246,29 @@ impl RawStateMachine for CheckedState {
 
     fn digest(&self) -> u64 {
         self.state.digest()
+    }
+}
+
+impl ValueStore for CheckedState {
+    fn adopt(&mut self, files: Vec<ValueFile>, spares: Vec<ValueFile>) {
+        self.state.adopt(files, spares);
+    }
+
+    fn set_sole_member(&mut self, is_sole_member: bool) {
+        self.state.set_sole_member(is_sole_member);
+    }
+
+    fn search_copies(&mut self, copies: LocalCopies<'_>) {
+        self.state.search_copies(copies);
+    }
+
+    fn load_values(&mut self, command: &Bytes) -> io::Result<()> {
+        // A file may also fail after this step, in the middle of the entry. No simulated fault
+        // falls between the two, so half of the commands skip the step.
+        if command.len().is_multiple_of(2) {
+            return Ok(());
+        }
+        self.state.load_values(command)
     }
 }
 
