@@ -187,7 +187,7 @@ impl Checks {
         }
     }
 
-    /// Returns the number of tracked checks, and its limit.
+    /// Returns the number of tracked checks, and the maximum number.
     pub(crate) fn lengths(&self) -> (usize, usize) {
         (self.recent.len(), RECENT_MAX)
     }
@@ -362,7 +362,8 @@ impl Checks {
             return None;
         }
 
-        // A check stays due until its request is applied, so each poll would append another one.
+        // Append no request while the last one is not applied yet. The check stays due until then,
+        // so each poll would append another one.
         let is_in_flight = self.last_request.is_some_and(|(request_term, index)| {
             request_term == term && context.machine.applied.index < index
         });
@@ -390,7 +391,8 @@ impl Checks {
         admission: &Admission,
         outbox: &mut Outbox,
     ) -> Option<CheckEntry> {
-        // Its report would earn a full learner a vote, with which it would limit the cluster.
+        // A full learner does not report. A matching digest would allow its promotion, and as a
+        // voter, its lack of space would limit the whole cluster.
         let own = context.raft.id();
         if context.machine.is_full && !context.raft.membership().is_voter(own) {
             return None;
@@ -402,7 +404,8 @@ impl Checks {
             return self.on_digest(context, admission, Digest { member: own, index, digest });
         }
 
-        // A new leader may lack the report, so a new term needs no wait for the timer.
+        // Resend the report when the timer is due, or at once in a new term, because the new leader
+        // may lack it.
         let attempt = (index, context.raft.term());
         if self.report_retry.is_due_for(&attempt, context.now) {
             self.report_retry.start_for(attempt, context.now);
@@ -429,7 +432,8 @@ impl Checks {
             return None;
         }
 
-        // The member repeats its report until it appears in the log.
+        // Drop the report if it cannot be appended now. The member repeats it until it appears in
+        // the log.
         if !may_append(context, admission) {
             return None;
         }
@@ -447,7 +451,8 @@ impl Checks {
         let Context { now, election_timeout, raft, machine, .. } = *context;
         let current = &raft.membership().incoming;
 
-        // A leader that has not applied its log cannot know whether the state has a digest.
+        // Skip the check if the state machine has no digest. A leader knows that only once it has
+        // applied an entry of its own term.
         let lacks_digest = !machine.has_digest && machine.applied.term == raft.term();
         if voters.is_subset(current) || lacks_digest || !self.is_enabled() {
             return Ok(());
@@ -459,7 +464,8 @@ impl Checks {
             return Ok(());
         };
 
-        // The learner may have skipped the last check with a snapshot, and then needs another one.
+        // Request another check from time to time. The learner may have installed a snapshot that
+        // covers the last one, and then has no digest to report.
         if promotion.retry.is_due(now) {
             promotion.retry.back_off(now);
             self.wanted_in = Some(raft.term());

@@ -38,7 +38,7 @@ pub struct Effects<D: Disk, M, R = <M as RawStateMachine>::Reply> {
     pub more: bool,
 }
 
-// A derived implementation would require `D: Default` and `M: Default`.
+// This is not derived, because that would require `D: Default` and `M: Default`.
 impl<D: Disk, M: RawStateMachine> Default for Effects<D, M> {
     fn default() -> Self {
         Self {

@@ -10,7 +10,8 @@ use crate::error::{Fatal, OpenError};
 /// The cluster has continued without this data, for example because it is an old copy. The file
 /// has the reason. Only `--force-new-cluster` starts such a directory.
 ///
-/// A new log would not suffice, because the checkpoints may hold writes that the cluster never had.
+/// The marker applies to the whole directory, and not only to the log, because the checkpoints may
+/// hold writes that the cluster never had.
 pub const SUPERSEDED: &str = "superseded";
 
 /// The member's state differed from that of a majority. Without the marker, a supervisor would
@@ -24,7 +25,7 @@ pub(crate) const DIVERGED_CLEARED: &str = "diverged-cleared";
 /// `--force-new-cluster` was applied, and the member has not started without it since.
 pub(crate) const FORCED: &str = "forced";
 
-/// The id of the forced cluster. See `startup/fork.rs`.
+/// The id of the forced cluster. See `recovery/fork.rs`.
 pub(crate) const FORK: &str = "fork";
 
 /// The cluster has removed the member.
@@ -33,10 +34,10 @@ pub const REMOVED: &str = "removed";
 /// The settings of a server's restore, until the member has caught up once.
 pub const RESTORED: &str = "restored";
 
-/// A restore has not finished, so the other files are no data.
+/// A restore has not finished, so the other files are incomplete and must not be used.
 pub(crate) const RESTORING: &str = "restoring";
 
-/// A deletion has not finished, so the other files are no data.
+/// A deletion has not finished, so the other files are incomplete and must not be used.
 pub(crate) const DISCARDING: &str = "discarding";
 
 /// The markers that describe a log, and must not outlive it.
@@ -64,7 +65,8 @@ pub fn write<D: Disk>(disk: &D, name: &str, content: impl AsRef<[u8]>) -> io::Re
 
 /// Replaces a marker durably. After a crash, it has either its old content or the new one.
 pub(crate) fn replace<D: Disk>(disk: &D, name: &str, content: &[u8]) -> Result<(), OpenError> {
-    // A write never truncates, so the end of an interrupted attempt would remain.
+    // Remove the temporary file of an interrupted attempt. A write does not truncate, so the end of
+    // a longer old content would remain.
     let new = format!("{name}.new");
     remove(disk, &new)?;
 

@@ -64,7 +64,8 @@ impl PeerDirectories {
         }
         self.retry.start(context.now);
 
-        // An earlier leader may have begun to replace this member's own directory.
+        // Include this member's own directory, because an earlier leader may have begun to replace
+        // it.
         self.on_connected(raft.id());
 
         let successors = self.replacements(&context.members.membership);
@@ -118,7 +119,8 @@ fn step(
     has_responded: bool,
     is_silent: impl Fn(NodeId) -> bool,
 ) -> Option<MembershipChange> {
-    // The second step removes a directory for good, so its successor must be known to exist.
+    // Take the second step only after `next` has responded. That step removes the former directory
+    // permanently, so its successor must be known to exist.
     if membership.is_member(next) && !has_responded {
         return None;
     }

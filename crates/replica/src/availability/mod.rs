@@ -191,7 +191,8 @@ pub(crate) struct Monitor {
     others_serve_since: Option<Instant>,
     /// The last time at which other members could serve.
     others_served_at: Instant,
-    /// The reason for draining that lasts until `recovery` is due, even if it has ended.
+    /// The reason for the current draining. It is kept until `recovery` is due, even if the fault
+    /// itself has already ended.
     lingering: Option<Impairment>,
     recovery: Retry,
     report: Retry,
@@ -251,12 +252,14 @@ impl Monitor {
         self.disk.last.max(self.disk.waited(now))
     }
 
-    /// Records that the leader delays proposals on purpose. It would delay any member's.
+    /// Records that the leader delays proposals on purpose. Their wait does not count as a stall of
+    /// this member, because the leader would delay the proposals of any other member too.
     pub(crate) fn on_proposals_delayed(&mut self) {
         self.proposals.waiting = None;
     }
 
-    /// Restarts the time until the recovery. It doubles if a new fault is a relapse.
+    /// Restarts the timer after which this member may stop draining. If a new fault comes soon
+    /// after the last recovery, the interval doubles.
     fn linger(&mut self, now: Instant, reason: Impairment, is_new: bool, timeout: Duration) {
         let is_relapse = |recovered_at| now.since(recovered_at) < timeout * RELAPSE_TIMEOUTS;
         if is_new && self.recovery.deadline().is_some_and(is_relapse) {
@@ -290,7 +293,8 @@ impl Monitor {
         self.measure_requests(context, work);
         let diagnosis = self.diagnose(context, work.awaits_vote);
 
-        // A lower lag must not end the draining, because the clients' absence may be its cause.
+        // While this member drains, treat its lag as high. The measured lag may have fallen only
+        // because the clients have left, and it would rise again if they returned.
         let impaired_lag = context.election_timeout * IMPAIRED_TIMEOUTS;
         let was_draining = self.current.is_draining();
         let lag = if was_draining { diagnosis.lag.max(impaired_lag) } else { diagnosis.lag };
@@ -335,7 +339,8 @@ impl Monitor {
         let unapplied = (applied < committed).then_some(committed);
         self.apply.update(now, unapplied, |index| applied < index && index <= committed);
 
-        // A slow query is no fault of the member, so it must not cost a leader its role.
+        // Do not measure the wait for apply while a query borrows the state machine. A slow query
+        // is no fault of the member, and must not make a leader give up its leadership.
         if context.machine.is_lent {
             self.apply = Stopwatch::default();
         }
@@ -351,7 +356,8 @@ impl Monitor {
         }
         self.leaderless_since = None;
 
-        // Under load some entry always waits, so one that was applied promptly is enough.
+        // The member has caught up if no entry waits, or if the last measured entry was applied
+        // promptly. Under a steady load, some entry always waits.
         let has_applied_sample = earlier_sample.is_some() && earlier_sample != self.apply.since();
         let is_prompt = has_applied_sample && self.apply.lag(now) < context.election_timeout / 2;
         if self.has_replayed_log(context) && (unapplied.is_none() || is_prompt) {
@@ -359,9 +365,10 @@ impl Monitor {
         }
     }
 
-    /// Returns whether the state includes the log from before the start, and an entry of this term.
+    /// Returns whether the member has applied all entries that its log had at the start, and an
+    /// entry of the current term.
     fn has_replayed_log(&self, context: &Context<'_>) -> bool {
-        // The leader may have truncated that log.
+        // The leader may have truncated the log since the start, so its old end may not exist.
         let recovered = self.recovered.min(context.raft.last().index);
         let applied = context.machine.applied;
         applied.term == context.raft.term() && recovered <= applied.index
@@ -372,7 +379,8 @@ impl Monitor {
         let Context { now, election_timeout, raft, .. } = *context;
         let PendingWork { proposer, reads, .. } = work;
 
-        // Without a leader or a quorum, the requests of all members wait.
+        // Measure nothing without a leader or a quorum. The requests of all members wait then, so
+        // the wait shows no fault of this member.
         if raft.leader().is_none() || election_timeout <= self.commit.waited(now) {
             self.proposals.waiting = None;
             self.reads.waiting = None;
@@ -426,7 +434,8 @@ impl Monitor {
             return Diagnosis::unbounded(Impairment::AwaitingVote);
         }
 
-        // A shorter stall is ordinary: a lost message is resent only after an election timeout.
+        // Ignore a stall that is shorter than an election timeout. A single lost message causes
+        // such a stall, because it is resent only after that time.
         let stall = self.proposals.duration().max(self.reads.duration());
         let delay = if timeout <= stall { apply.max(stall) } else { apply };
 
@@ -447,7 +456,8 @@ impl Monitor {
         context: &Context<'_>,
         diagnosis: Diagnosis,
     ) -> Option<Impairment> {
-        // The driver's order holds in any case. Without one, clients need somewhere to go.
+        // An impairment that the driver has imposed always drains the member. Any other one drains
+        // it only if other members can serve its clients.
         if self.imposed.is_some() || !self.can_clients_move(context, diagnosis) {
             self.lingering = None;
             return self.imposed;
@@ -455,7 +465,8 @@ impl Monitor {
 
         let is_delayed = context.election_timeout <= diagnosis.delay;
         if is_delayed && let Some(reason) = diagnosis.cause.or(self.lingering) {
-            // A start and the wait for a first vote cannot recur, so their end needs no probation.
+            // After the fault ends, keep draining for a while, in case it returns. Catching up
+            // after a start and waiting for a vote cannot recur, so they need no such delay.
             if self.has_caught_up && reason != Impairment::AwaitingVote {
                 let is_new_fault = self.lingering.is_none();
                 self.linger(context.now, reason, is_new_fault, context.election_timeout);
@@ -465,7 +476,8 @@ impl Monitor {
             return Some(reason);
         }
 
-        // The delay of a recovery must never leave the cluster without a ready member.
+        // The fault has ended. Stop draining once the timer is due, or at once if a peer is
+        // impaired. Otherwise the cluster could be left without any member that serves.
         let is_needed = context.raft.peers().any(|peer| self.is_impaired(context, peer));
         if is_needed || self.recovery.is_due(context.now) {
             self.lingering = None;
@@ -481,7 +493,8 @@ impl Monitor {
         }
 
         if self.current.is_draining() {
-            // Clients must not return during an election among the others.
+            // Keep draining through a short gap in the peers' reports. Otherwise each election
+            // among the peers would bring the clients back.
             now.since(self.others_served_at) < election_timeout * LEADERLESS_TIMEOUTS
         } else {
             self.have_others_served(now, election_timeout)
@@ -511,7 +524,8 @@ impl Monitor {
 
     /// Returns whether a peer can serve, and its lag is much lower than `own`.
     fn is_faster(&self, context: &Context<'_>, peer: NodeId, own: Duration) -> bool {
-        // A single report must not cover the whole time for which the peer has to be faster.
+        // Accept only reports from the last half of an election timeout. The peer must be faster
+        // for a whole timeout, and a single report must not be enough to show that.
         let is_low = |&(lag, at): &(Duration, Instant)| {
             context.now.since(at) < context.election_timeout / 2
                 && lag.saturating_mul(TIMES_FASTER) <= own
@@ -521,8 +535,9 @@ impl Monitor {
 
     /// Returns whether some voters have a much lower lag than `own`, and can commit entries.
     fn can_others_serve(&self, context: &Context<'_>, own: Duration) -> bool {
-        // A new member knows no peer to ask until it has the data, which may take minutes. But it
-        // has no vote, so its leader does not need it.
+        // For a new member without a vote, the existence of a leader is enough: the cluster commits
+        // without this member. It could not ask its peers anyway, because it learns of them only
+        // with the data, which may take minutes.
         if !self.has_caught_up && !context.raft.membership().is_voter(context.raft.id()) {
             return context.raft.leader().is_some();
         }
@@ -648,12 +663,15 @@ impl Monitor {
         self.peers.retain(|_, (_, at)| context.now.since(*at) < context.election_timeout);
         self.peers.insert(from, (lag, context.now));
 
-        // Without a leader, this member may be unable to serve, however low its lag is.
+        // Do not reply without a leader. This member may then be unable to serve, and its low lag
+        // would wrongly attract the peer's clients.
         if !wants_reply || context.raft.leader().is_none() {
             return None;
         }
 
-        // An idle disk is no faster than its last write. That alone must not look impaired.
+        // Report at least the duration of the last write, because a slow disk shows no lag while it
+        // is idle. Cap that duration, so that an old write alone does not make this member look
+        // impaired.
         let idle_max = context.election_timeout * IMPAIRED_TIMEOUTS - Duration::from_nanos(1);
         let lag = self.lag.max(self.disk.last.min(idle_max));
         Some(Body::Lag { lag, wants_reply: false })
@@ -687,7 +705,7 @@ struct Diagnosis {
 }
 
 impl Diagnosis {
-    /// Returns the diagnosis for a fault that no client can wait out.
+    /// Returns the diagnosis for a fault that prevents any service, however long a client waits.
     const fn unbounded(cause: Impairment) -> Self {
         Self { cause: Some(cause), delay: UNBOUNDED, lag: UNBOUNDED }
     }

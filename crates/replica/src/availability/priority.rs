@@ -113,8 +113,8 @@ struct Reported {
     /// The members that the peer reaches.
     reached: BTreeSet<NodeId>,
     at: Instant,
-    /// The commit index at the report's arrival. Under load, a distant peer never has the current
-    /// one.
+    /// The leader's commit index when the report arrived. The peer is compared with this index,
+    /// because under load a distant peer never reaches the current one.
     commit_index: Index,
     /// The last time at which the peer had promptly stored the `commit_index` of a report.
     caught_up_at: Option<Instant>,
@@ -141,7 +141,8 @@ struct Setbacks {
     /// The number of setbacks after the first one, up to [`DOUBLINGS_MAX`].
     doublings: u32,
     last_at: Instant,
-    /// The last setback, or the last report of a health that was too brief.
+    /// The time of the last setback, or of the last report in which the member had not yet been
+    /// healthy for long enough.
     unstable_at: Instant,
 }
 
@@ -176,7 +177,8 @@ impl Priorities {
 
     /// Returns the newest suspension with its remaining time.
     fn suspension(&self, now: Instant) -> Suspension {
-        // If the clock has gone back, the peers must not inherit that error.
+        // Never report more time than the suspension originally had. If the local clock has gone
+        // back, the peers would otherwise adopt a longer suspension.
         let remaining = self.suspended_until.since(now).min(self.suspension.remaining);
         Suspension { remaining, ..self.suspension }
     }
@@ -274,7 +276,8 @@ impl Priorities {
             return None;
         }
 
-        // A suspension outlives its term. One from a future term would outrank all real ones.
+        // Accept a suspension from an earlier term too, because it lasts across elections. Reject
+        // one from a future term, because no real suspension could replace it.
         if report.suspension.term <= raft.term() {
             self.maybe_suspend(now, report.suspension);
         }
@@ -284,14 +287,16 @@ impl Priorities {
             return None;
         }
 
-        // The report may precede the first poll of this term, which would discard it.
+        // Notice a new term before recording the report. Otherwise the first poll of this term
+        // would clear the reports, including this one.
         self.update_tenure(context);
         self.record(context, from, report);
         if !raft.is_leader() {
             return None;
         }
 
-        // The setbacks of a member that keeps restarting must not expire while it is a follower.
+        // Keep the setbacks of a peer that has not been healthy for long enough. They would
+        // otherwise expire although the peer keeps restarting as a follower.
         if let Some(setbacks) = self.setbacks.get_mut(&from.value())
             && setbacks.is_recent(now, election_timeout)
             && report.healthy_for < setbacks.stable_time(election_timeout)
@@ -361,7 +366,9 @@ impl Priorities {
         let term = context.raft.term();
         let timeout = context.election_timeout;
 
-        // Without this setback, a target that cannot win would keep interrupting the writes.
+        // Record a setback if a transfer has ended and its target is not the leader. Otherwise a
+        // target that cannot win would be tried again and again, and each attempt interrupts the
+        // writes.
         let transferring = context.raft.transferring();
         let ended = self.target.take_if(|target| transferring != Some(*target));
         if let Some(target) = ended.filter(|target| *target != leader) {
@@ -373,7 +380,8 @@ impl Priorities {
             return;
         }
 
-        // During a suspension, the operator has probably caused the change.
+        // Record a setback for a leader that has lost its role. During a suspension, the operator
+        // has probably moved the leadership, which is no fault of that member.
         if let Some(former) = former
             && former.leader != leader
             && !self.is_suspended(now)
@@ -420,7 +428,8 @@ impl Priorities {
             return;
         }
 
-        // A candidate that only the leader can reach would depose that leader, and then lose.
+        // Report no healthy time unless a quorum answers this member. After a transfer, it would
+        // otherwise depose the leader, and then lose the election.
         let responds = |voter| voter == raft.id() || monitor.has_answered_probe(context, voter);
         let can_lead = is_preferred && raft.membership().is_quorum(responds);
         let healthy_for = match self.healthy_since {
@@ -428,7 +437,7 @@ impl Priorities {
             Some(_) | None => Duration::ZERO,
         };
 
-        // The next report needs fresh answers.
+        // Probe the peers now, so that the next report can name those that answer.
         if is_preferred {
             monitor.probe_peers(context, outbox);
         }
@@ -464,7 +473,8 @@ impl Priorities {
         }
     }
 
-    /// Returns the fit peer with the highest priority above this leader's, if the cluster is calm.
+    /// Returns the peer with the highest priority above this leader's, among those that are ready
+    /// to lead. Returns `None` while the leadership is new, or a transfer or a change is under way.
     fn preferred(&self, context: &Context<'_>, monitor: &Monitor) -> Option<Preferred> {
         let candidates = self.peers.iter().filter(|&(&peer, reported)| {
             self.own < reported.priority
@@ -492,7 +502,8 @@ impl Priorities {
         let timeout = context.election_timeout;
         let has_caught_up = reported.caught_up_at.is_some_and(|at| context.now.since(at) < timeout);
 
-        // A member may consider itself healthy although it fails as a leader.
+        // After a setback, count the healthy time only from that setback. The peer may consider
+        // itself healthy although it fails as a leader.
         let is_stable = match self.setbacks_of(context, peer) {
             Some(setbacks) => {
                 let stable_for = reported.healthy_for.min(context.now.since(setbacks.last_at));
@@ -507,7 +518,8 @@ impl Priorities {
 
 /// Returns whether this leader reaches a voter that `target` does not reach.
 fn would_cut_off_voter(context: &Context<'_>, target: NodeId, reported: &Reported) -> bool {
-    // With a shorter time, a voter could return from a restart to a leader that it cannot reach.
+    // A voter counts as reached until it has been silent for a long time. With a shorter time, a
+    // voter that is only restarting could return to a leader that it cannot reach.
     let silence_max = context.election_timeout * STABLE_TIMEOUTS;
 
     context.raft.peer_views().iter().any(|peer| {

@@ -50,13 +50,13 @@ impl<T: Copy> Stopwatch<T> {
 
 /// The time for which requests have waited without any progress.
 ///
-/// Unlike a [`Stopwatch`], it survives the request that it began with. Impatient clients abandon
-/// each request early, and would otherwise hide that none succeeds.
+/// Unlike a [`Stopwatch`], it keeps running when the first request is abandoned. Clients with short
+/// timeouts abandon each request early, which would otherwise hide that none succeeds.
 #[derive(Debug, Default)]
 pub(super) struct Stall<T> {
     /// The value that changes with each progress.
     progress: T,
-    /// The first and the last time since that progress at which a request was waiting.
+    /// The first and the last time at which a request was waiting, since `progress` last changed.
     pub(super) waiting: Option<(Instant, Instant)>,
 }
 

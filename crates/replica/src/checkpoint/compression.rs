@@ -54,7 +54,8 @@ impl<W: Write> Write for Compressor<W> {
     }
 }
 
-/// Returns the content of a delta. It ends only with `body`, which thus verifies its own end.
+/// Returns a reader of a delta's content. It reads `body` to the end, so that `body` can verify its
+/// final checksum.
 pub(crate) fn decompress(body: impl Read + Send + 'static) -> Pages {
     let mut frames = FrameReader::new(body);
     Pages::new(move || frames.next_frame()?.map(|frame| decompress_block(&frame.page)).transpose())

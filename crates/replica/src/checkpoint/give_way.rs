@@ -26,8 +26,9 @@ use crate::notice::Notice;
 impl<D: Disk> Checkpoints<D> {
     /// Returns whether a peer's checkpoint may fit once this member's own files are gone.
     ///
-    /// If the next file fills the disk, the space is known within the size of that file. It is that
-    /// of the own checkpoints, and of the files that the transfer has added.
+    /// The available space is estimated for the case that the next file fills the disk. It is then
+    /// about the size of this member's checkpoints, plus the files of the transfer so far, plus
+    /// that next file.
     pub(super) fn fits_after_removal(&self, assembly: &Assembly<D>) -> bool {
         let own = self.retained.iter().flat_map(|kept| kept.infos());
         let next = assembly.missing().map(|(_, info)| info);
@@ -47,12 +48,12 @@ impl<D: Disk> Checkpoints<D> {
 
     /// Returns whether the state must be discarded now.
     pub(crate) fn can_give_way(&self) -> bool {
-        // A running checkpoint still writes and lists files.
+        // Wait for a running checkpoint, which would list the files that are about to be removed.
         self.incoming.is_giving_way() && !self.is_writing()
     }
 
-    /// Keeps the state if the log has caught up. This member may then count towards the majority
-    /// that has stored it.
+    /// Cancels the removal of the state if the log has caught up. This member may now be part of
+    /// the majority that stores the committed entries, so its data may be needed.
     pub(crate) fn maybe_keep_state(&mut self, last_index: Index) {
         if let Incoming::GivingWay { committed } = self.incoming
             && committed <= last_index
@@ -69,7 +70,7 @@ impl<D: Disk> Checkpoints<D> {
             return;
         }
 
-        // An open file would keep its space.
+        // Close all files first, because a deleted file keeps its disk space while it is open.
         self.retained = Retained::new(None, None);
         self.schedule.set_newest(self.retained.newest(), self.setup.is_on_disk);
         self.repair.spares.clear();

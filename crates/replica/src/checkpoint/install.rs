@@ -35,7 +35,8 @@ impl<D: Disk> Checkpoints<D> {
         checkpoint: StoredCheckpoint<D>,
         outbox: &mut Outbox,
     ) -> Option<CheckpointEffect> {
-        // The rest of a later release's metadata may not decode, so its version comes first.
+        // Check the version before decoding the rest. A later release's metadata may not decode,
+        // and would then be reported as damage instead of as a version that is too new.
         if let Some(version) = Meta::version(checkpoint.file.meta())
             && !self.setup.supported.covers(version)
         {
@@ -48,7 +49,8 @@ impl<D: Disk> Checkpoints<D> {
             return None;
         };
 
-        // A job may already be restoring an earlier checkpoint, whose metadata must stay.
+        // If a checkpoint is already queued, keep that one. A job may be restoring it, and its
+        // metadata is needed afterwards.
         self.install.get_or_insert(Install { checkpoint, meta });
         None
     }
@@ -59,7 +61,8 @@ impl<D: Disk> Checkpoints<D> {
         let Context { raft, machine, .. } = context;
         let last_included = self.install.as_ref()?.checkpoint.last_included();
 
-        // The core needs no snapshot of entries that it has committed, but a lost state does.
+        // Restore the checkpoint if the core would install it, or if it replaces a lost state. In
+        // the second case, the core has already committed its entries, and would not ask for it.
         let replacements = machine.replacement_index_min..=raft.commit_index();
         let repairs_state = machine.needs_peer() && replacements.contains(&last_included.index);
         if repairs_state || raft.would_install(last_included) {

@@ -103,7 +103,8 @@ pub enum CheckpointJob<D: Disk> {
         keep: EntryId,
         /// The cluster and member that own the snapshots.
         identity: Identity,
-        /// The entry from which on all deltas are kept, if a checkpoint is being written.
+        /// If a checkpoint is being written, the deltas from this index onwards are kept, because
+        /// they may belong to it.
         before: Option<Index>,
         /// The deltas that this member uses.
         in_use: Vec<FileId>,
@@ -226,7 +227,8 @@ fn read_part<D: Disk>(
     let count = file.read_raw(offset, &mut buffer)?;
     buffer.truncate(count);
 
-    // The receiver would find the damage too, but only this member can repair it.
+    // Verify the part before it is sent. The receiver would find the damage too, but this member
+    // would not learn of it, and only this member can repair the file.
     if verifies {
         file.verify_part(offset, bytes_max as u64)?;
     }
@@ -239,7 +241,8 @@ fn verify_part<D: Disk>(
     file: &SnapshotFile<D>,
     offset: u64,
 ) -> Result<(), SnapshotError> {
-    // Open the file again, because the open file would hide that it was deleted.
+    // Open the file again by its name. The existing handle would stay readable even if the file had
+    // been deleted.
     match SnapshotFile::open(disk, identity, file.name()) {
         Ok(opened) => opened.verify_part(offset, STEP_BYTES),
         Err(error) if error.is_out_of_descriptors() => file.verify_part(offset, STEP_BYTES),

@@ -55,11 +55,11 @@ use crate::version::Version;
 /// snapshot. The value is high because a peer may need a long time to restore a large state.
 const SILENCE_MAX: u32 = 30;
 
-/// The divisor of [`SnapshotPolicy::log_bytes`] that yields the size of replaced files which
-/// justifies a further snapshot.
+/// A further snapshot is worthwhile if it would free more than [`SnapshotPolicy::log_bytes`]
+/// divided by this number.
 const REPLACED_DIVISOR: u64 = 8;
 
-/// A change that the snapshots need from another part of the replica.
+/// A change that the checkpoints request from another part of the replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CheckpointEffect {
     /// The log may be compacted up to this index.
@@ -98,7 +98,8 @@ pub(crate) struct Existing<D: Disk> {
 /// The request to capture the state for a checkpoint.
 #[derive(Debug)]
 pub(crate) struct Capture {
-    /// The revisions at which the stored chains end, after which their changes are needed.
+    /// The revision at which each stored chain ends. The state machine must provide the changes
+    /// after it.
     pub(crate) stored: Vec<u64>,
     /// True if a state on disk must write all its data, because a peer needs it.
     pub(crate) is_for_peers: bool,
@@ -245,7 +246,8 @@ impl<D: Disk> Checkpoints<D> {
 
     /// Records entries that a job has applied in `time`.
     pub(crate) fn on_applied(&mut self, blocks: &[Block], time: Duration) {
-        // A restart does not repeat the work of a job without entries.
+        // Count only the time of jobs with entries. That time estimates the replay after a restart,
+        // which does not repeat the other jobs.
         if !blocks.is_empty() {
             self.schedule.add_apply_time(time);
         }
@@ -285,7 +287,8 @@ impl<D: Disk> Checkpoints<D> {
             return false;
         }
 
-        // Only a checkpoint frees the memory of new values, so it cannot wait for a peer.
+        // If the state machine asks for a checkpoint, take it even while a peer needs the old log.
+        // Nothing else frees the memory of new values.
         let has_new_entries = self.last_included().index < context.machine.applied.index;
         let is_urgent = context.machine.wants_checkpoint && has_new_entries;
         if is_urgent || self.receivers.are_waiting() {
@@ -297,7 +300,8 @@ impl<D: Disk> Checkpoints<D> {
 
     /// Begins a requested snapshot. Returns the request that the state machine must now fulfil.
     pub(crate) fn begin_capture(&mut self, machine: &MachineStatus<'_>) -> Option<Capture> {
-        // The request waits for the end of a prune, which would remove the new deltas.
+        // Keep the request until a running prune has ended. That job removes all unlisted deltas,
+        // and would remove those of the new checkpoint too.
         if !self.is_requested || self.jobs.is_pruning() {
             return None;
         }
@@ -329,8 +333,8 @@ impl<D: Disk> Checkpoints<D> {
         let verifies = self.schedule.begin_write();
         let is_local = self.setup.is_on_disk && !self.is_writing_for_peers();
 
-        // Suspect deltas can be written again from memory. The value files have no such copy, so
-        // they stay listed in any case.
+        // Reuse the previous deltas unless they may be damaged; they are then written again from
+        // memory. Always keep the value files, because their values are no longer in memory.
         let previous = self.newest();
         let reusable = previous.filter(|_| self.can_reuse_deltas && !self.needs_repair());
         let destination = Destination {
@@ -349,11 +353,13 @@ impl<D: Disk> Checkpoints<D> {
 
     /// Returns whether the state machine lacks the value files of the newest checkpoint.
     pub(crate) fn can_adopt(&self) -> bool {
-        // A running checkpoint has planned its rewrites for the files that the state machine has.
+        // Wait for a running checkpoint. It has planned its rewrites for the files that the state
+        // machine has now, so those must not change.
         self.needs_adoption && !self.is_writing()
     }
 
-    /// Returns those files, which the state machine must now receive.
+    /// Returns the value files of the newest checkpoint, if the state machine must now receive
+    /// them.
     pub(crate) fn begin_adoption(&mut self) -> Option<Adoption> {
         if !self.can_adopt() {
             return None;
@@ -397,7 +403,8 @@ impl<D: Disk> Checkpoints<D> {
     fn is_log_needed(&self, context: &Context<'_>, admission: &Admission) -> bool {
         let Context { now, election_timeout, raft, .. } = *context;
 
-        // Freeing the own disk has priority, and a peer with a full disk cannot store the entries.
+        // If this member's disk is full, keep nothing for peers, because freeing space comes first.
+        // A peer with a full disk is ignored below, because it could not store the entries.
         let full = admission.members_with_full_disk(context);
         if full.contains(&raft.id()) {
             return false;
@@ -423,8 +430,8 @@ impl<D: Disk> Checkpoints<D> {
 
     /// Returns the next short job, unless one is running.
     pub(crate) fn next_job(&mut self, log: &Log<D>) -> Option<CheckpointJob<D>> {
-        // Until the compacted segments are gone, a restart may find the log in its earlier state,
-        // which continues the earlier snapshots.
+        // Prune only after the compacted log segments are deleted. Until then, a restart may find
+        // the log in its earlier state, and would need the earlier snapshots.
         if !log.has_leftovers() {
             self.maybe_queue_prune();
         }
@@ -432,7 +439,8 @@ impl<D: Disk> Checkpoints<D> {
     }
 
     fn maybe_queue_prune(&mut self) {
-        // No snapshot file lists the deltas of a transfer yet, so the job would remove them.
+        // Do not prune during a transfer. No snapshot file lists the received deltas yet, so the
+        // job would remove them.
         let is_receiving =
             self.incoming.fetch().is_some_and(Fetch::has_begun) || self.is_installing();
         if is_receiving || self.jobs.is_pruning() || !self.jobs.waiting().is_empty() {
@@ -513,7 +521,8 @@ impl<D: Disk> Checkpoints<D> {
 
         let previous = self.last_included();
         if checkpoint.last_included() == previous {
-            // This repair has replaced the snapshot file, so the older snapshot and the log stay.
+            // A checkpoint at the same entry is a repair, and has overwritten the previous snapshot
+            // file. The older snapshot and the log stay as they are.
             self.retain(checkpoint, Succession::Replace);
             return None;
         }
@@ -525,8 +534,9 @@ impl<D: Disk> Checkpoints<D> {
         // Keep the log back to the previous snapshot, in case the new one gets damaged.
         let cut = cut.min(previous.index);
 
-        // A flush of values cannot wait for a peer's transfer, but the compaction can. Otherwise
-        // each flush would restart that transfer.
+        // If a peer still needs the older snapshots, keep them and postpone the compaction. A
+        // checkpoint that flushes values cannot wait for that peer, so each flush would otherwise
+        // restart its transfer.
         if !checkpoint.values.is_empty() && self.must_wait_for_peers(context, admission) {
             self.retain(checkpoint, Succession::Hold { cut });
             return None;
@@ -537,8 +547,8 @@ impl<D: Disk> Checkpoints<D> {
     }
 
     fn on_write_failed(&mut self, error: io::Error, outbox: &mut Outbox) {
-        // A delta may have caused the failure. After a full disk, however, rewriting all deltas
-        // would only need more space.
+        // Rewrite all deltas next time, because a damaged one may have caused the failure. If the
+        // disk was full, keep reusing them, because a rewrite would only need more space.
         self.can_reuse_deltas &= is_full(&error);
         self.schedule.on_failed();
         self.prune();

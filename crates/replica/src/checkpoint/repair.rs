@@ -85,7 +85,7 @@ impl<D: Disk> Checkpoints<D> {
         self.repair.needs_search
     }
 
-    /// Begins that search if it is due, and returns the files that may have such copies.
+    /// Begins the search for local copies if it is due, and returns the files that may have them.
     pub(crate) fn begin_search(&mut self) -> Option<Vec<ValueFile>> {
         let is_due = std::mem::take(&mut self.repair.needs_search);
         is_due.then(|| handles(&self.retained.replaced_values()))
@@ -105,7 +105,8 @@ impl<D: Disk> Checkpoints<D> {
         let damaged = self.retained.newest_damage();
         self.report_damage(context, &damaged, outbox);
 
-        // A peer's whole checkpoint replaces the damaged files, and an own one may do so.
+        // Start nothing while a peer's checkpoint is about to replace all files. Also wait for a
+        // checkpoint of this member, which may repair the damage.
         let is_replaced =
             context.machine.lacks_state || self.is_installing() || self.incoming.is_giving_way();
         if is_replaced || self.is_requested || self.is_writing() {
@@ -115,7 +116,7 @@ impl<D: Disk> Checkpoints<D> {
         if self.repair.needs_checkpoint {
             self.request();
         } else if damaged.is_empty() {
-            // The spares that are on their way are no longer needed.
+            // Nothing is damaged any more, so cancel a fetch of spares.
             if self.incoming.fetch().is_some_and(Fetch::is_repair) {
                 self.incoming = Incoming::Idle;
             }
@@ -133,8 +134,8 @@ impl<D: Disk> Checkpoints<D> {
         repair.spares = spares;
         repair.needs_checkpoint = true;
 
-        // A value that all members have lost must not keep whole files on the network. The pause
-        // doubles once each file was tried with each peer.
+        // Double the pause each time that every file has been tried with every peer. If all members
+        // have lost a value, they would otherwise send each other whole files for ever.
         let round = context.raft.peers().count() * repair.damaged_files;
         let exponent = (repair.useless_fetches / round.max(1)).min(PAUSE_EXPONENT_MAX);
         repair.useless_fetches += 1;
@@ -174,13 +175,15 @@ impl<D: Disk> Checkpoints<D> {
         damaged: &ValueFiles<D>,
         outbox: &mut Outbox,
     ) -> Option<CheckpointEffect> {
-        // The local copies were tried, so without a peer, a waiting entry must now fail.
+        // Without a peer, give up, so that a waiting entry fails. The local copies have already
+        // been searched.
         let peers: Vec<NodeId> = context.raft.peers().collect();
         if peers.is_empty() {
             return Some(CheckpointEffect::NoRepair);
         }
 
-        // Each file is tried with each peer, so a value that is lost everywhere blocks no other.
+        // Try each file with each peer in turn, so that a value that is lost everywhere does not
+        // block the repair of the other files.
         let repair = &mut self.repair;
         let from = peers[repair.fetches % peers.len()];
         let file = damaged[repair.fetches / peers.len() % damaged.len()].info;

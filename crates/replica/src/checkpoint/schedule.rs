@@ -18,7 +18,8 @@ const STOP_DIVISOR: u32 = 32;
 /// The divisor of [`SnapshotPolicy::entry_age`] after a failed snapshot.
 const RETRY_DIVISOR: u32 = 20;
 
-/// The divisor of the first chain's size that yields the least bytes between two snapshots.
+/// The bytes of entries between two snapshots are at least the size of chain 0 divided by this
+/// number.
 const HISTORY_DIVISOR: u64 = 16;
 
 /// The policy for snapshots and log compaction.
@@ -123,7 +124,8 @@ impl Schedule {
         newest: Option<&StoredCheckpoint<D>>,
         is_on_disk: bool,
     ) {
-        // The next checkpoint is local again, so this size matters only for a peer's transfer.
+        // Do not let a complete checkpoint of a state on disk lengthen the normal interval, because
+        // the next checkpoint is small again. Its size only limits the log that is kept for a peer.
         if let Some(complete) = newest.filter(|newest| is_on_disk && !newest.is_local) {
             self.complete_bytes = complete.file.file_bytes();
             return;
@@ -156,7 +158,8 @@ impl Schedule {
 
     pub(super) fn update_age(&mut self, now: Instant) {
         if self.age == Age::NoEntry && self.taken_bytes < self.applied_bytes {
-            // On a full disk, the entry may be the delete after which a snapshot frees space.
+            // After a failed snapshot, wait only briefly. If the disk was full, the new entry may
+            // be a delete, after which a snapshot fits and frees space.
             let divisor = if self.has_failed { RETRY_DIVISOR } else { 1 };
             self.age = Age::YoungUntil(now.after(self.scaled(self.policy.entry_age) / divisor));
         }
@@ -201,8 +204,8 @@ impl Schedule {
         self.samples.clear();
     }
 
-    /// Retries a failed snapshot after another interval, or soon after another entry. One may have
-    /// arrived during the write.
+    /// Records a failed snapshot. It is retried after another interval, or soon after the next
+    /// entry. An entry that was applied during the failed write counts too.
     pub(super) fn on_failed(&mut self) {
         self.age = Age::NoEntry;
         self.has_failed = true;
@@ -210,8 +213,9 @@ impl Schedule {
 
     /// Records the start of a write, and returns whether it must verify the deltas that it reuses.
     pub(super) fn begin_write(&mut self) -> bool {
-        // Deltas can stay for a long time, and only the state in memory can repair them.
-        // A failed checkpoint may have found damage without repairing it.
+        // Verify the deltas regularly, because they can stay for a long time, and can only be
+        // repaired while the state is in memory. Also verify them after a failed checkpoint, which
+        // may have found damage without repairing it.
         let unverified_bytes = self.applied_bytes - self.verified_bytes;
         let verifies = self.has_failed || self.long_interval() <= unverified_bytes;
         if verifies {
@@ -232,8 +236,8 @@ impl Schedule {
         }
 
         let old = self.samples.partition_point(|(_, bytes)| *bytes <= enough);
-        // Keep the result's sample. This snapshot may be unable to use it, and the next one may
-        // follow before another sample is old enough.
+        // Drop the samples before the chosen one, but keep that one. This snapshot may be unable to
+        // compact that far, and the next one may follow before another sample is old enough.
         let Some(last) = old.checked_sub(1) else { return Index::ZERO };
         self.samples.drain(..last);
         self.samples[0].0
@@ -259,8 +263,9 @@ impl Schedule {
     /// Returns whether the bytes or the work since the latest snapshot reach this fraction of an
     /// interval.
     fn has_reached(&self, divisor: u32) -> bool {
-        // Larger deltas for a long history keep their number low, so they need no merges. The
-        // other chains do not count, so that their size never lengthens the replay after a crash.
+        // Lengthen the interval with the size of chain 0, so that a long history has few deltas and
+        // needs no merges. The other chains do not count, so that their size never lengthens the
+        // replay after a crash.
         let bytes_max = self.interval().max(self.newest.first_chain / HISTORY_DIVISOR);
         let time_max = self.scaled(self.policy.apply_time);
 

@@ -69,12 +69,14 @@ impl<D: Disk> Checkpoints<D> {
         outbox: &mut Outbox,
     ) {
         if self.setup.restored == Some(self.last_included()) {
-            // The peer repeats its request, and then receives a snapshot that names the history.
+            // The snapshot of a restore names no history, so no peer may receive it. Take a new
+            // one, which the peer receives when it repeats its request.
             self.request();
             return;
         }
 
-        // A peer that repairs its files names the index that it needs, without a term.
+        // A request without a term names the lowest index that the peer can use. Take a snapshot if
+        // the newest one is too old, and this member has applied that index.
         let wanted = request.last_included;
         let is_missing = self.last_included().index < wanted.index;
         if wanted.term == Term::ZERO && is_missing && wanted.index <= context.machine.applied.index
@@ -98,7 +100,8 @@ impl<D: Disk> Checkpoints<D> {
             return;
         }
 
-        // Without this response, the peer would make each member write its whole state.
+        // Tell the peer to wait. It would otherwise time out and ask the next member, until each
+        // member writes its whole state.
         self.receivers.waiting.insert(peer);
         outbox.send(context, peer, Body::SnapshotChunk(SnapshotChunk::PREPARING));
     }
@@ -112,7 +115,8 @@ impl<D: Disk> Checkpoints<D> {
             return;
         }
 
-        // By the time of their next request, the newest checkpoint may be a local one again.
+        // Send the first part without waiting for a request. By the time of the peers' next
+        // request, the newest checkpoint may be a local one again.
         for peer in waiting {
             self.send_part(context, peer, PartRequest::FIRST, outbox);
         }
@@ -129,12 +133,13 @@ impl<D: Disk> Checkpoints<D> {
         let Some(kept) = self.retained.find_or_newest(request.last_included) else { return };
         let last_included = kept.checkpoint.last_included();
         if last_included != request.last_included {
-            // The position means nothing in another snapshot.
+            // The requested snapshot is gone, so send the start of the newest one instead.
             request = PartRequest { delta: SNAPSHOT_FILE, offset: 0, ..request };
         }
         let PartRequest { delta, offset, accepts_damage, .. } = request;
 
-        // Two members may have lost different values of the same revisions, and heal each other.
+        // Send a damaged value file only to a peer that repairs its own. The two members may have
+        // lost different values, and can then repair each other's files.
         let values = kept.checkpoint.numbered_values(delta);
         let is_spare = accepts_damage && values.is_some_and(|values| values.file.is_some());
         let is_damaged = values.is_some_and(|values| values.is_damaged())
@@ -144,7 +149,8 @@ impl<D: Disk> Checkpoints<D> {
             return;
         }
 
-        // This keeps a later snapshot from removing the files during the transfer.
+        // Record the request, so that a later snapshot does not remove the files during the
+        // transfer.
         kept.requested_at = Some(context.now);
 
         let Some(file) = kept.checkpoint.numbered_file(delta).cloned() else { return };

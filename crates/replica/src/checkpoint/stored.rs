@@ -307,12 +307,14 @@ pub(crate) fn prune_checkpoints<D: Disk>(
 ) -> io::Result<()> {
     prune(disk, keep)?;
 
-    // A large store has thousands of value files, so a search through a list would be slow.
+    // Collect the names in a set. A large store has thousands of value files, so a search through a
+    // list would be slow.
     let mut in_use: BTreeSet<_> = in_use.into_iter().map(FileId::name).collect();
     for found in snapshots(disk, identity)? {
         match found.file {
             Ok(file) => in_use.extend(listed(&file).iter().map(|info| info.id().name())),
-            // The file may be intact, and its deltas are unknown.
+            // Remove no delta if a snapshot file cannot be opened for a lack of descriptors. That
+            // file may be intact, and may list any of them.
             Err(error) if error.is_out_of_descriptors() => return Err(error.into()),
             Err(_) => {}
         }

@@ -49,7 +49,8 @@ impl<D: Disk> StoredValueFile<D> {
             Err(error) => error,
         };
 
-        // An intact header proves that such a file has other values than the listed one.
+        // Keep the readable remains of a damaged file. If an intact header shows that it is another
+        // file, keep nothing, because its values are not the listed ones.
         let is_other_file =
             matches!(error, SnapshotError::Foreign { .. } | SnapshotError::Mismatch { .. });
         let remains = if is_other_file { None } else { open_remains(disk, listed).ok() };

@@ -45,7 +45,8 @@ pub(super) struct Verification<D: Disk> {
 }
 
 impl<D: Disk> Verification<D> {
-    /// A start reads no value file, so with `has_value_files`, the first pass begins at once.
+    /// Creates the state for a start. With `has_value_files`, the first pass begins at once,
+    /// because the start itself reads no value file, and so notices no damage in them.
     pub(super) fn new(election_timeout: Duration, has_value_files: bool) -> Self {
         let repair = Retry::new(election_timeout * REPAIR_TIMEOUTS);
         let due = has_value_files.then(Instant::default);
@@ -88,14 +89,16 @@ impl<D: Disk> Checkpoints<D> {
 
     /// Starts a repair or the next step of the verification, if one is due.
     pub(super) fn poll_verification(&mut self, now: Instant) {
-        // Without the timer, a failing disk would rewrite the whole state again and again.
+        // Rewrite a damaged checkpoint from memory, but limit the rate. On a failing disk, the
+        // member would otherwise write its whole state again and again.
         if self.needs_repair() && !self.is_writing() && self.verification.repair.is_due(now) {
             self.verification.repair.start(now);
             self.request();
         }
 
         let Some(newest) = self.retained.newest() else {
-            // The state has given way to a peer's snapshot, so nothing can become due.
+            // Without a checkpoint, there is nothing to verify. Clear the deadline, which may
+            // remain from a checkpoint that was removed (`give_way.rs`).
             self.verification.due = None;
             return;
         };
@@ -151,7 +154,8 @@ impl<D: Disk> Checkpoints<D> {
         error: SnapshotError,
         outbox: &mut Outbox,
     ) {
-        // A value file has its own repair, and leaves its checkpoint usable.
+        // Only mark a damaged value file. It has its own repair (`repair.rs`), and its checkpoint
+        // remains usable.
         if let Some(values) = self.retained.iter().find_map(|kept| kept.value_file(file)) {
             values.mark_damaged(&error.to_string());
             return;

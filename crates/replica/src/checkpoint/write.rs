@@ -97,7 +97,7 @@ pub(crate) enum Stage<D: Disk> {
     ValueFile(Box<ValueFileWrite<D>>),
     /// Only the snapshot file remains.
     SnapshotFile,
-    /// The last step has not returned its successor.
+    /// A step is running or has failed, so no further step may follow.
     Failed,
 }
 
@@ -141,7 +141,8 @@ impl<D: Disk> Written<D> {
             outbox.notify(Notice::NotRewritten { error });
         }
 
-        // Only the index identifies the new files, because a base has term 0.
+        // Find the new files by their index alone. Their terms may differ, because a base has term
+        // 0.
         let last_included = checkpoint.last_included();
         let listed = checkpoint.files().skip(1);
         let new = listed.filter(|file| file.last_included().index == last_included.index);
@@ -239,7 +240,8 @@ impl<D: Disk> CheckpointWrite<D> {
     fn check_delta(&mut self, position: usize, history: History) -> io::Result<Stage<D>> {
         let Some(delta) = self.deltas.0.get(position) else { return self.begin_base(history) };
 
-        // A chain must have no gap, so one lost delta makes the whole history due.
+        // If a delta is lost, drop the whole chain, so that the history is written again from
+        // memory. A chain with a gap could not be restored.
         if let Err(error) = self.check(delta) {
             self.damage = Some(error);
             self.deltas.0.clear();
@@ -255,7 +257,8 @@ impl<D: Disk> CheckpointWrite<D> {
         if count == part_bytes { Ok(Stage::Delta(write)) } else { self.finish_delta(*write) }
     }
 
-    /// Marks the value files that are open, but no longer in the directory. A repair copies them.
+    /// Marks each value file as damaged that is still open, but no longer in the directory. The
+    /// repair then copies it from the open handle.
     fn find_removed_values(&self) -> io::Result<()> {
         if self.values.is_empty() {
             return Ok(());
@@ -271,7 +274,7 @@ impl<D: Disk> CheckpointWrite<D> {
     /// Begins the next value file, if there is any.
     fn next_value_file(&mut self) -> io::Result<Stage<D>> {
         let Some(from) = self.new_values.as_mut().and_then(Iterator::next) else {
-            // The iterator holds a view of the state.
+            // Drop the iterator now, because it keeps an old view of the state in memory.
             self.new_values = None;
             return Ok(Stage::SnapshotFile);
         };
@@ -315,7 +318,8 @@ impl<D: Disk> CheckpointWrite<D> {
         Ok(Stage::NextValueFile)
     }
 
-    /// Opens a delta again, because an open file would hide that it was deleted.
+    /// Checks that a delta still exists, and verifies it if that is due. The delta is opened again
+    /// by its name, because the existing handle would stay readable after a deletion.
     fn check(&self, delta: &Delta<D>) -> Result<(), SnapshotError> {
         let opened = match Delta::open(&self.disk, self.identity, delta.info.id()) {
             Err(error) if error.is_out_of_descriptors() => delta.clone(),
@@ -400,7 +404,8 @@ impl<D: Disk> CheckpointWrite<D> {
         let merged = Deltas(self.deltas.0.split_off(kept));
         let after = merged.0.first().map_or(stored, |first| first.info.after);
 
-        // The state in memory is the cheapest source for the whole history.
+        // Encode the delta from memory if it has the whole history, or if the state machine can
+        // merge from memory. That is cheaper than reading the old deltas.
         let is_from_memory = after == 0 || history.merges_from_memory;
         let (earlier, stored) =
             if is_from_memory { (Vec::new(), after) } else { (merged.readers(), stored) };

@@ -22,7 +22,7 @@ use crate::retry::Retry;
 /// The number of election timeouts between two notices about other histories.
 const NOTICE_TIMEOUTS: u32 = 10;
 
-/// The knowledge about histories that the current membership does not hold.
+/// The facts about this member's history and its callers that are not part of the membership.
 #[derive(Debug)]
 pub(crate) struct HistoryState {
     /// The id of the latest forced new cluster, which earlier memberships lack.
@@ -85,7 +85,8 @@ impl<D: Disk> Consensus<D> {
 
     /// Handles a call from `peer`, a member of etcd with this cluster's id, and these URLs.
     pub(crate) fn contacted_by_etcd(&mut self, peer: NodeId, urls: String) {
-        // A member that etcd removed before the import may never have learned of that.
+        // Ignore a member that etcd removed before the import. It may never have learned of its
+        // removal, so its call does not prove that the etcd cluster still runs.
         if !self.members().removed.contains(&peer) {
             self.history.etcd_peer = Some(urls);
         }
@@ -109,7 +110,8 @@ impl<D: Disk> Consensus<D> {
 
     /// Fails if this member founded a cluster alone, although its cluster exists elsewhere.
     pub(crate) fn check_superseded(&mut self) -> Result<(), Fatal> {
-        // A blank member has founded nothing yet. It keeps its callers for the moment when it has.
+        // Keep the recorded callers until the founding. Before that, there is no cluster that they
+        // could contradict.
         if self.raft.is_blank() {
             return Ok(());
         }
@@ -123,12 +125,14 @@ impl<D: Disk> Consensus<D> {
             (None, None) => return Ok(()),
         };
 
-        // Any other member shares its history with peers, or replaces the old one on purpose.
+        // Only a member that founded its cluster alone stops. Any other member either shares its
+        // history with peers, or was meant to replace the old history.
         if !self.members().is_only_founder(self.raft.id()) {
             return Ok(());
         }
 
-        // Anyone may have made this call, so a marker would let anyone prevent all later starts.
+        // Without peer authentication, stop without writing a marker. Anyone may have made this
+        // call, and could otherwise prevent all later starts.
         if !self.setup.authenticates_peers {
             return Err(Fatal::Contradicted { statement: rival.statement() });
         }
@@ -150,7 +154,8 @@ impl<D: Disk> Consensus<D> {
         Ok(())
     }
 
-    /// Fails if the log has had only this voter `since` an index, but `current` has others.
+    /// Fails if the log is an old copy: it has listed this member as the only voter from the index
+    /// `since` onwards, but the cluster's `current` members include other voters.
     pub(crate) fn check_only_voter(&self, since: Index, current: &Members) -> Result<(), Fatal> {
         let is_settled = since == self.raft.membership_index();
         let is_other = |id: &NodeId| *id != self.raft.id() && !self.members().removed.contains(id);
@@ -169,7 +174,9 @@ impl<D: Disk> Consensus<D> {
 
     /// Records the loss of the entry at `index` if it is proven, and returns the reason to stop.
     fn on_lost_entries(&self, index: Index) -> Fatal {
-        // Anyone may have forged the report, and no other voter could refill an empty directory.
+        // An only voter without peer authentication stops without a marker. Anyone may have forged
+        // the report, and a marked directory would be a total loss, because no other voter has the
+        // data.
         if self.is_only_voter() && !self.setup.authenticates_peers {
             let statement = "the cluster has other voters, and this data directory is an old copy";
             return Fatal::Contradicted { statement: statement.to_owned() };

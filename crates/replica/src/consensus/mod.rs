@@ -141,7 +141,8 @@ impl<D: Disk> Consensus<D> {
         let sequence = match write.reset {
             None => self.log.append(write.hard_state, &blocks),
             Some(last_included) => {
-                // The term precedes the reset, because no log may end in a term above its own.
+                // Write the new term before the reset. After a crash between the two, the log would
+                // otherwise end in a term above the stored one.
                 if write.hard_state.is_some() {
                     self.log.append(write.hard_state, []);
                 }
@@ -181,7 +182,8 @@ impl<D: Disk> Consensus<D> {
 
     /// Compacts the log up to at most `through`.
     pub(crate) fn compact(&mut self, through: Index) {
-        // The old entries are needed until a pending log reset is durable.
+        // Do not compact while a reset of the log is not durable yet. After a crash, the log would
+        // still need its old entries.
         if self.has_pending_reset() {
             return;
         }
@@ -286,7 +288,7 @@ fn only_term(entries: &Entries) -> Term {
 
 /// Returns the terms of `blocks`, or `None` unless they follow `previous` without a gap.
 fn runs_after(previous: Index, blocks: &[Block]) -> Option<Vec<Run>> {
-    // Arithmetic on a forged index could overflow.
+    // Reject an impossibly high index, because the arithmetic below could overflow.
     if previous.value() > INDEX_MAX {
         return None;
     }

@@ -143,7 +143,8 @@ impl<D: Disk, M: RawStateMachine> ApplyJob<D, M> {
         let Self { machine, task, options, has_digest, is_discarded, .. } = self;
         let mut worker = Worker { machine, options, is_discarded };
 
-        // After a failure, the replies and digests of this job are lost with the state.
+        // If an entry has failed, report only that failure. The replies and digests of this job are
+        // dropped together with the state.
         let outcome = worker.run(task);
         let outcome = worker.discard_if_failed().map_or(outcome, Outcome::Failed);
 
@@ -169,7 +170,7 @@ impl<D: Disk> Task<D> {
     }
 }
 
-/// A running [`ApplyJob`], whose fields it shares.
+/// The parts of an [`ApplyJob`] that its task uses while it runs.
 struct Worker<M> {
     machine: Box<M>,
     options: ApplyOptions,
@@ -231,7 +232,8 @@ impl<M: RawStateMachine> Worker<M> {
             return checkpoint;
         }
 
-        // A state on disk has only synced its own files, which a peer does not have.
+        // For a peer, write the whole state. The normal checkpoint of a state on disk only refers
+        // to this member's own files.
         Checkpoint { head: self.machine.snapshot(), ..checkpoint }
     }
 
@@ -240,7 +242,7 @@ impl<M: RawStateMachine> Worker<M> {
         checkpoint: &StoredCheckpoint<D>,
         version: Version,
     ) -> io::Result<()> {
-        // The memory may not suffice for both states.
+        // Free the old state first, because the memory may not suffice for both states.
         self.is_discarded |= self.machine.discard();
 
         checkpoint.restore(&mut *self.machine)?;
@@ -276,7 +278,8 @@ pub(crate) fn apply_blocks<M: RawStateMachine>(
     for entry in blocks.iter().flat_map(Block::entries) {
         match entry.kind {
             EntryKind::Command if loads_values && !machine.is_short(&entry.body) => {
-                // The earlier commands may change which values this one needs.
+                // Apply the earlier commands first, because they may change which values this one
+                // needs.
                 batch.flush(machine);
                 if let Some(values) = machine.values()
                     && let Err(error) = values.load_values(&entry.body)
@@ -289,12 +292,14 @@ pub(crate) fn apply_blocks<M: RawStateMachine>(
             }
             EntryKind::Command => batch.push(entry, awaited),
             EntryKind::Check if CheckEntry::decode(&entry.body) == Some(CheckEntry::Request) => {
-                // The digest must cover exactly the entries before this one.
+                // Apply the earlier commands first, because the digest must cover exactly the
+                // entries before this one.
                 batch.flush(machine);
                 digests.push(machine.digest());
             }
             EntryKind::Membership => {
-                // The earlier commands must still follow the old cluster version.
+                // Apply the earlier commands first, because they must still run at the old cluster
+                // version.
                 batch.flush(machine);
                 let members = Members::decode(&entry.body).expect("it was decoded when appended");
                 machine.set_version(members.version);

@@ -34,7 +34,8 @@ pub(crate) struct Machine<M> {
     /// The last entry that has needed a lost value. Readers may have seen all earlier ones, so a
     /// state that replaces this one must not be older.
     failed_index: Index,
-    /// The last entry that has waited in vain, because the member has no peer.
+    /// The last entry that has stopped waiting for a repair, because no peer exists to send its
+    /// value.
     abandoned_index: Index,
     report: Report,
     /// The start of the current or the last job.
@@ -151,7 +152,7 @@ impl<M: RawStateMachine> Machine<M> {
         }
     }
 
-    /// Returns the status beside a log that begins after `base`.
+    /// Returns the status of the state machine. `base` is the index after which the log begins.
     pub(crate) fn status(&self, base: Index) -> MachineStatus<'_> {
         let applied = self.applied.index;
         MachineStatus {
@@ -202,7 +203,8 @@ impl<M: RawStateMachine> Machine<M> {
     pub(crate) fn must_wait(&self, is_writing_checkpoint: bool) -> bool {
         let awaits_values = matches!(self.state, State::Idle(_, Condition::AwaitingValues));
 
-        // Without such work, waiting would free nothing, and so would never end.
+        // Wait for memory only while a checkpoint or deferred work is freeing some. Otherwise the
+        // wait would never end.
         let frees_memory = is_writing_checkpoint || self.report.needs_maintenance;
         awaits_values || (frees_memory && self.report.resources.retains_too_much)
     }
@@ -270,14 +272,15 @@ impl<M: RawStateMachine> Machine<M> {
             self.loan = Loan::Running;
         }
 
-        // Deferred work follows each job, and would delay the driver.
+        // No job is short while deferred work remains. That work runs at the end of each job, and
+        // would delay the driver's thread.
         let is_short = !self.report.needs_maintenance && task.is_short(&*machine);
         let can_repair =
             checkpoints.has_value_files && self.applied.index.next() != self.abandoned_index;
         ApplyJob {
             machine,
             task,
-            // A short job needs no file.
+            // Short commands read no value files, so nothing needs to be loaded for them.
             options: ApplyOptions {
                 awaited,
                 loads_values: can_repair && !is_short,
@@ -297,7 +300,7 @@ impl<M: RawStateMachine> Machine<M> {
             self.loan = Loan::None;
         }
 
-        // A discarded state must not be used, not even for these questions.
+        // If the state is discarded, call none of its methods, and keep the default answers.
         self.report = Report { has_digest, needs_maintenance, ..Report::default() };
         if is_discarded {
             self.state = State::Idle(machine, Condition::Discarded);

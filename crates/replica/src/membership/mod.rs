@@ -26,7 +26,8 @@ use crate::version::{Release, Version};
 
 const VERSION: u8 = 5;
 
-/// The fingerprint of [`Members::continued`]. A sole founder compares its state with no other.
+/// The fingerprint of [`Members::continued`]. A constant is enough, because a sole founder has no
+/// other founder to compare its state with.
 const CONTINUED: NonZeroU64 = NonZeroU64::MAX;
 
 /// The maximum size of a member's context.
@@ -109,8 +110,8 @@ impl Members {
     }
 
     /// Marks the only member as the founder of a cluster that continues an existing single member.
-    /// That member's cluster may have grown since, so the founder yields to it like an empty one.
-    /// It ignores the members that were `removed` before.
+    /// The original cluster may have grown since, so the founder stops if another member of it
+    /// calls. Calls from the members in `removed` are ignored.
     #[must_use]
     pub fn continued(self, removed: &[NodeId]) -> Self {
         let removed = removed.iter().copied().take(REMOVED_MAX).collect();

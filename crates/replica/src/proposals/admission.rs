@@ -206,7 +206,7 @@ impl Admission {
         has_space
     }
 
-    /// Returns whether the log should try to allocate space, but only once for each reason.
+    /// Returns whether the log should try to allocate space, and clears that request.
     pub(crate) fn take_space_request(&mut self) -> bool {
         std::mem::take(&mut self.wants_space)
     }
@@ -245,13 +245,15 @@ impl Admission {
             return true;
         }
 
-        // A new leader regards all peers as heard at the start of its term.
+        // Find the peers that have been silent for so long that their reports would have expired. A
+        // new leader regards all peers as heard at the start of its term.
         let silence_max = context.election_timeout * REPORT_EXPIRY_TIMEOUTS;
         let mut silent = context.raft.peer_views();
         silent.retain(|peer| silence_max <= context.now.since(peer.heard_at));
         let responds = |voter| silent.iter().all(|peer| peer.id != voter);
 
-        // If no quorum responds, then disk space is not the cause, and this leader steps down.
+        // Assume that a silent voter has no space, unless no quorum responds at all. In that case,
+        // disk space is not the problem, and this leader will step down.
         let membership = context.raft.membership();
         let has_quorum = membership.is_quorum(responds);
         membership.is_quorum(|voter| has_space(voter) && (responds(voter) || !has_quorum))

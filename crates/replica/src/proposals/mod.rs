@@ -85,7 +85,8 @@ impl Proposer {
             return None;
         }
 
-        // A leader's own append cannot get lost, and a resend would append it twice.
+        // Stop the resend timer. A leader's own append cannot get lost, and a resend would append
+        // it twice.
         self.resend.reset();
         let batch = self.own.next_to_send(context.raft.term())?;
         Some(batch.block().clone())
@@ -136,7 +137,8 @@ impl Proposer {
             return Ok(None);
         }
 
-        // An entry with this member's incarnation would answer the request of one of its clients.
+        // Ignore a batch that claims this member's own incarnation. Once applied, its replies would
+        // go to this member's clients.
         let Proposals { incarnation, previous, last, count, entries } = proposals;
         if incarnation == self.own.incarnation() {
             return Ok(None);

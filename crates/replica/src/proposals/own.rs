@@ -50,7 +50,8 @@ pub(crate) struct OwnProposals {
     cursor: usize,
     /// The term and the highest sequence number that was sent in it.
     last_sent: (Term, u64),
-    /// The predecessor of the next queued batch, if that is sent in the term of `last_sent`.
+    /// The sequence number that the next queued batch names as its predecessor, if it is sent in
+    /// the term of `last_sent`.
     next_previous: u64,
     /// The number of proposals in `batches`.
     count: u64,
@@ -250,8 +251,8 @@ impl OwnProposals {
 
     /// Drops the abandoned proposals that would be sent next. Call this before each send.
     ///
-    /// Those before the cursor stay until they are applied or due for a resend. They still count
-    /// towards the limits, so a caller gains no capacity by leaving.
+    /// An abandoned proposal that is already in flight stays until it is applied or due for a
+    /// resend. It still counts towards the limits, so a caller gains no capacity by leaving.
     pub(crate) fn drop_abandoned(&mut self) {
         let kept_through = self.cursor.checked_sub(1).map_or(0, |last| self.batches[last].last());
         let Some(&newest) = self.abandoned.last().filter(|newest| kept_through < **newest) else {
@@ -324,10 +325,12 @@ impl OwnProposals {
     /// The leader may lack dropped proposals, which are never resent. The remaining batches
     /// therefore form a new chain that begins at `through`.
     pub(crate) fn on_gap(&mut self, term: Term, through: u64) {
-        // A late report would name a predecessor that the leader has passed. A report of 0 may be
-        // right, because the applied proposals may belong to earlier terms.
+        // Ignore a report that is older than an applied proposal, because the leader has accepted
+        // more since then. A report of 0 may still be current, because the applied proposals may
+        // belong to earlier terms.
         let is_late = through < self.applied_through && (0 < through || self.sent == 0);
-        // A report does not name its incarnation, so it may concern the one before a restart.
+        // Also ignore a report of a number that was never sent. A report does not name its
+        // incarnation, so it may concern the run before a restart.
         let is_foreign = self.last_sent.1 < through;
         if self.last_sent.0 != term || is_late || is_foreign {
             return;

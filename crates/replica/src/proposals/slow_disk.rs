@@ -40,8 +40,8 @@ const SLOW_WRITE_DIVISOR: u32 = 10;
 pub(crate) struct SlowDiskDetector {
     /// The entry that is being measured.
     sample: Option<Sample>,
-    /// The last entry of the log, which is measured next. Its clock runs from the append. A later
-    /// start would hide most of the quorum's latency.
+    /// The last entry of the log, which is measured next. Its time is recorded at the append,
+    /// because a later start would miss most of the quorum's latency.
     newest: Option<Sample>,
     retry: Retry,
 }
@@ -115,7 +115,8 @@ impl SlowDiskDetector {
             self.newest = Some(Sample { term, index: last, since: now, quorum_latency: None });
         }
 
-        // A sample that is already durable would keep ageing, and make any busy disk look slow.
+        // Replace the sample once it is durable. Its waiting time would otherwise keep growing, and
+        // make any busy disk look slow.
         if self.sample.is_none_or(|sample| sample.term != term || sample.index <= durable) {
             self.sample = self.newest;
         }

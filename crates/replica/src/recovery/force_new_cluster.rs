@@ -57,7 +57,8 @@ pub(super) fn apply_flag<D: Disk>(
         supported.check(members.version)?;
     }
 
-    // An interrupted transfer may have left a history that the new cluster will not have.
+    // Remove the deltas from beyond the end of the log. An interrupted transfer may have left them,
+    // and they hold changes that the new cluster will never have.
     prune_deltas(disk, |id| open.log.last().index < id.last_included.index)?;
 
     if marker::exists(disk, FORCED)? {
@@ -82,14 +83,16 @@ fn force_new_cluster<D: Disk>(
     }
     let removed = current.membership.members().filter(|id| *id != own).collect();
 
-    // If no election followed the fork, a crash interrupted this function before its last step.
+    // Reuse a fork of the current term instead of appending a second one. No election has followed
+    // it, so a crash has interrupted this function before it wrote the marker.
     let term = open.recovered.hard_state.term;
     let fork = match current.fork {
         Some(fork) if open.log.term_at(fork.index) == Some(term) => fork,
         Some(_) | None => append_fork(open, setup, command)?,
     };
 
-    // Until the fork is durable, this marker must keep the member out of its old cluster.
+    // Remove the marker only now that the fork is durable. Until then, it must keep the member from
+    // starting in its old cluster.
     marker::remove(disk, SUPERSEDED)?;
     marker::write(disk, FORCED, TEXT).map_err(marker::failed(disk, FORCED))?;
     Ok(Notice::NewClusterForced { removed, last: open.log.last(), cluster: fork.cluster })
@@ -113,12 +116,13 @@ fn append_fork<D: Disk>(
     let mut builder = BlockBuilder::new();
     builder.push(EntryKind::Membership, 0, 0, &members.encode());
     if open.members().is_restored() {
-        // The membership is the founding entry, and a second entry ends the founding.
+        // In a restored directory, the membership is the founding entry. Add a second entry,
+        // because the founding is complete only once the log has one.
         builder.push(EntryKind::NoOp, 0, 0, &[]);
     }
     if let Some(command) = command {
-        // Under this member's incarnation, the command would be mistaken for a client's proposal.
-        // The cluster id is just as unique.
+        // Use the new cluster id as the command's incarnation, which is just as unique. With this
+        // member's own incarnation, the command would be mistaken for a client's proposal.
         builder.push(EntryKind::Command, fork.cluster, 1, &command);
     }
     let block = builder.finish(index, term);
@@ -129,7 +133,8 @@ fn append_fork<D: Disk>(
     open.log.append(Some(hard_state), [&block]);
     sync(&mut open.log)?;
 
-    // The core starts from this description, which must match the log.
+    // Add the new block to the recovered state. The core starts from that state, which must match
+    // the log.
     open.recovered.hard_state = hard_state;
     open.recovered.runs.push(Run { term, count: block.count().into() });
     open.memberships.push((index, members));

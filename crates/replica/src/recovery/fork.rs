@@ -53,7 +53,7 @@ fn save<D: Disk>(disk: &D, fork: Fork) -> Result<(), OpenError> {
     let hash = derive_id([index, fork.cluster]).get();
     let fields = [index, fork.cluster, hash].map(u64::to_le_bytes);
 
-    // A crash must leave either the old file or the new one, because a torn one prevents the start.
+    // Replace the file atomically. A torn file after a crash would prevent the next start.
     marker::replace(disk, FORK, fields.as_flattened())
 }
 

@@ -67,7 +67,7 @@ pub(crate) struct Started<D: Disk, M> {
     pub(crate) notices: Vec<Notice>,
 }
 
-/// An open log, and what the core must know of it.
+/// An open log, with the recovered state from which the core starts.
 struct OpenLog<D: Disk> {
     log: Log<D>,
     recovered: Recovered,
@@ -111,13 +111,15 @@ pub(crate) fn start<D: Disk, M: RawStateMachine>(
     now: Instant,
     may_rejoin: &mut MayRejoin<'_>,
 ) -> Result<Started<D, M>, OpenError> {
-    // Opening the log writes to it, so these refusals come first.
+    // Check the markers and the version before opening the log. That writes to the directory, which
+    // a refused start must leave unchanged.
     check_markers(&disk, setup.force_new_cluster)?;
     let is_divergence_cleared = marker::exists(&disk, DIVERGED_CLEARED)?;
     let supported = Version { release: setup.upgrades.release, machine: machine.version() };
     supported.check(setup.bootstrap.version)?;
 
-    // A rejoin is decided before the memberships are decoded, so its cluster id cannot use them.
+    // Give `may_rejoin` the cluster id that is known without the log. It is called before the
+    // memberships in the log are decoded.
     let cluster_ids = ClusterIds::load(&disk, setup.identity.cluster, setup.bootstrap.fork)?;
     let may_rejoin = &mut |reason: &str| may_rejoin(cluster_ids.cluster(&[]), reason);
 
@@ -128,8 +130,9 @@ pub(crate) fn start<D: Disk, M: RawStateMachine>(
     let mut commit_index = found.start.last_included.index;
     if let Some(state) = machine.on_disk() {
         match found.compare_with_log(state, setup, &disk)? {
-            // A state that is ahead of the commit index cannot be captured. Its leader could then
-            // send no snapshot to the very follower that it needs for a commit.
+            // The state has applied this command, so it is committed: raise the commit index. A
+            // state that is ahead of that index cannot be captured, so a leader could send no
+            // snapshot to a follower that it needs for its next commit.
             LastCommand::InLog => commit_index = commit_index.max(state.last_index),
             LastCommand::Unchecked => {}
             LastCommand::Foreign => {
@@ -145,12 +148,14 @@ pub(crate) fn start<D: Disk, M: RawStateMachine>(
     let on_disk = machine.on_disk();
     found.check_state(on_disk, setup, &mut notices)?;
 
-    // Forcing a cluster cannot be undone, so it follows the check that the state is complete.
+    // Force a new cluster only after the state is known to be complete, because that step cannot be
+    // undone.
     let Found { mut log, start, needs_pruning } = found;
     let forced = force_new_cluster::apply_flag(&disk, &mut log, setup, supported, &machine)?;
     notices.extend(forced);
 
-    // A forced cluster makes a removed member's data valid. Otherwise the peers report it again.
+    // Forget an earlier removal. After a forced new cluster, it no longer applies. In any other
+    // case, the peers will report it again.
     marker::remove(&disk, REMOVED)?;
 
     let election_timeout = setup.raft.election_timeout_min;
@@ -159,7 +164,7 @@ pub(crate) fn start<D: Disk, M: RawStateMachine>(
     let earlier_time = run.take_running_time(&disk);
     let versions = Versions::new(run, earlier_time, setup.upgrades, election_timeout, now);
 
-    // A forced cluster has a new id, so the id is saved only now.
+    // Save the cluster id only now, because forcing a new cluster changes it.
     let consensus_setup = log.persist_cluster(&disk, setup, &cluster_ids)?;
     let consensus = log.into_consensus(consensus_setup, setup, &start, commit_index, now)?;
     let checks = Checks::new(
@@ -209,7 +214,8 @@ impl<D: Disk> Found<D> {
 
         let last_index = log.last().index;
         if state.last_index <= last_index {
-            // After a failed read, the replay reports that error or compares the command itself.
+            // Compare the command with the log's entry at its index. If the read fails, leave that
+            // to the replay, which either reports the error or compares the command itself.
             let blocks = log.read(state.last_index, state.last_index.next(), 1).unwrap_or_default();
             let mut entries = blocks.iter().flat_map(Block::entries);
             let last = entries.find(|entry| entry.id.index == state.last_index);
@@ -220,8 +226,9 @@ impl<D: Disk> Found<D> {
             return Ok(if is_same { LastCommand::InLog } else { LastCommand::Foreign });
         }
 
-        // After a quarantine, the peers send those commands again. Any other empty log may be the
-        // result of a wrong path, so the member must neither use nor replace the state.
+        // The state has commands beyond the end of the log. After a quarantine, the peers send them
+        // again. Any other empty log may result from a wrong path, so refuse to start, and neither
+        // use nor replace the state.
         let names = disk.list().map_err(marker::failed(disk, ""))?;
         let has_quarantined = names.iter().any(|name| quorate_log::is_quarantined(name));
         let is_new = last_index == Index::ZERO && !has_quarantined;
@@ -408,7 +415,8 @@ impl<D: Disk> LogOpener<'_, D> {
         let mut candidates = found.into_iter();
 
         while let Some(candidate) = candidates.next() {
-            // The log lacks the entries that follow this snapshot, and all older ones.
+            // Stop at the first snapshot that ends before the log begins. The entries in between
+            // are gone, so neither this snapshot nor an older one is usable.
             if candidate.last_included.index < log.base().index {
                 break;
             }
@@ -446,13 +454,14 @@ impl<D: Disk> LogOpener<'_, D> {
             return Ok(Attempt::Skipped);
         };
 
-        // A restore's snapshot names no history, so it needs the log that begins right after it.
-        // A quarantine has replaced that log with an empty one.
+        // Use the snapshot of a restore only with the log that begins right after it, because the
+        // snapshot itself names no history. After a quarantine, that log is gone.
         if meta.members().is_restored() && last_included.index != log.base().index {
             return Ok(Attempt::Skipped);
         }
 
-        // The restore would overwrite commands that no other member may have.
+        // Do not restore over a state on disk that is ahead of both the snapshot and the log,
+        // unless peers can send those commands again. The state may be their only copy.
         let end = last_included.index.max(log.last().index);
         if let Some(state) = machine.on_disk().filter(|state| end < state.last_index) {
             if meta.members().is_restored() {
@@ -478,7 +487,7 @@ impl<D: Disk> LogOpener<'_, D> {
         Ok(Attempt::Restored(meta, checkpoint))
     }
 
-    /// Returns what was `opened`, or reports its damage.
+    /// Returns the value in `opened`. If it is damaged, reports that and returns `None`.
     fn usable<T>(&mut self, opened: Result<T, SnapshotError>) -> Result<Option<T>, OpenError> {
         if let Err(error) = &opened {
             check_descriptors(error)?;
@@ -555,7 +564,8 @@ fn reset_log<D: Disk>(
 /// founding entry follows.
 fn initial_membership(Setup { founders, bootstrap, .. }: &Setup) -> (Index, Members) {
     let members = if founders.membership.incoming.is_empty() {
-        // A member that joins has the present version here, but applies the log from its start.
+        // Begin with the first version. A member that joins is given the cluster's present version,
+        // but it applies the log from its start, when the version may have been lower.
         Members { version: Version::FIRST, ..bootstrap.clone() }
     } else {
         Members { membership: Membership::default(), ..founders.clone() }
@@ -569,7 +579,8 @@ fn founders(setup: &Setup, initial: &Members, history: &[(Index, Members)]) -> M
         !members.membership.incoming.is_empty() && !members.membership.is_member(setup.raft.id)
     };
     if history.last().is_some_and(omits_own) {
-        // Only the leader of a founded cluster sends a founding entry to another directory.
+        // The log has a membership without this data directory, so found nothing. Only the leader
+        // of an existing cluster can have sent that entry.
         Membership::default()
     } else if initial.is_restored() {
         initial.membership.clone()
@@ -596,7 +607,8 @@ fn memberships(
     entries: &[(Index, Bytes)],
 ) -> Result<Vec<(Index, Members)>, OpenError> {
     let mut memberships = vec![if members.is_restored() {
-        // The founding entry follows, as in an empty cluster.
+        // A restored cluster begins without members, like an empty one. Its founding entry adds
+        // them.
         (base, Members { membership: Membership::default(), ..members.clone() })
     } else {
         ((*index).min(base), members.clone())
@@ -654,7 +666,8 @@ pub fn bootstrap_checkpoint<D: Disk>(
         return Err(OpenError::NotEmpty { path: disk.path_of("") });
     }
 
-    // No log is created beside value files, so they get their names only now.
+    // Give the value files their final names only now. The log refuses to be created in a directory
+    // that already has such files.
     let mut values = Vec::new();
     for file in staged {
         file.install()?;
@@ -683,7 +696,8 @@ pub fn bootstrap_checkpoint<D: Disk>(
     while write.step()? == Progress::Unfinished {}
     write.finish()?;
 
-    // The checkpoint comes first, because a log that begins after it is useless without it.
+    // Reset the log only after the checkpoint is durable. A log that begins after a missing
+    // checkpoint is useless.
     reset_log(&mut log, &mut recovered, last_included)?;
     log.close().map_err(OpenError::Close)
 }

@@ -42,7 +42,7 @@ impl<D: Disk> LogOpener<'_, D> {
                 }
                 reason
             }
-            // The error may end, so it must not cause a quarantine.
+            // Never quarantine a log that is only unreadable, because the error may be temporary.
             Err(LogError::Unreadable { file, error }) => format!("{file} cannot be read ({error})"),
             Ok(_) | Err(_) => return Ok(opened?),
         };
@@ -66,7 +66,8 @@ impl<D: Disk> LogOpener<'_, D> {
             return Ok(None);
         }
 
-        // The oldest snapshot comes first, so that it remains a fallback if it covers the damage.
+        // Try the oldest snapshot first. If it covers the damage, it remains usable as a fallback
+        // for the newest one.
         for snapshot in found.iter().rev() {
             let covered = snapshot.last_included;
             let Some((log, recovered)) = self.open_after(covered)? else { continue };
@@ -74,7 +75,8 @@ impl<D: Disk> LogOpener<'_, D> {
                 return Ok(None);
             }
 
-            // The damage stays in the log, so each later start needs this permission again.
+            // Record this decision in a marker. The damage stays in the log, so each later start
+            // must skip it again, even if the cluster has gained voters by then.
             let prefix = self.marker_prefix();
             let name = format!("{prefix}{}-{}", covered.term.value(), covered.index.value());
             marker::write(self.disk, &name, "").map_err(marker::failed(self.disk, &name))?;
@@ -84,8 +86,8 @@ impl<D: Disk> LogOpener<'_, D> {
         Ok(None)
     }
 
-    /// Repeats an earlier start of this kind. Each vote since then follows its anchor, so that is
-    /// safe although the cluster may have grown.
+    /// Opens the log after the same snapshot as an earlier start that has skipped the damage. This
+    /// is safe even if the cluster has grown, because each later vote is stored after the damage.
     fn reopen_covered(&self) -> Result<Option<(Log<D>, Recovered)>, OpenError> {
         let prefix = self.marker_prefix();
         let names = self.disk.list().map_err(marker::failed(self.disk, ""))?;
@@ -137,7 +139,7 @@ impl<D: Disk> LogOpener<'_, D> {
             return Err(missing(base, self.notices));
         };
 
-        // The open log holds the directory lock.
+        // Close the log first, because it holds the lock of the directory.
         drop(log);
         self.quarantine(reason, next)
     }

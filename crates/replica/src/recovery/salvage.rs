@@ -47,7 +47,7 @@ impl<D: Disk> StoppedMember<D> {
         let identity = Salvage::identity(&disk)?;
         let identity = identity.ok_or_else(|| OpenError::NoData { path: disk.path_of("") })?;
 
-        // A running member would replace the files while they are read.
+        // Lock the directory, because a running member would replace the files while they are read.
         let lock = Salvage::lock(&disk)?;
         let found = snapshots(&disk, identity)?;
         check_versions(&found, supported)?;
@@ -78,7 +78,8 @@ impl<D: Disk> StoppedMember<D> {
 
     /// Returns the checkpoint that has lost the least, if [`Self::restore`] has found none.
     pub fn best_damaged_checkpoint(&self) -> EntryId {
-        // The deltas of all checkpoints can be combined, but a head has only one copy.
+        // Prefer a checkpoint whose snapshot file is intact. The deltas of other checkpoints can
+        // replace damaged deltas, but nothing can replace the head in that file.
         let has_head = |checkpoint: &EntryId| {
             let file = SnapshotFile::open_id(&self.disk, self.identity, (*checkpoint).into());
             file.is_ok_and(|file| file.verify().is_ok())
@@ -123,7 +124,8 @@ impl<D: Disk> StoppedMember<D> {
 
     /// Returns the readable entries after a checkpoint, in order. They may have gaps.
     pub fn entries_after(&self, checkpoint: EntryId) -> impl Iterator<Item = Entry> {
-        // A member may have stopped before it replaced its log with a peer's checkpoint.
+        // Return no entries if the log conflicts with the checkpoint. The member then stopped after
+        // it had received a peer's checkpoint, but before it reset its outdated log.
         let is_obsolete = self.conflicts_with_log(checkpoint);
         let records = self.log.read(checkpoint.index.next()).take_while(move |_| !is_obsolete);
 
@@ -131,8 +133,8 @@ impl<D: Disk> StoppedMember<D> {
         records.filter_map(Result::ok).flat_map(entries)
     }
 
-    /// Returns the entries that a later leader may have replaced in a lost record, together with
-    /// some before them.
+    /// Returns the indexes of readable entries that may be outdated, because a lost record may have
+    /// overwritten them. The list also includes some entries before those.
     pub fn unconfirmed(&self) -> &[Index] {
         &self.log.unconfirmed
     }
@@ -159,7 +161,8 @@ impl<D: Disk> StoppedMember<D> {
             return newest;
         }
 
-        // A delta after the log belongs to an unfinished download, which has only some files.
+        // Look for a later checkpoint of which only deltas remain. Ignore the deltas beyond the end
+        // of the log, because they belong to an unfinished download.
         let written = self.files_through(self.log.last_index).map(|id| id.last_included);
         let mut complete = written.filter(|id| id.term != EntryId::ZERO.term);
         let without_head = complete.next().filter(|id| !self.has_entries(newest.index, id.index));

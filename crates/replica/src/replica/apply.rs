@@ -156,8 +156,9 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
             return commit_index;
         }
 
-        // A crash could otherwise leave the state ahead of the log. A cluster that is then forced
-        // would give other commands the indexes of those that the state already includes.
+        // A state on disk applies only entries that are durable in the local log. A crash could
+        // otherwise leave the state ahead of the log, and a forced new cluster would then reuse the
+        // indexes of commands that the state already includes.
         commit_index.min(self.raft().status().durable_index)
     }
 
@@ -207,7 +208,8 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
             return Some(Task::Adopt(adoption));
         }
 
-        // The next checkpoint may remove the log and the files that have the lost values.
+        // Search for lost values before the next checkpoint, which may remove the entries and the
+        // files that still have them.
         if !context.machine.lacks_state
             && let Some(files) = self.checkpoints.begin_search()
         {
@@ -310,7 +312,8 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
 
     /// Handles an entry that has had no effect, because it needs a value from a damaged file.
     fn on_blocked(&mut self, failure: Failure) {
-        // The entry is tried again after each checkpoint, which must not end the repair's backoff.
+        // Report the entry and hurry the repair only the first time. The entry is tried again after
+        // each checkpoint, and that must not reset the repair's backoff.
         let is_new = self.machine.on_failed(failure.index);
         if is_new {
             self.checkpoints.hurry_repair(self.consensus.setup.election_timeout);

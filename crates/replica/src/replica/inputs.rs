@@ -185,7 +185,8 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
             }
             Body::Append(append) => self.on_append(now, header, append),
             Body::Proposals(proposals) => self.on_proposals(now, header, proposals),
-            // These describe the log or the load of another term's leader.
+            // Ignore these messages from another term, because they concern another leader's log or
+            // load.
             Body::Received { .. } | Body::ProposalsRejected { .. } if !is_current => {}
             Body::Received { index } => {
                 self.consensus.raft.on_received(now, from, index);
@@ -225,7 +226,8 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
     }
 
     fn on_append(&mut self, now: Instant, Header { from, to, term }: Header, append: Append) {
-        // Even an append that is dropped shows how far this member lags.
+        // Record the leader's commit index first. It shows how far this member lags, even if the
+        // append is dropped below.
         let before = context(now, &self.consensus, &self.machine);
         if before.is_from_leader(from, term) {
             self.monitor.on_append(term, append.commit_index);
@@ -263,7 +265,8 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         let context = context(now, &self.consensus, &self.machine);
         self.proposer.on_rejected(&context, header.from, reason);
 
-        // A gap is this member's own problem, which its clients would not have elsewhere.
+        // If the leader is full or overloaded, do not count the wait against this member's
+        // availability. A gap does count, because the clients would not have it at another member.
         let is_gap = matches!(reason, RejectReason::Gap { .. });
         if context.is_from_leader(header.from, header.term) && !is_gap {
             self.monitor.on_proposals_delayed();

@@ -212,7 +212,8 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
     ) -> Result<EntryId, ChangeRejected> {
         self.consensus.memberships.check(target, &contexts)?;
 
-        // A follower gets the core's error below, which sends its caller to the leader.
+        // Check the disk space only on the leader. A follower must return the core's error below,
+        // which sends the caller to the leader.
         if self.raft().is_leader() {
             let context = context(now, &self.consensus, &self.machine);
             let has_space = self.proposer.admission.request_space(&context);
@@ -221,7 +222,8 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
             }
         }
 
-        // The comparison of states appends entries, so it begins only for an acceptable change.
+        // Let the core check the change before the states of new voters are compared. That
+        // comparison appends entries, which would be wasted on a rejected change.
         self.consensus.raft.can_change_membership(now, target)?;
         let context = context(now, &self.consensus, &self.machine);
         self.checks.check_new_voters(&context, &target.voters)?;

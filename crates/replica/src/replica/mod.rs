@@ -61,8 +61,8 @@ pub struct Replica<D: Disk, M: RawStateMachine> {
     effects: Effects<D, M, M::Reply>,
 }
 
-/// Returns the view that the parts have of the member. This is no method, because it must leave the
-/// other fields free for changes.
+/// Returns the view that the parts have of the member. This is a free function, because a method
+/// would borrow the whole replica, and no part could be changed meanwhile.
 fn context<'a, D: Disk, M: RawStateMachine>(
     now: Instant,
     consensus: &'a Consensus<D>,

@@ -53,7 +53,8 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         // again.
         self.send_proposals(now);
 
-        // No further input may arrive, so a snapshot that has become due begins in this poll.
+        // Begin a snapshot that has become due in this same poll. On an idle member, no further
+        // input may arrive to cause another poll.
         self.poll_checkpoints(now);
         if self.checkpoints.is_requested() {
             self.poll_machine(now, is_blocking)?;
@@ -97,7 +98,8 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
                 );
             }
 
-            // The write may have founded the history that these messages must carry.
+            // Read the history only after the write. If that was the founding entry, the messages
+            // must carry the new history.
             let history = self.history();
             for Envelope { from, to, term, message } in messages {
                 let body = Body::Raft(message);
@@ -126,7 +128,8 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
     pub(super) fn execute(&mut self, effect: Option<CheckpointEffect>) {
         match effect {
             Some(CheckpointEffect::Compact(through)) => {
-                // A member may have applied entries that it has not persisted yet.
+                // Compact only entries that are durable. A member may have applied entries that it
+                // has not persisted yet.
                 let durable = self.raft().status().durable_index;
                 self.consensus.compact(through.min(durable));
             }

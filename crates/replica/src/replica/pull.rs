@@ -58,7 +58,8 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
     /// # Errors
     /// Fails if the log cannot be read. The member must then stop.
     pub fn pull(&mut self, now: Instant, peer: NodeId) -> Result<Option<Pulled<D>>, Fatal> {
-        // A later append would overtake the one that is being read, and the peer would reject it.
+        // Send nothing while a read for this peer runs. A later append would overtake the one that
+        // is being read, and the peer would reject it.
         if self.reading_for.contains(&peer) {
             return Ok(None);
         }
@@ -75,7 +76,8 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
             return Ok(Some(Pulled::Message(self.message(to, term, body))));
         };
 
-        // The core has already limited the size, and counts on all these entries being sent.
+        // Read without a size limit. The core has already applied one, and assumes that all these
+        // entries are sent.
         let previous = append.previous;
         let commit_index = append.commit_index;
         let read = self.log().begin_read(previous.index.next(), append.last().next(), u64::MAX)?;
@@ -115,7 +117,8 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         let AppendHeader { to, term, previous, commit_index } = read.header;
         self.reading_for.remove(&to);
 
-        // Compaction may have removed the file. The core recovers as from a lost message.
+        // Drop the append if its entries were compacted during the read, or if the term has
+        // changed. The core recovers from that as from a lost message.
         let is_compacted = read.blocks.is_err() && previous.index < self.log().base().index;
         if is_compacted || term != self.consensus.raft.term() {
             return Ok(None);

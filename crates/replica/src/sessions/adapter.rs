@@ -168,7 +168,8 @@ impl<M: RawStateMachine<Reply: SavedReply>> RawStateMachine for Sessions<M> {
             self.apply_plain(&commands[batch_start..position], replies);
             batch_start = position + 1;
 
-            // A saved reply would take the position of one that the failed command lacks.
+            // Stop after a failed command. It has no reply, so the cached reply of a later
+            // duplicate would take its position, and reach the wrong client.
             if self.machine.failure().is_some() {
                 return;
             }

@@ -150,7 +150,8 @@ pub(super) fn read(from: &mut dyn Read, limits: Limits) -> io::Result<(Table, Ke
         )));
     }
 
-    // With other limits, this member would evict other sessions than its peers.
+    // Reject a snapshot with other limits. This member would evict other sessions than its peers,
+    // and so diverge.
     for expected in bounds(&limits) {
         let saved = read_u64(from)?;
         if saved != expected {
@@ -176,7 +177,7 @@ fn load_sessions(from: &mut dyn Read, table: &mut Table) -> io::Result<()> {
     let count = read_u64(from)?;
     ensure(count <= limits.sessions_max, "the snapshot has too many sessions")?;
 
-    // The strict order rules out two sessions for one client.
+    // Require strictly ascending client ids, which rules out two sessions for one client.
     let mut sessions: Vec<(ClientId, Session)> = Vec::new();
     for _ in 0..count {
         let (client, session) = load_session(from, table)?;
@@ -186,7 +187,8 @@ fn load_sessions(from: &mut dyn Read, table: &mut Table) -> io::Result<()> {
         sessions.push((client, session));
     }
 
-    // This restores the order of eviction, which a tie would leave undefined.
+    // Sort the sessions by their last use, which is the order of eviction. Reject a tie, which
+    // would leave that order undefined.
     sessions.sort_unstable_by_key(|(_, session)| session.last_used);
     let is_distinct = sessions.is_sorted_by(|(_, one), (_, next)| one.last_used < next.last_used);
     ensure(is_distinct, "two sessions were last used at the same index")?;

@@ -89,7 +89,9 @@ impl Keys {
     /// they prevent duplicates even without their replies.
     pub(super) fn trim(&mut self, bytes_max: u64) {
         while bytes_max < self.usage() {
-            // An evicted record would keep its reply in memory until its whole block is freed.
+            // Evict a reply if the replies use more than half of the limit. Also evict the oldest
+            // record's reply before that record, which stays in memory until its whole block is
+            // freed.
             if bytes_max / 2 < self.bytes || self.record(self.first).reply.is_some() {
                 self.evict_reply();
             } else {
@@ -112,7 +114,8 @@ impl Keys {
 
         let fingerprint = digest::fingerprint(body);
         if let Some(&found) = self.numbers.get(&header.client) {
-            // The saved reply would be the wrong answer to a request with another body.
+            // Reject a request that reuses the key with another body, because the saved reply does
+            // not answer it.
             let record = self.record(found);
             if record.fingerprint != fingerprint {
                 self.hash = digest::step(self.hash, at, header, Step::Rejected);

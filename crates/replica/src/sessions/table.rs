@@ -214,7 +214,8 @@ impl Table {
     ) -> Result<Lookup, SessionError> {
         let session = self.sessions.session(slot);
 
-        // Acknowledged replies are gone, so such a request would otherwise look new.
+        // Reject a request that the client has acknowledged. Its cached reply is gone, so it would
+        // otherwise look new and be applied again.
         let RequestHeader { sequence, .. } = *header;
         if sequence <= session.acknowledged {
             let acknowledged = session.acknowledged;
@@ -222,7 +223,8 @@ impl Table {
         }
 
         if let Ok(position) = session.position_of(sequence) {
-            // The cached reply would be the wrong answer to a request with another body.
+            // Reject a request that reuses the sequence number with another body, because the
+            // cached reply does not answer it.
             let cached = &session.cached[position];
             if cached.fingerprint != fingerprint {
                 return Err(SessionError::Reused { sequence });
@@ -238,7 +240,8 @@ impl Table {
             return Err(SessionError::Expired { at });
         }
 
-        // The client may still ask for any cached reply, so none can make room for a new one.
+        // Reject a new request if the session is full. No cached reply can be dropped instead,
+        // because the client may still retry any of those requests.
         let is_full = self.limits.client_replies_max <= number(session.cached.len())
             || self.limits.client_bytes_max <= session.bytes;
         if is_full { Err(SessionError::Full) } else { Ok(Lookup::New(slot)) }
@@ -338,7 +341,8 @@ impl Session {
             self.bytes -= cached.charged_bytes();
         }
 
-        // The usage omits spare capacity, so an idle session must not keep much of it.
+        // Free most of the unused capacity. It does not count towards the limits, so idle sessions
+        // could otherwise hold much unaccounted memory.
         if 4 * (self.cached.len() + 4) < self.cached.capacity() {
             self.cached.shrink_to(2 * self.cached.len());
         }

@@ -16,7 +16,8 @@ use super::StateMachine;
 use super::encoding::decode;
 use super::fingerprint::Fingerprint;
 
-/// The size of the state that each command pays for. A larger state is copied less often.
+/// The number of snapshot bytes for each command that a copy applies before it is replaced. A
+/// larger state is thus copied less often, which bounds the cost per command.
 const BYTES_PER_COMMAND: usize = 1024;
 
 /// The number of round trips that must leave a fingerprint unchanged, before a difference counts.
@@ -116,7 +117,8 @@ fn states_differ<M: StateMachine>(machine: &M, copy: &M) -> bool {
         return false;
     }
 
-    // A snapshot may contain values that a restore ignores, such as statistics.
+    // Compare both states again after a restore, because a snapshot may contain values that a
+    // restore ignores, such as statistics. The difference counts only if the encoding is stable.
     let restored = |state: &M| plain(&M::decoder()?(&snapshot_of(state)?).ok()?);
     let own = restored(machine);
     own != restored(copy) && (0..ROUND_TRIPS).all(|_| restored(machine) == own)

@@ -72,7 +72,8 @@ pub(super) fn encode_checked<T: Serialize + DeserializeOwned>(
     let mut bytes = Vec::with_capacity(length);
     write_named(&mut bytes, value.borrow()).map_err(|error| error.to_string())?;
 
-    // The value may be a copy of the whole state.
+    // Drop the value before decoding it again. It may be a copy of the whole state, and the memory
+    // may not suffice for a third one.
     drop(value);
     decode::<T>(&bytes)?;
     Ok(bytes)
@@ -135,7 +136,8 @@ fn exactly_if_possible<T>(
     decode: impl Fn(UnknownFields) -> Result<T, String>,
 ) -> Result<T, String> {
     match decode(UnknownFields::Rejected) {
-        // The library reports this only in a text. `the_keys_of_a_map_may_be_tuples` checks it.
+        // `serde_ignored` has no error type for this case, so match its text. The test
+        // `the_keys_of_a_map_may_be_tuples` fails if that text changes.
         Err(reason) if reason.ends_with("non-string key") => decode(UnknownFields::Ignored),
         result => result,
     }

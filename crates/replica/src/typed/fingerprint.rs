@@ -1,7 +1,7 @@
 //! A hash of an encoded value that ignores the order of elements.
 //!
-//! serde writes a hash set like a list, in an order that differs between equal sets. A comparison
-//! that must never report equal values can therefore not rely on any order.
+//! serde writes a hash set like a list, in an order that differs between equal sets. Equal values
+//! must never be reported as different, so the hash cannot depend on any order.
 
 use std::fmt;
 
@@ -24,14 +24,16 @@ impl Fingerprint {
     /// Hashes a value in MessagePack, or a state in RON. Returns `None` if it is malformed.
     pub(super) fn of(encoded: &[u8]) -> Option<Self> {
         let Some(text) = ron_text(encoded) else { return rmp_serde::from_slice(encoded).ok() };
-        // Reordering the elements of a text only reorders its bytes.
+        // For RON, add up the hashes of the single bytes. Reordering the elements only reorders the
+        // bytes of the text, so the sum stays the same.
         let bytes = text.iter().map(|byte| Self::leaf(Kind::Bytes, &[*byte]).0);
         Some(Self(bytes.fold(0, u64::wrapping_add)))
     }
 
     fn leaf(kind: Kind, bytes: &[u8]) -> Self {
         let hash = fnv1a([kind as u8].into_iter().chain(bytes.iter().copied()));
-        // The hashes are added up, and those of similar values would cancel out without this step.
+        // Mix the bits further. The hashes are added up later, and the differences between similar
+        // values would otherwise cancel out.
         Self((hash ^ (hash >> 32)).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(29))
     }
 }

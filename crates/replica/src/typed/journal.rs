@@ -138,7 +138,7 @@ pub(super) struct Journal {
     next_key: u64,
     /// The transactions whose commands the replay has yet to pass, oldest first.
     replay: VecDeque<Transaction>,
-    /// False if the database is only a part of a test, which no start has opened.
+    /// True once a start has read the records. A test may use a database without such a start.
     is_open: bool,
     /// True if the replay begins at the restored checkpoint, or else at the start of the log.
     is_usable: bool,
@@ -150,7 +150,8 @@ impl Journal {
         let mut replay = read_records(database)?;
         let next_key = replay.back().map_or(0, |newest| newest.key + 1);
 
-        // The application may have missed a deletion. Records before a gap are of no use.
+        // Keep only the newest records that form a chain without a gap. Older ones remain if the
+        // application has missed a deletion, and no replay can use them.
         let is_gap = |at: &usize| replay[at - 1].last != replay[*at].previous;
         let chain_start = (1..replay.len()).rfind(is_gap).unwrap_or(0);
         replay.drain(..chain_start);
@@ -161,7 +162,7 @@ impl Journal {
         let first = replay.front().map_or(Position::START, |oldest| oldest.previous);
         let committed = replay.back().map_or(Position::START, |newest| newest.last);
 
-        // The record of a restore has no commands.
+        // Do not replay the record of a restore, which has no commands.
         replay.retain(|transaction| transaction.previous != transaction.last);
         Ok(Self {
             committed,
@@ -189,7 +190,7 @@ impl Journal {
         !self.replay.is_empty()
     }
 
-    /// Passes a command that the database already has. Returns its reply, if that was recorded.
+    /// Skips a command that the database already has. Returns its reply, if that was recorded.
     ///
     /// # Panics
     /// Panics if the database has applied other commands than those of the log.
@@ -290,7 +291,8 @@ impl Journal {
         database: &mut dyn Database,
         head: Head,
     ) -> io::Result<()> {
-        // The snapshot may have contained its sender's records, which the next one must replace.
+        // Continue above the highest stored key. The snapshot may have included its sender's
+        // records, and the next record deletes only those with lower keys.
         let newest = read_records(database)?.pop_back();
         self.next_key = self.next_key.max(newest.map_or(0, |newest| newest.key + 1));
 

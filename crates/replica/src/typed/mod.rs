@@ -326,7 +326,8 @@ impl<M: StateMachine> RawStateMachine for Typed<M> {
     }
 
     fn digest(&self) -> u64 {
-        // The state is ahead of the log, so its digest belongs to a later index.
+        // Return no digest during a replay. The database is then ahead of the applied index, so its
+        // digest would differ from those of the peers.
         let is_replaying = self.journal.as_ref().is_some_and(Journal::is_replaying);
         if is_replaying { NO_DIGEST } else { self.machine.digest() }
     }

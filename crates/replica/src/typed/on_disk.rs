@@ -180,7 +180,8 @@ impl<M: OnDiskStateMachine> Database for OnDisk<M> {
     }
 
     fn sync(&mut self) {
-        // A later sync might succeed although the failed one has lost its writes.
+        // Stop instead of retrying. A later sync might succeed although the failed one has lost its
+        // writes.
         or_stop("sync", self.machine.sync());
     }
 }

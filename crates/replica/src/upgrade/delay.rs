@@ -38,7 +38,7 @@ impl Run {
         let mut fields = [[0; 8]; 2];
         let is_read = file.read_at(fields.as_flattened_mut(), 0).is_ok();
 
-        // A file that remains is harmless, because no later run accepts it.
+        // Ignore a failed removal. The file is valid only for this run, so no later run accepts it.
         disk.remove(FILE).ok();
 
         let [nanoseconds, checksum] = fields.map(u64::from_le_bytes);

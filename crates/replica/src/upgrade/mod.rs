@@ -161,7 +161,8 @@ impl Versions {
     }
 
     pub(crate) fn on_greeting(&mut self, context: &Context<'_>, peer: NodeId, greeting: Greeting) {
-        // The table would otherwise keep every replaced directory and every removed member.
+        // Drop the greetings of this peer's earlier directories, and of removed members. The table
+        // would otherwise grow for ever.
         let raft = context.raft;
         let is_known = |id: &NodeId| raft.peers().any(|known| known.value() == id.value());
         self.peers.retain(|id, _| id.value() != peer.value() && (raft.is_blank() || is_known(id)));
@@ -180,18 +181,21 @@ impl Versions {
             return Upgrade::None;
         }
 
-        // The two parts of a version rise independently, and an upgrade must lower neither.
+        // The target is the highest version that all members support. Its two parts rise
+        // independently, so check that neither would fall.
         let proven = self.proven_versions(context);
         let target = proven.values().copied().fold(highest, Version::lowest);
         let is_higher = target != current && target.covers(current);
         if !is_higher {
-            // During the replacement of a disk, two ids have the same number.
+            // List each member number once. During the replacement of a disk, two ids have the same
+            // number.
             let waiting = proven.iter().filter(|(_, version)| !version.covers(highest));
             let numbers: BTreeSet<_> = waiting.map(|(id, _)| id.value()).collect();
             return Upgrade::Waiting { target: highest, members: numbers.into_iter().collect() };
         }
 
-        // The upgrade rules out a rollback for all members, so it waits for the last one.
+        // Wait for the member whose delay ends last, because the upgrade rules out a rollback for
+        // all members.
         let last = self.known(context).max_by_key(|support| support.ready_at);
         let delay = last.and_then(|support| support.delay(context.now));
         Upgrade::Ready { target, delay }
@@ -219,7 +223,8 @@ impl Versions {
 
     /// Returns the version that each member is known to support now.
     fn proven_versions(&self, context: &Context<'_>) -> BTreeMap<NodeId, Version> {
-        // A silent member may have been rolled back, so its last greeting proves nothing.
+        // Assume only the current version for a silent member. It may have been rolled back since
+        // its last greeting.
         let silent = self.silent_peers(context);
         let version_of = |id| match self.last_known(context, id) {
             Some(support) if !silent.contains(&id) => support.version,

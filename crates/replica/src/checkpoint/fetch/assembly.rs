@@ -79,8 +79,8 @@ impl<D: Disk> Assembly<D> {
             Err(error) => return Err(download.reject(error)),
         };
 
-        // A file that lists nothing is complete by itself, and has no values for a repair. Invalid
-        // metadata is reported before the install.
+        // A snapshot file that lists no deltas is a complete checkpoint, and has no value files for
+        // a repair. Invalid metadata takes this path too, and is reported before the install.
         let Some(meta) = Meta::decode(file.meta()).filter(|meta| !meta.deltas.is_empty()) else {
             if let Purpose::Repair(_) = purpose {
                 download.discard()?;
@@ -89,8 +89,9 @@ impl<D: Disk> Assembly<D> {
             return Ok(Fetched::Complete(download.finish(identity)?.into()));
         };
 
-        // A later transfer must not resume this file. Another sender's file for the same entry may
-        // have the same size, but list other deltas.
+        // Remove the received file from the directory, and keep only its handle. A later transfer
+        // must not resume it, because another sender's file for the same entry may have the same
+        // size, but list other deltas.
         download.discard()?;
 
         let local = reusable(&disk, identity, file.last_included(), &purpose)?;
@@ -147,10 +148,12 @@ impl<D: Disk> Assembly<D> {
     ) -> Result<Fetched<D>, SnapshotError> {
         let id = download.id();
         let file = if self.repair.is_some() {
-            // A spare may be damaged too, and still have the lost values.
+            // Open a file for a repair without verifying its content. Even if the peer's copy is
+            // damaged too, it may still have the values that this member has lost.
             let opened = download.open(self.identity);
 
-            // With its final name, it might replace an intact file of this member.
+            // Remove the file from the directory. Under its final name, it might replace an intact
+            // file of this member.
             download.discard()?;
             opened?
         } else {
@@ -174,7 +177,8 @@ impl<D: Disk> Assembly<D> {
                 return Ok(Fetched::Incomplete(self));
             };
 
-            // Reading all value files would take minutes, and unknown damage is repaired later.
+            // Verify a local delta before reusing it, but not a value file. Reading all value files
+            // would take minutes, and their damage can be repaired later.
             let delta = self.local.remove(at);
             if chain == FileId::VALUES || delta.file.verify().is_ok() {
                 self.chosen.push(delta);
@@ -191,7 +195,8 @@ impl<D: Disk> Assembly<D> {
     }
 
     fn finish(mut self) -> io::Result<StoredCheckpoint<D>> {
-        // The writer of a local delta may have stopped before it synced the directory.
+        // Sync the directory before the snapshot file lists the reused deltas. Their writer may
+        // have stopped before it made their names durable.
         self.disk.sync_dir()?;
 
         let meta = Meta { deltas: self.chosen.infos(), ..self.meta }.encode();
@@ -216,7 +221,8 @@ fn reusable<D: Disk>(
     let mut ids = deltas(disk)?;
     ids.retain(|id| (*reuses || id.chain == FileId::VALUES) && !damaged.contains(id));
 
-    // A later delta may lack versions that were not yet compacted at the snapshot's entry.
+    // Do not reuse a delta that was written after the snapshot's entry. It may omit versions that
+    // were compacted later, and that the snapshot still needs.
     ids.retain(|id| id.last_included.index <= last_included.index);
 
     // A file that cannot be opened is fetched instead.

@@ -261,7 +261,8 @@ impl<D: Disk> Checkpoints<D> {
             return;
         }
 
-        // A transfer would reuse the files that are about to be removed.
+        // Start no fetch while this member's files are about to be removed, because the transfer
+        // would reuse them.
         if self.incoming.is_giving_way() {
             self.next_fetch.delay(context.now);
             return;
@@ -270,7 +271,8 @@ impl<D: Disk> Checkpoints<D> {
             return;
         }
 
-        // The sender may be unaware that its snapshot is damaged, and would send it again.
+        // Skip the peer whose snapshot was unusable last time. It may be unaware of the damage, and
+        // would send the same file again.
         let failed_sender = self.next_fetch.failed_sender.take();
         if failed_sender == Some(from) {
             from = peer_after(context.raft, from);
@@ -289,7 +291,8 @@ impl<D: Disk> Checkpoints<D> {
         file: DeltaInfo,
         outbox: &mut Outbox,
     ) {
-        // An earlier checkpoint may still have the last of these values in its log.
+        // Require a checkpoint that reaches the entry at which the damaged file was written. An
+        // earlier one may not have the last of these values in a value file yet.
         let index_min = file.last_included.index;
         let fetch = Fetch::new(from, index_min, Retry::new(context.election_timeout));
 
@@ -301,7 +304,8 @@ impl<D: Disk> Checkpoints<D> {
     pub(crate) fn poll_fetch(&mut self, context: &Context<'_>, outbox: &mut Outbox) {
         let Context { raft, machine, .. } = context;
 
-        // The leader sees only the log, so it offers no snapshot for a lost state.
+        // A member that has lost its state must start the fetch itself. The leader sees only the
+        // log, which may be complete, and so offers no snapshot.
         if machine.lacks_state {
             let leader = raft.leader().filter(|leader| *leader != raft.id());
             let Some(from) = leader.or_else(|| raft.peers().next()) else {
@@ -332,7 +336,8 @@ impl<D: Disk> Checkpoints<D> {
         }
         fetch.timeouts += 1;
 
-        // On a slow link, even the first part may need more than an election timeout.
+        // Double the timeout. On a slow link, even the first part may need more than an election
+        // timeout.
         fetch.retry.back_off(context.now);
 
         match &mut fetch.state {
@@ -356,7 +361,8 @@ impl<D: Disk> Checkpoints<D> {
 
         match &mut fetch.state {
             State::Requesting => {
-                // No peer may have a recent enough snapshot. One takes it if it sees the index.
+                // For a lost state or a repair, name the lowest usable index. A peer whose snapshot
+                // is older then takes a new one.
                 let needs_recent = context.machine.needs_peer() || fetch.is_repair();
                 let index = if needs_recent { fetch.index_min } else { Index::ZERO };
                 let any = EntryId::new(Term::ZERO, index);
@@ -379,7 +385,8 @@ impl<D: Disk> Checkpoints<D> {
         let Context { raft, machine, .. } = context;
         let Some(fetch) = self.incoming.take_fetch() else { return };
 
-        // A repair chooses its own peers.
+        // End the fetch instead if it serves a repair. The repair picks the next peer
+        // (`repair.rs`).
         let awaits_repair = machine.failed_index.is_some() && !machine.lacks_state;
         if fetch.is_repair() || awaits_repair {
             return;
@@ -404,11 +411,13 @@ impl<D: Disk> Checkpoints<D> {
         };
 
         match &mut fetch.state {
-            // No file can take the part. If it is needed, it is requested again after the job.
+            // Drop the part, because a job has the file. If the part is needed, it is requested
+            // again after the job.
             State::Busy => {}
             State::Requesting if chunk.is_preparing() => fetch.is_being_prepared = true,
             State::Receiving(_) if chunk.is_preparing() => {
-                // Without a timeout, this is a late response. Otherwise the snapshot is gone.
+                // Unless a request has timed out, this is only a late response. After a timeout, it
+                // means that the sender no longer has the snapshot, and is writing another one.
                 if 0 < fetch.timeouts {
                     fetch.is_being_prepared = true;
                     self.restart_transfer(context.now, outbox);
@@ -422,7 +431,8 @@ impl<D: Disk> Checkpoints<D> {
                 outbox.notify(Notice::SenderDamaged { sender: from });
             }
             State::Receiving(transfer) if transfer.expects(&chunk) => {
-                // The leader has compacted the entries that follow this snapshot.
+                // Start over if the snapshot has become too old, because the leader has compacted
+                // the entries that follow it.
                 if chunk.last_included.index < fetch.index_min {
                     self.restart_transfer(context.now, outbox);
                     return;
@@ -447,15 +457,17 @@ impl<D: Disk> Checkpoints<D> {
     fn on_offer(&mut self, now: Instant, chunk: &SnapshotChunk, outbox: &mut Outbox) {
         let Some(fetch) = self.incoming.fetch() else { return };
 
-        // This is a late response, because a transfer begins with the snapshot file.
+        // Ignore a part of a delta. A transfer begins with the snapshot file, so this is a late
+        // response.
         if chunk.delta != SNAPSHOT_FILE {
             return;
         }
 
         let offered = chunk.last_included.index;
         if let State::Receiving(transfer) = &fetch.state {
-            // This too may be a late response. If the sender has deleted the snapshot being
-            // fetched, it offers the newer one again after the next timeout.
+            // Switch to another snapshot only after a timeout, and only to a newer one, because
+            // this part may be a late response. If the sender has deleted the current snapshot, it
+            // offers the newer one again after the next timeout.
             if fetch.timeouts == 0 || offered <= transfer.last_included.index {
                 return;
             }
@@ -557,8 +569,9 @@ impl<D: Disk> Checkpoints<D> {
             return;
         }
 
-        // A checkpoint after the waiting entry may have compacted the lost value. It is installed
-        // as a whole, which skips that entry.
+        // If the checkpoint includes the entry that waits for a lost value, install it as a whole,
+        // which skips that entry. Its value files may not help, because the lost value may have
+        // been compacted since.
         if let Some(failed_index) = context.machine.failed_index
             && failed_index <= file.id().last_included.index
             && fetch.is_repair()
