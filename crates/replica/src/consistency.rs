@@ -593,6 +593,13 @@ impl CheckEntry {
 mod tests {
     use super::*;
 
+    /// Two different digests.
+    const A: u64 = 7;
+    const B: u64 = 8;
+
+    /// The index of a check request.
+    const REQUEST_INDEX: Index = Index::new(10);
+
     fn node(id: u64) -> NodeId {
         NodeId::new(id)
     }
@@ -601,27 +608,34 @@ mod tests {
         ids.iter().copied().map(NodeId::new).collect()
     }
 
+    /// Returns the outcome of these reports. Each is a member's number with its digest.
     fn outcome_of(reports: &[(u64, u64)], membership: &Membership) -> CheckOutcome {
-        outcome(&reports.iter().map(|(id, digest)| (node(*id), *digest)).collect(), membership)
+        let reports = reports.iter().map(|(id, digest)| (node(*id), *digest)).collect();
+        outcome(&reports, membership)
+    }
+
+    fn three_voters() -> Membership {
+        Membership::of_voters(voters(&[1, 2, 3]))
     }
 
     #[test]
     fn agreement_requires_a_majority_of_the_voters() {
-        let four =
-            Membership { learners: voters(&[9]), ..Membership::of_voters(voters(&[1, 2, 3, 4])) };
+        let learner = 9;
+        let four = Membership {
+            learners: voters(&[learner]),
+            ..Membership::of_voters(voters(&[1, 2, 3, 4]))
+        };
+
+        let half = [(1, A), (2, A)];
+        let half_and_learner = [(1, A), (2, A), (learner, A)];
+        let majority = [(1, A), (2, A), (3, B), (4, A)];
+        let tie = [(1, A), (2, A), (3, B), (4, B)];
+
         assert_eq!(outcome_of(&[], &four), CheckOutcome::Open);
-        assert_eq!(
-            outcome_of(&[(1, 7), (2, 7)], &four),
-            CheckOutcome::Open,
-            "half is not a majority"
-        );
-        assert_eq!(
-            outcome_of(&[(1, 7), (2, 7), (9, 7)], &four),
-            CheckOutcome::Open,
-            "9 has no vote"
-        );
-        assert_eq!(outcome_of(&[(1, 7), (2, 7), (3, 8), (4, 7)], &four), CheckOutcome::Agreed(7));
-        assert_eq!(outcome_of(&[(1, 7), (2, 7), (3, 8), (4, 8)], &four), CheckOutcome::NoMajority);
+        assert_eq!(outcome_of(&half, &four), CheckOutcome::Open);
+        assert_eq!(outcome_of(&half_and_learner, &four), CheckOutcome::Open);
+        assert_eq!(outcome_of(&majority, &four), CheckOutcome::Agreed(A));
+        assert_eq!(outcome_of(&tie, &four), CheckOutcome::NoMajority);
     }
 
     #[test]
@@ -631,109 +645,206 @@ mod tests {
             outgoing: voters(&[3, 4, 5]),
             ..Membership::default()
         };
-        assert_eq!(outcome_of(&[(1, 7), (2, 7), (3, 7)], &joint), CheckOutcome::Open);
-        assert_eq!(outcome_of(&[(1, 7), (2, 7), (3, 7), (4, 7)], &joint), CheckOutcome::Agreed(7));
-        let split = [(1, 7), (2, 7), (3, 7), (4, 8), (5, 8)];
-        assert_eq!(
-            outcome_of(&split, &joint),
-            CheckOutcome::NoMajority,
-            "each half has its own majority"
-        );
+
+        let one_half = [(1, A), (2, A), (3, A)];
+        let both_halves = [(1, A), (2, A), (3, A), (4, A)];
+        let different_majorities = [(1, A), (2, A), (3, A), (4, B), (5, B)];
+
+        assert_eq!(outcome_of(&one_half, &joint), CheckOutcome::Open);
+        assert_eq!(outcome_of(&both_halves, &joint), CheckOutcome::Agreed(A));
+        assert_eq!(outcome_of(&different_majorities, &joint), CheckOutcome::NoMajority);
     }
 
-    fn checks(startup_index: u64) -> Checks {
+    /// Returns the checks of a member whose log ended at `startup_index` when it started.
+    fn started_at(startup_index: Index) -> Checks {
         let interval = Duration::from_millis(20);
-        Checks::new(CheckPolicy::default(), interval, interval, Index::new(startup_index), false)
+        let is_cleared = false;
+        Checks::new(CheckPolicy::default(), interval, interval, startup_index, is_cleared)
+    }
+
+    /// Returns the checks of a member that has recorded digest `A` at `REQUEST_INDEX`.
+    fn with_open_check() -> Checks {
+        let mut checks = started_at(Index::ZERO);
+        checks.on_request(REQUEST_INDEX, A);
+        checks
+    }
+
+    /// Applies a report for `REQUEST_INDEX`. Returns the outcome if the report is news.
+    fn report(checks: &mut Checks, member: u64, digest: u64) -> Option<CheckOutcome> {
+        let check = checks.on_report(node(member), REQUEST_INDEX, digest, &three_voters())?;
+        Some(check.outcome)
     }
 
     #[test]
     fn only_the_first_report_of_a_member_is_used() {
-        let three = Membership::of_voters(voters(&[1, 2, 3]));
-        let mut checks = checks(0);
-        let at = Index::new(10);
-        checks.on_request(at, 7);
+        let mut checks = with_open_check();
 
-        assert!(checks.on_report(node(1), at, 7, &three).is_none(), "no outcome yet");
-        assert!(checks.on_report(node(1), at, 8, &three).is_none(), "a duplicate report");
-        assert!(checks.on_report(node(9), at, 7, &three).is_none(), "not a member");
-        assert!(checks.on_report(node(2), Index::new(9), 7, &three).is_none(), "no request");
+        let after_first = report(&mut checks, 1, A);
+        let after_duplicate = report(&mut checks, 1, B);
+        let after_second_member = report(&mut checks, 2, A);
 
-        let check = checks.on_report(node(2), at, 7, &three).expect("a majority");
-        assert_eq!(check.outcome, CheckOutcome::Agreed(7));
-        let check = checks.on_report(node(3), at, 8, &three).expect("it differs");
-        assert_eq!(check.outcome, CheckOutcome::Agreed(7));
+        assert_eq!(after_first, None);
+        assert_eq!(after_duplicate, None);
+        assert_eq!(after_second_member, Some(CheckOutcome::Agreed(A)));
     }
 
     #[test]
-    fn only_the_last_open_request_since_startup_gets_a_report() {
-        let three = Membership::of_voters(voters(&[1, 2, 3]));
-        let mut checks = checks(10);
+    fn a_report_of_a_non_member_or_for_an_unknown_request_is_ignored() {
+        let mut checks = with_open_check();
+        report(&mut checks, 1, A);
 
-        checks.on_request(Index::new(10), 7);
-        assert_eq!(checks.pending_report(node(1), &three), None, "it was in the log");
+        let non_member = 9;
+        let after_non_member = report(&mut checks, non_member, A);
+        let after_unknown = checks.on_report(node(2), Index::new(9), A, &three_voters());
 
-        checks.on_request(Index::new(20), 8);
-        assert_eq!(checks.pending_report(node(1), &three), Some((Index::new(20), 8)));
-        checks.on_report(node(1), Index::new(20), 8, &three);
-        assert_eq!(checks.pending_report(node(1), &three), None, "already reported");
-        checks.on_report(node(2), Index::new(20), 8, &three);
-        assert_eq!(checks.pending_report(node(3), &three), None, "the check is complete");
+        assert_eq!(after_non_member, None);
+        assert!(after_unknown.is_none());
+        assert_eq!(checks.recent[&REQUEST_INDEX].reports.len(), 1);
+    }
 
-        checks.on_request(Index::new(30), 0);
-        assert_eq!(checks.pending_report(node(1), &three), None, "there is no digest");
+    #[test]
+    fn a_different_report_after_the_majority_is_news_but_keeps_the_outcome() {
+        let mut checks = with_open_check();
+        report(&mut checks, 1, A);
+        report(&mut checks, 2, A);
 
-        checks.on_request(Index::new(40), 9);
+        let outcome = report(&mut checks, 3, B);
+
+        assert_eq!(outcome, Some(CheckOutcome::Agreed(A)));
+    }
+
+    #[test]
+    fn only_a_request_after_the_start_gets_a_report() {
+        let mut checks = started_at(REQUEST_INDEX);
+
+        checks.on_request(REQUEST_INDEX, A);
+        assert_eq!(checks.pending_report(node(1), &three_voters()), None);
+
+        let later = Index::new(20);
+        checks.on_request(later, B);
+        assert_eq!(checks.pending_report(node(1), &three_voters()), Some((later, B)));
+    }
+
+    #[test]
+    fn a_report_is_no_longer_pending_once_it_is_in_the_log() {
+        let mut checks = with_open_check();
+
+        report(&mut checks, 1, A);
+
+        assert_eq!(checks.pending_report(node(1), &three_voters()), None);
+    }
+
+    #[test]
+    fn a_voter_does_not_report_after_a_majority_has_agreed() {
+        let mut checks = with_open_check();
+
+        report(&mut checks, 1, A);
+        report(&mut checks, 2, A);
+
+        assert_eq!(checks.pending_report(node(3), &three_voters()), None);
+    }
+
+    #[test]
+    fn nothing_is_reported_if_the_last_request_has_no_digest() {
+        let mut checks = with_open_check();
+
+        checks.on_request(Index::new(30), NO_DIGEST);
+
+        assert_eq!(checks.pending_report(node(1), &three_voters()), None);
+    }
+
+    #[test]
+    fn a_snapshot_discards_the_pending_report() {
+        let mut checks = with_open_check();
+
         checks.on_snapshot();
-        assert_eq!(checks.pending_report(node(1), &three), None, "the state was replaced");
+
+        assert_eq!(checks.pending_report(node(1), &three_voters()), None);
+    }
+
+    #[test]
+    fn the_number_of_tracked_checks_is_bounded() {
+        let mut checks = started_at(Index::ZERO);
 
         for index in 50..100 {
-            checks.on_request(Index::new(index), 1);
+            checks.on_request(Index::new(index), A);
         }
+
         assert_eq!(checks.recent.len(), RECENT_MAX);
     }
 
     #[test]
     fn a_leader_appends_a_report_once_per_term() {
-        let mut checks = checks(0);
-        let at = Index::new(10);
-        assert!(!checks.mark_appended(at, node(2), Term::new(1)), "no request at this index");
+        let mut checks = with_open_check();
 
-        checks.on_request(at, 7);
-        assert!(checks.mark_appended(at, node(2), Term::new(1)));
-        assert!(!checks.mark_appended(at, node(2), Term::new(1)));
-        assert!(checks.mark_appended(at, node(3), Term::new(1)));
-        assert!(checks.mark_appended(at, node(2), Term::new(3)), "the entry may be lost");
+        let appends_first = checks.mark_appended(REQUEST_INDEX, node(2), Term::new(1));
+        let appends_duplicate = checks.mark_appended(REQUEST_INDEX, node(2), Term::new(1));
+        let appends_other_member = checks.mark_appended(REQUEST_INDEX, node(3), Term::new(1));
+        let appends_in_later_term = checks.mark_appended(REQUEST_INDEX, node(2), Term::new(3));
 
-        checks.on_report(node(2), at, 7, &Membership::of_voters(voters(&[1, 2, 3])));
-        assert!(!checks.mark_appended(at, node(2), Term::new(4)), "it is in the log");
+        assert!(appends_first);
+        assert!(!appends_duplicate);
+        assert!(appends_other_member);
+        assert!(appends_in_later_term, "the entry of the earlier term may be lost");
+    }
+
+    #[test]
+    fn a_leader_appends_no_report_for_an_unknown_request() {
+        let mut checks = started_at(Index::ZERO);
+
+        let appends = checks.mark_appended(REQUEST_INDEX, node(2), Term::new(1));
+
+        assert!(!appends);
+    }
+
+    #[test]
+    fn a_leader_appends_no_report_that_is_already_in_the_log() {
+        let mut checks = with_open_check();
+        report(&mut checks, 2, A);
+
+        let appends = checks.mark_appended(REQUEST_INDEX, node(2), Term::new(4));
+
+        assert!(!appends);
+    }
+
+    fn report_entry() -> CheckEntry {
+        CheckEntry::Report {
+            member: NodeId::new(0x0102).in_directory(3),
+            index: Index::new(7),
+            digest: u64::MAX - 1,
+        }
     }
 
     #[test]
     fn check_entries_have_the_documented_encoding() {
-        let report = CheckEntry::Report {
-            member: NodeId::new(0x0102).in_directory(3),
-            index: Index::new(7),
-            digest: u64::MAX - 1,
-        };
-        let documented = [
-            &[1, 2][..],
-            &[2, 1, 0, 0, 0, 0, 0, 0],
-            &[3, 0, 0, 0, 0, 0, 0, 0],
-            &[7, 0, 0, 0, 0, 0, 0, 0],
-            &[0xfe, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff],
+        let documented_report = [
+            &[1, 2][..],                                       // The version and the kind.
+            &[2, 1, 0, 0, 0, 0, 0, 0],                         // The member number.
+            &[3, 0, 0, 0, 0, 0, 0, 0],                         // The data directory.
+            &[7, 0, 0, 0, 0, 0, 0, 0],                         // The index of the request.
+            &[0xfe, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff], // The digest.
         ];
-        assert_eq!(report.encode(), documented.concat());
-        assert_eq!(CheckEntry::Request.encode(), [1, 0]);
 
-        for entry in [CheckEntry::Request, report] {
+        assert_eq!(report_entry().encode(), documented_report.concat());
+        assert_eq!(CheckEntry::Request.encode(), [1, 0]);
+    }
+
+    #[test]
+    fn a_check_entry_decodes_only_with_its_exact_length() {
+        for entry in [CheckEntry::Request, report_entry()] {
             let bytes = entry.encode();
+            let longer = [&bytes[..], &[0]].concat();
+
             assert_eq!(CheckEntry::decode(&bytes), Some(entry));
+            assert_eq!(CheckEntry::decode(&longer), None);
             for end in 0..bytes.len() {
                 assert_eq!(CheckEntry::decode(&bytes[..end]), None, "cut at {end}");
             }
-            assert_eq!(CheckEntry::decode(&[&bytes[..], &[0]].concat()), None);
         }
+    }
 
+    #[test]
+    fn a_check_entry_in_an_unknown_format_is_not_decoded() {
         assert_eq!(CheckEntry::decode(&[2, 0]), None, "a later version");
         assert_eq!(CheckEntry::decode(&[1, 3]), None, "another kind");
     }

@@ -131,27 +131,52 @@ pub(crate) fn derive_id(numbers: impl IntoIterator<Item = u64>) -> NonZeroU64 {
 mod tests {
     use super::*;
 
+    /// Each kind of data directory: a name, and its founded id, expected id and backup.
+    const DIRECTORIES: [(&str, [u64; 3]); 8] = [
+        ("empty", [0, 0, 0]),
+        ("founding 1", [0, 1, 0]),
+        ("founding 2", [0, 2, 0]),
+        ("founded 1", [1, 0, 0]),
+        ("founded 2", [2, 0, 0]),
+        ("backup 8", [0, 0, 8]),
+        ("backup 9", [0, 0, 9]),
+        ("founding 1 on 8", [0, 1, 8]),
+    ];
+
+    fn are_compatible(one: [u64; 3], other: [u64; 3]) -> bool {
+        HistoryId::from_numbers(one).conflict(HistoryId::from_numbers(other)).is_none()
+    }
+
+    #[test]
+    fn an_id_round_trips_through_its_numbers() {
+        for (name, numbers) in DIRECTORIES {
+            assert_eq!(HistoryId::from_numbers(numbers).to_numbers(), numbers, "{name}");
+        }
+    }
+
+    #[test]
+    fn compatibility_is_reflexive_and_symmetric() {
+        for (name, one) in DIRECTORIES {
+            assert!(are_compatible(one, one), "{name}");
+
+            for (other_name, other) in DIRECTORIES {
+                assert_eq!(
+                    are_compatible(one, other),
+                    are_compatible(other, one),
+                    "{name}, {other_name}"
+                );
+            }
+        }
+    }
+
     #[test]
     fn only_these_pairs_are_compatible() {
-        let all = [
-            ("empty", [0, 0, 0]),
-            ("founding 1", [0, 1, 0]),
-            ("founding 2", [0, 2, 0]),
-            ("founded 1", [1, 0, 0]),
-            ("founded 2", [2, 0, 0]),
-            ("backup 8", [0, 0, 8]),
-            ("backup 9", [0, 0, 9]),
-            ("founding 1 on 8", [0, 1, 8]),
-        ];
         let mut compatible = Vec::new();
-
-        for (position, (name, numbers)) in all.into_iter().enumerate() {
-            let one = HistoryId::from_numbers(numbers);
-            assert_eq!((one.to_numbers(), one.conflict(one)), (numbers, None));
-            for (other_name, other) in &all[position + 1..] {
-                let other = HistoryId::from_numbers(*other);
-                assert_eq!(one.conflict(other).is_none(), other.conflict(one).is_none());
-                compatible.extend(one.conflict(other).is_none().then_some((name, *other_name)));
+        for (position, (name, one)) in DIRECTORIES.into_iter().enumerate() {
+            for &(other_name, other) in &DIRECTORIES[position + 1..] {
+                if are_compatible(one, other) {
+                    compatible.push((name, other_name));
+                }
             }
         }
 

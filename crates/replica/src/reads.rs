@@ -127,47 +127,62 @@ mod tests {
         Instant::new(Duration::from_millis(milliseconds))
     }
 
-    fn within(fresh: &Reads, now: u64, staleness: u64) -> bool {
-        fresh.is_within(at(now), Duration::from_millis(staleness))
+    fn is_fresh(reads: &Reads, now: Instant, staleness_ms: u64) -> bool {
+        reads.is_within(now, Duration::from_millis(staleness_ms))
+    }
+
+    #[test]
+    fn the_state_is_not_fresh_before_a_read_is_released() {
+        let any_staleness_ms = 1_000_000;
+        let mut reads = Reads::default();
+        assert!(!is_fresh(&reads, at(0), any_staleness_ms));
+
+        reads.on_requested(ReadTicket(1), at(100));
+
+        assert!(!is_fresh(&reads, at(100), any_staleness_ms));
     }
 
     #[test]
     fn the_age_is_measured_from_the_request() {
-        let mut fresh = Reads::default();
-        assert!(!within(&fresh, 0, 1_000_000), "nothing is known yet");
+        let staleness_ms = 200;
+        let mut reads = Reads::default();
+        reads.on_requested(ReadTicket(1), at(100));
+        reads.on_requested(ReadTicket(2), at(200));
 
-        fresh.on_requested(ReadTicket(1), at(100));
-        assert!(!within(&fresh, 100, 1_000_000), "it was not answered");
+        reads.on_released(ReadTicket(1));
+        assert!(is_fresh(&reads, at(300), staleness_ms));
+        assert!(!is_fresh(&reads, at(301), staleness_ms));
 
-        fresh.on_requested(ReadTicket(2), at(200));
-        fresh.on_released(ReadTicket(1));
-        assert!(within(&fresh, 300, 200), "the first was requested 200 ms ago");
-        assert!(!within(&fresh, 301, 200));
-
-        fresh.on_released(ReadTicket(2));
-        assert!(within(&fresh, 400, 200));
+        reads.on_released(ReadTicket(2));
+        assert!(is_fresh(&reads, at(400), staleness_ms));
     }
 
     #[test]
     fn the_state_is_not_fresh_if_the_clock_went_back() {
-        let mut fresh = Reads::default();
-        fresh.on_requested(ReadTicket(1), at(100));
-        fresh.on_released(ReadTicket(1));
-        assert!(!within(&fresh, 99, 1_000));
+        let staleness_ms = 1_000;
+        let mut reads = Reads::default();
+
+        reads.on_requested(ReadTicket(1), at(100));
+        reads.on_released(ReadTicket(1));
+
+        assert!(!is_fresh(&reads, at(99), staleness_ms));
     }
 
     #[test]
     fn pending_tickets_are_bounded_and_include_the_newest() {
-        let mut fresh = Reads::default();
+        let mut reads = Reads::default();
         for ticket in 1..=1_000 {
-            fresh.on_requested(ReadTicket(ticket), at(ticket));
+            reads.on_requested(ReadTicket(ticket), at(ticket));
         }
-        assert_eq!(fresh.pending.len(), PENDING_MAX);
+        assert_eq!(reads.pending.len(), PENDING_MAX);
 
-        fresh.on_released(ReadTicket(999));
-        assert!(within(&fresh, 63, 0) && !within(&fresh, 64, 0), "the age is never too low");
+        // The tickets 64 to 999 were dropped, so the state is only known to be as fresh as ticket
+        // 63.
+        reads.on_released(ReadTicket(999));
+        assert!(is_fresh(&reads, at(63), 0));
+        assert!(!is_fresh(&reads, at(64), 0));
 
-        fresh.on_released(ReadTicket(1_000));
-        assert!(within(&fresh, 1_000, 0));
+        reads.on_released(ReadTicket(1_000));
+        assert!(is_fresh(&reads, at(1_000), 0));
     }
 }

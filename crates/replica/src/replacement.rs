@@ -154,7 +154,12 @@ fn step(
 mod tests {
     use super::*;
 
-    fn id(number: u64, directory: u64) -> NodeId {
+    const LEADER: NodeId = id(1, 1);
+    /// The first and the second data directory of member 2.
+    const FORMER: NodeId = id(2, 1);
+    const NEXT: NodeId = id(2, 2);
+
+    const fn id(number: u64, directory: u64) -> NodeId {
         NodeId::new(number).in_directory(directory)
     }
 
@@ -172,27 +177,58 @@ mod tests {
 
     #[test]
     fn the_next_data_directory_learns_before_it_gets_the_vote() {
-        let one = id(1, 1);
-        let former = id(2, 1);
-        let next = id(2, 2);
-        let before = members(&[one, former], &[]);
-        assert_eq!(step(&before, next, false, |_| false), None, "the former one still responds");
+        let before = members(&[LEADER, FORMER], &[]);
 
-        let begun = after_step(&before, next);
-        assert_eq!(begun, members(&[one, former], &[next]));
-        assert_eq!(after_step(&begun, next), members(&[one, next], &[]));
-        assert_eq!(after_step(&begun, former), before, "the former one is back");
+        let begun = after_step(&before, NEXT);
+        let finished = after_step(&begun, NEXT);
 
-        // A new leader may have missed the loss, and the removal of `next` would be permanent.
-        assert_eq!(step(&begun, former, false, |_| true), None, "the former one must respond");
+        assert_eq!(begun, members(&[LEADER, FORMER], &[NEXT]));
+        assert_eq!(finished, members(&[LEADER, NEXT], &[]));
+    }
+
+    #[test]
+    fn a_voter_that_still_responds_is_not_replaced() {
+        let before = members(&[LEADER, FORMER], &[]);
+        let has_responded = false;
+        let is_silent = |_| false;
+
+        let change = step(&before, NEXT, has_responded, is_silent);
+
+        assert_eq!(change, None);
+    }
+
+    #[test]
+    fn the_return_of_the_former_directory_cancels_its_replacement() {
+        let begun = members(&[LEADER, FORMER], &[NEXT]);
+
+        let after = after_step(&begun, FORMER);
+
+        assert_eq!(after, members(&[LEADER, FORMER], &[]));
+    }
+
+    /// A new leader may have missed the loss, and the removal of `NEXT` would be permanent.
+    #[test]
+    fn a_replacement_is_not_cancelled_until_the_former_directory_responds() {
+        let begun = members(&[LEADER, FORMER], &[NEXT]);
+        let has_responded = false;
+        let is_silent = |_| true;
+
+        let change = step(&begun, FORMER, has_responded, is_silent);
+
+        assert_eq!(change, None);
     }
 
     #[test]
     fn a_new_learner_gets_its_directory_at_once() {
-        let before = members(&[id(1, 1)], &[id(6, 0)]);
-        let MembershipChange { learners, .. } =
-            step(&before, id(6, 3), false, |_| false).expect("a step");
-        assert_eq!(learners, [id(6, 3)].into());
+        let without_directory = id(6, 0);
+        let with_directory = id(6, 3);
+        let before = members(&[LEADER], &[without_directory]);
+        let has_responded = false;
+        let is_silent = |_| false;
+
+        let change = step(&before, with_directory, has_responded, is_silent).expect("a step");
+
+        assert_eq!(change.learners, [with_directory].into());
     }
 
     /// A member loses its second data directory while that directory is still a learner. The third
@@ -218,16 +254,22 @@ mod tests {
 
     #[test]
     fn only_the_last_term_of_a_current_directory_is_kept() {
+        let other_member = id(3, 1);
+        let last_term = Term::new(5);
         let mut directories = PeerDirectories::new(Duration::ZERO);
-        for member in [id(2, 1), id(2, 2), id(3, 1)] {
-            [4, 5].into_iter().for_each(|term| directories.on_message(member, Term::new(term)));
+        for member in [FORMER, NEXT, other_member] {
+            directories.on_message(member, Term::new(4));
+            directories.on_message(member, last_term);
         }
 
-        directories.on_connected(id(2, 2));
-        let responded = |term| {
-            [id(2, 1), id(2, 2), id(3, 1)].map(|id| directories.has_responded(id, Term::new(term)))
-        };
-        assert_eq!([responded(5), responded(6)], [[false, true, true], [false; 3]]);
+        directories.on_connected(NEXT);
+
+        assert!(!directories.has_responded(FORMER, last_term));
+        assert!(directories.has_responded(NEXT, last_term));
+        assert!(directories.has_responded(other_member, last_term));
+        for member in [FORMER, NEXT, other_member] {
+            assert!(!directories.has_responded(member, last_term.next()));
+        }
     }
 
     /// A stalled replacement must not block the others.
@@ -239,7 +281,10 @@ mod tests {
             peer_directories.on_connected(member);
         }
 
+        // The replacement of member 3 has already begun, so it comes first.
         assert_eq!(peer_directories.replacements(&before), [id(3, 2), id(2, 2)]);
+
+        // Member 2 is replaced, and member 3 is removed, so nothing remains.
         assert_eq!(peer_directories.replacements(&members(&[id(1, 1), id(2, 2)], &[])), []);
     }
 }

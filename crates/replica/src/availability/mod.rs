@@ -252,8 +252,8 @@ impl Monitor {
         self.disk.last.max(self.disk.waited(now))
     }
 
-    /// Records that the leader delays proposals on purpose. Their wait does not count as a stall of
-    /// this member, because the leader would delay the proposals of any other member too.
+    /// Records that the leader delays proposals on purpose. Their wait is not a stall of this
+    /// member, because the leader would delay the proposals of any other member too.
     pub(crate) fn on_proposals_delayed(&mut self) {
         self.proposals.waiting = None;
     }

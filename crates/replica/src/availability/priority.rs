@@ -502,7 +502,7 @@ impl Priorities {
         let timeout = context.election_timeout;
         let has_caught_up = reported.caught_up_at.is_some_and(|at| context.now.since(at) < timeout);
 
-        // After a setback, count the healthy time only from that setback. The peer may consider
+        // After a setback, measure the healthy time only from that setback. The peer may consider
         // itself healthy although it fails as a leader.
         let is_stable = match self.setbacks_of(context, peer) {
             Some(setbacks) => {
@@ -518,7 +518,7 @@ impl Priorities {
 
 /// Returns whether this leader reaches a voter that `target` does not reach.
 fn would_cut_off_voter(context: &Context<'_>, target: NodeId, reported: &Reported) -> bool {
-    // A voter counts as reached until it has been silent for a long time. With a shorter time, a
+    // Treat a voter as reached until it has been silent for a long time. With a shorter time, a
     // voter that is only restarting could return to a leader that it cannot reach.
     let silence_max = context.election_timeout * STABLE_TIMEOUTS;
 

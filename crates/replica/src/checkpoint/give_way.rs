@@ -27,8 +27,8 @@ impl<D: Disk> Checkpoints<D> {
     /// Returns whether a peer's checkpoint may fit once this member's own files are gone.
     ///
     /// The available space is estimated for the case that the next file fills the disk. It is then
-    /// about the size of this member's checkpoints, plus the files of the transfer so far, plus
-    /// that next file.
+    /// about the size of this member's checkpoints, of the files already received, and of that next
+    /// file.
     pub(super) fn fits_after_removal(&self, assembly: &Assembly<D>) -> bool {
         let own = self.retained.iter().flat_map(|kept| kept.infos());
         let next = assembly.missing().map(|(_, info)| info);

@@ -209,66 +209,96 @@ mod tests {
 
     use super::*;
 
-    #[test]
-    fn meta_round_trips_and_truncation_is_detected() {
+    fn delta(chain: u8, file_bytes: u64) -> DeltaInfo {
+        let last_included = EntryId::new(Term::new(2), Index::new(6));
+        DeltaInfo { chain, last_included, after: 0, through: 4, file_bytes }
+    }
+
+    /// Returns metadata in which no list is empty.
+    fn sample() -> Meta {
         let mut applied_proposals =
             AppliedProposals { evicted_through: Index::new(3), ..AppliedProposals::default() };
         applied_proposals.record(9, 4, Index::new(7));
         applied_proposals.record(u64::MAX, 1, Index::new(8));
-        let membership = Membership::of_voters([NodeId::new(1), NodeId::new(2)]);
-        let last_included = EntryId::new(Term::new(2), Index::new(6));
-        let deltas =
-            vec![DeltaInfo { chain: 0, last_included, after: 0, through: 4, file_bytes: 300 }];
-        let membership = (Index::new(5), membership.into());
-        let meta = Meta { membership, applied_proposals, deltas, is_local: false };
-        let local = Meta { is_local: true, ..meta.clone() };
-        assert_eq!(Meta::decode(&local.encode()), Some(local));
 
-        let bytes = meta.encode();
-        assert_eq!(Meta::decode(&bytes), Some(meta));
+        let voters = Membership::of_voters([NodeId::new(1), NodeId::new(2)]);
+        let membership = (Index::new(5), voters.into());
+        Meta { membership, applied_proposals, deltas: vec![delta(0, 300)], is_local: false }
+    }
+
+    /// Returns metadata that lists one delta for each of `chains`, in that order.
+    fn with_chains(chains: &[u8]) -> Meta {
+        Meta {
+            membership: (Index::new(5), Membership::of_voters([NodeId::new(1)]).into()),
+            applied_proposals: AppliedProposals::default(),
+            deltas: chains.iter().map(|&chain| delta(chain, 9)).collect(),
+            is_local: false,
+        }
+    }
+
+    /// Returns metadata whose membership entry has this index.
+    fn with_membership_at(index: u64) -> Meta {
+        Meta { membership: (Index::new(index), Members::default()), ..with_chains(&[]) }
+    }
+
+    fn entry(term: u64, index: u64) -> EntryId {
+        EntryId::new(Term::new(term), Index::new(index))
+    }
+
+    #[test]
+    fn metadata_round_trips() {
+        for is_local in [false, true] {
+            let meta = Meta { is_local, ..sample() };
+
+            let decoded = Meta::decode(&meta.encode());
+
+            assert_eq!(decoded, Some(meta));
+        }
+    }
+
+    #[test]
+    fn truncated_metadata_is_rejected() {
+        let bytes = sample().encode();
+
         for end in 0..bytes.len() {
             assert_eq!(Meta::decode(&bytes[..end]), None, "cut at {end}");
         }
     }
 
     #[test]
-    fn later_chains_follow_the_first_one_in_ascending_order() {
-        let meta = |chains: &[u8]| {
-            let last_included = EntryId::new(Term::new(2), Index::new(6));
-            let delta = |&chain: &u8| DeltaInfo {
-                chain,
-                last_included,
-                after: 0,
-                through: 4,
-                file_bytes: 9,
-            };
-            Meta {
-                membership: (Index::new(5), Membership::of_voters([NodeId::new(1)]).into()),
-                applied_proposals: AppliedProposals::default(),
-                deltas: chains.iter().map(delta).collect(),
-                is_local: false,
-            }
-        };
-
+    fn ascending_chains_may_repeat_and_have_gaps() {
         for chains in [&[0, 1][..], &[0, 0, 2, 2, 3], &[1]] {
-            assert_eq!(Meta::decode(&meta(chains).encode()), Some(meta(chains)));
+            let meta = with_chains(chains);
+
+            let decoded = Meta::decode(&meta.encode());
+
+            assert_eq!(decoded, Some(meta));
         }
-        assert_eq!(Meta::decode(&meta(&[0, 2, 1]).encode()), None);
     }
 
     #[test]
-    fn a_snapshot_ends_at_a_possible_entry_and_not_before_its_membership() {
-        let is_valid = |membership, term, index| {
-            let membership = (Index::new(membership), Members::default());
-            let applied_proposals = AppliedProposals::default();
-            let deltas = Vec::new();
-            let last_included = EntryId::new(Term::new(term), Index::new(index));
-            Meta { membership, applied_proposals, deltas, is_local: false }
-                .is_valid_at(last_included)
-        };
+    fn chains_that_do_not_ascend_are_rejected() {
+        let bytes = with_chains(&[0, 2, 1]).encode();
 
-        assert!(is_valid(1, 1, 1) && is_valid(0, NUMBER_MAX, NUMBER_MAX));
-        assert!(!is_valid(2, 1, 1) && !is_valid(0, 0, 1) && !is_valid(0, 1, 0));
-        assert!(!is_valid(0, NUMBER_MAX + 1, 1) && !is_valid(0, 1, NUMBER_MAX + 1));
+        assert_eq!(Meta::decode(&bytes), None);
+    }
+
+    #[test]
+    fn a_snapshot_does_not_end_before_its_membership() {
+        let last_included = entry(1, 1);
+
+        assert!(with_membership_at(1).is_valid_at(last_included));
+        assert!(!with_membership_at(2).is_valid_at(last_included));
+    }
+
+    #[test]
+    fn a_snapshot_ends_at_a_possible_term_and_index() {
+        let meta = with_membership_at(0);
+
+        assert!(meta.is_valid_at(entry(NUMBER_MAX, NUMBER_MAX)));
+        for impossible in [0, NUMBER_MAX + 1] {
+            assert!(!meta.is_valid_at(entry(impossible, 1)), "term {impossible}");
+            assert!(!meta.is_valid_at(entry(1, impossible)), "index {impossible}");
+        }
     }
 }

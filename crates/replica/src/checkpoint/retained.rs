@@ -182,17 +182,19 @@ mod tests {
     }
 
     #[test]
-    fn a_compaction_that_waits_for_a_peer_is_made_up_after_any_number_of_checkpoints() {
+    fn a_held_compaction_is_released_after_any_number_of_checkpoints() {
         for count in 1..=3 {
             let mut retained = Retained::new(None, None);
             for index in 1..=count {
                 retained.push(checkpoint(index), 0, Succession::Rotate);
             }
-
             let cut = Index::new(count);
             retained.push(checkpoint(count + 1), 0, Succession::Hold { cut });
-            assert!(retained.has_held(), "{count}");
-            assert_eq!(retained.release_held(), Some(cut));
+            assert!(retained.has_held(), "after {count} checkpoints");
+
+            let released = retained.release_held();
+
+            assert_eq!(released, Some(cut));
             assert!(!retained.has_held());
         }
     }

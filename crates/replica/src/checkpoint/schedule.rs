@@ -205,7 +205,7 @@ impl Schedule {
     }
 
     /// Records a failed snapshot. It is retried after another interval, or soon after the next
-    /// entry. An entry that was applied during the failed write counts too.
+    /// entry. That entry may already have been applied during the failed write.
     pub(super) fn on_failed(&mut self) {
         self.age = Age::NoEntry;
         self.has_failed = true;
@@ -264,8 +264,8 @@ impl Schedule {
     /// interval.
     fn has_reached(&self, divisor: u32) -> bool {
         // Lengthen the interval with the size of chain 0, so that a long history has few deltas and
-        // needs no merges. The other chains do not count, so that their size never lengthens the
-        // replay after a crash.
+        // needs no merges. Ignore the other chains, so that their size never lengthens the replay
+        // after a crash.
         let bytes_max = self.interval().max(self.newest.first_chain / HISTORY_DIVISOR);
         let time_max = self.scaled(self.policy.apply_time);
 
@@ -293,8 +293,9 @@ mod tests {
     #[test]
     fn compaction_keeps_the_trailing_bytes() {
         let cut = |trailing_bytes| applied(trailing_bytes).cut(Index::new(100)).value();
-        assert_eq!(cut(0), 100);
-        assert_eq!(cut(80), 92);
+
+        assert_eq!(cut(0), 100, "all entries are compacted");
+        assert_eq!(cut(80), 92, "eight entries of 10 bytes are kept");
         assert_eq!(cut(500), 49, "at least the trailing bytes are kept");
         assert_eq!(cut(2000), 0, "nothing is compacted");
     }
@@ -302,7 +303,12 @@ mod tests {
     #[test]
     fn a_second_snapshot_compacts_as_far_as_the_first_could() {
         let mut schedule = applied(500);
-        assert_eq!([100, 101].map(|at| schedule.cut(Index::new(at)).value()), [49, 49]);
+
+        let first_cut = schedule.cut(Index::new(100));
+        let second_cut = schedule.cut(Index::new(101));
+
+        assert_eq!(first_cut, Index::new(49));
+        assert_eq!(second_cut, first_cut);
     }
 
     #[test]

@@ -455,22 +455,30 @@ mod tests {
 
     #[test]
     fn merges_limit_the_deltas_and_the_bytes_rewritten() {
+        let deltas_max = 32;
+        let checkpoints = 1_000;
         let mut sizes = Vec::new();
         let mut written = 0;
 
-        for _ in 0..1_000 {
-            let merged = 1 + sizes.split_off(kept(&sizes, 32)).iter().sum::<u64>();
-            written += merged;
-            sizes.push(merged);
-            assert!(sizes.len() <= 32);
+        // Each checkpoint writes one new byte, together with the deltas that it merges.
+        for _ in 0..checkpoints {
+            let merged = sizes.split_off(kept(&sizes, deltas_max));
+            let new_size = 1 + merged.iter().sum::<u64>();
+            written += new_size;
+            sizes.push(new_size);
+            assert!(sizes.len() <= deltas_max);
         }
 
-        assert!(written < 5_000, "{written}");
+        assert!(written < 5 * checkpoints, "{written} bytes were written");
     }
 
     #[test]
     fn a_merge_keeps_only_deltas_that_exceed_all_later_ones_together() {
-        assert_eq!(kept(&[1, 1], 3), 2, "the limit is not reached");
-        assert_eq!([[4, 2, 1], [4, 1, 1], [3, 2, 1]].map(|sizes| kept(&sizes, 3)), [2, 1, 0]);
+        let deltas_max = 3;
+
+        assert_eq!(kept(&[1, 1], deltas_max), 2, "the limit is not reached");
+        assert_eq!(kept(&[4, 2, 1], deltas_max), 2);
+        assert_eq!(kept(&[4, 1, 1], deltas_max), 1, "1 does not exceed 1");
+        assert_eq!(kept(&[3, 2, 1], deltas_max), 0, "3 does not exceed 2 + 1");
     }
 }

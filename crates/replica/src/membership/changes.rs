@@ -213,29 +213,41 @@ mod tests {
         let old = named(1, "a");
         let new = named(1, "b");
         let mut history = MembershipHistory::new([(Index::ZERO, old.clone())]);
+        history.prepare(new.contexts.clone(), None);
 
-        history.new_contexts = new.contexts.clone();
-        assert_eq!(history.next(&old.membership), new);
-        // The first entry is not in the history, as after its truncation.
-        assert_eq!(history.next(&old.membership), old);
+        // The first entry never enters the history, as if it had been truncated.
+        let first_entry = history.next(&old.membership);
+        let second_entry = history.next(&old.membership);
+
+        assert_eq!(first_entry, new);
+        assert_eq!(second_entry, old);
+    }
+
+    /// Returns a history with context "a" from the start, and context "b" from index 4.
+    fn two_memberships() -> MembershipHistory {
+        MembershipHistory::new([(Index::ZERO, named(1, "a")), (Index::new(4), named(1, "b"))])
     }
 
     #[test]
-    fn truncation_reverts_and_compaction_keeps_the_current_members() {
-        let at = Index::new;
-        let mut membership_history =
-            MembershipHistory::new([(at(0), named(1, "a")), (at(4), named(1, "b"))]);
-        membership_history.append(at(6), named(1, "c"));
+    fn only_the_truncation_of_its_entry_reverts_a_membership() {
+        let mut history = two_memberships();
+        history.append(Index::new(6), named(1, "c"));
+        assert_eq!(history.current(), &named(1, "c"));
 
-        assert_eq!(membership_history.current(), &named(1, "c"));
+        history.truncate(Index::new(7));
+        assert_eq!(history.current(), &named(1, "c"));
 
-        membership_history.truncate(at(7));
-        assert_eq!(membership_history.current(), &named(1, "c"));
-        membership_history.truncate(at(6));
-        assert_eq!(membership_history.current(), &named(1, "b"));
+        history.truncate(Index::new(6));
+        assert_eq!(history.current(), &named(1, "b"));
+    }
 
-        membership_history.compact(at(5));
-        assert_eq!(membership_history.by_index.len(), 1);
-        assert_eq!(membership_history.current(), &named(1, "b"));
+    #[test]
+    fn compaction_keeps_only_the_current_members() {
+        let mut history = two_memberships();
+
+        history.compact(Index::new(5));
+
+        assert_eq!(history.by_index.len(), 1);
+        assert_eq!(history.current(), &named(1, "b"));
     }
 }

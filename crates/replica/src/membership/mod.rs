@@ -279,54 +279,68 @@ mod tests {
         }
     }
 
-    #[test]
-    fn members_survive_their_encoding() {
-        let fork = Some(Fork { index: Index::new(8), cluster: 0xabc });
-        let founded = Members { history: NonZeroU64::new(5), ..members().restored([6]) };
-        for members in [members(), Members { fork, ..members() }, founded] {
-            let bytes = members.encode();
-            assert_eq!(Members::decode(&bytes).as_ref(), Some(&members));
+    const FORK: Fork = Fork { index: Index::new(8), cluster: 0xabc };
 
+    #[test]
+    fn members_decode_only_from_their_exact_encoding() {
+        let forked = Members { fork: Some(FORK), ..members() };
+        let founded = Members { history: NonZeroU64::new(5), ..members().restored([6]) };
+
+        for members in [members(), forked, founded] {
+            let bytes = members.encode();
+            let longer = [&bytes[..], &[0]].concat();
+
+            assert_eq!(Members::decode(&bytes), Some(members));
+            assert_eq!(Members::decode(&longer), None);
             for end in 0..bytes.len() {
                 assert_eq!(Members::decode(&bytes[..end]), None, "cut at {end}");
             }
-
-            let longer = [&bytes[..], &[0]].concat();
-            assert_eq!(Members::decode(&longer), None);
         }
     }
 
     #[test]
     fn only_a_later_release_may_append_fields() {
-        for (release, is_later) in [(Release::CURRENT, false), (Release::CURRENT.next(), true)] {
-            let members = Members { version: Version { release, machine: 7 }, ..members() };
-            assert_eq!(Members::decode(&members.encode()).as_ref(), Some(&members));
-            let longer = [members.encode(), vec![1, 2, 3]].concat();
-            assert_eq!(Members::decode(&longer), is_later.then_some(members));
-        }
+        let of_release =
+            |release| Members { version: Version { release, machine: 7 }, ..members() };
+        let with_more_fields = |members: &Members| [members.encode(), vec![1, 2, 3]].concat();
+        let current = of_release(Release::CURRENT);
+        let later = of_release(Release::CURRENT.next());
+
+        assert_eq!(Members::decode(&current.encode()).as_ref(), Some(&current));
+        assert_eq!(Members::decode(&with_more_fields(&current)), None);
+
+        assert_eq!(Members::decode(&later.encode()).as_ref(), Some(&later));
+        assert_eq!(Members::decode(&with_more_fields(&later)), Some(later));
     }
 
     #[test]
     fn another_version_is_rejected() {
-        let bytes = members().encode();
         for version in [VERSION - 1, VERSION + 1] {
-            assert_eq!(Members::decode(&[&[version], &bytes[1..]].concat()), None);
+            let mut bytes = members().encode();
+            bytes[0] = version;
+
+            assert_eq!(Members::decode(&bytes), None);
         }
     }
 
     #[test]
     fn contexts_follow_their_members() {
-        let [one, next, five] = [(1, 1), (1, 7), (5, 2)]
-            .map(|(number, directory)| NodeId::new(number).in_directory(directory));
-        let membership = Membership::of_voters([next, five]);
-        let new_contexts = [(five, Bytes::from("b")), (NodeId::new(6), Bytes::new())].into();
-        let fork = Some(Fork { index: Index::new(8), cluster: 0xabc });
-        let before = Members { fork, ..members() };
+        let old_directory = NodeId::new(1).in_directory(1);
+        let new_directory = NodeId::new(1).in_directory(7);
+        let added = NodeId::new(5).in_directory(2);
+        let non_member = NodeId::new(6);
+        let before = Members { fork: Some(FORK), ..members() };
+        let membership = Membership::of_voters([new_directory, added]);
+        let new_contexts = [(added, Bytes::from("b")), (non_member, Bytes::new())].into();
 
         let after = before.followed_by(membership.clone(), &new_contexts);
-        assert_eq!((&after.membership, after.fork), (&membership, fork));
-        let contexts = [(next, Bytes::from("a")), (five, Bytes::from("b"))];
-        assert_eq!(after.contexts, contexts.into(), "the next data directory has the same context");
-        assert!(after.removed.starts_with(&before.removed) && after.removed.contains(&one));
+
+        // The new directory inherits the context of the old one, and a non-member gets none.
+        let contexts = [(new_directory, Bytes::from("a")), (added, Bytes::from("b"))];
+        assert_eq!(after.contexts, contexts.into());
+        assert_eq!(after.membership, membership);
+        assert_eq!(after.fork, Some(FORK));
+        assert!(after.removed.starts_with(&before.removed));
+        assert!(after.removed.contains(&old_directory));
     }
 }

@@ -245,8 +245,8 @@ impl Admission {
             return true;
         }
 
-        // Find the peers that have been silent for so long that their reports would have expired. A
-        // new leader regards all peers as heard at the start of its term.
+        // Find the peers that have been silent for longer than the lifetime of a report. A new
+        // leader regards all peers as heard at the start of its term.
         let silence_max = context.election_timeout * REPORT_EXPIRY_TIMEOUTS;
         let mut silent = context.raft.peer_views();
         silent.retain(|peer| silence_max <= context.now.since(peer.heard_at));

@@ -129,54 +129,90 @@ mod tests {
 
     const A: NodeId = NodeId::new(1);
     const B: NodeId = NodeId::new(2);
+    const TERM: Term = Term::new(4);
+    const INCARNATION: u64 = 7;
+    const INCARNATIONS_MAX: usize = 1024;
+
+    /// Returns the table of a leader that has accepted proposals 1 and 2 of `A` in `TERM`.
+    fn accepted_through_2() -> ForwardDedup {
+        let mut dedup = ForwardDedup::default();
+        assert_eq!(dedup.classify(TERM, A, INCARNATION, 0, 2), BatchOrder::New);
+        dedup.accept(A, INCARNATION, 2);
+        dedup
+    }
+
+    /// Returns a full table. Incarnation `n` has applied its first proposal at index `n + 1`.
+    fn full_table() -> AppliedProposals {
+        let mut table = AppliedProposals::default();
+        for incarnation in (0..).take(INCARNATIONS_MAX) {
+            table.record(incarnation, 1, Index::new(incarnation + 1));
+        }
+        table
+    }
 
     #[test]
     fn a_batch_is_accepted_once_and_in_order() {
-        let mut dedup = ForwardDedup::default();
-        let term = Term::new(4);
-        assert_eq!(dedup.classify(term, A, 7, 0, 2), BatchOrder::New);
-        dedup.accept(A, 7, 2);
+        let mut dedup = accepted_through_2();
 
-        assert_eq!(dedup.classify(term, A, 7, 0, 2), BatchOrder::Duplicate);
-        assert_eq!(dedup.classify(term, A, 7, 5, 9), BatchOrder::Gap { through: 2 });
-        assert_eq!(dedup.classify(term, A, 7, 2, 5), BatchOrder::New);
-        assert_eq!(dedup.classify(term, A, 8, 0, 1), BatchOrder::New, "a separate chain");
-        assert_eq!(
-            dedup.classify(term, B, 7, 5, 6),
-            BatchOrder::WrongSender,
-            "it is another member's"
-        );
+        let mut classify = |previous, last| dedup.classify(TERM, A, INCARNATION, previous, last);
+
+        assert_eq!(classify(0, 2), BatchOrder::Duplicate);
+        assert_eq!(classify(5, 9), BatchOrder::Gap { through: 2 });
+        assert_eq!(classify(2, 5), BatchOrder::New);
+    }
+
+    #[test]
+    fn each_incarnation_has_its_own_chain() {
+        let mut dedup = accepted_through_2();
+
+        let order = dedup.classify(TERM, A, INCARNATION + 1, 0, 1);
+
+        assert_eq!(order, BatchOrder::New);
+    }
+
+    #[test]
+    fn an_incarnation_belongs_to_its_first_sender() {
+        let mut dedup = accepted_through_2();
+
+        let order = dedup.classify(TERM, B, INCARNATION, 5, 6);
+
+        assert_eq!(order, BatchOrder::WrongSender);
     }
 
     #[test]
     fn a_new_term_begins_a_new_chain() {
-        let mut dedup = ForwardDedup::default();
-        assert_eq!(dedup.classify(Term::new(4), A, 7, 0, 2), BatchOrder::New);
-        dedup.accept(A, 7, 2);
-        assert_eq!(dedup.classify(Term::new(5), A, 7, 0, 1), BatchOrder::New);
-        assert_eq!(dedup.classify(Term::new(5), A, 7, 2, 3), BatchOrder::Gap { through: 0 });
+        let mut dedup = accepted_through_2();
+
+        let mut classify =
+            |previous, last| dedup.classify(TERM.next(), A, INCARNATION, previous, last);
+
+        assert_eq!(classify(0, 1), BatchOrder::New);
+        assert_eq!(classify(2, 3), BatchOrder::Gap { through: 0 });
+    }
+
+    #[test]
+    fn until_an_eviction_an_absent_incarnation_has_applied_nothing() {
+        let absent = 5000;
+
+        for mut table in [AppliedProposals::default(), full_table()] {
+            table.evict(INCARNATIONS_MAX);
+
+            assert_eq!(table.of(absent), ProposalOutcome::AppliedThrough(0));
+        }
     }
 
     #[test]
     fn the_least_recently_active_incarnation_is_evicted() {
-        let mut applied_proposals = AppliedProposals::default();
-        assert_eq!(applied_proposals.of(7), ProposalOutcome::AppliedThrough(0));
-        for incarnation in 0..1024 {
-            applied_proposals.record(incarnation, 1, Index::new(incarnation + 1));
-        }
+        // Incarnation 0 is active again, which leaves 1 as the least recently active one.
+        let mut table = full_table();
+        table.record(0, 2, Index::new(2000));
 
-        applied_proposals.record(0, 2, Index::new(2000));
-        applied_proposals.evict(1024);
-        assert_eq!(
-            applied_proposals.of(5000),
-            ProposalOutcome::AppliedThrough(0),
-            "nothing was evicted yet"
-        );
+        let newcomer = 5000;
+        table.record(newcomer, 1, Index::new(2001));
+        table.evict(INCARNATIONS_MAX);
 
-        applied_proposals.record(5000, 1, Index::new(2001));
-        applied_proposals.evict(1024);
-        assert_eq!(applied_proposals.of(0), ProposalOutcome::AppliedThrough(2));
-        assert_eq!(applied_proposals.of(1), ProposalOutcome::Unknown);
-        assert_eq!(applied_proposals.evicted_through, Index::new(2));
+        assert_eq!(table.of(0), ProposalOutcome::AppliedThrough(2));
+        assert_eq!(table.of(1), ProposalOutcome::Unknown);
+        assert_eq!(table.evicted_through, Index::new(2));
     }
 }

@@ -236,11 +236,13 @@ mod tests {
 
     #[test]
     fn only_commands_are_accepted_as_proposals() {
-        let is_valid = |kind| {
+        let incarnation = 7;
+        let last = 2;
+        let is_valid = |last_kind| {
             let mut builder = BlockBuilder::new();
-            builder.push(EntryKind::Command, 7, 1, b"a");
-            builder.push(kind, 7, 2, b"b");
-            is_valid_batch(&builder.finish(Index::new(1), Term::ZERO), 7, 2)
+            builder.push(EntryKind::Command, incarnation, 1, b"a");
+            builder.push(last_kind, incarnation, last, b"b");
+            is_valid_batch(&builder.finish(Index::new(1), Term::ZERO), incarnation, last)
         };
 
         assert!(is_valid(EntryKind::Command));

@@ -252,7 +252,7 @@ impl OwnProposals {
     /// Drops the abandoned proposals that would be sent next. Call this before each send.
     ///
     /// An abandoned proposal that is already in flight stays until it is applied or due for a
-    /// resend. It still counts towards the limits, so a caller gains no capacity by leaving.
+    /// resend. It is still charged against the limits, so a caller gains no capacity by leaving.
     pub(crate) fn drop_abandoned(&mut self) {
         let kept_through = self.cursor.checked_sub(1).map_or(0, |last| self.batches[last].last());
         let Some(&newest) = self.abandoned.last().filter(|newest| kept_through < **newest) else {
@@ -455,69 +455,146 @@ impl OwnProposals {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::proposals::dedup;
+    use quorate_raft::NodeId;
 
+    use super::*;
+    use crate::proposals::dedup::{BatchOrder, ForwardDedup};
+
+    const INCARNATION: u64 = 9;
+    const EARLIER_INCARNATION: u64 = 8;
+    const TERM: Term = Term::new(1);
+    const NEXT_TERM: Term = Term::new(2);
+
+    /// The sequence numbers of a batch that was sent.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+    struct Sent {
+        previous: u64,
+        first: u64,
+        last: u64,
+    }
+
+    /// Returns `count` commands. The only byte of each is its position.
     fn commands(count: u8) -> Vec<Bytes> {
-        (0..count).map(|i| Bytes::from(vec![i])).collect()
+        (0..count).map(|position| Bytes::from(vec![position])).collect()
     }
 
     fn proposals() -> OwnProposals {
-        OwnProposals::new(9, Limits::default())
+        OwnProposals::new(INCARNATION, Limits::default())
     }
 
-    #[test]
-    fn proposals_go_out_once_in_a_term_and_are_chained() {
+    /// Returns a queue that has sent `count` proposals in one batch in `TERM`.
+    fn in_flight(count: u8) -> OwnProposals {
         let mut own = proposals();
-        let term = Term::new(3);
-        assert_eq!(own.add(commands(2)), 1);
-        assert_eq!(own.next_to_send(term).map(|b| (b.previous(), b.last())), Some((0, 2)));
-        assert!(own.next_to_send(term).is_none());
+        own.add(commands(count));
+        send(&mut own, TERM);
+        own
+    }
 
-        assert!(own.on_applied(9, 1));
-        assert!(own.on_applied(9, 2));
+    /// Sends all batches that are due in `term`.
+    fn send(own: &mut OwnProposals, term: Term) -> Vec<Sent> {
+        own.drop_abandoned();
+
+        let mut sent = Vec::new();
+        while let Some(batch) = own.next_to_send(term) {
+            sent.push(Sent { previous: batch.previous(), first: batch.first, last: batch.last() });
+        }
+        sent
+    }
+
+    /// Applies a proposal, which must be the next one and must get a reply.
+    #[track_caller]
+    fn apply(own: &mut OwnProposals, sequence: u64) {
+        assert!(own.can_apply(INCARNATION, sequence), "proposal {sequence} is not next");
+        let has_reply = own.on_applied(INCARNATION, sequence);
+        assert!(has_reply, "proposal {sequence} gets no reply");
+    }
+
+    #[track_caller]
+    fn assert_empty(own: &OwnProposals) {
         assert_eq!(own.count(), 0);
-
-        assert_eq!(own.add(commands(3)), 3);
-        // The first batch has been applied and dropped, but the second batch still names it as its
-        // predecessor.
-        assert_eq!(own.next_to_send(term).map(|b| (b.previous(), b.last())), Some((2, 5)));
+        assert_eq!(own.bytes(), 0);
     }
 
     #[test]
-    fn an_unsent_or_reordered_proposal_is_detected() {
+    fn a_batch_is_sent_once_in_a_term() {
         let mut own = proposals();
-        own.add(commands(2));
-        assert!(!own.can_apply(9, 1) && own.can_apply(8, 1));
+        let first = own.add(commands(2));
 
-        own.next_to_send(Term::new(1));
-        own.add(commands(1));
-        assert!(own.can_apply(9, 1) && !own.can_apply(9, 2));
+        let sent = send(&mut own, TERM);
+        let sent_again = send(&mut own, TERM);
+
+        assert_eq!(first, 1);
+        assert_eq!(sent, [Sent { previous: 0, first: 1, last: 2 }]);
+        assert_eq!(sent_again, []);
+    }
+
+    #[test]
+    fn a_batch_names_its_predecessor_even_if_that_is_applied() {
+        let mut own = in_flight(2);
+        apply(&mut own, 1);
+        apply(&mut own, 2);
+        assert_empty(&own);
+
+        let first = own.add(commands(3));
+        let sent = send(&mut own, TERM);
+
+        assert_eq!(first, 3);
+        assert_eq!(sent, [Sent { previous: 2, first: 3, last: 5 }]);
+    }
+
+    #[test]
+    fn an_unsent_proposal_cannot_be_applied() {
+        let mut own = proposals();
+
+        own.add(commands(2));
+
+        assert!(!own.can_apply(INCARNATION, 1));
+        assert!(own.can_apply(EARLIER_INCARNATION, 1), "other incarnations are not checked");
+    }
+
+    #[test]
+    fn proposals_can_be_applied_only_in_order() {
+        let own = in_flight(2);
+
+        assert!(own.can_apply(INCARNATION, 1));
+        assert!(!own.can_apply(INCARNATION, 2));
+    }
+
+    #[test]
+    fn a_snapshot_cannot_contain_an_unsent_proposal() {
+        let mut own = in_flight(2);
+
+        let unsent = own.add(commands(1));
+
         assert!(own.can_have_outcome(ProposalOutcome::AppliedThrough(2)));
-        assert!(!own.can_have_outcome(ProposalOutcome::AppliedThrough(3)));
+        assert!(!own.can_have_outcome(ProposalOutcome::AppliedThrough(unsent)));
     }
 
     #[test]
     fn entries_of_an_earlier_incarnation_are_ignored() {
-        let mut own = proposals();
-        own.add(commands(1));
-        own.next_to_send(Term::new(1));
-        assert!(!own.on_applied(8, 1));
+        let mut own = in_flight(1);
+
+        let has_reply = own.on_applied(EARLIER_INCARNATION, 1);
+
+        assert!(!has_reply);
         assert_eq!(own.count(), 1);
     }
 
     #[test]
     fn a_batch_in_flight_from_an_older_term_blocks_later_batches() {
-        let mut own = proposals();
+        let mut own = in_flight(1);
         own.add(commands(1));
-        own.next_to_send(Term::new(1));
-        own.add(commands(1));
-        assert!(own.next_to_send(Term::new(2)).is_none(), "batch 1 may still be applied");
 
-        own.on_term_applied(Term::new(2));
-        let again = own.next_to_send(Term::new(2)).map(|b| (b.previous(), b.last()));
-        assert_eq!(again, Some((0, 1)), "batch 1 is lost for good and goes first");
-        assert_eq!(own.next_to_send(Term::new(2)).map(Batch::last), Some(2));
+        let while_blocked = send(&mut own, NEXT_TERM);
+        assert_eq!(while_blocked, [], "the first batch may still be applied");
+
+        // An applied entry of the next term proves that the first batch is lost.
+        own.on_term_applied(NEXT_TERM);
+        let sent = send(&mut own, NEXT_TERM);
+        assert_eq!(
+            sent,
+            [Sent { previous: 0, first: 1, last: 1 }, Sent { previous: 1, first: 2, last: 2 }]
+        );
     }
 
     #[test]
@@ -526,198 +603,278 @@ mod tests {
         for _ in 0..5 {
             own.add(commands(1));
         }
+        assert_eq!(own.count(), 5);
+        assert_eq!(own.oldest_sent(), None);
 
-        assert_eq!((own.count(), own.oldest_sent()), (5, None));
-        assert_eq!(own.next_to_send(Term::new(1)).map(Batch::last), Some(5));
-        assert_eq!((own.sent_count(), own.oldest_sent()), (1, Some(1)));
-        assert!(own.next_to_send(Term::new(1)).is_none());
+        let sent = send(&mut own, TERM);
+
+        assert_eq!(sent, [Sent { previous: 0, first: 1, last: 5 }]);
+        assert_eq!(own.sent_count(), 1);
+        assert_eq!(own.oldest_sent(), Some(1));
     }
 
     #[test]
     fn only_proposals_missing_from_a_snapshot_are_resent() {
-        let mut own = proposals();
-        own.add(commands(3));
-        own.next_to_send(Term::new(1));
+        let mut own = in_flight(3);
         own.add(commands(2));
-        own.next_to_send(Term::new(1));
+        send(&mut own, TERM);
 
-        assert_eq!(own.on_snapshot(ProposalOutcome::AppliedThrough(0), Term::new(1)), None);
-        assert_eq!(own.on_snapshot(ProposalOutcome::AppliedThrough(2), Term::new(2)), Some(2));
-        assert!(!own.on_applied(9, 2), "nobody waits for it");
+        // A snapshot without any of the proposals changes nothing.
+        let unanswered = own.on_snapshot(ProposalOutcome::AppliedThrough(0), TERM);
+        assert_eq!(unanswered, None);
 
-        let batch = own.next_to_send(Term::new(2)).expect("the rest waits");
-        assert_eq!((batch.previous(), batch.last(), batch.block().count()), (0, 3, 1));
-        assert_eq!(own.next_to_send(Term::new(2)).map(Batch::last), Some(5));
-        assert!(own.on_applied(9, 3));
+        // The proposals in a snapshot get no reply.
+        let unanswered = own.on_snapshot(ProposalOutcome::AppliedThrough(2), NEXT_TERM);
+        let has_reply = own.on_applied(INCARNATION, 2);
+        assert_eq!(unanswered, Some(2));
+        assert!(!has_reply);
+
+        let sent = send(&mut own, NEXT_TERM);
+        assert_eq!(
+            sent,
+            [Sent { previous: 0, first: 3, last: 3 }, Sent { previous: 3, first: 4, last: 5 }]
+        );
+        apply(&mut own, 3);
     }
 
     #[test]
     fn proposals_with_an_unknown_outcome_are_not_resent() {
-        let mut own = proposals();
-        own.add(commands(3));
-        own.next_to_send(Term::new(1));
+        let mut own = in_flight(3);
         own.add(commands(1));
 
-        assert_eq!(own.on_snapshot(ProposalOutcome::Unknown, Term::new(2)), Some(3));
-        assert_eq!(own.next_to_send(Term::new(2)).map(Batch::last), Some(4));
-        assert!(!own.on_applied(9, 3), "an unanswered proposal may follow the snapshot");
-        assert!(own.on_applied(9, 4));
-        assert_eq!((own.count(), own.bytes()), (0, 0));
-    }
+        let unanswered = own.on_snapshot(ProposalOutcome::Unknown, NEXT_TERM);
+        let sent = send(&mut own, NEXT_TERM);
 
-    /// Sends all due batches. Returns the predecessor, the first and the last number of each.
-    fn send(own: &mut OwnProposals, term: Term) -> Vec<[u64; 3]> {
-        own.drop_abandoned();
-        let next =
-            || own.next_to_send(term).map(|batch| [batch.previous(), batch.first, batch.last()]);
-        std::iter::from_fn(next).collect()
+        assert_eq!(unanswered, Some(3));
+        assert_eq!(sent, [Sent { previous: 0, first: 4, last: 4 }]);
+
+        // An unanswered proposal may still follow the snapshot in the log.
+        let has_reply = own.on_applied(INCARNATION, 3);
+        assert!(!has_reply);
+        apply(&mut own, 4);
+        assert_empty(&own);
     }
 
     #[test]
     fn unanswered_proposals_that_the_leader_lacks_do_not_block_later_ones() {
-        let mut own = proposals();
-        let term = Term::new(1);
-        own.add(commands(3));
-        send(&mut own, term);
-        own.on_snapshot(ProposalOutcome::Unknown, term);
+        let mut own = in_flight(3);
+        own.on_snapshot(ProposalOutcome::Unknown, TERM);
         own.add(commands(1));
-        assert_eq!(send(&mut own, term), [[3, 4, 4]]);
+        let sent = send(&mut own, TERM);
+        assert_eq!(sent, [Sent { previous: 3, first: 4, last: 4 }]);
 
-        own.on_gap(term, 0);
-        assert_eq!(send(&mut own, term), [[0, 4, 4]]);
+        // The leader reports that it has accepted no proposal.
+        own.on_gap(TERM, 0);
+        let resent = send(&mut own, TERM);
+
+        assert_eq!(resent, [Sent { previous: 0, first: 4, last: 4 }]);
     }
 
     #[test]
     fn an_abandoned_proposal_is_never_sent() {
         let mut own = proposals();
         own.add(commands(6));
+
         for sequence in [1, 3, 4, 6] {
             own.abandon(sequence);
         }
+        let sent = send(&mut own, TERM);
 
-        own.drop_abandoned();
-        assert_eq!((own.count(), own.oldest()), (2, 2));
-        assert_eq!(send(&mut own, Term::new(1)), [[0, 2, 2], [2, 5, 5]]);
+        assert_eq!(
+            sent,
+            [Sent { previous: 0, first: 2, last: 2 }, Sent { previous: 2, first: 5, last: 5 }]
+        );
+        assert_eq!(own.count(), 2);
+        assert_eq!(own.oldest(), 2);
+        assert!(!own.can_apply(INCARNATION, 1), "it was never sent");
+        assert!(!own.can_apply(INCARNATION, 5), "it follows proposal 2");
 
-        assert!(!own.can_apply(9, 1) && !own.can_apply(9, 5));
-        assert!(own.on_applied(9, 2) && own.on_applied(9, 5));
-        assert_eq!((own.count(), own.bytes(), own.oldest()), (0, 0, 7));
+        apply(&mut own, 2);
+        apply(&mut own, 5);
+        assert_empty(&own);
+        assert_eq!(own.oldest(), 7);
     }
 
     #[test]
     fn an_abandoned_proposal_in_flight_counts_until_its_resend() {
-        let mut own = proposals();
-        let term = Term::new(1);
-        own.add(commands(3));
-        send(&mut own, term);
+        let mut own = in_flight(3);
+
         own.abandon(2);
-        assert_eq!((send(&mut own, term), own.count()), (vec![], 3));
+        let sent = send(&mut own, TERM);
+        assert_eq!(sent, []);
+        assert_eq!(own.count(), 3);
 
         own.rewind();
-        assert_eq!(send(&mut own, term), [[0, 1, 1], [1, 3, 3]]);
+        let resent = send(&mut own, TERM);
+        assert_eq!(
+            resent,
+            [Sent { previous: 0, first: 1, last: 1 }, Sent { previous: 1, first: 3, last: 3 }]
+        );
+    }
 
-        // The first copy has arrived after all.
+    #[test]
+    fn a_late_copy_of_a_dropped_proposal_is_applied_once() {
+        let mut own = in_flight(3);
+        own.abandon(2);
+        own.rewind();
+        send(&mut own, TERM);
+
+        // The original batch, which still has proposal 2, has reached the leader after all.
         for sequence in 1..=3 {
-            assert!(own.can_apply(9, sequence) && own.on_applied(9, sequence));
-            assert!(!own.can_apply(9, sequence), "it must not be applied twice");
+            apply(&mut own, sequence);
+            assert!(!own.can_apply(INCARNATION, sequence), "it must not be applied twice");
         }
-        assert_eq!((own.count(), own.bytes()), (0, 0));
+
+        assert_empty(&own);
     }
 
     #[test]
     fn an_abandoned_proposal_is_not_sent_to_the_next_leader() {
-        let mut own = proposals();
-        own.add(commands(2));
-        send(&mut own, Term::new(1));
+        let mut own = in_flight(2);
 
         own.abandon(1);
-        own.on_term_applied(Term::new(2));
-        assert_eq!(send(&mut own, Term::new(2)), [[0, 2, 2]]);
-    }
+        own.on_term_applied(NEXT_TERM);
+        let sent = send(&mut own, NEXT_TERM);
 
-    /// Runs a proposer against a leader, over a network that loses, repeats and reorders.
-    #[test]
-    fn dropping_never_blocks_repeats_or_reorders_another_proposal() {
-        const FOLLOWER: quorate_raft::NodeId = quorate_raft::NodeId::new(2);
-        const STEPS: u64 = 200;
-
-        for seed in 0..300_u64 {
-            let mut own = proposals();
-            let term = Term::new(1);
-            let mut leader = dedup::ForwardDedup::default();
-            let mut network = Vec::<[u64; 3]>::new();
-            let mut gaps = Vec::new();
-            let mut abandoned = BTreeSet::new();
-            let mut applied = BTreeSet::new();
-
-            for step in 0..2 * STEPS {
-                let draw =
-                    quorate_codec::fnv1a([seed, step].into_iter().flat_map(u64::to_be_bytes));
-                let pick = |count: usize| usize::try_from(draw >> 40).unwrap() % count;
-                let is_healed = STEPS <= step;
-                let mut arrived = Vec::new();
-                match (draw >> 20) % 6 {
-                    _ if is_healed => {
-                        own.rewind();
-                        gaps.pop().into_iter().for_each(|through| own.on_gap(term, through));
-                        network.clear();
-                        gaps.clear();
-                    }
-                    0 => _ = own.add(commands(3)),
-                    1 => {
-                        let sequence = own.oldest() + pick(5) as u64;
-                        own.abandon(sequence);
-                        abandoned.extend((sequence < own.next).then_some(sequence));
-                    }
-                    2 => own.rewind(),
-                    3 if !gaps.is_empty() => own.on_gap(term, gaps[pick(gaps.len())]),
-                    _ if !network.is_empty() => arrived.push(network[pick(network.len())]),
-                    3.. => {}
-                }
-
-                for batch @ [_, first, last] in send(&mut own, term) {
-                    assert_eq!(abandoned.range(first..=last).next(), None, "seed {seed}");
-                    if is_healed { &mut arrived } else { &mut network }.push(batch);
-                }
-
-                for [previous, first, last] in arrived {
-                    match leader.classify(term, FOLLOWER, 9, previous, last) {
-                        dedup::BatchOrder::New => leader.accept(FOLLOWER, 9, last),
-                        dedup::BatchOrder::Gap { through } => {
-                            gaps.push(through);
-                            continue;
-                        }
-                        dedup::BatchOrder::Duplicate | dedup::BatchOrder::WrongSender => continue,
-                    }
-
-                    for sequence in first..=last {
-                        assert!(own.can_apply(9, sequence), "seed {seed}: {sequence}");
-                        assert!(own.on_applied(9, sequence) && applied.insert(sequence));
-                    }
-                }
-            }
-
-            let is_settled =
-                |sequence| applied.contains(&sequence) || abandoned.contains(&sequence);
-            assert!((1..own.next).all(is_settled), "seed {seed}");
-            assert_eq!((own.count(), own.bytes()), (0, 0), "seed {seed}");
-        }
+        assert_eq!(sent, [Sent { previous: 0, first: 2, last: 2 }]);
     }
 
     #[test]
     fn only_the_rest_of_a_half_applied_batch_is_sent_again() {
-        let mut own = proposals();
-        own.add(commands(3));
-        own.next_to_send(Term::new(1));
-        assert!(own.on_applied(9, 1));
+        let mut own = in_flight(3);
+        apply(&mut own, 1);
 
-        own.on_term_applied(Term::new(2));
-        let batch = own.next_to_send(Term::new(2)).expect("the rest waits");
-        let bodies: Vec<_> = batch.block().entries().map(|e| (e.sequence, e.body)).collect();
-        assert_eq!(bodies, [(2, Bytes::from_static(&[1])), (3, Bytes::from_static(&[2]))]);
+        own.on_term_applied(NEXT_TERM);
+        let batch = own.next_to_send(NEXT_TERM).expect("the rest is queued again");
 
-        assert!(own.on_applied(9, 2));
-        assert!(own.on_applied(9, 3));
-        assert_eq!((own.count(), own.bytes()), (0, 0));
+        let entries = batch.block().entries().map(|entry| (entry.sequence, entry.body));
+        let expected = [(2, Bytes::from_static(&[1])), (3, Bytes::from_static(&[2]))];
+        assert_eq!(Vec::from_iter(entries), expected);
+
+        apply(&mut own, 2);
+        apply(&mut own, 3);
+        assert_empty(&own);
+    }
+
+    /// A proposer and its leader, on a network that loses, repeats and reorders messages.
+    struct Simulation {
+        seed: u64,
+        own: OwnProposals,
+        leader: ForwardDedup,
+        /// The batches that were sent. Each may arrive any number of times.
+        network: Vec<Sent>,
+        /// The leader's reports of gaps, which may also arrive any number of times.
+        gaps: Vec<u64>,
+        abandoned: BTreeSet<u64>,
+        applied: BTreeSet<u64>,
+    }
+
+    impl Simulation {
+        fn new(seed: u64) -> Self {
+            Self {
+                seed,
+                own: proposals(),
+                leader: ForwardDedup::default(),
+                network: Vec::new(),
+                gaps: Vec::new(),
+                abandoned: BTreeSet::new(),
+                applied: BTreeSet::new(),
+            }
+        }
+
+        /// Takes the action that the seed selects for `step`, and sends the due batches.
+        fn random_step(&mut self, step: u64) {
+            let draw =
+                quorate_codec::fnv1a([self.seed, step].into_iter().flat_map(u64::to_be_bytes));
+            let pick = |count: usize| usize::try_from(draw >> 40).unwrap() % count;
+
+            let mut arriving = None;
+            match (draw >> 20) % 6 {
+                0 => _ = self.own.add(commands(3)),
+                1 => self.abandon(self.own.oldest() + pick(5) as u64),
+                2 => self.own.rewind(),
+                3 if !self.gaps.is_empty() => {
+                    self.own.on_gap(TERM, self.gaps[pick(self.gaps.len())])
+                }
+                _ if !self.network.is_empty() => {
+                    arriving = Some(self.network[pick(self.network.len())])
+                }
+                3.. => {}
+            }
+
+            let sent = self.send();
+            self.network.extend(sent);
+            if let Some(batch) = arriving {
+                self.deliver(batch);
+            }
+        }
+
+        /// Resends all batches on a network that delivers everything at once.
+        fn reliable_step(&mut self) {
+            self.own.rewind();
+            if let Some(&through) = self.gaps.last() {
+                self.own.on_gap(TERM, through);
+            }
+            self.gaps.clear();
+
+            for batch in self.send() {
+                self.deliver(batch);
+            }
+        }
+
+        fn abandon(&mut self, sequence: u64) {
+            self.own.abandon(sequence);
+            if sequence < self.own.next {
+                self.abandoned.insert(sequence);
+            }
+        }
+
+        /// Returns the due batches, and checks that none has an abandoned proposal.
+        fn send(&mut self) -> Vec<Sent> {
+            let sent = send(&mut self.own, TERM);
+            for batch in &sent {
+                let abandoned = self.abandoned.range(batch.first..=batch.last).next();
+                assert_eq!(abandoned, None, "seed {}", self.seed);
+            }
+            sent
+        }
+
+        /// Passes a batch to the leader. If the leader accepts it, its proposals are applied.
+        fn deliver(&mut self, Sent { previous, first, last }: Sent) {
+            let follower = NodeId::new(2);
+            match self.leader.classify(TERM, follower, INCARNATION, previous, last) {
+                BatchOrder::New => self.leader.accept(follower, INCARNATION, last),
+                BatchOrder::Gap { through } => return self.gaps.push(through),
+                BatchOrder::Duplicate | BatchOrder::WrongSender => return,
+            }
+
+            for sequence in first..=last {
+                apply(&mut self.own, sequence);
+                let is_first_time = self.applied.insert(sequence);
+                assert!(is_first_time, "seed {}: proposal {sequence}", self.seed);
+            }
+        }
+    }
+
+    #[test]
+    fn dropping_never_blocks_repeats_or_reorders_another_proposal() {
+        const STEPS: u64 = 200;
+
+        for seed in 0..300 {
+            let mut simulation = Simulation::new(seed);
+
+            for step in 0..STEPS {
+                simulation.random_step(step);
+            }
+            for _ in 0..STEPS {
+                simulation.reliable_step();
+            }
+
+            let Simulation { own, applied, abandoned, .. } = simulation;
+            let is_settled =
+                |sequence| applied.contains(&sequence) || abandoned.contains(&sequence);
+            assert!((1..own.next).all(is_settled), "seed {seed}");
+            assert_empty(&own);
+        }
     }
 }

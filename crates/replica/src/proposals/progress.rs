@@ -60,6 +60,10 @@ mod tests {
 
     use super::*;
 
+    const OWN: u64 = 7;
+    const FOREIGN: u64 = 8;
+
+    /// Returns a block of two proposals, which begins at the index `first` with `sequence`.
     fn pair(first: u64, incarnation: u64, sequence: u64) -> Block {
         let mut builder = BlockBuilder::new();
         builder.push(EntryKind::Command, incarnation, sequence, &[]);
@@ -67,13 +71,32 @@ mod tests {
         builder.finish(Index::new(first), Term::new(1))
     }
 
-    #[test]
-    fn foreign_replaced_and_applied_blocks_have_no_position() {
+    /// Returns the positions in a log with own proposals at the indexes 1, 2, 5 and 6.
+    fn interleaved() -> Positions {
         let mut positions = Positions::default();
-        positions.on_write(&[pair(1, 7, 1), pair(3, 8, 50), pair(5, 7, 3)], 7, Index::new(0));
-        assert_eq!([1, 2, 4, 6].map(|at| positions.sequence_at(Index::new(at))), [0, 2, 2, 4]);
+        let blocks = [pair(1, OWN, 1), pair(3, FOREIGN, 50), pair(5, OWN, 3)];
+        positions.on_write(&blocks, OWN, Index::ZERO);
+        positions
+    }
 
-        positions.on_write(&[pair(5, 8, 52)], 7, Index::new(2));
-        assert!(positions.0.is_empty());
+    #[test]
+    fn only_the_end_of_an_own_block_advances_the_sequence() {
+        let positions = interleaved();
+
+        assert_eq!(positions.sequence_at(Index::new(1)), 0);
+        assert_eq!(positions.sequence_at(Index::new(2)), 2);
+        assert_eq!(positions.sequence_at(Index::new(4)), 2, "the block is foreign");
+        assert_eq!(positions.sequence_at(Index::new(6)), 4);
+    }
+
+    #[test]
+    fn replaced_and_applied_blocks_have_no_position() {
+        let mut positions = interleaved();
+
+        // The first own block is applied, and a foreign block overwrites the second one.
+        let applied = Index::new(2);
+        positions.on_write(&[pair(5, FOREIGN, 52)], OWN, applied);
+
+        assert_eq!(positions.count(), 0);
     }
 }

@@ -110,16 +110,26 @@ mod tests {
 
     use super::*;
 
+    const SAMPLE: Fork = Fork { index: Index::new(3), cluster: u64::MAX };
+
     #[test]
-    fn the_file_round_trips_and_damage_is_detected() {
+    fn the_file_round_trips() {
         let disk = MemDisk::new();
         assert_eq!(load(&disk).expect("a missing file is valid"), None);
 
-        let fork = Fork { index: Index::new(3), cluster: u64::MAX };
-        save(&disk, fork).expect("the disk works");
-        assert_eq!(load(&disk).expect("the data is intact"), Some(fork));
+        save(&disk, SAMPLE).expect("the disk works");
 
-        disk.rot(FORK, 9, 1);
+        assert_eq!(load(&disk).expect("the data is intact"), Some(SAMPLE));
+    }
+
+    #[test]
+    fn a_damaged_file_is_detected() {
+        let disk = MemDisk::new();
+        save(&disk, SAMPLE).expect("the disk works");
+
+        let offset_in_cluster_id = 9;
+        disk.rot(FORK, offset_in_cluster_id, 1);
+
         let error = load(&disk).expect_err("a byte changed").to_string();
         assert!(error.contains("fork cannot be used: the file is damaged"), "{error}");
     }

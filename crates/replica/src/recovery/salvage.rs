@@ -133,8 +133,8 @@ impl<D: Disk> StoppedMember<D> {
         records.filter_map(Result::ok).flat_map(entries)
     }
 
-    /// Returns the indexes of readable entries that may be outdated, because a lost record may have
-    /// overwritten them. The list also includes some entries before those.
+    /// Returns the last readable entry before each loss of records across which the term changes.
+    /// In a lost record, a later leader may have replaced that entry and some before it.
     pub fn unconfirmed(&self) -> &[Index] {
         &self.log.unconfirmed
     }

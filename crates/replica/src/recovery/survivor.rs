@@ -141,61 +141,86 @@ mod tests {
     use super::*;
     use crate::Fork;
 
-    fn survivor(member: u64, term: u64, index: u64, is_forcing: bool) -> Survivor {
-        let last = EntryId::new(Term::new(term), Index::new(index));
+    fn entry(term: u64, index: u64) -> EntryId {
+        EntryId::new(Term::new(term), Index::new(index))
+    }
+
+    /// Returns a member that runs normally, but hears from no leader.
+    fn waiting(member: u64, last: EntryId) -> Survivor {
         let member = NodeId::new(member);
         let members = Members::default();
-        Survivor { founded: 7, member, last, members, is_forcing, leader: None }
+        Survivor { founded: 7, member, last, members, is_forcing: false, leader: None }
+    }
+
+    /// Returns a member that is about to force a new cluster.
+    fn forcing(member: u64, last: EntryId) -> Survivor {
+        Survivor { is_forcing: true, ..waiting(member, last) }
     }
 
     #[test]
     fn the_term_decides_before_the_index_and_the_id() {
-        let own = survivor(2, 3, 10, true);
-        for (other, expected) in [
-            (survivor(3, 3, 11, false), Some(Precedence::NewerLog)),
-            (survivor(3, 4, 5, true), Some(Precedence::NewerLog)),
-            (survivor(1, 2, 99, true), None),
-            (survivor(1, 3, 10, true), Some(Precedence::LowerId)),
-            (survivor(1, 3, 10, false), None),
-            (survivor(3, 3, 10, true), None),
-            (Survivor { founded: 8, ..survivor(1, 9, 99, false) }, None),
-        ] {
-            assert_eq!(own.yields_to(&other), expected, "{other:?}");
-        }
+        let own = forcing(2, entry(3, 10));
+
+        let higher_index = waiting(3, entry(3, 11));
+        let higher_term = forcing(3, entry(4, 5));
+        let lower_term = forcing(1, entry(2, 99));
+
+        assert_eq!(own.yields_to(&higher_index), Some(Precedence::NewerLog));
+        assert_eq!(own.yields_to(&higher_term), Some(Precedence::NewerLog));
+        assert_eq!(own.yields_to(&lower_term), None);
+    }
+
+    #[test]
+    fn with_equal_logs_the_lowest_forcing_member_continues() {
+        let last = entry(3, 10);
+        let own = forcing(2, last);
+
+        assert_eq!(own.yields_to(&forcing(1, last)), Some(Precedence::LowerId));
+        assert_eq!(own.yields_to(&waiting(1, last)), None);
+        assert_eq!(own.yields_to(&forcing(3, last)), None);
+    }
+
+    #[test]
+    fn the_log_of_another_cluster_is_not_compared() {
+        let own = forcing(2, entry(3, 10));
+        let newer = Survivor { founded: own.founded + 1, ..waiting(1, entry(9, 99)) };
+
+        assert_eq!(own.yields_to(&newer), None);
     }
 
     #[test]
     fn a_cluster_with_another_leader_is_not_split() {
-        let own = survivor(1, 3, 10, true);
-        for (leader, index, expected) in [
-            (2, 10, Some(Precedence::HasLeader)),
-            (3, 9, Some(Precedence::HasLeader)),
-            (3, 11, Some(Precedence::HasLeader)),
-            (1, 10, None),
-        ] {
-            let other =
-                Survivor { leader: Some(NodeId::new(leader)), ..survivor(2, 3, index, false) };
-            assert_eq!(own.yields_to(&other), expected, "{other:?}");
+        let own = forcing(1, entry(3, 10));
+        let led_by =
+            |leader, last| Survivor { leader: Some(NodeId::new(leader)), ..waiting(2, last) };
+
+        // It does not matter whether the other log is equal, older or newer.
+        for other in [led_by(2, own.last), led_by(3, entry(3, 9)), led_by(3, entry(3, 11))] {
+            assert_eq!(own.yields_to(&other), Some(Precedence::HasLeader), "{other:?}");
         }
+        assert_eq!(own.yields_to(&led_by(1, own.last)), None, "this member was that leader");
     }
 
     #[test]
     fn the_log_of_another_history_is_not_compared() {
-        let mut own = survivor(1, 2, 5, true);
-        let mut newer = survivor(2, 9, 99, false);
+        let mut own = forcing(1, entry(2, 5));
+        let mut newer = waiting(2, entry(9, 99));
+
         own.members.history = NonZeroU64::new(1);
         newer.members.history = NonZeroU64::new(2);
         assert_eq!(own.yields_to(&newer), None);
 
+        // A restored backup begins another history too.
         own.members = Members::default().restored([3]);
         assert_eq!(own.yields_to(&newer), None);
     }
 
     #[test]
     fn a_forced_cluster_precedes_the_cluster_that_it_left() {
-        let old = survivor(1, 9, 99, true);
-        let mut forced = survivor(2, 2, 5, false);
+        let old = forcing(1, entry(9, 99));
+        let mut forced = waiting(2, entry(2, 5));
         forced.members.fork = Some(Fork { index: forced.last.index, cluster: 8 });
+
         assert_eq!(old.yields_to(&forced), Some(Precedence::Forced));
         assert_eq!(forced.yields_to(&old), None);
     }

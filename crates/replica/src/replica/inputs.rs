@@ -265,8 +265,8 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         let context = context(now, &self.consensus, &self.machine);
         self.proposer.on_rejected(&context, header.from, reason);
 
-        // If the leader is full or overloaded, do not count the wait against this member's
-        // availability. A gap does count, because the clients would not have it at another member.
+        // If the leader is full or overloaded, the wait of the proposals must not impair this
+        // member. A gap is different, because the clients would not have it at another member.
         let is_gap = matches!(reason, RejectReason::Gap { .. });
         if context.is_from_leader(header.from, header.term) && !is_gap {
             self.monitor.on_proposals_delayed();

@@ -71,35 +71,49 @@ fn halves(number: u128) -> [u64; 2] {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use super::*;
     use crate::sessions::ClientId;
 
     /// Snapshots store these hashes, and members of different releases compare them.
     #[test]
     fn the_hash_is_stable_across_releases() {
-        let bytes: Vec<u8> = [6].into_iter().chain(2..=70).collect();
+        let body: Vec<u8> = [6].into_iter().chain(2..=70).collect();
         let at = Index::new(9);
         let header = RequestHeader::of_key(ClientId::new(u128::MAX / 7));
-        let start = evicted(step(EMPTY, at, &header, Step::Applied { bytes: 5 }), at);
-        let fingerprints = (0..=70).map(|length| fingerprint(&bytes[..length]));
-        let hash = fingerprints.fold(start ^ spread(header.client.value()), combine);
+
+        // Each function of this module contributes to the result.
+        let mut hash = step(EMPTY, at, &header, Step::Applied { bytes: 5 });
+        hash = evicted(hash, at);
+        hash ^= spread(header.client.value());
+        for length in 0..=body.len() {
+            hash = combine(hash, fingerprint(&body[..length]));
+        }
+
         assert_eq!(hash, 0x917a_ef04_75e9_a65d);
     }
 
     #[test]
     fn every_bit_and_the_length_affect_the_fingerprint() {
-        let mut seen = std::collections::BTreeSet::new();
-        let mut body = [0x5a; 40];
+        let body = [0x5a; 40];
+        let mut variants = Vec::new();
         for length in 0..body.len() {
-            assert!(seen.insert(fingerprint(&body[..length])));
+            variants.push(body[..length].to_vec());
         }
-
         for bit in 0..body.len() * 8 {
-            body[bit / 8] ^= 1 << (bit % 8);
-            assert!(seen.insert(fingerprint(&body)));
-            body[bit / 8] ^= 1 << (bit % 8);
+            let mut flipped = body;
+            flipped[bit / 8] ^= 1 << (bit % 8);
+            variants.push(flipped.to_vec());
         }
 
+        let distinct: BTreeSet<_> = variants.iter().map(|variant| fingerprint(variant)).collect();
+
+        assert_eq!(distinct.len(), variants.len());
+    }
+
+    #[test]
+    fn a_trailing_zero_affects_the_fingerprint() {
         assert_ne!(fingerprint(b"a"), fingerprint(b"a\0"));
     }
 }

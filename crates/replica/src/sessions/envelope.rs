@@ -179,6 +179,8 @@ mod tests {
 
     use super::*;
 
+    const TAG_AND_CLIENT_BYTES: usize = 17;
+
     fn header(client: u128, sequence: u64, acknowledged: u64, since: Option<u64>) -> RequestHeader {
         let since = since.map(Index::new);
         RequestHeader { client: ClientId::new(client), sequence, acknowledged, since }
@@ -186,7 +188,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn envelopes_round_trip(
+        fn a_session_command_round_trips(
             client: u128,
             sequence in 1..=u64::MAX,
             below: u64,
@@ -194,15 +196,21 @@ mod tests {
             body: Vec<u8>,
         ) {
             let header = header(client, sequence, below % sequence, since);
+
             let bytes = header.encode(&body);
+
             let Envelope::Session { header: read, begin } = open(&bytes) else {
                 panic!("a session's command: {bytes:?}")
             };
             prop_assert_eq!(read, header);
             prop_assert_eq!(&bytes[begin..], &body[..]);
             prop_assert!(begin <= RequestHeader::BYTES_MAX);
+        }
 
+        #[test]
+        fn a_plain_command_round_trips(body: Vec<u8>) {
             let plain = plain(body.clone().into());
+
             let begin = match open(&plain) {
                 Envelope::Unwrapped => 0,
                 Envelope::Plain { begin } => begin,
@@ -214,6 +222,8 @@ mod tests {
         #[test]
         fn arbitrary_bytes_never_panic(mut bytes: Vec<u8>) {
             open(&bytes);
+
+            // If the bytes happen to be a header, it must be valid.
             bytes.insert(0, SESSION);
             if let Envelope::Session { header, begin } = open(&bytes) {
                 prop_assert!(header.is_valid());
@@ -224,40 +234,80 @@ mod tests {
     }
 
     #[test]
-    fn the_bytes_are_the_format_of_the_log() {
-        let bytes = header(0x0102, 300, 297, Some(4)).encode(b"body");
+    fn a_session_header_has_the_documented_encoding() {
+        let client = ClientId::new(0x0102);
+        let since = Some(Index::new(4));
+        let header = RequestHeader { client, sequence: 300, acknowledged: 297, since };
+
+        let bytes = header.encode(b"body");
+
+        // The varints are 300, the 2 unacknowledged numbers below it, and `since` + 1.
         let expected = b"\xff\0\0\0\0\0\0\0\0\0\0\0\0\0\0\x01\x02\xac\x02\x02\x05body";
         assert_eq!(&bytes[..], expected);
-        assert_eq!(&header(0, 1, 0, None).encode(b"")[17..], b"\x01\x00\x00");
+    }
 
-        let key = RequestHeader::of_key(ClientId::new(0x0102));
+    #[test]
+    fn the_first_request_of_a_session_has_three_short_varints() {
+        let client = ClientId::new(0);
+        let header = RequestHeader { client, sequence: 1, acknowledged: 0, since: None };
+
+        let bytes = header.encode(b"");
+
+        assert_eq!(&bytes[TAG_AND_CLIENT_BYTES..], b"\x01\x00\x00");
+    }
+
+    #[test]
+    fn an_idempotency_key_has_the_documented_encoding() {
+        let header = RequestHeader::of_key(ClientId::new(0x0102));
+
+        let bytes = header.encode(b"body");
+
         let expected = b"\xff\0\0\0\0\0\0\0\0\0\0\0\0\0\0\x01\x02\x00body";
-        assert_eq!(&key.encode(b"body")[..], expected);
-        assert_eq!(open(expected), Envelope::Session { header: key, begin: 18 });
+        assert_eq!(&bytes[..], expected);
+        assert_eq!(open(expected), Envelope::Session { header, begin: TAG_AND_CLIENT_BYTES + 1 });
+    }
 
+    #[test]
+    fn a_plain_command_is_escaped_only_if_it_begins_with_a_tag() {
         assert_eq!(&plain(Bytes::from_static(b"body"))[..], b"body");
         assert_eq!(&plain(Bytes::from_static(b"\xffbody"))[..], b"\xfe\xffbody");
         assert_eq!(&plain(Bytes::from_static(b"\xfebody"))[..], b"\xfe\xfebody");
     }
 
     #[test]
-    fn truncated_or_invalid_headers_are_malformed() {
+    fn a_truncated_header_is_malformed() {
         let whole = header(7, 300, 0, Some(500)).encode(b"");
+
         for length in 1..whole.len() {
             assert_eq!(open(&whole[..length]), Envelope::Malformed, "{length} bytes");
         }
+    }
 
-        let of = |numbers: &[u8]| open(&[&[SESSION; 17], numbers].concat());
-        assert_eq!(of(b"\x05\x05\x00"), Envelope::Malformed, "acknowledged below 0");
-        assert_eq!(of(b"\x85\x00\x00\x00"), Envelope::Malformed, "more bytes than needed");
-        let large = [&[0xff; 9][..], b"\x02\x00\x00"].concat();
-        assert_eq!(of(&large), Envelope::Malformed, "more than 64 bits");
+    #[test]
+    fn a_header_with_an_invalid_number_is_malformed() {
+        let with_varints =
+            |varints: &[u8]| open(&[&[SESSION; TAG_AND_CLIENT_BYTES], varints].concat());
+        let too_large = [&[0xff; 9][..], b"\x02\x00\x00"].concat();
+
+        assert_eq!(with_varints(b"\x05\x05\x00"), Envelope::Malformed, "acknowledged below 0");
+        assert_eq!(with_varints(b"\x85\x00\x00\x00"), Envelope::Malformed, "a padded varint");
+        assert_eq!(with_varints(&too_large), Envelope::Malformed, "more than 64 bits");
     }
 
     #[test]
     fn a_header_cannot_acknowledge_its_own_request() {
-        assert!(header(7, 5, 4, None).is_valid() && header(7, 0, 0, None).is_valid());
-        assert!(!header(7, 5, 5, None).is_valid() && !header(7, 0, 0, Some(1)).is_valid());
+        let request = RequestHeader { sequence: 5, ..RequestHeader::of_key(ClientId::new(7)) };
+
+        assert!(RequestHeader { acknowledged: 4, ..request }.is_valid());
+        assert!(!RequestHeader { acknowledged: 5, ..request }.is_valid());
+    }
+
+    #[test]
+    fn an_idempotency_key_is_valid_only_without_since() {
+        let key = RequestHeader::of_key(ClientId::new(7));
+
+        assert!(key.is_valid());
+        assert!(!RequestHeader { since: Some(Index::new(1)), ..key }.is_valid());
     }
 
     #[test]

@@ -248,16 +248,36 @@ fn length(reply: Option<&Saved>) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use std::ops::RangeInclusive;
+
     use super::*;
 
-    fn keys(keys_max: u64, key_bytes_max: u64) -> Keys {
-        Keys::new(Limits { keys_max, key_bytes_max, ..Limits::STANDARD })
+    /// The size of each reply in these tests.
+    const REPLY_BYTES: u64 = 8;
+
+    /// A limit that no test reaches.
+    const UNLIMITED: u64 = 1 << 20;
+
+    /// An index after those of all first attempts.
+    const LATER: u64 = 1 << 20;
+
+    fn limits(keys_max: u64, key_bytes_max: u64) -> Limits {
+        Limits { keys_max, key_bytes_max, ..Limits::STANDARD }
     }
 
     /// Sends a request with this key. If the request is applied, its reply is the index `at`.
     fn send(keys: &mut Keys, at: u64, key: u64) -> Result<u64, SessionError> {
         let header = RequestHeader::of_key(ClientId::new(key.into()));
-        keys.command(Index::new(at), &header, b"body", true, || at).expect("it is wanted")
+        let is_wanted = true;
+        keys.command(Index::new(at), &header, b"body", is_wanted, || at).expect("it is wanted")
+    }
+
+    /// Applies a new request for each number, which is its key, its index and its reply.
+    fn apply_all(keys: &mut Keys, numbers: RangeInclusive<u64>) {
+        for number in numbers {
+            let reply = send(keys, number, number);
+            assert_eq!(reply, Ok(number));
+        }
     }
 
     #[test]
@@ -267,60 +287,63 @@ mod tests {
 
     #[test]
     fn keys_are_stored_up_to_the_limit() {
-        let max = 2 * BLOCK + 7;
-        let mut keys = keys(max, 1 << 20);
-        for at in 1..=5 * BLOCK {
-            assert_eq!(send(&mut keys, at, at), Ok(at));
-        }
+        let keys_max = 2 * BLOCK + 7;
+        let newest = 5 * BLOCK;
+        let mut keys = Keys::new(limits(keys_max, UNLIMITED));
 
-        let first = 5 * BLOCK - max + 1;
-        for key in first..=5 * BLOCK {
-            assert_eq!(send(&mut keys, 1 << 20, key), Ok(key), "it was applied once");
-        }
+        apply_all(&mut keys, 1..=newest);
 
+        let oldest_kept = newest - keys_max + 1;
+        for key in oldest_kept..=newest {
+            let retry = send(&mut keys, LATER, key);
+            assert_eq!(retry, Ok(key), "a retry gets the first reply");
+        }
         assert_eq!(keys.blocks.len(), 3);
-        assert_eq!(send(&mut keys, 1 << 20, first - 1), Ok(1 << 20), "the key was evicted");
+
+        let retry = send(&mut keys, LATER, oldest_kept - 1);
+        assert_eq!(retry, Ok(LATER), "a request with an evicted key is applied again");
     }
 
     #[test]
     fn a_key_outlives_its_reply() {
-        let mut keys = keys(100, 3 * 8);
-        for at in 1..=5 {
-            send(&mut keys, at, at).unwrap();
-        }
+        let mut keys = Keys::new(limits(100, 3 * REPLY_BYTES));
+        apply_all(&mut keys, 1..=5);
 
-        assert_eq!(send(&mut keys, 9, 2), Err(SessionError::ReplyTooLarge { sequence: 1 }));
-        assert_eq!(send(&mut keys, 9, 3), Ok(3));
-        assert_eq!(keys.bytes, 3 * 8);
+        // Only the replies of the last three keys fit.
+        let without_reply = send(&mut keys, LATER, 2);
+        let with_reply = send(&mut keys, LATER, 3);
+
+        assert_eq!(without_reply, Err(SessionError::ReplyTooLarge { sequence: 1 }));
+        assert_eq!(with_reply, Ok(3));
+        assert_eq!(keys.bytes, 3 * REPLY_BYTES);
     }
 
     #[test]
     fn trimming_keeps_the_newest_keys() {
-        let mut keys = keys(1 << 20, 1 << 20);
-        for at in 1..=2 * BLOCK {
-            send(&mut keys, at, at).unwrap();
-        }
+        let newest = 2 * BLOCK;
+        let mut keys = Keys::new(limits(UNLIMITED, UNLIMITED));
+        apply_all(&mut keys, 1..=newest);
 
-        keys.trim(2 * (RECORD_BYTES + 8));
-        assert_eq!((keys.len(), keys.blocks.len()), (2, 1));
-        assert_eq!(send(&mut keys, 9999, 2 * BLOCK - 1), Ok(2 * BLOCK - 1));
+        keys.trim(2 * (RECORD_BYTES + REPLY_BYTES));
+        assert_eq!(keys.len(), 2);
+        assert_eq!(keys.blocks.len(), 1);
+        let retry = send(&mut keys, LATER, newest - 1);
+        assert_eq!(retry, Ok(newest - 1));
 
         keys.trim(0);
         assert_eq!(keys.usage(), 0);
-        assert_eq!(send(&mut keys, 9999, 2 * BLOCK), Ok(9999));
+        let retry = send(&mut keys, LATER, newest);
+        assert_eq!(retry, Ok(LATER), "a request with an evicted key is applied again");
     }
 
     #[test]
     fn a_snapshot_ignores_later_commands() {
-        let mut keys = keys(3, 3 * 8);
-        for at in 1..=5 {
-            send(&mut keys, at, at).unwrap();
-        }
+        let keys_max = 3;
+        let mut keys = Keys::new(limits(keys_max, keys_max * REPLY_BYTES));
+        apply_all(&mut keys, 1..=5);
 
         let frozen = keys.freeze();
-        for at in 6..=9 {
-            send(&mut keys, at, at).unwrap();
-        }
+        apply_all(&mut keys, 6..=9);
 
         let records: Vec<_> = frozen.records().map(|record| record.key.value()).collect();
         assert_eq!(records, [3, 4, 5]);
@@ -329,30 +352,32 @@ mod tests {
 
     #[test]
     fn trimming_frees_the_reply_of_an_evicted_record() {
-        let mut keys = keys(100, 100);
-        for at in 1..=4 {
-            send(&mut keys, at, at).unwrap();
-        }
+        let mut keys = Keys::new(limits(100, 100));
+        apply_all(&mut keys, 1..=4);
 
-        keys.trim(2 * (RECORD_BYTES + 8));
+        keys.trim(2 * (RECORD_BYTES + REPLY_BYTES));
+
+        // The two evicted records stay in their block, which is still in use.
         let has_reply = keys.blocks[0].iter().map(|record| record.reply.is_some());
         assert_eq!(Vec::from_iter(has_reply), [false, false, true, true]);
     }
 
     #[test]
     fn restored_records_must_be_distinct_hashed_and_within_the_limits() {
-        let is_valid = |hash, records: &[(u128, usize)]| {
-            let record = |&(key, length): &(u128, usize)| {
-                let reply = Some(Saved::new(&vec![7; length]));
-                Record { key: ClientId::new(key), fingerprint: 0, reply }
-            };
-            Keys::restore(keys(2, 10).limits, hash, records.iter().map(record).collect()).is_some()
+        let limits = Limits { keys_max: 2, key_bytes_max: 10, ..Limits::STANDARD };
+        let record = |key, reply_bytes| {
+            let reply = Some(Saved::new(&vec![7; reply_bytes]));
+            Record { key: ClientId::new(key), fingerprint: 0, reply }
         };
+        let is_valid = |hash, records| Keys::restore(limits, hash, records).is_some();
+        let hash = 7;
 
-        assert!(is_valid(0, &[]) && is_valid(7, &[(1, 5), (2, 5)]));
-        assert!(!is_valid(0, &[(1, 5)]), "a used table has a hash");
-        assert!(!is_valid(7, &[(1, 5), (1, 5)]), "a key is repeated");
-        assert!(!is_valid(7, &[(1, 5), (2, 6)]), "the replies are too large");
-        assert!(!is_valid(7, &[(1, 0), (2, 0), (3, 0)]), "there are too many keys");
+        assert!(is_valid(0, vec![]));
+        assert!(is_valid(hash, vec![record(1, 5), record(2, 5)]));
+
+        assert!(!is_valid(0, vec![record(1, 5)]), "a used table has a hash");
+        assert!(!is_valid(hash, vec![record(1, 5), record(1, 5)]), "a key is repeated");
+        assert!(!is_valid(hash, vec![record(1, 5), record(2, 6)]), "the replies are too large");
+        assert!(!is_valid(hash, vec![record(1, 0), record(2, 0), record(3, 0)]), "too many keys");
     }
 }

@@ -199,10 +199,13 @@ mod tests {
     }
 
     proptest! {
+        /// An action below 5 evicts the oldest session. Any other uses the client with that number.
         #[test]
         fn the_table_matches_a_simple_lru(actions in prop::collection::vec(0..60_u8, 0..400)) {
             let mut lru = Lru::default();
+            // The model has each client with the index of its last use, oldest first.
             let mut uses = VecDeque::new();
+
             for (action, at) in actions.into_iter().zip(1..) {
                 let known: Option<usize> = uses.iter().position(|(client, _)| *client == action);
                 match (action, known, lru.find(client(action))) {

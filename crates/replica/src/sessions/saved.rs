@@ -144,23 +144,38 @@ mod tests {
     fn bytes_are_kept_whether_they_are_few_or_many() {
         for length in (0..2 * SHORT_MAX).chain([255, 256, 1000]) {
             let bytes: Vec<u8> = (0..=u8::MAX).cycle().take(length).collect();
-            assert_eq!(Saved::new(&bytes).bytes(), bytes);
+
+            let saved = Saved::new(&bytes);
+
+            assert_eq!(saved.bytes(), bytes);
         }
-        assert_eq!(size_of::<Option<Saved>>(), 24, "the enum tags need no extra space");
+    }
+
+    #[test]
+    fn the_enum_tags_need_no_extra_space() {
+        assert_eq!(size_of::<Option<Saved>>(), 24);
+    }
+
+    fn assert_round_trip<R: SavedReply + PartialEq + std::fmt::Debug>(reply: R, bytes: &[u8]) {
+        let mut used_buffer = vec![9];
+
+        let saved = Saved::of(&reply, number(bytes.len()), &mut used_buffer).expect("it fits");
+
+        assert_eq!(saved.bytes(), bytes);
+        assert!(reply.is_final());
+        assert_eq!(load(Some(&saved), 1), Ok(reply));
     }
 
     #[test]
     fn the_provided_replies_round_trip() {
-        fn check<R: SavedReply + PartialEq + std::fmt::Debug>(reply: R, bytes: &[u8]) {
-            let saved = Saved::of(&reply, number(bytes.len()), &mut vec![9]).expect("it fits");
-            assert_eq!(saved.bytes(), bytes);
-            assert!(reply.is_final());
-            assert_eq!(load(Some(&saved), 1), Ok(reply));
-        }
+        assert_round_trip((), &[]);
+        assert_round_trip(0x0102_u64, &[2, 1, 0, 0, 0, 0, 0, 0]);
+        assert_round_trip(Bytes::from("abc"), b"abc");
+    }
 
-        check((), &[]);
-        check(0x0102_u64, &[2, 1, 0, 0, 0, 0, 0, 0]);
-        check(Bytes::from("abc"), b"abc");
-        assert_eq!((<()>::load(&[0]), u64::load(&[0; 7])), (None, None));
+    #[test]
+    fn a_reply_of_the_wrong_length_is_not_loaded() {
+        assert_eq!(<()>::load(&[0]), None);
+        assert_eq!(u64::load(&[0; 7]), None);
     }
 }

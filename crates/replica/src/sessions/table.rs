@@ -341,7 +341,7 @@ impl Session {
             self.bytes -= cached.charged_bytes();
         }
 
-        // Free most of the unused capacity. It does not count towards the limits, so idle sessions
+        // Free most of the unused capacity. It is not charged against the limits, so idle sessions
         // could otherwise hold much unaccounted memory.
         if 4 * (self.cached.len() + 4) < self.cached.capacity() {
             self.cached.shrink_to(2 * self.cached.len());
@@ -363,6 +363,8 @@ mod tests {
         session.bytes = 1024 * Limits::REPLY_OVERHEAD;
 
         session.acknowledge(1023);
+
+        // One reply remains, so nearly all of the 1,024 slots must be freed.
         assert!(session.cached.capacity() <= 16);
     }
 }

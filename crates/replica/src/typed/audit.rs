@@ -118,7 +118,7 @@ fn states_differ<M: StateMachine>(machine: &M, copy: &M) -> bool {
     }
 
     // Compare both states again after a restore, because a snapshot may contain values that a
-    // restore ignores, such as statistics. The difference counts only if the encoding is stable.
+    // restore ignores, such as statistics. Report a difference only if the encoding is stable.
     let restored = |state: &M| plain(&M::decoder()?(&snapshot_of(state)?).ok()?);
     let own = restored(machine);
     own != restored(copy) && (0..ROUND_TRIPS).all(|_| restored(machine) == own)

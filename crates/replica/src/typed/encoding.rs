@@ -189,6 +189,7 @@ mod tests {
     #[test]
     fn a_new_version_decodes_old_commands() {
         let old = encoded(&Old::Add { amount: 7 });
+
         assert_eq!(old, b"\x81\xa3Add\x81\xa6amount\x07", "logs contain this format");
         assert_eq!(decode(&old), Ok(New::Add { times: 0, amount: 7 }));
     }
@@ -196,6 +197,8 @@ mod tests {
     #[test]
     fn an_old_version_skips_nothing() {
         let trailing = [encoded(&Old::Add { amount: 7 }), vec![0]].concat();
+
+        // Each case is an encoding, and the reason for which the old version must reject it.
         for (bytes, reason) in [
             (encoded(&New::Reset), "unknown variant `Reset`"),
             (encoded(&New::Add { times: 2, amount: 7 }), "unknown field `times`"),
@@ -206,6 +209,7 @@ mod tests {
 
             let mut state = Old::Add { amount: 1 };
             let error = state.restore(&mut &bytes[..]).unwrap_err();
+
             assert!(error.to_string().contains(reason), "{error}");
             assert_eq!(state, Old::Add { amount: 1 });
         }
@@ -242,6 +246,15 @@ mod tests {
     #[derive(Clone, Serialize, Deserialize)]
     struct Nested(Vec<Self>);
 
+    /// Returns `depth` nested lists. Each adds two levels: the struct and its vector.
+    fn nested(depth: u32) -> Nested {
+        (0..depth).fold(Nested(Vec::new()), |inner, _| Nested(vec![inner]))
+    }
+
+    fn write_snapshot(state: &dyn Snapshot) -> io::Result<()> {
+        state.snapshot()(&mut io::sink())
+    }
+
     #[derive(Clone, Serialize, Deserialize)]
     struct NoDefault {
         #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -275,23 +288,28 @@ mod tests {
         let mut restored = Optional::default();
         RawStateMachine::snapshot(&typed)(&mut bytes).unwrap();
         restored.restore(&mut &bytes[..]).unwrap();
+
         assert_eq!(restored, state);
     }
 
     #[test]
     fn a_state_that_would_not_be_restored_as_it_is_has_no_snapshot() {
-        let write = |state: &dyn Snapshot| state.snapshot()(&mut io::sink());
-        let nested = |depth| (0..depth).fold(Nested(Vec::new()), |inner, _| Nested(vec![inner]));
-
+        // `Some(())` selects RON, which has its own error for deep nesting.
         for (state, reason) in [
             (&NoDefault { list: Vec::new() } as &dyn Snapshot, "missing field `list`"),
             (&(Some(()), nested(129)), "recursion limit"),
             (&nested(129), "levels of nesting"),
         ] {
-            let error = write(state).unwrap_err().to_string();
+            let error = write_snapshot(state).unwrap_err().to_string();
             assert!(error.contains(reason), "{error}");
         }
+    }
 
-        write(&(nested(126), Some(Some(1)), None::<Option<u8>>, Some(Ok::<(), ()>(())))).unwrap();
+    #[test]
+    fn a_state_just_within_the_limits_of_messagepack_has_a_snapshot() {
+        // None of these options is written like another value of its type.
+        let state = (nested(126), Some(Some(1)), None::<Option<u8>>, Some(Ok::<(), ()>(())));
+
+        write_snapshot(&state).unwrap();
     }
 }
