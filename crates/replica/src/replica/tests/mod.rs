@@ -155,7 +155,8 @@ fn the_log_is_kept_and_no_fetch_starts_until_the_restore_has_finished() {
     replica.checkpoint_done(now, fetched(file));
     let job = replica.poll(now).unwrap().apply.expect("the restore runs in the background");
     want_snapshot(&mut replica, now, last_included.index);
-    assert!(!replica.checkpoints.is_fetching() && replica.consensus.raft.last() < last_included);
+    assert!(!replica.checkpoints.is_fetching());
+    assert!(replica.consensus.raft.last() < last_included);
 
     replica.apply_done(now, job.run()).unwrap();
     assert_eq!(replica.applied(), last_included);
