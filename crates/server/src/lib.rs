@@ -24,6 +24,7 @@ mod server;
 mod status;
 mod tasks;
 
+pub use common::API_VERSION;
 pub use common::advice::explain_halt;
 pub use common::diagnostics;
 pub use common::duration::parse_duration;
@@ -56,9 +57,3 @@ pub mod report {
     pub use crate::status::model::*;
     pub use crate::status::verdict::{Check, Finding, Health, Severity, Verdict};
 }
-
-/// The supported version of etcd's API. Clients parse it, so it has only digits and dots.
-pub const API_VERSION: &str = "3.7.5";
-
-/// [`API_VERSION`] with patch level 0, which etcd reports as its cluster and storage version.
-const CLUSTER_VERSION: &str = "3.7.0";

@@ -16,6 +16,12 @@ use bytes::Bytes;
 pub(crate) use self::error::Error;
 pub(crate) use self::grpc_status::status_of;
 
+/// The supported version of etcd's API. Clients parse it, so it has only digits and dots.
+pub const API_VERSION: &str = "3.7.5";
+
+/// [`API_VERSION`] with patch level 0, which etcd reports as its cluster and storage version.
+pub(crate) const CLUSTER_VERSION: &str = "3.7.0";
+
 /// The HTTP header with the name of an error's [`quorate_proto::ErrorKind`]. The console and the
 /// Python package react to it, so that they need no copy of the texts.
 pub(crate) const ERROR_KIND: &str = "quorate-error-kind";

@@ -14,11 +14,10 @@ use quorate_proto::v3lockpb::{LockRequest, LockResponse};
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response};
 
-use crate::CLUSTER_VERSION;
 use crate::api::maintenance::leader::{self, Move};
 use crate::api::maintenance::snapshot::{self, Format};
 use crate::api::{Responses, elections, kv, maintenance};
-use crate::common::{Error, session};
+use crate::common::{CLUSTER_VERSION, Error, session};
 use crate::member::Call;
 
 /// The maximum staleness of a read, as an integer with a unit, such as `250ms`.

@@ -18,8 +18,7 @@ use super::model::{
 use super::topics::{Survey, Warning};
 use super::verdict::{Severity, findings_of};
 use super::{log_entries, redaction};
-use crate::API_VERSION;
-use crate::common::{Error, hex_id};
+use crate::common::{API_VERSION, Error, hex_id};
 use crate::limits::volume::Volume;
 use crate::member::LocalMember;
 use crate::metrics::events::millis;

@@ -12,8 +12,8 @@ use quorate_node::{Halted, MemberKind};
 use serde_json::json;
 
 use super::{MayListTopics, Shared};
-use crate::API_VERSION;
 use crate::common::advice::explain_halt;
+use crate::common::{API_VERSION, CLUSTER_VERSION};
 use crate::member::LocalMember;
 use crate::rest::error::ApiError;
 
@@ -21,8 +21,8 @@ use crate::rest::error::ApiError;
 pub(crate) async fn version() -> Json<serde_json::Value> {
     Json(json!({
         "etcdserver": API_VERSION,
-        "etcdcluster": crate::CLUSTER_VERSION,
-        "storage": crate::CLUSTER_VERSION,
+        "etcdcluster": CLUSTER_VERSION,
+        "storage": CLUSTER_VERSION,
     }))
 }
 

@@ -22,10 +22,9 @@ use quorate_tls::Tls;
 
 use super::Shared;
 use super::topics::{Survey, max_bytes};
-use crate::API_VERSION;
 use crate::common::diagnostics::LOST_LOG_LINES;
-use crate::common::hex_id;
 use crate::common::security::{Security, TlsPort};
+use crate::common::{API_VERSION, CLUSTER_VERSION, hex_id};
 use crate::member::LocalMember;
 use crate::metrics::page::{self, Page, counter, gauge};
 use crate::metrics::process;
@@ -102,7 +101,7 @@ fn add_identity(page: &mut Page, member: &LocalMember) {
     let label = ("server_version", API_VERSION);
     add_info(page, "etcd_server_version", "The supported version of etcd's API", label);
 
-    let label = ("cluster_version", crate::CLUSTER_VERSION.trim_end_matches(".0"));
+    let label = ("cluster_version", CLUSTER_VERSION.trim_end_matches(".0"));
     add_info(page, "etcd_cluster_version", "The minor version of etcd's API", label);
 
     let label = ("server_go_version", "none");

@@ -20,9 +20,8 @@ use quorate_state::ALARMS_MAX;
 use tokio::task::spawn_blocking;
 
 use super::cluster::describe_upgrade;
-use crate::common::Error;
+use crate::common::{API_VERSION, CLUSTER_VERSION, Error};
 use crate::member::{Call, LocalMember};
-use crate::{API_VERSION, CLUSTER_VERSION};
 
 /// Returns the local status, which needs no leader. As in etcd, a restarted member first catches
 /// up, because tools would mistake its old revision for the current one. With `allows_stale`, it
