@@ -27,13 +27,11 @@ pub use bypass::Bypass;
 pub use catalog::archive_names;
 pub use health::{Observations, Problem, probe};
 pub use objects::names::is_archive_name;
-pub use restore::{End, Executor, Moment, Point, Reader, Restored, Source, Verified, format_time};
+pub use restore::{
+    EARLIER_RELEASE_ADVICE, End, Executor, Moment, Point, Reader, Restored, Source, Verified,
+    format_time,
+};
 pub use target::{Entry, Error, Key, LISTING_MAX, Target};
 pub use upload::lead;
 pub use upload::member::{Limits, Member, Notice, Progress, Settings, Task, View};
 pub use upload::values::{Gap, Values};
-
-/// The command that follows [`quorate_log::EARLIER_RELEASE`] in each text for an operator.
-pub const EARLIER_RELEASE_ADVICE: &str = "Save that data with \
-    'quorate snapshot save --format etcd FILE', and restore the file with this release; \
-    this keeps the keys, leases and users, but no topics";

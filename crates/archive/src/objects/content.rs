@@ -8,7 +8,6 @@ use quorate_replica::Version;
 use quorate_state::Lineage;
 
 use super::names::{Folder, Kind, LogObject};
-use crate::View;
 
 /// The largest part of a checkpoint that a reader accepts.
 pub(super) const PART_BYTES_MAX: u64 = 16 << 20;
@@ -140,16 +139,6 @@ pub(crate) struct Log {
 }
 
 impl Summary {
-    pub(crate) fn of(view: &View) -> Self {
-        Self {
-            index: view.index(),
-            revision: view.revision,
-            digest: view.digest,
-            time: view.time,
-            last_regression: view.last_regression,
-        }
-    }
-
     fn encode(&self, out: &mut Vec<u8>) {
         put(out, [self.index, self.revision.cast_unsigned(), self.digest, self.time.unwrap_or(0)]);
         put(out, [self.last_regression]);

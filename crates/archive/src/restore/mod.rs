@@ -22,6 +22,11 @@ use self::replay::{Fault, Goal, Replay, ReplayError};
 pub use self::verify::Verified;
 use crate::{Error, Key, Target};
 
+/// The command that follows [`quorate_log::EARLIER_RELEASE`] in each text for an operator.
+pub const EARLIER_RELEASE_ADVICE: &str = "Save that data with \
+    'quorate snapshot save --format etcd FILE', and restore the file with this release; \
+    this keeps the keys, leases and users, but no topics";
+
 /// The advice after damage.
 const PARTIAL_RESTORE: &str =
     "'snapshot restore --allow-partial' or --initial-restore-allow-partial restores the rest";

@@ -12,6 +12,7 @@ use quorate_replica::{RawStateMachine, Version};
 use quorate_state::{Backups, Lineage, ServerState};
 use quorate_store::LostValue;
 
+use crate::objects::content::Summary;
 use crate::{Error, Gap, Values};
 
 /// The steps that the uploads ask of their member. The member may have lost its leadership.
@@ -131,6 +132,18 @@ impl View {
 
     pub(crate) fn index(&self) -> u64 {
         self.lineage.last_command().value()
+    }
+}
+
+impl Summary {
+    pub(crate) fn of(view: &View) -> Self {
+        Self {
+            index: view.index(),
+            revision: view.revision,
+            digest: view.digest,
+            time: view.time,
+            last_regression: view.last_regression,
+        }
     }
 }
 
