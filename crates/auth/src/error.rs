@@ -2,6 +2,9 @@
 
 use quorate_proto::{Code, ErrorKind};
 
+/// The result of a command.
+pub type Reply = Result<(), Error>;
+
 /// An error from a command or a check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{}", self.kind())]

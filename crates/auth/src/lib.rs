@@ -26,14 +26,8 @@ mod view;
 
 pub use access::{Access, Identity, TOPIC_PREFIX};
 pub use command::{Command, TokenHash};
-pub use error::Error;
+pub use error::{Error, Reply};
 pub use machine::{Auth, Observer, Reader};
-pub use records::{PasswordHash, User};
+pub use records::{PasswordHash, ROOT, User};
 pub use snapshot::{Records, RestoreError};
 pub use view::View;
-
-/// The name of the first administrator, and of the role that allows everything.
-pub const ROOT: &str = "root";
-
-/// The result of a command.
-pub type Reply = Result<(), Error>;

@@ -10,8 +10,10 @@ use quorate_codec::{SEEDS, hash_bytes};
 use quorate_proto::authpb::permission::Type;
 use quorate_proto::authpb::{self, Permission, UserAddOptions};
 
-use crate::ROOT;
 use crate::ranges::Ranges;
+
+/// The name of the first administrator, and of the role that allows everything.
+pub const ROOT: &str = "root";
 
 /// The estimated memory of a record, a granted role or a permission, apart from names and keys.
 const ITEM_BYTES: u64 = 256;
