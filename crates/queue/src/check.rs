@@ -9,18 +9,9 @@ use quorate_proto::v1::{
 };
 
 use crate::Error;
-
-/// The maximum length of a topic name, in bytes.
-pub const NAME_BYTES_MAX: usize = 255;
-
-/// The number of topics from which only root can create another one.
-pub const TOPICS_MAX: usize = 10_000;
-
-/// The maximum size of a message, in bytes. A message must fit into a reply that sessions cache.
-pub const MESSAGE_BYTES_MAX: usize = 1_000_000;
-
-/// The maximum number of messages in one append, take or acknowledgement.
-pub const MESSAGES_MAX: usize = 10_000;
+pub use crate::limits::{
+    MESSAGE_BYTES_MAX, MESSAGES_MAX, NAME_BYTES_MAX, TOPIC_OPS_MAX, TOPICS_MAX,
+};
 
 /// The maximum size of a reply, including [`MESSAGE_OVERHEAD`] for each message.
 ///
@@ -43,9 +34,6 @@ pub const DELAY_MS_MAX: u64 = 365 * ACK_WITHIN_MS_MAX;
 
 /// The lowest limit on the age of messages, in milliseconds.
 pub const AGE_MS_MIN: u64 = 1000;
-
-/// The maximum number of appends in a transaction, and also that of its acknowledgements.
-pub const TOPIC_OPS_MAX: usize = 128;
 
 /// Checks the name of a topic.
 ///

@@ -2,7 +2,7 @@
 
 use quorate_proto::{Code, ErrorKind};
 
-use crate::check::{MESSAGE_BYTES_MAX, MESSAGES_MAX, NAME_BYTES_MAX, TOPIC_OPS_MAX, TOPICS_MAX};
+use crate::limits::{MESSAGE_BYTES_MAX, MESSAGES_MAX, NAME_BYTES_MAX, TOPIC_OPS_MAX, TOPICS_MAX};
 
 /// The reason for rejecting a request. A rejected request changes nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

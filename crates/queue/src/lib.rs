@@ -47,6 +47,7 @@ pub mod check;
 mod commands;
 mod error;
 mod hash;
+mod limits;
 mod messages;
 mod progress;
 mod reader;
