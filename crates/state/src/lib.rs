@@ -25,7 +25,6 @@ mod authorize;
 mod backups;
 mod entry;
 mod growth;
-mod jobs;
 pub mod locks;
 mod machine;
 #[cfg_attr(not(feature = "next-release"), path = "next_release_stub.rs")]

@@ -3,6 +3,7 @@
 //! All other fields precede the operation. A session fingerprints only the operation, so a retry
 //! after a new login is still the same request.
 
+mod jobs;
 pub(crate) mod reply;
 pub(crate) mod request;
 
@@ -20,7 +21,7 @@ use quorate_raft::Index;
 use quorate_replica::sessions::{ClientId, RequestHeader};
 use quorate_store::{Store, is_short_txn};
 
-use crate::jobs::{SHORT_MESSAGES_MAX, is_short_take, is_short_transact};
+use self::jobs::{SHORT_MESSAGES_MAX, is_short_take, is_short_transact};
 use crate::{Error, Operation, Request};
 
 /// The first byte of an encoded put: field 4, which has a length. The fields of the caller and the
