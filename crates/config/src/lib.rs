@@ -22,9 +22,9 @@ mod settings;
 mod sources;
 mod units;
 
-pub use plan::{BindError, CompactionMode, Plan, Retention, address_of};
+pub use plan::{BindError, Plan, address_of};
 pub use problem::{Problem, Problems};
-pub use settings::{ClusterState, Settings};
+pub use settings::{ClusterState, CompactionMode, Retention, Settings};
 pub use sources::{
     CommandLine, Configuration, Environment, Invocation, Invoked, ServeFlags, parse_boolean,
 };

@@ -1,12 +1,12 @@
 //! The flags of `serve`, with their help texts.
 
 use std::path::PathBuf;
+use std::str::FromStr;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 use quorate_server::Password;
 
-use crate::plan::{CompactionMode, Retention};
 use crate::{duration, units};
 
 /// The headings in the help.
@@ -430,4 +430,36 @@ pub struct Settings {
     /// The directory of etcd's log, if it is outside the data directory.
     #[arg(skip)]
     pub etcd_wal_dir: Option<PathBuf>,
+}
+
+/// The values of `--auto-compaction-mode`.
+#[derive(Clone, Copy, Debug, ValueEnum)]
+pub enum CompactionMode {
+    /// Retain the history of a period.
+    Periodic,
+    /// Retain a number of revisions.
+    Revision,
+}
+
+/// The value of `--auto-compaction-retention`.
+#[derive(Clone, Copy, Debug)]
+pub enum Retention {
+    /// A number of hours or revisions, depending on the mode.
+    Number(u64),
+    /// A duration with a unit.
+    Period(Duration),
+}
+
+const RETENTION_FORM: &str =
+    "use a duration such as 30m, a number of hours or revisions, or 0 to retain all history";
+
+impl FromStr for Retention {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        if let Ok(number) = text.parse() {
+            return Ok(Self::Number(number));
+        }
+        duration::with_go_units(text).map(Self::Period).ok_or(RETENTION_FORM)
+    }
 }

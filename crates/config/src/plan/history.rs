@@ -1,13 +1,11 @@
 //! The settings for automatic compaction, the continuous backup and the progress of watches.
 
-use std::str::FromStr;
 use std::time::Duration;
 
-use clap::ValueEnum;
 use quorate_backup::continuous::{ArchiveConfig, BackupConfig, Key, Location};
 use quorate_server::{AutoCompaction, ServerConfig};
 
-use crate::{Problem, Problems, Settings, duration};
+use crate::{CompactionMode, Problem, Problems, Retention, Settings, duration};
 
 const SECONDS_PER_HOUR: u64 = 3600;
 
@@ -16,38 +14,6 @@ const PROGRESS_INTERVAL_MS_MIN: u64 = 100;
 
 /// The maximum of `--watch-progress-notify-interval`: one day.
 const PROGRESS_INTERVAL_MS_MAX: u64 = 86_400_000;
-
-/// The values of `--auto-compaction-mode`.
-#[derive(Clone, Copy, Debug, ValueEnum)]
-pub enum CompactionMode {
-    /// Retain the history of a period.
-    Periodic,
-    /// Retain a number of revisions.
-    Revision,
-}
-
-/// The value of `--auto-compaction-retention`.
-#[derive(Clone, Copy, Debug)]
-pub enum Retention {
-    /// A number of hours or revisions, depending on the mode.
-    Number(u64),
-    /// A duration with a unit.
-    Period(Duration),
-}
-
-const RETENTION_FORM: &str =
-    "use a duration such as 30m, a number of hours or revisions, or 0 to retain all history";
-
-impl FromStr for Retention {
-    type Err = &'static str;
-
-    fn from_str(text: &str) -> Result<Self, Self::Err> {
-        if let Ok(number) = text.parse() {
-            return Ok(Self::Number(number));
-        }
-        duration::with_go_units(text).map(Self::Period).ok_or(RETENTION_FORM)
-    }
-}
 
 /// Returns the history to retain, or `None` if automatic compaction is disabled.
 pub(super) fn auto_compaction(settings: &Settings) -> Result<Option<AutoCompaction>, Problem> {

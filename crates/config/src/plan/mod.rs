@@ -25,7 +25,6 @@ use quorate_tls::TlsConfig;
 
 use self::cluster::{Identity, check_bump, check_first_start, check_restore, join_urls};
 use self::data_dir::Directories;
-pub use self::history::{CompactionMode, Retention};
 pub(crate) use self::limits::REQUEST_BYTES;
 pub use self::listen::{BindError, address_of};
 use self::listen::{Urls, bind, bind_clients, expects_peers, routable_address};
