@@ -16,6 +16,7 @@
 pub mod duration;
 pub mod escape;
 pub mod log;
+mod origin;
 mod plan;
 mod problem;
 mod settings;

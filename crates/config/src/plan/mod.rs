@@ -30,7 +30,7 @@ pub use self::listen::{BindError, address_of};
 use self::listen::{Urls, bind, bind_clients, expects_peers, routable_address};
 use self::security::Security;
 use self::timers::{Timers, ValidTimers};
-use crate::sources::Origins;
+use crate::origin::Origins;
 use crate::{ClusterState, Problems, Settings};
 
 /// Validated settings. To start a member, call [`Self::bind`] and then [`Self::load`].

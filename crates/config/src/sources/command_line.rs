@@ -6,9 +6,10 @@ use std::path::Path;
 use std::slice;
 
 use super::etcd::flags::{self, Kind};
-use super::setting::{Origin, Setting};
 use super::{own_flag, serve_command};
 use crate::Problem;
+use crate::origin::Origin;
+use crate::sources::setting::Setting;
 
 /// The names that this program has in its image.
 const PROGRAMS: [&str; 4] = ["quorate", "etcd", "etcdctl", "etcdutl"];

@@ -9,11 +9,10 @@ use std::path::{Path, PathBuf};
 
 use quorate_backup::data_dir::is_empty;
 
-use super::setting::{Origin, Setting};
 use super::{CommandLine, Configuration, Environment};
 use crate::Problem;
-
-pub(super) const VARIABLE: &str = "QUORATE_DEFAULTS";
+use crate::origin::{DEFAULTS_VARIABLE, Origin};
+use crate::sources::setting::Setting;
 
 /// The default URLs for clients and peers. They follow `--certs`, as the built-in ones do.
 const LISTENERS: [&str; 2] = ["listen-client-urls", "listen-peer-urls-default"];
@@ -27,7 +26,7 @@ impl Configuration {
 
     /// Applies the defaults for the settings that no other source has.
     pub(super) fn add_defaults(&mut self, environment: &Environment) {
-        let Some(text) = environment.get(&OsString::from(VARIABLE)) else { return };
+        let Some(text) = environment.get(&OsString::from(DEFAULTS_VARIABLE)) else { return };
         let Some(mut settings) = self.problems.check(parse(&text.to_string_lossy())) else {
             return;
         };
@@ -68,7 +67,7 @@ fn parse(text: &str) -> Result<Vec<Setting>, Problem> {
         CommandLine::read(&words);
 
     if subcommand.is_some() || !others.is_empty() || incomplete.is_some() {
-        let cause = format!("{VARIABLE} is invalid");
+        let cause = format!("{DEFAULTS_VARIABLE} is invalid");
         return Err(Problem::general(cause, "use flags of 'quorate serve', as in --name=n1"));
     }
 
@@ -112,7 +111,7 @@ mod tests {
     const IMAGE: &str = "--data-dir=/image/data --listen-client-urls=http://0.0.0.0:2379";
 
     fn read(variables: &[(&str, &str)], flags: &[(&str, &str)]) -> Result<Settings, String> {
-        let variables = [(VARIABLE, IMAGE)].into_iter().chain(variables.iter().copied());
+        let variables = [(DEFAULTS_VARIABLE, IMAGE)].into_iter().chain(variables.iter().copied());
         let environment = variables.map(|(name, value)| (name.into(), value.into())).collect();
         let flags = flags.iter().map(|(name, value)| (*name, OsString::from(*value))).collect();
 
@@ -150,7 +149,7 @@ mod tests {
     #[test]
     fn unknown_defaults_are_rejected() {
         for text in ["name=a", "--nmae=a", "--name"] {
-            let error = read(&[(VARIABLE, text)], &[]).unwrap_err();
+            let error = read(&[(DEFAULTS_VARIABLE, text)], &[]).unwrap_err();
             assert!(error.starts_with("QUORATE_DEFAULTS is invalid"), "{text}: {error}");
         }
     }

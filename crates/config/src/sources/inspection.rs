@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use quorate_server::ServerConfig;
 
 use super::etcd::flags::{self, Kind};
-use super::setting::Setting;
 use super::{CommandLine, Configuration, Environment, etcd};
+use crate::sources::setting::Setting;
 use crate::{Problem, Problems};
 
 /// The inputs of an etcd process.

@@ -27,9 +27,9 @@ use self::etcd::Translation;
 pub use self::etcd::parse_boolean;
 use self::file::ClusterFile;
 pub use self::inspection::Invoked;
-pub(crate) use self::setting::Origins;
-use self::setting::{Origin, Setting};
+use self::setting::Setting;
 use crate::log::Logging;
+use crate::origin::{Origin, Origins};
 use crate::{Plan, Problem, Problems, Settings};
 
 /// The variables of a process.
@@ -229,7 +229,7 @@ impl Configuration {
 
         for setting in settings {
             self.given.insert(setting.name.clone());
-            self.origins.record(setting);
+            self.origins.record(&setting.name, &setting.origin);
             if let Err(error) = self.parse_value(&mut parser, setting) {
                 self.problems.push(self.origins.locate(invalid_value(setting, &error)));
             }

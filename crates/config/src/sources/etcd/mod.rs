@@ -10,8 +10,9 @@ use std::fmt::Display;
 use std::path::{Path, PathBuf};
 
 use self::flags::{CONFIG_FILE, FEATURE_GATES, Flag, Kind, Rule};
-use super::setting::{Origin, Setting};
 use super::{CommandLine, Environment, Invoked, keep_last};
+use crate::origin::Origin;
+use crate::sources::setting::Setting;
 use crate::{Problem, Problems};
 
 /// The start of the names of etcd's variables.

@@ -7,8 +7,9 @@ use yaml_rust2::parser::Parser;
 use yaml_rust2::{Event, Yaml, YamlLoader};
 
 use super::flags::{self, CONFIG_FILE, Kind};
+use crate::origin::Origin;
 use crate::sources::file::read_text;
-use crate::sources::setting::{Origin, Setting};
+use crate::sources::setting::Setting;
 use crate::{Problem, Problems};
 
 /// The prefixes of keys in sections, and the prefixes of the equivalent flags. The first match

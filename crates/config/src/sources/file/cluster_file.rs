@@ -29,8 +29,9 @@ use serde::Deserialize;
 use toml::Spanned;
 
 use super::{Entry, Keys, SEE_GUIDE, Text, settings};
+use crate::origin::Origin;
 use crate::sources::keep_last;
-use crate::sources::setting::{Origin, Setting};
+use crate::sources::setting::Setting;
 use crate::{Problem, Problems, address_of};
 
 /// The remedy for a file that is not TOML.

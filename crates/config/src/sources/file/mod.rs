@@ -16,7 +16,8 @@ use toml::Spanned;
 
 pub(super) use self::cluster_file::ClusterFile;
 use super::own_flag;
-use super::setting::{Origin, Setting};
+use crate::origin::Origin;
+use crate::sources::setting::Setting;
 use crate::{Problem, Problems, Settings};
 
 /// The remedy for an unknown key that resembles no setting.
