@@ -26,7 +26,6 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout_at};
 
 use crate::budget::{Budget, Occupancy, Occupant, Owner};
-use crate::delivery::Outgoing;
 
 /// The bounds on the number of connections to metrics URLs.
 const METRICS_CONNECTIONS_MIN: usize = 16;
@@ -361,27 +360,13 @@ impl Connection {
         self.is_established.load(Ordering::Relaxed)
     }
 
-    /// Records the start of a call.
-    pub fn begin_call(self: &Arc<Self>, outgoing: Arc<Outgoing>) -> ActiveCall {
+    pub(crate) fn on_call_begun(&self) {
         self.calls.fetch_add(1, Ordering::Relaxed);
-        ActiveCall { connection: self.clone(), outgoing }
     }
-}
 
-/// An active call. Its connection is not idle until this guard is dropped.
-#[derive(Debug)]
-pub struct ActiveCall {
-    /// The call's connection.
-    pub connection: Arc<Connection>,
-    /// The state of the call's response.
-    pub outgoing: Arc<Outgoing>,
-}
-
-impl Drop for ActiveCall {
-    fn drop(&mut self) {
-        let connection = &self.connection;
-        connection.idle_since.store(milliseconds_since(connection.epoch), Ordering::Relaxed);
-        connection.calls.fetch_sub(1, Ordering::Relaxed);
+    pub(crate) fn on_call_ended(&self) {
+        self.idle_since.store(milliseconds_since(self.epoch), Ordering::Relaxed);
+        self.calls.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
@@ -400,7 +385,7 @@ mod tests {
     use tokio::time::timeout;
 
     use super::*;
-    use crate::delivery::CallBody;
+    use crate::delivery::{ActiveCall, CallBody};
 
     /// The slots of a table of 100 descriptors, and those that authenticated owners may hold.
     const SLOTS: usize = 96;

@@ -12,8 +12,31 @@ use tokio::time::Instant;
 
 use super::{FLIGHT_BYTES, Outgoing, PIECE_BYTES, State};
 use crate::budget::Charge;
-use crate::connections::ActiveCall;
+use crate::connections::Connection;
 use crate::slow_clients::{Delay, Holder, Meter, overdue};
+
+/// An active call. Its connection is not idle until this guard is dropped.
+#[derive(Debug)]
+pub struct ActiveCall {
+    /// The call's connection.
+    pub connection: Arc<Connection>,
+    /// The state of the call's response.
+    pub outgoing: Arc<Outgoing>,
+}
+
+impl Connection {
+    /// Records the start of a call.
+    pub fn begin_call(self: &Arc<Self>, outgoing: Arc<Outgoing>) -> ActiveCall {
+        self.on_call_begun();
+        ActiveCall { connection: self.clone(), outgoing }
+    }
+}
+
+impl Drop for ActiveCall {
+    fn drop(&mut self) {
+        self.connection.on_call_ended();
+    }
+}
 
 /// A response body that keeps its call active, and ties the call's charge to its pieces.
 #[derive(Debug)]

@@ -21,7 +21,7 @@ use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-pub use self::body::{CallBody, Guarded};
+pub use self::body::{ActiveCall, CallBody, Guarded};
 use self::supervisor::Registration;
 pub use self::supervisor::{Deliveries, Retained};
 use crate::account::Account;

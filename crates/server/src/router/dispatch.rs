@@ -10,8 +10,7 @@ use http::{HeaderMap, Method as Verb, Request, Response, StatusCode, Version, he
 use hyper::body::Body as _;
 use quorate_http::account::{Account, Lifetime};
 use quorate_http::budget::Owner;
-use quorate_http::connections::ActiveCall;
-use quorate_http::delivery::{CallBody, Outgoing};
+use quorate_http::delivery::{ActiveCall, CallBody, Outgoing};
 use quorate_http::listen::{Client, ResponseFuture, Scope, is_grpc};
 use tonic::Status;
 use tonic::body::Body;
