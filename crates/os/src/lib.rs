@@ -9,15 +9,14 @@ mod linux;
 #[cfg(any(target_os = "macos", test))]
 #[cfg_attr(target_os = "linux", expect(dead_code, unreachable_pub, reason = "only for the tests"))]
 mod macos;
+mod process;
 #[cfg(test)]
 mod tests;
 
 #[cfg(not(any(target_os = "linux", target_os = "macos")))]
 compile_error!("quorate's server runs only on Linux and macOS");
 
-use std::ffi::OsString;
 use std::fs::File;
-use std::path::PathBuf;
 use std::{io, mem, ptr};
 
 use rustix::process::{Pid, Resource, Rlimit, Signal, getpgrp, getpid, getrlimit, setrlimit};
@@ -27,53 +26,7 @@ use rustix::termios::tcgetpgrp;
 pub use self::linux::*;
 #[cfg(target_os = "macos")]
 pub use self::macos::*;
-
-/// The resources that this process uses.
-#[derive(Debug)]
-pub struct Usage {
-    /// The user and system time.
-    pub cpu_seconds: f64,
-    /// The start time, in seconds since the Unix epoch.
-    pub started: f64,
-    /// The resident memory, including mapped files.
-    pub resident_bytes: u64,
-    /// The size of the address space.
-    pub virtual_bytes: u64,
-    /// The number of threads, which is unknown on macOS.
-    pub threads: Option<u64>,
-    /// The number of open file descriptors.
-    pub open_files: u64,
-}
-
-/// An entry in the system's list of processes.
-#[derive(Debug)]
-pub struct Process {
-    /// The process id.
-    pub pid: Pid,
-    /// The id of the parent.
-    pub parent: Option<Pid>,
-    /// The start time in the system's own unit. It distinguishes processes with the same id.
-    pub started: u64,
-    /// The file name of the program.
-    pub name: OsString,
-    /// True if the process has exited, and its parent has not yet waited for it.
-    pub is_zombie: bool,
-}
-
-/// The inputs with which a process was started.
-#[derive(Debug)]
-pub struct Launch {
-    /// The arguments, without the program.
-    pub arguments: Vec<OsString>,
-    /// The environment variables.
-    pub environment: Vec<(OsString, OsString)>,
-    /// The path under which this process reaches the other's root directory.
-    pub root: PathBuf,
-    /// The path under which this process reaches the other's working directory.
-    pub working_directory: PathBuf,
-    /// The number of open sockets. On macOS, it includes all other files.
-    pub sockets: usize,
-}
+pub use self::process::{Launch, Process, Usage};
 
 /// The descendants that this process gains after the creation of this value.
 ///

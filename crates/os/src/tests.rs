@@ -1,6 +1,7 @@
 //! Each test runs the calls of this system and those of macOS.
 
 use std::io::{BufRead, BufReader, Read};
+use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::SystemTime;
 
