@@ -15,7 +15,7 @@ use quorate_replica::{
 };
 
 use crate::checksum::verify;
-use crate::{GROUP, Malformed, Route};
+use crate::frame::{GROUP, Malformed, Route};
 
 /// The highest valid index. No log reaches it, and adding a few such indexes cannot overflow.
 const INDEX_MAX: u64 = 1 << 60;

@@ -12,7 +12,7 @@ use quorate_raft::{EntryId, Message, VoteResult};
 use quorate_replica::{Body, HistoryId, PeerMessage, PriorityReport, RejectReason};
 
 use crate::checksum::Checked;
-use crate::{GROUP, Route};
+use crate::frame::{GROUP, Route};
 
 /// An encoded frame. The variant determines its stream.
 #[derive(Debug)]

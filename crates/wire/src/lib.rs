@@ -18,6 +18,7 @@
 mod checksum;
 mod decode;
 mod encode;
+mod frame;
 mod framing;
 
 /// The frames, as generated from `peer.proto` in `quorate-proto`.
@@ -41,24 +42,5 @@ pub mod peer {
 pub use checksum::Checked;
 pub use decode::Incoming;
 pub use encode::{Outgoing, encode};
+pub use frame::{Malformed, Route};
 pub use framing::{from_bytes, to_bytes};
-
-use quorate_raft::NodeId;
-
-/// The id of the only Raft group.
-const GROUP: u32 = 0;
-
-/// The sender and receiver, as agreed when the stream was opened. A frame omits them, but its
-/// checksum covers them.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Route {
-    /// The member that sends.
-    pub from: NodeId,
-    /// The member that receives.
-    pub to: NodeId,
-}
-
-/// A frame is invalid or was damaged in transit. The receiver closes the connection.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("malformed message: {0}")]
-pub struct Malformed(&'static str);
