@@ -1,10 +1,12 @@
 //! The visitor's actions, and their text in a link: words with dots between them.
 
+use std::fmt;
 use std::str::FromStr;
 
 use quorate_sim::Random;
 
-use crate::link::{SLOTS, number};
+/// The number of members that can ever exist in one run.
+pub(super) const SLOTS: usize = 12;
 
 /// The maximum length of a key, a value, a topic or a message.
 const WORD_MAX: usize = 12;
@@ -145,4 +147,13 @@ pub(super) fn draw(random: &mut Random, members: &[usize]) -> String {
         22..26 => format!("resume.{one}"),
         _ => format!("start.{one}"),
     }
+}
+
+/// Parses a number from `first` to `last`.
+pub(super) fn number<T>(name: &str, text: &str, first: T, last: T) -> Result<T, String>
+where
+    T: FromStr + PartialOrd + fmt::Display,
+{
+    let number = text.parse().ok().filter(|number| first <= *number && *number <= last);
+    number.ok_or_else(|| format!("{name} is “{text:.40}”, but must be from {first} to {last}"))
 }

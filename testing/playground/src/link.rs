@@ -8,17 +8,13 @@
 //! Times are in microseconds. `at` is last, so a truncated link is detected.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::str::FromStr;
 
 use quorate_sim::manual::{MEMBERS_MAX, NEVER, NORMAL_RATE, SECOND, Time, VERSION};
 use quorate_sim::{Limits, Profile, Rates, Schedule, Settings};
 
 use crate::TIME_MAX;
-use crate::action::Action;
-
-/// The number of members that can ever exist in one run.
-pub(super) const SLOTS: usize = 12;
+use crate::action::{Action, SLOTS, number};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Link {
@@ -141,15 +137,6 @@ fn settings(members: usize) -> Settings {
         retention: None,
         limits: Limits::STANDARD,
     }
-}
-
-/// Parses a number from `first` to `last`.
-pub(super) fn number<T>(name: &str, text: &str, first: T, last: T) -> Result<T, String>
-where
-    T: FromStr + PartialOrd + fmt::Display,
-{
-    let number = text.parse().ok().filter(|number| first <= *number && *number <= last);
-    number.ok_or_else(|| format!("{name} is “{text:.40}”, but must be from {first} to {last}"))
 }
 
 impl FromStr for Link {
