@@ -44,6 +44,7 @@ impl Command {
             Self::LeaseGrant(request) => Reply::LeaseGrant(store.grant_lease(*request)),
             Self::LeaseRevoke(request) => Reply::LeaseRevoke(store.revoke_lease(request.id)),
         };
+
         store.free_step();
         (reply_mode == ReplyMode::Reply).then_some(reply)
     }

@@ -19,14 +19,13 @@ use crate::command::Command;
 fn a_view_never_shows_half_a_transaction() {
     let mut store = Store::new();
     let done = AtomicBool::new(false);
+
     thread::scope(|scope| {
-        let readers: Vec<_> = (0..2)
-            .map(|_| {
-                let reader = store.reader();
-                let done = &done;
-                scope.spawn(move || watch(&reader, done))
-            })
-            .collect();
+        let readers = [store.reader(), store.reader()].map(|reader| {
+            let done = &done;
+            scope.spawn(move || check_views_until(&reader, done))
+        });
+
         for round in 0..ROUNDS {
             for command in commands(round) {
                 command.apply(&mut store, ReplyMode::NoReply);
@@ -35,10 +34,13 @@ fn a_view_never_shows_half_a_transaction() {
             thread::yield_now();
         }
         done.store(true, Ordering::Relaxed);
+
         for reader in readers {
-            assert!(0 < reader.join().unwrap(), "a reader read");
+            let reads = reader.join().unwrap();
+            assert!(reads > 0);
         }
     });
+
     // All views are dropped, so a compaction now frees every old version.
     let revision = store.status().revision;
     let compact = CompactionRequest { revision, physical: true };
@@ -52,6 +54,7 @@ fn a_view_never_shows_half_a_transaction() {
 fn the_reported_revision_is_readable() {
     let mut store = Store::new();
     let done = AtomicBool::new(false);
+
     thread::scope(|scope| {
         let reader = store.reader();
         let done_too = &done;
@@ -61,12 +64,15 @@ fn the_reported_revision_is_readable() {
                 let revision = reader.revision();
                 assert!(last <= revision);
                 last = revision;
+
+                // Each revision sets the key, except for revision 1, at which the store is empty.
                 let request = RangeRequest { key: "k".into(), revision, ..Default::default() };
                 let response = reader.range(&request).unwrap();
                 assert!(revision <= response.header.unwrap().revision);
                 assert_eq!(response.kvs.first().map_or(1, |pair| pair.mod_revision), revision);
             }
         });
+
         for _ in 0..3_000 {
             let put = PutRequest { key: "k".into(), ..Default::default() };
             Command::Put(put).apply(&mut store, ReplyMode::NoReply);
@@ -76,19 +82,22 @@ fn the_reported_revision_is_readable() {
     });
 }
 
-/// Reads until `done` is set. Returns the number of reads.
-fn watch(reader: &Reader, done: &AtomicBool) -> usize {
+/// Opens and checks one view after another until `done` is set. Returns the number of reads.
+fn check_views_until(reader: &Reader, done: &AtomicBool) -> usize {
     let mut reads = 0;
     let mut last = 0;
+
     // Read at least once, in case the writer finished before this thread started.
     while reads == 0 || !done.load(Ordering::Relaxed) {
         let view = reader.view();
         assert!(last <= view.revision(), "revisions do not fall");
         last = view.revision();
+
         let first = view.range(&all(0)).unwrap();
-        check(&first, view.revision());
+        assert_uniform(&first, view.revision());
         thread::yield_now();
         assert_eq!(view.range(&all(0)).unwrap(), first, "a view does not change");
+
         let oldest = view.status().compacted.max(1);
         assert!(view.range(&all(oldest)).is_ok(), "history stays while a view needs it");
         reads += 1;
@@ -96,9 +105,11 @@ fn watch(reader: &Reader, done: &AtomicBool) -> usize {
     reads
 }
 
-fn check(response: &RangeResponse, revision: i64) {
+/// Checks that a response has either no keys, or all keys as one transaction has set them.
+fn assert_uniform(response: &RangeResponse, revision: i64) {
     assert_eq!(response.header.as_ref().unwrap().revision, revision);
     assert_eq!(response.count, i64::try_from(response.kvs.len()).unwrap());
+
     if let Some(first) = response.kvs.first() {
         assert_eq!(response.kvs.len(), KEYS);
         assert!(response.kvs.iter().all(|pair| pair.value == first.value));
@@ -107,6 +118,7 @@ fn check(response: &RangeResponse, revision: i64) {
     }
 }
 
+/// Returns a write of all keys. In some rounds, a deletion of all keys or a compaction follows.
 fn commands(round: usize) -> Vec<Command> {
     let value = Bytes::from(round.to_string());
     let put = |number: usize| {
@@ -116,11 +128,13 @@ fn commands(round: usize) -> Vec<Command> {
     };
     let puts = TxnRequest { success: (0..KEYS).map(put).collect(), ..Default::default() };
     let mut commands = vec![Command::Txn(puts)];
+
     if round.is_multiple_of(3) {
         let key = Bytes::from_static(b"\0");
         let range_end = Bytes::from_static(b"\0");
         commands.push(Command::DeleteRange(DeleteRangeRequest { key, range_end, prev_kv: false }));
     }
+
     if round.is_multiple_of(2) {
         let revision = i64::try_from(round).unwrap();
         commands.push(Command::Compact(CompactionRequest {

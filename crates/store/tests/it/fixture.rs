@@ -17,6 +17,9 @@ use quorate_store::{Error, Event, Notification, Reader, ReplyMode, Store, WatchS
 
 use crate::command::{Command, Reply};
 
+/// The compacted revision of a store before its first compaction.
+pub(crate) const NEVER_COMPACTED: i64 = -1;
+
 /// A store and its reader.
 pub(crate) struct Fixture {
     pub(crate) store: Store,
@@ -42,6 +45,7 @@ impl Fixture {
         fixture
     }
 
+    /// Applies a command. As on a server, a physical compaction frees its versions at once.
     pub(crate) fn apply(&mut self, command: &Command) -> Reply {
         let reply = command.apply(&mut self.store, ReplyMode::Reply).unwrap();
         if let Command::Compact(CompactionRequest { physical: true, .. }) = command {
@@ -50,6 +54,7 @@ impl Fixture {
         reply
     }
 
+    /// Sets a key, and returns the new revision.
     pub(crate) fn put(&mut self, key: &str, value: &str) -> i64 {
         revision(&self.try_put(put(key, value)).unwrap().header)
     }
@@ -70,6 +75,7 @@ impl Fixture {
         result
     }
 
+    /// Compacts the history and frees its versions. Returns the current revision.
     pub(crate) fn compact(&mut self, revision: i64) -> Result<i64, Error> {
         let request = CompactionRequest { revision, physical: true };
         let Reply::Compact(result) = self.apply(&Command::Compact(request)) else {
@@ -84,6 +90,7 @@ impl Fixture {
         result
     }
 
+    /// Revokes a lease, and returns the revision after the deletion of its keys.
     pub(crate) fn revoke(&mut self, id: i64) -> Result<i64, Error> {
         let command = Command::LeaseRevoke(LeaseRevokeRequest { id });
         let Reply::LeaseRevoke(result) = self.apply(&command) else { panic!("a revocation") };
@@ -124,28 +131,36 @@ pub(crate) fn next(reader: &Reader, stream: &mut WatchStream) -> Option<Notifica
 /// Returns the events of one watcher. Checks their encoding, and that no revision is split.
 pub(crate) fn read_events(reader: &Reader, stream: &mut WatchStream) -> Vec<mvccpb::Event> {
     let mut all = Vec::new();
-    let mut through = 0;
+    let mut previous_revision = 0;
     while let Some(notification) = next(reader, stream) {
         let Notification::Events { revision, events, .. } = notification else {
             panic!("expected events, but received {notification:?}");
         };
-        let encoded_len = events.encoded_len();
+        let announced_bytes = events.encoded_len();
         let events = reader.load_events(events).unwrap();
-        let count = events.len();
+        let announced_count = events.len();
         let events = Vec::from_iter(events);
-        assert!(events.iter().all(|event| (through + 1..=revision).contains(&event.revision())));
-        through = revision;
+        assert_eq!(events.len(), announced_count);
+
+        // No event belongs to a revision that an earlier notification has covered.
+        let revisions = previous_revision + 1..=revision;
+        assert!(events.iter().all(|event| revisions.contains(&event.revision())));
+        previous_revision = revision;
+
+        // The store encodes events itself, so compare its bytes with the generated messages.
         let mut bytes = Vec::new();
         events.iter().for_each(|event| event.encode(&mut bytes));
         assert_eq!(bytes.len(), events.iter().map(Event::encoded_len).sum::<usize>());
-        assert_eq!((events.len(), bytes.len()), (count, encoded_len));
+        assert_eq!(bytes.len(), announced_bytes);
         let decoded = WatchResponse::decode(&bytes[..]).unwrap().events;
         assert_eq!(decoded, events.iter().map(Event::to_proto).collect::<Vec<_>>());
+
         all.extend(decoded);
     }
     all
 }
 
+/// Returns a request for a watcher. If `start_revision` is 0, it receives only later changes.
 pub(crate) fn watcher(key: &str, range_end: &str, start_revision: i64) -> WatchCreateRequest {
     let key = bytes(key);
     let range_end = bytes(range_end);
@@ -156,6 +171,7 @@ pub(crate) fn put(key: &str, value: &str) -> PutRequest {
     PutRequest { key: bytes(key), value: bytes(value), ..Default::default() }
 }
 
+/// Returns a read. An empty `range_end` selects one key, and `"\0"` all keys from `key` on.
 pub(crate) fn range(key: &str, range_end: &str) -> RangeRequest {
     RangeRequest { key: bytes(key), range_end: bytes(range_end), ..Default::default() }
 }
@@ -195,6 +211,7 @@ impl From<TxnRequest> for Op {
     }
 }
 
+/// Returns a transaction without comparisons, which therefore always runs these operations.
 pub(crate) fn txn(success: Vec<RequestOp>) -> TxnRequest {
     TxnRequest { success, ..Default::default() }
 }

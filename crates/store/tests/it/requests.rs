@@ -124,24 +124,31 @@ fn compact() -> impl Strategy<Value = CompactionRequest> {
 }
 
 fn range() -> impl Strategy<Value = RangeRequest> {
-    let what = (key(), range_end(), prop_oneof![Just(0), -1_i64..150], revision());
-    let how = (0..4, 0..6, rarely(), rarely());
+    let selection = (key(), range_end(), prop_oneof![Just(0), -1_i64..150], revision());
+    // The highest sort order and the highest sort target are invalid.
+    let options = (0..4, 0..6, rarely(), rarely());
     let filter = || prop_oneof![6 => Just(0), 1 => -1_i64..30];
-    (what, how, (filter(), filter(), filter(), filter())).prop_map(|(what, how, filters)| {
+    let filters = (filter(), filter(), filter(), filter());
+
+    (selection, options, filters).prop_map(|(selection, options, filters)| {
+        let (key, range_end, limit, revision) = selection;
+        let (sort_order, sort_target, keys_only, count_only) = options;
+        let (min_mod_revision, max_mod_revision, min_create_revision, max_create_revision) =
+            filters;
         RangeRequest {
-            key: what.0,
-            range_end: what.1,
-            limit: what.2,
-            revision: what.3,
-            sort_order: how.0,
-            sort_target: how.1,
+            key,
+            range_end,
+            limit,
+            revision,
+            sort_order,
+            sort_target,
             serializable: false,
-            keys_only: how.2,
-            count_only: how.3,
-            min_mod_revision: filters.0,
-            max_mod_revision: filters.1,
-            min_create_revision: filters.2,
-            max_create_revision: filters.3,
+            keys_only,
+            count_only,
+            min_mod_revision,
+            max_mod_revision,
+            min_create_revision,
+            max_create_revision,
         }
     })
 }

@@ -8,10 +8,11 @@ use quorate_proto::etcdserverpb::{
 };
 use quorate_store::{RangeCursor, WorkLimit};
 
-use super::{at_most_doubles, steps};
+use super::{at_most_doubles, cost};
 use crate::fixture::{Fixture, compare, delete, op, put, range, txn};
 
-/// The number of runs of each call. They use different keys, so that no position in a node matters.
+/// The number of runs of each call. Each run uses other keys, because the steps of a single run
+/// depend on the position of its key in a node of the tree.
 const RUNS: usize = 16;
 
 /// A call, which receives a random suffix for its keys.
@@ -22,7 +23,7 @@ fn suffix(number: usize) -> String {
 }
 
 /// Returns a store with `size` live keys under `k/`, and as many deleted ones each under `j/` and
-/// `l/`. Three waiters remain under `l/`.
+/// `l/`. Three live keys under `l/` represent clients that wait for a lock.
 fn store(size: usize) -> Fixture {
     let mut fixture = Fixture::new();
     for prefix in ["j/", "k/", "l/"] {
@@ -37,7 +38,7 @@ fn store(size: usize) -> Fixture {
     fixture
 }
 
-/// Returns a read from inside the deleted keys before the live ones, to inside those after them.
+/// Returns a read of all keys under `k/`. It begins and ends among the deleted keys around them.
 fn wide(at: &str, limit: i64) -> RangeRequest {
     RangeRequest { limit, ..range(&format!("j/{at}"), &format!("l/{at}")) }
 }
@@ -60,10 +61,13 @@ fn mutex(fixture: &mut Fixture, at: &str) {
         success: vec![op(put(&key, "")), owner.clone()],
         failure: vec![op(range(&key, "")), owner],
     };
+
+    // The client then looks for the waiter before it.
     let max_create_revision = fixture.txn(claim).unwrap().header.unwrap().revision - 1;
     let earlier = RangeRequest { max_create_revision, ..one };
     let predecessor = fixture.range(sorted(SortTarget::Create, SortOrder::Descend, earlier));
     assert_eq!(predecessor.kvs[0].key, "l/8");
+
     fixture.delete(&key, "");
 }
 
@@ -102,30 +106,30 @@ const CALLS: [(&str, Call); 11] = [
 #[test]
 fn ten_times_the_keys_and_the_history_at_most_double_the_steps() {
     let mut stores = [2_500, 25_000].map(store);
+
     for (name, call) in CALLS {
-        let counts = stores.each_mut().map(|fixture| {
-            let before = steps(fixture);
-            (1..=RUNS).for_each(|run| call(fixture, &suffix(run)));
-            steps(fixture) - before
-        });
-        at_most_doubles(name, counts);
+        let all_runs =
+            |fixture: &mut Fixture| (1..=RUNS).for_each(|run| call(fixture, &suffix(run)));
+        let costs = stores.each_mut().map(|fixture| cost(fixture, all_runs));
+        at_most_doubles(name, costs);
     }
-    // The counter shows a call that does visit every key.
-    let [small, large] = stores.each_ref().map(|fixture| {
-        let before = steps(fixture);
-        fixture.range(sorted(SortTarget::Mod, SortOrder::Ascend, wide("0", 1)));
-        steps(fixture) - before
-    });
+
+    // As a control, the steps do grow for a sort, which must visit every key.
+    let sort = sorted(SortTarget::Mod, SortOrder::Ascend, wide("0", 1));
+    let [small, large] =
+        stores.each_mut().map(|fixture| cost(fixture, |fixture| drop(fixture.range(sort.clone()))));
     assert!(5 * small < large, "{small} and {large}");
 }
 
 #[test]
 fn a_member_that_owes_no_reply_skips_the_reads() {
+    const NO_PAIRS: usize = 0;
     let mut store = store(1_000).store;
+    let put_and_read_all = txn(vec![op(put("a", "")), op(wide("0", 0))]);
     let before = store.steps();
-    store
-        .txn_within(&txn(vec![op(put("a", "")), op(wide("0", 0))]), 0, WorkLimit::Bounded)
-        .unwrap();
+
+    store.txn_within(&put_and_read_all, NO_PAIRS, WorkLimit::Bounded).unwrap();
+
     assert!(store.steps() - before < 100);
 }
 
@@ -133,6 +137,7 @@ fn a_member_that_owes_no_reply_skips_the_reads() {
 fn the_estimated_steps_are_close_to_the_real_ones() {
     let mut fixture = store(3_000);
     let all = Compare { range_end: "k0".into(), ..created("k/", CompareResult::Greater) };
+
     for request in [
         txn(vec![op(put("a", ""))]),
         txn(vec![op(wide("5", 1))]),
@@ -143,10 +148,10 @@ fn the_estimated_steps_are_close_to_the_real_ones() {
         txn(vec![op(delete("j", "m"))]),
     ] {
         let estimate = fixture.reader.cost_of_txn(&request).steps;
-        let before = steps(&fixture);
-        fixture.txn(request.clone()).unwrap();
-        let real = steps(&fixture) - before;
-        assert!(real <= 3 * estimate && estimate <= 3 * real, "{estimate}, {real}: {request:?}");
+        let real = cost(&mut fixture, |fixture| drop(fixture.txn(request.clone()).unwrap()));
+
+        assert!(real <= 3 * estimate, "{estimate}, {real}: {request:?}");
+        assert!(estimate <= 3 * real, "{estimate}, {real}: {request:?}");
     }
 }
 
@@ -158,32 +163,61 @@ fn the_estimate_includes_reads_of_the_revision_before_a_deletion() {
     let mut ops = vec![op(delete("k/", "k0"))];
     ops.resize(120, count);
     let request = txn(ops);
+
     let estimate = fixture.reader.cost_of_txn(&request).steps;
-    let before = steps(&fixture);
-    fixture.txn(request).unwrap();
-    let real = steps(&fixture) - before;
-    assert!(real <= 2 * estimate && estimate <= 2 * real, "{estimate}, {real}");
+    let real = cost(&mut fixture, |fixture| drop(fixture.txn(request).unwrap()));
+
+    assert!(real <= 2 * estimate, "{estimate}, {real}");
+    assert!(estimate <= 2 * real, "{estimate}, {real}");
+}
+
+const LARGE_BYTES: usize = 100_000;
+
+/// Returns a store with 1,001 keys under `k/`, of which the first has a large value.
+fn with_large_value() -> Fixture {
+    let mut fixture = store(1_000);
+    fixture.put("k/", &"v".repeat(LARGE_BYTES));
+    fixture
 }
 
 #[test]
-fn the_estimated_size_is_that_of_the_returned_pairs() {
-    let mut fixture = store(1_000);
-    let large = "v".repeat(100_000);
-    fixture.put("k/", &large);
+fn the_estimated_size_of_a_read_is_that_of_the_returned_pairs() {
+    const EXCESS_PER_PAIR_MAX: u64 = 40;
+    let fixture = with_large_value();
     let first = RangeRequest { limit: 3, ..range("k/", "k0") };
     let last = sorted(SortTarget::Key, SortOrder::Descend, first.clone());
     let names = RangeRequest { keys_only: true, ..first.clone() };
+
     for request in [first, last, names, wide("5", 0), range("k/", "")] {
-        let cost = fixture.reader.cost_of_range(&request);
+        let estimate = fixture.reader.cost_of_range(&request);
         let response = fixture.range(request);
-        assert_eq!(cost.pairs, response.kvs.len() as u64);
+
+        assert_eq!(estimate.pairs, response.kvs.len() as u64);
         let real = response.encoded_len() as u64;
-        assert!((real..real + 40 * cost.pairs).contains(&cost.bytes), "{cost:?}, {real}");
+        let allowed = real..real + EXCESS_PER_PAIR_MAX * estimate.pairs;
+        assert!(allowed.contains(&estimate.bytes), "{estimate:?}, {real}");
     }
+}
+
+#[test]
+fn the_estimate_of_a_put_covers_the_value_that_it_keeps_and_returns() {
+    let fixture = with_large_value();
     let copy = PutRequest { ignore_value: true, prev_kv: true, ..put("k/", "") };
-    let cost = fixture.reader.cost_of_put(&copy);
-    assert_eq!((cost.growth / 100, cost.pairs, cost.bytes / 100), (1_000, 1, 1_000));
-    let removal = |prev_kv| DeleteRangeRequest { prev_kv, ..delete("j", "l") };
-    let pairs = |prev_kv| fixture.reader.cost_of_delete_range(&removal(prev_kv)).pairs;
-    assert_eq!([false, true].map(pairs), [0, 1_001]);
+
+    let estimate = fixture.reader.cost_of_put(&copy);
+
+    let one_value = LARGE_BYTES as u64..LARGE_BYTES as u64 + 100;
+    assert!(one_value.contains(&estimate.growth), "{estimate:?}");
+    assert!(one_value.contains(&estimate.bytes), "{estimate:?}");
+    assert_eq!(estimate.pairs, 1);
+}
+
+#[test]
+fn the_estimate_of_a_deletion_has_pairs_only_if_they_are_requested() {
+    let fixture = with_large_value();
+    let plain = delete("j", "l");
+    let with_pairs = DeleteRangeRequest { prev_kv: true, ..plain.clone() };
+
+    assert_eq!(fixture.reader.cost_of_delete_range(&plain).pairs, 0);
+    assert_eq!(fixture.reader.cost_of_delete_range(&with_pairs).pairs, 1_001);
 }

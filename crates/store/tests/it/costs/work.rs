@@ -1,4 +1,7 @@
-//! The count of a transaction's steps: its equality on all members, and the work that it bounds.
+//! Tests of the *count* of a transaction: the steps that are charged against its limit.
+//!
+//! The count decides whether a transaction is rejected, so it must be equal on all members. The
+//! real steps depend on the shape of each member's tree, and must stay close to the count.
 
 use proptest::prelude::*;
 use quorate_proto::entry::LeasedTxn;
@@ -20,7 +23,8 @@ fn apply(store: &mut Store, request: &TxnRequest, limit: WorkLimit) -> Result<()
     store.txn_within(request, usize::MAX, limit).map(drop)
 }
 
-/// Returns the steps that are counted for a transaction, which are its smallest reservation.
+/// Returns the count of a transaction. A binary search finds the smallest reservation of steps
+/// with which a copy of the store accepts it.
 fn count(store: &Store, request: &TxnRequest) -> u64 {
     let mut copy = through_backup(store);
     let mut suffices = |steps| {
@@ -40,7 +44,7 @@ fn count(store: &Store, request: &TxnRequest) -> u64 {
     low
 }
 
-/// Returns the steps that a member with a waiting client needs for a transaction, and the result.
+/// Applies a transaction and builds its whole reply. Returns the real steps, and the result.
 fn measure(store: &mut Store, request: &TxnRequest, limit: WorkLimit) -> (u64, Result<(), Error>) {
     let before = store.steps();
     let result = apply(store, request, limit);
@@ -83,7 +87,8 @@ fn filled(count: usize) -> Fixture {
     fixture
 }
 
-/// Returns a copy of a command that writes its puts in the opposite order, if it has only puts.
+/// Returns a command with the same effect. If it is a transaction of independent puts, their order
+/// is reversed, which gives the tree another shape.
 fn reversed(command: &Command) -> Command {
     use quorate_proto::etcdserverpb::request_op::Request::RequestPut;
 
@@ -107,7 +112,8 @@ fn members(steps: &[Step]) -> [Store; 4] {
     let [mut freed, mut unfreed, mut restarted, mut reordered] = [(); 4].map(|()| Store::new());
     let _view = unfreed.reader().view();
 
-    // Long keys that are live, and others that a compaction may or may not have freed.
+    // Begin with long keys and many deleted keys. The members free the deleted keys at different
+    // times, which must not affect the count.
     let long = |name: &str| format!("{name}{}", "x".repeat(2_000));
     let setup = [
         Command::Txn(txn(["b", "k0070", "k0150"].map(|name| op(put(&long(name), "v"))).into())),
@@ -143,6 +149,7 @@ proptest! {
         let members = members(&steps);
         let count = count(&members[0], &request);
 
+        // Each member rejects one step less than the count, regardless of the size of its reply.
         let mut results = Vec::new();
         for (mut member, pairs_max) in members.into_iter().zip(pairs_max) {
             let mut run = |steps| {
@@ -157,7 +164,8 @@ proptest! {
     }
 }
 
-/// These numbers belong to the cluster version. Members with other numbers would diverge.
+/// A change of these counts needs a new cluster version. Otherwise members of different releases
+/// would reject different transactions, and diverge.
 #[test]
 fn the_count_is_frozen() {
     let mut fixture = filled(1_000);
@@ -170,6 +178,7 @@ fn the_count_is_frozen() {
     let read = |request: RangeRequest| txn(vec![op(request)]);
     let value = TargetUnion::Value(vec![0; 512].into());
     let differs = compare("k", CompareTarget::Value, CompareResult::NotEqual, value);
+
     for (request, expected) in [
         (txn(vec![op(put("a", "v")), op(range("k000001", "")), op(delete("b", ""))]), 0),
         (read(range("large", "")), 164),
@@ -198,8 +207,8 @@ fn the_count_is_frozen() {
     }
 }
 
-/// Returns a store whose prefixes have the data that is the worst for some request. Also returns a
-/// revision at which the keys below `old/` were large and numerous.
+/// Returns a store in which each prefix has the worst case for one kind of request. Also returns
+/// a revision at which the deleted keys below `old/` were large and numerous.
 fn skewed() -> (Store, i64) {
     let mut fixture = Fixture::new();
     let _view = fixture.reader.view();
@@ -264,7 +273,8 @@ fn the_steps_of_a_member_stay_within_a_factor_of_the_count() {
         let count = count(&store, &request);
         let (steps, result) = measure(&mut store, &request, WorkLimit::Bounded);
         assert_eq!(result, Ok(()), "{name}");
-        assert!(0 < steps && steps <= 4 * count, "{name}: {steps} steps, {count} counted");
+        assert!(0 < steps, "{name}: {steps} steps, {count} counted");
+        assert!(steps <= 4 * count, "{name}: {steps} steps, {count} counted");
     }
 }
 
@@ -276,7 +286,8 @@ fn a_costly_transaction_changes_nothing_and_its_refusal_is_cheap() {
     let copies = txn(vec![op(PutRequest { ignore_value: true, ..put("sort/0", "") }); 300]);
     let nested = txn(vec![op(comparing(all_exist("sort/"), 64)); 500]);
 
-    let before = (store.status(), store.state_hash());
+    let status = store.status();
+    let hash = store.state_hash();
     for costly in [repeated(old_sort, 50_000), own_keys, copies, nested] {
         let request = txn(vec![op(put("a", "")), op(delete("sparse/", "sparse0")), op(costly)]);
         let (steps, result) = measure(&mut store, &request, WorkLimit::Bounded);
@@ -286,7 +297,8 @@ fn a_costly_transaction_changes_nothing_and_its_refusal_is_cheap() {
         let (steps, result) = measure(&mut store, &request, WorkLimit::Reserved(1_000));
         assert_eq!(result, Err(Error::Underestimated));
         assert!(steps < 1_000, "{steps}");
-        assert_eq!((store.status(), store.state_hash()), before);
+        assert_eq!(store.status(), status);
+        assert_eq!(store.state_hash(), hash);
 
         let leased = LeasedTxn { ttl: 9, txn: request, random: 1 };
         let mut copy = through_backup(&store);
@@ -297,7 +309,7 @@ fn a_costly_transaction_changes_nothing_and_its_refusal_is_cheap() {
 
 #[test]
 fn one_comparison_one_read_and_the_deleted_keys_are_exempt() {
-    // Each large value makes a sort or a comparison of all keys exceed the bound.
+    // With these values, a single sort or comparison of all keys already exceeds the bound.
     let mut fixture = filled(20_000);
     for number in 0..20 {
         fixture.put(&format!("k{number}"), &"v".repeat(MB));
@@ -314,6 +326,7 @@ fn one_comparison_one_read_and_the_deleted_keys_are_exempt() {
     let unselected = TxnRequest { failure: vec![op(read.clone()); 128], ..txn(vec![]) };
     assert_eq!(run(unselected), Ok(()));
 
+    // One of each is allowed, together with deletions of all keys.
     let deletions = vec![op(delete("k", "l")); 127];
     let success = [vec![op(read)], deletions].concat();
     assert_eq!(run(TxnRequest { success, ..comparing(comparison, 1) }), Ok(()));
@@ -321,18 +334,27 @@ fn one_comparison_one_read_and_the_deleted_keys_are_exempt() {
 
 #[test]
 fn the_bound_allows_exactly_its_steps() {
-    let deletions = |count| txn(vec![op(delete("a", "b")); count]);
+    /// The number of deletions of an empty range that reach the bound. Each counts 64 steps.
+    const DELETIONS_MAX: usize = 16_384;
     let mut store = Store::new();
-    assert_eq!(apply(&mut store, &deletions(16_384), WorkLimit::Bounded), Ok(()));
-    for limit in [WorkLimit::Bounded, WorkLimit::Reserved(u64::MAX)] {
-        assert_eq!(apply(&mut store, &deletions(16_385), limit), Err(Error::TooCostly));
+    let at_bound = txn(vec![op(delete("a", "b")); DELETIONS_MAX]);
+    let above_bound = txn(vec![op(delete("a", "b")); DELETIONS_MAX + 1]);
+
+    for (request, limit, expected) in [
+        (&at_bound, WorkLimit::Bounded, Ok(())),
+        (&above_bound, WorkLimit::Bounded, Err(Error::TooCostly)),
+        (&above_bound, WorkLimit::Reserved(u64::MAX), Err(Error::TooCostly)),
+        (&above_bound, WorkLimit::Unlimited, Ok(())),
+    ] {
+        let result = apply(&mut store, request, limit);
+        assert_eq!(result, expected, "{limit:?}");
     }
-    assert_eq!(apply(&mut store, &deletions(16_385), WorkLimit::Unlimited), Ok(()));
 }
 
 #[test]
 fn the_estimate_of_the_count_suffices_while_the_store_is_unchanged() {
     let mut fixture = filled(3_000);
+
     for request in [
         txn(vec![op(put("k", "")), op(sorted(SortTarget::Create, 1, prefix("k")))]),
         repeated(sorted(SortTarget::Value, 0, prefix("k")), 2),
@@ -341,7 +363,9 @@ fn the_estimate_of_the_count_suffices_while_the_store_is_unchanged() {
     ] {
         let estimate = fixture.reader.cost_of_txn(&request).counted_steps;
         assert!(estimate <= 2 * count(&fixture.store, &request), "{estimate}: {request:?}");
-        assert_eq!(apply(&mut fixture.store, &request, WorkLimit::Reserved(estimate)), Ok(()));
+
+        let result = apply(&mut fixture.store, &request, WorkLimit::Reserved(estimate));
+        assert_eq!(result, Ok(()));
     }
 }
 

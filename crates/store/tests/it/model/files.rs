@@ -21,6 +21,7 @@ enum Work {
     Checkpoint,
     /// Drops the captured checkpoint, as if it had failed.
     Fail,
+    /// Frees some compacted versions, or removes flushed values from memory.
     Free,
 }
 
@@ -161,11 +162,13 @@ proptest! {
         prop_assert_eq!(run.store.state_hash(), in_memory.state_hash());
         prop_assert!(reader.view().records().eq(in_memory.reader().view().records()));
         prop_assert_eq!(bytes(&run.store), bytes(&in_memory));
+
         let copy = through_backup(&run.store);
         prop_assert!(copy.reader().view().records().eq(in_memory.reader().view().records()));
         prop_assert_eq!(bytes(&copy), bytes(&in_memory));
 
-        // The running sizes must equal those after a restore.
+        // The store updates its sizes with each change. After a last checkpoint, they must equal
+        // the sizes that a restore computes from scratch.
         for work in [Work::Fail, Work::Checkpoint, Work::Checkpoint] {
             run.work(work)?;
         }
@@ -173,8 +176,10 @@ proptest! {
         let restored = run.checkpoints.restore(limits);
         let [own, counted] = [&run.store, &restored].map(Store::status);
 
-        prop_assert_eq!((own.large, own.large_live), (counted.large, counted.large_live));
-        prop_assert_eq!((own.usage_live, own.large.memory), (counted.usage_live, 0));
+        prop_assert_eq!(own.large, counted.large);
+        prop_assert_eq!(own.large_live, counted.large_live);
+        prop_assert_eq!(own.usage_live, counted.usage_live);
+        prop_assert_eq!(own.large.memory, 0);
         prop_assert_eq!(reader.files_status(), restored.reader().files_status());
         prop_assert_eq!(reader.files_status().damaged_files, 0);
     }

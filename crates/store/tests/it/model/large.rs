@@ -2,18 +2,22 @@
 
 use proptest::prelude::*;
 use quorate_proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, RangeRequest};
-use quorate_store::Store;
 
 use super::naive::Model;
 use crate::command::Command;
 use crate::fixture::{Fixture, delete, op, put, range, txn};
+use crate::snapshot::{bytes, restored};
 
 const KEYS: usize = 6_000;
+
+/// The estimated size of a pair without its value: four bytes of key, and a fixed overhead.
+const ESTIMATED_KEY_BYTES: u64 = 4 + 32;
 
 fn key(number: usize) -> String {
     format!("{number:04}")
 }
 
+/// Returns a transaction that sets `count` keys, which are `stride` apart.
 fn fill(first: usize, count: usize, stride: usize) -> Command {
     let puts = (0..count).map(|at| (first + at * stride) % KEYS);
     Command::Txn(txn(puts.map(|at| op(put(&key(at), &"v".repeat(at % 5)))).collect()))
@@ -59,22 +63,24 @@ proptest! {
         let mut model = Model::new();
         let first = fill(0, KEYS * 2 / 3, 1_013);
         prop_assert_eq!(fixture.apply(&first), model.apply(&first));
+
         for (round, (command, reads)) in rounds.into_iter().enumerate() {
+            // Continue with a restored store, whose tree is built in another way.
             if round == 6 {
-                let mut bytes = Vec::new();
-                let mut store = Store::new();
-                fixture.store.snapshot().write_to(&mut bytes).unwrap();
-                store.restore(&mut &bytes[..]).unwrap();
-                fixture = Fixture::of(store);
+                fixture = Fixture::of(restored(&bytes(&fixture.store)).unwrap());
             }
             prop_assert_eq!(fixture.apply(&command), model.apply(&command));
+
             for read in reads {
                 let expected = model.range(&read);
                 prop_assert_eq!(&fixture.reader.range(&read), &expected, "{:?}", read);
+
+                // The estimate is exact for reads of the current revision.
                 let Some(expected) = expected.ok().filter(|_| read.revision <= 0) else { continue };
                 let cost = fixture.reader.cost_of_range(&RangeRequest { keys_only: true, ..read });
                 let pairs = expected.kvs.len() as u64;
-                prop_assert_eq!((cost.pairs, cost.bytes), (pairs, pairs * (4 + 32)));
+                prop_assert_eq!(cost.pairs, pairs);
+                prop_assert_eq!(cost.bytes, pairs * ESTIMATED_KEY_BYTES);
             }
         }
     }

@@ -39,11 +39,14 @@ proptest! {
         let reader = store.reader();
         let mut model = Model::new();
         let mut views: Vec<(View, Model)> = Vec::new();
+
         for step in steps {
             match step {
                 Step::Apply(command) => {
                     let reply = command.apply(&mut store, ReplyMode::Reply);
                     prop_assert_eq!(reply, Some(model.apply(&command)), "{:?}", command);
+
+                    // A member that builds no reply reaches the same state.
                     prop_assert_eq!(command.apply(&mut peer, ReplyMode::NoReply), None);
                     prop_assert_eq!(store.state_hash(), peer.state_hash());
                     prop_assert_eq!(store.status().keys, model.keys());
@@ -52,8 +55,11 @@ proptest! {
                 Step::Range(request) => {
                     let expected = model.range(&request);
                     prop_assert_eq!(&reader.range(&request), &expected, "{:?}", request);
+
+                    // The estimate is an upper bound.
                     let pairs = expected.map_or(0, |response| response.kvs.len() as u64);
                     prop_assert!(pairs <= reader.cost_of_range(&request).pairs);
+
                     for (view, model) in &views {
                         prop_assert_eq!(view.range(&request), model.range(&request));
                     }
@@ -74,6 +80,7 @@ proptest! {
                 Step::Drop(_) => {}
             }
         }
+
         for (view, model) in views {
             check_all_history(|request| view.range(request), &model)?;
         }
@@ -102,26 +109,30 @@ proptest! {
         let reader = store.reader();
         let mut stream = store.reader().watch();
         stream.create(&request).unwrap();
-let mut plain = reader.watch();
-plain.create(&WatchCreateRequest { prev_kv: false, ..request.clone() }).unwrap();
-        let mut given = Vec::new();
+        let mut plain = reader.watch();
+        plain.create(&WatchCreateRequest { prev_kv: false, ..request.clone() }).unwrap();
+
+        let mut received = Vec::new();
         for step in steps {
             let Step::Apply(command) = step else { continue };
             command.apply(&mut store, ReplyMode::NoReply);
             model.apply(&command);
+
             let events = read_events(&reader, &mut stream);
             image.apply(&events, &model)?;
             prop_assert_eq!(read_events(&reader, &mut plain).len(), events.len());
-            given.extend(events);
+            received.extend(events);
         }
+
+        // A replay starts at the compacted revision, whose previous pairs are gone.
         let start_revision = model.compacted().max(1);
-        given.retain_mut(|event| {
+        received.retain_mut(|event| {
             let revision = event.kv.as_ref().unwrap().mod_revision;
             event.prev_kv.take_if(|_| revision == start_revision);
             start_revision <= revision
         });
         stream.create(&WatchCreateRequest { start_revision, ..request }).unwrap();
-        prop_assert_eq!(read_events(&reader, &mut stream), given);
+        prop_assert_eq!(read_events(&reader, &mut stream), received);
     }
 
     /// Sessions cache replies in encoded form. The reply to any accepted transaction must therefore
@@ -139,7 +150,9 @@ plain.create(&WatchCreateRequest { prev_kv: false, ..request.clone() }).unwrap()
                 | Step::Hold
                 | Step::Drop(_) => continue,
             };
+
             let txn = (0..levels).fold(innermost, |inner, _| of_one(Request::RequestTxn(inner)));
+
             // A member that cannot decode a request does not accept it.
             let is_accepted = TxnRequest::decode(&txn.encode_to_vec()[..]).is_ok()
                 && check::txn(&txn, check::Limits::default()).is_ok();
@@ -157,11 +170,14 @@ plain.create(&WatchCreateRequest { prev_kv: false, ..request.clone() }).unwrap()
     ) {
         let mut one = Store::new();
         let mut other = Store::new();
+
         for step in steps {
             let Step::Apply(command) = step else { continue };
             let command = command.damaged(bit).unwrap_or(command);
+
             let reply = command.apply(&mut one, ReplyMode::Reply);
-            prop_assert_eq!(reply, command.apply(&mut other, ReplyMode::Reply));
+            let other_reply = command.apply(&mut other, ReplyMode::Reply);
+            prop_assert_eq!(reply, other_reply);
             prop_assert_eq!(one.state_hash(), other.state_hash());
         }
     }
@@ -199,8 +215,10 @@ fn check_removal(store: &mut Store, model: &mut Model) -> Result<(), TestCaseErr
         prop_assert_eq!(reply, Some(model.apply(&command)));
     }
     while store.free_compacted() {}
+
     let status = store.status();
-    prop_assert_eq!((status.versions, status.keys), (model.keys(), model.keys()));
+    prop_assert_eq!(status.versions, model.keys());
+    prop_assert_eq!(status.keys, model.keys());
     prop_assert_eq!(status.bytes, status.bytes_live);
     Ok(())
 }

@@ -1,9 +1,9 @@
-//! The model: every revision is a whole map.
+//! The model of the store, which keeps a whole map of the keys for each revision.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use quorate_proto::etcdserverpb::compare::TargetUnion;
+use quorate_proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::response_op::Response;
 use quorate_proto::etcdserverpb::{
@@ -15,6 +15,7 @@ use quorate_proto::mvccpb::KeyValue;
 use quorate_store::Error;
 
 use crate::command::{Command, Reply};
+use crate::fixture::NEVER_COMPACTED;
 
 type Map = BTreeMap<Bytes, KeyValue>;
 
@@ -37,7 +38,7 @@ struct Work<'m> {
 
 impl Model {
     pub(crate) fn new() -> Self {
-        Self { history: vec![Map::new()], compacted: -1, leases: BTreeSet::new() }
+        Self { history: vec![Map::new()], compacted: NEVER_COMPACTED, leases: BTreeSet::new() }
     }
 
     pub(crate) fn revision(&self) -> i64 {
@@ -212,7 +213,8 @@ impl Model {
     fn holds(&self, compare: &Compare) -> bool {
         let pairs = select(self.current(), &compare.key, &compare.range_end);
         if pairs.is_empty() {
-            return compare.target != 3 && relation(compare, &KeyValue::default());
+            return compare.target != i32::from(CompareTarget::Value)
+                && relation(compare, &KeyValue::default());
         }
         pairs.iter().all(|pair| relation(compare, pair))
     }
@@ -272,6 +274,7 @@ impl Work<'_> {
         if revision < self.model.compacted {
             return Err(Error::Compacted);
         }
+
         let at = usize::try_from(revision).unwrap() - 1;
         let map = if revision == self.revision() { &self.map } else { &self.model.history[at] };
         let mut pairs = select(map, &request.key, &request.range_end);
@@ -283,6 +286,8 @@ impl Work<'_> {
         if request.count_only {
             return Ok(response);
         }
+
+        // Without a filter and a sort order, etcd applies the limit before it sorts.
         let bounds = [
             (request.max_mod_revision, request.min_mod_revision),
             (request.max_create_revision, request.min_create_revision),
@@ -297,6 +302,9 @@ impl Work<'_> {
                 (max == 0 || value <= max) && (min == 0 || value >= min)
             })
         });
+
+        // The sort targets are 0 key, 1 version, 2 creation, 3 modification and 4 value. Order 2
+        // is descending. The sort is stable, so ties keep the order of their keys.
         let numbers = |pair: &KeyValue| match request.sort_target {
             1 => pair.version,
             2 => pair.create_revision,
@@ -314,6 +322,7 @@ impl Work<'_> {
         } else {
             pairs.sort_by_key(|pair| (numbers(pair), value(pair)));
         }
+
         if limit > 0 && pairs.len() > limit {
             response.more = true;
             pairs.truncate(limit);
@@ -368,6 +377,7 @@ fn has(key: &Bytes, range_end: &Bytes, other: &Bytes) -> bool {
     }
 }
 
+/// Evaluates a comparison for one pair. An operand that does not fit the target is read as 0.
 fn relation(compare: &Compare, pair: &KeyValue) -> bool {
     let union = &compare.target_union;
     let number = |own: i64, given: Option<i64>| own.cmp(&given.unwrap_or(0));
@@ -384,6 +394,7 @@ fn relation(compare: &Compare, pair: &KeyValue) -> bool {
         (4, _) => number(pair.lease, None),
         (_, _) => std::cmp::Ordering::Equal,
     };
+
     match compare.result {
         0 => ordering.is_eq(),
         1 => ordering.is_gt(),

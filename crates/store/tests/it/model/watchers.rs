@@ -40,6 +40,7 @@ impl Image {
             };
             prop_assert_eq!(&event.prev_kv, &previous);
         }
+
         let expected = model.range(&self.request).map(|response| response.kvs);
         prop_assert_eq!(Ok(self.pairs.values().cloned().collect()), expected);
         Ok(())

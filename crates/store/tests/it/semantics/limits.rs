@@ -36,42 +36,95 @@ fn version(version: i64) -> TargetUnion {
     TargetUnion::Version(version)
 }
 
+/// The size of the store in the tests of the reply's limit.
+const KEYS: usize = 4_096;
+
+/// The number of times that one transaction may read all [`KEYS`], about four million pairs.
+const READS_MAX: usize = 1_025;
+
+/// Returns a read of the keys of [`numbered`], which omits keys that begin with a letter.
+fn digits() -> RangeRequest {
+    range("0", "a")
+}
+
+/// Returns a transaction that sets `key`, and then repeats a read.
+fn put_and_reads(key: &str, read: RangeRequest, count: usize) -> TxnRequest {
+    txn(vec![op(put(key, "")), op(txn(vec![op(read); count]))])
+}
+
+/// Applies a transaction without a limit on its work, as a member that builds no reply.
+fn apply(fixture: &mut Fixture, request: &TxnRequest) -> Result<(), Error> {
+    fixture.store.txn_within(request, 0, WorkLimit::Unlimited).map(drop)
+}
+
 #[test]
-fn only_reads_that_repeat_millions_of_pairs_are_rejected() {
-    let mut fixture = numbered(4_096);
-    let reads = |count, read: RangeRequest, key| {
-        txn([vec![op(put(key, ""))], vec![op(txn(vec![op(read); count]))]].concat())
-    };
-    let digits = range("0", "a");
-    let before = (fixture.store.status(), fixture.store.state_hash());
-    for request in [reads(1_026, digits.clone(), "x"), reads(1_025, digits.clone(), "9")] {
+fn reads_that_repeat_millions_of_pairs_are_rejected() {
+    let mut fixture = numbered(KEYS);
+    let status = fixture.store.status();
+    let hash = fixture.store.state_hash();
+    let one_read_too_many = put_and_reads("x", digits(), READS_MAX + 1);
+    let one_key_too_many = put_and_reads("9", digits(), READS_MAX);
+
+    // All members must reject the transaction, whether or not they build its reply.
+    for request in [one_read_too_many, one_key_too_many] {
         for pairs_max in [0, usize::MAX] {
             let result = fixture.store.txn_within(&request, pairs_max, WorkLimit::Unlimited);
             assert_eq!(result, Err(Error::ReplyTooLarge));
         }
     }
-    assert_eq!(fixture.reader.txn(&txn(vec![op(all()); 1_026])), Err(Error::ReplyTooLarge));
-    assert_eq!((fixture.store.status(), fixture.store.state_hash()), before);
-    let mut result =
-        |request| fixture.store.txn_within(&request, 0, WorkLimit::Unlimited).map(drop);
-    assert_eq!(result(reads(1_025, digits.clone(), "x")), Ok(()));
-    assert_eq!(result(reads(4_000, RangeRequest { limit: 1_000, ..all() }, "x")), Ok(()));
-    assert_eq!(result(reads(4_000, RangeRequest { count_only: true, ..all() }, "x")), Ok(()));
-    let other = TxnRequest { failure: vec![op(all()); 4_000], ..txn(vec![op(delete("0", "a"))]) };
-    assert_eq!(result(other), Ok(()), "the other branch is ignored");
-    assert_eq!(result(reads(4_000, digits.clone(), "x")), Ok(()), "deleted keys are ignored");
-    let earlier = RangeRequest { revision: 2, ..digits };
-    assert_eq!(result(reads(1_025, earlier.clone(), "x")), Ok(()));
-    assert_eq!(result(reads(1_026, earlier, "x")), Err(Error::ReplyTooLarge));
+    let read_only = txn(vec![op(all()); READS_MAX + 1]);
+    assert_eq!(fixture.reader.txn(&read_only), Err(Error::ReplyTooLarge));
+
+    assert_eq!(fixture.store.status(), status);
+    assert_eq!(fixture.store.state_hash(), hash);
+}
+
+#[test]
+fn only_returned_pairs_count_against_the_limit_of_a_reply() {
+    const MANY: usize = 4_000;
+    let mut fixture = numbered(KEYS);
+    let limited = RangeRequest { limit: 1_000, ..all() };
+    let counted = RangeRequest { count_only: true, ..all() };
+    let deletion = txn(vec![op(delete("0", "a"))]);
+
+    // The last case reads the keys that the case before it has deleted.
+    for (case, request) in [
+        ("at the limit", put_and_reads("x", digits(), READS_MAX)),
+        ("limited reads", put_and_reads("x", limited, MANY)),
+        ("counts", put_and_reads("x", counted, MANY)),
+        ("the other branch", TxnRequest { failure: vec![op(all()); MANY], ..deletion }),
+        ("deleted keys", put_and_reads("x", digits(), MANY)),
+    ] {
+        let result = apply(&mut fixture, &request);
+        assert_eq!(result, Ok(()), "{case}");
+    }
+}
+
+#[test]
+fn the_limit_of_a_reply_also_covers_reads_of_an_earlier_revision() {
+    let mut fixture = numbered(KEYS);
+    let earlier = RangeRequest { revision: fixture.reader.revision(), ..digits() };
+    fixture.delete("0", "a");
+
+    let at_limit = apply(&mut fixture, &put_and_reads("x", earlier.clone(), READS_MAX));
+    let above_limit = apply(&mut fixture, &put_and_reads("x", earlier, READS_MAX + 1));
+
+    assert_eq!(at_limit, Ok(()));
+    assert_eq!(above_limit, Err(Error::ReplyTooLarge));
 }
 
 #[test]
 fn a_write_returns_pairs_of_any_size() {
+    const READS: usize = 127;
     let mut fixture = Fixture::with(&[("k", &"v".repeat(1 << 20))]);
-    let response = fixture.txn(txn([vec![op(put("a", ""))], vec![op(all()); 127]].concat()));
-    assert_eq!(pairs(&response.unwrap()), 254);
+    let operations = [vec![op(put("a", ""))], vec![op(all()); READS]].concat();
+
+    let response = fixture.txn(txn(operations)).unwrap();
+
+    assert_eq!(pairs(&response), 2 * READS, "each read returns both keys");
 }
 
+/// Returns the number of pairs that the reads and deletions of a transaction have returned.
 fn pairs(response: &TxnResponse) -> usize {
     let of = |response: &Response| match response {
         Response::ResponseRange(response) => response.kvs.len(),
@@ -83,16 +136,22 @@ fn pairs(response: &TxnResponse) -> usize {
 
 #[test]
 fn a_bounded_reply_is_complete_or_reaches_its_bound() {
+    // The three operations return five, four and two pairs.
+    const PAIRS: usize = 11;
     let sorted = RangeRequest { sort_target: SortTarget::Mod.into(), ..range("0000", "0005") };
     let removal = DeleteRangeRequest { prev_kv: true, ..delete("0003", "0007") };
     let request = txn(vec![op(sorted), op(removal), op(RangeRequest { limit: 2, ..all() })]);
     let mut whole = numbered(10);
     let expected = whole.store.txn(&request).unwrap();
+
     for pairs_max in 0..14 {
         let mut store = numbered(10).store;
         let response = store.txn_within(&request, pairs_max, WorkLimit::Bounded).unwrap();
-        assert_eq!(pairs(&response), pairs_max.min(11));
-        assert!(pairs_max <= 11 || response == expected);
+
+        assert_eq!(pairs(&response), pairs_max.min(PAIRS));
+        if pairs_max > PAIRS {
+            assert_eq!(response, expected);
+        }
         assert_eq!(store.state_hash(), whole.store.state_hash());
     }
 }
@@ -107,6 +166,8 @@ fn a_reader_distinguishes_short_reads_from_long_ones() {
         limit: 1,
         ..read
     };
+
+    // A read is long if it visits thousands of keys, or compares a large value.
     for (read, is_short) in [
         (range("0000", "1000"), true),
         (range("0000", "2500"), false),
@@ -121,24 +182,33 @@ fn a_reader_distinguishes_short_reads_from_long_ones() {
         let nested = TxnRequest { failure: vec![op(txn(vec![op(read)]))], ..txn(vec![]) };
         assert_eq!(fixture.reader.is_short_txn(&nested), is_short, "{nested:?}");
     }
+
+    // The reads of a transaction add up.
     assert!(!fixture.reader.is_short_txn(&txn(vec![op(range("0000", "1000")); 2])));
 }
 
 #[test]
 fn a_short_transaction_accesses_only_single_keys() {
-    let one = compare("a", CompareTarget::Version, CompareResult::Equal, version(0));
-    let of = |compare, success, failure| TxnRequest { compare, success, failure };
+    let one_key = compare("a", CompareTarget::Version, CompareResult::Equal, version(0));
+    let comparing = |compare| TxnRequest { compare, ..txn(vec![]) };
     let set = || op(put("a", ""));
-    for (request, expected) in [
-        (of(vec![one.clone()], vec![set()], vec![op(range("a", ""))]), true),
-        (of(vec![], vec![op(delete("a", ""))], vec![]), true),
-        (of(vec![one; 2], vec![], vec![]), false),
-        (of(vec![all_exist()], vec![], vec![]), false),
-        (of(vec![], vec![set(), set()], vec![]), false),
-        (of(vec![], vec![], vec![count()]), false),
-        (of(vec![], vec![op(delete("a", "b"))], vec![]), false),
-        (of(vec![], vec![op(txn(vec![]))], vec![]), false),
+
+    let put_or_get = TxnRequest {
+        compare: vec![one_key.clone()],
+        success: vec![set()],
+        failure: vec![op(range("a", ""))],
+    };
+    assert!(is_short_txn(&put_or_get));
+    assert!(is_short_txn(&txn(vec![op(delete("a", ""))])));
+
+    for (case, request) in [
+        ("two comparisons", comparing(vec![one_key; 2])),
+        ("a comparison of a range", comparing(vec![all_exist()])),
+        ("two puts", txn(vec![set(), set()])),
+        ("a read of a range", TxnRequest { failure: vec![count()], ..txn(vec![]) }),
+        ("a deletion of a range", txn(vec![op(delete("a", "b"))])),
+        ("a nested transaction", txn(vec![op(txn(vec![]))])),
     ] {
-        assert_eq!(is_short_txn(&request), expected, "{request:?}");
+        assert!(!is_short_txn(&request), "{case}");
     }
 }

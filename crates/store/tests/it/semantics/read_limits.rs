@@ -19,10 +19,11 @@ fn three_of_many() -> Fixture {
     Fixture { reader, ..fixture }
 }
 
-fn rejected<T: PartialEq + std::fmt::Debug>(answer: Result<T, Error>) {
-    let error = answer.expect_err("it is too large");
+#[track_caller]
+fn assert_too_large<T: PartialEq + std::fmt::Debug>(answer: Result<T, Error>) {
+    let error = answer.expect_err("the response exceeds the limit");
     assert_eq!(error, Error::ReadTooLarge { bytes_max: 3 * PAIR });
-    assert_eq!(error.code().number(), 8);
+    assert_eq!(error.code().number(), 8, "gRPC's RESOURCE_EXHAUSTED");
 }
 
 fn all() -> RangeRequest {
@@ -30,19 +31,31 @@ fn all() -> RangeRequest {
 }
 
 #[test]
-fn the_response_size_is_limited() {
+fn a_response_above_the_limit_is_rejected() {
     let fixture = three_of_many();
-    rejected(fixture.reader.range(&all()));
-    rejected(fixture.reader.view().range(&all()));
-    rejected(fixture.reader.range(&RangeRequest { limit: 4, ..all() }));
-    let three = fixture.reader.range(&RangeRequest { limit: 3, ..all() }).unwrap();
-    assert_eq!((three.kvs.len(), three.more, three.count), (3, true, 100));
-    assert_eq!(fixture.reader.range(&range("a", "d")).unwrap().kvs.len(), 3);
-    let counted = fixture.reader.range(&RangeRequest { count_only: true, ..all() }).unwrap();
+
+    assert_too_large(fixture.reader.range(&all()));
+    assert_too_large(fixture.reader.view().range(&all()));
+    assert_too_large(fixture.reader.range(&RangeRequest { limit: 4, ..all() }));
+    assert_too_large(fixture.reader.range(&RangeRequest { keys_only: true, ..all() }));
+}
+
+#[test]
+fn a_response_within_the_limit_is_returned() {
+    let fixture = three_of_many();
+
+    let limited = fixture.range(RangeRequest { limit: 3, ..all() });
+    assert_eq!(limited.kvs.len(), 3);
+    assert!(limited.more);
+    assert_eq!(limited.count, 100);
+
+    for keys_only in [false, true] {
+        let narrow = fixture.range(RangeRequest { keys_only, ..range("a", "d") });
+        assert_eq!(narrow.kvs.len(), 3);
+    }
+
+    let counted = fixture.range(RangeRequest { count_only: true, ..all() });
     assert_eq!(counted.count, 100);
-    rejected(fixture.reader.range(&RangeRequest { keys_only: true, ..all() }));
-    let keys = RangeRequest { keys_only: true, ..range("a", "d") };
-    assert_eq!(fixture.reader.range(&keys).unwrap().kvs.len(), 3);
 }
 
 #[test]
@@ -50,6 +63,7 @@ fn only_returned_pairs_are_charged() {
     let fixture = three_of_many();
     let orders = [SortOrder::None, SortOrder::Ascend, SortOrder::Descend];
     let targets = [SortTarget::Key, SortTarget::Mod, SortTarget::Value];
+
     for (order, target) in orders.into_iter().flat_map(|order| targets.map(|to| (order, to))) {
         let sorted = |limit| RangeRequest {
             sort_order: order.into(),
@@ -58,28 +72,33 @@ fn only_returned_pairs_are_charged() {
             ..all()
         };
         assert_eq!(fixture.reader.range(&sorted(3)).unwrap().kvs.len(), 3, "{order:?} {target:?}");
-        rejected(fixture.reader.range(&sorted(4)));
-        rejected(fixture.reader.range(&sorted(0)));
+        assert_too_large(fixture.reader.range(&sorted(4)));
+        assert_too_large(fixture.reader.range(&sorted(0)));
     }
+
+    // The last three keys have the revisions 99 to 101.
     let late = RangeRequest { min_mod_revision: 99, ..all() };
     assert_eq!(fixture.reader.range(&late).unwrap().kvs.len(), 3);
-    rejected(fixture.reader.range(&RangeRequest { min_mod_revision: 98, ..all() }));
+    assert_too_large(fixture.reader.range(&RangeRequest { min_mod_revision: 98, ..all() }));
 }
 
 #[test]
 fn the_reads_of_a_transaction_share_the_bound() {
     let fixture = three_of_many();
     let two = || op(range("a", "c"));
+
     let one = || op(range("a", ""));
+
     assert!(fixture.reader.txn(&txn(vec![two(), one()])).is_ok());
-    rejected(fixture.reader.txn(&txn(vec![two(), two()])));
-    rejected(fixture.reader.txn(&txn(vec![two(), op(txn(vec![two()]))])));
+    assert_too_large(fixture.reader.txn(&txn(vec![two(), two()])));
+    assert_too_large(fixture.reader.txn(&txn(vec![two(), op(txn(vec![two()]))])));
 }
 
 #[test]
 fn the_read_limit_does_not_apply_to_writes() {
     let mut fixture = three_of_many();
     let response = fixture.txn(txn(vec![op(put("a", "1")), op(all())])).unwrap();
+
     assert_eq!(response.responses.len(), 2);
 }
 
@@ -93,9 +112,11 @@ fn the_chunks_of_a_cursor_equal_one_range_despite_later_writes() {
         range("a", ""),
         range("x", "z"),
     ];
+
     for request in limits.into_iter().chain(others) {
         let mut fixture = three_of_many();
         let expected = fixture.store.reader().range(&request).unwrap();
+
         let mut cursor = RangeCursor::new(&fixture.reader, request);
         let mut pairs = Vec::new();
         let mut last = loop {
@@ -103,12 +124,16 @@ fn the_chunks_of_a_cursor_equal_one_range_despite_later_writes() {
             let mut chunk = chunk.load().unwrap();
             assert!(chunk.kvs.len() <= 4);
             pairs.append(&mut chunk.kvs);
+
+            // Only the last chunk has the header, the count and the `more` flag.
             let Some(rest) = rest else { break chunk };
             assert_eq!(chunk, Default::default());
             cursor = rest;
+
             fixture.delete("a", "c");
             fixture.put("c", "later");
         };
+
         last.kvs = pairs;
         assert_eq!(last, expected);
     }
@@ -118,21 +143,22 @@ fn the_chunks_of_a_cursor_equal_one_range_despite_later_writes() {
 fn a_compaction_ends_a_cursor() {
     let mut fixture = three_of_many();
     let (_, rest) = RangeCursor::new(&fixture.reader, all()).read(&fixture.reader, 1).unwrap();
+
     let revision = fixture.put("c", "later");
     fixture.compact(revision).unwrap();
-    assert_eq!(rest.unwrap().read(&fixture.reader, 1).unwrap_err(), Error::Compacted);
+
+    let error = rest.unwrap().read(&fixture.reader, 1).unwrap_err();
+    assert_eq!(error, Error::Compacted);
 }
 
 #[test]
 fn a_chunk_ends_with_the_pair_that_reaches_its_size() {
     let fixture = Fixture::with(&[("aaa", "12345"), ("bbb", "12345"), ("ccc", ""), ("ddd", "")]);
-    let pair = 3 + 5 + Reader::PAIR_BYTES;
+    let pair = "aaa".len() + "12345".len() + Reader::PAIR_BYTES;
+
     for (bytes, pairs) in [(0, 1), (pair, 1), (pair + 1, 2), (2 * pair, 2), (2 * pair + 1, 3)] {
         let cursor = RangeCursor::new(&fixture.reader, all());
-        assert_eq!(
-            cursor.read(&fixture.reader, bytes).unwrap().0.peek().kvs.len(),
-            pairs,
-            "{bytes}"
-        );
+        let (chunk, _) = cursor.read(&fixture.reader, bytes).unwrap();
+        assert_eq!(chunk.peek().kvs.len(), pairs, "{bytes}");
     }
 }

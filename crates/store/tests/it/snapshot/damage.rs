@@ -22,7 +22,7 @@ fn small() -> Fixture {
 }
 
 /// Checks that a restored store is usable.
-fn exercise(mut store: Store) {
+fn assert_usable(mut store: Store) {
     let mut apply = |command: Command| command.apply(&mut store, ReplyMode::Reply).unwrap();
     for key in ["", "a", "bb", "e"] {
         apply(Command::Put(put(key, "new")));
@@ -30,6 +30,7 @@ fn exercise(mut store: Store) {
     let ops = vec![op(put("c", "1")), op(delete("a", "b")), op(range("a", "z"))];
     apply(Command::Txn(TxnRequest { success: ops, ..Default::default() }));
     apply(Command::DeleteRange(delete("\0", "\0")));
+
     let status = store.status();
     // Read only a few revisions, because the damaged revision may be huge.
     let reader = store.reader();
@@ -37,8 +38,10 @@ fn exercise(mut store: Store) {
         let range = reader.range(&everything(revision));
         assert!(range.is_ok() || revision < status.compacted.max(1));
     }
+
     let snapshot = bytes(&store);
     assert!(bytes(&restored(&snapshot).unwrap()) == snapshot);
+
     let compact = CompactionRequest { revision: status.revision, physical: true };
     Command::Compact(compact).apply(&mut store, ReplyMode::NoReply);
     let last = store.status();
@@ -52,6 +55,7 @@ fn every_damaged_byte_is_an_error_or_another_store() {
     let before = state(&fixture.store);
     let mut rejected = 0;
     let mut accepted = 0;
+
     for at in 0..snapshot.len() {
         let was = snapshot[at];
         let flipped = (0..8).map(|bit| was ^ 1 << bit);
@@ -61,18 +65,23 @@ fn every_damaged_byte_is_an_error_or_another_store() {
             if byte == was {
                 continue;
             }
+
+            // A snapshot has no checksum of its own, so some damage yields another valid store.
             if let Err(error) = restore(&mut fixture.store, &damaged) {
                 assert!(!error.to_string().contains('\n'));
                 rejected += 1;
             } else {
-                exercise(restored(&damaged).unwrap());
+                assert_usable(restored(&damaged).unwrap());
                 fixture = Fixture::with(&[("here", "before")]);
                 accepted += 1;
             }
         }
         assert_eq!(state(&fixture.store), before, "a failed restore changes nothing");
     }
-    assert!(500 < rejected && 500 < accepted, "{rejected} {accepted}");
+
+    // The test is only meaningful if both outcomes are common.
+    assert!(500 < rejected, "{rejected} rejected");
+    assert!(500 < accepted, "{accepted} accepted");
 }
 
 #[test]
@@ -80,11 +89,13 @@ fn truncation_and_extra_data_are_errors() {
     let snapshot = bytes(&small().store);
     let mut fixture = Fixture::with(&[("here", "before")]);
     let before = state(&fixture.store);
+
     for length in 0..snapshot.len() {
         let error = restore(&mut fixture.store, &snapshot[..length]).unwrap_err();
         let RestoreError::Truncated { at } = error else { panic!("{length}: {error:?}") };
         assert_eq!(usize::try_from(at).unwrap(), length);
     }
+
     let more = [&snapshot[..], b"\0"].concat();
     let error = restore(&mut fixture.store, &more).unwrap_err();
     assert!(error.to_string().ends_with("there is data after the end marker"), "{error}");
@@ -107,10 +118,16 @@ fn snapshot(revision: i64, compacted: i64, body: &[&[u8]]) -> Vec<u8> {
 fn inconsistent_snapshots_are_rejected() {
     /// The oldest version of a key: at revision 2, without a value.
     const FIRST: &[u8] = &[4, 0, 0, 0, 0];
+
     /// The varint for `u64::MAX`.
     const MAX: &[u8] = &[0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 1];
+
     /// The varint for 2^60.
     const HUGE: &[u8] = &[0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x10];
+
+    // Each row has the expected error, the revision, the compacted revision and the body. A key
+    // has its number of versions, its length and its bytes. A version begins with twice the
+    // distance from the previous revision, plus 1 for a tombstone. `format.rs` has an example.
     let cases: [(&str, i64, i64, &[&[u8]]); 29] = [
         ("the revision is out of range", 0, -1, &[]),
         ("the revision is out of range", -1, -1, &[]),
@@ -153,26 +170,40 @@ fn inconsistent_snapshots_are_rejected() {
 fn large_counters_do_not_overflow() {
     /// The varint for 2^60 - 101.
     const ALMOST: &[u8] = &[0x9b, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x0f];
+
+    // The only key has a version that is close to the maximum, and so is the revision.
     let revision = (1 << 60) - 100;
     let body: &[&[u8]] = &[&[1, 1, b'a', 4, 0], ALMOST, &[0, 0, 0], &[0, 1, 1, 1]];
-    exercise(restored(&snapshot(revision, 3, body)).unwrap());
+    assert_usable(restored(&snapshot(revision, 3, body)).unwrap());
 }
 
 #[test]
 fn the_largest_version_number_has_no_successor() {
     /// The varint for 2^60 - 1.
     const LARGEST: &[u8] = &[0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x0f];
+
+    // The key `a` has that version at the compacted revision.
     let first = [&[1, b'a', 6, 0], LARGEST, &[1, 0, 0]].concat();
-    assert!(restored(&snapshot(9, 3, &[&[1], &first, &[0, 1, 1, 1]])).is_ok());
-    let error = restored(&snapshot(9, 3, &[&[2], &first, &[2, 0, 0, 0]])).unwrap_err();
+    let without_successor = snapshot(9, 3, &[&[1], &first, &[0, 1, 1, 1]]);
+    let with_successor = snapshot(9, 3, &[&[2], &first, &[2, 0, 0, 0]]);
+
+    assert!(restored(&without_successor).is_ok());
+    let error = restored(&with_successor).unwrap_err();
     assert!(error.to_string().ends_with("a key was set too often"), "{error}");
 }
 
 #[test]
 fn a_key_has_less_than_two_gibibytes() {
+    /// The varint for 2^31 - 1.
+    const LONGEST: &[u8] = &[0xff, 0xff, 0xff, 0xff, 7];
+    /// The varint for 2^31.
+    const TOO_LONG: &[u8] = &[0x80, 0x80, 0x80, 0x80, 8];
+
+    // The input ends after the length, at byte 51, so a valid length leads to the missing key.
     let error = |length: &[u8]| restored(&snapshot(9, 3, &[&[1], length])).unwrap_err();
-    assert!(matches!(error(&[0xff, 0xff, 0xff, 0xff, 7]), RestoreError::Truncated { .. }));
-    assert!(matches!(error(&[0x80, 0x80, 0x80, 0x80, 8]), RestoreError::Damaged { at: 51, .. }));
+
+    assert!(matches!(error(LONGEST), RestoreError::Truncated { .. }));
+    assert!(matches!(error(TOO_LONG), RestoreError::Damaged { at: 51, .. }));
 }
 
 #[test]
@@ -193,32 +224,41 @@ fn an_omitted_value_has_less_than_two_gibibytes() {
 
 #[test]
 fn invalid_leases_are_rejected() {
+    // The offsets of the first lease's fields, and of the second lease's id.
+    const ID: usize = 45;
+    const TTL: usize = ID + 8;
+    const USER: usize = ID + 24;
+    const SECOND_ID: usize = USER + 1;
+    /// The varint for 2^34.
+    const INVALID_USER: &[u8] = &[0x80, 0x80, 0x80, 0x80, 0x40];
+
     let mut fixture = Fixture::new();
     fixture.grant(1, 5).unwrap();
     fixture.grant(2, 5).unwrap();
     fixture.attach("a", 2);
-    // The list begins at byte 45, and each lease has 25 bytes.
-    for (at, byte, expected) in [
-        (45, 0, "a lease id is invalid or out of order"),
-        (45, 2, "a lease id is invalid or out of order"),
-        (45, 3, "a lease id is invalid or out of order"),
-        (53, 0, "a time to live is out of range"),
-        (59, 1, "a time to live is out of range"),
-        (70, 3, "the lease of a key is missing"),
+    let intact = bytes(&fixture.store);
+
+    for (offset, replacement, expected) in [
+        (ID, &[0][..], "a lease id is invalid or out of order"),
+        (ID, &[2], "a lease id is invalid or out of order"),
+        (ID, &[3], "a lease id is invalid or out of order"),
+        (TTL, &[0], "a time to live is out of range"),
+        (TTL + 6, &[1], "a time to live is out of range"),
+        (USER, INVALID_USER, "a lease has no valid user"),
+        (SECOND_ID, &[3], "the lease of a key is missing"),
     ] {
-        let mut damaged = bytes(&fixture.store);
-        damaged[at] = byte;
+        let damaged = [&intact[..offset], replacement, &intact[offset + 1..]].concat();
+
         let text = restored(&damaged).unwrap_err().to_string();
+
         assert!(text.ends_with(expected), "{text}, not {expected}");
     }
-    let whole = bytes(&fixture.store);
-    let damaged = [&whole[..69], &[0x80, 0x80, 0x80, 0x80, 0x40], &whole[70..]].concat();
-    assert!(restored(&damaged).unwrap_err().to_string().ends_with("a lease has no valid user"));
 }
 
 #[test]
 fn damage_is_invalid_data_and_a_read_error_keeps_its_kind() {
     assert_eq!(io::Error::from(RestoreError::NoSnapshot).kind(), io::ErrorKind::InvalidData);
+
     let error = RestoreError::Read(io::ErrorKind::TimedOut.into());
     assert_eq!(io::Error::from(error).kind(), io::ErrorKind::TimedOut);
 }

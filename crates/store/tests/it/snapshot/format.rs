@@ -11,8 +11,10 @@ fn every_byte_is_as_described() {
     fixture.delete("bb", "");
     fixture.put("bb", "");
     fixture.compact(3).unwrap();
+
     let hash = fixture.store.state_hash().to_le_bytes();
     let head: &[&[u8]] = &[
+        // The magic, the format version, the revision, the compacted revision and the state hash.
         b"quorst\r\n",
         &[5, 0, 0, 0],
         &[7, 0, 0, 0, 0, 0, 0, 0],
@@ -22,6 +24,9 @@ fn every_byte_is_as_described() {
         &[0; 8],
         &[0],
     ];
+
+    // A key has its number of versions, its length and its bytes. A version begins with the
+    // distance from the previous revision, whose lowest bit marks a tombstone.
     let body: &[&[u8]] = &[
         // Key a was created at revision 2, and has versions at revisions 3 and 5.
         &[2, 1, b'a'],
@@ -35,14 +40,18 @@ fn every_byte_is_as_described() {
         // Two keys, five versions, two live keys.
         &[0, 2, 5, 2],
     ];
+
     assert_eq!(bytes(&fixture.store), [head.concat(), body.concat()].concat());
 }
 
 #[test]
 fn another_format_is_reported_regardless_of_content() {
     let mut other = bytes(&Fixture::with(&[("a", "1")]).store);
+
+    // The format version follows the magic. The current one is 5.
     for version in [1, 2, 3, 4, 6_u32] {
         other[8..12].copy_from_slice(&version.to_le_bytes());
+
         for length in [12, 20, other.len()] {
             let error = restored(&other[..length]).unwrap_err();
             assert!(matches!(error, RestoreError::Incompatible { found } if found == version));

@@ -3,22 +3,49 @@
 use quorate_proto::mvccpb::KeyValue;
 use quorate_store::{Import, ImportError, Record, Store};
 
-/// A key, revision, sub-revision, creation revision and version. A tombstone has version 0.
-type Change = (&'static str, i64, i64, i64, i64);
+use crate::fixture::NEVER_COMPACTED;
 
-fn record((key, revision, sub, create_revision, version): Change) -> Record {
-    let key = key.into();
-    let mod_revision = revision;
-    let pair = KeyValue { key, create_revision, mod_revision, version, ..KeyValue::default() };
-    Record { revision, sub, is_tombstone: version == 0, pair }
+/// The highest revision, and the highest version of a key, that an import accepts.
+const NUMBER_MAX: i64 = 1 << 60;
+
+/// The position of a change: its revision, and its number within that revision.
+#[derive(Clone, Copy)]
+struct At(i64, i64);
+
+/// Returns the first put of a key.
+fn created(key: &'static str, at: At) -> Record {
+    changed(key, at, Life { created: at.0, version: 1 })
 }
 
-fn import(compacted: i64, changes: &[Change]) -> Result<Store, ImportError> {
+fn deleted(key: &'static str, at: At) -> Record {
+    Record { is_tombstone: true, ..changed(key, at, Life { created: 0, version: 0 }) }
+}
+
+/// The creation revision and the version that a record claims for its key.
+#[derive(Clone, Copy)]
+struct Life {
+    created: i64,
+    version: i64,
+}
+
+fn changed(key: &'static str, At(revision, sub): At, life: Life) -> Record {
+    let pair = KeyValue {
+        key: key.into(),
+        create_revision: life.created,
+        mod_revision: revision,
+        version: life.version,
+        ..KeyValue::default()
+    };
+    Record { revision, sub, is_tombstone: false, pair }
+}
+
+fn import(compacted: i64, records: &[Record]) -> Result<Store, ImportError> {
     let mut import = Import::new(compacted);
-    changes.iter().try_for_each(|change| import.add(&record(*change)))?;
+    records.iter().try_for_each(|record| import.add(record))?;
     Ok(import.finish()?.0)
 }
 
+/// Returns the revisions of the records that etcd's hash covers.
 fn hashed(store: &Store) -> Vec<i64> {
     let view = store.reader().view();
     view.hashed_records(0).unwrap().map(|record| record.unwrap().revision).collect()
@@ -26,91 +53,153 @@ fn hashed(store: &Store) -> Vec<i64> {
 
 #[test]
 fn a_version_that_does_not_continue_its_key_is_rejected() {
-    assert!(import(-1, &[("a", 2, 0, 2, 1), ("a", 3, 0, 2, 2)]).is_ok());
-    for second in [("a", 3, 0, 2, 3), ("a", 3, 0, 3, 1), ("b", 3, 0, 2, 2)] {
-        let result = import(-1, &[("a", 2, 0, 2, 1), second]);
-        assert!(matches!(result, Err(ImportError::Gap(3))), "{second:?}");
+    let after_creation = |second| import(NEVER_COMPACTED, &[created("a", At(2, 0)), second]);
+    assert!(after_creation(changed("a", At(3, 0), Life { created: 2, version: 2 })).is_ok());
+
+    for (case, second) in [
+        ("a skipped version", changed("a", At(3, 0), Life { created: 2, version: 3 })),
+        ("a second creation", created("a", At(3, 0))),
+        ("no creation", changed("b", At(3, 0), Life { created: 2, version: 2 })),
+    ] {
+        let result = after_creation(second);
+        assert!(matches!(result, Err(ImportError::Gap(3))), "{case}");
     }
 }
 
 #[test]
 fn the_hash_covers_a_compacted_version_only_while_it_is_live() {
-    let store = import(3, &[("a", 2, 0, 2, 1), ("b", 3, 0, 3, 1), ("a", 4, 0, 2, 2)]).unwrap();
+    const COMPACTED: i64 = 3;
+    let update = changed("a", At(4, 0), Life { created: 2, version: 2 });
+    let records = [created("a", At(2, 0)), created("b", At(3, 0)), update];
+
+    let store = import(COMPACTED, &records).unwrap();
+
     assert_eq!(hashed(&store), [3, 4]);
 }
 
 #[test]
 fn the_hash_ignores_a_key_that_the_last_compacted_revision_deleted_and_created() {
-    let store = import(3, &[("b", 2, 0, 2, 1), ("a", 3, 0, 0, 0), ("a", 3, 1, 3, 1)]).unwrap();
+    const COMPACTED: i64 = 3;
+    let records = [created("b", At(2, 0)), deleted("a", At(3, 0)), created("a", At(3, 1))];
+
+    let store = import(COMPACTED, &records).unwrap();
+
     assert_eq!(hashed(&store), [2]);
 }
 
 #[test]
 fn a_record_with_invalid_fields_is_rejected() {
-    let mut other_revision = record(("a", 5, 0, 5, 1));
+    const COMPACTED: i64 = 9;
+    let mut import = Import::new(COMPACTED);
+    import.add(&created("b", At(3, 0))).unwrap();
+    let with_life = |created, version| changed("a", At(5, 0), Life { created, version });
+    let mut other_revision = created("a", At(5, 0));
     other_revision.pair.mod_revision = 4;
-    let invalid = [
-        ("", 5, 0, 5, 1),
-        ("", 5, 0, 0, 0),
-        ("a", 3, 0, 3, 1),
-        ("a", 2, 0, 2, 1),
-        ("a", 5, -1, 5, 1),
-        ("a", 5, 0, 4, 1),
-        ("a", 5, 0, 0, 2),
-        ("a", 5, 0, 6, 2),
-        ("a", 5, 0, 4, -1),
-        ("a", 5, 0, 4, (1 << 60) + 1),
-        ("a", (1 << 60) + 1, 0, 4, 2),
-    ];
-    let mut import = Import::new(9);
-    import.add(&record(("b", 3, 0, 3, 1))).unwrap();
-    for record in invalid.map(record).iter().chain([&other_revision]) {
-        assert!(matches!(import.add(record), Err(ImportError::Invalid(_))), "{record:?}");
+
+    for (case, record) in [
+        ("an empty key", created("", At(5, 0))),
+        ("a tombstone of an empty key", deleted("", At(5, 0))),
+        ("a repeated position", created("a", At(3, 0))),
+        ("an earlier position", created("a", At(2, 0))),
+        ("a negative sub-revision", created("a", At(5, -1))),
+        ("a first version that was created earlier", with_life(4, 1)),
+        ("no creation revision", with_life(0, 2)),
+        ("a creation in the future", with_life(6, 2)),
+        ("a negative version", with_life(4, -1)),
+        ("a huge version", with_life(4, NUMBER_MAX + 1)),
+        ("a huge revision", changed("a", At(NUMBER_MAX + 1, 0), Life { created: 4, version: 2 })),
+        ("a pair of another revision", other_revision),
+    ] {
+        let result = import.add(&record);
+        assert!(matches!(result, Err(ImportError::Invalid(_))), "{case}");
     }
-    import.add(&record(("a", 5, 0, 4, 1 << 60))).unwrap();
+
+    // The highest version is still valid.
+    import.add(&with_life(4, NUMBER_MAX)).unwrap();
 }
 
 #[test]
 fn only_compacted_changes_may_be_missing() {
-    for (revision, sub) in [(4, 0), (3, 1), (2, 2)] {
-        let changes = [("a", 2, 0, 2, 1), ("b", revision, sub, revision, 1)];
-        assert!(matches!(import(-1, &changes), Err(ImportError::Missing(at)) if at == revision));
-        assert_eq!(import(revision, &changes).unwrap().status().keys, 2);
+    // The next change after `At(2, 0)` would be `At(2, 1)` or `At(3, 0)`.
+    for at @ At(revision, _) in [At(4, 0), At(3, 1), At(2, 2)] {
+        let records = [created("a", At(2, 0)), created("b", at)];
+
+        let uncompacted = import(NEVER_COMPACTED, &records);
+        let compacted = import(revision, &records);
+
+        assert!(matches!(uncompacted, Err(ImportError::Missing(found)) if found == revision));
+        assert_eq!(compacted.unwrap().status().keys, 2);
     }
-    assert_eq!(import(7, &[("a", 2, 0, 2, 1)]).unwrap().status().revision, 7);
-    assert_eq!(import(7, &[("a", 8, 0, 8, 1)]).unwrap().status().revision, 8);
+}
+
+#[test]
+fn the_revision_is_at_least_the_compacted_one() {
+    const COMPACTED: i64 = 7;
+
+    let older = import(COMPACTED, &[created("a", At(2, 0))]).unwrap();
+    let newer = import(COMPACTED, &[created("a", At(COMPACTED + 1, 0))]).unwrap();
+
+    assert_eq!(older.status().revision, COMPACTED);
+    assert_eq!(newer.status().revision, COMPACTED + 1);
 }
 
 #[test]
 fn only_the_oldest_compacted_version_may_lack_its_predecessor() {
-    assert!(import(3, &[("a", 3, 0, 2, 2)]).is_ok());
-    for changes in [
-        &[("a", 4, 0, 2, 2)][..],
-        &[("a", 4, 0, 0, 0)],
-        &[("a", 3, 0, 0, 0), ("a", 3, 1, 2, 2)],
-        &[("a", 3, 0, 0, 0), ("a", 4, 0, 0, 0)],
+    const COMPACTED: i64 = 3;
+    let second_version = |at| changed("a", at, Life { created: 2, version: 2 });
+    assert!(import(COMPACTED, &[second_version(At(COMPACTED, 0))]).is_ok());
+
+    for records in [
+        vec![second_version(At(COMPACTED + 1, 0))],
+        vec![deleted("a", At(COMPACTED + 1, 0))],
+        vec![deleted("a", At(COMPACTED, 0)), second_version(At(COMPACTED, 1))],
+        vec![deleted("a", At(COMPACTED, 0)), deleted("a", At(COMPACTED + 1, 0))],
     ] {
-        assert!(matches!(import(3, changes), Err(ImportError::Gap(_))), "{changes:?}");
+        let result = import(COMPACTED, &records);
+        assert!(matches!(result, Err(ImportError::Gap(_))), "{records:?}");
     }
+}
+
+const LEASE: i64 = 7;
+const TTL: i64 = 10;
+
+/// Imports [`LEASE`] with its key `a`, the key `b` of a missing lease, and `c` without a lease.
+fn with_lease(ttl: i64) -> Import {
+    let mut import = Import::new(NEVER_COMPACTED);
+    import.add_lease(LEASE, ttl);
+
+    for (revision, (key, lease)) in (2..).zip([("a", LEASE), ("b", LEASE + 1), ("c", 0)]) {
+        let mut record = created(key, At(revision, 0));
+        record.pair.lease = lease;
+        import.add(&record).unwrap();
+    }
+    import
 }
 
 #[test]
 fn a_key_keeps_its_lease_unless_the_lease_is_missing() {
-    let finish = |ttl| {
-        let mut import = Import::new(-1);
-        import.add_lease(7, ttl);
-        for (revision, (key, lease)) in (2..).zip([("a", 7), ("b", 8), ("c", 0)]) {
-            let mut record = record((key, revision, 0, revision, 1));
-            record.pair.lease = lease;
-            import.add(&record).unwrap();
-        }
-        import.finish()
-    };
-    let (store, detached) = finish(10).unwrap();
+    let (store, detached) = with_lease(TTL).finish().unwrap();
+
     assert_eq!(detached, ["b"]);
-    assert!(store.snapshot().leases().eq([(7, 10)]));
-    assert!(store.reader().view().records().map(|record| record.unwrap().pair.lease).eq([7, 0, 0]));
-    assert_eq!(store.reader().lease_keys(7).unwrap(), ["a"]);
-    assert_ne!(finish(11).unwrap().0.state_hash(), store.state_hash());
-    assert!(matches!(finish(0), Err(ImportError::Rejected(_))));
+    assert!(store.snapshot().leases().eq([(LEASE, TTL)]));
+    assert_eq!(store.reader().lease_keys(LEASE).unwrap(), ["a"]);
+
+    let view = store.reader().view();
+    let leases: Vec<_> = view.records().map(|record| record.unwrap().pair.lease).collect();
+    assert_eq!(leases, [LEASE, 0, 0]);
+}
+
+#[test]
+fn the_state_hash_covers_the_time_to_live_of_an_imported_lease() {
+    let (shorter, _) = with_lease(TTL).finish().unwrap();
+    let (longer, _) = with_lease(TTL + 1).finish().unwrap();
+
+    assert_ne!(shorter.state_hash(), longer.state_hash());
+}
+
+#[test]
+fn a_lease_without_a_time_to_live_is_rejected() {
+    let result = with_lease(0).finish();
+
+    assert!(matches!(result, Err(ImportError::Rejected(_))));
 }

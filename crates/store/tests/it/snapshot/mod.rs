@@ -68,10 +68,26 @@ pub(crate) fn everything(revision: i64) -> RangeRequest {
     RangeRequest { range_end, revision, ..Default::default() }
 }
 
-/// Returns the state that equal stores share, regardless of the progress of physical compaction.
-pub(crate) fn state(store: &Store) -> (u64, [i64; 4], Vec<Result<RangeResponse, Error>>) {
+/// The state that equal stores share, regardless of the progress of physical compaction.
+#[derive(Debug, PartialEq)]
+pub(crate) struct State {
+    hash: u64,
+    revision: i64,
+    compacted: i64,
+    keys: i64,
+    bytes_live: i64,
+    history: Vec<Result<RangeResponse, Error>>,
+}
+
+pub(crate) fn state(store: &Store) -> State {
     let status = store.status();
-    let numbers = [status.revision, status.compacted, status.keys, status.bytes_live];
     let reader = store.reader();
-    (store.state_hash(), numbers, history(status, |request| reader.range(request)))
+    State {
+        hash: store.state_hash(),
+        revision: status.revision,
+        compacted: status.compacted,
+        keys: status.keys,
+        bytes_live: status.bytes_live,
+        history: history(status, |request| reader.range(request)),
+    }
 }

@@ -33,6 +33,8 @@ proptest! {
             }
             do_step(&mut original, &mut views, step);
         }
+
+        // The copy has another history, and views of it, before the restore.
         let mut copy = inline_store();
         let mut old_views = Vec::new();
         for step in before {
@@ -43,6 +45,7 @@ proptest! {
 
         let snapshot = bytes(&original);
         prop_assert_eq!(&bytes(&tidy), &snapshot);
+
         restore(&mut copy, &snapshot).unwrap();
         prop_assert_eq!(state(&copy), state(&original));
         prop_assert_eq!(&bytes(&copy), &snapshot);
@@ -50,6 +53,7 @@ proptest! {
         let still: Vec<_> = old_views.iter().map(everything_of).collect();
         prop_assert_eq!(still, old);
 
+        // From now on, all stores receive the same steps.
         for step in second {
             if let Step::Apply(command) = &step {
                 command.apply(&mut tidy, ReplyMode::NoReply);

@@ -2,8 +2,8 @@
 
 use std::io::{self, Read};
 
-use quorate_proto::etcdserverpb::{CompactionRequest, PutRequest, RangeRequest};
-use quorate_store::{Error, ReplyMode, RestoreError, Store};
+use quorate_proto::etcdserverpb::{CompactionRequest, PutRequest};
+use quorate_store::{Error, RestoreError, Store};
 
 use super::{bytes, restore, restored, state};
 use crate::command::Command;
@@ -11,19 +11,21 @@ use crate::fixture::{Fixture, delete, op, put, txn};
 
 /// Returns a copy of the fixture, restored from a snapshot.
 fn copy(fixture: &Fixture) -> Fixture {
-    let store = restored(&bytes(&fixture.store)).unwrap();
-    let reader = store.reader();
-    Fixture { store, reader }
+    Fixture::of(restored(&bytes(&fixture.store)).unwrap())
 }
 
 #[test]
-fn an_empty_store_comes_back_empty() {
+fn the_snapshot_of_an_empty_store_removes_all_keys() {
     let empty = Store::new();
     let mut fixture = Fixture::with(&[("a", "1"), ("b", "1")]);
+
     restore(&mut fixture.store, &bytes(&empty)).unwrap();
+
     assert_eq!(state(&fixture.store), state(&empty));
     assert_eq!(fixture.store.status(), empty.status());
-    assert_eq!(fixture.put("a", "1"), 2);
+
+    let first_revision = fixture.put("a", "1");
+    assert_eq!(first_revision, 2);
 }
 
 #[test]
@@ -33,15 +35,23 @@ fn generations_and_versions_are_restored() {
     fixture.put("a", "4");
     fixture.put("a", "5");
     fixture.compact(4).unwrap();
+
     let mut copy = copy(&fixture);
     assert_eq!(state(&copy.store), state(&fixture.store));
     assert_eq!(copy.get_at("a", 3), Err(Error::Compacted));
+
+    // The key was created at revision 2, deleted at 6, and created again at 7.
     let kept = copy.get_at("a", 4).unwrap().unwrap();
-    assert_eq!((kept.create_revision, kept.version), (2, 2), "metadata survives compaction");
+    assert_eq!(kept.create_revision, 2);
+    assert_eq!(kept.version, 2, "metadata survives compaction");
     assert_eq!(copy.get_at("a", 6), Ok(None));
+
     let now = copy.get("a").unwrap();
-    assert_eq!((now.create_revision, now.version), (7, 2));
-    assert_eq!(copy.put("a", "6"), 9);
+    assert_eq!(now.create_revision, 7);
+    assert_eq!(now.version, 2);
+
+    let revision = copy.put("a", "6");
+    assert_eq!(revision, 9);
     assert_eq!(copy.get("a").unwrap().version, 3);
 }
 
@@ -57,11 +67,18 @@ fn the_restored_status_covers_only_readable_versions() {
     fixture.delete("0400", "0500");
     let compact = CompactionRequest { revision: 1_002, physical: false };
     fixture.apply(&Command::Compact(compact));
-    let untidy = fixture.store.status();
+
+    let original = fixture.store.status();
     let copy = copy(&fixture).store.status();
-    assert_eq!((copy.keys, copy.bytes_live), (untidy.keys, untidy.bytes_live));
-    assert_eq!((copy.keys, copy.versions), (400, 500), "removals at 1002 can be watched");
-    assert!(copy.versions < untidy.versions && copy.bytes < untidy.bytes);
+
+    assert_eq!(copy.keys, original.keys);
+    assert_eq!(copy.bytes_live, original.bytes_live);
+    assert_eq!(copy.keys, 400);
+    assert_eq!(copy.versions, 500, "the 100 tombstones at the compacted revision remain");
+    assert!(copy.versions < original.versions);
+    assert!(copy.bytes < original.bytes);
+
+    // Each further command frees some versions, until the original has the status of the copy.
     while fixture.store.status() != copy {
         let before = fixture.store.status().versions;
         fixture.delete("nothing", "");
@@ -70,7 +87,7 @@ fn the_restored_status_covers_only_readable_versions() {
 }
 
 #[test]
-fn members_write_equal_bytes_whatever_they_have_removed() {
+fn members_write_equal_bytes_regardless_of_the_versions_that_they_have_freed() {
     let populate = |fixture: &mut Fixture| {
         for number in 0..400 {
             fixture.put(&format!("{number:04}"), "1");
@@ -79,6 +96,8 @@ fn members_write_equal_bytes_whatever_they_have_removed() {
         fixture.delete("0100", "0200");
         fixture.put("0150", "3");
     };
+
+    // A view keeps `held` from freeing anything. `swept` frees all at once, and `half` only a part.
     let mut held = Fixture::new();
     let mut swept = Fixture::new();
     let mut half = Fixture::new();
@@ -86,15 +105,18 @@ fn members_write_equal_bytes_whatever_they_have_removed() {
         populate(fixture);
     }
     let view = held.reader.view();
+
     for revision in [300, 700, 802] {
         for (fixture, physical) in [(&mut held, true), (&mut swept, true), (&mut half, false)] {
             fixture.apply(&Command::Compact(CompactionRequest { revision, physical }));
         }
+
         let versions = [&held, &half, &swept].map(|fixture| fixture.store.status().versions);
-        assert!(versions[1] < versions[0] && versions[2] < versions[1], "{versions:?}");
+        assert!(versions.is_sorted_by(|more, fewer| more > fewer), "{versions:?}");
         assert!(bytes(&held.store) == bytes(&swept.store));
         assert!(bytes(&half.store) == bytes(&swept.store));
     }
+
     drop(view);
 }
 
@@ -102,9 +124,14 @@ fn members_write_equal_bytes_whatever_they_have_removed() {
 fn compaction_continues_after_a_restore() {
     let mut fixture = Fixture::with(&[("a", "1"), ("a", "2"), ("a", "3"), ("b", "1"), ("b", "2")]);
     fixture.compact(3).unwrap();
+
     let mut copy = copy(&fixture);
-    assert_eq!(copy.compact(3), Err(Error::Compacted));
-    assert_eq!(copy.compact(6), fixture.compact(6));
+    let repeated = copy.compact(3);
+    assert_eq!(repeated, Err(Error::Compacted));
+
+    let of_copy = copy.compact(6);
+    let of_original = fixture.compact(6);
+    assert_eq!(of_copy, of_original);
     assert_eq!(copy.store.status().versions, 2);
     assert_eq!(copy.store.status(), fixture.store.status());
     assert_eq!(state(&copy.store), state(&fixture.store));
@@ -114,19 +141,22 @@ fn compaction_continues_after_a_restore() {
 #[test]
 fn the_empty_key_is_restored() {
     let mut fixture = Fixture::with(&[("", "1"), ("a", "1"), ("", "2")]);
+
     fixture.delete("a", "");
+
     assert_eq!(state(&copy(&fixture).store), state(&fixture.store));
 }
 
 #[test]
-fn all_changes_of_one_transaction_come_back() {
+fn several_changes_of_a_key_in_one_transaction_are_restored() {
     let mut fixture = Fixture::with(&[("b", "1")]);
     let ops = || vec![op(put("a", "1")), op(delete("a", "c")), op(put("b", "2"))];
     fixture.txn(txn(ops())).unwrap();
     fixture.txn(txn(ops())).unwrap();
-    for compacted in [-1, 2, 3, 4] {
-        if 0 < compacted {
-            fixture.compact(compacted).unwrap();
+
+    for compacted in [None, Some(2), Some(3), Some(4)] {
+        if let Some(revision) = compacted {
+            fixture.compact(revision).unwrap();
         }
         let copy = copy(&fixture);
         assert_eq!(state(&copy.store), state(&fixture.store));
@@ -136,25 +166,29 @@ fn all_changes_of_one_transaction_come_back() {
 
 /// The test patches a lease id into the snapshot's bytes, which pins the position of that field.
 #[test]
-fn a_lease_comes_back() {
+fn the_lease_of_a_key_is_restored() {
+    const LEASE: u8 = 9;
     let mut snapshot = bytes(&Fixture::with(&[("a", "1")]).store);
-    let lease = snapshot.len() - 7;
-    assert_eq!(snapshot[lease..], [0, 1 << 1, b'1', 0, 1, 1, 1]);
-    snapshot[lease] = 9;
-    let mut store = restored(&snapshot).unwrap();
-    assert!(bytes(&store) == snapshot);
-    let kept = PutRequest { ignore_lease: true, ..put("a", "2") };
-    Command::Put(kept).apply(&mut store, ReplyMode::NoReply);
-    let pair = store.reader().range(&RangeRequest { key: "a".into(), ..Default::default() });
-    assert_eq!(pair.unwrap().kvs[0].lease, 9);
+    // The snapshot ends with the lease, the value and the end marker.
+    let lease_offset = snapshot.len() - 7;
+    assert_eq!(snapshot[lease_offset..], [0, 1 << 1, b'1', 0, 1, 1, 1]);
+    snapshot[lease_offset] = LEASE;
+
+    let mut copy = Fixture::of(restored(&snapshot).unwrap());
+    assert!(bytes(&copy.store) == snapshot);
+
+    copy.try_put(PutRequest { ignore_lease: true, ..put("a", "2") }).unwrap();
+    assert_eq!(copy.get("a").unwrap().lease, i64::from(LEASE));
 }
 
 /// A restore handles short reads, interrupted reads and I/O errors.
 #[test]
 fn the_source_may_be_slow_and_may_fail() {
+    /// A source that returns few bytes at a time, and interrupts each third read.
     struct Slow<'a> {
         rest: &'a [u8],
         turn: usize,
+        /// True if the source ends with an error.
         fails: bool,
     }
 
@@ -178,8 +212,10 @@ fn the_source_may_be_slow_and_may_fail() {
     let fixture = Fixture::with(&[("a", "1"), (&large, "b"), ("c", "1"), ("a", "2")]);
     let snapshot = bytes(&fixture.store);
     let mut store = Store::new();
+
     store.restore(&mut Slow { rest: &snapshot, turn: 0, fails: false }).unwrap();
     assert_eq!(state(&store), state(&fixture.store));
+
     let cut = &snapshot[..100_000];
     let error = store.restore(&mut Slow { rest: cut, turn: 0, fails: true }).unwrap_err();
     assert!(matches!(error, RestoreError::Read(_)));

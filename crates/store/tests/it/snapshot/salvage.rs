@@ -59,7 +59,8 @@ fn a_lost_page_leaves_a_gap_with_only_the_keys_that_it_may_have_had() {
     let original = paged();
     let through = Some(original.reader.revision());
 
-    // A page that begins with a new key may have had any key after the previous one.
+    // If the lost page began with a new key, the gap starts right after the previous key. Page 2
+    // only continues the history of `b`.
     for (lost_page, key, range_end, remaining_keys) in [
         (1, "a\0", "b\0", &["a", "b", "c", "d"][..]),
         (2, "b", "b\0", &["a", "b", "c", "d"]),

@@ -1,4 +1,4 @@
-//! The part of a replica that a store with value files needs.
+//! Checkpoints and value files in memory. They replace the replica, which writes them in a server.
 
 use std::io::{self, Cursor, Read};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -11,7 +11,7 @@ use quorate_store::{Delta, Snapshot, Store, ValueFiles, ValueLimits};
 #[derive(Default)]
 pub(crate) struct Checkpoints {
     pub(crate) files: Vec<StoredFile>,
-    /// The copies from a peer, which the store receives with the next files.
+    /// Copies of a peer's files, for repairs. The next checkpoint passes them to the store.
     pub(crate) spares: Vec<ValueFile>,
     deltas: Vec<Vec<u8>>,
     head: Vec<u8>,
@@ -91,7 +91,8 @@ impl Checkpoints {
         self.files.iter().map(handle).collect()
     }
 
-    /// Writes a file. As in a replica, only the failure of a flush fails the checkpoint.
+    /// Writes a file, which replaces the files that it covers. As in a replica, a failed rewrite
+    /// keeps the old files. A file with new values must not fail.
     fn add(&mut self, NewValueFile { after, through, mut body }: NewValueFile) {
         let mut bytes = Vec::new();
         if let Err(error) = body.read_to_end(&mut bytes) {

@@ -27,12 +27,14 @@ impl Member {
     }
 }
 
+/// Returns the report of a lost value, for a key that [`Member::with_keys`] has set.
 pub(super) fn lost(number: usize) -> LostValue {
     LostValue { key: key(number).into(), revision: i64::try_from(number).unwrap() + 2 }
 }
 
 /// Returns the offsets at which the blocks of a file end.
 fn block_ends(file: &[u8]) -> Vec<usize> {
+    // The footer begins with the offset of the table, which follows the last block.
     let table_start = u64::from_le_bytes(*file[file.len() - 16..].first_chunk().unwrap());
     let later_starts = (1..file.len()).filter(|offset| file[*offset..].starts_with(b"qvb1"));
     later_starts.chain([usize::try_from(table_start).unwrap()]).collect()
@@ -46,32 +48,36 @@ fn damage_at_any_offset_costs_only_the_blocks_that_it_covers() {
     let ends = block_ends(&intact);
     assert_eq!(ends.len(), 3);
 
-    let mut check = |bytes: &[u8], lost_blocks: Range<usize>| {
+    // Restarts the member with these bytes in its file. A block has two values.
+    let mut assert_loses = |bytes: &[u8], lost_blocks: Range<usize>| {
         *body.bytes.lock().unwrap() = bytes.to_vec();
         member.restart();
         for number in 0..6 {
             if lost_blocks.contains(&(number / 2)) {
                 assert_eq!(member.try_get(number), Err(Error::Unreadable));
             } else {
-                member.check([number]);
+                member.assert_readable([number]);
             }
         }
     };
 
     for offset in 0..intact.len() {
         let block = ends.partition_point(|end| *end <= offset);
-        check(&intact[..offset], block..3);
 
-        // Without its last byte, the file has no usable table either.
+        // A truncation loses this block and all later ones.
+        assert_loses(&intact[..offset], block..3);
+
+        // A flipped bit or a read error loses only this block. That also holds if the file lacks
+        // its last byte, which makes its table of blocks unusable.
         for length in [intact.len(), intact.len() - 1] {
             for bit in 0..8 {
                 let mut flipped = intact.clone();
                 flipped[offset] ^= 1 << bit;
-                check(&flipped[..length], block..block + 1);
+                assert_loses(&flipped[..length], block..block + 1);
             }
 
             *body.unreadable.lock().unwrap() = Some(offset as u64);
-            check(&intact[..length], block..block + 1);
+            assert_loses(&intact[..length], block..block + 1);
             *body.unreadable.lock().unwrap() = None;
         }
     }
@@ -87,14 +93,15 @@ fn a_file_without_its_table_is_replaced() {
     member.flush();
     member.restart();
     assert_eq!(member.damaged_files(), 0);
-    member.check(0..6);
+    member.assert_readable(0..6);
 }
 
 #[test]
-fn a_read_error_that_ends_is_no_loss() {
+fn a_temporary_read_error_loses_no_value() {
     for lacks_table in [false, true] {
         let mut member = Member::with_keys(6);
         let body = member.checkpoints.files[0].body.clone();
+        // Each read of the first block fails.
         *body.unreadable.lock().unwrap() = Some(30);
         if lacks_table {
             body.bytes.lock().unwrap().pop();
@@ -109,7 +116,7 @@ fn a_read_error_that_ends_is_no_loss() {
         *body.unreadable.lock().unwrap() = None;
         member.flush();
         assert_eq!(member.damaged_files(), 0);
-        member.check(0..6);
+        member.assert_readable(0..6);
     }
 }
 
@@ -117,11 +124,14 @@ fn a_read_error_that_ends_is_no_loss() {
 fn only_further_damage_repeats_a_failed_repair() {
     let mut member = Member::with_keys(4);
     member.damage(0);
+
+    // The checkpoint tries a repair, which fails. Another read of that block requests no new one.
     member.try_get(0).unwrap_err();
     member.flush();
     member.try_get(0).unwrap_err();
     assert!(!member.fixture.reader.files_status().has_uncertain_loss);
 
+    // Damage to the second block does cause a new attempt, which finds all losses.
     member.checkpoints.files[0].body.bytes.lock().unwrap().clear();
     member.try_get(3).unwrap_err();
     member.flush();
@@ -157,6 +167,7 @@ fn without_peers_a_comparison_fails_only_if_it_needs_the_order_of_a_lost_value()
 
     for relation in [Equal, NotEqual, Less, Greater] {
         for operand in [value(0), value(1), String::new()] {
+            // The checksum of the lost value still shows whether an operand equals it.
             let needs_order = matches!(relation, Less | Greater) && operand != value(0);
             let operand = TargetUnion::Value(operand.into());
             let request = TxnRequest {
@@ -169,7 +180,8 @@ fn without_peers_a_comparison_fails_only_if_it_needs_the_order_of_a_lost_value()
             } else {
                 intact.fixture.store.txn(&request)
             };
-            assert_eq!(member.fixture.store.txn(&request), expected);
+            let result = member.fixture.store.txn(&request);
+            assert_eq!(result, expected);
         }
     }
 }
@@ -181,13 +193,19 @@ fn a_read_that_must_not_block_leaves_large_or_damaged_blocks_to_a_blocking_one()
     member.damage(0);
 
     let mut intact = find(2);
-    assert!(!intact.try_load(VALUE_BYTES) && intact.try_load(3 * VALUE_BYTES));
+    let is_loaded = intact.try_load(VALUE_BYTES);
+    assert!(!is_loaded, "a block has two values, so it exceeds a limit of one");
+
+    let is_loaded = intact.try_load(3 * VALUE_BYTES);
+    assert!(is_loaded);
     assert_eq!(intact.load().unwrap().kvs[0].value, value(2));
     assert_eq!(member.file_reads(), 1);
 
     let mut damaged = find(0);
-    assert!(!damaged.try_load(usize::MAX));
-    assert_eq!((damaged.load(), member.damaged_files()), (Err(Error::Unreadable), 1));
+    let is_loaded = damaged.try_load(usize::MAX);
+    assert!(!is_loaded);
+    assert_eq!(damaged.load(), Err(Error::Unreadable));
+    assert_eq!(member.damaged_files(), 1);
 }
 
 #[test]
@@ -211,7 +229,7 @@ fn a_sole_member_names_its_lost_keys_and_heals_once_they_are_compacted() {
     let mut member = Member::with_keys(30);
     member.damage(1);
     assert_eq!(member.try_get(11), Err(Error::Unreadable));
-    member.check((0..10).chain(12..30));
+    member.assert_readable((0..10).chain(12..30));
 
     member.flush();
     assert_eq!(member.fixture.reader.lost_values(), [lost(10), lost(11)]);
@@ -225,7 +243,7 @@ fn a_sole_member_names_its_lost_keys_and_heals_once_they_are_compacted() {
     member.flush();
     assert_eq!(member.damaged_files(), 0);
     member.restart();
-    member.check((0..10).chain(11..30));
+    member.assert_readable((0..10).chain(11..30));
 }
 
 #[test]
@@ -244,11 +262,12 @@ fn a_file_is_repaired_from_a_peer_whose_files_end_elsewhere() {
     member.flush();
     assert_eq!(member.fixture.reader.lost_values().len(), 10);
 
-    // The store has received the spares with the files of that checkpoint.
+    // The store received the peer's files only at the end of that checkpoint, so the next one
+    // repairs the file.
     member.flush();
     assert_eq!(member.damaged_files(), 0);
     member.restart();
-    member.check(0..30);
+    member.assert_readable(0..30);
 }
 
 #[test]
@@ -257,7 +276,7 @@ fn values_stay_in_memory_until_their_damaged_file_is_repaired() {
     member.damage(0);
     member.try_get(0).unwrap_err();
 
-    // The first file remains damaged, while the second one is repaired.
+    // Write a second file, and report it as damaged before its values leave memory.
     for number in 10..20 {
         member.fixture.put(&key(number), &value(number));
     }
@@ -265,26 +284,29 @@ fn values_stay_in_memory_until_their_damaged_file_is_repaired() {
     member.checkpoints.handles()[1].body.mark_damaged("a verification has failed");
     member.damage(1);
     while member.fixture.store.free_compacted() {}
-    member.check(10..20);
+    member.assert_readable(10..20);
 
+    // The checkpoints repair the second file from memory. The first one remains damaged.
     for _ in 0..3 {
         member.flush();
     }
-    assert_eq!((member.damaged_files(), member.fixture.store.status().large.memory), (1, 0));
+    assert_eq!(member.damaged_files(), 1);
+    assert_eq!(member.fixture.store.status().large.memory, 0);
     member.restart();
-    member.check(2..20);
+    member.assert_readable(2..20);
 }
 
 #[test]
 fn a_rewrite_that_finds_damage_keeps_the_old_file() {
     let mut member = Member::with_keys(10);
+    // Most values of the file become garbage, so the next checkpoint tries to rewrite it.
     member.fixture.delete(&key(3), "l");
     member.compact();
     member.damage(0);
 
     member.flush();
     assert_eq!(member.damaged_files(), 1);
-    member.check([2]);
+    member.assert_readable([2]);
 }
 
 #[test]
@@ -302,14 +324,16 @@ fn a_write_whose_result_needs_a_lost_value_changes_nothing() {
     let keeps_later = txn(vec![op(put("other", "")), op(keeps.clone())]);
 
     for write in [Write::Put(&keeps), Write::Txn(&compares), Write::Txn(&keeps_later)] {
-        assert_eq!(
-            member.fixture.reader.prefetch(write, ReplyMode::NoReply, WorkLimit::Bounded),
-            Err(Error::Unreadable)
-        );
+        let result = member.fixture.reader.prefetch(write, ReplyMode::NoReply, WorkLimit::Bounded);
+        assert_eq!(result, Err(Error::Unreadable));
     }
-    assert_eq!(member.fixture.try_put(keeps), Err(Error::Unreadable));
-    assert_eq!(member.fixture.txn(compares), Err(Error::Unreadable));
-    assert_eq!(member.fixture.txn(keeps_later), Err(Error::Unreadable));
+
+    let put_result = member.fixture.try_put(keeps);
+    assert_eq!(put_result, Err(Error::Unreadable));
+    for request in [compares, keeps_later] {
+        let result = member.fixture.txn(request);
+        assert_eq!(result, Err(Error::Unreadable));
+    }
 
     assert_eq!(member.fixture.store.state_hash(), hash);
     assert_eq!(member.fixture.get("other"), None);
@@ -322,24 +346,17 @@ fn a_write_whose_reply_needs_a_lost_value_is_applied_like_on_other_members() {
     member.damage(0);
 
     let request = txn(vec![op(put("other", "")), op(range("k", "l")), op(put("last", ""))]);
-    assert_eq!(
-        member.fixture.reader.prefetch(Write::Txn(&request), ReplyMode::Reply, WorkLimit::Bounded),
-        Err(Error::Unreadable)
-    );
-    assert_eq!(
-        member.fixture.reader.prefetch(
-            Write::Txn(&request),
-            ReplyMode::NoReply,
-            WorkLimit::Bounded
-        ),
-        Ok(())
-    );
+    let prefetch =
+        |mode| member.fixture.reader.prefetch(Write::Txn(&request), mode, WorkLimit::Bounded);
+    assert_eq!(prefetch(ReplyMode::Reply), Err(Error::Unreadable));
+    assert_eq!(prefetch(ReplyMode::NoReply), Ok(()));
 
     for store in [&mut peer.fixture.store, &mut member.fixture.store] {
         store.txn(&request).unwrap();
     }
     assert_eq!(member.fixture.store.state_hash(), peer.fixture.store.state_hash());
 
+    // Only the damaged member reports an incomplete reply, and only once.
     assert_eq!(peer.fixture.store.take_incomplete_reply(), None);
     assert_eq!(member.fixture.store.take_incomplete_reply(), Some(IncompleteReply::LacksValues));
     assert_eq!(member.fixture.store.take_incomplete_reply(), None);
@@ -376,6 +393,7 @@ fn a_limited_range_in_a_write_is_refused_if_it_may_select_a_lost_value() {
     let descending = RangeRequest { sort_order: SortOrder::Descend.into(), ..range("k", "l") };
     assert_eq!(prefetch(descending), Err(Error::Unreadable));
 
+    // Revision 12 is that of key 10, which is lost. A range that ends before that key is safe.
     let filtered = RangeRequest { min_mod_revision: 12, ..range("k", "l") };
     assert_eq!(prefetch(filtered), Err(Error::Unreadable));
     assert_eq!(prefetch(range("k", &key(10))), Ok(()));

@@ -12,7 +12,7 @@ use quorate_store::{Store, ValueLimits};
 use self::checkpoints::Checkpoints;
 use crate::fixture::Fixture;
 
-/// The length of each test value. A block has two, and a file ten.
+/// The length of each test value. With [`LIMITS`], a block has two values, and a file has ten.
 const VALUE_BYTES: usize = 1000;
 
 /// The limits of these tests. Without a cache, each use of a value reads its file.
@@ -43,12 +43,13 @@ impl Member {
         member
     }
 
-    /// Takes a checkpoint, and evicts its values.
+    /// Takes a checkpoint, which writes and repairs files. Then removes their values from memory.
     fn flush(&mut self) {
         self.checkpoints.take(&mut self.fixture.store);
         while self.fixture.store.free_compacted() {}
     }
 
+    /// Compacts the whole history, and frees its versions.
     fn compact(&mut self) {
         self.fixture.compact(self.fixture.reader.revision()).unwrap();
         while self.fixture.store.free_compacted() {}
@@ -62,8 +63,8 @@ impl Member {
         self.fixture.reader.activity().file_reads.value()
     }
 
-    /// Checks that these keys have their first values.
-    fn check(&self, numbers: impl IntoIterator<Item = usize>) {
+    /// Checks that each of these keys can be read, and has the value with its own number.
+    fn assert_readable(&self, numbers: impl IntoIterator<Item = usize>) {
         for number in numbers {
             assert_eq!(self.fixture.get(&key(number)).unwrap().value, value(number));
         }

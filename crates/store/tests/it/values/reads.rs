@@ -30,7 +30,8 @@ fn keys_counts_and_plain_writes_read_no_file() {
     fixture.range(RangeRequest { count_only: true, ..range("k", "l") });
     assert_eq!(fixture.reader.view().first(b"k", b"l").unwrap().value_bytes, VALUE_BYTES);
 
-    assert!(fixture.txn(update(&key(0), 2)).unwrap().succeeded);
+    let response = fixture.txn(update(&key(0), 2)).unwrap();
+    assert!(response.succeeded);
     fixture.put(&key(1), "small");
     fixture.delete(&key(2), &key(9));
     member.compact();
@@ -44,6 +45,7 @@ fn only_a_write_that_needs_a_stored_value_may_read_files() {
     member.fixture.put(&key(2), &value(2));
     let may_read = |write| member.fixture.reader.may_read_files(write);
 
+    // Only an update that fails reads its key. Key 0 has revision 2, and key 2 is in memory again.
     let successful = update(&key(0), 2);
     let outdated = update(&key(0), 1);
     let recent = update(&key(2), 1);
@@ -64,6 +66,7 @@ fn only_a_write_that_needs_a_stored_value_may_read_files() {
 #[test]
 fn a_reply_that_is_too_large_to_be_saved_stops_reading() {
     let mut member = Member::with_keys(100);
+    // Eight bytes from a file are charged as one pair, so this limit allows ten values.
     let pairs_max = 10 * VALUE_BYTES / 8;
 
     let request = txn(vec![op(range("k", "l")), op(range("k", "l"))]);
@@ -71,7 +74,8 @@ fn a_reply_that_is_too_large_to_be_saved_stops_reading() {
     assert_eq!(member.file_reads(), 10);
 
     let request = DeleteRangeRequest { prev_kv: true, ..delete("k", "l") };
-    assert_eq!(member.fixture.store.delete_range_within(&request, pairs_max).deleted, 100);
+    let response = member.fixture.store.delete_range_within(&request, pairs_max);
+    assert_eq!(response.deleted, 100);
     assert_eq!(member.file_reads(), 20);
 }
 
@@ -127,6 +131,7 @@ fn an_event_whose_previous_value_has_left_the_files_is_compacted() {
     let loaded = reader.load_events(events.clone()).unwrap();
     assert_eq!(loaded.bytes() / VALUE_BYTES, 10, "the list accounts for its values");
 
+    // The next checkpoint removes the compacted values from the files.
     member.flush();
     assert_eq!(reader.load_events(events).unwrap_err(), Error::Compacted);
     assert_eq!(reader.files_status().damaged_files, 0);
@@ -144,10 +149,12 @@ fn the_cost_of_a_write_covers_all_values_that_its_reply_may_load() {
         usize::try_from(member.fixture.reader.cost_of_txn(&request).loaded_bytes).unwrap()
     };
 
-    // Most keys are small, but a sort or a deletion in the same transaction selects the others.
+    // The first ten keys are small. The estimate still assumes ten large values, because a sort or
+    // a deletion in the same transaction could make the read select those.
     let ten = loaded_bytes(&member, RangeRequest { limit: 10, ..range("j", "l") });
     assert!((10 * VALUE_BYTES..11 * VALUE_BYTES).contains(&ten), "{ten}");
 
+    // A read of an earlier revision loads the values of keys that are deleted by now.
     member.fixture.delete("k", "l");
     let old = loaded_bytes(&member, RangeRequest { revision, ..range("k", "l") });
     assert!((20 * VALUE_BYTES..22 * VALUE_BYTES).contains(&old), "{old}");

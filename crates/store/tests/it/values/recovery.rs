@@ -12,6 +12,7 @@ fn each_verified_copy_is_used_even_if_other_values_stay_lost() {
     let mut member = Member::with_keys(5);
     member.checkpoints.files[0].body.bytes.lock().unwrap().clear();
 
+    // A peer has the values 0 and 1, and the log has 2 and 3. The logged value of key 4 is wrong.
     let spares = Member::with_keys(2).checkpoints.handles();
     let mut recovery = member.fixture.store.begin_recovery(SearchScope::AllFiles, spares).unwrap();
     let nested = txn(vec![op(txn(vec![op(put(&key(3), &value(3)))]))]);
@@ -22,15 +23,16 @@ fn each_verified_copy_is_used_even_if_other_values_stay_lost() {
     recovery.finish().unwrap();
 
     member.flush();
-    member.check(0..4);
+    member.assert_readable(0..4);
     assert_eq!(member.fixture.reader.lost_values(), [lost(4)]);
 
-    // The replacement of the file makes the copies durable.
+    // Once no value is missing, a checkpoint replaces the damaged file, so the copies survive a
+    // restart.
     member.fixture.delete(&key(4), "");
     member.compact();
     member.flush();
     member.restart();
-    member.check(0..4);
+    member.assert_readable(0..4);
 }
 
 #[test]
@@ -43,6 +45,7 @@ fn the_versions_of_a_busy_key_are_found_wherever_the_log_begins() {
         }
         member.fixture.try_put(PutRequest { ignore_value: true, ..put("busy", "") }).unwrap();
         member.flush();
+
         for file in &member.checkpoints.files {
             file.body.bytes.lock().unwrap().clear();
         }

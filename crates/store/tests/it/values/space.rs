@@ -16,10 +16,12 @@ fn flushed_values_leave_the_tree_and_the_history() {
 
     member.flush();
     let status = member.fixture.store.status();
-    assert_eq!((status.large.bytes, status.large.memory), (5 * VALUE_BYTES as u64, 0));
+    assert_eq!(status.large.bytes, 5 * VALUE_BYTES as u64);
+    assert_eq!(status.large.memory, 0);
     assert!(status.usage.values < 2 * VALUE_BYTES as u64, "{status:?}");
 
-    // The history shares each version, so any that it had kept would be retained too.
+    // The retained bytes are those of evicted values that something still refers to. If the
+    // history had kept its references, they would be included.
     let retained = member.fixture.reader.retained_bytes();
     assert_eq!(retained / VALUE_BYTES as u64, 1, "only the response holds a value");
 
@@ -36,8 +38,10 @@ fn a_restart_reads_no_value_and_has_the_same_sizes() {
     member.restart();
     let after = member.fixture.store.status();
     assert_eq!(member.file_reads(), 0);
-    assert_eq!((after.usage, after.bytes, after.large), (before.usage, before.bytes, before.large));
-    member.check(0..25);
+    assert_eq!(after.usage, before.usage);
+    assert_eq!(after.bytes, before.bytes);
+    assert_eq!(after.large, before.large);
+    member.assert_readable(0..25);
 }
 
 #[test]
@@ -63,12 +67,14 @@ fn a_deletion_empties_the_files_without_a_read() {
     member.compact();
     assert_eq!(member.fixture.reader.files_status().reclaimable_bytes, 50 * VALUE_BYTES as u64);
 
-    // A read would find this damage.
+    // Destroy one file. If the checkpoint read it, the files could not all be replaced.
     member.checkpoints.files[2].body.bytes.lock().unwrap().clear();
     member.flush();
 
     let files = member.fixture.reader.files_status();
-    assert_eq!((files.files, files.value_bytes, files.reclaimable_bytes), (1, 0, 0));
+    assert_eq!(files.files, 1);
+    assert_eq!(files.value_bytes, 0);
+    assert_eq!(files.reclaimable_bytes, 0);
 }
 
 #[test]
@@ -119,7 +125,7 @@ fn overwrites_keep_the_dead_bytes_and_the_number_of_files_bounded() {
     }
 
     member.restart();
-    member.check(0..KEYS);
+    member.assert_readable(0..KEYS);
 }
 
 #[test]
@@ -133,13 +139,18 @@ fn a_flush_is_wanted_once_for_each_full_batch() {
         if member.fixture.store.wants_flush() {
             wanted += 1;
 
-            // A failed checkpoint must not be repeated after each command.
+            // Let the checkpoint fail. The store must then wait for another full batch, instead of
+            // asking again after each command.
             drop(member.checkpoints.capture(&mut member.fixture.store));
         }
     }
+
+    // A batch has about ten of the hundred values.
     assert!((10..=13).contains(&wanted), "{wanted}");
 }
 
+/// The eviction removes flushed values from memory in the order of their revisions, so a huge
+/// deletion delays it. Meanwhile the backlog, which throttles writes, must include those values.
 #[test]
 fn the_backlog_has_the_flushed_values_while_the_eviction_visits_a_huge_delete() {
     let Member { mut fixture, mut checkpoints } = Member::with_keys(0);
@@ -160,12 +171,13 @@ fn the_backlog_has_the_flushed_values_while_the_eviction_visits_a_huge_delete() 
         }
     }
 
-    // No checkpoint has stopped the commands in order to finish the eviction.
+    // The backlog is still large, which shows that no checkpoint has waited for the eviction.
     assert!(4 * LIMITS.unflushed_bytes_max < fixture.store.flush_backlog().bytes);
+
     while fixture.store.free_step() {}
     assert!(fixture.store.flush_backlog().bytes < LIMITS.unflushed_bytes_max);
 
-    Member { fixture, checkpoints }.check(0..100);
+    Member { fixture, checkpoints }.assert_readable(0..100);
 }
 
 #[test]
@@ -175,10 +187,10 @@ fn the_cache_serves_repeated_reads_within_its_capacity() {
     let cache_bytes = 20 * VALUE_BYTES as u64;
     reader.set_value_limits(ValueLimits { cache_bytes, ..LIMITS });
 
-    member.check([3, 3, 3]);
+    member.assert_readable([3, 3, 3]);
     assert_eq!(member.file_reads(), 1);
 
-    member.check(0..100);
+    member.assert_readable(0..100);
     assert!((cache_bytes / 2..=cache_bytes).contains(&reader.cached_bytes()));
 }
 
@@ -196,12 +208,12 @@ fn a_store_outside_a_member_spills_its_values() {
     // A member's first checkpoint must copy the spooled values, which are not durable.
     let mut member = Member { fixture, checkpoints: Checkpoints::default() };
     member.flush();
-    member.check(0..100);
+    member.assert_readable(0..100);
 
     member.fixture.delete(&key(0), &key(50));
     member.compact();
     member.flush();
     member.restart();
-    member.check(50..100);
+    member.assert_readable(50..100);
     assert!(member.fixture.reader.files_status().value_bytes <= 75 * VALUE_BYTES as u64);
 }

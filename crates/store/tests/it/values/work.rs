@@ -5,7 +5,7 @@ use quorate_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use quorate_proto::etcdserverpb::{
     Compare, DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest,
 };
-use quorate_store::{Error, Interrupt, ReplyMode, WorkLimit, Write};
+use quorate_store::{Error, Interrupt, ReplyMode, ValueLimits, WorkLimit, Write};
 
 use super::{Member, VALUE_BYTES, key, value};
 use crate::fixture::{Fixture, compare, delete, op, put, range, txn};
@@ -35,6 +35,7 @@ fn comparisons(key: &str, range_end: &'static str, operand: &str, count: usize) 
     TxnRequest { compare, ..txn(vec![]) }
 }
 
+/// Returns a read of the one pair that sorts first by `target`.
 fn first(target: SortTarget) -> RangeRequest {
     let sort_order = SortOrder::Ascend.into();
     RangeRequest { sort_target: target.into(), sort_order, limit: 1, ..range("j", "l") }
@@ -66,31 +67,40 @@ fn each_loaded_value_counts_wherever_it_is() {
         txn(vec![op(delete("j", "")), op(first(SortTarget::Key))]),
         txn(vec![op(PutRequest { ignore_value: true, ..put(&key(0), "") })]),
     ] {
-        // A refusal changes nothing, so the first sufficient reservation is the count.
+        // Find the count on a member without files. A rejected attempt changes nothing, so the test
+        // can raise the reservation until it suffices.
         let mut in_memory = with_flushed(0);
         let suffices = |steps: &u64| in_memory.apply(&request, WorkLimit::Reserved(*steps)).is_ok();
         let count = (0..10_000).find(suffices).unwrap();
 
+        // Members with files have the same count, and it covers the values that they read.
         for mut member in [with_flushed(5), with_flushed(10)] {
             let refusal = member.apply(&request, WorkLimit::Reserved(count - 1));
             assert_eq!(refusal, Err(Error::Underestimated), "{request:?}");
 
             let before = member.file_reads();
-            assert_eq!(member.apply(&request, WorkLimit::Reserved(count)), Ok(()), "{request:?}");
+            let result = member.apply(&request, WorkLimit::Reserved(count));
             let loads = member.file_reads() - before;
-            assert!(0 < loads && loads * LOAD_STEPS <= count, "{loads}, {count}: {request:?}");
+            assert_eq!(result, Ok(()), "{request:?}");
+            assert!(0 < loads, "{loads}, {count}: {request:?}");
+            assert!(loads * LOAD_STEPS <= count, "{loads}, {count}: {request:?}");
         }
     }
 }
 
 #[test]
 fn a_deletion_cannot_hide_the_values_that_a_limited_read_selects() {
+    const LIMIT: WorkLimit = WorkLimit::Reserved(1_000);
     let mut member = with_flushed(10);
     let reads = txn(vec![op(first(SortTarget::Key)); 10]);
-    assert_eq!(member.apply(&reads, WorkLimit::Reserved(1_000)), Ok(()));
 
-    let request = txn(vec![op(delete("j", "k")), op(reads)]);
-    assert_eq!(member.apply(&request, WorkLimit::Reserved(1_000)), Err(Error::Underestimated));
+    // The first key is `j`, whose value is small.
+    let before_deletion = member.apply(&reads, LIMIT);
+    assert_eq!(before_deletion, Ok(()));
+
+    // After the deletion of `j`, each read selects a large value.
+    let after_deletion = member.apply(&txn(vec![op(delete("j", "k")), op(reads)]), LIMIT);
+    assert_eq!(after_deletion, Err(Error::Underestimated));
 }
 
 #[test]
@@ -106,14 +116,16 @@ fn a_prefetch_ends_at_the_limit_of_apply_and_at_an_interrupt() {
     for request in [by_version, by_value, reads] {
         let member = Member::with_keys(100);
         let before = member.read_steps();
-        assert_eq!(member.prefetch(&request, WorkLimit::Reserved(STEPS)), Ok(()));
+
+        member.prefetch(&request, WorkLimit::Reserved(STEPS)).unwrap();
         assert!(member.read_steps() - before <= STEPS);
 
         let interrupt = Interrupt::after(STEPS);
         let finished = member.fixture.reader.until(&interrupt, |reader| {
             reader.prefetch(Write::Txn(&request), ReplyMode::Reply, WorkLimit::Bounded)
         });
-        assert!(finished.is_none() && interrupt.steps() < STEPS + 200, "{}", interrupt.steps());
+        assert_eq!(finished, None);
+        assert!(interrupt.steps() < STEPS + 200, "{}", interrupt.steps());
     }
 }
 
@@ -123,6 +135,7 @@ fn known_damage_does_not_multiply_the_work_of_a_prefetch() {
     member.damage(0);
     member.fixture.get_at(&key(0), 0).unwrap_err();
 
+    // These operations begin after the damaged block, which has the values 0 and 1.
     let deletion = |start| op(DeleteRangeRequest { prev_kv: true, ..delete(&key(start), "l") });
     let read = op(RangeRequest { limit: 1, ..range(&key(2), "l") });
     for operation in [deletion(2), read] {
@@ -131,6 +144,7 @@ fn known_damage_does_not_multiply_the_work_of_a_prefetch() {
         assert_eq!(member.prefetch(&request, WorkLimit::Bounded), Ok(()));
         assert!(member.read_steps() - before < 100_000);
 
+        // The prefetch still notices an operation that needs the damaged block.
         request.success.push(deletion(0));
         assert_eq!(member.prefetch(&request, WorkLimit::Bounded), Err(Error::Unreadable));
     }
@@ -155,14 +169,17 @@ fn known_damage_adds_no_read_of_an_intact_file_to_a_prefetch() {
 fn only_the_values_of_a_reply_are_exempt_from_the_bound() {
     const KEYS: usize = 16_000;
     let mut fixture = Fixture::new();
-    let large = "v".repeat(513);
+    let large = "v".repeat(ValueLimits::STANDARD.inline_bytes_max + 1);
     fixture.txn(txn((0..KEYS).map(|number| op(put(&key(number), &large))).collect())).unwrap();
 
     let mut apply = |request| fixture.store.txn_within(&request, 0, WorkLimit::Bounded).map(drop);
+
+    // A comparison, a sort and a repeated read each load too many values.
     assert_eq!(apply(comparisons("k", "l", "", 1)), Err(Error::TooCostly));
     assert_eq!(apply(txn(vec![op(first(SortTarget::Value))])), Err(Error::TooCostly));
     assert_eq!(apply(txn(vec![op(range("k", "l")); 2])), Err(Error::TooCostly));
 
+    // Reads of one value are cheap, and one read or deletion may return all values.
     assert_eq!(apply(txn(vec![op(first(SortTarget::Key)); 128])), Ok(()));
     let deletion = DeleteRangeRequest { prev_kv: true, ..delete("k", "l") };
     assert_eq!(apply(txn(vec![op(range("k", "l")), op(deletion)])), Ok(()));
@@ -170,10 +187,17 @@ fn only_the_values_of_a_reply_are_exempt_from_the_bound() {
 
 #[test]
 fn the_bound_allows_the_largest_value_in_each_operation() {
-    let mut fixture = Fixture::with(&[("k", &"v".repeat(3 << 19))]);
-    for request in [comparisons("k", "", "", 128), txn(vec![op(range("k", "")); 128])] {
+    // These are the default limits of a request, which etcd has too.
+    const REQUEST_BYTES_MAX: usize = 1536 * 1024;
+    const OPERATIONS_MAX: usize = 128;
+    let mut fixture = Fixture::with(&[("k", &"v".repeat(REQUEST_BYTES_MAX))]);
+    let reads = txn(vec![op(range("k", "")); OPERATIONS_MAX]);
+
+    for request in [comparisons("k", "", "", OPERATIONS_MAX), reads] {
         let estimate = fixture.reader.cost_of_txn(&request).counted_steps;
-        assert!(fixture.store.txn_within(&request, 0, WorkLimit::Reserved(estimate)).is_ok());
+        let result = fixture.store.txn_within(&request, 0, WorkLimit::Reserved(estimate));
+
+        assert_eq!(result.map(drop), Ok(()));
     }
 }
 
@@ -184,7 +208,7 @@ fn a_huge_value_shares_no_block_with_a_smaller_one() {
     member.fixture.put("b", &"v".repeat(5 * VALUE_BYTES));
     member.flush();
 
-    // Damage costs exactly one block.
+    // Damage the block of `a`. If `b` were in that block, it would be unreadable too.
     member.damage(member.checkpoints.files.len() - 1);
     assert_eq!(member.fixture.get_at("a", 0), Err(Error::Unreadable));
     assert!(member.fixture.get("b").is_some());
