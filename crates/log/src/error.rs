@@ -4,9 +4,7 @@ use std::io;
 
 use quorate_raft::Index;
 
-use crate::disk::Disk;
 use crate::options::Identity;
-use crate::segments::sync::SyncJob;
 
 /// The message for data or a peer from an earlier release that this release does not support.
 pub const EARLIER_RELEASE: &str = "quorate 0.3 or earlier, which this release does not support; \
@@ -200,29 +198,6 @@ pub enum ReadError {
         "the log stopped after a failed write or sync; repair the disk, then restart the member"
     )]
     Stopped,
-}
-
-/// The failure of a sync job.
-#[derive(Debug, thiserror::Error)]
-pub enum SyncFailure<D: Disk> {
-    /// The disk or the quota is full. Nothing was lost, and the job can be retried.
-    #[error("{file} cannot grow because the disk or the quota is full ({error}); free some space")]
-    Full {
-        /// The job to retry.
-        job: Box<SyncJob<D>>,
-        /// The path of the file.
-        file: String,
-        /// The underlying I/O error.
-        error: io::Error,
-    },
-    /// The disk failed, so durability is unknown. The log stops permanently.
-    #[error("{file} could not be made durable ({error}); stop this member and {}", remedy(error))]
-    Failed {
-        /// The path of the file.
-        file: String,
-        /// The underlying I/O error.
-        error: io::Error,
-    },
 }
 
 /// An error closing a log. The log can still be opened again.

@@ -48,9 +48,7 @@ pub use disk::memory::{
 #[cfg(unix)]
 pub use disk::real::{RealDisk, RealFile, RealLock};
 pub use disk::{Disk, DiskFile};
-pub use error::{
-    CloseError, EARLIER_RELEASE, FormatError, OpenError, ReadError, SyncFailure, is_full, remedy,
-};
+pub use error::{CloseError, EARLIER_RELEASE, FormatError, OpenError, ReadError, is_full, remedy};
 pub use format::{IDENTITY_FILE, QUARANTINE_FILE, segment_number};
 pub use log::{DiskSpace, Log, Sequence};
 pub use options::{Identity, Options};
@@ -59,7 +57,7 @@ pub use recovery::open::{Note, Recovered, identity, lock};
 pub use recovery::quarantine::is_quarantined;
 pub use recovery::salvage::Salvage;
 pub use segments::read::ReadJob;
-pub use segments::sync::{SyncJob, Synced};
+pub use segments::sync::{SyncFailure, SyncJob, Synced};
 pub use snapshot::directory::{
     FoundSnapshot, deltas, partial_snapshot, prune, prune_deltas, snapshots, sweep_snapshots,
 };

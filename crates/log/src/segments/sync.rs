@@ -1,7 +1,9 @@
 //! Sync jobs, which persist a batch of appends together (group commit).
 
+use std::io;
+
 use crate::disk::Disk;
-use crate::error::{CloseError, OpenError, SyncFailure};
+use crate::error::{CloseError, OpenError, remedy};
 use crate::format::{Position, RecordHeader};
 use crate::log::Sequence;
 use crate::segments::writer::{Pending, Writer};
@@ -67,6 +69,29 @@ impl<D: Disk> SyncJob<D> {
             }),
         }
     }
+}
+
+/// The failure of a sync job.
+#[derive(Debug, thiserror::Error)]
+pub enum SyncFailure<D: Disk> {
+    /// The disk or the quota is full. Nothing was lost, and the job can be retried.
+    #[error("{file} cannot grow because the disk or the quota is full ({error}); free some space")]
+    Full {
+        /// The job to retry.
+        job: Box<SyncJob<D>>,
+        /// The path of the file.
+        file: String,
+        /// The underlying I/O error.
+        error: io::Error,
+    },
+    /// The disk failed, so durability is unknown. The log stops permanently.
+    #[error("{file} could not be made durable ({error}); stop this member and {}", remedy(error))]
+    Failed {
+        /// The path of the file.
+        file: String,
+        /// The underlying I/O error.
+        error: io::Error,
+    },
 }
 
 impl<D: Disk> SyncFailure<D> {
