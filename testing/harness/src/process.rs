@@ -9,37 +9,16 @@ use std::time::{Duration, Instant};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::programs::program;
+pub use crate::programs::{WORKERS_VARIABLE, without_settings};
 
 /// The timeout for steps whose duration is not under test. It is generous even on a busy machine.
 pub const WAIT_MAX: Duration = Duration::from_secs(60);
-
-/// Tokio's variable for the number of a member's worker threads.
-pub const WORKERS_VARIABLE: &str = "TOKIO_WORKER_THREADS";
-
-/// The workers of each tested member, on any host. Most real members have several, but two cores
-/// would give only one. Three is the least that also starts several threads for TLS handshakes.
-const WORKERS: &str = "3";
 
 /// Returns a command for the program under test, without inherited settings.
 pub fn quorate(arguments: &[&str]) -> Command {
     let mut command = Command::new(program());
     without_settings(&mut command).args(arguments).stdin(Stdio::null());
     command
-}
-
-/// Removes the inherited variables of etcd and quorate from a command, and disables colours.
-/// A member gets the threaded runtime, unless the caller has set [`WORKERS_VARIABLE`].
-pub fn without_settings(command: &mut Command) -> &mut Command {
-    for (variable, _) in std::env::vars_os() {
-        let name = variable.to_string_lossy();
-        if name.starts_with("QUORATE_") || name.starts_with("ETCD") {
-            command.env_remove(variable);
-        }
-    }
-
-    let workers = std::env::var_os(WORKERS_VARIABLE).filter(|value| !value.is_empty());
-    command.env(WORKERS_VARIABLE, workers.unwrap_or(WORKERS.into()));
-    command.env("NO_COLOR", "1")
 }
 
 /// Gives a member the runtime that it would get outside of a test, as a measurement needs it.

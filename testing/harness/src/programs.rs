@@ -8,6 +8,13 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::LazyLock;
 
+/// Tokio's variable for the number of a member's worker threads.
+pub const WORKERS_VARIABLE: &str = "TOKIO_WORKER_THREADS";
+
+/// The workers of each tested member, on any host. Most real members have several, but two cores
+/// would give only one. Three is the least that also starts several threads for TLS handshakes.
+const WORKERS: &str = "3";
+
 /// The oldest release of etcd and etcdctl that the tests support.
 const VERSION_MIN: [u32; 2] = [3, 7];
 
@@ -93,12 +100,27 @@ pub fn require_user_namespaces() {
     require_success(&mut mount, "user namespaces; install util-linux, and allow them");
 }
 
+/// Removes the inherited variables of etcd and quorate from a command, and disables colours.
+/// A member gets the threaded runtime, unless the caller has set [`WORKERS_VARIABLE`].
+pub fn without_settings(command: &mut Command) -> &mut Command {
+    for (variable, _) in env::vars_os() {
+        let name = variable.to_string_lossy();
+        if name.starts_with("QUORATE_") || name.starts_with("ETCD") {
+            command.env_remove(variable);
+        }
+    }
+
+    let workers = env::var_os(WORKERS_VARIABLE).filter(|value| !value.is_empty());
+    command.env(WORKERS_VARIABLE, workers.unwrap_or(WORKERS.into()));
+    command.env("NO_COLOR", "1")
+}
+
 /// Returns a Python that imports the package from this tree.
 pub fn python() -> Command {
     let program = require("QUORATE_TEST_PYTHON_CLIENT", &["python3"], "install it");
     let mut command = Command::new(program);
 
-    crate::process::without_settings(&mut command);
+    without_settings(&mut command);
     command.env("PYTHONPATH", concat!(env!("CARGO_MANIFEST_DIR"), "/../../python/src"));
     command.env("PYTHONDONTWRITEBYTECODE", "1");
     command
