@@ -17,7 +17,7 @@ use bytesize::ByteSize;
 use quorate_log::{Disk, Identity, Options, is_full};
 use quorate_node::internal::{Peer, Platform, Storage, new_directory_id};
 use quorate_proto::entry::Publish;
-use quorate_raft::{EntryId, Index, NodeId, Term};
+use quorate_raft::NodeId;
 use quorate_replica::start::{self, FirstStart};
 use quorate_replica::{
     FirstCheckpoint, Members, OpenError, RawStateMachine, Version, bootstrap_checkpoint,
@@ -26,13 +26,10 @@ use quorate_state::{Attributes, ServerState};
 use quorate_store::{AdvanceError, Status, Store};
 
 use super::restored::Restored;
-use super::staging::Staging;
+use super::staging::{POINT, Staging};
 use super::{Backup, Consent, Incomplete, Scratch};
 use crate::data_dir::{DataDir, files};
 use crate::initial_cluster::{Cluster, ClusterError};
-
-/// The log position of the restored snapshot. The new cluster's log starts after it.
-pub(super) const POINT: EntryId = EntryId::new(Term::new(1), Index::new(1));
 
 /// The settings of a restore.
 #[derive(Clone, Debug)]
@@ -368,12 +365,4 @@ pub(super) fn bootstrap(
     state: FirstCheckpoint<Storage>,
 ) -> Result<(), OpenError> {
     bootstrap_checkpoint(disk, identity, Options::default(), members, state)
-}
-
-/// Keeps the kind of the error, by which the caller recognizes a full disk.
-pub(super) fn into_io(error: OpenError) -> io::Error {
-    if let OpenError::Snapshots(cause) | OpenError::Mark { error: cause, .. } = error {
-        return cause;
-    }
-    io::Error::other(error)
 }

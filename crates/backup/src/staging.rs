@@ -19,13 +19,16 @@ use std::{fs, ptr};
 use parking_lot::Mutex;
 use quorate_log::{Disk, FileId, StagedFile, is_full, lock};
 use quorate_node::internal::{Platform, Storage};
+use quorate_raft::{EntryId, Index, Term};
 use quorate_replica::start::{self, FirstStart};
 use quorate_replica::{OpenError, ValueFile, ValueFileBody};
 use quorate_store::{Spool, Store};
 
 use crate::Scratch;
 use crate::data_dir::DataDir;
-use crate::restore::{POINT, into_io};
+
+/// The log position of the restored snapshot. The new cluster's log starts after it.
+pub(super) const POINT: EntryId = EntryId::new(Term::new(1), Index::new(1));
 
 /// The directory of an unfinished restore. Dropping it removes what that restore has created.
 #[derive(Debug)]
@@ -229,3 +232,11 @@ impl ValueFileBody for StagedBody {
 
 #[cfg(test)]
 mod tests;
+
+/// Keeps the kind of the error, by which the caller recognizes a full disk.
+fn into_io(error: OpenError) -> io::Error {
+    if let OpenError::Snapshots(cause) | OpenError::Mark { error: cause, .. } = error {
+        return cause;
+    }
+    io::Error::other(error)
+}
