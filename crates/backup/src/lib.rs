@@ -14,6 +14,7 @@
 //! - The whole file is verified before its content is used or restored.
 //! - A restored store never reuses a revision that the old cluster may have assigned to other data.
 
+mod backup;
 mod checksum;
 mod consent;
 mod content;
@@ -21,6 +22,7 @@ pub mod continuous;
 pub mod data_dir;
 mod error;
 pub mod etcd;
+mod framing;
 pub mod initial_cluster;
 mod load;
 mod parallel;
@@ -33,11 +35,11 @@ mod staging;
 mod tests;
 mod write;
 
+pub use backup::{Backup, HashCheck};
 pub use consent::{Consent, Incomplete};
 pub use content::Content;
 pub use error::BackupError;
 pub use etcd::{ImportError, hash_kv};
-pub use load::{Backup, HashCheck};
 pub use parallel::load_store;
 pub use quorate_archive::EARLIER_RELEASE_ADVICE;
 pub use quorate_store::Estimate;

@@ -5,14 +5,13 @@
 //! also covers the padding and the length field.
 
 use std::fs::File;
-use std::io::{BufReader, Read, Seek, SeekFrom};
+use std::io::{BufReader, Read, Seek};
 use std::path::Path;
 
 use prost::Message;
 use quorate_log::SnapshotSource;
 use quorate_proto::backup::Backup as Meta;
 use quorate_queue::Topics;
-use quorate_replica::Version;
 use quorate_state::salvage::{Loss, remove_lost_values};
 use quorate_state::snapshot::{self, Files};
 use quorate_state::tasks::Usage;
@@ -22,8 +21,9 @@ use super::checksum::Hashing;
 use super::data_dir::is_member_directory;
 use super::error::{BackupError, Problem};
 use super::etcd::Keys;
+use super::framing::{Lengths, supported_version};
 use super::{
-    BUFFER_BYTES, BackupInfo, LENGTH_BYTES, SECTOR_BYTES, SHA_BYTES, SUPPORTED, Scratch, etcd,
+    BUFFER_BYTES, Backup, BackupInfo, HashCheck, LENGTH_BYTES, SHA_BYTES, Scratch, etcd,
     load_store, padding, salvage,
 };
 
@@ -32,40 +32,6 @@ const MAGIC: &[u8] = b"quorsn\r\n";
 
 /// The number of bytes needed to recognize either format.
 const HEAD_BYTES: u64 = 20;
-
-/// A fully loaded and verified backup.
-#[derive(Debug, Default)]
-pub struct Backup {
-    /// The length of the file.
-    pub bytes: u64,
-    /// The cluster that wrote the backup, unless that was etcd.
-    pub source: Option<BackupInfo>,
-    /// The program that wrote the backup, such as `quorate 0.4.0`.
-    pub written_by: String,
-    /// The cluster version. For a file of etcd, it is the highest one that this program supports.
-    pub version: Version,
-    /// The differences between the file and the loaded state, as one line each.
-    pub warnings: Vec<String>,
-    /// The data that the backup has lost. A restore needs consent unless this is empty.
-    pub missing: Vec<Loss>,
-    /// The highest revision that any archive at the same URL has. A file has none.
-    pub revision_max: Option<i64>,
-    /// The store.
-    pub store: Store,
-    /// The topics.
-    pub topics: Topics,
-    /// The users and roles.
-    pub auth: quorate_auth::View,
-}
-
-/// The treatment of the SHA-256 of a file in etcd's format. A native backup is always verified.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum HashCheck {
-    /// The checksum must exist and match.
-    Verify,
-    /// The checksum is ignored. A file from etcd's data directory has none.
-    Skip,
-}
 
 impl Backup {
     /// Reads a backup in the native format or in etcd's.
@@ -210,18 +176,6 @@ impl Backup {
     }
 }
 
-/// Returns the cluster version of a backup. Fails if this program does not support it.
-pub(super) fn supported_version(meta: &Meta) -> Result<Version, Problem> {
-    let version = Version::from_number(meta.cluster_version);
-    if !version.covers(Version::FIRST) {
-        return Err(Problem::EarlierRelease);
-    }
-    if !SUPPORTED.covers(version) {
-        return Err(Problem::LaterRelease(version));
-    }
-    Ok(version)
-}
-
 /// Checks that the loaded state has the revisions and the counts that the metadata announces.
 fn check_metadata(meta: &Meta, store: &Store, topics: &Topics) -> Result<(), Problem> {
     let topics = topics.status();
@@ -236,40 +190,4 @@ fn check_metadata(meta: &Meta, store: &Store, topics: &Topics) -> Result<(), Pro
         return Err(Problem::content("the data does not match the metadata"));
     }
     Ok(())
-}
-
-/// The lengths of a native backup.
-pub(super) struct Lengths {
-    /// The length of the whole file.
-    backup_bytes: u64,
-    /// The length of the snapshot file, with which the backup begins.
-    pub(super) snapshot_bytes: u64,
-}
-
-impl Lengths {
-    /// Reads the trailer, and rewinds the file. Fails if the trailer does not fit the file.
-    pub(super) fn read(file: &mut (impl Read + Seek)) -> Result<Self, Problem> {
-        /// The size of the fields after the padding.
-        const FIELDS_BYTES: u64 = LENGTH_BYTES + SHA_BYTES;
-
-        let backup_bytes = file.seek(SeekFrom::End(0))?;
-        if backup_bytes < FIELDS_BYTES || backup_bytes % SECTOR_BYTES != SHA_BYTES {
-            return Err(Problem::Truncated { bytes: backup_bytes });
-        }
-
-        let mut length_field = [0; size_of::<u64>()];
-        file.seek(SeekFrom::Start(backup_bytes - FIELDS_BYTES))?;
-        file.read_exact(&mut length_field)?;
-        file.rewind()?;
-        let snapshot_bytes = u64::from_le_bytes(length_field);
-
-        // A damaged field may hold any number. The first comparison prevents an overflow.
-        let fits = snapshot_bytes < backup_bytes
-            && snapshot_bytes + padding(snapshot_bytes) + FIELDS_BYTES == backup_bytes;
-        if !fits {
-            return Err(Problem::Truncated { bytes: backup_bytes });
-        }
-
-        Ok(Self { backup_bytes, snapshot_bytes })
-    }
 }

@@ -11,7 +11,7 @@ use quorate_replica::Version;
 use quorate_state::salvage::{Loss, Remains, Salvage};
 
 use crate::error::Problem;
-use crate::load::{Lengths, supported_version};
+use crate::framing::{Lengths, supported_version};
 use crate::{Backup, Scratch};
 
 /// Loads the intact frames of a file in which the strict reader has found a `problem`. Returns that
