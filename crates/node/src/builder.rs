@@ -359,7 +359,7 @@ impl NodeBuilder {
         }
 
         let config = start::of_library(config, name).await?;
-        RawNode::start(config, machine).await
+        start::open(config, machine).await
     }
 
     /// Returns the configuration of a founder without listeners. Fails if the settings are invalid.

@@ -11,12 +11,11 @@ use std::time::Duration;
 use std::{fs, io, thread};
 
 use bytes::Bytes;
+use futures_util::future::LocalBoxFuture;
 use parking_lot::Mutex;
 use quorate_log::{Identity, Options, RealDisk, identity};
 use quorate_raft::{Config, NodeId};
-use quorate_replica::{
-    CheckPolicy, HistoryId, Limits, Members, Notice, PriorityStatus, Replica, Setup,
-};
+use quorate_replica::{CheckPolicy, HistoryId, Limits, Members, PriorityStatus, Replica, Setup};
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{oneshot, watch};
 
@@ -26,7 +25,6 @@ use super::leadership::Leadership;
 use super::logging::PeerWarnings;
 use super::members::MembershipState;
 use super::pending::{PendingRequests, PendingTransfers};
-use super::rejoin::RejoinCheck;
 use super::replies::{Answers, respond};
 use super::timeline::Timelines;
 use super::{Clock, Driver, Machine, STACK_BYTES, Shared, Turns, logging};
@@ -64,24 +62,43 @@ const GROUP_AND_OTHER_BITS: u32 = 0o077;
 /// The caller of [`start`], which waits until the member has started or failed to start.
 type StartWaiter = oneshot::Sender<Result<LocalIdentity, StartError>>;
 
+/// The damage that a replica has found while it opens its log.
+#[derive(Debug)]
+pub(crate) struct Damage {
+    /// The current id of the cluster to which the log belongs.
+    pub(crate) cluster: u64,
+    /// The description of the damage, for the log message.
+    pub(crate) reason: String,
+}
+
+/// The function that decides about a damaged log, while the opening pauses. It returns the members
+/// of the cluster if the log should be quarantined, and `None` if it should be kept.
+pub(crate) type OnDamage = fn(NodeConfig, Damage) -> LocalBoxFuture<'static, Option<Members>>;
+
+/// The parts from which a driver is started.
+pub(crate) struct Launch<M: Machine> {
+    pub(crate) config: NodeConfig,
+    pub(crate) machine: M,
+    pub(crate) shared: Shared<M>,
+    pub(crate) on_damage: OnDamage,
+}
+
 /// Starts the driver thread. Returns the member's identity once the log is open and the peer URL is
 /// served. `halt` later receives the stop reason.
 pub(crate) async fn start<M: Machine>(
-    config: NodeConfig,
-    machine: M,
-    shared: Shared<M>,
+    launch: Launch<M>,
     halt: watch::Sender<Option<Halted>>,
 ) -> Result<LocalIdentity, StartError> {
     #[cfg(feature = "testing")]
-    if let crate::platform::Platform::Memory(host) = config.platform.clone() {
-        return start_in_memory(&host.network, config, machine, shared, halt);
+    if let crate::platform::Platform::Memory(host) = launch.config.platform.clone() {
+        return start_in_memory(&host.network, launch, halt);
     }
 
     let (waiter, started) = oneshot::channel();
     thread::Builder::new()
         .name("quorate-driver".into())
         .stack_size(STACK_BYTES)
-        .spawn(move || run_thread(config, machine, shared, waiter, &halt))
+        .spawn(move || run_thread(launch, waiter, &halt))
         .map_err(io_error("cannot start a thread"))?;
 
     match started.await {
@@ -97,9 +114,7 @@ pub(crate) async fn start<M: Machine>(
 #[cfg(feature = "testing")]
 fn start_in_memory<M: Machine>(
     network: &crate::platform::network::Network,
-    config: NodeConfig,
-    machine: M,
-    shared: Shared<M>,
+    Launch { config, machine, shared, .. }: Launch<M>,
     halt: watch::Sender<Option<Halted>>,
 ) -> Result<LocalIdentity, StartError> {
     let unusable = StartError::of_data_dir(&config.data_dir);
@@ -107,7 +122,11 @@ fn start_in_memory<M: Machine>(
     let checkpoints = network.checkpoints_of(config.member.value());
     let inbox = shared.inbox.clone();
 
-    let mut driver = Driver::open(config, machine, shared, disk, |local, _, shared| {
+    // Always keep a damaged log. The peers run on this thread, so they could not answer while the
+    // opening waits for them.
+    let opened = OpenedReplica::open(&config, disk, machine, &shared.peers, &|_| None)?;
+
+    let mut driver = Driver::start(config, shared, opened, |local, _, shared| {
         Ok(Transport::in_memory(local, &network.switch, shared.peers.clone(), shared.inbox.clone()))
     })?;
     driver.workers.control_checkpoints(checkpoints, inbox);
@@ -122,9 +141,7 @@ fn start_in_memory<M: Machine>(
 
 /// Runs the driver thread, from the member's start to its stop.
 fn run_thread<M: Machine>(
-    config: NodeConfig,
-    machine: M,
-    shared: Shared<M>,
+    launch: Launch<M>,
     waiter: StartWaiter,
     halt: &watch::Sender<Option<Halted>>,
 ) {
@@ -136,7 +153,7 @@ fn run_thread<M: Machine>(
         }
     };
 
-    let reason = runtime.block_on(open_and_run(config, machine, shared, waiter));
+    let reason = open_and_run(&runtime, launch, waiter);
 
     // Release the peer port before reporting the stop, so that the caller can restart the member
     // immediately. Do not wait for pending DNS lookups.
@@ -146,16 +163,19 @@ fn run_thread<M: Machine>(
 
 /// Opens the driver, reports the outcome to `waiter`, and runs the event loop. Returns the stop
 /// reason, or `None` if the member failed to start.
-async fn open_and_run<M: Machine>(
-    config: NodeConfig,
-    machine: M,
-    shared: Shared<M>,
+fn open_and_run<M: Machine>(
+    runtime: &Runtime,
+    launch: Launch<M>,
     waiter: StartWaiter,
 ) -> Option<Halted> {
-    match Driver::on_disk(config, machine, shared) {
+    // Enter the runtime without running it yet. The opening can then spawn tasks, and can also call
+    // `block_on` to ask the peers about a damaged log. That call would panic inside a future.
+    let _entered = runtime.enter();
+
+    match Driver::on_disk(runtime, launch) {
         Ok(driver) => {
             respond(waiter, Ok(driver.transport.local().clone()));
-            Some(driver.spawn().await)
+            Some(runtime.block_on(driver.spawn()))
         }
         Err(error) => {
             respond(waiter, Err(error));
@@ -168,13 +188,14 @@ fn new_runtime() -> Result<Runtime, StartError> {
     Builder::new_current_thread().enable_all().build().map_err(io_error("cannot create a runtime"))
 }
 
-/// Returns the conversion of an I/O error, whose operation `what` describes.
+/// Returns a function that wraps an I/O error. `what` describes the failed operation.
 fn io_error(what: &'static str) -> impl FnOnce(io::Error) -> StartError {
     move |error| StartError::Io { what, error }
 }
 
 impl<M: Machine> Driver<M> {
-    /// Runs the event loop as a task, which is cheaper to wake than the future of `block_on`.
+    /// Runs the event loop, and returns the stop reason. The loop runs as a task, because a task is
+    /// cheaper to wake than the future of `block_on`.
     async fn spawn(self) -> Halted {
         match tokio::spawn(self.run()).await {
             Ok(reason) => reason,
@@ -189,7 +210,8 @@ impl<M: Machine> Driver<M> {
     }
 
     /// Opens the data directory and starts serving the peers.
-    fn on_disk(config: NodeConfig, machine: M, shared: Shared<M>) -> Result<Self, StartError> {
+    fn on_disk(runtime: &Runtime, launch: Launch<M>) -> Result<Self, StartError> {
+        let Launch { config, machine, shared, on_damage } = launch;
         let data_dir = config.data_dir.clone();
         let check_interval = config.timing.election_timeout;
         let unusable = StartError::of_data_dir(&data_dir);
@@ -200,27 +222,29 @@ impl<M: Machine> Driver<M> {
         let disk = storage(disk.with_gradual_removal(pause_removal).map_err(unusable)?);
         warn_if_exposed(&data_dir);
 
-        let driver = Self::open(config, machine, shared, disk, |local, listeners, shared| {
+        let decide = |damage| runtime.block_on(on_damage(config.clone(), damage));
+        let opened = OpenedReplica::open(&config, disk, machine, &shared.peers, &decide)?;
+
+        let driver = Self::start(config, shared, opened, |local, listeners, shared| {
             Transport::start(local, listeners, shared.peers.clone(), shared.inbox.clone())
         })?;
 
-        // A new directory has its identity file only now that the log is open.
+        // Start watching the identity file. In a new directory, opening the log has only just
+        // created that file.
         let identity = IdentityFile::open(&data_dir).map_err(unusable)?;
         tokio::spawn(identity.watch(driver.shared.inbox.clone(), check_interval));
         Ok(driver)
     }
 
-    /// Opens the replica on `disk`, and starts the transport and the workers.
-    fn open(
+    /// Starts the transport and the workers of an opened replica.
+    fn start(
         mut config: NodeConfig,
-        machine: M,
         shared: Shared<M>,
-        disk: Storage,
+        opened: OpenedReplica<M>,
         serve_peers: impl FnOnce(LocalIdentity, Listeners, &Shared<M>) -> io::Result<Transport>,
     ) -> Result<Self, StartError> {
-        let opened = OpenedReplica::open(&config, disk, machine, &shared.peers)?;
-
-        // The settings may omit the other members, so only the log shows whether there are any.
+        // Close the unneeded listeners of a single member. Only the log shows whether the member is
+        // alone, because the settings may omit the others.
         if !config.listens_without_peers && opened.is_only_member() {
             config.listeners.clear();
             config.tls_listeners.clear();
@@ -239,7 +263,7 @@ impl<M: Machine> Driver<M> {
             .map_err(io_error("cannot start a thread"))?;
         let mut driver = Self::new(config, shared, opened, transport, workers);
 
-        // The transport must know the removed members before it accepts its first connection.
+        // Pass the removed members to the transport now, before it accepts its first connection.
         driver.reject_removed();
         driver.connect();
         driver.publish_versions(driver.clock.now());
@@ -302,12 +326,14 @@ struct OpenedReplica<M: Machine> {
 }
 
 impl<M: Machine> OpenedReplica<M> {
-    /// Opens or creates the log on `disk`, and logs the notices of its recovery.
+    /// Opens or creates the log on `disk`, and logs the notices of its recovery. `decide` is a
+    /// blocking form of [`OnDamage`].
     fn open(
         config: &NodeConfig,
         disk: Storage,
         machine: M,
         peers: &Peers,
+        decide: &dyn Fn(Damage) -> Option<Members>,
     ) -> Result<Self, StartError> {
         let clock = Clock::start();
         let directory_id = match identity(&disk) {
@@ -318,14 +344,36 @@ impl<M: Machine> OpenedReplica<M> {
 
         let setup = setup(config, directory_id);
 
-        // The members' metadata from the startup configuration may be missing from the log.
+        // Remember the metadata of the configured members, because the log may not have it yet.
         let mut initial_contexts = setup.founders.contexts.clone();
         initial_contexts.extend(setup.bootstrap.contexts.clone());
 
-        let (replica, notices) = open_or_rejoin(config, setup, disk.clone(), machine, clock)?;
-        log_notices(&notices, peers);
+        // The replica calls this if its log is damaged. A new directory id permits the quarantine.
+        let mut serving_members = None;
+        let mut may_rejoin = |cluster, reason: &str| {
+            serving_members = decide(Damage { cluster, reason: reason.to_owned() });
+            serving_members.is_some().then(new_directory_id)
+        };
+        let (mut replica, notices) =
+            Replica::open_or_replace(setup, disk.clone(), machine, clock.now(), &mut may_rejoin)?;
 
-        // A restore defines the founders, whatever the settings list.
+        // Report the peers that have shown that the cluster exists. A sole founder with a new log
+        // would otherwise found a second cluster before those peers connect.
+        if let Bootstrap::Founded { peer, history } = config.bootstrap {
+            replica.contacted(clock.now(), peer, history);
+        }
+        if let Some(members) = serving_members {
+            let is_peer = |id: &NodeId| id.value() != config.member.value();
+            for peer in members.membership.members().filter(is_peer) {
+                replica.contacted(clock.now(), peer, members.history_id());
+            }
+        }
+
+        for notice in &notices {
+            logging::notice(notice, peers);
+        }
+
+        // After a restore, use the founders that the restore has named, and ignore the settings.
         let applied = replica.members_applied();
         if applied.is_restored() {
             initial_contexts.clone_from(&applied.contexts);
@@ -347,52 +395,13 @@ impl<M: Machine> OpenedReplica<M> {
         members.into_iter().map(NodeId::value).eq([own_number])
     }
 
-    /// Returns the identity and the greeting with which this replica meets its peers.
+    /// Returns this replica's identity in the peer protocol, with its current greeting.
     fn local_identity(&self, config: &NodeConfig) -> LocalIdentity {
         let replica = &self.replica;
         let local =
             local_identity(config, replica.cluster(), replica.raft().id(), replica.history());
         local.publish_greeting(replica.greeting(self.clock.now()));
         local
-    }
-}
-
-/// Opens the replica. If its log is damaged and the other members serve, replaces that log.
-fn open_or_rejoin<M: Machine>(
-    config: &NodeConfig,
-    setup: Setup,
-    disk: Storage,
-    machine: M,
-    clock: Clock,
-) -> Result<(Replica<Storage, M>, Vec<Notice>), StartError> {
-    // The replica calls this if its log is damaged. A new directory id permits the replacement.
-    let check = RejoinCheck::of(config);
-    let mut serving_members = None;
-    let mut may_rejoin = |cluster, reason: &str| {
-        serving_members = check.run(cluster, reason);
-        if serving_members.is_some() { Some(new_directory_id()) } else { None }
-    };
-
-    let (mut replica, notices) =
-        Replica::open_or_replace(setup, disk, machine, clock.now(), &mut may_rejoin)?;
-
-    // A sole founder must not found again with its new log, even if the peers connect late.
-    if let Bootstrap::Founded { peer, history } = config.bootstrap {
-        replica.contacted(clock.now(), peer, history);
-    }
-    if let Some(members) = serving_members {
-        let peers = members.membership.members().filter(|id| id.value() != config.member.value());
-        for peer in peers {
-            replica.contacted(clock.now(), peer, members.history_id());
-        }
-    }
-
-    Ok((replica, notices))
-}
-
-fn log_notices(notices: &[Notice], peers: &Peers) {
-    for notice in notices {
-        logging::notice(notice, peers);
     }
 }
 

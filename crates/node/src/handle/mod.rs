@@ -118,18 +118,13 @@ where
     /// # Errors
     /// Fails if the configuration is invalid, the log cannot be opened, or a thread cannot be
     /// started.
-    pub async fn start(config: NodeConfig, machine: M) -> Result<Self, StartError> {
-        config.check()?;
-        Self::with_driver(config, machine, driver::start).await
-    }
-
-    /// Creates the state that the handles share with the driver, and lets `start` run that driver.
-    /// The last argument of `start` is the channel for the driver's stop reason.
-    pub(crate) async fn with_driver<F: Future<Output = Result<LocalIdentity, StartError>>>(
+    pub(crate) async fn start(
         config: NodeConfig,
         machine: M,
-        start: impl FnOnce(NodeConfig, M, driver::Shared<M>, watch::Sender<Option<Halted>>) -> F,
+        on_damage: driver::OnDamage,
     ) -> Result<Self, StartError> {
+        config.check()?;
+
         let inbox = Arc::new(Inbox::new());
         let status = Arc::new(SharedStatus::default());
         let metrics = Arc::new(NodeMetrics::default());
@@ -152,7 +147,8 @@ where
         let applied_index = shared.applied_index.subscribe();
         let (halted_sender, halted) = watch::channel(None);
 
-        let local = start(config, machine, shared, halted_sender).await?;
+        let launch = driver::Launch { config, machine, shared, on_damage };
+        let local = driver::start(launch, halted_sender).await?;
 
         let inner = Inner {
             inbox,

@@ -1,4 +1,5 @@
-//! The survey with which an empty founder learns whether its cluster exists. It needs no quorum.
+//! The survey with which an empty founder learns whether its cluster already exists. The founder
+//! asks each peer about that peer's own log, so the survey needs no quorum.
 
 use std::time::Duration;
 
@@ -16,14 +17,26 @@ use crate::transport::{Dialer, members};
 const DURATION: Duration = Duration::from_secs(3);
 
 /// The result of a survey.
+#[derive(Debug)]
 pub(super) enum Outcome {
+    /// A peer belongs to a founded cluster.
     Founded(Witness),
+    /// All founders have answered, and none belongs to a founded cluster.
     AllBlank,
     /// Some founders have not answered.
     Unknown,
 }
 
-/// Asks the other founders, and waits for a call from any member with data.
+impl Outcome {
+    pub(super) const fn witness(&self) -> Option<Witness> {
+        match self {
+            Self::Founded(witness) => Some(*witness),
+            Self::AllBlank | Self::Unknown => None,
+        }
+    }
+}
+
+/// Asks the other founders about their logs. Ends early if any member with data connects.
 pub(super) async fn survey(config: &NodeConfig) -> Result<Outcome, StartError> {
     if config.peers.is_empty() && !config.listens_without_peers {
         return Ok(Outcome::AllBlank);
@@ -50,14 +63,16 @@ pub(super) async fn survey(config: &NodeConfig) -> Result<Outcome, StartError> {
             Err(witness) => return Outcome::Founded(witness),
         };
 
-        // The others still need this member's answer. Members that were added later may call too.
+        // Keep listening until the survey ends. The other founders still need this member's answer,
+        // and a member that was added after the founding may yet connect.
         sleep_until(ends_at).await;
         if answers.contains(&false) { Outcome::Unknown } else { Outcome::AllBlank }
     };
     while_answering(config, own, work, |witness| Some(Outcome::Founded(witness))).await
 }
 
-/// Returns whether a founder answers in time. One with data is an error, which ends the survey.
+/// Asks one founder, and returns whether it has answered in time. A founder with data is returned
+/// as an error, so that `try_join_all` stops waiting for the others.
 async fn ask(dialer: Dialer, urls: Vec<String>, ends_at: Instant) -> Result<bool, Witness> {
     let first_answer = async {
         loop {

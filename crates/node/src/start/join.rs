@@ -22,13 +22,13 @@ use crate::transport::members::{self, MemberList};
 
 /// The time for which a joining member retries. Its peers may still be starting, or may not know it
 /// yet.
-const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
-const JOIN_RETRY_INTERVAL: Duration = Duration::from_millis(200);
+pub(super) const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const JOIN_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The time for which a member with data waits for the leader's answer. Its peers may be down.
 const SURVEY_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The time for which a member looks for a cluster that need not exist.
+/// The time for which a member looks for a cluster, if it can also start without one.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The peers that a member can ask while it has no log that names them.
@@ -83,7 +83,7 @@ impl Contacts {
         let mut has_answer = false;
         let mut reason = "no other peer URL is configured".to_owned();
 
-        // All peers are asked at once, because a host that has left would use up the time.
+        // Ask all peers at once. Otherwise one unreachable host could use up the whole timeout.
         let mut calls = FuturesUnordered::new();
         for url in &self.urls {
             calls.push(async move { (url, members::list(&self.dialer, None, url).await) });
@@ -101,7 +101,8 @@ impl Contacts {
             }
         }
 
-        // If any peer has answered, the failures of the others are not the cause.
+        // If any peer has answered, report that this member is unknown. The failures of the other
+        // peers are then not the reason why it cannot join.
         if has_answer {
             Err(JoinError::Unknown { urls: own_urls.join(",") })
         } else {
@@ -138,11 +139,12 @@ fn is_replaced_at(stored: Identity, peer: &Survivor, own: &[String]) -> bool {
         return false;
     }
 
-    // A voter at these URLs proves nothing, because voters are restored one at a time.
+    // Only a learner with another id is a replacement. A voter at these URLs proves nothing,
+    // because an operator restores the voters one at a time.
     let Some(listed) = find_own(members, own) else { return false };
     let is_new = !has_own_number(&listed) && members.membership.learners.contains(&listed);
 
-    // A member that its own cluster has removed learns that from its peers.
+    // An ordinary removal is no replacement. The member starts, and its peers report the removal.
     let is_own_cluster = members.cluster(peer.founded) == stored.cluster;
     let is_removed = is_own_cluster && members.removed.iter().any(has_own_number);
 
@@ -151,7 +153,7 @@ fn is_replaced_at(stored: Identity, peer: &Survivor, own: &[String]) -> bool {
 
 /// The initial state of a member that joins a running cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Joined {
+pub(super) struct Joined {
     /// The cluster's id.
     pub(super) cluster: u64,
     /// This member's id.
@@ -175,6 +177,11 @@ impl Joined {
 
         Self { cluster, member: NodeId::new(number), members }
     }
+
+    /// Returns whether the cluster has removed the member that `owner` identifies.
+    pub(super) fn has_removed(&self, owner: Identity) -> bool {
+        self.members.removed.iter().any(|id| id.value() == owner.member)
+    }
 }
 
 /// Returns the member that has one of the `own` URLs.
@@ -189,54 +196,101 @@ mod tests {
     use super::*;
     use crate::membership::MemberMetadata;
 
+    const CLUSTER: u64 = 7;
+    const OTHER_CLUSTER: u64 = 8;
+
+    const VOTER: u64 = 1;
+    const LEARNER: u64 = 2;
+    const REMOVED: u64 = 3;
+    const NEVER_LISTED: u64 = 4;
+
+    const VOTER_URL: &str = "http://h:1";
+    const LEARNER_URL: &str = "http://h:2";
+
+    /// Returns the members of [`CLUSTER`]. Only the voter's id includes a data directory.
     fn members() -> Members {
         let context =
             |url: &str| MemberMetadata { urls: vec![url.into()], auto_promote: true }.encode();
-        let one = NodeId::new(1).in_directory(7);
-        let two = NodeId::new(2);
+        let voter = NodeId::new(VOTER).in_directory(7);
+        let learner = NodeId::new(LEARNER);
+
         Members {
-            contexts: [(one, context("http://h:1")), (two, context("http://h:2"))].into(),
-            ..Membership { learners: [two].into(), ..Membership::of_voters([one]) }.into()
+            contexts: [(voter, context(VOTER_URL)), (learner, context(LEARNER_URL))].into(),
+            removed: vec![NodeId::new(REMOVED)],
+            ..Membership { learners: [learner].into(), ..Membership::of_voters([voter]) }.into()
         }
+    }
+
+    /// Returns the answer of the voter to a survey, while it leads [`CLUSTER`].
+    fn leader() -> Survivor {
+        Survivor {
+            founded: CLUSTER,
+            member: NodeId::new(VOTER),
+            last: quorate_raft::EntryId::ZERO,
+            members: members(),
+            is_forcing: false,
+            leader: Some(NodeId::new(VOTER)),
+        }
+    }
+
+    /// Returns whether the answer of `peer` shows that the given member at `url` was replaced.
+    fn is_replaced(peer: &Survivor, cluster: u64, member: u64, url: &str) -> bool {
+        let stored = Identity { cluster, member, directory: 1 };
+        is_replaced_at(stored, peer, &[url.into()])
     }
 
     /// Both a new learner and a voter that has lost its data directory exclude themselves from
     /// their initial membership.
     #[test]
     fn a_joining_member_excludes_itself() {
-        for (url, number) in [("http://h:1", 1), ("http://h:2", 2)] {
+        for (url, number) in [(VOTER_URL, VOTER), (LEARNER_URL, LEARNER)] {
             let own = find_own(&members(), &[url.to_owned()]).expect("it is a member");
-            let joined = Joined::begin(7, own, members());
-            assert_eq!((joined.cluster, joined.member), (7, NodeId::new(number)));
+
+            let joined = Joined::begin(CLUSTER, own, members());
+
+            assert_eq!(joined.cluster, CLUSTER);
+            assert_eq!(joined.member, NodeId::new(number));
             assert!(joined.members.membership.members().all(|id| id.value() != number));
-            assert_eq!(joined.members.contexts.len(), 1);
+            assert_eq!(joined.members.contexts.len(), 1, "only the other member remains");
         }
+    }
+
+    #[test]
+    fn an_unlisted_url_belongs_to_no_member() {
         assert_eq!(find_own(&members(), &["http://h:3".to_owned()]), None);
     }
 
     #[test]
-    fn only_the_new_member_of_another_cluster_prevents_a_start() {
-        let one = NodeId::new(1);
-        let members = Members { removed: vec![NodeId::new(3)], ..members() };
-        let leader = Survivor {
-            founded: 7,
-            member: one,
-            last: quorate_raft::EntryId::ZERO,
-            members,
-            is_forcing: false,
-            leader: Some(one),
-        };
-        let is_refused = |peer: &Survivor, cluster, member, url: &str| {
-            is_replaced_at(Identity { cluster, member, directory: 1 }, peer, &[url.into()])
-        };
+    fn a_learner_of_another_cluster_replaces_the_member_at_its_url() {
+        // The other cluster was founded with another list, so its removed ids mean nothing here.
+        assert!(is_replaced(&leader(), OTHER_CLUSTER, REMOVED, LEARNER_URL));
 
-        assert!(is_refused(&leader, 8, 3, "http://h:2"), "it was founded with another list");
-        assert!(is_refused(&leader, 7, 4, "http://h:2"), "it was restored with the same list");
-        assert!(!is_refused(&leader, 7, 2, "http://h:2"), "this is the new member");
-        assert!(!is_refused(&leader, 7, 3, "http://h:2"), "it was removed as usual");
-        assert!(!is_refused(&leader, 8, 3, "http://h:1"), "voters are restored one at a time");
+        // A restore with the same list keeps the cluster id, but knows nothing of this member.
+        assert!(is_replaced(&leader(), CLUSTER, NEVER_LISTED, LEARNER_URL));
+    }
 
-        let follower = Survivor { leader: Some(NodeId::new(5)), ..leader };
-        assert!(!is_refused(&follower, 8, 3, "http://h:2"), "a follower may lag");
+    #[test]
+    fn a_learner_does_not_replace_itself() {
+        assert!(!is_replaced(&leader(), CLUSTER, LEARNER, LEARNER_URL));
+    }
+
+    #[test]
+    fn a_member_that_its_own_cluster_has_removed_is_not_replaced() {
+        assert!(!is_replaced(&leader(), CLUSTER, REMOVED, LEARNER_URL));
+    }
+
+    /// Voters are restored one at a time, so this member may simply be the next one.
+    #[test]
+    fn a_voter_of_another_cluster_replaces_no_member() {
+        assert!(!is_replaced(&leader(), OTHER_CLUSTER, REMOVED, VOTER_URL));
+    }
+
+    /// A follower may lag, so its member list proves nothing.
+    #[test]
+    fn the_answer_of_a_follower_replaces_no_member() {
+        let other_leader = NodeId::new(5);
+        let follower = Survivor { leader: Some(other_leader), ..leader() };
+
+        assert!(!is_replaced(&follower, OTHER_CLUSTER, REMOVED, LEARNER_URL));
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! Members that start together ask each other about their logs, so each must answer while it asks.
 //!
-//! **Invariant.** The member takes no part in Raft meanwhile, so its answer stays true.
+//! **Invariant.** The member takes no part in Raft meanwhile, so the log that it reports is stable.
 
 use std::io;
 use std::sync::Arc;
@@ -30,13 +30,14 @@ pub(super) struct Witness {
 }
 
 impl Witness {
+    /// Returns `None` unless `history` is that of a founded cluster.
     pub(super) fn new(peer: NodeId, history: HistoryId) -> Option<Self> {
         matches!(history, HistoryId::Founded(_)).then_some(Self { peer, history })
     }
 }
 
-/// Runs `work`, and meanwhile answers each survey with `own`. If a member with data calls,
-/// `on_call` may supply the result instead.
+/// Runs `work`, and meanwhile answers each survey with `own`. If a member with data connects,
+/// `on_call` runs. If it returns a result, that result is returned without waiting for `work`.
 pub(super) async fn while_answering<T: Send + 'static>(
     config: &NodeConfig,
     own: Survivor,
@@ -74,8 +75,8 @@ pub(super) async fn while_answering<T: Send + 'static>(
     }
 }
 
-/// Runs `work` in a runtime whose shutdown closes the accepted connections. Their callers would
-/// otherwise never reach the member that starts afterwards.
+/// Runs `work` in a new runtime, whose shutdown closes all accepted connections. Peers would
+/// otherwise keep using those connections, and never reach the member that starts afterwards.
 async fn in_own_runtime<T: Send + 'static>(
     work: impl Future<Output = io::Result<T>> + Send + 'static,
 ) -> io::Result<T> {
@@ -83,7 +84,7 @@ async fn in_own_runtime<T: Send + 'static>(
 
     std::thread::Builder::new().name("quorate-survey".into()).spawn(move || {
         let result = Builder::new_current_thread().enable_all().build().and_then(|runtime| {
-            // A cancelled start must free its ports.
+            // Stop the work if the caller drops its future. A cancelled start must free its ports.
             let result = runtime.block_on(async {
                 tokio::select! {
                     result = work => result,

@@ -1,35 +1,46 @@
-//! The execution of a start: it gathers the facts for [`select_rule`], and performs the action.
+//! The loop that executes a start, for the library and the server.
 //!
-//! The server adds the steps that need its backups or its client. It is no part of the API for
-//! embedders.
+//! [`Start::run`] gathers the facts for [`select_rule`], and performs the action of the rule. The
+//! server supplies the [`Steps`] that need its backups or its client. Then [`open`] opens the log.
+//! If the log is damaged, the loop runs again with that fact.
+//!
+//! This module is not part of the API for embedders.
 
+mod ask;
+mod damage;
 mod founders;
-pub(crate) mod join;
+mod inspect;
+mod join;
 mod listen;
-pub(crate) mod survivors;
+mod steps;
+mod survivors;
 
-use std::path::Path;
 use std::time::Duration;
 
-use quorate_log::{Contents, Disk, IDENTITY_FILE, Identity};
+use quorate_log::Identity;
 use quorate_raft::NodeId;
-use quorate_replica::OpenError;
 use quorate_replica::marker::{self, SUPERSEDED};
 use quorate_replica::start::{
-    Action, Answers, Begun, Delay, Directory, Facts, FirstStart, Force, Founders, Listing, Markers,
-    Mode, Question, Refusal, Restore, Settings, check_markers, contents, discard, is_restoring,
-    select_rule,
+    Action, Begun, Delay, Directory, Facts, FirstStart, Force, Listing, Mode, Refusal, Rule,
+    Settings, check_markers, discard, select_rule,
 };
+use quorate_replica::{Members, OpenError, RawStateMachine};
 use tokio::time::sleep;
 
+use self::ask::Replies;
+use self::damage::Quorum;
 use self::founders::Outcome;
+pub use self::inspect::{Inspection, is_empty, owner};
 pub use self::join::Contacts;
 use self::join::Joined;
 use self::listen::Witness;
+use self::steps::Library;
+pub use self::steps::Steps;
 use crate::config::{Bootstrap, NodeConfig};
-use crate::error::{JoinError, StartError};
+use crate::driver::Damage;
+use crate::error::StartError;
+use crate::handle::RawNode;
 use crate::membership::peer_urls;
-use crate::platform::Platform;
 use crate::settings::ConfigError;
 use crate::storage::Storage;
 
@@ -39,43 +50,47 @@ const WAIT_INTERVAL: Duration = Duration::from_secs(1);
 /// The source of the ids in a member's settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ids {
-    /// The program assigns them, and names the cluster. The member's id is binding.
+    /// The program assigns the ids, and names the cluster. The member must have exactly its id.
     Assigned,
-    /// They are hashes of the founders' URLs, and each member has a name. They are valid only for a
-    /// founder that has not moved.
+    /// The ids are hashes of the founders' URLs, and each member has a name. Such an id is correct
+    /// only for a founder that still has its first URL.
     Derived,
 }
 
-/// The state of a start after one step.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Progress {
-    /// The facts have changed, and need another decision.
-    Continue,
-    /// The configuration has the member's identity, and its log can be opened.
-    Ready,
+/// The last decision of a start, after which the log can be opened.
+#[derive(Clone, Copy, Debug)]
+pub struct Decision {
+    /// The rule that has applied.
+    pub rule: Rule,
+    /// The state of the data directory before the action of that rule.
+    pub directory: Directory,
 }
 
-/// A start in progress.
+/// A start in progress. `inspect.rs` has the methods that read the directory, and `ask.rs` has the
+/// methods that ask the peers.
 #[derive(Debug)]
-pub struct Start {
-    /// The configuration, which has a founder's identity until the start is [`Progress::Ready`].
-    pub config: NodeConfig,
-    /// The facts that are known.
-    pub facts: Facts,
+pub struct Start<S: Steps> {
     /// False if an unauthenticated caller has named the contacts. No later start then uses them.
     pub trusts_contacts: bool,
+    /// The configuration. It has a founder's ids at first, and the member's real ids in the end.
+    config: NodeConfig,
+    settings: Settings,
     ids: Ids,
     /// See [`FirstStart::name`].
     name: String,
-    /// The owner of the directory's data.
-    stored: Option<Identity>,
-    /// The answer of the cluster that lists this member.
-    joined: Option<Joined>,
-    /// The peer that has shown [`Founders::HaveData`].
-    witness: Option<Witness>,
-    /// The details of the last fact that may lead to a refusal.
-    obstacle: Option<StartError>,
+    steps: S,
+    /// The damage that has paused the opening of the log.
+    damage: Option<Damage>,
+    replies: Replies<S::Error>,
     last_warning: String,
+}
+
+/// The state of a start after one action.
+enum Progress {
+    /// The facts have changed, and need another decision.
+    Continue,
+    /// The log can be opened.
+    Ready,
 }
 
 /// Runs the start of a member of the library, and returns the configuration that opens its log.
@@ -84,7 +99,45 @@ pub(crate) async fn of_library(
     cluster_name: String,
 ) -> Result<NodeConfig, StartError> {
     config.check()?;
-    let settings = Settings {
+
+    let settings = settings(&config);
+    let mut start = Start::new(config, settings, Ids::Assigned, cluster_name, Library);
+    start.run().await?;
+    Ok(start.into_config())
+}
+
+/// Opens the log with the configuration that a [`Start`] has produced, and runs the member. Call
+/// this in the runtime whose tasks use the node.
+///
+/// # Errors
+/// Fails if the configuration is invalid, the log cannot be opened, or a thread cannot be started.
+pub async fn open<M>(config: NodeConfig, machine: M) -> Result<RawNode<M>, StartError>
+where
+    M: RawStateMachine<Reply: Send + 'static> + Send + 'static,
+{
+    RawNode::start(config, machine, |config, damage| Box::pin(after_damage(config, damage))).await
+}
+
+/// Runs the start again, after the opening of the log has found `damage`. Returns the members of
+/// the cluster if the log should be quarantined, and `None` if it should be kept.
+async fn after_damage(config: NodeConfig, damage: Damage) -> Option<Members> {
+    // The rules for a damaged log need neither a name nor a step of the server.
+    let settings = settings(&config);
+    let mut start = Start::new(config, settings, Ids::Assigned, String::new(), Library);
+    start.damage = Some(damage);
+
+    let decision = start.run().await.ok()?;
+    match start.replies.quorum {
+        Some(Quorum::Serving(members)) if decision.rule.action == Action::Quarantine => {
+            Some(*members)
+        }
+        Some(_) | None => None,
+    }
+}
+
+/// Returns the settings that `config` implies without any flag of the server.
+fn settings(config: &NodeConfig) -> Settings {
+    Settings {
         mode: if config.contacts.is_empty() { Mode::New } else { Mode::Existing },
         force: Force::new(config.force_new_cluster, config.accept_data_loss),
         is_listed: true,
@@ -92,315 +145,162 @@ pub(crate) async fn of_library(
         restores: false,
         waits_if_removed: false,
         checks_archive: false,
-    };
-
-    let mut start = Start::new(config, settings, Ids::Assigned, cluster_name);
-    loop {
-        start.inspect()?;
-        match select_rule(&start.facts) {
-            Ok(rule) => match start.execute(rule.action).await? {
-                Progress::Ready => return Ok(start.config),
-                Progress::Continue => {}
-            },
-            Err(question) => start.ask(question).await?,
-        }
     }
 }
 
-/// Returns the owner of the data in a directory, if it has data.
-///
-/// # Errors
-/// Fails if the directory or its identity is unreadable.
-pub fn owner(data_dir: &Path) -> Result<Option<Identity>, StartError> {
-    let disk = Platform::Real.open_dir(data_dir).map_err(StartError::of_data_dir(data_dir))?;
-    let found = disk.as_ref().map(contents).transpose()?;
-    Ok(if let Some(Contents::Data(identity)) = found { Some(identity) } else { None })
-}
-
-/// Returns false if `path` is a directory with a member's data.
-#[must_use]
-pub fn is_empty(path: &Path) -> bool {
-    // The start reports a directory that cannot be opened.
-    let disk = Platform::Real.open_dir(path).unwrap_or_default();
-    disk.as_ref().is_none_or(quorate_replica::start::is_empty)
-}
-
-impl Start {
-    /// Begins a start. Call [`Self::inspect`] before each decision.
+impl<S: Steps> Start<S> {
+    /// Prepares a start. `name` is the member's name in a server, and the cluster's in the library.
     #[must_use]
-    pub fn new(config: NodeConfig, settings: Settings, ids: Ids, name: String) -> Self {
-        let directory = Directory::Empty { begun: Begun::Nothing, has_remains: false };
+    pub fn new(config: NodeConfig, settings: Settings, ids: Ids, name: String, steps: S) -> Self {
         Self {
-            config,
-            facts: Facts { directory, settings, answers: Answers::default() },
             trusts_contacts: true,
+            config,
+            settings,
             ids,
             name,
-            stored: None,
-            joined: None,
-            witness: None,
-            obstacle: None,
+            steps,
+            damage: None,
+            replies: Replies::new(),
             last_warning: String::new(),
         }
     }
 
-    /// Reads the facts of the directory. Nothing is written.
-    pub fn inspect(&mut self) -> Result<(), StartError> {
-        let NodeConfig { platform, data_dir, .. } = &self.config;
-        let opened = platform.open_dir(data_dir).map_err(StartError::of_data_dir(data_dir))?;
-
-        self.stored = None;
-        self.facts.directory = match &opened {
-            Some(disk) => self.read_directory(disk)?,
-            None => Directory::Empty { begun: Begun::Nothing, has_remains: false },
-        };
-        Ok(())
-    }
-
-    fn read_directory(&mut self, disk: &Storage) -> Result<Directory, StartError> {
-        let first_start = FirstStart::read(disk)?;
-        let contacts = first_start.as_ref().map_or(&[][..], |first| &first.contacts);
-        let found = contents(disk)?;
-        let markers = Markers::read(disk)?;
-
-        // An operator who has named the wrong cluster must be able to correct that.
-        if matches!(found, Contents::Data(_)) || self.facts.settings.mode == Mode::New {
-            self.add_contacts(contacts);
-        }
-
-        let begun = match found {
-            Contents::Unidentified => return Ok(Directory::Unidentified),
-            Contents::Data(stored) => {
-                if let Err(error) = self.check_owner(disk, stored, first_start) {
-                    self.obstacle = Some(error);
-                    return Ok(Directory::Foreign);
-                }
-
-                self.stored = Some(stored);
-                return Ok(Directory::Data { markers, restore: Restore::Settled });
-            }
-            Contents::Blank(_) if markers.is_removed => Begun::Removed,
-            Contents::Empty | Contents::Blank(_) if !contacts.is_empty() => Begun::Joining,
-            Contents::Blank(stored) if self.is_founder(stored) => Begun::Founding,
-            // Another founder of this cluster may have stored its vote here.
-            Contents::Blank(stored) if self.is_other_founder(stored) => {
-                self.obstacle = Some(self.other_owner(disk, stored));
-                return Ok(Directory::Foreign);
-            }
-            Contents::Empty | Contents::Blank(_) => Begun::Nothing,
-        };
-        Ok(Directory::Empty { begun, has_remains: is_restoring(disk)? })
-    }
-
-    /// Adds peer URLs at which the cluster may answer.
-    pub fn add_contacts(&mut self, urls: &[String]) {
-        let contacts = &mut self.config.contacts;
-        contacts.extend_from_slice(urls);
-        contacts.sort_unstable();
-        contacts.dedup();
-    }
-
-    /// Returns whether the settings describe the founding in which `stored` takes part.
-    fn is_founder(&self, stored: Identity) -> bool {
-        // The settings of a member that joins may list only itself, and then describe no founding.
-        let lists_founders = self.facts.settings.mode == Mode::New || !self.config.peers.is_empty();
-
-        lists_founders
-            && stored.cluster == self.config.cluster
-            && stored.member == self.config.member.value()
-    }
-
-    /// Returns whether the settings yield the ids of `stored` for another founder than this one.
-    fn is_other_founder(&self, stored: Identity) -> bool {
-        self.facts.settings.is_listed
-            && stored.cluster == self.config.cluster
-            && self.config.peers.iter().any(|peer| peer.id.value() == stored.member)
-    }
-
-    fn other_owner(&self, disk: &Storage, found: Identity) -> StartError {
-        let file = disk.path_of(IDENTITY_FILE);
-        let expected = Identity { member: self.config.member.value(), ..found };
-        OpenError::from(quorate_log::OpenError::Foreign { file, found, expected }).into()
-    }
-
-    /// Fails if the settings prove that the directory belongs to another member or cluster.
-    fn check_owner(
-        &self,
-        disk: &Storage,
-        stored: Identity,
-        first_start: Option<FirstStart>,
-    ) -> Result<(), StartError> {
-        let has_own_name = first_start.as_ref().is_some_and(|first| first.name == self.name);
-
-        let is_other_member = match self.ids {
-            Ids::Assigned => stored.member != self.config.member.value(),
-            // Two founders that have swapped their URLs also derive each other's ids.
-            Ids::Derived => !has_own_name && self.is_other_founder(stored),
-        };
-        if is_other_member {
-            return Err(self.other_owner(disk, stored));
-        }
-
-        // A member that joins need not know the name of its cluster.
-        if self.ids == Ids::Assigned
-            && self.facts.settings.mode == Mode::New
-            && let Some(first) = first_start.filter(|first| first.contacts.is_empty())
-            && !has_own_name
-        {
-            let configured = self.name.clone();
-            return Err(StartError::OtherCluster {
-                path: self.path(),
-                stored: first.name,
-                configured,
-            });
-        }
-        Ok(())
-    }
-
-    /// Obtains the answer to a question that concerns the peers.
-    ///
-    /// # Panics
-    /// If only the server can answer the question.
-    pub async fn ask(&mut self, question: Question) -> Result<(), StartError> {
-        match question {
-            Question::Cluster => self.facts.answers.cluster = Some(self.list_members().await),
-            Question::Founders => {
-                self.facts.answers.founders = Some(match founders::survey(&self.config).await? {
-                    Outcome::Founded(witness) => {
-                        self.witness = Some(witness);
-                        Founders::HaveData
-                    }
-                    Outcome::AllBlank => Founders::AllBlank,
-                    Outcome::Unknown => Founders::Unknown,
-                });
-            }
-            Question::Replacement => {
-                let url = Contacts::of(&self.config).find_replacement(self.stored()).await;
-                self.facts.answers.is_replaced = Some(url.is_some());
-                self.obstacle = url.map(|url| JoinError::Superseded { url }.into());
-            }
-            Question::Survivors => {
-                let refusal =
-                    survivors::compare(&self.config, &self.disk()?, self.stored()).await?;
-                self.facts.answers.has_better_survivor = Some(refusal.is_some());
-                self.obstacle = refusal.map(StartError::Force);
-            }
-            Question::Addition | Question::Archive => unreachable!("the server asks {question:?}"),
-        }
-        Ok(())
-    }
-
-    async fn list_members(&mut self) -> Listing {
-        let contacts = Contacts::of(&self.config);
-        let should_join = self.facts.settings.mode != Mode::New;
-        if self.knows_cluster() && !should_join {
-            tracing::info!(
-                "continuing a join; to bootstrap a cluster instead, empty {}",
-                self.path()
-            );
-        }
-
-        // Only a member that has no other way to start waits long for its peers.
-        let must_join = self.knows_cluster() || self.stored.is_none() && should_join;
-        let found = if must_join { contacts.find().await } else { contacts.search().await };
-
-        match found {
-            Ok(joined) => {
-                let owner = self.stored.map(|stored| stored.member);
-                let has_removed = joined.members.removed.iter().any(|id| Some(id.value()) == owner);
-                self.joined = Some(joined);
-                if has_removed { Listing::AddedAgain } else { Listing::Listed }
-            }
-            Err(error) => {
-                let has_answered = matches!(error, JoinError::Unknown { .. });
-                self.obstacle = Some(error.into());
-                if has_answered { Listing::Unlisted } else { Listing::Silent }
-            }
-        }
-    }
-
-    /// Performs an action.
+    /// Follows the rules until the log can be opened.
     ///
     /// # Errors
-    /// Fails if the action is a refusal, or if the disk fails.
-    ///
-    /// # Panics
-    /// If only the server can perform the action.
-    pub async fn execute(&mut self, action: Action) -> Result<Progress, StartError> {
-        match action {
-            Action::Found => self.found()?,
-            Action::Rejoin => {
-                let Witness { peer, history } = self.witness.expect("a peer has data");
-                self.found()?;
-                self.config.bootstrap = Bootstrap::Founded { peer, history };
+    /// Fails if a rule refuses the start, or if a step or the disk fails.
+    pub async fn run(&mut self) -> Result<Decision, S::Error> {
+        loop {
+            // Read the directory in each round, because an action or the operator may change it.
+            let found = self.inspect()?;
+            let directory = found.directory;
+            let answers = self.replies.answers(found.stored);
+
+            match select_rule(&Facts { directory, settings: self.settings, answers }) {
+                Err(question) => self.ask(question, &found).await?,
+                Ok(rule) => match self.execute(rule.action, found).await? {
+                    Progress::Continue => {}
+                    Progress::Ready => return Ok(Decision { rule, directory }),
+                },
             }
-            Action::Join => self.join()?,
-            Action::Resume => self.resume(),
-            Action::Wait(delay) => {
-                self.wait(delay).await;
-                return Ok(Progress::Continue);
-            }
-            Action::Refuse(refusal) => {
-                self.refuse(refusal)?;
-                return Ok(Progress::Continue);
-            }
-            Action::Restore | Action::Import => unreachable!("the server performs {action:?}"),
         }
-        Ok(Progress::Ready)
     }
 
-    fn found(&self) -> Result<(), StartError> {
-        // The other founders may rely on the vote in this log.
-        if matches!(self.facts.directory, Directory::Empty { begun: Begun::Founding, .. }) {
+    /// Returns the configuration with which to [`open`] the log, once [`Self::run`] has succeeded.
+    #[must_use]
+    pub fn into_config(self) -> NodeConfig {
+        self.config
+    }
+
+    async fn execute(
+        &mut self,
+        action: Action,
+        found: Inspection<S::Error>,
+    ) -> Result<Progress, S::Error> {
+        // Create the directories only for a member that is about to open its log. Scripts would
+        // mistake the directories of a refused founder for data.
+        if matches!(action, Action::Found | Action::Rejoin | Action::Join | Action::Resume) {
+            self.steps.create_layout()?;
+        }
+
+        match action {
+            Action::Found => self.found(found.directory)?,
+            Action::Rejoin => self.rejoin(found.directory)?,
+            Action::Join => self.join(&found)?,
+            Action::Resume => self.resume(found.owner()),
+            // The replica performs these two, because it is already opening the log.
+            Action::Quarantine | Action::Keep => {}
+            Action::Restore => self.steps.restore().await?,
+            Action::Import => self.steps.import().await?,
+            Action::Wait(delay) => self.wait(delay, found.stored).await,
+            Action::Refuse(refusal) => self.refuse(refusal, found.error)?,
+        }
+
+        Ok(match action {
+            Action::Found
+            | Action::Rejoin
+            | Action::Join
+            | Action::Resume
+            | Action::Quarantine
+            | Action::Keep => Progress::Ready,
+            Action::Restore | Action::Import | Action::Wait(_) | Action::Refuse(_) => {
+                Progress::Continue
+            }
+        })
+    }
+
+    /// Prepares the directory of a founder.
+    fn found(&self, directory: Directory) -> Result<(), StartError> {
+        // Keep the log of an interrupted founding. The other founders may rely on its vote.
+        if matches!(directory, Directory::Empty { begun: Begun::Founding, .. }) {
             return Ok(());
         }
         self.reset_directory(Vec::new())
     }
 
-    fn join(&mut self) -> Result<(), StartError> {
-        let Joined { cluster, member, members } =
-            self.joined.take().expect("a cluster has answered");
+    /// Prepares the directory of a founder whose cluster already exists.
+    fn rejoin(&mut self, directory: Directory) -> Result<(), S::Error> {
+        let witness = self.replies.founders.as_ref().and_then(Outcome::witness);
+        let Witness { peer, history } = witness.expect("a peer has data");
+
+        self.found(directory)?;
+        self.config.bootstrap = Bootstrap::Founded { peer, history };
+
+        // The cluster's data needs the space that an interrupted restore may occupy.
+        self.steps.discard_restore()
+    }
+
+    /// Empties the directory, and adopts the ids and the members that the cluster has sent.
+    fn join(&mut self, found: &Inspection<S::Error>) -> Result<(), S::Error> {
+        let joined = self.replies.cluster.take().and_then(Result::ok);
+        let Joined { cluster, member, members } = joined.expect("a cluster lists this member");
         if self.ids == Ids::Assigned && member != self.config.member {
-            return Err(ConfigError::OtherMember { id: self.config.member, found: member }.into());
+            let error = ConfigError::OtherMember { id: self.config.member, found: member };
+            return Err(StartError::from(error).into());
         }
-        if self.stored.is_some() {
+        if found.stored.is_some() {
             tracing::warn!("deleting the data that the running cluster no longer uses, to join it");
         }
 
-        // The log gets a new directory id, so the cluster relies on nothing in an earlier one.
+        // Replace even a blank log. The new log gets a new directory id, so the cluster relies on
+        // no vote or entry of the old one.
         let dialer = self.config.dialer();
         let urls = peer_urls(&members).into_values().flat_map(|urls| dialer.select(&urls));
-        let is_trusted = self.trusts_contacts || self.knows_cluster();
+        let is_trusted = self.trusts_contacts || found.knows_cluster();
         self.reset_directory(if is_trusted { urls.collect() } else { Vec::new() })?;
 
         self.adopt(cluster, member);
         self.config.bootstrap = Bootstrap::Joined(Box::new(members));
-        Ok(())
+
+        // The cluster's data needs the space that an interrupted restore may occupy.
+        self.steps.discard_restore()
     }
 
     /// Prepares the directory for a new log.
     fn reset_directory(&self, contacts: Vec<String>) -> Result<(), StartError> {
         let disk = self.disk()?;
 
-        // The contacts come first. Without them, an interrupted join could end in a founding.
+        // Store the contacts before deleting anything. After a crash in between, the member would
+        // otherwise forget that it was joining, and could found a second cluster.
         FirstStart { name: self.name.clone(), contacts }.write(&disk)?;
         Ok(discard(&disk)?)
     }
 
-    fn resume(&mut self) {
-        let stored = self.stored();
+    /// Adopts the `stored` ids, unless the settings already have them.
+    fn resume(&mut self, stored: Identity) {
         if !self.is_founder(stored) {
             self.adopt(stored.cluster, NodeId::new(stored.member));
             self.config.bootstrap = Bootstrap::Log;
         }
     }
 
-    /// Replaces the ids that the settings yield.
+    /// Replaces the configured ids with the member's real ones.
     fn adopt(&mut self, cluster: u64, member: NodeId) {
         let config = &mut self.config;
 
-        // A peer at this member's first URL derives this member's id, but must still be dialled.
-        if self.facts.settings.is_listed {
+        // A peer that has moved to this member's first URL is configured with this member's real
+        // id. Give it the id that becomes free, or it would be removed below and never be dialled.
+        if self.settings.is_listed {
             for peer in config.peers.iter_mut().filter(|peer| peer.id == member) {
                 peer.id = config.member;
             }
@@ -414,10 +314,33 @@ impl Start {
         }
     }
 
-    async fn wait(&mut self, delay: Delay) {
+    /// Logs the reason for a wait, and forgets the reply that has caused it. The next round
+    /// therefore asks again.
+    async fn wait(&mut self, delay: Delay, stored: Option<Identity>) {
+        let reason = self.describe(delay, stored);
+        if reason != self.last_warning {
+            tracing::warn!("{reason}");
+            self.last_warning = reason;
+        }
+
+        match delay {
+            Delay::Removed | Delay::ClusterDown => {
+                self.replies.cluster = None;
+                sleep(WAIT_INTERVAL).await;
+            }
+            // Repeat the survey without a pause. It takes seconds itself, and this member answers
+            // the other founders only while it runs.
+            Delay::FoundersDown => self.replies.founders = None,
+        }
+    }
+
+    /// Returns the reason for a wait, with the advice for the operator.
+    fn describe(&self, delay: Delay, stored: Option<Identity>) -> String {
         let path = self.path();
-        let reason = match delay {
-            Delay::Removed if self.facts.answers.cluster == Some(Listing::Listed) => format!(
+        let listing = self.replies.answers(stored).cluster;
+
+        match delay {
+            Delay::Removed if listing == Some(Listing::Listed) => format!(
                 "a cluster lists this member's peer URL, but has no record of its removal. It may \
                  be a restored or another cluster, so the data stays. To join it, empty {path}"
             ),
@@ -430,55 +353,56 @@ impl Start {
                  cluster is gone, empty {path}",
                 Vec::from_iter(Contacts::of(&self.config).urls).join(",")
             ),
-            Delay::FoundersDown => unreachable!("the server waits for the founders"),
+            Delay::FoundersDown => {
+                let advice = self.replies.archive.as_ref().and_then(|reply| reply.as_ref().err());
+                format!(
+                    "waiting for the other initial members, which may have the data. Without \
+                     them, {}",
+                    advice.expect("a newer archive exists")
+                )
+            }
+        }
+    }
+
+    /// Returns the error of a refusal. `of_directory` is the error of the last [`Inspection`].
+    ///
+    /// Succeeds only if the refusal is about a marker file that the operator has just removed.
+    fn refuse(&mut self, refusal: Refusal, of_directory: Option<S::Error>) -> Result<(), S::Error> {
+        let error = match refusal {
+            Refusal::NoIdentity => Some(StartError::NoIdentity { path: self.path() }.into()),
+            Refusal::NothingToForce => Some(StartError::from(OpenError::EmptyLog).into()),
+            Refusal::UnknownName => self.steps.check_name().err(),
+            Refusal::ForeignData | Refusal::OtherRestore => of_directory,
+            Refusal::Remains if of_directory.is_some() => of_directory,
+            Refusal::Remains | Refusal::Marked => return Ok(self.check_markers()?),
+            Refusal::Archive => self.replies.archive.take().and_then(Result::err),
+            Refusal::NotAdded => take_error(&mut self.replies.cluster).map(Into::into),
+            Refusal::BetterSurvivor => take_error(&mut self.replies.survivors).map(Into::into),
+            Refusal::Replaced => {
+                let error = take_error(&mut self.replies.replacement);
+                if let Some(error) = &error {
+                    // Store the refusal, because the other cluster may be down at the next start.
+                    // A failed write is ignored, since this start fails in any case.
+                    marker::write(&self.disk()?, SUPERSEDED, format!("{error}\n")).ok();
+                }
+                error.map(Into::into)
+            }
         };
 
-        self.warn_once(reason);
-        self.facts.answers.cluster = None;
-        sleep(WAIT_INTERVAL).await;
+        Err(error.expect("the fact behind a refusal has an error"))
     }
 
-    /// Logs the reason for a wait, unless it is the same as before.
-    pub fn warn_once(&mut self, reason: String) {
-        if reason != self.last_warning {
-            tracing::warn!("{reason}");
-            self.last_warning = reason;
-        }
+    /// Fails with the stored reason if a marker file prevents the start.
+    fn check_markers(&self) -> Result<(), StartError> {
+        Ok(check_markers(&self.disk()?, self.config.force_new_cluster)?)
     }
 
-    /// Returns the error of a refusal. It succeeds if an operator has just removed the marker.
-    fn refuse(&mut self, refusal: Refusal) -> Result<(), StartError> {
-        match refusal {
-            Refusal::NoIdentity => Err(StartError::NoIdentity { path: self.path() }),
-            Refusal::NothingToForce => Err(OpenError::EmptyLog.into()),
-            Refusal::Marked | Refusal::Remains => {
-                Ok(check_markers(&self.disk()?, self.config.force_new_cluster)?)
-            }
-            Refusal::ForeignData | Refusal::BetterSurvivor | Refusal::NotAdded => {
-                Err(self.take_obstacle())
-            }
-            Refusal::Replaced => {
-                // The other cluster may be down at the next start. This one fails in any case.
-                let error = self.take_obstacle();
-                marker::write(&self.disk()?, SUPERSEDED, format!("{error}\n")).ok();
-                Err(error)
-            }
-            Refusal::OtherRestore | Refusal::UnknownName | Refusal::Archive => {
-                unreachable!("the server explains {refusal:?}")
-            }
-        }
-    }
-
-    fn knows_cluster(&self) -> bool {
-        matches!(self.facts.directory, Directory::Empty { begun, .. } if begun.knows_cluster())
-    }
-
-    fn take_obstacle(&mut self) -> StartError {
-        self.obstacle.take().expect("the fact behind this refusal has details")
-    }
-
-    fn stored(&self) -> Identity {
-        self.stored.expect("this step applies only to a directory with data")
+    /// Adds peer URLs at which the cluster may answer.
+    fn add_contacts(&mut self, urls: &[String]) {
+        let contacts = &mut self.config.contacts;
+        contacts.extend_from_slice(urls);
+        contacts.sort_unstable();
+        contacts.dedup();
     }
 
     /// Opens the directory, and creates it if it is missing.
@@ -490,4 +414,9 @@ impl Start {
     fn path(&self) -> String {
         self.config.data_dir.display().to_string()
     }
+}
+
+/// Removes a reply, and returns its error.
+fn take_error<T, E: Into<StartError>>(reply: &mut Option<Result<T, E>>) -> Option<StartError> {
+    reply.take()?.err().map(Into::into)
 }

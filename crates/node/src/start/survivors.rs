@@ -19,8 +19,8 @@ use crate::membership::peer_urls;
 use crate::storage::Storage;
 use crate::transport::{Dialer, Peers, members};
 
-/// The number of maximum election timeouts for which each member is asked. It may be starting at
-/// the same moment, or may be about to elect a leader.
+/// The duration of the survey, in maximum election timeouts. One question would not be enough,
+/// because another member may be starting at the same moment, or may be about to elect a leader.
 const ELECTION_TIMEOUTS_MAX: u32 = 3;
 
 /// Returns the refusal if a reachable member takes precedence over the one on `disk`.
@@ -85,8 +85,8 @@ impl Survey {
                 match members::survey(&self.dialer, url).await {
                     // The URL leads to this member itself.
                     Ok(other) if other.member == member_number(self.own.member) => return Ok(()),
-                    // No answer is final. The other members may be in an election, or this one may
-                    // force a cluster because its own survey has missed this member.
+                    // Keep asking after a harmless answer. The other member may still elect a
+                    // leader, or force a cluster because its own survey has missed this member.
                     Ok(other) => {
                         self.compare(&other, url)?;
                         has_answered = true;

@@ -1,6 +1,7 @@
 //! Integration tests of embedded nodes.
 
 mod audit;
+mod damaged_log;
 mod diverged;
 mod membership;
 mod migration;

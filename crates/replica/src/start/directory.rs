@@ -1,8 +1,8 @@
 //! The facts in a data directory, and the steps that replace its contents.
 //!
 //! **Invariant.** A step that changes several files first writes a marker, and removes it last.
-//! While that marker exists, the directory is empty, so no half of a log is taken for data or for
-//! damage.
+//! While that marker exists, the directory is treated as empty. After a crash, a partly written or
+//! partly deleted log is therefore not mistaken for data or for damage.
 
 use quorate_log::{
     Contents, Disk, Identity, Salvage, is_log_file, lock, snapshots, sweep_snapshots,
@@ -26,7 +26,7 @@ pub fn contents<D: Disk>(disk: &D) -> Result<Contents, OpenError> {
 }
 
 /// Returns whether a directory has no data: no entry after the founding one, and no complete
-/// snapshot. A directory whose files are unreadable may have data.
+/// snapshot. Returns false if the files are unreadable, because they may have data.
 pub fn is_empty<D: Disk>(disk: &D) -> bool {
     matches!(contents(disk), Ok(Contents::Empty | Contents::Blank(_)))
 }
@@ -36,8 +36,8 @@ pub fn is_restoring<D: Disk>(disk: &D) -> Result<bool, OpenError> {
     marker::exists(disk, RESTORING)
 }
 
-/// Returns the founders of the restore that has written a directory, if the log is intact and has
-/// no entry since.
+/// Returns the initial members of a restored directory that has not been used yet. Returns `None`
+/// if the directory was not restored, or if its log is damaged or has an entry after the restore.
 pub fn unused_restore<D: Disk>(disk: &D) -> Option<Members> {
     let Ok(Contents::Data(identity)) = contents(disk) else { return None };
 
@@ -52,8 +52,8 @@ pub fn unused_restore<D: Disk>(disk: &D) -> Option<Members> {
     is_unused.then(|| meta.members().clone())
 }
 
-/// Returns whether a directory has exactly this restore, and is unused. A restore that was killed
-/// just before its end leaves such a directory, and its repetition must succeed.
+/// Returns whether a directory holds an unused restore for `identity` and `founders`. A restore
+/// that is killed just before it returns leaves such a directory, and repeating it must succeed.
 pub fn has_restore<D: Disk>(disk: &D, identity: Identity, founders: &Members) -> bool {
     let Ok(Contents::Data(stored)) = contents(disk) else { return false };
 
@@ -91,7 +91,8 @@ pub fn prepare_restore<D: Disk>(disk: &D) -> Result<D::Lock, OpenError> {
     Ok(guard)
 }
 
-/// Lets `write` fill an empty directory. The files become data at once, when it has returned.
+/// Calls `write` to fill an empty directory. The step is atomic: the directory is treated as empty
+/// until `write` has succeeded.
 ///
 /// # Errors
 /// Fails if the directory has data or is in use, or if `write` or the disk fails. The call can then
@@ -107,11 +108,12 @@ pub fn restore<D: Disk>(
     }
     clear(disk, RESTORING)?;
 
-    // Both steps lock the directory themselves.
+    // Release the lock, because `FirstStart::write` and `write` each lock the directory.
     drop(guard);
     first_start.write(disk)?;
     if let Err(error) = write() {
-        // The next attempt may need the space. The marker stays, because the data is still missing.
+        // Delete the partial files, because the next attempt may need the space. The marker stays,
+        // so that no later start founds an empty cluster instead of restoring.
         if let Ok(_lock) = lock(disk) {
             clear(disk, RESTORING).ok();
         }
@@ -129,7 +131,8 @@ fn clear<D: Disk>(disk: &D, name: &str) -> Result<(), OpenError> {
         disk.remove(file).map_err(marker::failed(disk, file))?;
     }
 
-    // Without this sync, a crash could keep some of the files, and lose the marker.
+    // Make the deletions durable before the caller removes the marker. Otherwise a crash could
+    // bring back some of the files without the marker.
     disk.sync_dir().map_err(marker::failed(disk, ""))
 }
 
@@ -160,7 +163,8 @@ impl Markers {
 
 /// Fails with the stored reason if a marker prevents the start.
 pub fn check_markers<D: Disk>(disk: &D, has_force_flag: bool) -> Result<(), OpenError> {
-    // A later start would delete whatever this one added to such a directory.
+    // Refuse a directory with an unfinished restore or deletion. It is treated as empty, so a
+    // later start would delete everything that this run writes.
     if is_restoring(disk)? || marker::exists(disk, DISCARDING)? {
         return Err(OpenError::Unfinished { path: disk.path_of("") });
     }
@@ -173,25 +177,27 @@ pub fn check_markers<D: Disk>(disk: &D, has_force_flag: bool) -> Result<(), Open
         return Err(OpenError::Diverged { path: disk.path_of(DIVERGED) });
     }
 
-    // Without this step of a normal start, the flag could never take effect again.
+    // A start without `--force-new-cluster` removes the `forced` marker, even if it is refused.
+    // Otherwise the flag would always seem to be applied, and could never recover this data.
     if !has_force_flag {
         marker::remove(disk, FORCED)?;
     }
 
     let text = marker::read(disk, SUPERSEDED).map_err(marker::failed(disk, SUPERSEDED))?;
 
-    // A crash may have interrupted the write.
+    // Use the stored reason only if it ends with a newline. A crash may have cut it short.
     let complete = text.as_deref().and_then(|text| text.strip_suffix('\n'));
     let reason = complete.unwrap_or("keep a copy of the directory, and start with an empty one");
     Err(OpenError::Superseded { path: disk.path_of(SUPERSEDED), reason: reason.to_owned() })
 }
 
-/// The facts of a directory's first start that neither its log nor later settings have.
+/// A file with the details of a directory's first start. They are not in the log, and the settings
+/// of a later start may differ.
 ///
 /// The file has a line with a checksum, one with the name, and one for each contact.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FirstStart {
-    /// The name in the settings: that of a server, or that of the library's cluster.
+    /// The configured name: the member's name in a server, or the cluster's name in the library.
     pub name: String,
     /// The peer URLs of the cluster that the member has joined. A founder has none.
     pub contacts: Vec<String>,
@@ -200,11 +206,12 @@ pub struct FirstStart {
 impl FirstStart {
     const FILE: &str = "first-start";
 
-    /// Returns `None` if the file is missing or damaged. A member with data starts without it.
+    /// Reads the file. Returns `None` if it is missing or damaged, or if it is unreadable in a
+    /// directory with data. A member with data can start without the file.
     ///
     /// # Errors
-    /// Fails if the file is unreadable in a directory without data. It may name the cluster that
-    /// this member was joining, and the member would found a second one.
+    /// Fails if the file is unreadable in a directory without data. The file may name a cluster
+    /// that this member was joining. Without it, the member could found a second cluster.
     pub fn read<D: Disk>(disk: &D) -> Result<Option<Self>, OpenError> {
         match marker::read(disk, Self::FILE) {
             Ok(text) => Ok(text.as_deref().and_then(Self::parse)),

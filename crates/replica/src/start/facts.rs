@@ -1,13 +1,13 @@
 //! The facts from which a start is decided.
 
-/// Everything that a member knows before it opens its log.
+/// Everything that a member knows until its log is open.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Facts {
     /// The state of its data directory.
     pub directory: Directory,
     /// The operator's intent.
     pub settings: Settings,
-    /// The answers that it has obtained.
+    /// The answers that the member has already obtained.
     pub answers: Answers,
 }
 
@@ -18,7 +18,7 @@ pub enum Directory {
     Empty {
         /// The step that an earlier start has begun.
         begun: Begun,
-        /// True if other files show that data exists: an interrupted restore, or a part of etcd's.
+        /// True if the directory has the files of an interrupted restore, or some files of etcd.
         has_remains: bool,
     },
     /// The directory has etcd's database.
@@ -29,11 +29,14 @@ pub enum Directory {
     Foreign,
     /// The directory has this member's data.
     Data {
-        /// The findings of earlier runs.
+        /// The marker files that earlier runs have written.
         markers: Markers,
         /// The state of the restore that has written the data.
         restore: Restore,
     },
+    /// The log is damaged, or every checkpoint that could precede it is. Only the opening of the
+    /// log finds this, so another rule has always applied first.
+    Damaged,
 }
 
 /// The step that an earlier start has begun in a directory that is still empty.
@@ -41,7 +44,7 @@ pub enum Directory {
 pub enum Begun {
     /// No step, or the founding of another cluster than the settings now describe.
     Nothing,
-    /// The founding that the settings describe. The log may hold a vote for it.
+    /// The founding of the cluster that the settings describe. The log may already hold a vote.
     Founding,
     /// A join. The member therefore knows that its cluster exists.
     Joining,
@@ -62,7 +65,7 @@ impl Begun {
 pub struct Markers {
     /// The cluster has removed the member.
     pub is_removed: bool,
-    /// The state differed from that of a majority.
+    /// The member's state differed from the state of a majority.
     pub is_diverged: bool,
     /// The cluster has continued without this data.
     pub is_superseded: bool,
@@ -71,11 +74,12 @@ pub struct Markers {
 }
 
 impl Markers {
-    /// Returns whether the data must not be used, at a start with or without the flag that forces
-    /// a new cluster.
+    /// Returns whether the markers forbid the use of the data. `has_force_flag` is true if this
+    /// start has `--force-new-cluster`.
     #[must_use]
     pub const fn prevent_start(self, has_force_flag: bool) -> bool {
-        // A flag that is left from an earlier recovery forces nothing, so an old copy would vote.
+        // Superseded data may only start a new cluster. A flag that has already taken effect starts
+        // none, so the outdated data would vote in its old cluster.
         let leaves_cluster = has_force_flag && !self.is_forced;
         self.is_diverged || self.is_superseded && !leaves_cluster
     }
@@ -95,13 +99,13 @@ pub enum Restore {
 /// The settings that select a kind of start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Settings {
-    /// The way in which an empty member gets its cluster.
+    /// The choice between founding and joining, for an empty member.
     pub mode: Mode,
     /// The request to continue without the other members.
     pub force: Force,
-    /// True if the initial members include this one.
+    /// True if the initial members include this member.
     pub is_listed: bool,
-    /// True if the initial members include another one.
+    /// True if the initial members include any other member.
     pub has_peers: bool,
     /// True with `--initial-restore`.
     pub restores: bool,
@@ -111,14 +115,14 @@ pub struct Settings {
     pub checks_archive: bool,
 }
 
-/// The way in which an empty member gets its cluster.
+/// The choice between founding and joining, for an empty member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mode {
-    /// It founds one with the other initial members.
+    /// The member founds a cluster with the other initial members.
     New,
-    /// It joins one that has added it.
+    /// The member joins a cluster that has already added it.
     Existing,
-    /// It adds itself to one, and joins it (`--join`).
+    /// The member adds itself to a cluster, and then joins (`--join`).
     Join,
 }
 
@@ -134,7 +138,7 @@ pub enum Force {
 }
 
 impl Force {
-    /// Combines the two flags.
+    /// Returns the request that `--force-new-cluster` and `--accept-data-loss` express.
     #[must_use]
     pub const fn new(force_new_cluster: bool, accept_data_loss: bool) -> Self {
         match (force_new_cluster, accept_data_loss) {
@@ -145,7 +149,7 @@ impl Force {
     }
 }
 
-/// A fact that costs a call, and is therefore gathered only if a rule needs it.
+/// A request for a fact that needs a network call. Such a fact is gathered only if a rule needs it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Question {
     /// See [`Answers::is_added`].
@@ -160,6 +164,8 @@ pub enum Question {
     Replacement,
     /// See [`Answers::has_better_survivor`].
     Survivors,
+    /// See [`Answers::has_quorum_of_others`].
+    Quorum,
 }
 
 /// The answers to the questions. `None` stands for a question that is still open.
@@ -169,15 +175,17 @@ pub struct Answers {
     pub is_added: bool,
     /// The result of requesting the members from the peers.
     pub cluster: Option<Listing>,
-    /// True if the backup's target shows an archive that is newer than the state with which the
-    /// member would begin. Any archive is newer than an empty store. A silent target shows none.
+    /// True if `--backup-url` has an archive that is newer than the state with which the member
+    /// would begin. Any archive is newer than an empty store. False if the target does not answer.
     pub has_newer_archive: Option<bool>,
-    /// The logs of the other founders, and of any member that calls.
+    /// The state of the other founders' logs, and of any member that connects to this one.
     pub founders: Option<Founders>,
     /// True if another cluster has added a new member with this member's URL.
     pub is_replaced: Option<bool>,
     /// True if a reachable member should continue the cluster instead of this one.
     pub has_better_survivor: Option<bool>,
+    /// True if this member's cluster has a quorum without it, and still lists its id.
+    pub has_quorum_of_others: Option<bool>,
 }
 
 /// The result of requesting the members. Only a cluster with a quorum answers.
@@ -193,13 +201,13 @@ pub enum Listing {
     AddedAgain,
 }
 
-/// The logs of the other founders.
+/// The state of the other founders' logs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Founders {
     /// A peer belongs to a founded cluster.
     HaveData,
-    /// Each has answered, and none belongs to a founded cluster.
+    /// All founders have answered, and none belongs to a founded cluster.
     AllBlank,
-    /// Some have not answered, and may have the data.
+    /// Some founders have not answered, and they may have the data.
     Unknown,
 }

@@ -1,14 +1,18 @@
-//! The decision how a member starts, for the library, the server and `quorate dev`.
+//! The rules that decide how a member starts, for the library, the server and `quorate dev`.
 //!
-//! [`select_rule`] maps the [`Facts`] to a [`Rule`], which has one [`Action`]. If a rule needs an
-//! answer that is missing, the caller obtains it, and calls again. It also calls again after a
-//! restore, an import or a wait. `docs/reference/start.md` has one row for each rule.
+//! [`select_rule`] maps the [`Facts`] to a [`Rule`], which has one [`Action`]. If a rule needs a
+//! missing answer, the function returns the [`Question`]. The caller obtains that answer, and calls
+//! again. It also calls again after a restore, an import or a wait.
+//!
+//! `docs/reference/start.md` has one row for each rule. A *founder* is one of the initial members,
+//! which *found* (bootstrap) a cluster together.
 //!
 //! **Invariants**
-//! - Data is deleted only if a cluster with a quorum lists this member's URL, and the data is that
-//!   of a removed member, or the unused result of `--initial-restore`.
-//! - No member founds a cluster while a fact shows that its real data exists.
-//! - No progress is kept in memory only, so a start can end at any point, and be repeated.
+//! - Data is deleted only if a cluster with a quorum lists this member's URL. The data must also
+//!   belong to a removed member, or be the unused result of `--initial-restore`.
+//! - A damaged log is quarantined only if the other members have a quorum without it.
+//! - No member founds a cluster while any fact shows that its cluster already exists.
+//! - All progress is stored on disk, so a start can be interrupted at any point and repeated.
 
 mod directory;
 mod facts;
@@ -29,9 +33,9 @@ pub use self::facts::{
 pub enum Action {
     /// Open a blank log, and elect the first leader with the other founders.
     Found,
-    /// Open the log, under the identity in the directory.
+    /// Open the existing log, with the identity that is stored in the directory.
     Resume,
-    /// Empty the directory, and take the identity under which the cluster lists this member.
+    /// Empty the directory, and adopt the id that the running cluster lists for this member.
     Join,
     /// Open a blank log as a founder, but wait for the leader of the existing cluster.
     Rejoin,
@@ -39,6 +43,11 @@ pub enum Action {
     Restore,
     /// Convert etcd's database.
     Import,
+    /// Move the damaged log aside, and catch up from the leader with an empty one.
+    Quarantine,
+    /// Keep the damaged log. It then opens only if this member is the only voter, and a checkpoint
+    /// covers the damage.
+    Keep,
     /// Ask again after a pause.
     Wait(Delay),
     /// Fail, and keep all data.
@@ -48,11 +57,11 @@ pub enum Action {
 /// The reason for a wait.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Delay {
-    /// The member was removed, and is not added again yet.
+    /// The member was removed, and has not been added again yet.
     Removed,
     /// The member has begun to join a cluster that now has no quorum.
     ClusterDown,
-    /// An archive exists, and some founders are silent.
+    /// A newer archive exists, and some founders have not answered.
     FoundersDown,
 }
 
@@ -71,15 +80,15 @@ pub enum Refusal {
     BetterSurvivor,
     /// See [`Answers::is_replaced`].
     Replaced,
-    /// There is no data from which to force a cluster.
+    /// `--force-new-cluster` is set, but the directory has no data.
     NothingToForce,
     /// See [`Settings::is_listed`].
     UnknownName,
-    /// No cluster lists the member that should join it.
+    /// The member should join a cluster, but no cluster lists it.
     NotAdded,
-    /// The member would found a cluster beside the remains of other data.
+    /// The member would found a cluster, but its directory has the remains of earlier data.
     Remains,
-    /// The member would found a cluster beside a newer archive.
+    /// The member would found a cluster, but its continuous backup has a newer archive.
     Archive,
 }
 
@@ -88,11 +97,14 @@ pub enum Refusal {
 pub struct Rule {
     /// The number of its row in `docs/reference/start.md`.
     pub number: u8,
-    /// Its result.
+    /// The action that the rule prescribes.
     pub action: Action,
 }
 
-/// Returns the first rule that applies, or the question whose answer that depends on.
+/// Returns the first rule that applies.
+///
+/// # Errors
+/// Returns the question that must be answered first, if the choice depends on a missing answer.
 pub fn select_rule(facts: &Facts) -> Result<Rule, Question> {
     match facts.directory {
         Directory::Etcd => rule(1, Action::Import),
@@ -100,14 +112,17 @@ pub fn select_rule(facts: &Facts) -> Result<Rule, Question> {
         Directory::Foreign => refuse(3, Refusal::ForeignData),
         Directory::Data { markers, restore } => with_data(facts, markers, restore),
         Directory::Empty { begun, has_remains } => without_data(facts, begun, has_remains),
+        Directory::Damaged => with_damaged_log(facts),
     }
 }
 
+/// Selects the rule for a directory that has this member's data.
 fn with_data(facts: &Facts, markers: Markers, restore: Restore) -> Result<Rule, Question> {
     let Facts { settings, answers, .. } = facts;
     let has_force_flag = settings.force != Force::No;
 
-    // Another cluster may use the same URLs. Only the one that removed this member has its writes.
+    // A removed member gives up its data only for the cluster that has removed it. Another cluster
+    // may use the same URLs, but would lack this member's writes.
     if markers.is_removed && settings.waits_if_removed && !has_force_flag {
         return after_removal(answers.cluster.ok_or(Question::Cluster)? == Listing::AddedAgain);
     }
@@ -116,14 +131,16 @@ fn with_data(facts: &Facts, markers: Markers, restore: Restore) -> Result<Rule, 
         return refuse(6, Refusal::Marked);
     }
 
-    // The member lost its disk while the others were down, and they now refuse its restored state.
-    // An operator's own restore stays, because it is meant to replace the running cluster.
+    // Discard an unused `--initial-restore` if the cluster turns out to be running. This happens if
+    // the member lost its disk while its peers were down, and they now reject its restored state.
+    // A manual restore is kept, because the operator means it to replace the running cluster.
     let may_be_obsolete = restore == Restore::Provisional && settings.restores && !has_force_flag;
     if may_be_obsolete && is_listed(answers)? {
         return rule(7, Action::Join);
     }
 
-    // Hosts that were each restored as a single member would silently become separate clusters.
+    // Refuse if the settings list other members than the restore did. Hosts that were each restored
+    // as a single member would otherwise silently become separate clusters.
     if restore == Restore::Mismatched {
         return refuse(8, Refusal::OtherRestore);
     }
@@ -133,7 +150,8 @@ fn with_data(facts: &Facts, markers: Markers, restore: Restore) -> Result<Rule, 
         return refuse(9, Refusal::BetterSurvivor);
     }
 
-    // After a restore or a forced cluster, members with their old data could form a second quorum.
+    // Refuse if a restored or forced cluster has replaced this member. Otherwise several members
+    // with old data could form a second quorum.
     let expects_cluster = settings.mode != Mode::New && !has_force_flag;
     if expects_cluster && answers.is_replaced.ok_or(Question::Replacement)? {
         return refuse(10, Refusal::Replaced);
@@ -142,6 +160,7 @@ fn with_data(facts: &Facts, markers: Markers, restore: Restore) -> Result<Rule, 
     rule(11, Action::Resume)
 }
 
+/// Selects the rule for an empty directory.
 fn without_data(facts: &Facts, begun: Begun, has_remains: bool) -> Result<Rule, Question> {
     let Facts { settings, answers, .. } = facts;
 
@@ -149,12 +168,13 @@ fn without_data(facts: &Facts, begun: Begun, has_remains: bool) -> Result<Rule, 
         return refuse(12, Refusal::NothingToForce);
     }
 
-    // With `--join`, this member would otherwise undo its own removal.
+    // A removed member waits until it is added again. This check comes before `--join`, with which
+    // the member would add itself and so undo its removal.
     if begun == Begun::Removed && settings.waits_if_removed {
         return after_removal(is_listed(answers)?);
     }
 
-    // With `--join`, the cluster supplies the list.
+    // The initial members must include this one, unless `--join` fetches them from the cluster.
     if !settings.is_listed && settings.mode != Mode::Join {
         return refuse(13, Refusal::UnknownName);
     }
@@ -169,7 +189,8 @@ fn without_data(facts: &Facts, begun: Begun, has_remains: bool) -> Result<Rule, 
     match (answers.cluster.ok_or(Question::Cluster)?, begun) {
         (Listing::Listed | Listing::AddedAgain, _) => rule(14, Action::Join),
         (Listing::Silent, Begun::Joining) => rule(15, Action::Wait(Delay::ClusterDown)),
-        // Scripts pass `existing` once a directory exists, but the founding needs all founders.
+        // Continue an interrupted founding, which cannot finish without this member. Scripts pass
+        // `existing` as soon as a data directory exists, even if no cluster was founded yet.
         (Listing::Silent, Begun::Founding) if settings.mode == Mode::Existing => {
             as_founder(facts, has_remains)
         }
@@ -177,10 +198,12 @@ fn without_data(facts: &Facts, begun: Begun, has_remains: bool) -> Result<Rule, 
     }
 }
 
+/// Selects the rule for an empty member that is configured to found a cluster.
 fn as_founder(facts: &Facts, has_remains: bool) -> Result<Rule, Question> {
     let Facts { settings, answers, .. } = facts;
 
-    // The flag usually stays in the settings, so it also meets members that have lost their disks.
+    // Join a running cluster instead of restoring. `--initial-restore` usually stays in the
+    // settings, so a member that has lost its disk still has the flag.
     if settings.restores && is_listed(answers)? {
         return rule(17, Action::Join);
     }
@@ -189,7 +212,8 @@ fn as_founder(facts: &Facts, has_remains: bool) -> Result<Rule, Question> {
         return refuse(18, Refusal::Remains);
     }
 
-    // A founder that has lost its disk sees the archive too, and must still return to its peers.
+    // A newer archive shows that the cluster has existed before. Ask the peers before refusing,
+    // because a founder that has only lost its own disk must be able to return to them.
     if settings.checks_archive && answers.has_newer_archive.ok_or(Question::Archive)? {
         return match answers.founders.ok_or(Question::Founders)? {
             Founders::HaveData => rule(19, Action::Rejoin),
@@ -198,13 +222,27 @@ fn as_founder(facts: &Facts, has_remains: bool) -> Result<Rule, Question> {
         };
     }
 
-    // Once it is restored, a sole founder would ignore the members that were added after it.
+    // Before a sole founder restores, check whether members that were added later still have data.
+    // It needs no other vote, so it would otherwise start a second cluster beside theirs.
     let needs_no_vote = settings.restores && !settings.has_peers;
     if needs_no_vote && answers.founders.ok_or(Question::Founders)? == Founders::HaveData {
         return rule(19, Action::Rejoin);
     }
 
     if settings.restores { rule(22, Action::Restore) } else { rule(23, Action::Found) }
+}
+
+/// Selects the rule for a log that has failed to open because it is damaged.
+fn with_damaged_log(facts: &Facts) -> Result<Rule, Question> {
+    let Facts { settings, answers, .. } = facts;
+
+    // Give up the log only if the cluster works without it. Otherwise it may have the last copy of
+    // a committed entry. A forced cluster has no other source than this log.
+    if settings.force == Force::No && answers.has_quorum_of_others.ok_or(Question::Quorum)? {
+        return rule(24, Action::Quarantine);
+    }
+
+    rule(25, Action::Keep)
 }
 
 const fn after_removal(is_added_again: bool) -> Result<Rule, Question> {

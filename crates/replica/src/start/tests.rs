@@ -6,10 +6,11 @@ use quorate_log::Choices;
 
 use super::*;
 
-/// A start in a world in which each question has a fixed answer.
+/// The outcome of one start, in which each question has a fixed answer.
 struct Case {
     /// The facts with all answers, including those that the member has not requested.
     world: Facts,
+    /// The questions that the member has asked, in their order.
     questions: Vec<Question>,
     rule: Rule,
 }
@@ -23,8 +24,11 @@ fn flag(choices: &mut Choices) -> bool {
 }
 
 fn any_directory(choices: &mut Choices) -> Directory {
+    let without_fields =
+        [Directory::Etcd, Directory::Unidentified, Directory::Foreign, Directory::Damaged];
+
     match choices.pick(3) {
-        0 => pick(choices, [Directory::Etcd, Directory::Unidentified, Directory::Foreign]),
+        0 => pick(choices, without_fields),
         1 => Directory::Empty {
             begun: pick(choices, [Begun::Nothing, Begun::Founding, Begun::Joining, Begun::Removed]),
             has_remains: flag(choices),
@@ -52,6 +56,11 @@ fn any_world(choices: &mut Choices) -> Facts {
         checks_archive: flag(choices),
     };
 
+    // Only a damaged log leads to `Question::Quorum`, as `run` asserts. Varying its answer for
+    // other directories would only double the number of cases.
+    let directory = any_directory(choices);
+    let has_quorum_of_others = (directory == Directory::Damaged).then(|| flag(choices));
+
     let listings = [Listing::Silent, Listing::Unlisted, Listing::Listed, Listing::AddedAgain];
     let answers = Answers {
         is_added: true,
@@ -60,11 +69,13 @@ fn any_world(choices: &mut Choices) -> Facts {
         founders: Some(pick(choices, [Founders::HaveData, Founders::AllBlank, Founders::Unknown])),
         is_replaced: Some(flag(choices)),
         has_better_survivor: Some(flag(choices)),
+        has_quorum_of_others,
     };
 
-    Facts { directory: any_directory(choices), settings, answers }
+    Facts { directory, settings, answers }
 }
 
+/// Answers each question from `world`, until a rule applies. No question may be asked twice.
 fn run(world: Facts) -> Case {
     let mut facts = Facts { answers: Answers::default(), ..world };
     let mut questions = Vec::new();
@@ -85,10 +96,15 @@ fn run(world: Facts) -> Case {
             Question::Founders => known.founders = world.answers.founders,
             Question::Replacement => known.is_replaced = world.answers.is_replaced,
             Question::Survivors => known.has_better_survivor = world.answers.has_better_survivor,
+            Question::Quorum => {
+                assert_eq!(world.directory, Directory::Damaged);
+                known.has_quorum_of_others = world.answers.has_quorum_of_others;
+            }
         }
     }
 }
 
+/// Calls `check` for every combination of a directory, settings and answers.
 fn for_each_case(mut check: impl FnMut(Case)) {
     let mut choices = Choices::first();
     loop {
@@ -99,45 +115,81 @@ fn for_each_case(mut check: impl FnMut(Case)) {
     }
 }
 
+/// Returns whether a cluster with a quorum lists the member's URL.
+fn is_listed_in(world: &Facts) -> bool {
+    is_listed(&world.answers) == Ok(true)
+}
+
+/// Returns whether any fact shows that the cluster of an empty member already exists.
+fn has_evidence_of_cluster(world: &Facts, begun: Begun) -> bool {
+    let Facts { settings, answers, .. } = world;
+
+    let should_join = match settings.mode {
+        Mode::New => false,
+        Mode::Existing => begun != Begun::Founding,
+        Mode::Join => true,
+    };
+    let sees_archive = settings.checks_archive && answers.has_newer_archive == Some(true);
+
+    begun.knows_cluster() || settings.force != Force::No || should_join || sees_archive
+}
+
 #[test]
 fn only_data_that_a_running_cluster_does_not_need_is_replaced() {
     for_each_case(|Case { world, rule, .. }| {
-        let is_listed = is_listed(&world.answers) == Ok(true);
-        let is_allowed = match (rule.action, world.directory) {
-            (Action::Join, Directory::Empty { .. }) => is_listed,
+        let Facts { directory, settings, answers } = world;
+
+        let is_allowed = match (rule.action, directory) {
+            (Action::Join, Directory::Empty { .. }) => is_listed_in(&world),
             (Action::Join, Directory::Data { markers, restore }) => {
-                let is_added_again = world.answers.cluster == Some(Listing::AddedAgain);
-                markers.is_removed && world.settings.waits_if_removed && is_added_again
-                    || restore == Restore::Provisional && world.settings.restores && is_listed
+                let waits_for_addition = markers.is_removed && settings.waits_if_removed;
+                let has_unused_restore = restore == Restore::Provisional && settings.restores;
+
+                (waits_for_addition && answers.cluster == Some(Listing::AddedAgain))
+                    || (has_unused_restore && is_listed_in(&world))
             }
+            (Action::Quarantine, Directory::Damaged) => answers.has_quorum_of_others == Some(true),
+            // These actions replace no data.
             (Action::Found | Action::Rejoin | Action::Restore, Directory::Empty { .. })
             | (Action::Import, Directory::Etcd)
             | (Action::Resume, Directory::Data { .. })
+            | (Action::Keep, Directory::Damaged)
             | (Action::Wait(_) | Action::Refuse(_), _) => true,
             (_, _) => false,
         };
+
         assert!(is_allowed, "{rule:?} for {world:?}");
     });
 }
 
 #[test]
-fn no_cluster_begins_beside_evidence_of_the_real_one() {
+fn no_empty_cluster_is_founded_if_any_fact_points_to_earlier_data() {
     for_each_case(|Case { world, rule, .. }| {
-        let Facts { directory, settings, answers } = world;
-        let Directory::Empty { begun, has_remains } = directory else { return };
+        let Directory::Empty { begun, has_remains } = world.directory else { return };
+        if rule.action != Action::Found {
+            return;
+        }
 
-        let has_evidence = begun.knows_cluster()
-            || settings.force != Force::No
-            || settings.mode == Mode::Join
-            || settings.mode == Mode::Existing && begun != Begun::Founding
-            || settings.checks_archive && answers.has_newer_archive == Some(true);
+        assert!(!has_evidence_of_cluster(&world, begun), "{world:?}");
+        assert!(!has_remains, "{world:?}");
+        assert!(!world.settings.restores, "{world:?}");
+    });
+}
 
-        if rule.action == Action::Found {
-            assert!(!has_evidence && !has_remains && !settings.restores, "{world:?}");
-        } else if rule.action == Action::Restore {
-            assert!(!has_evidence && is_listed(&answers) == Ok(false), "{world:?}");
-            let is_called = answers.founders == Some(Founders::HaveData);
-            assert!(settings.has_peers || !is_called, "{world:?}");
+#[test]
+fn no_backup_is_restored_if_any_fact_points_to_an_existing_cluster() {
+    for_each_case(|Case { world, rule, .. }| {
+        let Directory::Empty { begun, .. } = world.directory else { return };
+        if rule.action != Action::Restore {
+            return;
+        }
+
+        assert!(!has_evidence_of_cluster(&world, begun), "{world:?}");
+        assert!(!is_listed_in(&world), "{world:?}");
+
+        // A sole founder needs no vote, so a member with data could not stop it later.
+        if !world.settings.has_peers {
+            assert_ne!(world.answers.founders, Some(Founders::HaveData), "{world:?}");
         }
     });
 }
@@ -148,21 +200,39 @@ fn a_member_with_sound_data_resumes_whatever_its_settings_and_even_if_nobody_ans
 
     for_each_case(|Case { world, rule, questions }| {
         let Answers { is_replaced, has_better_survivor, .. } = world.answers;
-        if world.directory == sound && [is_replaced, has_better_survivor] == [Some(false); 2] {
-            assert_eq!(rule.action, Action::Resume, "{world:?}");
-            assert!(!questions.contains(&Question::Addition), "{world:?}");
+        let has_peer_objected = is_replaced == Some(true) || has_better_survivor == Some(true);
+        if world.directory != sound || has_peer_objected {
+            return;
         }
+
+        assert_eq!(rule.action, Action::Resume, "{world:?}");
+        assert!(!questions.contains(&Question::Addition), "{world:?}");
     });
 }
 
 #[test]
 fn marked_data_never_returns_to_its_cluster() {
     for_each_case(|Case { world, rule, .. }| {
-        if let Directory::Data { markers, .. } = world.directory
-            && rule.action == Action::Resume
-        {
-            let forks = world.settings.force != Force::No && !markers.is_forced;
-            assert!(!markers.is_diverged && (forks || !markers.is_superseded), "{world:?}");
+        let Directory::Data { markers, .. } = world.directory else { return };
+        if rule.action != Action::Resume {
+            return;
+        }
+
+        assert!(!markers.is_diverged, "{world:?}");
+
+        // Superseded data may only start a new cluster, which needs a flag that is not yet applied.
+        if markers.is_superseded {
+            assert_ne!(world.settings.force, Force::No, "{world:?}");
+            assert!(!markers.is_forced, "{world:?}");
+        }
+    });
+}
+
+#[test]
+fn a_member_that_forces_a_cluster_keeps_its_damaged_log() {
+    for_each_case(|Case { world, rule, .. }| {
+        if world.directory == Directory::Damaged && world.settings.force != Force::No {
+            assert_eq!(rule.action, Action::Keep, "{world:?}");
         }
     });
 }
@@ -170,6 +240,7 @@ fn marked_data_never_returns_to_its_cluster() {
 #[test]
 fn an_archive_affects_only_a_member_that_would_begin_a_cluster() {
     for_each_case(|Case { mut world, rule, .. }| {
+        // Repeat the start without an archive, and skip the cases in which that changes nothing.
         world.answers.has_newer_archive = Some(false);
         let without_archive = run(world).rule;
         if rule == without_archive {
@@ -177,32 +248,45 @@ fn an_archive_affects_only_a_member_that_would_begin_a_cluster() {
         }
 
         assert!(matches!(without_archive.action, Action::Found | Action::Restore), "{world:?}");
+
+        // The archive causes a refusal exactly if no founder can have the data.
         let is_refused = matches!(rule.action, Action::Refuse(_));
-        assert_eq!(is_refused, world.answers.founders == Some(Founders::AllBlank), "{world:?}");
+        let are_all_blank = world.answers.founders == Some(Founders::AllBlank);
+        assert_eq!(is_refused, are_all_blank, "{world:?}");
     });
 }
 
 #[test]
 fn the_reference_has_one_row_for_each_rule() {
-    let mut rules = BTreeMap::new();
+    let mut actions = BTreeMap::new();
     for_each_case(|Case { rule, .. }| {
-        assert_eq!(*rules.entry(rule.number).or_insert(rule.action), rule.action);
+        let first_action = *actions.entry(rule.number).or_insert(rule.action);
+        assert_eq!(first_action, rule.action, "rule {} has two actions", rule.number);
     });
 
-    let page = include_str!("../../../../docs/reference/start.md");
-    let mut rows = Vec::new();
-    for line in page.lines() {
-        if let ["", number, _, action, ""] = Vec::from_iter(line.split('|').map(str::trim))[..]
-            && let Ok(number) = number.parse::<u8>()
-        {
-            // The page uses etcd's word for `Action::Found`.
-            let action = action.replace("bootstrap", "found");
-            rows.push((number, first_word(&action)));
-        }
+    let mut expected_rows = Vec::new();
+    for (number, action) in actions {
+        expected_rows.push((number, first_word(&format!("{action:?}"))));
     }
 
-    let rules = rules.iter().map(|(number, action)| (*number, first_word(&format!("{action:?}"))));
-    assert_eq!(rows, Vec::from_iter(rules));
+    assert_eq!(documented_rules(), expected_rows);
+}
+
+/// Returns the number of each rule in the reference, and the first word of its action.
+fn documented_rules() -> Vec<(u8, String)> {
+    let page = include_str!("../../../../docs/reference/start.md");
+
+    let mut rows = Vec::new();
+    for line in page.lines() {
+        let cells = Vec::from_iter(line.split('|').map(str::trim));
+        let ["", number, _condition, action, ""] = cells[..] else { continue };
+        let Ok(number) = number.parse() else { continue };
+
+        // The page uses etcd's word for `Action::Found`.
+        let action = action.replace("bootstrap", "found");
+        rows.push((number, first_word(&action)));
+    }
+    rows
 }
 
 fn first_word(text: &str) -> String {
@@ -215,6 +299,10 @@ fn a_read_error_does_not_hide_an_unfinished_join() {
     let contacts = vec!["http://peer:2380".to_owned()];
     FirstStart { name: "n2".to_owned(), contacts }.write(&disk).unwrap();
 
-    disk.break_sector("first-start", 0);
-    FirstStart::read(&disk).unwrap_err();
+    let first_sector = 0;
+    disk.break_sector("first-start", first_sector);
+    let read = FirstStart::read(&disk);
+
+    // With `Ok(None)`, the member would forget its join, and could found a second cluster.
+    assert!(read.is_err(), "{read:?}");
 }

@@ -8,7 +8,7 @@ use quorate_backup::initial_cluster::Cluster;
 use quorate_backup::load_store;
 use quorate_http::listen::Scope;
 use quorate_net::Listener;
-use quorate_node::internal::{Names, NodeConfig, RawNode};
+use quorate_node::internal::{Names, NodeConfig, start};
 use quorate_queue::Topics;
 use quorate_state::{Attributes, ServerState};
 use quorate_store::Store;
@@ -74,7 +74,7 @@ pub(super) async fn start_member(
     let id = node_config.member.value();
     let node = {
         let _watchdog = LoadWatchdog::start(host, files(&config.data_dir));
-        RawNode::start(node_config, machine).await?
+        start::open(node_config, machine).await?
     };
 
     let mut exposures = client_exposures(config);

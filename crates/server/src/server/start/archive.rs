@@ -1,6 +1,7 @@
-//! The look at `--backup-url` before a member founds a cluster.
+//! The check of `--backup-url` before a member founds a cluster.
 //!
-//! A member cannot distinguish its first start from a lost disk, but its archive can.
+//! An empty directory looks the same at a first start and after a lost disk. An existing archive
+//! shows that the cluster has run before.
 
 use std::time::Duration;
 
@@ -45,7 +46,7 @@ pub(super) async fn find_newer(config: &ServerConfig) -> Option<String> {
 async fn has_archive(location: &Location) -> Result<bool, ArchiveError> {
     let mut last_error = ArchiveError::new(format!("it has not answered within {LIST_TIMEOUT:?}"));
 
-    // On a new host, DNS or the credentials may need a moment.
+    // Retry until the timeout, because DNS or the credentials may not be ready on a new host.
     let attempts = async {
         while !location.is_missing().await {
             match archive_names(location).await {
@@ -78,7 +79,8 @@ fn find_newer_than(source: &str, own: &ArchiveConfig) -> Result<Option<String>, 
         tracing::warn!(reason, "{UNCERTAIN}");
     }
 
-    // A file is nearly always older than the archive, also if the operator has just chosen it.
+    // Only warn if the source is a snapshot file. A file is nearly always older than the archive,
+    // so a refusal would also block every deliberate restore of a file.
     if !is_archive(source) {
         tracing::warn!(
             "--initial-restore names {source}, but the archive {url} reaches {point}; if that is \
@@ -87,7 +89,8 @@ fn find_newer_than(source: &str, own: &ArchiveConfig) -> Result<Option<String>, 
         return Ok(None);
     }
 
-    // The source is read last, so an archive that still grows is never older than itself.
+    // Read the end of the source after that of the own archive. If both are the same archive, and
+    // it is still growing, the other order would make the source look older.
     let restored = continuous::end(source, &own.key)?.point;
     if (point.time, point.revision) <= (restored.time, restored.revision) {
         return Ok(None);

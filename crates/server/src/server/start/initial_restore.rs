@@ -49,7 +49,7 @@ impl InitialRestore {
             consent: self.consent,
         };
 
-        // The member's thread must stay free for a shutdown signal.
+        // Restore on another thread, so that this one can still handle a shutdown signal.
         let restore =
             spawn_blocking(move || self.write(&options).map_err(|error| error.to_string()));
         restore.await.map_err(|error| error.to_string())?
@@ -63,7 +63,8 @@ impl InitialRestore {
             tracing::warn!("{warning}");
         }
 
-        // The losses are logged first, so that no interruption leaves the data without that list.
+        // Log the losses before finishing the restore. A crash in between would otherwise leave
+        // incomplete data, and no record of what is missing.
         if self.consent == Consent::AllowPartial {
             for loss in &backup.missing {
                 tracing::warn!("the backup is incomplete: {loss}");
@@ -116,8 +117,9 @@ impl ProvisionalRestore {
         Self { contacts: Contacts::of(config) }
     }
 
-    /// Waits for the founding. Returns true if the other members run a cluster without it, because
-    /// this member has lost its disk while they were down.
+    /// Waits until a cluster is founded on this restore, and returns false. Returns true if the
+    /// other members already run a cluster, which happens if this member lost its disk while they
+    /// were down.
     pub(in crate::server) async fn becomes_obsolete(&self, member: &LocalMember) -> bool {
         let last_index = || member.node.status().last_index;
 
@@ -125,7 +127,8 @@ impl ProvisionalRestore {
         while last_index() <= RESTORED_INDEX {
             let is_running = self.contacts.is_listed().await;
 
-            // The status of a member that has just founded that cluster needs a moment to show it.
+            // Pause before reading the index again. This member may just have founded the cluster
+            // that answered, and its status needs a moment to show the founding entry.
             sleep(SEARCH_INTERVAL).await;
             if is_running && last_index() == RESTORED_INDEX {
                 return true;

@@ -1,6 +1,6 @@
 //! The server's part of a start: etcd's directory layout, `--join`, the import and the backups.
 //!
-//! [`select_rule`] chooses each step, and [`Start`] performs those that the library has too.
+//! [`Start`] runs the loop, and calls these [`Steps`] when a rule needs them.
 
 mod archive;
 mod initial_restore;
@@ -17,12 +17,11 @@ use quorate_backup::initial_cluster::Cluster;
 use quorate_backup::restored::Restored;
 use quorate_log::Disk;
 use quorate_node::StartError;
-use quorate_node::internal::start::{Ids, Progress, Start};
+use quorate_node::internal::start::{Decision, Ids, Inspection, Start, Steps};
 use quorate_node::internal::{NodeConfig, Platform, Storage};
 use quorate_replica::marker::RESTORED;
 use quorate_replica::start::{
-    Action, Delay, Directory, Force, Mode, Question, Refusal, Restore, Rule, Settings, select_rule,
-    unused_restore,
+    Action, Directory, Force, Mode, Restore, Rule, Settings, unused_restore,
 };
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
@@ -63,28 +62,32 @@ pub(super) async fn prepare(
     config: &mut ServerConfig,
     platform: Platform,
 ) -> Result<Prepared, ServerError> {
-    let node = node_config(config, platform);
-    let mut start = Start::new(node, settings(config), Ids::Derived, config.name.clone());
-    start.trusts_contacts = config.rejoin_urls.is_empty();
+    let node = node_config(config, platform.clone());
+    let settings = settings(config);
+    let name = config.name.clone();
+    let trusts_contacts = config.rejoin_urls.is_empty();
 
-    let mut server = ServerStart {
-        config,
-        start,
-        refusal: None,
-        archive_advice: String::new(),
-        list_at: Instant::now(),
-    };
+    let steps = ServerSteps { config, platform, list_at: Instant::now() };
+    let mut start = Start::new(node, settings, Ids::Derived, name, steps);
+    start.trusts_contacts = trusts_contacts;
+    let Decision { rule, directory } = start.run().await?;
+    let node = start.into_config();
 
-    loop {
-        server.inspect()?;
-        match select_rule(&server.start.facts) {
-            Ok(rule) => match server.execute(rule.action).await? {
-                Progress::Ready => return server.finish(rule),
-                Progress::Continue => {}
-            },
-            Err(question) => server.ask(question).await?,
-        }
+    let is_provisional = rule.action == Action::Resume
+        && matches!(directory, Directory::Data { restore: Restore::Provisional, .. });
+    if settings.restores && !is_provisional {
+        tracing::info!("--initial-restore is ignored, because the cluster already exists");
     }
+
+    let restored = read_restored(DataDir { platform: &node.platform, path: &config.data_dir })?;
+    let first_start = restored.map(|(disk, restored)| AfterRestore::new(config, disk, &restored));
+
+    // Watch for a running cluster only if the next start would discard this restore (rule 7).
+    // Otherwise the member would restart with the same data, again and again.
+    let may_be_obsolete = is_provisional && settings.restores && settings.force == Force::No;
+    let provisional_restore = may_be_obsolete.then(|| ProvisionalRestore::of(&node));
+
+    Ok(Prepared { node, first_start, provisional_restore, rule })
 }
 
 /// Logs how a member has started, and warns if its `--join` has had no effect.
@@ -98,7 +101,8 @@ pub(super) async fn log_outcome(config: &ServerConfig, rule: Rule, member: &Loca
     };
     tracing::info!("{outcome} (rule {} in docs/reference/start.md)", rule.number);
 
-    // An operator who has forgotten the flag at the first start has founded a separate cluster.
+    // Warn if the member has `--join`, but resumes a cluster in which it is alone. The operator has
+    // probably forgotten the flag at the first start, and so has founded a separate cluster.
     if rule.action != Action::Resume || config.join_client.is_none() || config.force_new_cluster {
         return;
     }
@@ -142,7 +146,8 @@ fn settings(config: &ServerConfig) -> Settings {
     }
 }
 
-/// Returns the member's files and the settings of their restore, until the member has served once.
+/// Returns the member's files and the settings of the restore that has written them. Returns `None`
+/// if there was no restore, or if the member has served since.
 fn read_restored(data_dir: DataDir<'_>) -> Result<Option<(Storage, Restored)>, ServerError> {
     let opened = data_dir.open_files().map_err(StartError::of_data_dir(data_dir.path))?;
     let Some(disk) = opened else { return Ok(None) };
@@ -153,171 +158,113 @@ fn read_restored(data_dir: DataDir<'_>) -> Result<Option<(Storage, Restored)>, S
     Ok(restored.map(|restored| (disk, restored)))
 }
 
-/// A start in progress.
-struct ServerStart<'a> {
+/// The server's implementation of [`Steps`].
+struct ServerSteps<'a> {
     config: &'a mut ServerConfig,
-    start: Start,
-    /// The details of the remains, or of the conflict with a restore.
-    refusal: Option<FirstStartError>,
-    /// The description of a newer archive, and the ways on.
-    archive_advice: String,
-    /// The time at which a removed member lists the members at `--join` again.
+    platform: Platform,
+    /// The earliest time at which a removed member lists the members at `--join` again.
     list_at: Instant,
 }
 
-impl ServerStart<'_> {
+impl ServerSteps<'_> {
     fn data_dir(&self) -> DataDir<'_> {
-        DataDir { platform: &self.start.config.platform, path: &self.config.data_dir }
+        DataDir { platform: &self.platform, path: &self.config.data_dir }
     }
 
-    fn unusable(&self, error: io::Error) -> StartError {
-        StartError::of_data_dir(&self.config.data_dir)(error)
+    fn unusable(&self, error: io::Error) -> ServerError {
+        StartError::of_data_dir(&self.config.data_dir)(error).into()
     }
 
-    /// Reads the facts of the data directory.
-    fn inspect(&mut self) -> Result<(), ServerError> {
-        self.data_dir().resume().map_err(|error| self.unusable(error))?;
-        if self.data_dir().has_etcd_database() {
-            self.start.facts.directory = Directory::Etcd;
-            return Ok(());
-        }
-
-        self.start.inspect()?;
-        self.start.facts.directory = match self.start.facts.directory {
-            Directory::Empty { begun, has_remains } => {
-                self.refusal = self.find_remains()?;
-                Directory::Empty { begun, has_remains: has_remains || self.refusal.is_some() }
-            }
-            Directory::Data { markers, .. } => {
-                Directory::Data { markers, restore: self.inspect_restore()? }
-            }
-            other @ (Directory::Etcd | Directory::Unidentified | Directory::Foreign) => other,
-        };
-        Ok(())
-    }
-
-    fn find_remains(&self) -> Result<Option<FirstStartError>, StartError> {
+    /// Returns the error that names the remains of other data, if there are any.
+    fn find_remains(&self) -> Result<Option<ServerError>, ServerError> {
         let remains = self.data_dir().remains(&self.config.etcd_wal_dir);
         Ok(match remains.map_err(|error| self.unusable(error))? {
-            Some(Remains::Restore(path)) => Some(FirstStartError::UnfinishedRestore(path)),
-            Some(Remains::Etcd(path)) => Some(FirstStartError::EtcdRemains(path)),
+            Some(Remains::Restore(path)) => Some(FirstStartError::UnfinishedRestore(path).into()),
+            Some(Remains::Etcd(path)) => Some(FirstStartError::EtcdRemains(path).into()),
             None => None,
         })
     }
+}
 
-    fn inspect_restore(&mut self) -> Result<Restore, ServerError> {
-        let Some((disk, restored)) = read_restored(self.data_dir())? else {
-            return Ok(Restore::Settled);
-        };
+impl Steps for ServerSteps<'_> {
+    type Error = ServerError;
 
-        self.refusal = check_members(self.config, &restored).err();
-        if self.refusal.is_some() {
-            return Ok(Restore::Mismatched);
-        }
-
-        let is_provisional = restored.is_initial && unused_restore(&disk).is_some();
-        Ok(if is_provisional { Restore::Provisional } else { Restore::Settled })
+    fn find_etcd_database(&self) -> Result<bool, ServerError> {
+        self.data_dir().resume().map_err(|error| self.unusable(error))?;
+        Ok(self.data_dir().has_etcd_database())
     }
 
-    async fn ask(&mut self, question: Question) -> Result<(), ServerError> {
-        match question {
-            Question::Addition => self.add_member().await?,
-            Question::Archive => {
-                let advice = archive::find_newer(self.config).await;
-                self.start.facts.answers.has_newer_archive = Some(advice.is_some());
-                self.archive_advice = advice.unwrap_or_default();
+    fn inspect(&self, found: &mut Inspection<ServerError>) -> Result<(), ServerError> {
+        match &mut found.directory {
+            Directory::Empty { has_remains, .. } => {
+                found.error = self.find_remains()?;
+                *has_remains |= found.error.is_some();
             }
-            Question::Cluster => {
-                // Bitnami's scripts empty a directory without `member/snap` while its member joins.
-                if self.start.facts.settings.mode != Mode::New {
-                    self.data_dir().create().map_err(|error| self.unusable(error))?;
+            Directory::Data { restore, .. } => {
+                let Some((disk, restored)) = read_restored(self.data_dir())? else { return Ok(()) };
+
+                if let Err(error) = check_members(self.config, &restored) {
+                    *restore = Restore::Mismatched;
+                    found.error = Some(error.into());
+                } else if restored.is_initial && unused_restore(&disk).is_some() {
+                    *restore = Restore::Provisional;
                 }
-                self.maybe_refresh_contacts().await;
-                self.start.ask(question).await?;
             }
-            Question::Founders | Question::Replacement | Question::Survivors => {
-                self.start.ask(question).await?;
+            Directory::Etcd | Directory::Unidentified | Directory::Foreign | Directory::Damaged => {
             }
         }
         Ok(())
     }
 
-    /// Adds this member to the cluster of `--join`, whose members then become the initial ones.
-    async fn add_member(&mut self) -> Result<(), FirstStartError> {
+    fn check_name(&self) -> Result<(), ServerError> {
+        self.config.cluster.require(&self.config.name)?;
+        Ok(())
+    }
+
+    fn create_layout(&self) -> Result<(), ServerError> {
+        self.data_dir().create().map_err(|error| self.unusable(error))
+    }
+
+    fn discard_restore(&self) -> Result<(), ServerError> {
+        self.data_dir().discard_restore().map_err(|error| self.unusable(error))
+    }
+
+    async fn add_member(&mut self) -> Result<NodeConfig, ServerError> {
         let client = self.config.join_client.clone().expect("only --join adds a member");
         self.config.cluster = client.add(self.config).await.map_err(FirstStartError::Join)?;
-
-        self.start.config = node_config(self.config, self.start.config.platform.clone());
-        self.start.facts.answers.is_added = true;
-        Ok(())
+        Ok(node_config(self.config, self.platform.clone()))
     }
 
-    /// Lists the members for a removed one. The peers from the time of its join may all have left.
-    async fn maybe_refresh_contacts(&mut self) {
-        let Some(client) = &self.config.join_client else { return };
-        if self.start.facts.answers.is_added || Instant::now() < self.list_at {
-            return;
+    /// Lists the current members at `--join`. A removed member needs that, because all peers from
+    /// the time of its join may have left.
+    async fn find_contacts(&mut self) -> Vec<String> {
+        let Some(client) = &self.config.join_client else { return Vec::new() };
+        if Instant::now() < self.list_at {
+            return Vec::new();
         }
 
         self.list_at = Instant::now() + LIST_INTERVAL;
-        match client.peer_urls(self.config).await {
-            Ok(urls) => self.start.add_contacts(&urls),
-            Err(reason) => tracing::warn!(reason, "cannot list the members at --join"),
+        client.peer_urls(self.config).await.unwrap_or_else(|reason| {
+            tracing::warn!(reason, "cannot list the members at --join");
+            Vec::new()
+        })
+    }
+
+    async fn check_archive(&self) -> Result<(), ServerError> {
+        match archive::find_newer(self.config).await {
+            Some(advice) => Err(FirstStartError::Archive(advice).into()),
+            None => Ok(()),
         }
     }
 
-    async fn execute(&mut self, action: Action) -> Result<Progress, ServerError> {
-        match action {
-            Action::Import => self.import().await?,
-            Action::Restore => {
-                let restore = self.config.initial_restore.clone().expect("the rule needs it");
-                let restored = restore.run(self.config, self.start.config.platform.clone()).await;
-                restored.map_err(FirstStartError::InitialRestore)?;
-            }
-            Action::Wait(Delay::FoundersDown) => {
-                // The survey itself takes time, and the other founders need its answers.
-                let reason = "waiting for the other initial members, which may have the data";
-                self.start.warn_once(format!("{reason}. Without them, {}", self.archive_advice));
-                self.start.facts.answers.founders = None;
-            }
-            Action::Refuse(refusal) => {
-                self.refuse(refusal)?;
-                self.start.execute(action).await?;
-            }
-            Action::Wait(Delay::Removed | Delay::ClusterDown) => {
-                self.start.execute(action).await?;
-            }
-            Action::Found | Action::Resume | Action::Join | Action::Rejoin => {
-                // A refused founder creates no directories, because scripts take them for data.
-                self.data_dir().create().map_err(|error| self.unusable(error))?;
-                let progress = self.start.execute(action).await?;
-
-                // The cluster's data needs the space that an interrupted restore may occupy.
-                if matches!(action, Action::Join | Action::Rejoin) {
-                    self.data_dir().discard_restore().map_err(|error| self.unusable(error))?;
-                }
-                return Ok(progress);
-            }
-        }
-        Ok(Progress::Continue)
-    }
-
-    /// Fails if only the server has the details of this refusal.
-    fn refuse(&mut self, refusal: Refusal) -> Result<(), ServerError> {
-        if refusal == Refusal::UnknownName {
-            self.config.cluster.require(&self.config.name)?;
-        } else if refusal == Refusal::Archive {
-            return Err(FirstStartError::Archive(self.archive_advice.clone()).into());
-        } else if matches!(refusal, Refusal::Remains | Refusal::OtherRestore)
-            && let Some(error) = self.refusal.take()
-        {
-            return Err(error.into());
-        }
-        Ok(())
+    async fn restore(&self) -> Result<(), ServerError> {
+        let restore = self.config.initial_restore.clone().expect("only --initial-restore restores");
+        let restored = restore.run(self.config, self.platform.clone()).await;
+        Ok(restored.map_err(FirstStartError::InitialRestore)?)
     }
 
     async fn import(&self) -> Result<(), ServerError> {
-        let platform = self.start.config.platform.clone();
+        let platform = self.platform.clone();
         let path = self.config.data_dir.clone();
         let wal_dir = self.config.etcd_wal_dir.clone();
 
@@ -334,28 +281,5 @@ impl ServerStart<'_> {
             );
         }
         Ok(())
-    }
-
-    fn finish(self, rule: Rule) -> Result<Prepared, ServerError> {
-        let is_resumed = rule.action == Action::Resume;
-        let directory = self.start.facts.directory;
-        let is_provisional = is_resumed
-            && matches!(directory, Directory::Data { restore: Restore::Provisional, .. });
-
-        if self.config.initial_restore.is_some() && !is_provisional {
-            tracing::info!("--initial-restore is ignored, because the cluster already exists");
-        }
-
-        let restored = read_restored(self.data_dir())?;
-        let first_start =
-            restored.map(|(disk, restored)| AfterRestore::new(self.config, disk, &restored));
-
-        // Only a start by rule 7 discards that restore, so any other would repeat without end.
-        let Settings { restores, force, .. } = self.start.facts.settings;
-        let may_be_obsolete = is_provisional && restores && force == Force::No;
-
-        let node = self.start.config;
-        let provisional_restore = may_be_obsolete.then(|| ProvisionalRestore::of(&node));
-        Ok(Prepared { node, first_start, provisional_restore, rule })
     }
 }
