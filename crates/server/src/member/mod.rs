@@ -51,7 +51,7 @@ const PEER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The local member, shared by all calls and tasks. Work for a caller is a method of [`Call`].
 ///
 /// It has further methods in `propose.rs`, `read.rs`, `quota.rs`, `shortage.rs`,
-/// `availability.rs`, `clock/mod.rs`, `auth/mod.rs` and `auth/barrier.rs`.
+/// `availability.rs`, `capacity.rs`, `clock.rs`, `auth/mod.rs` and `auth/barrier.rs`.
 #[derive(Debug)]
 pub(crate) struct LocalMember {
     pub(crate) node: RawNode<MeasuredState>,

@@ -9,7 +9,7 @@ fn the_guide_and_the_readme_show_the_counter_as_it_is() {
     let readme = include_str!("../../../../crates/node/README.md");
     let program = program.trim_end();
     let is_current = guide.contains(program) && guide.contains(tests) && readme.contains(program);
-    assert!(is_current, "copy examples/counter.rs into docs/using/embedding.md and README.md");
+    assert!(is_current, "copy examples/counter.rs into the guide and crates/node/README.md");
     assert!(program.lines().count() <= 30, "the example must stay short");
     assert!(tests.split("\n\n").all(|test| test.lines().count() <= 10), "and so must its tests");
 }
