@@ -52,17 +52,19 @@ use crate::membership::changes::ChangeRejected;
 use crate::message::Body;
 use crate::notice::{CheckOutcome, Notice};
 use crate::proposals::admission::Admission;
+use crate::proposals::{NO_INCARNATION, NO_SEQUENCE};
 use crate::retry::Retry;
 use crate::state_machine::NO_DIGEST;
 
 /// The maximum number of checks that are tracked.
 const RECENT_MAX: usize = 8;
 
-/// The number of election timeouts after which a promotion's check is overdue. A lost report is
-/// resent after one.
+/// The number of election timeouts after which a promotion's check is overdue. This leaves time for
+/// a lost report, which is resent after one election timeout.
 const COMPARISON_TIMEOUTS: u32 = 3;
 
-/// The number of election timeouts without an attempt after which a promotion needs a new check.
+/// If a promotion is not attempted again within this number of election timeouts, the next attempt
+/// needs a new check.
 const PROMOTION_TIMEOUTS: u32 = 10;
 
 /// The frequency of consistency checks. A check starts when either limit is reached, but at most
@@ -103,7 +105,7 @@ pub(crate) struct Checks {
     report_retry: Retry<(Index, Term)>,
     /// True if this incarnation started with data, and has applied no later request.
     needs_start_check: bool,
-    /// The timer for asking the leader of a term for that check.
+    /// The timer for asking the leader for a check after the start, keyed by the leader's term.
     start_retry: Retry<Term>,
     /// The term in which this member, as leader, must append a request regardless of the policy.
     wanted_in: Option<Term>,
@@ -118,7 +120,8 @@ struct Promotion {
     after: Index,
     first_at: Instant,
     last_at: Instant,
-    /// The timer for another check. A member that installs a snapshot skips the earlier ones.
+    /// The timer for requesting another check. A learner that installs a snapshot skips the
+    /// requests in that snapshot, and cannot report for them.
     retry: Retry,
 }
 
@@ -126,7 +129,7 @@ struct Promotion {
 #[derive(Debug)]
 struct Check {
     /// This member's digest, or 0 if the state machine provides no digests.
-    own: u64,
+    own_digest: u64,
     /// The reports applied from the log.
     reports: BTreeMap<NodeId, u64>,
     /// The members whose reports this member appended as leader, each with the term in which the
@@ -139,7 +142,7 @@ impl Check {
     /// Returns the majority's digest, if this member has recorded another one.
     fn contradicting_majority(&self) -> Option<u64> {
         let CheckOutcome::Agreed(majority) = self.outcome else { return None };
-        (self.own != NO_DIGEST && self.own != majority).then_some(majority)
+        (self.own_digest != NO_DIGEST && self.own_digest != majority).then_some(majority)
     }
 
     /// Returns the notice for the check at `index`, if its reports differ.
@@ -156,9 +159,11 @@ impl Check {
 
 /// The fields of a [`Body::Digest`], with its sender.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Digest {
+pub(crate) struct DigestReport {
     pub(crate) member: NodeId,
+    /// The index of the check request.
     pub(crate) index: Index,
+    /// The member's digest. With [`NO_DIGEST`], the member asks for a check after `index` instead.
     pub(crate) digest: u64,
 }
 
@@ -214,8 +219,9 @@ impl Checks {
             || (self.wanted_in == Some(term) && self.is_enabled())
     }
 
-    /// Makes a request due, unless the leader of `term` has appended one after `index`.
-    fn want_after(&mut self, term: Term, index: Index) {
+    /// Makes a check request due, unless this member has already appended one after `index` in
+    /// `term`.
+    fn want_check_after(&mut self, term: Term, index: Index) {
         if self.last_request.is_none_or(|last| last <= (term, index)) {
             self.wanted_in = Some(term);
         }
@@ -225,7 +231,7 @@ impl Checks {
     fn confirms(&self, learner: NodeId, index: Index) -> bool {
         let verdict = |(_, check): (_, &Check)| match check.outcome {
             // This state has no digest, so nothing can be compared.
-            CheckOutcome::Open if check.own == NO_DIGEST => Some(true),
+            CheckOutcome::Open if check.own_digest == NO_DIGEST => Some(true),
             CheckOutcome::Open => None,
             CheckOutcome::Agreed(digest) => Some(*check.reports.get(&learner)? == digest),
             CheckOutcome::NoMajority => Some(false),
@@ -238,13 +244,14 @@ impl Checks {
         self.bytes = 0;
     }
 
-    fn on_request(&mut self, index: Index, own: u64) {
+    fn on_request(&mut self, index: Index, own_digest: u64) {
         self.reset_counters();
         self.needs_start_check &= index <= self.startup_index;
 
         let reports = BTreeMap::new();
         let appended = BTreeMap::new();
-        self.recent.insert(index, Check { own, reports, appended, outcome: CheckOutcome::Open });
+        self.recent
+            .insert(index, Check { own_digest, reports, appended, outcome: CheckOutcome::Open });
         if self.recent.len() > RECENT_MAX {
             self.recent.pop_first();
         }
@@ -265,12 +272,13 @@ impl Checks {
         }
 
         check.reports.insert(member, digest);
-        let before = check.outcome;
-        if !matches!(before, CheckOutcome::Agreed(_)) {
+        let outcome_before = check.outcome;
+        if !matches!(outcome_before, CheckOutcome::Agreed(_)) {
             check.outcome = outcome(&check.reports, membership);
         }
 
-        let is_new = before != check.outcome || check.reports.values().any(|one| *one != digest);
+        let is_new = outcome_before != check.outcome
+            || check.reports.values().any(|reported| *reported != digest);
         is_new.then_some(&*check)
     }
 
@@ -279,15 +287,15 @@ impl Checks {
         !self.is_cleared || self.startup_index < request_index
     }
 
-    /// Returns the request index and digest that member `own` has yet to report.
-    fn pending_report(&self, own: NodeId, membership: &Membership) -> Option<(Index, u64)> {
+    /// Returns the request index and the digest that this member has yet to report.
+    fn pending_report(&self, own_id: NodeId, membership: &Membership) -> Option<(Index, u64)> {
         let (index, check) = self.recent.last_key_value()?;
         let is_pending = self.startup_index < *index
-            && check.own != NO_DIGEST
-            && membership.is_member(own)
-            && (check.outcome == CheckOutcome::Open || !membership.is_voter(own))
-            && !check.reports.contains_key(&own);
-        is_pending.then_some((*index, check.own))
+            && check.own_digest != NO_DIGEST
+            && membership.is_member(own_id)
+            && (check.outcome == CheckOutcome::Open || !membership.is_voter(own_id))
+            && !check.reports.contains_key(&own_id);
+        is_pending.then_some((*index, check.own_digest))
     }
 
     /// Returns whether the leader of `term` must append the report of `member`, and marks it as
@@ -311,8 +319,8 @@ impl Checks {
             // A check entry changes no state, so one in an unknown format is safe to skip.
             None => Ok(None),
             Some(CheckEntry::Request) => {
-                let own = digests.next().expect("the job recorded a digest");
-                self.on_request(index, own);
+                let own_digest = digests.next().expect("the job recorded a digest");
+                self.on_request(index, own_digest);
                 Ok(None)
             }
             Some(CheckEntry::Report { member, index: request, digest }) => {
@@ -322,14 +330,19 @@ impl Checks {
 
                 // Only a majority shows which state is wrong. Other differences yield a notice.
                 if is_enforced && let Some(majority) = check.contradicting_majority() {
-                    return Err(Fatal::Diverged { index: request, own: check.own, majority });
+                    return Err(Fatal::Diverged {
+                        index: request,
+                        own: check.own_digest,
+                        majority,
+                    });
                 }
                 Ok(check.difference(request))
             }
         }
     }
 
-    /// Asks the leader for the check after this member's start, once the member has caught up.
+    /// Asks the leader for a consistency check if this member has started with data. Waits until
+    /// the member has caught up.
     pub(crate) fn maybe_ask_for_check(&mut self, context: &Context<'_>, outbox: &mut Outbox) {
         if !self.needs_start_check || !context.machine.has_digest || !self.is_enabled() {
             return;
@@ -345,7 +358,7 @@ impl Checks {
 
         self.start_retry.start_for(term, context.now);
         if leader == context.raft.id() {
-            self.want_after(term, applied.index);
+            self.want_check_after(term, applied.index);
         } else {
             outbox.send(context, leader, Body::Digest { index: applied.index, digest: NO_DIGEST });
         }
@@ -362,8 +375,8 @@ impl Checks {
             return None;
         }
 
-        // Append no request while the last one is not applied yet. The check stays due until then,
-        // so each poll would append another one.
+        // Append no request until the previous one is applied. The check stays due until then, so
+        // each poll would otherwise append another request.
         let is_in_flight = self.last_request.is_some_and(|(request_term, index)| {
             request_term == term && context.machine.applied.index < index
         });
@@ -374,7 +387,7 @@ impl Checks {
         self.wanted_in = None;
         let has_second_member = context.raft.membership().members().nth(1).is_some();
         if !has_second_member || !context.machine.has_digest {
-            // There is nothing to compare.
+            // Skip the check, because there is no second member or no digest to compare.
             self.reset_counters();
             return None;
         }
@@ -384,24 +397,26 @@ impl Checks {
         Some(CheckEntry::Request)
     }
 
-    /// Sends this member's pending report to the leader. A leader returns it, and must append it.
+    /// Sends this member's pending report to the leader. If this member is the leader, returns the
+    /// entry with the report instead, which the caller must append.
     pub(crate) fn poll_report(
         &mut self,
         context: &Context<'_>,
         admission: &Admission,
         outbox: &mut Outbox,
     ) -> Option<CheckEntry> {
-        // A full learner does not report. A matching digest would allow its promotion, and as a
-        // voter, its lack of space would limit the whole cluster.
-        let own = context.raft.id();
-        if context.machine.is_full && !context.raft.membership().is_voter(own) {
+        // A learner that lacks the space for the state does not report. A matching digest would
+        // allow its promotion, and as a voter, its lack of space would limit the whole cluster.
+        let own_id = context.raft.id();
+        if context.machine.is_full && !context.raft.membership().is_voter(own_id) {
             return None;
         }
 
-        let (index, digest) = self.pending_report(own, &context.machine.members.membership)?;
+        let (index, digest) = self.pending_report(own_id, &context.machine.members.membership)?;
         let leader = context.raft.leader()?;
-        if leader == own {
-            return self.on_digest(context, admission, Digest { member: own, index, digest });
+        if leader == own_id {
+            let report = DigestReport { member: own_id, index, digest };
+            return self.on_digest(context, admission, report);
         }
 
         // Resend the report when the timer is due, or at once in a new term, because the new leader
@@ -414,21 +429,23 @@ impl Checks {
         None
     }
 
-    /// Handles a member's digest, or its demand for a check. Returns the report that this leader
-    /// must append.
+    /// Handles a member's report on the leader. Returns the entry with that report, if the leader
+    /// must append it.
     pub(crate) fn on_digest(
         &mut self,
         context: &Context<'_>,
         admission: &Admission,
-        Digest { member, index, digest }: Digest,
+        DigestReport { member, index, digest }: DigestReport,
     ) -> Option<CheckEntry> {
         if !context.raft.is_leader() || !context.machine.members.membership.is_member(member) {
             return None;
         }
 
         let term = context.raft.term();
+        // A report without a digest comes from a member that has just started. It asks for a new
+        // check after `index`.
         if digest == NO_DIGEST {
-            self.want_after(term, index);
+            self.want_check_after(term, index);
             return None;
         }
 
@@ -449,18 +466,18 @@ impl Checks {
         voters: &BTreeSet<NodeId>,
     ) -> Result<(), ChangeRejected> {
         let Context { now, election_timeout, raft, machine, .. } = *context;
-        let current = &raft.membership().incoming;
+        let current_voters = &raft.membership().incoming;
 
-        // Skip the check if the state machine has no digest. A leader knows that only once it has
-        // applied an entry of its own term.
+        // Skip the check if the state machine provides no digests. A new leader can be sure of this
+        // only after it has applied an entry of its own term.
         let lacks_digest = !machine.has_digest && machine.applied.term == raft.term();
-        if voters.is_subset(current) || lacks_digest || !self.is_enabled() {
+        if voters.is_subset(current_voters) || lacks_digest || !self.is_enabled() {
             return Ok(());
         }
 
         let mut promotion = self.take_promotion(context);
         let is_unconfirmed = |id: &NodeId| !self.confirms(*id, promotion.after);
-        let Some(member) = voters.difference(current).copied().find(is_unconfirmed) else {
+        let Some(member) = voters.difference(current_voters).copied().find(is_unconfirmed) else {
             return Ok(());
         };
 
@@ -479,8 +496,8 @@ impl Checks {
         }
     }
 
-    /// Returns the promotion in progress, or begins one. The check of an abandoned promotion is too
-    /// old to confirm a state.
+    /// Takes the promotion in progress, or begins a new one. A promotion from an earlier term, or
+    /// without a recent attempt, is dropped, because its check is too old to confirm a state.
     fn take_promotion(&mut self, context: &Context<'_>) -> Promotion {
         let Context { now, election_timeout, raft, .. } = *context;
         let term = raft.term();
@@ -510,6 +527,8 @@ fn may_append(context: &Context<'_>, admission: &Admission) -> bool {
     context.raft.can_propose().is_ok() && admission.has_disk_space(context)
 }
 
+/// Returns the outcome of a check with these `reports`. During a joint membership, a digest needs a
+/// majority of both the old and the new voters.
 fn outcome(reports: &BTreeMap<NodeId, u64>, membership: &Membership) -> CheckOutcome {
     let has_majority = |voters: &BTreeSet<NodeId>, digest: u64| {
         let count = voters.iter().filter(|voter| reports.get(voter) == Some(&digest)).count();
@@ -550,7 +569,7 @@ impl CheckEntry {
     /// Returns a block with this entry, which still needs its index and term.
     pub(crate) fn to_block(self) -> Block {
         let mut builder = BlockBuilder::new();
-        builder.push(EntryKind::Check, 0, 0, &self.encode());
+        builder.push(EntryKind::Check, NO_INCARNATION, NO_SEQUENCE, &self.encode());
         builder.finish(Index::new(1), Term::ZERO)
     }
 
@@ -621,7 +640,7 @@ mod tests {
     #[test]
     fn agreement_requires_a_majority_of_the_voters() {
         let learner = 9;
-        let four = Membership {
+        let four_voters = Membership {
             learners: voters(&[learner]),
             ..Membership::of_voters(voters(&[1, 2, 3, 4]))
         };
@@ -631,11 +650,11 @@ mod tests {
         let majority = [(1, A), (2, A), (3, B), (4, A)];
         let tie = [(1, A), (2, A), (3, B), (4, B)];
 
-        assert_eq!(outcome_of(&[], &four), CheckOutcome::Open);
-        assert_eq!(outcome_of(&half, &four), CheckOutcome::Open);
-        assert_eq!(outcome_of(&half_and_learner, &four), CheckOutcome::Open);
-        assert_eq!(outcome_of(&majority, &four), CheckOutcome::Agreed(A));
-        assert_eq!(outcome_of(&tie, &four), CheckOutcome::NoMajority);
+        assert_eq!(outcome_of(&[], &four_voters), CheckOutcome::Open);
+        assert_eq!(outcome_of(&half, &four_voters), CheckOutcome::Open);
+        assert_eq!(outcome_of(&half_and_learner, &four_voters), CheckOutcome::Open);
+        assert_eq!(outcome_of(&majority, &four_voters), CheckOutcome::Agreed(A));
+        assert_eq!(outcome_of(&tie, &four_voters), CheckOutcome::NoMajority);
     }
 
     #[test]
@@ -669,7 +688,8 @@ mod tests {
         checks
     }
 
-    /// Applies a report for `REQUEST_INDEX`. Returns the outcome if the report is news.
+    /// Applies a report for `REQUEST_INDEX`. Returns the outcome if the report has changed it, or
+    /// differs from an earlier report.
     fn report(checks: &mut Checks, member: u64, digest: u64) -> Option<CheckOutcome> {
         let check = checks.on_report(node(member), REQUEST_INDEX, digest, &three_voters())?;
         Some(check.outcome)
@@ -695,7 +715,8 @@ mod tests {
 
         let non_member = 9;
         let after_non_member = report(&mut checks, non_member, A);
-        let after_unknown = checks.on_report(node(2), Index::new(9), A, &three_voters());
+        let unknown_request = Index::new(9);
+        let after_unknown = checks.on_report(node(2), unknown_request, A, &three_voters());
 
         assert_eq!(after_non_member, None);
         assert!(after_unknown.is_none());
@@ -703,7 +724,7 @@ mod tests {
     }
 
     #[test]
-    fn a_different_report_after_the_majority_is_news_but_keeps_the_outcome() {
+    fn a_differing_report_after_the_majority_is_noticed_but_keeps_the_outcome() {
         let mut checks = with_open_check();
         report(&mut checks, 1, A);
         report(&mut checks, 2, A);

@@ -22,7 +22,7 @@ pub(crate) struct Context<'a> {
     /// The members currently in effect, which may be uncommitted.
     pub(crate) members: &'a Members,
     pub(crate) history: HistoryId,
-    /// The space of the log.
+    /// The disk space that the log has for new entries.
     pub(crate) disk_space: DiskSpace,
     pub(crate) machine: MachineStatus<'a>,
 }
@@ -32,7 +32,8 @@ impl Context<'_> {
         self.raft.peers().any(|peer| peer == id)
     }
 
-    /// Returns whether `from` is the current leader, and has sent its message in its `term`.
+    /// Returns whether a message that `from` has sent in `term` comes from the leader of the
+    /// current term.
     pub(crate) fn is_from_leader(&self, from: NodeId, term: Term) -> bool {
         self.raft.term() == term && self.raft.leader() == Some(from)
     }
@@ -49,9 +50,9 @@ pub(crate) struct MachineStatus<'a> {
     pub(crate) lacks_state: bool,
     /// True while a state on disk includes commands after `applied`. It cannot be captured then.
     pub(crate) is_ahead: bool,
-    /// True while the application's queries have the state machine.
+    /// True while the state machine is lent to the application for slow queries.
     pub(crate) is_lent: bool,
-    /// The unapplied entry that has needed a lost value.
+    /// The index of an entry that could not be applied, for example because it needs a lost value.
     pub(crate) failed_index: Option<Index>,
     /// The lowest index of a snapshot that may replace the state.
     pub(crate) replacement_index_min: Index,

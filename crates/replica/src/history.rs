@@ -10,7 +10,8 @@
 //! - Restored members found a history only with members that restored the same state.
 //! - Only a sole founder that is still the only member stops because of a peer. After a restore or
 //!   a fork, it does not stop.
-//! - Only an authenticated peer prevents its restart. Any other caller ends just this incarnation.
+//! - Only an authenticated peer can prevent that founder's restart. Any other caller only stops the
+//!   running process.
 
 use std::fmt;
 use std::num::NonZeroU64;
@@ -20,7 +21,8 @@ use std::num::NonZeroU64;
 pub enum HistoryId {
     /// The log is blank, so the member may still help to found a history.
     Blank {
-        /// The id in the log's founding entry, or else that of the leader that the member follows.
+        /// The history id in the log's founding entry, or else the history id of the leader that
+        /// the member follows.
         expected: Option<NonZeroU64>,
         /// The fingerprint of the restore that wrote the directory.
         backup: Option<NonZeroU64>,
@@ -43,9 +45,10 @@ impl HistoryId {
             | (blank @ Self::Blank { expected, .. }, Self::Founded(id)) => {
                 blank == Self::EMPTY || expected == Some(id)
             }
-            (Self::Blank { expected, backup }, Self::Blank { expected: theirs, backup: other }) => {
-                backup == other || expected.is_some() && expected == theirs
-            }
+            (
+                Self::Blank { expected, backup },
+                Self::Blank { expected: peer_expected, backup: peer_backup },
+            ) => backup == peer_backup || expected.is_some() && expected == peer_expected,
         };
         (!is_compatible).then_some(HistoryConflict { own: self, peer })
     }
@@ -170,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn only_these_pairs_are_compatible() {
+    fn only_the_listed_pairs_of_directories_are_compatible() {
         let mut compatible = Vec::new();
         for (position, (name, one)) in DIRECTORIES.into_iter().enumerate() {
             for &(other_name, other) in &DIRECTORIES[position + 1..] {

@@ -49,7 +49,7 @@ pub(crate) struct Reads {
     pending: VecDeque<(ReadTicket, Instant)>,
     /// The confirmed reads whose read index is not applied yet, by index.
     confirmed: VecDeque<ReadReady>,
-    /// The state includes every write acknowledged before this time.
+    /// The time before which every acknowledged write is known to be in the local state.
     since: Option<Instant>,
     /// The last ticket that was released.
     released: Option<ReadTicket>,
@@ -150,6 +150,7 @@ mod tests {
         reads.on_requested(ReadTicket(2), at(200));
 
         reads.on_released(ReadTicket(1));
+        // Ticket 1 was requested at 100 ms, so the state is fresh until 300 ms.
         assert!(is_fresh(&reads, at(300), staleness_ms));
         assert!(!is_fresh(&reads, at(301), staleness_ms));
 
@@ -176,8 +177,8 @@ mod tests {
         }
         assert_eq!(reads.pending.len(), PENDING_MAX);
 
-        // The tickets 64 to 999 were dropped, so the state is only known to be as fresh as ticket
-        // 63.
+        // The full queue kept the tickets 1 to 63, and the newest one. Releasing ticket 999
+        // therefore only shows that the state is as fresh as the request of ticket 63.
         reads.on_released(ReadTicket(999));
         assert!(is_fresh(&reads, at(63), 0));
         assert!(!is_fresh(&reads, at(64), 0));

@@ -72,6 +72,8 @@ impl PeerDirectories {
         successors.into_iter().filter_map(|next| self.next_step(context, next)).collect()
     }
 
+    /// Returns the next step that replaces a member's former directories with the directory `next`,
+    /// if a step is possible now.
     fn next_step(&self, context: &Context<'_>, next: NodeId) -> Option<Replacement> {
         let Context { now, election_timeout, raft, .. } = *context;
         let membership = &context.members.membership;
@@ -99,10 +101,11 @@ impl PeerDirectories {
     /// Returns the connected peers that the membership lists with a different data directory. Peers
     /// whose replacement is already in progress come first.
     fn replacements(&self, membership: &Membership) -> Vec<NodeId> {
-        let all = self.directories.values().copied();
-        let is_next = |next: &NodeId| former_directories(membership, *next).next().is_some();
+        let directories = self.directories.values().copied();
+        let replaces_another =
+            |next: &NodeId| former_directories(membership, *next).next().is_some();
         let (begun, new): (Vec<_>, Vec<_>) =
-            all.filter(is_next).partition(|next| membership.is_member(*next));
+            directories.filter(replaces_another).partition(|next| membership.is_member(*next));
         [begun, new].concat()
     }
 }
@@ -125,8 +128,9 @@ fn step(
         return None;
     }
 
-    // The member's other learners are obsolete once `next` has responded. A new learner is listed
-    // with directory id 0, which names no directory and can always go.
+    // Remove the learners that are other directories of the same member, once `next` has responded.
+    // A learner with directory id 0 is only a placeholder for a member that has never connected, so
+    // it is removed at once.
     let Membership { incoming: mut voters, mut learners, .. } = membership.clone();
     let may_be_current = |id: &NodeId| !has_responded && id.directory() != 0;
     learners.retain(|id| id.value() != next.value() || *id == next || may_be_current(id));
@@ -176,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn the_next_data_directory_learns_before_it_gets_the_vote() {
+    fn a_new_data_directory_is_a_learner_before_it_gets_the_vote() {
         let before = members(&[LEADER, FORMER], &[]);
 
         let begun = after_step(&before, NEXT);
@@ -206,7 +210,8 @@ mod tests {
         assert_eq!(after, members(&[LEADER, FORMER], &[]));
     }
 
-    /// A new leader may have missed the loss, and the removal of `NEXT` would be permanent.
+    /// A new leader may not know that `FORMER` is lost. Cancelling the replacement would then
+    /// remove `NEXT`, the member's only directory, permanently.
     #[test]
     fn a_replacement_is_not_cancelled_until_the_former_directory_responds() {
         let begun = members(&[LEADER, FORMER], &[NEXT]);
@@ -235,21 +240,21 @@ mod tests {
     /// directory must replace both earlier ones.
     #[test]
     fn a_data_directory_that_is_lost_before_it_has_the_vote_is_replaced() {
-        let one = id(1, 1);
+        let leader = id(1, 1);
         let former = id(2, 1);
         let lost = id(2, 2);
         let next = id(2, 3);
-        let before = members(&[one, former], &[lost]);
+        let before = members(&[leader, former], &[lost]);
         let mut peer_directories = PeerDirectories::new(Duration::ZERO);
-        for member in [one, lost, next] {
+        for member in [leader, lost, next] {
             peer_directories.on_connected(member);
         }
 
         assert_eq!(peer_directories.replacements(&before), [next]);
 
         let begun = after_step(&before, next);
-        assert_eq!(begun, members(&[one, former], &[lost, next]));
-        assert_eq!(after_step(&begun, next), members(&[one, next], &[]));
+        assert_eq!(begun, members(&[leader, former], &[lost, next]));
+        assert_eq!(after_step(&begun, next), members(&[leader, next], &[]));
     }
 
     #[test]

@@ -171,14 +171,18 @@ pub(crate) struct Monitor {
     /// True once the member has caught up after its start.
     has_caught_up: bool,
     /// The last index of the log at the start. The commit index is unknown until a leader sends it.
-    recovered: Index,
+    startup_index: Index,
+    /// The wait of a log write for its sync.
     disk: Stopwatch<Sequence>,
     /// The wait of the oldest uncommitted entry, while a leader is known.
     commit: Stopwatch<Index>,
+    /// The wait of a committed entry for apply.
     apply: Stopwatch<Index>,
-    /// The wait of proposals for the log. Progress is the last own proposal in the log.
+    /// The time for which proposals have waited to enter the log. It restarts whenever another
+    /// proposal of this member appears there.
     proposals: Stall<u64>,
-    /// The wait of reads for their read index. Progress is the last confirmed read.
+    /// The time for which reads have waited for their read index. It restarts whenever another read
+    /// is confirmed.
     reads: Stall<Option<ReadTicket>>,
     /// The commit index of the leader's last append, which may exceed the local log.
     leader_commit: (Term, Index),
@@ -202,12 +206,12 @@ pub(crate) struct Monitor {
 }
 
 impl Monitor {
-    pub(crate) fn new(election_timeout: Duration, recovered: Index) -> Self {
+    pub(crate) fn new(election_timeout: Duration, startup_index: Index) -> Self {
         Self {
             current: Availability::default(),
             imposed: None,
             has_caught_up: false,
-            recovered,
+            startup_index,
             disk: Stopwatch::default(),
             commit: Stopwatch::default(),
             apply: Stopwatch::default(),
@@ -252,14 +256,14 @@ impl Monitor {
         self.disk.last.max(self.disk.waited(now))
     }
 
-    /// Records that the leader delays proposals on purpose. Their wait is not a stall of this
-    /// member, because the leader would delay the proposals of any other member too.
+    /// Records that the leader delays proposals on purpose. This wait does not count as a stall of
+    /// this member, because the leader would delay the proposals of any other member too.
     pub(crate) fn on_proposals_delayed(&mut self) {
         self.proposals.waiting = None;
     }
 
-    /// Restarts the timer after which this member may stop draining. If a new fault comes soon
-    /// after the last recovery, the interval doubles.
+    /// Restarts the timer after which this member may stop draining. If the fault `is_new` and
+    /// comes soon after the last recovery, the timer's interval doubles.
     fn linger(&mut self, now: Instant, reason: Impairment, is_new: bool, timeout: Duration) {
         let is_relapse = |recovered_at| now.since(recovered_at) < timeout * RELAPSE_TIMEOUTS;
         if is_new && self.recovery.deadline().is_some_and(is_relapse) {
@@ -311,7 +315,8 @@ impl Monitor {
         self.lag = if self.current.is_draining() { lag } else { diagnosis.lag };
     }
 
-    /// Sends the report that is due after an update, and sets the time of the next update.
+    /// Reports this member's lag to its peers if a report is due, and sets the time of the next
+    /// update.
     pub(crate) fn poll_reports(&mut self, context: &Context<'_>, outbox: &mut Outbox) {
         self.maybe_report_lag(context, outbox);
         self.deadline = self.next_change(context);
@@ -369,9 +374,9 @@ impl Monitor {
     /// entry of the current term.
     fn has_replayed_log(&self, context: &Context<'_>) -> bool {
         // The leader may have truncated the log since the start, so its old end may not exist.
-        let recovered = self.recovered.min(context.raft.last().index);
+        let replay_end = self.startup_index.min(context.raft.last().index);
         let applied = context.machine.applied;
-        applied.term == context.raft.term() && recovered <= applied.index
+        applied.term == context.raft.term() && replay_end <= applied.index
     }
 
     /// Measures the requests that wait for the leader, whatever the cause.
@@ -387,9 +392,9 @@ impl Monitor {
             return;
         }
 
-        let in_log = proposer.positions.newest();
-        let is_proposing = 0 < proposer.own.count() && in_log < proposer.own.oldest();
-        self.proposals.update(now, in_log, is_proposing, election_timeout);
+        let last_in_log = proposer.positions.newest();
+        let is_proposing = 0 < proposer.own.count() && last_in_log < proposer.own.oldest();
+        self.proposals.update(now, last_in_log, is_proposing, election_timeout);
 
         let confirmed = reads.last_confirmed().map(|read| read.ticket).max(reads.released());
         self.reads.update(now, confirmed, confirmed < reads.requested(), election_timeout);
@@ -397,13 +402,15 @@ impl Monitor {
 
     /// Returns the highest index known to be committed, even if the local log lacks it.
     fn known_commit_index(&self, context: &Context<'_>, work: &PendingWork<'_>) -> Index {
-        let (term, appended) = self.leader_commit;
-        let appended = (term == context.raft.term()).then_some(appended);
-        let read = work.reads.last_confirmed().map(|read| read.index);
-        let fetched = work.needs_snapshot.then(|| context.machine.applied.index.next());
+        let (term, leader_commit) = self.leader_commit;
+        let leader_commit = (term == context.raft.term()).then_some(leader_commit);
+        let read_index = work.reads.last_confirmed().map(|read| read.index);
 
-        let known = [appended, read, fetched].into_iter().flatten();
-        known.fold(context.raft.commit_index(), Index::max)
+        // A snapshot is fetched only if at least the next entry is committed.
+        let snapshot_index_min = work.needs_snapshot.then(|| context.machine.applied.index.next());
+
+        let known_indexes = [leader_commit, read_index, snapshot_index_min].into_iter().flatten();
+        known_indexes.fold(context.raft.commit_index(), Index::max)
     }
 
     /// Returns the impairment that the current measurements show.
@@ -421,12 +428,12 @@ impl Monitor {
             return Diagnosis::unbounded(Impairment::DiskFull);
         }
 
-        let disk = self.disk.lag(now);
-        let apply = self.apply.lag(now);
+        let disk_lag = self.disk.lag(now);
+        let apply_lag = self.apply.lag(now);
         let is_impaired = |lag| timeout * IMPAIRED_TIMEOUTS <= lag;
         if !self.has_caught_up {
             let cause =
-                if is_impaired(disk) { Impairment::DiskSlow } else { Impairment::CatchingUp };
+                if is_impaired(disk_lag) { Impairment::DiskSlow } else { Impairment::CatchingUp };
             return Diagnosis::unbounded(cause);
         } else if context.machine.is_full {
             return Diagnosis::unbounded(Impairment::LacksSpace);
@@ -437,17 +444,18 @@ impl Monitor {
         // Ignore a stall that is shorter than an election timeout. A single lost message causes
         // such a stall, because it is resent only after that time.
         let stall = self.proposals.duration().max(self.reads.duration());
-        let delay = if timeout <= stall { apply.max(stall) } else { apply };
+        let delay = if timeout <= stall { apply_lag.max(stall) } else { apply_lag };
 
-        // A slow disk also delays apply and the requests, so it is named first.
-        let cause = if is_impaired(disk) {
+        // Check the disk first. A slow disk also delays apply and the requests, and is then the
+        // real cause.
+        let cause = if is_impaired(disk_lag) {
             Some(Impairment::DiskSlow)
-        } else if is_impaired(apply) {
+        } else if is_impaired(apply_lag) {
             Some(Impairment::CatchingUp)
         } else {
             is_impaired(stall).then_some(Impairment::Stalled)
         };
-        Diagnosis { cause, delay, lag: delay.max(disk) }
+        Diagnosis { cause, delay, lag: delay.max(disk_lag) }
     }
 
     /// Begins, continues or ends the draining. Returns its reason while it lasts.
@@ -478,8 +486,8 @@ impl Monitor {
 
         // The fault has ended. Stop draining once the timer is due, or at once if a peer is
         // impaired. Otherwise the cluster could be left without any member that serves.
-        let is_needed = context.raft.peers().any(|peer| self.is_impaired(context, peer));
-        if is_needed || self.recovery.is_due(context.now) {
+        let is_any_peer_impaired = context.raft.peers().any(|peer| self.is_impaired(context, peer));
+        if is_any_peer_impaired || self.recovery.is_due(context.now) {
             self.lingering = None;
         }
         self.lingering
@@ -522,39 +530,43 @@ impl Monitor {
             && !self.is_impaired(context, peer)
     }
 
-    /// Returns whether a peer can serve, and its lag is much lower than `own`.
-    fn is_faster(&self, context: &Context<'_>, peer: NodeId, own: Duration) -> bool {
-        // Accept only reports from the last half of an election timeout. The peer must be faster
-        // for a whole timeout, and a single report must not be enough to show that.
-        let is_low = |&(lag, at): &(Duration, Instant)| {
+    /// Returns whether a peer can serve, and its lag is much lower than `own_lag`.
+    fn is_faster(&self, context: &Context<'_>, peer: NodeId, own_lag: Duration) -> bool {
+        // Accept only a report from the last half of an election timeout. Draining requires a peer
+        // to be faster for a whole timeout, and one report alone must not cover that time.
+        let is_recent_and_low = |&(lag, at): &(Duration, Instant)| {
             context.now.since(at) < context.election_timeout / 2
-                && lag.saturating_mul(TIMES_FASTER) <= own
+                && lag.saturating_mul(TIMES_FASTER) <= own_lag
         };
-        self.peers.get(&peer).is_some_and(is_low) && !self.is_impaired(context, peer)
+        self.peers.get(&peer).is_some_and(is_recent_and_low) && !self.is_impaired(context, peer)
     }
 
-    /// Returns whether some voters have a much lower lag than `own`, and can commit entries.
-    fn can_others_serve(&self, context: &Context<'_>, own: Duration) -> bool {
-        // For a new member without a vote, the existence of a leader is enough: the cluster commits
-        // without this member. It could not ask its peers anyway, because it learns of them only
-        // with the data, which may take minutes.
+    /// Returns whether some voter has a much lower lag than `own_lag`, and a quorum can still store
+    /// entries promptly.
+    fn can_others_serve(&self, context: &Context<'_>, own_lag: Duration) -> bool {
+        // A new member without a vote only checks that a leader exists, because the cluster commits
+        // without this member. It cannot ask its peers for their lag: it learns who they are only
+        // from the leader's data, which may take minutes to arrive.
         if !self.has_caught_up && !context.raft.membership().is_voter(context.raft.id()) {
             return context.raft.leader().is_some();
         }
 
-        // A member that only applies slowly still stores entries for the others.
-        let can_store = context.disk_space == DiskSpace::Enough
+        // Count this member towards the quorum if its disk works. A member that only applies slowly
+        // still stores entries promptly.
+        let is_own_disk_usable = context.disk_space == DiskSpace::Enough
             && self.disk.lag(context.now) < context.election_timeout / 2;
-        let is_faster = |voter| self.is_faster(context, voter, own);
-        let stores = |voter| is_faster(voter) || (can_store && voter == context.raft.id());
+        let is_faster = |voter| self.is_faster(context, voter, own_lag);
+        let stores_entries =
+            |voter| is_faster(voter) || (is_own_disk_usable && voter == context.raft.id());
 
         let membership = context.raft.membership();
-        membership.incoming.iter().copied().any(is_faster) && membership.is_quorum(stores)
+        membership.incoming.iter().copied().any(is_faster) && membership.is_quorum(stores_entries)
     }
 
     /// Withholds the pre-votes of a draining member, so that a faster one wins the election.
     pub(crate) fn maybe_delay_campaign(&self, context: &Context<'_>, outbox: &mut Outbox) {
-        // The delay is limited, because this member may have the only log that can win.
+        // Withhold them only for one election timeout, because this member may be the only one
+        // whose log is recent enough to win.
         let is_recent = |since| context.now.since(since) < context.election_timeout;
         if self.current.is_draining() && self.leaderless_since.is_some_and(is_recent) {
             let is_pre_vote = |body: &Body| matches!(body, Body::Raft(Message::PreVote { .. }));
@@ -599,7 +611,8 @@ impl Monitor {
                 && index <= peer.match_index
         });
 
-        // If the quorum needs this member's disk, another leader would wait for it too.
+        // Choose no successor unless the eligible peers form a quorum. Otherwise the next leader
+        // would also have to wait for this member's disk.
         let membership = context.raft.membership();
         if !membership.is_quorum(|voter| eligible.iter().any(|peer| peer.id == voter)) {
             return None;
@@ -680,8 +693,8 @@ impl Monitor {
     /// Returns the next time at which a threshold is reached, or a report is due.
     fn next_change(&self, context: &Context<'_>) -> Option<Instant> {
         let timeout = context.election_timeout;
-        let waiting = self.disk.since().into_iter().chain(self.apply.since());
-        let lags = waiting
+        let wait_starts = self.disk.since().into_iter().chain(self.apply.since());
+        let lag_thresholds = wait_starts
             .flat_map(|since| [since.after(timeout / 2), since.after(timeout * IMPAIRED_TIMEOUTS)]);
         let timers = [
             self.commit.since().map(|since| since.after(timeout * IMPAIRED_TIMEOUTS)),
@@ -690,7 +703,7 @@ impl Monitor {
             self.report.deadline(),
         ];
 
-        lags.chain(timers.into_iter().flatten()).filter(|at| context.now < *at).min()
+        lag_thresholds.chain(timers.into_iter().flatten()).filter(|at| context.now < *at).min()
     }
 }
 

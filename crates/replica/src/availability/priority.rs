@@ -43,7 +43,7 @@ const DOUBLINGS_MAX: u32 = 6;
 /// The time without signs of instability after which setbacks are forgotten, in election timeouts.
 const SETBACK_TIMEOUTS: u32 = 3600;
 
-/// The time between two polls that shows a paused process, in election timeouts.
+/// If this number of election timeouts passes between two polls, the process was paused.
 const PAUSE_TIMEOUTS: u32 = 3;
 
 /// The number of reports per election timeout. A report is valid for one election timeout.
@@ -67,22 +67,22 @@ pub struct PriorityStatus {
     pub suspended_until: Instant,
 }
 
-/// The priorities that a member knows, and the stability of their owners.
+/// The leader priorities that this member knows, and how stable each member has recently been.
 #[derive(Debug)]
 pub(crate) struct Priorities {
-    own: u32,
+    own_priority: u32,
     is_used: bool,
     /// The start of the period in which this member has been healthy.
     healthy_since: Option<Instant>,
     polled_at: Instant,
     tenure: Option<Tenure>,
-    /// The reports of this term. A follower has only its leader's.
+    /// The peers' reports in this term. A follower records only the report of its leader.
     peers: BTreeMap<NodeId, Reported>,
     /// The peers' answers to the probes of this term.
     answers: BTreeMap<NodeId, Answers>,
     /// The setbacks by member number, because a failing member may also lose its data directory.
     setbacks: BTreeMap<u64, Setbacks>,
-    /// The target of the transfer that a priority has started.
+    /// The target of the running transfer, if this leader started it because of a priority.
     target: Option<NodeId>,
     /// The newest suspension, as of its arrival.
     suspension: Suspension,
@@ -128,8 +128,9 @@ struct Answers {
 }
 
 impl Answers {
-    /// Returns whether the link works in both directions. One answer does not show that, because a
-    /// peer sends the same message without a probe when its lag ends.
+    /// Returns whether the peer has answered twice recently, which shows that the link works in
+    /// both directions. One answer is not enough, because a peer also sends the same message
+    /// unasked when it stops lagging.
     fn are_recent(&self, now: Instant, election_timeout: Duration) -> bool {
         self.previous_at.is_some_and(|at| now.since(at) < election_timeout * ANSWER_TIMEOUTS)
     }
@@ -158,10 +159,10 @@ impl Setbacks {
 }
 
 impl Priorities {
-    pub(crate) fn new(own: u32, election_timeout: Duration) -> Self {
+    pub(crate) fn new(own_priority: u32, election_timeout: Duration) -> Self {
         Self {
-            own,
-            is_used: 0 < own,
+            own_priority,
+            is_used: 0 < own_priority,
             healthy_since: None,
             polled_at: Instant::default(),
             tenure: None,
@@ -206,8 +207,8 @@ impl Priorities {
     }
 
     pub(crate) fn status(&self) -> PriorityStatus {
-        let Self { own, is_used, suspended_until, .. } = *self;
-        PriorityStatus { priority: own, is_used, suspended_until }
+        let Self { own_priority, is_used, suspended_until, .. } = *self;
+        PriorityStatus { priority: own_priority, is_used, suspended_until }
     }
 
     /// Suspends the priorities of all members for `duration`, instead of any earlier suspension.
@@ -295,8 +296,8 @@ impl Priorities {
             return None;
         }
 
-        // Keep the setbacks of a peer that has not been healthy for long enough. They would
-        // otherwise expire although the peer keeps restarting as a follower.
+        // Postpone the expiry of the setbacks while the peer has not been healthy for long enough.
+        // Otherwise a peer that keeps restarting as a follower would lose its setbacks.
         if let Some(setbacks) = self.setbacks.get_mut(&from.value())
             && setbacks.is_recent(now, election_timeout)
             && report.healthy_for < setbacks.stable_time(election_timeout)
@@ -359,7 +360,8 @@ impl Priorities {
         setbacks.filter(|setbacks| setbacks.is_recent(context.now, context.election_timeout))
     }
 
-    /// Records a new leader, and the setbacks that a change or a failed transfer shows.
+    /// Records a new leader. Also records a setback for the former leader, and for the target of a
+    /// failed transfer.
     fn update_tenure(&mut self, context: &Context<'_>) {
         let now = context.now;
         let Some(leader) = context.raft.leader() else { return };
@@ -410,7 +412,8 @@ impl Priorities {
         }
     }
 
-    /// Reports to the leader while it may lack this member's priority or suspension.
+    /// Sends a report to the leader while this member has a higher priority, or knows of a
+    /// suspension.
     fn maybe_report_to_leader(
         &mut self,
         context: &Context<'_>,
@@ -422,14 +425,14 @@ impl Priorities {
 
         let leader_priority = self.peers.get(&leader).map_or(0, |reported| reported.priority);
         let is_voter = raft.membership().incoming.contains(&raft.id());
-        let is_preferred = is_voter && leader_priority < self.own;
-        let has_news = is_preferred || self.is_suspended(now);
-        if !has_news || !self.report.is_due(now) {
+        let is_preferred = is_voter && leader_priority < self.own_priority;
+        let must_report = is_preferred || self.is_suspended(now);
+        if !must_report || !self.report.is_due(now) {
             return;
         }
 
-        // Report no healthy time unless a quorum answers this member. After a transfer, it would
-        // otherwise depose the leader, and then lose the election.
+        // Report a healthy time of zero unless a quorum answers this member's probes. Otherwise a
+        // transfer would make this member depose the leader, and then lose the election.
         let responds = |voter| voter == raft.id() || monitor.has_answered_probe(context, voter);
         let can_lead = is_preferred && raft.membership().is_quorum(responds);
         let healthy_for = match self.healthy_since {
@@ -459,10 +462,16 @@ impl Priorities {
         }
 
         let suspension = self.suspension(context.now);
-        Body::Priority(PriorityReport { priority: self.own, healthy_for, reached, suspension })
+        Body::Priority(PriorityReport {
+            priority: self.own_priority,
+            healthy_for,
+            reached,
+            suspension,
+        })
     }
 
-    /// Records the peers that have promptly stored the entries that preceded their reports.
+    /// Marks a peer as caught up if, soon after its last report, it has stored all entries that
+    /// were committed when the report arrived.
     fn update_caught_up(&mut self, context: &Context<'_>) {
         for (peer, reported) in &mut self.peers {
             let is_prompt =
@@ -477,7 +486,7 @@ impl Priorities {
     /// to lead. Returns `None` while the leadership is new, or a transfer or a change is under way.
     fn preferred(&self, context: &Context<'_>, monitor: &Monitor) -> Option<Preferred> {
         let candidates = self.peers.iter().filter(|&(&peer, reported)| {
-            self.own < reported.priority
+            self.own_priority < reported.priority
                 && self.is_fit(context, peer, reported)
                 && !monitor.is_impaired(context, peer)
                 && !would_cut_off_voter(context, peer, reported)
@@ -486,11 +495,11 @@ impl Priorities {
             candidates.max_by_key(|(_, reported)| (reported.priority, reported.healthy_for))?;
 
         let has_led_for = context.now.since(self.tenure?.since);
-        let is_calm = context.election_timeout * STABLE_TIMEOUTS <= has_led_for
+        let is_leadership_stable = context.election_timeout * STABLE_TIMEOUTS <= has_led_for
             && monitor.availability() == Availability::Serving
             && context.raft.transferring().is_none()
             && !context.raft.is_change_pending();
-        if !is_calm || self.is_suspended(context.now) {
+        if !is_leadership_stable || self.is_suspended(context.now) {
             return None;
         }
 
@@ -518,8 +527,8 @@ impl Priorities {
 
 /// Returns whether this leader reaches a voter that `target` does not reach.
 fn would_cut_off_voter(context: &Context<'_>, target: NodeId, reported: &Reported) -> bool {
-    // Treat a voter as reached until it has been silent for a long time. With a shorter time, a
-    // voter that is only restarting could return to a leader that it cannot reach.
+    // Count a voter as reached by this leader until it has been silent for a long time. Otherwise
+    // the leadership could move while that voter restarts, to a target that the voter cannot reach.
     let silence_max = context.election_timeout * STABLE_TIMEOUTS;
 
     context.raft.peer_views().iter().any(|peer| {

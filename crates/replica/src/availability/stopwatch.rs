@@ -7,7 +7,7 @@ use quorate_raft::Instant;
 /// The waiting time in a queue, measured on one item at a time.
 #[derive(Debug, Default)]
 pub(super) struct Stopwatch<T> {
-    /// The measured item, and the time at which it was the newest one.
+    /// The item that is being measured, and the time at which its measurement began.
     sample: Option<(T, Instant)>,
     /// The waiting time of the previous item, or zero if the queue has been empty since then.
     previous: Duration,
@@ -16,7 +16,8 @@ pub(super) struct Stopwatch<T> {
 }
 
 impl<T: Copy> Stopwatch<T> {
-    /// Measures the `newest` item next, unless the measured one is still waiting.
+    /// Ends the measurement if its item no longer waits. If no item is being measured then, begins
+    /// to measure `newest`.
     pub(super) fn update(
         &mut self,
         now: Instant,
@@ -43,6 +44,7 @@ impl<T: Copy> Stopwatch<T> {
         self.since().map_or(Duration::ZERO, |since| now.since(since))
     }
 
+    /// Returns the longer wait of the measured item and the previous one, or zero if no item waits.
     pub(super) fn lag(&self, now: Instant) -> Duration {
         self.since().map_or(Duration::ZERO, |since| self.previous.max(now.since(since)))
     }
@@ -54,7 +56,7 @@ impl<T: Copy> Stopwatch<T> {
 /// timeouts abandon each request early, which would otherwise hide that none succeeds.
 #[derive(Debug, Default)]
 pub(super) struct Stall<T> {
-    /// The value that changes with each progress.
+    /// A value that changes whenever a request makes progress.
     progress: T,
     /// The first and the last time at which a request was waiting, since `progress` last changed.
     pub(super) waiting: Option<(Instant, Instant)>,

@@ -2,7 +2,8 @@
 //!
 //! **Invariants**, beside those of `history.rs`
 //! - A member sends nothing once it has proof of lost entries, and marks its directory first.
-//! - Without peer authentication, no caller marks the directory of an only voter. It just stops.
+//! - Without peer authentication, an only voter that a caller contradicts stops, but does not mark
+//!   its directory.
 
 use std::num::NonZeroU64;
 use std::time::Duration;
@@ -25,9 +26,10 @@ const NOTICE_TIMEOUTS: u32 = 10;
 /// The facts about this member's history and its callers that are not part of the membership.
 #[derive(Debug)]
 pub(crate) struct HistoryState {
-    /// The id of the latest forced new cluster, which earlier memberships lack.
+    /// The history id of the latest forced new cluster. The memberships from before it lack this
+    /// id.
     fork: Option<NonZeroU64>,
-    /// The id of the first leader that an empty member followed.
+    /// The history id of the first leader that this member followed while it was empty.
     followed: Option<NonZeroU64>,
     /// The last peer that had data, and its history.
     witness: Option<(NodeId, HistoryId)>,
@@ -62,16 +64,17 @@ impl<D: Disk> Consensus<D> {
         history: HistoryId,
         outbox: &mut Outbox,
     ) -> bool {
-        let own = self.history();
-        let conflict = own.conflict(history);
+        let own_history = self.history();
+        let conflict = own_history.conflict(history);
         let is_founded = matches!(history, HistoryId::Founded(_));
         if !is_founded && !history.is_restored() {
             return conflict.is_none();
         }
 
-        // The peer has data, so this member must not found a second history beside it.
+        // The peer has data. Remember the peer, so that this member does not run a second history
+        // of the same cluster.
         self.history.witness = Some((peer, history));
-        if own == HistoryId::EMPTY || is_founded && conflict.is_none() {
+        if own_history == HistoryId::EMPTY || is_founded && conflict.is_none() {
             self.raft.on_founded_peer(peer);
         }
 
@@ -83,7 +86,7 @@ impl<D: Disk> Consensus<D> {
         false
     }
 
-    /// Handles a call from `peer`, a member of etcd with this cluster's id, and these URLs.
+    /// Handles a call from `peer`, an etcd member that has this cluster's id and the given `urls`.
     pub(crate) fn contacted_by_etcd(&mut self, peer: NodeId, urls: String) {
         // Ignore a member that etcd removed before the import. It may never have learned of its
         // removal, so its call does not prove that the etcd cluster still runs.
@@ -110,8 +113,8 @@ impl<D: Disk> Consensus<D> {
 
     /// Fails if this member founded a cluster alone, although its cluster exists elsewhere.
     pub(crate) fn check_superseded(&mut self) -> Result<(), Fatal> {
-        // Keep the recorded callers until the founding. Before that, there is no cluster that they
-        // could contradict.
+        // Keep the recorded callers while the log is blank. They are checked once a
+        // cluster is founded, because only then can they contradict it.
         if self.raft.is_blank() {
             return Ok(());
         }
@@ -157,10 +160,11 @@ impl<D: Disk> Consensus<D> {
     /// Fails if the log is an old copy: it has listed this member as the only voter from the index
     /// `since` onwards, but the cluster's `current` members include other voters.
     pub(crate) fn check_only_voter(&self, since: Index, current: &Members) -> Result<(), Fatal> {
-        let is_settled = since == self.raft.membership_index();
-        let is_other = |id: &NodeId| *id != self.raft.id() && !self.members().removed.contains(id);
-        let has_other_voter = current.membership.incoming.iter().any(is_other);
-        let is_old_copy = is_settled && self.is_only_voter() && has_other_voter;
+        let is_membership_unchanged = since == self.raft.membership_index();
+        let is_other_voter =
+            |id: &NodeId| *id != self.raft.id() && !self.members().removed.contains(id);
+        let has_other_voter = current.membership.incoming.iter().any(is_other_voter);
+        let is_old_copy = is_membership_unchanged && self.is_only_voter() && has_other_voter;
         if is_old_copy {
             return Err(self.on_lost_entries(self.log.last().index.next()));
         }
@@ -172,7 +176,8 @@ impl<D: Disk> Consensus<D> {
         self.members().membership.is_quorum(|id| id == self.raft.id())
     }
 
-    /// Records the loss of the entry at `index` if it is proven, and returns the reason to stop.
+    /// Returns the reason to stop after the entry at `index` was lost. Also marks the directory to
+    /// prevent a restart, unless the evidence may be forged.
     fn on_lost_entries(&self, index: Index) -> Fatal {
         // An only voter without peer authentication stops without a marker. Anyone may have forged
         // the report, and a marked directory would be a total loss, because no other voter has the
@@ -186,7 +191,8 @@ impl<D: Disk> Consensus<D> {
     }
 }
 
-/// A caller that belongs to a sole founder's cluster, but has other data.
+/// A caller that belongs to the same cluster as a member that has founded it alone, but has other
+/// data.
 enum Rival {
     Member { peer: NodeId, theirs: HistoryId },
     Etcd { urls: String },

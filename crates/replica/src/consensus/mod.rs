@@ -24,6 +24,7 @@ use crate::history::derive_id;
 use crate::membership::Members;
 use crate::membership::changes::MembershipHistory;
 use crate::message::Append;
+use crate::proposals::{NO_INCARNATION, NO_SEQUENCE};
 use crate::upgrade::Versions;
 
 /// An index that no real log reaches. Appends above it are invalid.
@@ -133,7 +134,7 @@ impl<D: Disk> Consensus<D> {
     pub(crate) fn write(&mut self, write: Write, versions: &Versions) -> Vec<Block> {
         let mut blocks = Vec::new();
         if let Some(entries) = write.entries {
-            // The entries may overwrite the end of the log, whose memberships must then revert.
+            // Undo the memberships of any entries that this write overwrites.
             self.memberships.truncate(entries.first);
             blocks = self.payloads(&entries, versions);
         }
@@ -164,7 +165,8 @@ impl<D: Disk> Consensus<D> {
 
     /// Reports the writes up to `durable` to the core.
     pub(crate) fn on_durable(&mut self, now: Instant, durable: Sequence) {
-        // A receipt also covers all earlier writes.
+        // Report only the receipt of the last durable write, because it also covers all earlier
+        // writes.
         let mut receipt = None;
         while let Some((_, done)) = self.writes.pop_front_if(|(sequence, _)| *sequence <= durable) {
             receipt = Some(done);
@@ -204,20 +206,21 @@ impl<D: Disk> Consensus<D> {
         let (index, members) = membership;
         match self.raft.install(now, last_included, (*index, members.membership.clone())) {
             Installed::Reset => self.memberships = MembershipHistory::new([membership.clone()]),
-            // The log still has the membership entries.
+            // The log was not reset, so the memberships after the snapshot stay in effect.
             Installed::Kept | Installed::Nothing => self.memberships.compact(last_included.index),
         }
     }
 
-    /// Returns the blocks for `entries`. Those that the core has created are encoded here.
+    /// Returns the blocks for `entries`. Proposed and received entries come from the staged blocks.
+    /// The entries that the core creates itself are encoded here.
     fn payloads(&mut self, entries: &Entries, versions: &Versions) -> Vec<Block> {
         let mut builder = BlockBuilder::new();
         match &entries.source {
             Source::Proposal | Source::Received => return self.take_staged(entries),
-            Source::TermStart => builder.push(EntryKind::NoOp, 0, 0, &[]),
+            Source::TermStart => builder.push(EntryKind::NoOp, NO_INCARNATION, NO_SEQUENCE, &[]),
             Source::Membership(membership) => {
                 let members = self.next_members(membership, only_term(entries), versions);
-                builder.push(EntryKind::Membership, 0, 0, &members.encode());
+                builder.push(EntryKind::Membership, NO_INCARNATION, NO_SEQUENCE, &members.encode());
                 self.memberships.append(entries.first, members);
             }
         }
@@ -236,10 +239,15 @@ impl<D: Disk> Consensus<D> {
             return members;
         }
 
-        // This is the founding entry. A restored cluster keeps the version of its backup, so that
-        // the restore does not finalize an upgrade.
-        let highest = versions.of_founders(membership);
-        let version = if members.is_restored() { highest.lowest(members.version) } else { highest };
+        // This is the cluster's first entry, which sets the version and the history id. A restored
+        // cluster keeps the version of its backup, so that the restore does not finalize an
+        // upgrade.
+        let supported_version = versions.of_founders(membership);
+        let version = if members.is_restored() {
+            supported_version.lowest(members.version)
+        } else {
+            supported_version
+        };
         let history = Some(derive_id([self.setup.incarnation, term.value()]));
         Members { version, history, ..members }
     }
@@ -256,7 +264,7 @@ impl<D: Disk> Consensus<D> {
             }
         }
 
-        // A follower may already have the first entries.
+        // Drop the staged entries before `entries.first`, which a follower already has in its log.
         blocks.retain(|block| entries.first <= block.last().index);
         if let Some(first) = blocks.first_mut()
             && first.first() < entries.first
@@ -264,16 +272,16 @@ impl<D: Disk> Consensus<D> {
             *first = first.slice(entries.first, first.next());
         }
 
-        let staged: u64 = blocks.iter().map(|block| u64::from(block.count())).sum();
-        let wanted: u64 = entries.runs.iter().map(|run| run.count).sum();
+        let staged_count: u64 = blocks.iter().map(|block| u64::from(block.count())).sum();
+        let wanted_count: u64 = entries.runs.iter().map(|run| run.count).sum();
         let first = blocks.first().map(Block::first);
-        assert_eq!(staged, wanted, "the staged payloads match the core's entries");
+        assert_eq!(staged_count, wanted_count, "the staged payloads match the core's entries");
         assert_eq!(first, Some(entries.first), "the staged payloads match the core's entries");
         blocks
     }
 }
 
-/// Returns memberships as the core knows them.
+/// Returns the memberships without the metadata of their members, which the core does not use.
 pub(crate) fn without_contexts(members: &[(Index, Members)]) -> Vec<(Index, Membership)> {
     members.iter().map(|(index, members)| (*index, members.membership.clone())).collect()
 }

@@ -41,7 +41,8 @@ pub struct ApplyJob<D: Disk, M> {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ApplyOptions {
     pub(crate) awaited: Awaited,
-    /// True if the job ends before a command whose values cannot be loaded.
+    /// True if each command's values are loaded before it is applied. If they cannot be loaded, the
+    /// job ends before that command.
     pub(crate) loads_values: bool,
     /// The argument of [`RawStateMachine::commit`].
     pub(crate) first_checkpoint: Index,
@@ -109,7 +110,8 @@ pub(crate) struct Applied<R> {
     pub(crate) replies: Vec<R>,
     /// The digest before each check request.
     pub(crate) digests: Vec<u64>,
-    /// The command after the `blocks`, if it must wait for a repair.
+    /// The failure of the command that follows `blocks`, if that command must wait for the repair
+    /// of a value file.
     pub(crate) blocked: Option<Failure>,
 }
 
@@ -284,7 +286,7 @@ pub(crate) fn apply_blocks<M: RawStateMachine>(
                 if let Some(values) = machine.values()
                     && let Err(error) = values.load_values(&entry.body)
                 {
-                    let blocks = before(&blocks, entry.id.index);
+                    let blocks = entries_before(&blocks, entry.id.index);
                     let blocked = Some(Failure { index: entry.id.index, cause: error.to_string() });
                     return Applied { blocks, replies: batch.replies, digests, blocked };
                 }
@@ -346,7 +348,7 @@ fn read_commands<D: Disk>(read: ReadJob<D>) -> Vec<Bytes> {
 }
 
 /// Returns the entries of some consecutive blocks that precede `end`.
-fn before(blocks: &[Block], end: Index) -> Vec<Block> {
+fn entries_before(blocks: &[Block], end: Index) -> Vec<Block> {
     let earlier = blocks.iter().take_while(|block| block.first() < end);
     earlier.map(|block| block.slice(block.first(), block.next().min(end))).collect()
 }

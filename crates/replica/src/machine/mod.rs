@@ -31,11 +31,12 @@ pub(crate) struct Machine<M> {
     members: Members,
     members_index: Index,
     applied_proposals: AppliedProposals,
-    /// The last entry that has needed a lost value. Readers may have seen all earlier ones, so a
-    /// state that replaces this one must not be older.
+    /// The last entry that could not be applied, for example because it needs a lost value. Readers
+    /// may have seen the effects of all earlier entries, so a replacement for the state must not be
+    /// older.
     failed_index: Index,
-    /// The last entry that has stopped waiting for a repair, because no peer exists to send its
-    /// value.
+    /// The last entry that no longer waits for the repair of a value file, because this member has
+    /// no peer that could send the value.
     abandoned_index: Index,
     report: Report,
     /// The start of the current or the last job.
@@ -58,9 +59,10 @@ enum Loan {
 /// The facts about the retained checkpoints that a job needs.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RetainedCheckpoints {
-    /// The index of the oldest one that a start may need, or zero if it may need the whole log.
+    /// The index of the oldest checkpoint that a start may need, or zero if a start may need the
+    /// whole log.
     pub(crate) first_index: Index,
-    /// True if the newest one has any value file.
+    /// True if the newest checkpoint has any value file.
     pub(crate) has_value_files: bool,
 }
 
@@ -86,7 +88,8 @@ enum Condition {
     Discarded,
 }
 
-/// The answers of the state machine after its last job. They stay available during the next one.
+/// The status that the state machine reported after its last job. This copy stays readable while
+/// the next job owns the state machine.
 #[derive(Clone, Copy, Debug, Default)]
 struct Report {
     has_digest: bool,
@@ -209,7 +212,8 @@ impl<M: RawStateMachine> Machine<M> {
         awaits_values || (frees_memory && self.report.resources.retains_too_much)
     }
 
-    /// Asks an idle state machine whether it is full, which also changes without any entry.
+    /// Asks an idle state machine whether it is full. The answer can change even if no entry is
+    /// applied.
     pub(crate) fn poll_fullness(&mut self) {
         if let Some(machine) = self.get() {
             self.report.resources.is_full = machine.resource_status().is_full;
@@ -229,7 +233,8 @@ impl<M: RawStateMachine> Machine<M> {
         !self.backups.is_empty() && !self.is_ahead()
     }
 
-    /// Requests a loan. A request during a loan is ignored, so that entries get their turn.
+    /// Requests a job that lends the state machine to slow queries. A request during such a job is
+    /// ignored, so that consecutive loans cannot keep entries from being applied.
     pub(crate) fn request_loan(&mut self) {
         if self.loan == Loan::None {
             self.loan = Loan::Requested;
@@ -272,8 +277,9 @@ impl<M: RawStateMachine> Machine<M> {
             self.loan = Loan::Running;
         }
 
-        // No job is short while deferred work remains. That work runs at the end of each job, and
-        // would delay the driver's thread.
+        // A short job runs on the driver's thread. Treat no job as short while the state machine
+        // has deferred work, because that work runs at the end of each job and would delay the
+        // thread.
         let is_short = !self.report.needs_maintenance && task.is_short(&*machine);
         let can_repair =
             checkpoints.has_value_files && self.applied.index.next() != self.abandoned_index;
@@ -294,13 +300,16 @@ impl<M: RawStateMachine> Machine<M> {
 
     /// Takes the state machine back from its job, and returns the job's outcome.
     pub(crate) fn finish_job(&mut self, done: ApplyDone<M>) -> Outcome<M::Reply> {
-        let State::InJob(before) = self.state else { unreachable!("a job has the state machine") };
+        let State::InJob(condition) = self.state else {
+            unreachable!("a job has the state machine")
+        };
         let ApplyDone { machine, outcome, has_digest, needs_maintenance, is_discarded } = done;
         if self.loan == Loan::Running {
             self.loan = Loan::None;
         }
 
-        // If the state is discarded, call none of its methods, and keep the default answers.
+        // If the state is discarded, do not ask the state machine for its status. The report keeps
+        // its default resources.
         self.report = Report { has_digest, needs_maintenance, ..Report::default() };
         if is_discarded {
             self.state = State::Idle(machine, Condition::Discarded);
@@ -315,12 +324,13 @@ impl<M: RawStateMachine> Machine<M> {
         } else if matches!(&outcome, Outcome::Applied(applied) if applied.blocked.is_some()) {
             State::Idle(machine, Condition::AwaitingValues)
         } else {
-            State::Idle(machine, before)
+            State::Idle(machine, condition)
         };
         outcome
     }
 
-    /// Records that the entry at `index` has needed a lost value. Returns false for a repetition.
+    /// Records that the entry at `index` could not be applied. Returns false if the last failure
+    /// was at the same entry.
     pub(crate) fn on_failed(&mut self, index: Index) -> bool {
         mem::replace(&mut self.failed_index, index) != index
     }
@@ -334,7 +344,8 @@ impl<M: RawStateMachine> Machine<M> {
         }
     }
 
-    /// Lets the next job apply the waiting entry, which fails if its value is still lost.
+    /// Stops waiting for a repair. The next job applies the waiting entry, which fails if its value
+    /// is still lost.
     pub(crate) fn abandon_repair(&mut self) {
         self.abandoned_index = self.failed_index;
         self.retry_entry();
@@ -356,7 +367,8 @@ impl<M: RawStateMachine> Machine<M> {
     pub(crate) fn on_membership(&mut self, index: Index, body: &[u8], outbox: &mut Outbox) {
         let members = Members::decode(body).expect("it was decoded when appended");
 
-        // A new cluster begins at its version, which is no upgrade.
+        // Report a change of the version as an upgrade, unless this entry founds the cluster and
+        // only sets its first version.
         let is_founding = self.members_index == Index::ZERO && members.history.is_some();
         if self.members.version != members.version && !is_founding {
             outbox.notify(Notice::Upgraded { version: members.version });
@@ -371,8 +383,8 @@ impl<M: RawStateMachine> Machine<M> {
         assert_eq!(block.first(), self.applied.index.next(), "entries are applied in order");
         self.applied = block.last();
 
-        // The table needs only the last sequence number of each incarnation, so one update for each
-        // run of entries is enough.
+        // Record only the last of each series of commands from one incarnation. The table of
+        // applied proposals keeps only the last sequence number anyway.
         let entries = block.borrowed_entries();
         let mut commands = entries.filter(|entry| entry.kind == EntryKind::Command).peekable();
         while let Some(entry) = commands.next() {

@@ -126,7 +126,8 @@ impl Admission {
         }
     }
 
-    /// Ends the pauses caused by the previous leader.
+    /// Accepts proposals again, because the leader that reported overload or a lack of space is
+    /// gone.
     pub(crate) fn on_no_leader(&mut self) {
         self.disk_full_pause.reset();
         self.overload_pause.reset();
@@ -145,8 +146,9 @@ impl Admission {
         self.bytes += block.bytes_len();
     }
 
-    /// Returns the bytes appended in `term` after index `settled`.
-    fn bytes_after(&mut self, term: Term, settled: Index) -> u64 {
+    /// Forgets the blocks up to index `settled`, and returns the size of the remaining blocks that
+    /// were appended in `term`.
+    fn release_settled(&mut self, term: Term, settled: Index) -> u64 {
         if self.term != term {
             return 0;
         }
@@ -166,10 +168,11 @@ impl Admission {
     pub(super) fn admit_own(
         &mut self,
         context: &Context<'_>,
-        own: &OwnProposals,
+        own_proposals: &OwnProposals,
     ) -> Result<(), EnqueueError> {
-        let is_full = own.count() >= self.proposals_max || own.bytes() >= self.proposal_bytes_max;
-        if is_full || self.is_overloaded(context) {
+        let is_queue_full = own_proposals.count() >= self.proposals_max
+            || own_proposals.bytes() >= self.proposal_bytes_max;
+        if is_queue_full || self.check_overload(context) {
             return Err(EnqueueError::Overloaded);
         }
         if !self.request_space(context) {
@@ -188,7 +191,7 @@ impl Admission {
         if !self.request_space(context) {
             return Err(RejectReason::DiskFull { is_full: context.disk_space == DiskSpace::Full });
         }
-        if self.is_overloaded(context) {
+        if self.check_overload(context) {
             return Err(RejectReason::Overloaded);
         }
         if let BatchOrder::Gap { through } = order {
@@ -248,12 +251,12 @@ impl Admission {
         // Find the peers that have been silent for longer than the lifetime of a report. A new
         // leader regards all peers as heard at the start of its term.
         let silence_max = context.election_timeout * REPORT_EXPIRY_TIMEOUTS;
-        let mut silent = context.raft.peer_views();
-        silent.retain(|peer| silence_max <= context.now.since(peer.heard_at));
-        let responds = |voter| silent.iter().all(|peer| peer.id != voter);
+        let mut silent_peers = context.raft.peer_views();
+        silent_peers.retain(|peer| silence_max <= context.now.since(peer.heard_at));
+        let responds = |voter| silent_peers.iter().all(|peer| peer.id != voter);
 
-        // Assume that a silent voter has no space, unless no quorum responds at all. In that case,
-        // disk space is not the problem, and this leader will step down.
+        // Assume that a silent voter has no space. Make an exception if the voters that respond are
+        // no quorum: the problem is then not disk space, and this leader will step down.
         let membership = context.raft.membership();
         let has_quorum = membership.is_quorum(responds);
         membership.is_quorum(|voter| has_space(voter) && (responds(voter) || !has_quorum))
@@ -261,10 +264,10 @@ impl Admission {
 
     /// Returns the members whose disks are known to be full.
     pub(crate) fn members_with_full_disk(&self, context: &Context<'_>) -> Vec<NodeId> {
-        let own = (context.disk_space == DiskSpace::Full).then_some(context.raft.id());
+        let own_id = (context.disk_space == DiskSpace::Full).then_some(context.raft.id());
         let is_member = |id: &NodeId| context.raft.membership().is_member(*id);
-        let others = self.full.keys().copied().filter(is_member);
-        own.into_iter().chain(others.filter(|id| self.is_full(context.now, *id))).collect()
+        let peers = self.full.keys().copied().filter(is_member);
+        own_id.into_iter().chain(peers.filter(|id| self.is_full(context.now, *id))).collect()
     }
 
     /// Returns the time at which a member with a full disk next tries to allocate space.
@@ -285,16 +288,17 @@ impl Admission {
             return None;
         }
 
-        // Transfer leadership only from the second report on. If all disks have the same size, the
-        // peers fill up by then too, and a transfer would not help.
+        // Ask for a leadership transfer only from the second report on. If all disks have the same
+        // size, the peers' disks fill up before the second report, and a transfer would not help.
         let is_repeated = self.report.deadline().is_some();
         self.report.start(context.now);
         self.wants_space |= is_full;
         Some(SpaceReport { is_full, wants_transfer: is_full && is_leader && is_repeated })
     }
 
-    /// Returns whether this member has space for the new entries of an append.
-    pub(crate) fn can_store(
+    /// Decides whether this follower has the disk space to accept an append. Once it has dropped
+    /// new entries, it drops all further ones until the disk has enough space again.
+    pub(crate) fn admit_append(
         &mut self,
         context: &Context<'_>,
         log: &Log<impl Disk>,
@@ -305,31 +309,33 @@ impl Admission {
             return true;
         }
 
+        // Accept an append without new entries, such as a heartbeat, because it needs no space.
         let is_new =
             |block: &&Block| context.raft.term_at(block.last().index) != Some(block.term());
-        let mut new = append.blocks.iter().filter(is_new).peekable();
-        if new.peek().is_none() {
+        let mut new_blocks = append.blocks.iter().filter(is_new).peekable();
+        if new_blocks.peek().is_none() {
             return true;
         }
 
-        let can_store = !self.drops_entries && log.has_space_for(new);
-        self.drops_entries = !can_store;
-        can_store
+        let is_admitted = !self.drops_entries && log.has_space_for(new_blocks);
+        self.drops_entries = !is_admitted;
+        is_admitted
     }
 
-    /// Returns whether the leader is known to be overloaded.
-    fn is_overloaded(&mut self, context: &Context<'_>) -> bool {
+    /// Returns whether the leader is overloaded. A leader recounts its unsettled entries, and a
+    /// follower relies on the last rejection that it received.
+    fn check_overload(&mut self, context: &Context<'_>) -> bool {
         if !context.raft.is_leader() {
             return !self.overload_pause.is_due(context.now);
         }
-        self.unsettled_reaches(context.raft, UNSETTLED_FACTOR)
+        self.check_unsettled_limit(context.raft, UNSETTLED_FACTOR)
     }
 
-    /// Returns whether this leader's unsettled entries have reached `factor` times one member's
-    /// limit.
-    pub(crate) fn unsettled_reaches(&mut self, raft: &Raft, factor: u64) -> bool {
+    /// Forgets the blocks that have settled. Returns whether the remaining entries have reached
+    /// `factor` times one member's limit on pending proposals, in number or in bytes.
+    pub(crate) fn check_unsettled_limit(&mut self, raft: &Raft, factor: u64) -> bool {
         let settled = raft.commit_index().min(raft.durable_index());
-        let bytes = self.bytes_after(raft.term(), settled);
+        let bytes = self.release_settled(raft.term(), settled);
         raft.last().index.since(settled) >= factor.saturating_mul(self.proposals_max)
             || bytes >= factor.saturating_mul(self.proposal_bytes_max)
     }

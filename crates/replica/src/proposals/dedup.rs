@@ -15,6 +15,7 @@ use quorate_raft::{Index, NodeId, Term};
 #[derive(Debug, Default)]
 pub(crate) struct ForwardDedup {
     term: Term,
+    /// The sender and the last accepted sequence number of each incarnation.
     accepted: BTreeMap<u64, (NodeId, u64)>,
 }
 
@@ -64,8 +65,8 @@ impl ForwardDedup {
 
     /// Records that the batch was appended to the log.
     pub(crate) fn accept(&mut self, from: NodeId, incarnation: u64, last: u64) {
-        let before = self.accepted.insert(incarnation, (from, last));
-        assert!(before.is_none_or(|(_, before)| before < last), "a batch was accepted twice");
+        let replaced = self.accepted.insert(incarnation, (from, last));
+        assert!(replaced.is_none_or(|(_, through)| through < last), "a batch was accepted twice");
     }
 }
 
@@ -133,7 +134,8 @@ mod tests {
     const INCARNATION: u64 = 7;
     const INCARNATIONS_MAX: usize = 1024;
 
-    /// Returns the table of a leader that has accepted proposals 1 and 2 of `A` in `TERM`.
+    /// Returns the table of a leader that has accepted proposals 1 and 2 of `A` in `TERM`. A batch
+    /// is given by two sequence numbers: the one before it (0 for none), and its last one.
     fn accepted_through_2() -> ForwardDedup {
         let mut dedup = ForwardDedup::default();
         assert_eq!(dedup.classify(TERM, A, INCARNATION, 0, 2), BatchOrder::New);
@@ -162,10 +164,11 @@ mod tests {
     }
 
     #[test]
-    fn each_incarnation_has_its_own_chain() {
+    fn each_incarnation_is_ordered_separately() {
         let mut dedup = accepted_through_2();
 
-        let order = dedup.classify(TERM, A, INCARNATION + 1, 0, 1);
+        let (previous, last) = (0, 1);
+        let order = dedup.classify(TERM, A, INCARNATION + 1, previous, last);
 
         assert_eq!(order, BatchOrder::New);
     }
@@ -174,13 +177,14 @@ mod tests {
     fn an_incarnation_belongs_to_its_first_sender() {
         let mut dedup = accepted_through_2();
 
-        let order = dedup.classify(TERM, B, INCARNATION, 5, 6);
+        let (previous, last) = (5, 6);
+        let order = dedup.classify(TERM, B, INCARNATION, previous, last);
 
         assert_eq!(order, BatchOrder::WrongSender);
     }
 
     #[test]
-    fn a_new_term_begins_a_new_chain() {
+    fn a_new_term_forgets_the_accepted_batches() {
         let mut dedup = accepted_through_2();
 
         let mut classify =
@@ -208,11 +212,12 @@ mod tests {
         table.record(0, 2, Index::new(2000));
 
         let newcomer = 5000;
+        // A new incarnation overfills the table.
         table.record(newcomer, 1, Index::new(2001));
         table.evict(INCARNATIONS_MAX);
 
         assert_eq!(table.of(0), ProposalOutcome::AppliedThrough(2));
         assert_eq!(table.of(1), ProposalOutcome::Unknown);
-        assert_eq!(table.evicted_through, Index::new(2));
+        assert_eq!(table.evicted_through, Index::new(2), "the index of incarnation 1");
     }
 }

@@ -21,6 +21,10 @@ use crate::proposals::own::{Batch, OwnProposals};
 use crate::proposals::progress::{Positions, RequestProgress};
 use crate::retry::Retry;
 
+/// The incarnation and the sequence number of an entry that is not a client's proposal.
+pub(crate) const NO_INCARNATION: u64 = 0;
+pub(crate) const NO_SEQUENCE: u64 = 0;
+
 /// The maximum number of resends for the same gap in one election timeout.
 const GAP_RESENDS_PER_TIMEOUT: u32 = 8;
 
@@ -28,7 +32,8 @@ const GAP_RESENDS_PER_TIMEOUT: u32 = 8;
 /// into the send queue for a peer. Further proposals accumulate in larger batches.
 const FORWARDED_MAX: usize = 8;
 
-/// The owner of this member's proposals, and of a leader's decisions on forwarded ones.
+/// Holds this member's proposals. On a leader, it also decides whether to accept the proposals that
+/// followers forward.
 #[derive(Debug)]
 pub(crate) struct Proposer {
     pub(crate) own: OwnProposals,
@@ -92,6 +97,7 @@ impl Proposer {
         Some(batch.block().clone())
     }
 
+    /// Sends the due batches to `leader`, up to the limit on batches in flight.
     fn forward(&mut self, context: &Context<'_>, leader: NodeId, outbox: &mut Outbox) {
         let incarnation = self.own.incarnation();
         while self.own.sent_count() < FORWARDED_MAX
@@ -169,7 +175,8 @@ impl Proposer {
         from: NodeId,
         reason: RejectReason,
     ) {
-        // Every member reports its own full disk, but only the leader rejects proposals.
+        // Record a full disk whichever peer reports it. The remaining steps apply only to a message
+        // from the leader, because only the leader rejects proposals.
         if reason == (RejectReason::DiskFull { is_full: true }) {
             self.admission.on_full_disk(context, from);
         }
@@ -183,7 +190,8 @@ impl Proposer {
                 let pause = self.admission.pause_for_overload(context.now);
                 self.resend.expire_with(pause);
             }
-            // The leader rejects every batch after a gap, but one resend is enough.
+            // Resend at most once per interval for the same gap. The leader rejects every batch
+            // after a gap, so one lost batch causes several rejections.
             RejectReason::Gap { through } if self.gap_resend.is_due_for(&through, context.now) => {
                 self.gap_resend.start_for(through, context.now);
                 self.own.on_gap(context.raft.term(), through);
@@ -246,8 +254,8 @@ mod tests {
         };
 
         assert!(is_valid(EntryKind::Command));
-        for other in [EntryKind::NoOp, EntryKind::Membership, EntryKind::Check] {
-            assert!(!is_valid(other), "a client must not propose {other:?}");
+        for kind in [EntryKind::NoOp, EntryKind::Membership, EntryKind::Check] {
+            assert!(!is_valid(kind), "a client must not propose {kind:?}");
         }
     }
 }

@@ -48,7 +48,7 @@ pub(crate) struct OwnProposals {
     sent: usize,
     /// The position of the batch to send next. It is below `sent` during a resend.
     cursor: usize,
-    /// The term and the highest sequence number that was sent in it.
+    /// The last term in which a batch was sent, and the highest sequence number sent in that term.
     last_sent: (Term, u64),
     /// The sequence number that the next queued batch names as its predecessor, if it is sent in
     /// the term of `last_sent`.
@@ -123,7 +123,8 @@ impl Batch {
         Self { first: sequences.start, applied: 0, block, previous }
     }
 
-    /// Returns the unapplied proposals that are not in `dropped`, as a chain of batches.
+    /// Returns the unapplied proposals that are not in `dropped`. They are split into batches at
+    /// the dropped ones, and each batch names the one before it as its predecessor.
     fn without(&self, dropped: &BTreeSet<u64>) -> Vec<Self> {
         let mut start = self.oldest();
         let end = self.last() + 1;
@@ -210,6 +211,7 @@ impl OwnProposals {
         first
     }
 
+    /// Moves the open batch to the end of the queue, unless it is empty.
     fn close(&mut self) {
         if self.open.is_empty() {
             return;
@@ -254,6 +256,7 @@ impl OwnProposals {
     /// An abandoned proposal that is already in flight stays until it is applied or due for a
     /// resend. It is still charged against the limits, so a caller gains no capacity by leaving.
     pub(crate) fn drop_abandoned(&mut self) {
+        // The batches before the cursor are in flight and not due for a resend, so they are kept.
         let kept_through = self.cursor.checked_sub(1).map_or(0, |last| self.batches[last].last());
         let Some(&newest) = self.abandoned.last().filter(|newest| kept_through < **newest) else {
             return;
@@ -263,6 +266,8 @@ impl OwnProposals {
             self.close();
         }
 
+        // Take out the batches from the cursor on. Remember the highest dropped proposal that was
+        // already sent, because a copy of it may still be applied.
         let mut in_flight = self.batches.split_off(self.cursor);
         let queued = in_flight.split_off(self.sent - self.cursor);
         if let Some(newest_sent) = in_flight.back()
@@ -276,7 +281,7 @@ impl OwnProposals {
         self.put_back(queued, &dropped);
     }
 
-    /// Returns batches to the end of `batches`, without the `dropped` proposals.
+    /// Appends `batches` to the queue again, without the `dropped` proposals.
     fn put_back(&mut self, batches: VecDeque<Batch>, dropped: &BTreeSet<u64>) {
         for batch in batches {
             if dropped.range(batch.oldest()..=batch.last()).next().is_none() {
@@ -302,6 +307,8 @@ impl OwnProposals {
             return None;
         }
 
+        // Close the open batch only if no other batch is queued, so that it grows as large as
+        // possible.
         if self.sent == self.batches.len() {
             self.close();
         }
@@ -320,10 +327,12 @@ impl OwnProposals {
         self.cursor = 0;
     }
 
-    /// Schedules a resend after the leader of `term` has reported `through` as its last proposal.
+    /// Schedules a resend after the leader of `term` has reported a gap. `through` is the last
+    /// sequence number that the leader has accepted.
     ///
-    /// The leader may lack dropped proposals, which are never resent. The remaining batches
-    /// therefore form a new chain that begins at `through`.
+    /// The missing proposals may have been dropped, and are then never resent. The first resent
+    /// batch therefore names `through` as its predecessor, and each further one names the batch
+    /// before it.
     pub(crate) fn on_gap(&mut self, term: Term, through: u64) {
         // Ignore a report that is older than an applied proposal, because the leader has accepted
         // more since then. A report of 0 may still be current, because the applied proposals may
@@ -364,14 +373,17 @@ impl OwnProposals {
             || self.may_be_late_copy(sequence)
     }
 
-    /// Returns whether a proposal may have been dropped while it was in flight, and can be next.
+    /// Returns whether `sequence` may be a proposal that was dropped while a copy was in flight.
+    /// Such a copy can be applied only after the last applied proposal, and before the oldest
+    /// pending one.
     fn may_be_late_copy(&self, sequence: u64) -> bool {
         self.applied_through < sequence
             && sequence <= self.dropped_through
             && sequence < self.oldest()
     }
 
-    /// Returns false if a snapshot contains a proposal after those in flight.
+    /// Returns false if a snapshot claims to contain a proposal that comes after all the proposals
+    /// in flight, and so was never sent.
     pub(crate) fn can_have_outcome(&self, outcome: ProposalOutcome) -> bool {
         match outcome {
             ProposalOutcome::AppliedThrough(sequence) => {
@@ -445,6 +457,7 @@ impl OwnProposals {
         self.sent = 0;
         self.cursor = 0;
 
+        // Cut the applied proposals off the first batch, so that they are not sent again.
         let Some(front) = self.batches.pop_front_if(|front| front.applied > 0) else { return };
         let rest = front.slice(front.oldest()..front.last() + 1, 0);
         self.count -= u64::from(front.applied);
@@ -529,7 +542,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_names_its_predecessor_even_if_that_is_applied() {
+    fn a_batch_names_its_predecessor_even_after_the_predecessor_is_applied() {
         let mut own = in_flight(2);
         apply(&mut own, 1);
         apply(&mut own, 2);
@@ -788,6 +801,8 @@ mod tests {
                 quorate_codec::fnv1a([self.seed, step].into_iter().flat_map(u64::to_be_bytes));
             let pick = |count: usize| usize::try_from(draw >> 40).unwrap() % count;
 
+            // Either add proposals, abandon one, schedule a resend, report a gap or deliver a
+            // batch. The action and its argument use different bits of the random number.
             let mut arriving = None;
             match (draw >> 20) % 6 {
                 0 => _ = self.own.add(commands(3)),
@@ -857,7 +872,7 @@ mod tests {
     }
 
     #[test]
-    fn dropping_never_blocks_repeats_or_reorders_another_proposal() {
+    fn proposals_are_applied_once_and_in_order_although_others_are_abandoned() {
         const STEPS: u64 = 200;
 
         for seed in 0..300 {

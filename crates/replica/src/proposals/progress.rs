@@ -23,7 +23,9 @@ pub struct RequestProgress {
 pub(crate) struct Positions(VecDeque<(Index, u64)>);
 
 impl Positions {
-    /// Records blocks that replace the end of the log. Each block has a single proposer.
+    /// Records the positions of this `incarnation`'s proposals in newly written `blocks`. Forgets
+    /// the positions that are `applied`, or that the blocks overwrite. Each block has a single
+    /// proposer, so only its first entry is examined.
     pub(crate) fn on_write(&mut self, blocks: &[Block], incarnation: u64, applied: Index) {
         while self.0.pop_front_if(|(index, _)| *index <= applied).is_some() {}
 
@@ -71,7 +73,7 @@ mod tests {
         builder.finish(Index::new(first), Term::new(1))
     }
 
-    /// Returns the positions in a log with own proposals at the indexes 1, 2, 5 and 6.
+    /// Returns the positions in a log whose indexes 1, 2, 5 and 6 hold the own proposals 1 to 4.
     fn interleaved() -> Positions {
         let mut positions = Positions::default();
         let blocks = [pair(1, OWN, 1), pair(3, FOREIGN, 50), pair(5, OWN, 3)];
@@ -80,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_end_of_an_own_block_advances_the_sequence() {
+    fn the_sequence_advances_only_at_the_end_of_a_block_of_own_proposals() {
         let positions = interleaved();
 
         assert_eq!(positions.sequence_at(Index::new(1)), 0);

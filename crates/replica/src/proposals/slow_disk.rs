@@ -61,9 +61,9 @@ struct Sample {
 pub(crate) struct SlowWrite {
     pub(crate) index: Index,
     /// The time that the entry has been waiting for the local disk.
-    pub(crate) own: Duration,
-    /// The time that a quorum needed.
-    pub(crate) others: Duration,
+    pub(crate) own_latency: Duration,
+    /// The time that a quorum needed to store the entry.
+    pub(crate) quorum_latency: Duration,
 }
 
 impl SlowDiskDetector {
@@ -81,19 +81,20 @@ impl SlowDiskDetector {
         self.measure(context.now, context.raft);
 
         let Sample { index, since, quorum_latency, .. } = self.sample?;
-        let own = context.now.since(since);
-        let others = quorum_latency?;
+        let own_latency = context.now.since(since);
+        let quorum_latency = quorum_latency?;
 
-        // Use a shorter threshold once the entries held in memory reach half of the leader's limit
-        // (`admission.rs`).
-        let threshold = if admission.unsettled_reaches(context.raft, 1) {
+        // Use a shorter threshold once the entries held in memory reach one member's limit, which
+        // is half of the leader's limit (`admission.rs`). Clients would soon be rejected otherwise.
+        let threshold = if admission.check_unsettled_limit(context.raft, 1) {
             context.election_timeout / 4
         } else {
             context.election_timeout
         };
 
-        let is_slow = threshold.max(others * TIMES_SLOWER) <= own;
-        (is_slow && self.retry.is_due(context.now)).then_some(SlowWrite { index, own, others })
+        let is_slow = threshold.max(quorum_latency * TIMES_SLOWER) <= own_latency;
+        let write = SlowWrite { index, own_latency, quorum_latency };
+        (is_slow && self.retry.is_due(context.now)).then_some(write)
     }
 
     /// Records that a slow write has started a transfer.
@@ -101,6 +102,7 @@ impl SlowDiskDetector {
         self.retry.start(now);
     }
 
+    /// Chooses the entry to measure, and records the time that a quorum needed to store it.
     fn measure(&mut self, now: Instant, raft: &Raft) {
         let term = raft.term();
         let last = raft.last().index;
@@ -129,7 +131,8 @@ impl SlowDiskDetector {
     }
 }
 
-/// Answers an append from `sender` before its sync, if this follower's `write_time` is long.
+/// Tells the leader which entries this follower has received but not yet synced, if `write_time`
+/// shows a slow disk. The leader can then send more entries without waiting for the sync.
 pub(crate) fn maybe_report_received(
     context: &Context<'_>,
     sender: NodeId,

@@ -19,7 +19,8 @@ use crate::version::Version;
 /// The bytes of entries that [`Replica::read_applied`] reads at once.
 const READ_BYTES_MAX: u64 = 4 << 20;
 
-/// The bytes of entries that a search for lost values reads at once, and skips after an error.
+/// The bytes of entries that a search for lost values reads at once. If a read fails, the search
+/// skips only these entries.
 const SEARCH_BYTES_MAX: u64 = 256 << 10;
 
 impl<D: Disk, M: RawStateMachine> Replica<D, M> {
@@ -35,14 +36,14 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
     /// Requests a job that only [lends](crate::ApplyJob::is_loan) the state machine, so that the
     /// driver can run slow queries on another thread. Repeat the request until that job begins.
     ///
-    /// Returns whether the next poll begins it.
+    /// Returns whether the next poll begins the job.
     pub fn request_loan(&mut self) -> bool {
         self.machine.request_loan();
         self.has_machine_work()
     }
 
-    /// Prepares a read of the first applied entries in a range, for a continuous backup. It covers
-    /// about four megabytes.
+    /// Prepares a read of the applied entries in `range`, for a continuous backup. The read ends
+    /// after about four megabytes.
     ///
     /// # Errors
     /// Fails if the first entry is compacted, or if the range begins after the next one to apply.
@@ -121,14 +122,14 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         let Some(Install { checkpoint, meta }) = restored else { return Ok(()) };
         let last_included = checkpoint.last_included();
 
-        // The checkpoint may contain proposals of this member. Their replies are lost, and a resend
-        // would apply them twice.
-        let own = &mut self.proposer.own;
-        let outcome = meta.applied_proposals.of(own.incarnation());
-        if !own.can_have_outcome(outcome) {
+        // Give up on this member's proposals that the checkpoint already contains. Their replies
+        // are lost, and a resend would apply them twice.
+        let own_proposals = &mut self.proposer.own;
+        let outcome = meta.applied_proposals.of(own_proposals.incarnation());
+        if !own_proposals.can_have_outcome(outcome) {
             return Err(Fatal::UnexpectedProposal { index: last_included.index });
         }
-        let unanswered = own.on_snapshot(outcome, last_included.term);
+        let unanswered = own_proposals.on_snapshot(outcome, last_included.term);
         self.effects.unanswered = self.effects.unanswered.max(unanswered);
 
         self.consensus.install(now, last_included, &meta.membership);
@@ -162,7 +163,8 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         commit_index.min(self.raft().status().durable_index)
     }
 
-    /// Returns the next task. Entries come last, because a steady load would starve all others.
+    /// Returns the next task of the state machine. Applying entries has the lowest priority,
+    /// because under a steady load it would otherwise starve all other tasks.
     fn next_task(&mut self, now: Instant) -> Result<Option<Task<D>>, Fatal> {
         if let Some(task) = self.next_checkpoint_task(now) {
             return Ok(Some(task));
@@ -199,11 +201,13 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
             return Some(Task::Discard);
         }
 
-        // A capture describes the changes to the adopted files, so the adoption precedes it.
+        // Pass the newest checkpoint's value files to the state machine before the next capture,
+        // because a capture describes its changes relative to those files.
         if !context.machine.lacks_state
             && let Some(adoption) = self.checkpoints.begin_adoption()
         {
-            // The new files may have the value that the next entry needs.
+            // Retry an entry that waits for a lost value, because the new files may have that
+            // value.
             self.machine.retry_entry();
             return Some(Task::Adopt(adoption));
         }
@@ -251,16 +255,17 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         Ok(())
     }
 
-    /// Records one block. It takes a reply for each awaited command, and a digest for each check
-    /// request, in the order in which the job has produced them.
+    /// Records one applied block. Takes the next of `replies` for each command that a local client
+    /// awaits, and the next of `digests` for each check request.
     fn on_block_applied(
         &mut self,
         block: &Block,
         replies: &mut vec::IntoIter<M::Reply>,
         digests: &mut vec::IntoIter<u64>,
     ) -> Result<(), Fatal> {
-        // Terms never decrease along the log, so the unapplied proposals of earlier terms can no
-        // longer appear in it. Only now is it safe to send them again.
+        // Requeue the unapplied proposals that were sent in earlier terms. Terms never decrease
+        // along the log, so their old copies can no longer appear in it, and a resend cannot apply
+        // them twice.
         if self.applied().term < block.term() {
             self.proposer.own.on_term_applied(block.term());
         }
@@ -269,7 +274,9 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
             let index = entry.id.index;
             match entry.kind {
                 EntryKind::Command => {
-                    // A repeated or forged proposal would give a client another request's reply.
+                    // Stop if the entry claims to be this member's proposal, but is repeated, out
+                    // of order or was never sent. A client would otherwise receive the reply to
+                    // another request.
                     if !self.proposer.own.can_apply(entry.incarnation, entry.sequence) {
                         return Err(Fatal::UnexpectedProposal { index });
                     }
@@ -294,6 +301,8 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         Ok(())
     }
 
+    /// Records an applied check entry. If the entry shows that this member has diverged, marks the
+    /// data directory so that the member cannot restart, and fails.
     fn on_check_applied(
         &mut self,
         index: Index,

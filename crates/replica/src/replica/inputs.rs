@@ -8,7 +8,7 @@ use quorate_raft::{Envelope, Input, Instant, Message, NodeId, ReadTicket, Term};
 
 use crate::checkpoint::job::CheckpointDone;
 use crate::checkpoint::serve::PartRequest;
-use crate::consistency::Digest;
+use crate::consistency::DigestReport;
 use crate::error::EnqueueError;
 use crate::message::{Append, Body, PeerMessage, Proposals, RejectReason};
 use crate::proposals::slow_disk::maybe_report_received;
@@ -53,6 +53,8 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
             return;
         }
 
+        // The sender has another history id. Handle its message only if the two histories are
+        // compatible, as when one of the members is still empty.
         let is_compatible = self.contacted(now, from, history);
         if is_compatible {
             self.on_message(now, header, body);
@@ -65,7 +67,8 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         self.peer_directories.on_connected(peer);
         self.step(now, Input::Connected(peer));
 
-        // The old connection may have lost the batches in flight.
+        // Resend the proposals that were forwarded to the leader, because the old connection may
+        // have lost them.
         if self.raft().leader() == Some(peer) {
             self.proposer.own.rewind();
         }
@@ -170,15 +173,16 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
     /// Passes a message to the part that owns it.
     fn on_message(&mut self, now: Instant, header: Header, body: Body) {
         let Header { from, to, term } = header;
-        let is_current = term == self.raft().term();
-        if is_current {
+        let is_current_term = term == self.raft().term();
+        if is_current_term {
             self.peer_directories.on_message(from, term);
         }
 
         let context = context(now, &self.consensus, &self.machine);
         match body {
-            // An unhealthy member must not replace a leader that works. It may still recover in
-            // time, because the leader repeats this message until its transfer times out.
+            // Ignore a leadership transfer if this member is impaired and the leader is not. The
+            // leader repeats this message until its transfer times out, so the transfer still
+            // succeeds if this member recovers in time.
             Body::Raft(Message::TimeoutNow) if !self.monitor.can_take_over(&context, from) => {}
             Body::Raft(message) => {
                 self.step(now, Input::Receive(Envelope { from, to, term, message }))
@@ -187,7 +191,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
             Body::Proposals(proposals) => self.on_proposals(now, header, proposals),
             // Ignore these messages from another term, because they concern another leader's log or
             // load.
-            Body::Received { .. } | Body::ProposalsRejected { .. } if !is_current => {}
+            Body::Received { .. } | Body::ProposalsRejected { .. } if !is_current_term => {}
             Body::Received { index } => {
                 self.consensus.raft.on_received(now, from, index);
                 self.process_ready();
@@ -216,10 +220,10 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
                 self.checkpoints.on_chunk(&context, from, chunk, &mut self.outbox)
             }
             Body::Digest { index, digest } => {
-                let digest = Digest { member: from, index, digest };
-                let report = self.checks.on_digest(&context, &self.proposer.admission, digest);
-                if let Some(report) = report {
-                    self.append_as_leader(now, report.to_block());
+                let report = DigestReport { member: from, index, digest };
+                let entry = self.checks.on_digest(&context, &self.proposer.admission, report);
+                if let Some(entry) = entry {
+                    self.append_as_leader(now, entry.to_block());
                 }
             }
         }
@@ -228,13 +232,14 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
     fn on_append(&mut self, now: Instant, Header { from, to, term }: Header, append: Append) {
         // Record the leader's commit index first. It shows how far this member lags, even if the
         // append is dropped below.
-        let before = context(now, &self.consensus, &self.machine);
-        if before.is_from_leader(from, term) {
+        let context_before = context(now, &self.consensus, &self.machine);
+        if context_before.is_from_leader(from, term) {
             self.monitor.on_append(term, append.commit_index);
         }
 
-        let can_store = self.proposer.admission.can_store(&before, &self.consensus.log, &append);
-        if !can_store {
+        let is_admitted =
+            self.proposer.admission.admit_append(&context_before, &self.consensus.log, &append);
+        if !is_admitted {
             return;
         }
 
@@ -242,8 +247,8 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         let message = Message::Append(append);
         self.step(now, Input::Receive(Envelope { from, to, term, message }));
 
-        let after = context(now, &self.consensus, &self.machine);
-        maybe_report_received(&after, from, self.monitor.write_time(now), &mut self.outbox);
+        let context_after = context(now, &self.consensus, &self.machine);
+        maybe_report_received(&context_after, from, self.monitor.write_time(now), &mut self.outbox);
     }
 
     fn on_proposals(&mut self, now: Instant, header: Header, proposals: Proposals) {
@@ -265,8 +270,9 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         let context = context(now, &self.consensus, &self.machine);
         self.proposer.on_rejected(&context, header.from, reason);
 
-        // If the leader is full or overloaded, the wait of the proposals must not impair this
-        // member. A gap is different, because the clients would not have it at another member.
+        // If the leader is full or overloaded, do not count the wait of the proposals as a fault of
+        // this member, because its clients would wait at any other member too. The wait after a gap
+        // does count, because a gap means that messages of this member were lost.
         let is_gap = matches!(reason, RejectReason::Gap { .. });
         if context.is_from_leader(header.from, header.term) && !is_gap {
             self.monitor.on_proposals_delayed();

@@ -20,7 +20,8 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         self.monitor.availability()
     }
 
-    /// Makes this member drain until it stops, for a reason that only the driver knows.
+    /// Makes this member send its clients away until it stops, for a reason that only the driver
+    /// knows.
     pub fn impair(&mut self, impairment: Impairment) {
         self.monitor.impair(impairment);
     }
@@ -65,7 +66,8 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         Ok(to)
     }
 
-    /// Updates the availability. A draining member leaves the leadership to a faster one.
+    /// Updates the availability. If this member is draining, it transfers its leadership to a
+    /// faster member, or lets the others campaign first.
     pub(super) fn poll_availability(&mut self, now: Instant) {
         self.machine.poll_fullness();
 
@@ -77,20 +79,21 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
             needs_snapshot: self.checkpoints.is_replacing_state(),
             awaits_vote: self.awaits_vote(),
         };
-        let before = context(now, &self.consensus, &self.machine);
-        self.monitor.update(&before, &work);
-        self.monitor.maybe_delay_campaign(&before, &mut self.outbox);
+        let context_before = context(now, &self.consensus, &self.machine);
+        self.monitor.update(&context_before, &work);
+        self.monitor.maybe_delay_campaign(&context_before, &mut self.outbox);
 
-        let successor = self.monitor.faster_successor(&before, &self.priorities);
+        let successor = self.monitor.faster_successor(&context_before, &self.priorities);
         let has_begun = self.try_transfer(now, successor);
         if has_begun {
             self.monitor.on_transfer(now);
         }
 
-        let after = context(now, &self.consensus, &self.machine);
-        self.monitor.poll_reports(&after, &mut self.outbox);
+        let context_after = context(now, &self.consensus, &self.machine);
+        self.monitor.poll_reports(&context_after, &mut self.outbox);
     }
 
+    /// Transfers the leadership to a voter with a higher priority, if one is ready to lead.
     pub(super) fn poll_priorities(&mut self, now: Instant) {
         let context = context(now, &self.consensus, &self.machine);
         let preferred = self.priorities.poll(&context, &self.monitor, &mut self.outbox);
@@ -105,24 +108,28 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
 
     /// Reports a lack of disk space to all peers, if a report is due.
     pub(super) fn maybe_report_disk_full(&mut self, now: Instant) {
-        let before = context(now, &self.consensus, &self.machine);
+        let context_before = context(now, &self.consensus, &self.machine);
         let admission = &mut self.proposer.admission;
-        let Some(report) = admission.poll_space(&before) else { return };
+        let Some(report) = admission.poll_space(&context_before) else { return };
 
+        // Look for a successor with disk space. It need not have stored any particular entry.
         if report.wants_transfer {
-            let successor = self.monitor.successor_with_disk(&before, admission, Index::ZERO);
+            let successor =
+                self.monitor.successor_with_disk(&context_before, admission, Index::ZERO);
             self.try_transfer(now, successor);
         }
 
-        let after = context(now, &self.consensus, &self.machine);
+        let context_after = context(now, &self.consensus, &self.machine);
         let reason = RejectReason::DiskFull { is_full: report.is_full };
-        self.outbox.broadcast(&after, &Body::ProposalsRejected { reason });
+        self.outbox.broadcast(&context_after, &Body::ProposalsRejected { reason });
     }
 
+    /// Transfers the leadership if this leader's disk is much slower than those of a quorum.
     pub(super) fn maybe_transfer_from_slow_disk(&mut self, now: Instant) {
         let context = context(now, &self.consensus, &self.machine);
         let admission = &mut self.proposer.admission;
-        let Some(SlowWrite { index, own, others }) = self.slow_disk.poll(&context, admission)
+        let Some(SlowWrite { index, own_latency, quorum_latency }) =
+            self.slow_disk.poll(&context, admission)
         else {
             return;
         };
@@ -131,7 +138,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         let has_begun = self.try_transfer(now, successor);
         if has_begun {
             self.slow_disk.on_transfer(now);
-            self.outbox.notify(Notice::SlowDisk { own, others });
+            self.outbox.notify(Notice::SlowDisk { own: own_latency, others: quorum_latency });
         }
     }
 

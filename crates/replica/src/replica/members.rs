@@ -33,17 +33,19 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
     /// Returns whether the cluster lists this member as a voter, but the vote of its present data
     /// directory does not count yet.
     ///
-    /// The vote counts once a committed membership has that directory in each of its halves. Until
-    /// then, the failure of another voter may cost the cluster its majority.
+    /// The vote counts once a committed membership lists that directory as a voter. A joint
+    /// membership must list it among both the old and the new voters. Until then, the failure of
+    /// another voter may cost the cluster its majority.
     #[must_use]
     pub fn awaits_vote(&self) -> bool {
-        let own = self.raft().id();
+        let own_id = self.raft().id();
         let current = &self.members().membership;
         let Membership { incoming, outgoing, .. } = &self.members_applied().membership;
 
-        let is_listed = current.incoming.iter().any(|voter| voter.value() == own.value());
-        let counts = incoming.contains(&own) && (outgoing.is_empty() || outgoing.contains(&own));
-        is_listed && !(counts && current.incoming.contains(&own))
+        let is_listed = current.incoming.iter().any(|voter| voter.value() == own_id.value());
+        let is_committed_voter =
+            incoming.contains(&own_id) && (outgoing.is_empty() || outgoing.contains(&own_id));
+        is_listed && !(is_committed_voter && current.incoming.contains(&own_id))
     }
 
     /// Returns whether this member is a quorum by itself.
@@ -93,24 +95,25 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
     /// Handles a call from `peer`, and returns whether the two may exchange messages. The peer must
     /// have passed this member's checks of certificates, if any, but need not be a member.
     ///
-    /// A founded or restored peer prevents a second founding. If this member has already founded
-    /// one alone, the next [`Self::poll`] fails.
+    /// If the peer has data from a founded or restored cluster, this member does not found a second
+    /// cluster. If it has already founded one alone, the next [`Self::poll`] fails.
     pub fn contacted(&mut self, now: Instant, peer: NodeId, history: HistoryId) -> bool {
         self.consensus.contacted(now, peer, history, &mut self.outbox)
     }
 
-    /// Handles a call from `peer`, a member of etcd with this cluster's id, and these URLs.
+    /// Handles a call from `peer`, an etcd member that has this cluster's id and the given `urls`.
     /// If this member founds or has founded its cluster alone, [`Self::poll`] fails.
     pub fn contacted_by_etcd(&mut self, peer: NodeId, urls: String) {
         self.consensus.contacted_by_etcd(peer, urls);
     }
 
-    /// Compares the log with `current`, which a quorum of this history has confirmed as its
-    /// members. `since` is the index of the applied membership when they were requested.
+    /// Checks this member's log against `current`, the members that a quorum of the same history
+    /// has confirmed. `since` is the index of the membership that this member had applied when it
+    /// asked for that confirmation.
     ///
     /// # Errors
-    /// If this member has been the only voter since then, no other voter can exist. If one does,
-    /// the log is an old copy, and the member must stop.
+    /// Fails if the log has listed this member as the only voter from `since` onwards, but
+    /// `current` has another voter. The log is then an old copy, and the member must stop.
     pub fn check_only_voter(&self, since: Index, current: &Members) -> Result<(), Fatal> {
         self.consensus.check_only_voter(since, current)
     }
@@ -172,8 +175,9 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         }
     }
 
-    /// Fails once an unsupported version is committed, before this member acts on that commit. As
-    /// a leader, it might otherwise write a membership without the later release's fields.
+    /// Fails if the committed cluster version is too new for this program. The member must stop
+    /// before it acts on that commit. As a leader, it might otherwise write a membership that lacks
+    /// the fields of the later release.
     pub(super) fn check_version(&self) -> Result<(), UnsupportedVersion> {
         self.versions.check(self.consensus.memberships.version_at(self.raft().commit_index()))
     }
@@ -192,8 +196,9 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
     pub(super) fn maybe_replace(&mut self, now: Instant) {
         let context = context(now, &self.consensus, &self.machine);
         for Replacement { change, notice } in self.peer_directories.poll(&context) {
-            // If the directory has not caught up or too few voters are reachable, the change is
-            // retried later.
+            // Propose only the first change that is accepted. A change is rejected if the new
+            // directory has not caught up or too few voters are reachable, and a later poll tries
+            // it again.
             let proposed = self.change_membership(now, &change, BTreeMap::new());
             if proposed.is_ok() {
                 self.outbox.notices.extend(notice);

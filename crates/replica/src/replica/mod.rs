@@ -57,12 +57,13 @@ pub struct Replica<D: Disk, M: RawStateMachine> {
     wanted: Option<WantedSnapshot>,
     limits: Limits,
     outbox: Outbox,
-    /// The other output since the last poll.
+    /// The output since the last poll, except for the messages and notices in `outbox`.
     effects: Effects<D, M, M::Reply>,
 }
 
-/// Returns the view that the parts have of the member. This is a free function, because a method
-/// would borrow the whole replica, and no part could be changed meanwhile.
+/// Returns the read-only view of the member that is passed to the parts. This is a free function,
+/// because a method would borrow the whole replica, and no part could be changed while the view
+/// exists.
 fn context<'a, D: Disk, M: RawStateMachine>(
     now: Instant,
     consensus: &'a Consensus<D>,
@@ -117,10 +118,12 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         self.checkpoints.is_requested() || self.checkpoints.is_writing()
     }
 
-    /// Returns whether a further snapshot would free much space, and no peer would miss it.
+    /// Returns whether another snapshot would free much disk space. Returns false while a peer
+    /// still needs the data that the snapshot would remove.
     ///
-    /// Deltas and value files that the newest snapshot has replaced still belong to the previous
-    /// one. To remove them, apply any entry, and call [`Self::take_snapshot`].
+    /// Deltas and value files that the newest snapshot has replaced stay on disk, because the
+    /// previous snapshot still uses them. To remove them, apply any entry, and call
+    /// [`Self::take_snapshot`].
     #[must_use]
     pub fn has_replaced_files(&self, now: Instant) -> bool {
         let context = context(now, &self.consensus, &self.machine);
@@ -191,7 +194,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
 
     /// Returns the name, the length and the allowed length of each internal queue and table.
     ///
-    /// The allowed lengths apply once single requests have completed and the cluster is idle. The
+    /// The allowed lengths hold only while the cluster is idle and no request is pending. The
     /// simulator uses them to find leaks.
     #[doc(hidden)]
     #[must_use]

@@ -32,7 +32,8 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
     }
 
     fn poll_with(&mut self, now: Instant, is_blocking: bool) -> Result<Effects<D, M>, Fatal> {
-        // A member that must stop neither applies nor sends anything more.
+        // Check first whether this member must stop, so that it applies and sends nothing more in
+        // that case.
         self.process_ready();
         self.check_version()?;
         self.consensus.check_superseded()?;
@@ -60,7 +61,8 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
             self.poll_machine(now, is_blocking)?;
         }
 
-        // The availability depends on the work that still waits, so it follows the steps above.
+        // Release the reads before updating the availability, which is derived from the work that
+        // is still waiting.
         self.effects.reads = self.reads.release(self.machine.applied().index);
         self.poll_availability(now);
         self.poll_priorities(now);
@@ -68,6 +70,8 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         Ok(self.take_effects())
     }
 
+    /// Collects the output since the last poll, and starts the next jobs of the checkpoints and the
+    /// log.
     fn take_effects(&mut self) -> Effects<D, M> {
         let Outbox { messages, notices } = mem::take(&mut self.outbox);
         let mut effects = Effects { messages, notices, ..mem::take(&mut self.effects) };
@@ -98,8 +102,8 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
                 );
             }
 
-            // Read the history only after the write. If that was the founding entry, the messages
-            // must carry the new history.
+            // Read the history id after the write: writing the cluster's first entry sets it, and
+            // these messages must carry the new id.
             let history = self.history();
             for Envelope { from, to, term, message } in messages {
                 let body = Body::Raft(message);
@@ -124,7 +128,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         self.process_ready();
     }
 
-    /// Makes the change that the snapshots have requested, if any.
+    /// Executes the change that the checkpoints have requested from another part, if any.
     pub(super) fn execute(&mut self, effect: Option<CheckpointEffect>) {
         match effect {
             Some(CheckpointEffect::Compact(through)) => {
@@ -139,6 +143,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         }
     }
 
+    /// Appends the queued proposals if this member is the leader, and otherwise forwards them.
     fn send_proposals(&mut self, now: Instant) {
         loop {
             let context = context(now, &self.consensus, &self.machine);
@@ -147,6 +152,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         }
     }
 
+    /// Passes on the core's request for a peer's snapshot, and continues the current fetch.
     fn poll_fetch(&mut self, now: Instant) {
         let context = context(now, &self.consensus, &self.machine);
         if let Some(wanted) = self.wanted.take() {
@@ -160,27 +166,29 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         self.checkpoints.poll_fetch(&context, &mut self.outbox);
     }
 
+    /// Sends or appends the requests and reports of consistency checks that are due.
     fn poll_checks(&mut self, now: Instant) {
-        let before = context(now, &self.consensus, &self.machine);
-        self.checks.maybe_ask_for_check(&before, &mut self.outbox);
-        if let Some(request) = self.checks.poll_request(&before, &self.proposer.admission) {
+        let context_before = context(now, &self.consensus, &self.machine);
+        self.checks.maybe_ask_for_check(&context_before, &mut self.outbox);
+        if let Some(request) = self.checks.poll_request(&context_before, &self.proposer.admission) {
             self.append_as_leader(now, request.to_block());
         }
 
-        let after = context(now, &self.consensus, &self.machine);
+        let context_after = context(now, &self.consensus, &self.machine);
         let admission = &self.proposer.admission;
-        if let Some(report) = self.checks.poll_report(&after, admission, &mut self.outbox) {
+        if let Some(report) = self.checks.poll_report(&context_after, admission, &mut self.outbox) {
             self.append_as_leader(now, report.to_block());
         }
     }
 
     fn poll_checkpoints(&mut self, now: Instant) {
-        let before = context(now, &self.consensus, &self.machine);
-        let effect = self.checkpoints.maybe_release_held(&before, &self.proposer.admission);
+        let context_before = context(now, &self.consensus, &self.machine);
+        let effect = self.checkpoints.maybe_release_held(&context_before, &self.proposer.admission);
         self.execute(effect);
 
-        let after = context(now, &self.consensus, &self.machine);
-        let effect = self.checkpoints.poll(&after, &self.proposer.admission, &mut self.outbox);
+        let context_after = context(now, &self.consensus, &self.machine);
+        let effect =
+            self.checkpoints.poll(&context_after, &self.proposer.admission, &mut self.outbox);
         self.execute(effect);
     }
 }

@@ -76,8 +76,8 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
             return Ok(Some(Pulled::Message(self.message(to, term, body))));
         };
 
-        // Read without a size limit. The core has already applied one, and assumes that all these
-        // entries are sent.
+        // Read the entries without a size limit. The core has already limited the append, and
+        // assumes that all of its entries are sent.
         let previous = append.previous;
         let commit_index = append.commit_index;
         let read = self.log().begin_read(previous.index.next(), append.last().next(), u64::MAX)?;
@@ -118,7 +118,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         self.reading_for.remove(&to);
 
         // Drop the append if its entries were compacted during the read, or if the term has
-        // changed. The core recovers from that as from a lost message.
+        // changed. To the core, this looks like a lost message, from which it recovers.
         let is_compacted = read.blocks.is_err() && previous.index < self.log().base().index;
         if is_compacted || term != self.consensus.raft.term() {
             return Ok(None);

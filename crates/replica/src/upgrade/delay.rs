@@ -31,8 +31,8 @@ pub(crate) struct Run {
 }
 
 impl Run {
-    /// Returns the time that the previous run has left for this one, and removes its file. Any
-    /// fault yields zero, which only prolongs the delay.
+    /// Returns the running time that the previous run has saved, and removes the file. Returns zero
+    /// if the file is missing or invalid, which only prolongs the delay.
     pub(crate) fn take_running_time<D: Disk>(self, disk: &D) -> Duration {
         let Ok(file) = disk.open(FILE) else { return Duration::ZERO };
         let mut fields = [[0; 8]; 2];
@@ -49,7 +49,7 @@ impl Run {
         }
     }
 
-    /// Leaves `time` for the next run of the same program.
+    /// Saves the running `time` for the next run of the same program.
     pub(crate) fn save_running_time<D: Disk>(self, disk: &D, time: Duration) -> io::Result<()> {
         let next = Self { incarnation: self.incarnation + 1, ..self };
         let nanoseconds = u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);

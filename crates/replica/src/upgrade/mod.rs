@@ -76,7 +76,8 @@ pub enum Upgrade {
     },
 }
 
-/// The highest version of a running program, and the end of its delay.
+/// The highest version that a member's program supports, and the end of that member's upgrade
+/// delay.
 #[derive(Clone, Copy, Debug)]
 struct Support {
     version: Version,
@@ -104,7 +105,8 @@ pub(crate) struct Versions {
     started_at: Instant,
     /// The time for which this program has run before its last clean stop.
     earlier_time: Duration,
-    /// The last greeting of each peer. A program changes only with a new connection.
+    /// The support that each peer announced in its last greeting. A peer can change its program
+    /// only by restarting, and then greets again.
     peers: BTreeMap<NodeId, Support>,
     /// The highest cluster version that a peer has announced.
     announced: Version,
@@ -131,7 +133,8 @@ impl Versions {
         }
     }
 
-    /// Returns the highest version that these founders support. Each has greeted before its vote.
+    /// Returns the highest version that all `founders` support. Their versions are known, because
+    /// each founder sends its greeting before it votes.
     pub(crate) fn of_founders(&self, founders: &Membership) -> Version {
         let peers = founders.members().filter_map(|id| self.peers.get(&id));
         peers.map(|peer| peer.version).fold(self.own.version, Version::lowest)
@@ -150,7 +153,8 @@ impl Versions {
 
     /// Fails unless this program supports the `committed` version, and each announced one.
     ///
-    /// A peer's greeting is enough, because this member may be unable to decode that peer's frames.
+    /// A version that a peer has only announced also stops this member. The member may be unable to
+    /// decode that peer's messages, and would then never receive the committed version.
     pub(crate) fn check(&self, committed: Version) -> Result<(), UnsupportedVersion> {
         self.own.version.check(committed.highest(self.announced))
     }
@@ -181,8 +185,8 @@ impl Versions {
             return Upgrade::None;
         }
 
-        // The target is the highest version that all members support. Its two parts rise
-        // independently, so check that neither would fall.
+        // The target is the highest version that all members support. A version has two parts that
+        // rise independently, so check that the target lowers neither of them.
         let proven = self.proven_versions(context);
         let target = proven.values().copied().fold(highest, Version::lowest);
         let is_higher = target != current && target.covers(current);
@@ -233,7 +237,8 @@ impl Versions {
         context.members.membership.members().map(|id| (id, version_of(id))).collect()
     }
 
-    /// Returns the last known programs of the members.
+    /// Returns the last known support of each member, except for the peers that have not greeted
+    /// yet.
     fn known(&self, context: &Context<'_>) -> impl Iterator<Item = &Support> {
         context.members.membership.members().filter_map(|id| self.last_known(context, id))
     }
