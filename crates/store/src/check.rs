@@ -18,7 +18,8 @@ use crate::ops::range::sorting;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
     /// The maximum number of operations in a transaction, which is the length of its longest list:
-    /// `compare`, `success` or `failure`. As in etcd, each nested transaction may use the rest.
+    /// `compare`, `success` or `failure`. As in etcd, the limit of a nested transaction is the
+    /// limit of its parent minus the parent's own operations.
     pub txn_ops_max: usize,
 }
 
@@ -33,7 +34,7 @@ impl Default for Limits {
 /// # Errors
 /// Fails if the key is empty or a sort option is invalid.
 pub fn range(request: &RangeRequest) -> Result<(), Error> {
-    has_key(&request.key)?;
+    require_key(&request.key)?;
     sorting(request).map(|_| ())
 }
 
@@ -42,7 +43,7 @@ pub fn range(request: &RangeRequest) -> Result<(), Error> {
 /// # Errors
 /// Fails if the key is empty, or if the request both provides and ignores a value or lease.
 pub fn put(request: &PutRequest) -> Result<(), Error> {
-    has_key(&request.key)?;
+    require_key(&request.key)?;
     if request.ignore_value && !request.value.is_empty() {
         return Err(Error::ValueProvided);
     }
@@ -57,7 +58,7 @@ pub fn put(request: &PutRequest) -> Result<(), Error> {
 /// # Errors
 /// Fails if the key is empty.
 pub fn delete_range(request: &DeleteRangeRequest) -> Result<(), Error> {
-    has_key(&request.key)
+    require_key(&request.key)
 }
 
 /// Checks a transaction.
@@ -70,7 +71,7 @@ pub fn txn(request: &TxnRequest, limits: Limits) -> Result<(), Error> {
         return Err(Error::TooDeep);
     }
 
-    ops(request, limits.txn_ops_max)?;
+    check_ops(request, limits.txn_ops_max)?;
     Writes::of(&request.success)?;
     Writes::of(&request.failure)?;
     Ok(())
@@ -84,7 +85,7 @@ pub fn compact(_request: &CompactionRequest) -> Result<(), Error> {
     Ok(())
 }
 
-fn has_key(key: &[u8]) -> Result<(), Error> {
+fn require_key(key: &[u8]) -> Result<(), Error> {
     if key.is_empty() { Err(Error::EmptyKey) } else { Ok(()) }
 }
 
@@ -101,12 +102,12 @@ fn depth(request: &TxnRequest) -> usize {
 }
 
 /// Checks each operation and the limit `ops_max`.
-fn ops(request: &TxnRequest, ops_max: usize) -> Result<(), Error> {
+fn check_ops(request: &TxnRequest, ops_max: usize) -> Result<(), Error> {
     let count = request.compare.len().max(request.success.len()).max(request.failure.len());
     let rest = ops_max.checked_sub(count).ok_or(Error::TooManyOps)?;
 
     for compare in &request.compare {
-        has_key(&compare.key)?;
+        require_key(&compare.key)?;
     }
 
     for op in request.success.iter().chain(&request.failure) {
@@ -114,7 +115,7 @@ fn ops(request: &TxnRequest, ops_max: usize) -> Result<(), Error> {
             Some(Request::RequestRange(request)) => range(request)?,
             Some(Request::RequestPut(request)) => put(request)?,
             Some(Request::RequestDeleteRange(request)) => delete_range(request)?,
-            Some(Request::RequestTxn(request)) => ops(request, rest)?,
+            Some(Request::RequestTxn(request)) => check_ops(request, rest)?,
             None => return Err(Error::KeyNotFound),
         }
     }
@@ -148,13 +149,13 @@ impl<'r> Writes<'r> {
 
         for op in ops {
             if let Some(Request::RequestTxn(request)) = &op.request {
-                writes.inner(request)?;
+                writes.add_nested(request)?;
             }
         }
 
         for op in ops {
             if let Some(Request::RequestPut(request)) = &op.request {
-                writes.set(&request.key)?;
+                writes.add_put(&request.key)?;
             }
         }
 
@@ -162,7 +163,7 @@ impl<'r> Writes<'r> {
     }
 
     /// Adds a nested transaction. Only one branch runs, so both branches may set the same key.
-    fn inner(&mut self, request: &'r TxnRequest) -> Result<(), Error> {
+    fn add_nested(&mut self, request: &'r TxnRequest) -> Result<(), Error> {
         let success = Self::of(&request.success)?;
         let failure = Self::of(&request.failure)?;
 
@@ -184,7 +185,8 @@ impl<'r> Writes<'r> {
         Ok(())
     }
 
-    fn set(&mut self, key: &'r [u8]) -> Result<(), Error> {
+    /// Adds the key of a put. Fails if an earlier write sets or deletes the same key.
+    fn add_put(&mut self, key: &'r [u8]) -> Result<(), Error> {
         if self.removes.contain(key) || !self.sets.insert(key) {
             return Err(Error::DuplicateKey);
         }
@@ -383,7 +385,8 @@ mod tests {
 
     #[test]
     fn nested_transactions_do_not_share_the_rest_of_the_limit() {
-        // Two nested transactions are two operations. The second one uses the whole rest.
+        // The two nested transactions count as two operations of the outer one, so each may have
+        // `rest` operations. The second one always has that many.
         let rest = OPS_MAX - 2;
         let second = txn_op(vec![], puts(2 * rest).split_off(rest));
         let with_first_of = |count| vec![txn_op(puts(count), vec![]), second.clone()];

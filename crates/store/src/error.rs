@@ -18,7 +18,7 @@ pub enum Error {
         /// The limit, in bytes.
         bytes_max: usize,
     },
-    /// The list of a read's pairs can never fit into the member's memory.
+    /// The read has so many pairs that their list alone can never fit into the member's memory.
     #[error("{}", self.kind().text_with(&[.pairs_max]))]
     TooManyPairs {
         /// The limit.
@@ -47,7 +47,8 @@ pub enum Error {
     LeaseNotFound,
     /// A put sets both `lease` and `ignore_lease`.
     LeaseProvided,
-    /// The command has a value that no proposer chooses. etcd has no such error.
+    /// The command has a field that a correct member never proposes, such as the lease id 0. etcd
+    /// has no such error.
     Malformed,
     /// The reads of a transaction repeat too many pairs. etcd has no such limit.
     #[error("{}", self.kind().text_with(&[REPEATED_PAIRS_MAX]))]
@@ -63,7 +64,8 @@ pub enum Error {
     /// A transaction needs more steps than its proposer has reserved. The proposer reserves more
     /// and retries, so no client receives this error, and no session saves it.
     Underestimated,
-    /// A value is in a damaged file. Only this member is affected, so it is no final error.
+    /// A value is in a damaged file. The error is not final: it affects only this member, and the
+    /// request may succeed on another one.
     Unreadable,
     /// A put sets both `value` and `ignore_value`.
     ValueProvided,
@@ -73,7 +75,8 @@ pub enum Error {
 }
 
 impl Error {
-    /// All final errors of writes. Sessions save their positions, so only append to the list.
+    /// All final errors of writes. A session saves an error as its index in this list, so new
+    /// errors must be appended.
     pub const ALL: [Self; 17] = [
         Self::Compacted,
         Self::DuplicateKey,

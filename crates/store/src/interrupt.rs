@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 /// The signal that ends the reads of [`Reader::until`](crate::Reader::until). Clones share it.
 ///
-/// A read checks it before each range and each comparison, between the parts of a scan, and before
-/// it sorts its response.
+/// A read checks the signal before each range and each comparison, between the parts of a scan, and
+/// before it sorts its response.
 #[derive(Clone, Debug)]
 pub struct Interrupt {
     shared: Arc<Shared>,

@@ -23,13 +23,15 @@ impl Lessor {
         Self { shared, grace, has_checkpoints: false }
     }
 
-    /// Selects whether this member creates checkpoints. It always honours those of other leaders.
+    /// Selects whether this member proposes checkpoints, which record the remaining time of leases.
+    /// The checkpoints of other leaders take effect in either case.
     #[must_use]
     pub fn with_checkpoints(self, has_checkpoints: bool) -> Self {
         Self { has_checkpoints, ..self }
     }
 
-    /// Renews leases before the leadership is confirmed, so that they do not expire meanwhile.
+    /// Extends the timers of the renewed leases as soon as the queries arrive. Otherwise a lease
+    /// could expire while this member confirms its leadership.
     pub fn on_received(&self, now: Duration, queries: &[TimerQuery]) {
         self.shared.write().leases.on_received(now, queries);
     }

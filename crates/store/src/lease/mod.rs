@@ -40,8 +40,8 @@ pub struct LeaseStatus {
     pub renewed: u64,
 }
 
-/// The user or the group of clients whose quota covers a lease without keys. The result of a
-/// command never depends on it.
+/// The user or the group of clients whose quota covers a lease without keys. The grantee never
+/// affects the result of a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Grantee {
     /// The user with this number.
@@ -66,10 +66,11 @@ impl Grantee {
 pub(crate) struct Lease {
     /// The time to live in seconds, from 1 to [`LEASE_TTL_MAX`].
     pub(crate) ttl: i64,
-    /// The seconds for which the lease lasts after an election. Only a checkpoint lowers it.
+    /// The seconds for which the lease lasts after an election. This equals `ttl` unless a lease
+    /// checkpoint, which is a log entry from the leader, has recorded less.
     pub(crate) remaining: i64,
-    /// The state hash after the grant or the last checkpoint. It differs for a later lease with
-    /// the same id.
+    /// The state hash after the grant or the last checkpoint. An expiry must repeat this number, so
+    /// that it cannot end a later lease with the same id.
     pub(crate) generation: u64,
     /// True if the lease was created for a write, and so ends with its last key.
     pub(crate) needs_keys: bool,
@@ -89,11 +90,11 @@ pub(crate) struct Attachment {
 #[derive(Debug, Default)]
 pub(crate) struct LeaseTable {
     leases: BTreeMap<i64, Lease>,
-    /// The remaining time and id of each lease. Unless renewed, they expire in this order after an
-    /// election.
+    /// The remaining time and id of each lease. After an election, the leases that are not renewed
+    /// expire in this order.
     by_ttl: BTreeSet<(i64, i64)>,
-    /// The keys of each lease. They are reference-counted, so that the access check of each put can
-    /// read one without copying it.
+    /// The keys of each lease. The keys are reference-counted, so that the access check of each put
+    /// can read one without copying it.
     keys: BTreeMap<i64, BTreeSet<Arc<[u8]>>>,
     /// The estimated memory of `keys`.
     key_bytes: u64,
@@ -175,11 +176,12 @@ impl LeaseTable {
         self.keys.get(&id).map_or(0, BTreeSet::len)
     }
 
-    /// Returns whether a lease has no keys, and must therefore end.
+    /// Returns whether a lease must end, because it exists only for its keys and has none left.
     pub(crate) fn is_unused(&self, id: i64) -> bool {
         self.get(id).is_some_and(|lease| lease.needs_keys) && !self.has_keys(id)
     }
 
+    /// Moves a key from the set of one lease to that of another, and updates the totals.
     pub(crate) fn attach(&mut self, Attachment { key, from, to }: Attachment) {
         let bytes = key.len() as u64 + ATTACHMENT_BYTES;
         if let Some(keys) = self.keys.get_mut(&from)

@@ -13,8 +13,8 @@
 //! - A later leader is elected after the read, and starts every timer at its full time to live,
 //!   unless a checkpoint has recorded less.
 //! - A renewal succeeds only while the lease has no such checkpoint, and none can take effect. The
-//!   leader first resets it, which changes the generation and so voids all earlier proposals.
-//!   A later checkpoint follows the new deadline.
+//!   leader first proposes a checkpoint with the full time to live. That entry changes the lease's
+//!   generation, and so voids all earlier proposals. A later checkpoint follows the new deadline.
 //!
 //! A new leader creates no timer for the *inherited* leases, which were granted before its term.
 //! Each of them expires at its remaining time after a common start. One cursor through the leases,
@@ -28,7 +28,8 @@ use quorate_proto::lessor::{ExpiredLease, Expiry, LeaseCheckpoint, TimerQuery, T
 
 use super::{Lease, LeaseTable, Leases};
 
-/// The maximum number of leases in one expiry, and the number that one call examines.
+/// The maximum number of leases in one expiry. It also limits the leases that one call examines for
+/// an expiry or a checkpoint, because the call holds the store's lock.
 const EXPIRY_LEASES_MAX: usize = 1024;
 
 /// The time between two rounds of checkpoints, as in etcd.
@@ -39,7 +40,8 @@ const CHECKPOINT_INTERVAL: Duration = Duration::from_mins(5);
 const CHECKPOINT_SECONDS_MIN: i64 = 150;
 
 impl Leases {
-    /// Renews leases before the leadership is confirmed.
+    /// Extends the timers of the renewed leases as soon as the queries arrive. Otherwise a lease
+    /// could expire while this member confirms its leadership.
     pub(crate) fn on_received(&mut self, now: Duration, queries: &[TimerQuery]) {
         let Self { table, timers, .. } = self;
         let Some(timers) = timers else { return };
@@ -140,7 +142,8 @@ impl Leases {
 pub(crate) struct Timers {
     /// The start of the timers of the inherited leases.
     start: Duration,
-    /// The last examined entry of [`LeaseTable::by_ttl`].
+    /// The cursor through the inherited leases: the remaining time and the id of the last entry of
+    /// [`LeaseTable::by_ttl`] that was found to be due.
     inherited: (i64, i64),
     /// The new leases, whose timers start at the next tick.
     granted: BTreeSet<i64>,
@@ -149,7 +152,8 @@ pub(crate) struct Timers {
     by_deadline: BTreeSet<(Duration, i64)>,
     /// The leases for which an expiry may be in the log.
     expiring: BTreeSet<i64>,
-    /// The remaining times to record. A checkpoint for these leases may be in the log.
+    /// The remaining time to record for each lease, in seconds. A checkpoint for these leases may
+    /// already be in the log.
     checkpoints: BTreeMap<i64, i64>,
     /// The start of the current or the next round of checkpoints.
     round_at: Duration,
@@ -215,11 +219,15 @@ impl Timers {
         TimerState { ttl: remaining.min(lease.ttl), ..full }
     }
 
+    /// Returns the time at which a lease is due. An inherited lease has no deadline of its own, and
+    /// is due at its remaining time after the common start.
     fn deadline(&self, id: i64, lease: Lease) -> Duration {
         self.deadlines.get(&id).copied().unwrap_or(self.start + seconds(lease.remaining))
     }
 
-    /// Selects the checkpoints among the next batch of leases.
+    /// Examines the next batch of leases, and queues a checkpoint for each whose remaining time has
+    /// dropped by at least [`CHECKPOINT_SECONDS_MIN`]. Once no lease is left to examine, schedules
+    /// the next round.
     fn continue_round(&mut self, table: &LeaseTable, now: Duration) {
         let from = self.examined.take().map_or(Unbounded, Excluded);
         for (&id, &lease) in table.leases.range((from, Unbounded)).take(EXPIRY_LEASES_MAX) {
@@ -249,6 +257,7 @@ impl Timers {
         self.by_deadline.insert((*known, id));
     }
 
+    /// Returns the id of the lease with the earliest deadline of its own, if that has passed.
     fn first_due(&self, now: Duration) -> Option<i64> {
         self.by_deadline.first().filter(|(deadline, _)| *deadline <= now).map(|(_, id)| *id)
     }
@@ -258,6 +267,7 @@ impl Timers {
         self.next_inherited(table).filter(|(ttl, _)| self.start + seconds(*ttl) <= now)
     }
 
+    /// Returns the remaining time and the id of the lease after the cursor `inherited`.
     fn next_inherited(&self, table: &LeaseTable) -> Option<(i64, i64)> {
         table.by_ttl.range((Excluded(self.inherited), Unbounded)).next().copied()
     }

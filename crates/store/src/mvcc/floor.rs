@@ -13,8 +13,8 @@ pub(crate) struct Floor {
 }
 
 impl Floor {
-    /// Returns the floor at `revision` for a checkpoint whose deltas end at `stored`. Without
-    /// deltas, `stored` is 0.
+    /// Returns the floor for the compacted `revision`. `stored` is the last revision that the
+    /// deltas of the member's checkpoint contain, or 0 if it has no deltas.
     pub(crate) fn new(revision: i64, stored: i64) -> Self {
         let tombstones_after = if stored == 0 { revision } else { stored.min(revision) };
         Self { revision, tombstones_after }

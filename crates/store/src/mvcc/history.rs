@@ -3,8 +3,9 @@
 //! The changes have consecutive numbers, and are stored in chunks. The writer appends to a chunk
 //! while readers share it, so a reader needs the store's lock only to find a chunk.
 //!
-//! While a watch stream is open, the undispatched and the *recent* changes outlive a compaction.
-//! A compaction therefore does not end a watcher that is idle or keeps up.
+//! While a watch stream is open, a compaction keeps the changes that the watchers have not been
+//! told about yet (*undispatched*), and the newest ones up to a size limit (*recent*). A compaction
+//! therefore does not end a watcher that is idle or keeps up.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -37,7 +38,8 @@ impl Position {
 #[derive(Clone, Debug)]
 pub(crate) struct Update {
     pub(crate) version: Version,
-    /// The key's version before the change, which may be a tombstone. A compaction removes it.
+    /// The key's version before the change, which may be a tombstone. This is `None` for a new key,
+    /// and after a compaction at the change's revision.
     pub(crate) previous: Option<Version>,
 }
 
@@ -88,17 +90,20 @@ pub(crate) struct History {
     end: u64,
     /// The revision from which all changes are present.
     oldest: i64,
-    /// The number of the first change whose old versions the tree has not freed yet. `floor` is the
-    /// revision of that compaction.
+    /// The number of the first change whose old versions the tree has not freed yet. The earlier
+    /// changes are *released*: [`Self::trim`] may compact them at the revision `floor`.
     released: u64,
+    /// The compacted revision of the last [`Self::release`].
     floor: i64,
     /// The number of the first change that [`Self::trim`] has not compacted yet.
     trimmed: u64,
+    /// The changes that are kept for watchers, or `None` if no stream is open.
     recent: Option<Recent>,
     is_discarded: bool,
 }
 
-/// The changes that outlive a compaction.
+/// The newest changes, up to `bytes_max` in total. They outlive a compaction, so that a watcher
+/// that is slightly behind can still read them.
 #[derive(Clone, Copy, Debug)]
 struct Recent {
     /// The number of the first recent change.
@@ -107,6 +112,7 @@ struct Recent {
     after: i64,
     bytes: usize,
     bytes_max: usize,
+    /// The last revision that the dispatch has passed to the watchers.
     dispatched: i64,
 }
 
@@ -156,8 +162,8 @@ impl History {
         let bytes = update.bytes();
         self.push(update);
 
-        // While a stream is open, the new change is recent. The oldest ones stop being recent until
-        // the rest fit into the limit.
+        // While a stream is open, add the new change to the recent ones. Then drop the oldest
+        // recent changes until the rest fit into the size limit.
         let Some(mut recent) = self.recent else { return };
         recent.bytes += bytes;
         while recent.bytes_max < recent.bytes {
@@ -248,7 +254,7 @@ impl History {
         count: usize,
         replacement: impl Fn(&Version) -> Option<Version>,
     ) {
-        // A compaction may have removed the first changes since the last call.
+        // Skip the changes that a compaction has removed since the last call.
         numbers.start = numbers.start.max(self.first);
 
         for number in numbers.take(count) {
@@ -256,7 +262,8 @@ impl History {
             let version = replacement(&update.version);
             let previous = update.previous.as_ref().and_then(&replacement);
 
-            // Changing a chunk copies it if a reader shares it, so unaffected changes are skipped.
+            // Skip a change that has no replacement. Writing to its slot would needlessly copy the
+            // whole chunk if a reader shares it.
             if version.is_none() && previous.is_none() {
                 continue;
             }

@@ -174,8 +174,8 @@ impl Leaf {
         self.entries.push(entry);
     }
 
-    /// Returns whether `key` should be appended. Some slots stay free, because otherwise the first
-    /// inserts after a restart would split all leaves.
+    /// Returns whether a restore may append `key` to this leaf. A restore leaves some slots free,
+    /// because otherwise the first inserts after a restart would split all leaves.
     pub(crate) fn fits(&self, key: &[u8]) -> bool {
         self.is_empty()
             || (self.entries.len() < KEYS_MAX - GROWTH && self.keys.len() + key.len() <= BYTES_MAX)
@@ -205,7 +205,7 @@ impl Leaf {
         is_newest
     }
 
-    /// Runs the part of a scan that lies in this leaf. Each examined key is one of the `steps`.
+    /// Runs the part of a scan that lies in this leaf. Adds 1 to `steps` for each examined key.
     pub(crate) fn scan(
         &self,
         Scan { span, direction, revision }: Scan<'_>,
@@ -231,7 +231,8 @@ impl Leaf {
                 visitor.on_changed(self.key(at))?;
             }
 
-            // The visitor may reach its limit within this leaf, so it is asked for each key.
+            // Call `counts_only` again for each key, because the visitor may reach its limit within
+            // this leaf.
             let Some(version) = entry.at(revision) else { continue };
             if visitor.counts_only() {
                 visitor.count(1);
@@ -266,8 +267,9 @@ impl Leaf {
 
     /// Returns the bound at which a scan enters this leaf, or `None` if it needs no key here.
     ///
-    /// The bound is never a key that was deleted before the scan's revision. Copying such a key may
-    /// be slow, and the [count of steps](crate::ops::work) does not cover deleted keys.
+    /// The bound is never a key that was deleted before the scan's revision. Copying a long key is
+    /// slow, and the [work limit](crate::ops::work) does not count deleted keys, so it would not
+    /// bound that time.
     pub(crate) fn edge(&self, Scan { span, direction, revision }: Scan<'_>) -> Option<Box<[u8]>> {
         let is_needed = |newest: &Version| !newest.is_tombstone() || revision < newest.revision();
         let mut slots = self.slots_at(span, revision).iter(direction);
@@ -425,8 +427,9 @@ impl Leaf {
         upper
     }
 
-    /// Relocates the oldest version of each key, starting at `from`. Only that version can have
-    /// survived a compaction. If the `budget` of bytes runs out, returns the key to resume at.
+    /// Moves the oldest version of each key to a new allocation, starting at the key `from`. Only
+    /// the oldest version can predate a compaction, and so lie among freed neighbours. If the
+    /// `budget` of bytes runs out, returns the key to resume at.
     pub(crate) fn defragment(&mut self, from: &[u8], budget: &mut usize) -> Option<Box<[u8]>> {
         for at in self.lower_bound(from)..self.entries.len() {
             if *budget == 0 {
@@ -559,6 +562,7 @@ impl Leaf {
         }
     }
 
+    /// Recomputes the summary, the number of stale versions and the live slots from the entries.
     fn recount(&mut self) {
         self.summary = self.summaries(Span::new(b"", b"\0"), Direction::Ascending).collect();
         self.stale = self.entries.iter().map(Entry::stale).sum();
@@ -606,12 +610,12 @@ impl Entry {
         }
 
         // The range ends after the last version up to `through`.
-        let happened = |version: &Version| version.revision() <= revisions.through;
+        let is_included = |version: &Version| version.revision() <= revisions.through;
         let older = self.older.as_ref();
-        let end = if happened(&self.newest) {
+        let end = if is_included(&self.newest) {
             older.map_or(0, |older| older.len()) + 1
         } else {
-            older.map_or(0, |older| older.partition_point(happened))
+            older.map_or(0, |older| older.partition_point(is_included))
         };
 
         // The range begins after the versions that earlier deltas have, or that are compacted.
@@ -620,6 +624,7 @@ impl Entry {
         self.unneeded(Floor::new(revisions.compacted, revisions.after)).max(stored)..end
     }
 
+    /// Returns the version at an offset in the key's history, where 0 is the oldest.
     fn version(&self, at: usize) -> &Version {
         self.older.as_ref().and_then(|older| older.get(at)).unwrap_or(&self.newest)
     }
@@ -697,13 +702,13 @@ impl Entry {
             .map_or(0, |older| older.partition_point(|version| version.revision() < floor));
         let before = if self.newest.revision() < floor { count } else { before_newest };
 
-        // A change at the floor supersedes all of those.
+        // If the key has changed at the floor itself, no read needs any of the earlier versions.
         if before < count && version(before).revision() == floor {
             return before;
         }
 
-        // Otherwise the last of them stays if it is a put, which a read at the floor returns. It
-        // also stays if it is a tombstone that the next delta needs.
+        // Otherwise keep the last version before the floor if it is a put, because a read at the
+        // floor returns it. Also keep it if it is a tombstone that the next delta needs.
         match before.checked_sub(1) {
             Some(last) if !version(last).is_tombstone() => last,
             Some(last) if tombstones_after < version(last).revision() => last,
@@ -711,7 +716,8 @@ impl Entry {
         }
     }
 
-    /// Removes `count` versions. Returns false if the caller must remove the entry instead.
+    /// Removes the `count` oldest versions. If those are all versions of the key, changes nothing
+    /// and returns false: the caller must then remove the whole entry.
     fn remove_oldest(&mut self, count: usize) -> bool {
         if self.older.as_ref().map_or(0, |older| older.len()) < count {
             assert!(self.newest.is_tombstone(), "a live key keeps its newest version");

@@ -26,8 +26,8 @@ pub(super) enum Body {
     Branch(Vec<Node>),
 }
 
-/// The totals of a set of keys in their newest state. They are valid for a read at the revision
-/// `newest` or later.
+/// The totals of a set of keys in their newest state. A read may use the totals only if its
+/// revision is `newest` or later.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Summary {
     /// The number of keys, including deleted ones that no compaction has freed yet.
@@ -114,7 +114,8 @@ impl Node {
         Self { fence: Arc::clone(&children[0].fence), summary, body: Body::Branch(children) }
     }
 
-    /// Returns a copy of this node with another fence. The first child of a branch needs none.
+    /// Returns a copy of this node with another fence. Pass `None` for the first child of a branch,
+    /// whose fence is never compared.
     pub(super) fn with_fence(&self, fence: Option<&Arc<[u8]>>) -> Self {
         Self { fence: fence.cloned().unwrap_or_default(), body: self.body.clone(), ..*self }
     }
@@ -135,8 +136,9 @@ impl Node {
         }
     }
 
-    /// Changes the leaf for `key`, or the last leaf. `change` may return a leaf that follows it.
-    /// If this node splits as a result, returns its upper part.
+    /// Runs `change` on the leaf for `key`, or on the last leaf if `key` is `None`. If `change`
+    /// returns a new leaf, inserts it after the changed one. If this node splits as a result,
+    /// returns its upper part.
     pub(super) fn edit(
         &mut self,
         key: Option<&[u8]>,
@@ -144,7 +146,8 @@ impl Node {
     ) -> Option<Self> {
         let children = match &mut self.body {
             Body::Leaf(leaf) => {
-                // A reader may be scanning this leaf without the lock, and then keeps the old copy.
+                // Copy the leaf first if a reader is scanning it without the lock. That reader
+                // keeps the old copy.
                 let upper = change(Arc::make_mut(leaf));
                 self.summary = leaf.summary();
                 return upper.map(Self::leaf);
@@ -152,7 +155,8 @@ impl Node {
             Body::Branch(children) => children,
         };
 
-        // Only the difference is applied, because summing all children would slow each write.
+        // Edit the child, and update this node's summary by the child's difference. Summing all
+        // children again would slow each write.
         let at = key.map_or(children.len() - 1, |key| slot(children, key));
         let before = children[at].summary;
         let upper = children[at].edit(key, change);

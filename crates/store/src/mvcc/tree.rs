@@ -3,7 +3,8 @@
 //! Each node has a [`Summary`] of its keys. If no key of a subtree changed after the revision of a
 //! scan, the scan uses its summary to count it, or to skip it if all its keys are deleted.
 //!
-//! Leaves are copied on write, so a long read can work on an *excerpt* without the lock.
+//! Leaves are copied on write. A long read can therefore take an *excerpt*, a small tree that
+//! shares a few consecutive leaves, and read it without the lock.
 
 use std::sync::Arc;
 
@@ -116,8 +117,9 @@ impl Tree {
         self.leaf(key).version_at(key, version.position())
     }
 
-    /// Runs a bounded part of a scan. If `shares` is true, it leaves most keys to the caller, who
-    /// visits them without the lock.
+    /// Runs a bounded part of a scan. If `shares` is true, returns the leaves in
+    /// [`Scanned::shared`] wherever possible, so that the caller can visit their keys without the
+    /// lock.
     pub(crate) fn scan<'s>(
         &self,
         scan: Scan<'s>,

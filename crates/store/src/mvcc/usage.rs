@@ -11,14 +11,16 @@ const VERSION_OVERHEAD: usize = 96;
 pub struct Usage {
     /// The memory of the versions that puts created.
     pub values: u64,
-    /// The memory of the tombstones. They can outlast a compaction until later checkpoints.
+    /// The memory of the tombstones. Compaction may keep a tombstone until a checkpoint has
+    /// recorded the deletion.
     pub tombstones: u64,
 }
 
 impl Usage {
     /// Returns the memory of one version.
     pub(crate) fn of(key: &[u8], version: &Version) -> u64 {
-        // A key is also stored in its leaf, and possibly in a fence.
+        // Count the key twice more: its leaf stores a copy, and a branch may store another one as
+        // the bound of a child.
         version.memory() + version.padding() + (2 * key.len() + VERSION_OVERHEAD) as u64
     }
 

@@ -8,7 +8,8 @@
 //! This layout exists only in memory.
 //!
 //! A *stub* is a version whose value is in a [file](crate::values). Its buffer ends with the length
-//! of the value. By default, its methods report the sizes of the whole version.
+//! of the value instead. Unless documented otherwise, the sizes that a stub reports include the
+//! value.
 
 use std::sync::Arc;
 
@@ -170,7 +171,8 @@ impl Version {
 
     /// Returns whether the value is large enough to be moved to a file, or is already in one.
     pub(crate) fn is_large(&self, inline_bytes_max: usize) -> bool {
-        // Most records are short, and need not be decoded.
+        // Check the length of the whole record first. Most records are short, and then need not be
+        // decoded.
         let may_be_large = inline_bytes_max < self.record.len();
         self.is_stub() || (may_be_large && inline_bytes_max < self.value_len())
     }

@@ -69,7 +69,8 @@ fn holds(
     }
 }
 
-/// Compares large values one at a time, and counts each one before it is loaded.
+/// Compares large values one at a time. Charges each value to `work` before loading it, so that the
+/// work limit is never exceeded.
 fn holds_for_large(
     context: &ReadContext<'_>,
     compare: &Compare,

@@ -1,7 +1,8 @@
 //! The large values that an operation may load, and their part in the [count](super::work).
 //!
 //! **Invariant:** a large value counts as a read of its file, even if it is cached or not flushed
-//! yet. Those facts differ between members, which would then refuse different transactions.
+//! yet. Each member caches and flushes at its own times, so the members would otherwise refuse
+//! different transactions.
 
 use quorate_proto::etcdserverpb::RangeRequest;
 use quorate_proto::etcdserverpb::range_request::SortTarget;
@@ -22,7 +23,8 @@ pub(crate) fn steps(values: u64, bytes: u64) -> u64 {
     values * BLOCK_STEPS + bytes / STEP_VALUE_BYTES
 }
 
-/// Returns the steps for loading a version's value, or 0 if that never leaves the memory.
+/// Returns the steps for loading a version's value, or 0 if the value is small and so always stays
+/// in memory.
 pub(super) fn steps_of(context: &ReadContext<'_>, version: &Version) -> u64 {
     if !version.is_large(context.shared.inline_bytes_max) {
         return 0;
@@ -45,8 +47,8 @@ pub(crate) fn load(
 
 /// Returns the number of keys, from the start of a read's scan, whose values it may use.
 ///
-/// The number refers to the state before the transaction. Its earlier operations delete at most
-/// `deleted_keys`, and each of those may move another key within the limit.
+/// The number refers to the state before the transaction. The operations before the read delete at
+/// most `deleted_keys` keys, and each deletion may bring one further key within the read's limit.
 pub(crate) fn candidates_max(request: &RangeRequest, deleted_keys: usize) -> usize {
     if !uses_values(request) {
         return 0;

@@ -121,8 +121,8 @@ impl<'r> Plan<'r> {
             (!is_get(request) && !request.count_only).then_some(*request)
         });
 
-        // Skip the count if the reads cannot exceed the limit, because it needs a scan of each
-        // range.
+        // Return early if the reads cannot exceed the limit, because counting their pairs needs a
+        // scan of each range.
         let limits = ranges.iter().map(|request| limit(request)).fold(0, usize::saturating_add);
         if ranges.len() < 2 || limits <= REPEATED_PAIRS_MAX {
             return Ok(());

@@ -12,8 +12,8 @@
 //! the size is checked after sorting. To bound memory, the scan periodically sorts its pairs and
 //! drops those that cannot be returned.
 //!
-//! Only a sort by value reads files. Otherwise a pair whose value is in a file has an empty one,
-//! and the caller receives its stub.
+//! Only a sort by value reads files. If the value of a returned pair is in a file, the pair's value
+//! is left empty. The caller receives the version's stub, with which it loads the value later.
 
 use std::cell::Cell;
 use std::cmp::Ordering;
@@ -304,8 +304,9 @@ impl<'r> Collector<'r> {
         Ok(RangeResponse { header: header(revision), kvs: pairs, more, count })
     }
 
-    /// Lists the stubs of the returned `pairs`, and charges those pairs unless the scan has done
-    /// so. Both must wait for the sort, which moves and drops pairs.
+    /// Adds the returned `pairs` whose values are in files to `stubs`. Also charges the pairs to
+    /// the size limit, unless the scan has done so. This must follow the sort, which moves and
+    /// drops pairs.
     fn account_for(
         &mut self,
         pairs: &[KeyValue],
@@ -420,7 +421,8 @@ impl<'r> Collector<'r> {
         Ok(())
     }
 
-    /// Returns whether enough collected pairs sort before this version, which then needs no pair.
+    /// Returns whether [`Self::kept_max`] collected pairs already sort before this version. The
+    /// version then cannot be in the response, and need not be collected.
     fn is_outranked(&self, version: &Version, metadata: &Metadata) -> bool {
         if self.sorted != Sorted::Kept {
             return false;
@@ -487,6 +489,7 @@ impl<'r> Collector<'r> {
     }
 }
 
+/// Returns whether a version lies within the request's revision filters. A bound of 0 is unset.
 pub(crate) fn passes_filters(
     request: &RangeRequest,
     version: &Version,
@@ -554,6 +557,7 @@ pub(crate) fn header(revision: i64) -> Option<ResponseHeader> {
     Some(ResponseHeader { revision, ..ResponseHeader::default() })
 }
 
+/// Returns the limit of a request, or `usize::MAX` if it is not positive, which means no limit.
 pub(crate) fn limit(request: &RangeRequest) -> usize {
     usize::try_from(request.limit).ok().filter(|&limit| limit > 0).unwrap_or(usize::MAX)
 }
@@ -623,7 +627,8 @@ mod tests {
         let for_few = collect(&newest(5), None);
         let for_many = collect(&newest(999), None);
 
-        // A small limit still waits for the minimum. A limit of 999 keeps 1,000 pairs.
+        // With a limit of 5, the collector first sorts at `SORT_PAIRS_MIN` pairs. With a limit of
+        // 999, it keeps 1,000 pairs, and sorts at twice that number.
         assert_eq!(for_few.peak, SORT_PAIRS_MIN - 1);
         assert_eq!(for_many.peak, 2 * 1_000 - 1);
     }

@@ -53,7 +53,8 @@ struct Source<'a> {
 }
 
 impl Source<'_> {
-    /// Divides the versions into runs that fit into the memory. Returns the sorted numbers of each.
+    /// Divides the versions into runs that fit into the memory. Returns, for each run, the indexes
+    /// of its versions in sorted order.
     fn sort_runs(&mut self) -> Result<Vec<std::vec::IntoIter<usize>>, Error> {
         let run_bytes_max = self.context.shared.value_limits().unflushed_bytes_max;
         let mut runs = Vec::new();
@@ -74,6 +75,7 @@ impl Source<'_> {
         Ok(runs)
     }
 
+    /// Loads the value of the version with the index `number`, as a heap item of this `run`.
     fn head(&mut self, run: usize, number: usize) -> Result<Head, Error> {
         let version = self.loader.load_in(self.context, &self.versions[number])?;
         let value = version.value_shared(&version.metadata());

@@ -34,12 +34,12 @@ const PUT_STEP: usize = 64;
 /// Returns whether all branches of a transaction, including nested ones, contain only reads. Such a
 /// transaction can bypass the log.
 pub fn is_read_only(request: &TxnRequest) -> bool {
-    let reads = |op: &RequestOp| match &op.request {
+    let is_read = |op: &RequestOp| match &op.request {
         Some(Request::RequestRange(_)) => true,
         Some(Request::RequestTxn(inner)) => is_read_only(inner),
         Some(Request::RequestPut(_) | Request::RequestDeleteRange(_)) | None => false,
     };
-    request.success.iter().chain(&request.failure).all(reads)
+    request.success.iter().chain(&request.failure).all(is_read)
 }
 
 /// Returns whether a transaction has at most one comparison and one operation per branch, each for

@@ -7,12 +7,13 @@
 //! The count omits the work that has another bound:
 //!
 //! - The size of the entry bounds the accesses to single keys, apart from their large values.
-//! - A version is replaced or deleted only once, so its put bounds that work, even with `prev_kv`.
+//! - A version is replaced or deleted only once. That work is therefore proportional to the work of
+//!   the put that created the version, even with `prev_kv`.
 //!
 //! The costliest comparison and the costliest read are exempt from [`TXN_STEPS_MAX`], because a
-//! transaction may use a range of any size. The memory bounds their keys, and the values of a
-//! reply. It does not bound the [large values](super::loads) that are compared or sorted, so those
-//! are never exempt.
+//! transaction may use a range of any size. The member's memory bounds the keys of that range, and
+//! the values of a reply. It does not bound the [large values](super::loads) that are compared or
+//! sorted, so the steps for those values are never exempt.
 //!
 //! # Invariants
 //!
@@ -93,7 +94,7 @@ pub(super) struct Work {
 }
 
 impl Work {
-    /// Starts a count. Returns `None` if the limit needs none.
+    /// Starts a count. Returns `None` for [`WorkLimit::Unlimited`], which needs no count.
     pub(crate) fn new(limit: WorkLimit) -> Option<Self> {
         let reserved = match limit {
             WorkLimit::Unlimited => return None,
@@ -157,7 +158,8 @@ impl Work {
         let mut extent = Extent::of_span(context, span).plus(puts.within(span));
         extent.candidates = candidates as u64;
 
-        // Check the reservation before the census, because its scan is work too.
+        // Check that the steps known so far fit into the reservation. The [`Census`] then scans the
+        // range, which is work too, and must stop once the remaining steps are used up.
         let steps_left = self.steps_left_after(extent.read_steps(request))?;
         let census = Census::take(context, request, extent, steps_left)?;
 
@@ -185,6 +187,8 @@ impl Work {
         self.add(deletion_steps(request))
     }
 
+    /// Adds `steps` to the total. Fails if the total exceeds the reservation, or if its part that
+    /// is not exempt exceeds [`TXN_STEPS_MAX`].
     fn add(&mut self, steps: u64) -> Result<(), Error> {
         self.steps_left_after(steps)?;
         self.total += steps;
@@ -193,7 +197,8 @@ impl Work {
         if TXN_STEPS_MAX < self.total - exempt { Err(Error::TooCostly) } else { Ok(()) }
     }
 
-    /// Returns the reserved steps that `steps` more would leave. Fails if they exceed the rest.
+    /// Returns the reserved steps that would remain after a further `steps`. Fails if fewer than
+    /// `steps` are left.
     fn steps_left_after(&self, steps: u64) -> Result<u64, Error> {
         (self.reserved - self.total).checked_sub(steps).ok_or(Error::Underestimated)
     }
@@ -236,8 +241,8 @@ pub(crate) struct Extent {
 }
 
 impl Extent {
-    /// Returns the extent of a summary's live keys. It ignores the other totals, which differ
-    /// between members.
+    /// Returns the extent of a summary's live keys. The summary's other totals include unfreed keys
+    /// or depend on the memory layout, so they may differ between members and are not used.
     pub(crate) fn of(summary: Summary) -> Self {
         let live = summary.live as u64;
         let long_key_bytes = summary.long_key_bytes as u64;
@@ -257,10 +262,10 @@ impl Extent {
         let limit = limit.min(keys);
 
         // A read in key order needs one pair after its limit, to report that more exist.
-        let sorts = !request.count_only && request.sort_target() != SortTarget::Key;
+        let is_sorted = !request.count_only && request.sort_target() != SortTarget::Key;
         let pairs = if request.count_only {
             0
-        } else if sorts {
+        } else if is_sorted {
             keys
         } else {
             keys.min(limit + 1)
@@ -273,7 +278,7 @@ impl Extent {
         let scan_steps = visits * KEY_STEPS + self.changed * CHANGED_KEY_STEPS + pairs * PAIR_STEPS;
 
         // Each round of a sort compares every pair once.
-        let sorted_pairs = if sorts { keys.min(2 * limit + SORT_PAIRS_EXTRA) } else { 0 };
+        let sorted_pairs = if is_sorted { keys.min(2 * limit + SORT_PAIRS_EXTRA) } else { 0 };
         let rounds = u64::from(sorted_pairs.next_power_of_two().ilog2());
         let sorted_bytes = if sorts_values(request) { self.value_bytes } else { 0 };
         let sort_steps =
@@ -359,7 +364,8 @@ struct Census<'r> {
 }
 
 impl<'r> Census<'r> {
-    /// Completes the `extent` of a read.
+    /// Scans the range of a read if necessary, and adds its changed keys and the sizes of its
+    /// values to `extent`.
     fn take(
         context: &'r ReadContext<'r>,
         request: &'r RangeRequest,
@@ -389,7 +395,8 @@ impl<'r> Census<'r> {
         Ok(census)
     }
 
-    /// Returns the steps for loading the reply, if its limit selects the largest values.
+    /// Returns an upper bound on the steps for loading the values of the reply. It assumes that the
+    /// read's limit selects the largest values.
     fn reply_load_steps(&self) -> u64 {
         if !returns_values(self.request) {
             return 0;
@@ -414,8 +421,8 @@ impl Visitor for Census<'_> {
             self.load_steps_max = self.load_steps_max.max(steps);
         }
 
-        // Stop after the last candidate, unless the read names a revision. Its changed keys must be
-        // counted too, and may follow the candidates.
+        // Stop after the last candidate, unless the read names a revision. The keys that have
+        // changed since that revision must be counted too, and may follow the candidates.
         let is_done = self.candidates_left == 0 && self.request.revision <= 0;
         if is_done { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     }

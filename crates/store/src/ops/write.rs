@@ -41,13 +41,14 @@ pub(crate) struct Change<'c> {
     /// The status after these changes, except that the revision has not been incremented yet.
     status: Status,
     /// The number of changes.
-    made: i64,
+    change_count: i64,
     hash: &'c mut StateHash,
     /// The number of pairs that the reply may still need.
     pub(crate) pairs_left: usize,
     /// True if a value of the reply was unreadable.
     lacks_value: bool,
-    /// The leases that have lost their last key, and end unless they get another.
+    /// The leases that exist only for their keys, and have lost the last one. Each ends when the
+    /// changes are published, unless the command has attached another key to it.
     unused: Vec<i64>,
     /// The steps of the changes.
     steps: usize,
@@ -62,7 +63,7 @@ impl<'c> Change<'c> {
     pub(crate) fn new(shared: &'c Shared, status: Status, hash: &'c mut StateHash) -> Self {
         Self {
             status,
-            made: 0,
+            change_count: 0,
             hash,
             pairs_left: 0,
             lacks_value: false,
@@ -106,8 +107,8 @@ impl<'c> Change<'c> {
 
         self.pairs_left = self.pairs_left.saturating_sub(version.value_len() / PAIR_BYTES_MIN);
 
-        // Read no further file after a failure. The reply is then used only for its size, and a
-        // failing disk may be slow.
+        // Read no further file after a failed load. No client receives an incomplete reply, so only
+        // its size still matters, and a failing disk may be slow.
         let context = self.context(self.shared);
         if !self.lacks_value {
             match loads::load(&context, &mut self.loader, version) {
@@ -135,7 +136,7 @@ impl<'c> Change<'c> {
     /// Returns the status as the command sees it. After its first change, the command sees the next
     /// revision.
     pub(crate) fn visible_status(&self) -> Status {
-        let revision = self.status.revision + i64::from(self.made > 0);
+        let revision = self.status.revision + i64::from(self.change_count > 0);
         Status { revision, ..self.status }
     }
 
@@ -151,7 +152,7 @@ impl<'c> Change<'c> {
 
     /// Returns the position of the next change.
     fn position(&self) -> Position {
-        Position { revision: self.status.revision + 1, sub: self.made }
+        Position { revision: self.status.revision + 1, sub: self.change_count }
     }
 
     /// Returns the version `old` with its value. If it is a stub, [`Self::load_kept`] must have
@@ -163,6 +164,8 @@ impl<'c> Change<'c> {
         self.kept.remove(&old.position()).expect("the value was loaded before the first change")
     }
 
+    /// Moves a key between two leases, where 0 means no lease. Remembers the old lease if it must
+    /// now end for lack of keys.
     fn attach(&mut self, leases: &mut LeaseTable, key: &[u8], from: i64, to: i64) {
         if from != to {
             leases.attach(Attachment { key: key.into(), from, to });
@@ -172,7 +175,7 @@ impl<'c> Change<'c> {
 
     /// Updates the totals for a `new` version, which follows `old`.
     fn count(&mut self, old: Option<&Version>, new: &Version) {
-        self.made += 1;
+        self.change_count += 1;
         self.steps += WRITE_STEPS + new.record_bytes() / STEP_BYTES;
         self.status.checksum ^= old.map_or(0, Version::checksum) ^ new.checksum();
 
@@ -232,8 +235,8 @@ pub(crate) fn check_ignore_flags(
     revision: i64,
     request: &PutRequest,
 ) -> Result<(), Error> {
-    let keeps = request.ignore_value || request.ignore_lease;
-    if keeps && versions.tree.at(&request.key, revision).is_none() {
+    let needs_old_version = request.ignore_value || request.ignore_lease;
+    if needs_old_version && versions.tree.at(&request.key, revision).is_none() {
         return Err(Error::KeyNotFound);
     }
     Ok(())
@@ -322,12 +325,13 @@ pub(crate) fn delete_range(
 ) -> DeleteRangeResponse {
     shared.activity.deletes.add(1);
     let span = Span::new(&request.key, &request.range_end);
-    let before = change.made;
+    let before = change.change_count;
     let mut prev_kvs = Vec::new();
     let mut batch = DeleteBatch { versions: Vec::new() };
 
     loop {
-        // Each scan skips the keys that the earlier ones have deleted.
+        // Collect the next batch of keys. The scan can start at the beginning each time, because it
+        // skips the keys that the earlier batches have deleted.
         let context = change.context(shared);
         context.scan(&span, context.status.revision, &mut batch);
 
@@ -349,7 +353,7 @@ pub(crate) fn delete_range(
 
         if batch.versions.len() < DELETE_BATCH {
             let header = header(change.visible_status().revision);
-            return DeleteRangeResponse { header, deleted: change.made - before, prev_kvs };
+            return DeleteRangeResponse { header, deleted: change.change_count - before, prev_kvs };
         }
         batch.versions.clear();
     }
@@ -375,6 +379,7 @@ pub(crate) fn revoke(shared: &Shared, mut change: Change<'_>, id: i64) -> Result
     }
 }
 
+/// Adds a tombstone to a live key, and detaches the key from its lease.
 fn delete(versions: &mut Versions, change: &mut Change<'_>, key: &[u8]) {
     let Position { revision, sub } = change.position();
     versions.tree.push(key, |newest| {

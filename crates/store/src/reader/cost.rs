@@ -26,8 +26,8 @@ use crate::ops::write::WRITE_STEPS;
 const KEY_STEPS: usize = 8;
 const RANGE_STEPS: usize = 128;
 
-/// The maximum number of keys that a scan examines for each live key. The others are deleted keys
-/// in the same leaf.
+/// The maximum number of keys that a scan examines for each live key, because it may also examine
+/// the deleted keys in the same leaf.
 const NEIGHBOURS_MAX: usize = 64;
 
 /// The counted steps for each combination of a put and a range in one transaction. The range may
@@ -39,13 +39,13 @@ const COUNTED_PUT_STEPS: u64 = 8;
 pub struct Cost {
     /// The work. A step visits one node, key or version, or 256 bytes of a value.
     pub steps: u64,
-    /// The steps that apply counts against a [`WorkLimit`](crate::WorkLimit), including the exempt
-    /// ones.
+    /// The steps that apply counts against a [`WorkLimit`](crate::WorkLimit). This includes the
+    /// costliest comparison and the costliest read, which `WorkLimit::Bounded` exempts.
     pub counted_steps: u64,
     /// An upper bound on the pairs in the response, apart from those that the request adds.
     pub pairs: u64,
-    /// The encoded size of those pairs. It is close at the current revision, in key order and
-    /// without filters. Otherwise it assumes that the pairs have an average size.
+    /// The encoded size of those pairs. The estimate is close for a read at the current revision,
+    /// in key order and without filters. For other reads, it assumes pairs of an average size.
     pub bytes: u64,
     /// An upper bound on the bytes that the reply to a write loads from files. An average is not
     /// enough, because a command that is being applied cannot wait for more memory.
@@ -203,8 +203,8 @@ impl Reader {
     }
 
     /// Returns an upper bound on the bytes that a read inside a write loads from files. `all`
-    /// summarizes the keys of its range. Earlier deletions can move any key within the limit, so
-    /// this assumes the largest values.
+    /// summarizes the keys of its range. An earlier deletion in the transaction can change which
+    /// keys the read's limit selects, so the bound assumes the largest values.
     fn loaded_for_read(&self, request: &RangeRequest, all: Summary) -> Cost {
         if !returns_values(request) {
             return Cost::default();
@@ -224,7 +224,7 @@ impl Reader {
     }
 
     /// Returns the cost of `prev_kv` for the keys of `old`.
-    fn previous(&self, prev_kv: bool, old: Summary) -> Cost {
+    fn cost_of_prev_kv(&self, prev_kv: bool, old: Summary) -> Cost {
         if !prev_kv {
             return Cost::default();
         }
@@ -246,7 +246,7 @@ impl Reader {
             0
         };
         Cost { growth, counted_steps, ..Cost::of_steps(steps) }
-            + self.previous(request.prev_kv, old)
+            + self.cost_of_prev_kv(request.prev_kv, old)
     }
 
     /// Estimates the cost of a deletion.
@@ -255,7 +255,7 @@ impl Reader {
         let all = self.summary(span);
         let steps = scan_steps(span, all) + all.live * WRITE_STEPS + all.key_bytes / STEP_BYTES;
         let counted = Cost::of_counted_steps(work::deletion_steps(request));
-        Cost::of_steps(steps) + self.previous(request.prev_kv, all) + counted
+        Cost::of_steps(steps) + self.cost_of_prev_kv(request.prev_kv, all) + counted
     }
 
     /// Estimates the cost of revoking a lease.
@@ -271,15 +271,15 @@ impl Reader {
         let visits = counts.puts.saturating_mul(counts.ranges);
         let counted = Cost::of_counted_steps(COUNTED_PUT_STEPS.saturating_mul(visits as u64));
 
-        self.cost_of_level(request, Path::Write) + Cost::of_steps(visits) + counted
+        self.cost_of_txn_on(request, Path::Write) + Cost::of_steps(visits) + counted
     }
 
     /// Estimates the cost of [`Self::txn_unloaded`].
     pub fn cost_of_read_txn(&self, request: &TxnRequest) -> Cost {
-        self.cost_of_level(request, Path::Read)
+        self.cost_of_txn_on(request, Path::Read)
     }
 
-    fn cost_of_level(&self, request: &TxnRequest, path: Path) -> Cost {
+    fn cost_of_txn_on(&self, request: &TxnRequest, path: Path) -> Cost {
         let of_op = |op: &RequestOp| match &op.request {
             Some(Request::RequestRange(request)) => self.cost_of_read(request, path),
             Some(Request::RequestPut(request)) => self.cost_of_put(request),
@@ -288,7 +288,7 @@ impl Reader {
                 // Charge each nested response like a pair. Nesting allows thousands of responses,
                 // whose memory would otherwise not be reserved.
                 let responses = 1 + request.success.len().max(request.failure.len());
-                self.cost_of_level(request, path) + Cost::of_pairs(responses, 0)
+                self.cost_of_txn_on(request, path) + Cost::of_pairs(responses, 0)
             }
             None => Cost::default(),
         };
@@ -324,8 +324,8 @@ impl Reader {
 
 /// Estimates the steps that apply counts for the value of a single `key`.
 ///
-/// The value is treated as large, because it may grow before the entry is applied. With an estimate
-/// of 0, the entry would reserve no steps.
+/// The value is treated as large, because it may grow before the entry is applied. Otherwise the
+/// entry would reserve no steps for loading it, and apply would reject it as underestimated.
 fn counted_for_value(key: Summary) -> Cost {
     Cost::of_counted_steps(loads::steps(1, key.bytes as u64))
 }

@@ -145,7 +145,8 @@ impl Reader {
     }
 
     /// Returns whether a backup, a long read or another reader keeps compacted versions from being
-    /// freed. It is false if an older checkpoint or eviction keeps them anyway.
+    /// freed. Returns false if a checkpoint or an eviction holds an even older view, because ending
+    /// the reader would then free nothing.
     pub fn is_retained_by_reader(&self) -> bool {
         self.shared.has_reader_before(self.compacted())
     }
@@ -196,7 +197,8 @@ impl Reader {
         self.watches.lock().status()
     }
 
-    /// Returns the lag of each stream that has one. This visits every watcher.
+    /// Returns the lag of each stream that has a watcher with unread revisions. This visits every
+    /// watcher.
     pub fn watch_lags(&self) -> Vec<Lag> {
         self.watches.lock().lags()
     }

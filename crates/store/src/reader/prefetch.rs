@@ -1,8 +1,8 @@
 //! The values that a write needs from files.
 //!
 //! A member loads these values before it proposes the write. It can then reject a write whose value
-//! is lost, and it finds the other values in the cache when it applies the write. It also keeps
-//! such a write off any thread that must not block.
+//! is lost, and it finds the other values in the cache when it applies the write. The member also
+//! uses [`Reader::may_read_files`] to keep such a write off any thread that must not block.
 //!
 //! **Invariant:** a prefetch follows the transaction's [`Plan`], and visits only the keys that the
 //! plan has counted or deletes. Its work thus has the same bound as applying the write.
@@ -76,7 +76,8 @@ impl<'r> Use<'r> {
         compares_values(compare).then(|| Self::new(&compare.key, &compare.range_end))
     }
 
-    /// Returns the use of an operation, unless that is a nested transaction.
+    /// Returns the values that an operation uses. Returns `None` if it uses none, or if it is a
+    /// nested transaction, which the caller must examine itself.
     fn of_operation(operation: &'r RequestOp) -> Option<Self> {
         match operation.request.as_ref()? {
             Request::RequestRange(range) => Self::of_range(range),
@@ -90,9 +91,9 @@ impl<'r> Use<'r> {
 impl Reader {
     /// Returns whether a write may read a file. It takes microseconds for each operation.
     ///
-    /// The result also holds after other writes, because a write creates no stub. It holds until
-    /// the store [frees](crate::Store::free_step) values that it has
-    /// [adopted](crate::Store::adopt).
+    /// Later writes do not invalidate a result of false, because a write never moves a value out of
+    /// memory. The result holds until the store [frees](crate::Store::free_step) values whose files
+    /// it has [adopted](crate::Store::adopt).
     pub fn may_read_files(&self, write: Write<'_>) -> bool {
         match write {
             Write::Put(put) => Use::of_put(put).is_some_and(|used| self.may_be_stored(used)),
@@ -131,13 +132,14 @@ impl Reader {
 
     /// Returns whether a read-only transaction may compare or sort values that are in files.
     pub(crate) fn orders_stored_values(&self, txn: &TxnRequest) -> bool {
-        let orders = |operation: &RequestOp| match &operation.request {
+        let sorts_stored_values = |operation: &RequestOp| match &operation.request {
             Some(Request::RequestRange(range)) => sorts_values(range) && self.has_files(),
             Some(Request::RequestTxn(nested)) => self.orders_stored_values(nested),
             Some(Request::RequestPut(_) | Request::RequestDeleteRange(_)) | None => false,
         };
 
-        self.compares_stored_values(txn) || txn.success.iter().chain(&txn.failure).any(orders)
+        self.compares_stored_values(txn)
+            || txn.success.iter().chain(&txn.failure).any(sorts_stored_values)
     }
 
     fn compares_stored_values(&self, txn: &TxnRequest) -> bool {
@@ -149,23 +151,23 @@ impl Reader {
             return true;
         }
 
-        let reads = |operation: &RequestOp| match &operation.request {
+        let may_read_files = |operation: &RequestOp| match &operation.request {
             Some(Request::RequestTxn(nested)) => self.txn_may_read_files(nested),
             Some(_) | None => {
                 Use::of_operation(operation).is_some_and(|used| self.may_be_stored(used))
             }
         };
-        let success_reads = txn.success.iter().any(reads);
-        let failure_reads = txn.failure.iter().any(reads);
+        let success_may_read = txn.success.iter().any(may_read_files);
+        let failure_may_read = txn.failure.iter().any(may_read_files);
 
-        success_reads || (failure_reads && !self.is_successful_update(txn))
+        success_may_read || (failure_may_read && !self.is_successful_update(txn))
     }
 
-    /// Returns whether a transaction succeeds now, and would otherwise use only the compared key.
-    /// Kubernetes updates an object like this.
+    /// Returns whether a transaction's comparison holds now, and its failure branch uses only the
+    /// compared key. Kubernetes updates an object like this.
     ///
-    /// Such a transaction reads no file. It can fail only if another write changes that key first,
-    /// and the new value is then still in memory.
+    /// The failure branch of such a transaction reads no file. It runs only if another write
+    /// changes the key first, and the new value is then still in memory.
     fn is_successful_update(&self, txn: &TxnRequest) -> bool {
         let ([compare], [failure]) = (&txn.compare[..], &txn.failure[..]) else { return false };
         let uses_compared_key = Use::of_operation(failure)
@@ -221,7 +223,7 @@ impl<'a> Prefetch<'a> {
             Write::Put(put) => self.on_put(put)?,
             Write::DeleteRange(deletion) => self.on_deletion(deletion)?,
             Write::Txn(txn) => {
-                // The plan itself loads the compared values.
+                // Building the plan evaluates the comparisons, which loads the compared values.
                 let plan = Plan::checked(&self.context, txn, work_limit)?;
                 plan.for_each(&mut |step| match step {
                     Step::Put(put) => self.on_put(put),

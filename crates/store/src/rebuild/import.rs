@@ -119,7 +119,8 @@ impl Import {
         );
     }
 
-    /// Adds the next record in revision order. It may be one that the compaction makes obsolete.
+    /// Adds the next record in revision order. The record may be compacted already, because etcd
+    /// removes compacted records only in the background.
     ///
     /// # Errors
     /// Fails if the record is invalid or does not follow the previous one, or if the spool fails.

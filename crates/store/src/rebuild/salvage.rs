@@ -21,6 +21,9 @@ use crate::snapshot::{Loaded, Preamble, load};
 use crate::values::salvage::{chain, stubs};
 use crate::{RestoreError, Store, ValueFiles};
 
+/// The `through` of a version that only a value file has. It is lower than that of any delta.
+const IN_VALUE_FILE: i64 = 0;
+
 /// The changes of some keys that are lost. Each of these keys may be missing, may have an older
 /// value, or may exist although it was deleted.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -51,11 +54,13 @@ pub struct Remains {
 /// The result of [`Remains::finish`].
 #[derive(Debug)]
 pub struct Salvaged {
-    /// The store. It has its history only if there is no gap.
+    /// The salvaged store. If there is any gap, it has only the live version of each key, and no
+    /// history.
     pub loaded: Loaded,
     /// The lost changes.
     pub gaps: Vec<Gap>,
-    /// The number of keys that only a value file had. They have no lease, and the version 1.
+    /// The number of keys that were found only in a value file. Such a file has no metadata, so
+    /// each of these keys gets the version 1 and no lease.
     pub rebuilt_keys: usize,
     /// The ids of the leases that were recreated from their keys, or `None` if the list of leases
     /// is intact. These leases have the longest time to live, because a shorter one could delete
@@ -66,7 +71,7 @@ pub struct Salvaged {
 #[derive(Debug)]
 struct Found {
     version: Version,
-    /// The last revision of the delta in which the version was found, or 0 for a value file.
+    /// The last revision of the delta in which the version was found, or [`IN_VALUE_FILE`].
     through: i64,
 }
 
@@ -125,7 +130,8 @@ impl Remains {
         Ok(())
     }
 
-    /// Adds a value file, which may be damaged. Of two that overlap, the first one is preferred.
+    /// Adds a value file, which may be damaged. If two files cover the same revision, the one that
+    /// was added first is preferred.
     pub fn add_value_file(&mut self, file: ValueFile) {
         if file.after < file.through && file.through <= NUMBER_MAX.cast_unsigned() {
             self.files.push(file);
@@ -149,7 +155,8 @@ impl Remains {
         preamble.revisions.after = 0;
 
         let unknown_leases = self.add_unknown_leases();
-        let rebuilt_keys = self.versions.iter().filter(|found| found.through == 0).count();
+        let rebuilt_keys =
+            self.versions.iter().filter(|found| found.through == IN_VALUE_FILE).count();
         let loaded = self.load(&preamble, store)?;
         Ok(Salvaged { loaded, gaps, rebuilt_keys, unknown_leases })
     }
@@ -161,7 +168,8 @@ impl Remains {
 
     /// Returns the keys and revisions that no run covers.
     fn find_gaps(&self) -> Vec<Gap> {
-        // Between two of these bounds, the same runs cover all keys.
+        // Split the key space at the first key and at the end of each run. All keys between two
+        // neighbouring bounds are then covered by the same runs.
         let mut bounds = BTreeSet::from([Vec::new()]);
         for run in &self.runs {
             bounds.insert(run.first_key());
@@ -218,7 +226,7 @@ impl Remains {
 
             for version in stubs(&*file.body) {
                 if gaps.iter().any(|gap| gap.contains(version.key_bytes(), version.revision())) {
-                    self.versions.push(Found { version, through: 0 });
+                    self.versions.push(Found { version, through: IN_VALUE_FILE });
                 }
             }
         }
@@ -238,7 +246,8 @@ impl Remains {
         });
     }
 
-    /// Keeps only the live version of each key. Returns the preamble for those.
+    /// Keeps only the live version of each key. Returns the preamble of a store that has these
+    /// versions, and is compacted at `revision`.
     fn drop_history(&mut self, revision: i64) -> Preamble {
         self.versions.reverse();
         self.versions.dedup_by(|one, other| one.version.key_bytes() == other.version.key_bytes());

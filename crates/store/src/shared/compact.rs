@@ -1,8 +1,8 @@
 //! Physical compaction, which frees versions that can no longer be read.
 //!
-//! A compaction command only advances the compacted revision. The compactor then visits the keys
-//! of the compacted changes, in small steps between commands. Its progress is not replicated state:
-//! it affects neither reads nor the hash.
+//! A compaction command only advances the compacted revision. The compactor then visits the keys of
+//! the compacted changes, in small steps between commands. The compactor's progress is not
+//! replicated state: it affects neither reads nor the hash.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -120,8 +120,8 @@ impl Compactor {
         let steps = self.free_some(&mut versions, &mut removed);
         subtract(&mut versions, &removed, shared.inline_bytes_max);
 
-        // Trim twice as many changes as the tree has freed. Watchers can delay the trimming, and at
-        // the same pace it would never catch up.
+        // Remove compacted changes from the history too, up to twice as many as one step frees in
+        // the tree. Watchers can delay this trimming, and at the same pace it would never catch up.
         let trimmed = versions.history.trim(2 * STEP_UPDATES);
         self.is_trimmed = versions.history.is_trimmed();
         drop(versions);
@@ -147,8 +147,8 @@ impl Compactor {
         }
     }
 
-    /// Returns the number of the first change that a pass must visit. A compaction keeps the
-    /// changes at its revision, so the next one visits them again.
+    /// Returns the number of the first change that a pass must visit. A pass keeps the changes at
+    /// its floor's revision, so a pass to a later revision must visit those changes again.
     fn first_number(&self, shared: &Shared, floor: Floor) -> u64 {
         let revision = self.done.revision + i64::from(self.done.revision == floor.revision);
         shared.read().history.find(Position::start_of(revision))

@@ -234,8 +234,8 @@ pub(super) fn try_load(
 
 /// Returns the error for a value that its file lacks.
 ///
-/// The file is not damaged if the value is compacted. An event can outlive its version in the tree,
-/// and a repair restores only the readable values.
+/// A missing value does not show damage if its version is compacted. A watch event can still refer
+/// to such a version, but a rewritten or repaired file may no longer have its value.
 fn on_absent(shared: &Shared, file: Option<&Arc<File>>, stub: &Version) -> Error {
     let versions = shared.read();
     if versions.status.is_discarded {

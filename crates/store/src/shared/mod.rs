@@ -121,7 +121,8 @@ pub(crate) struct Pin {
 /// The kind of work that holds a view.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Holder {
-    /// A checkpoint or an eviction. If this work falls behind, the member pauses applying entries.
+    /// A checkpoint or an eviction. The member pauses applying entries if these fall behind, which
+    /// bounds the memory that their views retain.
     Store,
     /// Any other work, such as a backup or a long read.
     Reader,
@@ -152,8 +153,9 @@ pub struct Status {
     pub large_live: ValueSize,
     /// True if the versions were freed for a restore. The other fields then describe the old state.
     pub is_discarded: bool,
-    /// The XOR of the checksums of all live keys. A restore recomputes it, whereas it only copies
-    /// the state hash. It therefore detects a delta from a member whose state had diverged.
+    /// The XOR of the checksums of all live keys. A restore recomputes this checksum, and so
+    /// detects a delta from a member whose state had diverged. The state hash cannot do that,
+    /// because a restore only copies it.
     pub(crate) checksum: u32,
 }
 
@@ -223,7 +225,7 @@ impl Shared {
         let files = Arc::clone(&self.read().files);
         let mut lost = files.lost_values();
 
-        // A compaction may have removed some of them since.
+        // Omit the versions that a compaction has removed since that repair.
         lost.retain(|LostValue { key, revision }| self.read().is_readable(key, *revision));
         lost
     }
@@ -284,8 +286,9 @@ impl Shared {
         let mut versions = self.write();
         let old_leases = leases.map(|leases| versions.leases.replace(leases));
 
-        // If the restored tree has large values in memory, evict from the first revision on. Older
-        // deltas may contain values that the files have too.
+        // If the restored tree has no large values in memory, mark all files as evicted. Otherwise
+        // evict from the first revision on, because older deltas may contain values that the files
+        // have too.
         versions.evicted = if status.large.memory == 0 { files.through() } else { 0 };
 
         let old = Replaced {
@@ -476,8 +479,8 @@ impl ReadContext<'_> {
         read(excerpt.insert(tree))
     }
 
-    /// Returns the current value files. They have the values of all stubs that the read has found
-    /// so far.
+    /// Returns the current value files, which contain the values of all stubs that the read has
+    /// found so far.
     pub(crate) fn files(&self) -> Arc<ValueFiles> {
         let versions = self.shared.read();
         let replaced = versions.replaced_for(self.pin);
@@ -494,11 +497,12 @@ impl ReadContext<'_> {
         self.shared.read().tree_of(self.pin).leaf(key).version_at(key, position).cloned()
     }
 
-    /// Returns the tree's own copy of a decoded version, if it has one.
+    /// Returns the tree's copy of a decoded version, so that the decoded one can be freed. If the
+    /// tree has no equal version, returns `version` itself.
     pub(crate) fn share(&self, version: Version) -> Version {
         let versions = self.shared.read();
-        let own = versions.tree_of(self.pin).at(version.key_bytes(), version.revision());
-        own.filter(|own| own.is_equal(&version)).cloned().unwrap_or(version)
+        let stored = versions.tree_of(self.pin).at(version.key_bytes(), version.revision());
+        stored.filter(|stored| stored.is_equal(&version)).cloned().unwrap_or(version)
     }
 
     /// Visits the next bounded part of a walk. Returns false once the walk has ended.

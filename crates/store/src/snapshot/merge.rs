@@ -99,7 +99,8 @@ where
 /// The batches of a delta from any source.
 type Batches<'a> = Box<dyn Iterator<Item = Result<Batch, RestoreError>> + 'a>;
 
-/// Erases the type of a delta's source, so that one merge can read from different ones.
+/// Erases the type of a delta's source, so that one merge can read deltas from sources of different
+/// types.
 fn boxed<'a>(
     delta: Delta<impl Iterator<Item = Result<Batch, RestoreError>> + 'a>,
 ) -> Delta<Batches<'a>> {
@@ -263,7 +264,8 @@ impl<I: Iterator<Item = Result<Batch, RestoreError>>> Merge<I> {
         let mut bytes = 0;
         while let Some(Decoded { header, checksum, version, .. }) = self.next_version()? {
             if header.revision <= compacted && last.is_none_or(|last| last.revision < compacted) {
-                // This version supersedes the earlier ones at every readable revision.
+                // Drop the versions collected so far. This one is at or before the compacted
+                // revision, so no read can return an earlier one.
                 self.history.clear();
             } else if (after == 0 || last.is_some()) && !header.follows(last) {
                 return Err(RestoreError::Mismatch("the history of a key has a gap"));
@@ -272,8 +274,8 @@ impl<I: Iterator<Item = Result<Batch, RestoreError>>> Merge<I> {
             last = Some(header);
             self.checksum = checksum;
 
-            // Omit a compacted tombstone from a whole history. A later delta keeps it, because an
-            // earlier delta may contain the key.
+            // Omit a compacted tombstone if the merged delta begins at revision 0. Otherwise keep
+            // it, because it must delete the key from the deltas that precede the merged one.
             let is_deleted = version.is_tombstone() && header.revision < compacted;
             if !is_deleted || 0 < after {
                 bytes += version.bytes();

@@ -48,5 +48,6 @@ const MAGIC: [u8; 8] = *b"quorst\r\n";
 /// The format version.
 const VERSION: u32 = 5;
 
-/// The bit in the kind of a lease that announces its remaining time. The user has the lower bits.
+/// The flag in a lease's encoded `kind` that announces a remaining time after it. The lower bits
+/// hold the lease's user and its `needs_keys` flag.
 const HAS_CHECKPOINT: u64 = 1 << 33;

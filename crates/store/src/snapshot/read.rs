@@ -212,7 +212,8 @@ impl<R: Read> Decoder<R> {
 
     /// Reads the versions of a key until the offset `end`, or reads the end marker.
     fn read_key(&mut self, batch: &mut Batch, end: u64) -> Result<(), RestoreError> {
-        // If versions are unread, the last batch has ended within the history of the current key.
+        // Begin the next key, unless the last batch has ended within the history of the current
+        // one.
         if self.unread == 0 {
             self.unread = self.input.number()?;
 
@@ -293,9 +294,9 @@ impl<R: Read> Decoder<R> {
             return Ok(Header { generation: Some(generation), ..header });
         }
 
-        // In a whole snapshot, reject a key that begins with a tombstone, unless that is at the
-        // compacted revision. A later delta may begin with one, because the put may be in an
-        // earlier delta.
+        // In a whole snapshot, reject a key whose oldest version is a tombstone, unless that
+        // tombstone is at the compacted revision. A later delta may have such a key, because the
+        // deleted put may be in an earlier delta.
         let Revisions { after, compacted, .. } = self.revisions;
         if after == 0 && header.revision != compacted {
             return Err(self.input.damaged("a key begins with a tombstone"));
@@ -446,6 +447,8 @@ fn check_format(input: &mut Input<impl Read>) -> Result<(), RestoreError> {
     }
 }
 
+/// Reads the list of leases, which must be sorted by id. The `kind` of a lease has `needs_keys` in
+/// its lowest bit, the user or 0 in the next 32 bits, and then `HAS_CHECKPOINT`.
 fn read_leases(input: &mut Input<impl Read>) -> Result<Vec<(i64, Lease)>, RestoreError> {
     let mut leases: Vec<(i64, Lease)> = Vec::new();
     for _ in 0..input.number()? {

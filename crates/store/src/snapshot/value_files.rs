@@ -137,9 +137,10 @@ struct SourceBlock {
     number: usize,
 }
 
-/// Returns one file with the live values of a `run` of neighbours. It reads only those in `live`.
+/// Returns one file that replaces the neighbouring files with the numbers in `run`. Only the files
+/// with the numbers in `live` are read, because the others have no live values.
 ///
-/// It scans these files and not the tree, so its cost does not grow with the store.
+/// The rewrite scans those files and not the tree, so its cost does not grow with the store.
 pub(crate) fn rewrite(
     view: &Arc<View>,
     files: &ValueFiles,
@@ -183,11 +184,11 @@ fn live_in_block(view: &View, file: &File, after: i64, number: usize) -> io::Res
         if position.revision <= after {
             continue;
         }
-        let Some(own) = view.context().find(key, position) else { continue };
+        let Some(version) = view.context().find(key, position) else { continue };
 
         let wrong =
-            || io::Error::other(format!("the value of revision {} is wrong", own.revision()));
-        live.push(own.with_value(value).ok_or_else(wrong)?);
+            || io::Error::other(format!("the value of revision {} is wrong", version.revision()));
+        live.push(version.with_value(value).ok_or_else(wrong)?);
     }
 
     Ok(live)
@@ -221,7 +222,8 @@ impl Repair {
         }
         sources.add_damaged(&file);
 
-        // All values are checked first, so that no file is begun that cannot be completed.
+        // Check that every value is readable before the new file is begun. If any is not, record
+        // the loss instead.
         let versions: Vec<_> = large_versions(&view, after, through).collect();
         let lost = versions.iter().filter(|version| sources.load(version).is_none());
         let values: Vec<_> = lost.map(LostValue::of).collect();

@@ -144,8 +144,8 @@ impl Snapshot {
         encoder.bytes
     }
 
-    /// Returns one delta that contains the `earlier` deltas and the changes after `stored`.
-    /// The earlier deltas must end at `stored`. The reader encodes the delta as it is read.
+    /// Returns one delta that contains the `earlier` deltas and the changes after `stored`. The
+    /// earlier deltas must end at `stored`. Each page is encoded only when it is requested.
     ///
     /// # Errors
     /// Fails if an earlier delta is unreadable or invalid.
@@ -188,8 +188,8 @@ impl Snapshot {
         let encoder = self.encoder(&merge.preamble, &[]);
         let view = self.view;
 
-        // This counts the encoded versions of the current key. It must persist between the calls,
-        // because a long history spans several pages.
+        // Count the versions of the current key that are already encoded. The count must persist
+        // between the calls of the closure, because a long history spans several pages.
         let mut written = 0;
         encoder.into_pages(move |encoder| {
             if written == merge.history.len() {
@@ -339,6 +339,7 @@ impl Encoder {
         }
     }
 
+    /// Completes the current key, and counts it as live if its last version is a put.
     fn end_key(&mut self) {
         self.live += u64::from(self.last.take().is_some_and(|last| last.generation.is_some()));
     }

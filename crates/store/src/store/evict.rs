@@ -1,7 +1,7 @@
 //! The replacement of flushed versions with stubs, in small steps between commands.
 //!
-//! The tree and the history share each version, so a pass visits both. Its progress is not
-//! replicated state: it affects neither results nor hashes.
+//! The tree and the history share each version, so a pass visits both. The progress of the eviction
+//! is not replicated state: it affects neither results nor hashes.
 
 use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
@@ -81,6 +81,7 @@ impl Evictor {
         self.is_busy
     }
 
+    /// Starts a pass over the revisions that are flushed but not evicted, if there are any.
     fn begin(&mut self, shared: &Arc<Shared>) -> Option<Pass> {
         // Free the list's buffer, which would otherwise keep the size of the largest flush.
         self.replaced = Vec::new();
@@ -105,7 +106,8 @@ impl Evictor {
 
         match &mut pass.phase {
             Phase::Tree { cursor, .. } => {
-                // The walk borrows the tree, so the versions are replaced after it.
+                // Collect the next flushed versions, and then replace them with stubs. The tree
+                // cannot change during the walk, which borrows it.
                 let mut flushed = Flushed { shared, versions: Vec::new() };
                 let next = versions.tree.walk(cursor, &pass.revisions, &mut flushed);
                 for version in flushed.versions {
@@ -190,7 +192,7 @@ fn find_stub(tree: &Tree, version: &Version, inline_bytes_max: usize) -> Option<
     if !is_evictable(version, inline_bytes_max) {
         return None;
     }
-    tree.find(version).filter(|own| own.is_stub()).cloned()
+    tree.find(version).filter(|stored| stored.is_stub()).cloned()
 }
 
 /// A visitor that collects the versions whose large values are still in memory.

@@ -32,8 +32,8 @@ pub struct FlushBacklog {
 #[derive(Debug, Default)]
 pub(crate) struct Flushes {
     pub(crate) evictor: Evictor,
-    /// True if the store has any value file. This copy lets each command check that without the
-    /// lock.
+    /// True if the store has any value file. The shared list of files shows that too, but each
+    /// command can read this flag without taking the lock.
     has_files: bool,
     /// True if the store's files are those of the member's newest checkpoint.
     has_durable_files: bool,
@@ -71,7 +71,8 @@ impl Store {
         self.flushes.has_files
     }
 
-    /// Returns the store's value files. They can also serve a snapshot of the current state.
+    /// Returns the store's value files. A snapshot of the current state can use them for the values
+    /// that they cover.
     pub fn value_files(&self) -> Vec<ValueFile> {
         self.shared.read().files.handles()
     }
@@ -81,8 +82,8 @@ impl Store {
         self.shared.value_limits().unflushed_bytes_max <= self.unflushed_bytes()
     }
 
-    /// Returns the backlog of large values. It shrinks without further commands, once the next
-    /// checkpoint begins and the eviction ends.
+    /// Returns the backlog of large values. A caller may wait for the backlog to shrink, which
+    /// needs no further commands: only the next checkpoint and the end of the eviction.
     pub fn flush_backlog(&self) -> FlushBacklog {
         let flush_bytes = self.shared.value_limits().unflushed_bytes_max;
         let mut bytes = self.unflushed_bytes();
@@ -145,7 +146,8 @@ impl Store {
     }
 
     /// Moves all large values into intact files of `spool`. `is_own` recognizes the files that this
-    /// spool already has. The others are replaced one at a time, which needs little extra space.
+    /// spool already has. The other files are copied and released one at a time, which needs little
+    /// extra space.
     ///
     /// # Errors
     /// Fails if the spool fails, or if any value is unreadable.
@@ -305,9 +307,9 @@ impl Store {
         versions.files = Arc::new(new);
         drop(versions);
 
-        // Restart the eviction, because a running pass would end by marking the reset revisions as
-        // evicted. Dropping the pass drops its view, which may take the lock, so this must follow
-        // the unlock.
+        // If `evicted` may have been lowered above, abandon a running eviction pass. It would end
+        // by raising `evicted` again, without having visited the earlier revisions. This must
+        // follow the unlock, because dropping the pass drops its view, which may take the lock.
         if is_shorter || repaired.is_some() {
             self.flushes.evictor.restart();
         }

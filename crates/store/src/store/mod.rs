@@ -295,7 +295,7 @@ impl Store {
         }
     }
 
-    /// Returns the last argument of [`Self::set_sole_member`], or else false.
+    /// Returns the value that [`Self::set_sole_member`] has set, or false before its first call.
     pub fn is_sole_member(&self) -> bool {
         self.shared.is_sole_member.load(Ordering::Relaxed)
     }
@@ -340,8 +340,8 @@ impl Store {
 
     /// Returns the estimated memory of the keys, their history and the leases.
     ///
-    /// The estimate omits tombstones, so a delete never raises it. Until its compaction, each
-    /// tombstone follows a version that is counted.
+    /// The estimate omits tombstones, so a delete never raises it. Their memory is still bounded:
+    /// until a compaction, each tombstone follows a put that the estimate counts.
     pub fn usage(&self) -> u64 {
         let versions = self.shared.read();
         versions.status.usage.values + versions.leases.table.usage()
@@ -450,6 +450,8 @@ impl Store {
         snapshot
     }
 
+    /// Makes compactions keep the tombstones after the revision `stored`, which the next delta
+    /// needs. If `stored` is 0, no deltas exist, and no compacted tombstone is kept.
     fn retain_tombstones(&mut self, stored: i64) {
         let mut versions = self.shared.write();
         versions.stored = stored;

@@ -22,7 +22,8 @@ use crate::values::format::new_file;
 use crate::values::spool::Spool;
 use crate::{SearchScope, Store, View, Write};
 
-/// The number of mismatches after which a key's lost versions are tried only in their order.
+/// The number of failed comparisons for one key after which the search compares each value only
+/// with the key's next lost version, instead of all of them.
 ///
 /// Comparing each put of a busy key with each of its lost versions would take quadratic time, and
 /// would eventually find a wrong value with the right checksum.
@@ -123,6 +124,7 @@ impl Recovery {
         Ok(())
     }
 
+    /// Recovers the lost versions of `key` that have this value.
     fn try_value(&mut self, key: &[u8], value: &[u8]) -> io::Result<()> {
         let Some(versions) = self.lost.get_mut(key) else { return Ok(()) };
         versions.seek(value);
@@ -147,6 +149,7 @@ impl Recovery {
         Some(copy)
     }
 
+    /// Adds a recovered copy, and writes all waiting copies to the spool once they fill a flush.
     fn add(&mut self, copy: Version) -> io::Result<()> {
         self.found_bytes += copy.value_len() as u64;
         self.found.push(copy);

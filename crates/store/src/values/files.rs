@@ -119,7 +119,8 @@ impl File {
         }
     }
 
-    /// Records that the value of a stub is unreadable, so that a checkpoint attempts a repair.
+    /// Marks the file as damaged because the value of `stub` is unreadable, so that a checkpoint
+    /// attempts a repair.
     pub(crate) fn on_unreadable(&self, stub: &Version, cause: &str) {
         self.body.mark_damaged(cause);
 
@@ -173,14 +174,15 @@ impl ValueFiles {
         Self::default().reopen(files)
     }
 
-    /// Works like [`Self::open`], but shares the files that are already open. The live bytes are 0.
+    /// Works like [`Self::open`], but reuses the files that `self` has already opened. The new list
+    /// starts with no live bytes, so the caller must count or inherit them.
     pub(crate) fn reopen(&self, files: Vec<ValueFile>) -> Result<Self, RestoreError> {
         let mut opened = Self::default();
 
         for file in files {
-            let own = self.find(file.through.cast_signed());
-            let own = own.filter(|own| Arc::ptr_eq(&own.body, &file.body));
-            let file = own.cloned().unwrap_or_else(|| Arc::new(File::open(file)));
+            let already_open = self.find(file.through.cast_signed());
+            let already_open = already_open.filter(|open| Arc::ptr_eq(&open.body, &file.body));
+            let file = already_open.cloned().unwrap_or_else(|| Arc::new(File::open(file)));
 
             if !file.covers(opened.through() + 1) || NUMBER_MAX < file.through {
                 return Err(RestoreError::Mismatch("a value file is missing or out of order"));
@@ -241,7 +243,8 @@ impl ValueFiles {
     /// it begins.
     pub(crate) fn first_repaired(&self, new: &Self) -> Option<i64> {
         let is_repaired = |Slot { file, .. }: &Slot| {
-            let is_kept = new.find(file.through).is_some_and(|heir| Arc::ptr_eq(heir, file));
+            let is_kept =
+                new.find(file.through).is_some_and(|successor| Arc::ptr_eq(successor, file));
             file.body.is_damaged() && !is_kept
         };
 
@@ -276,8 +279,8 @@ impl ValueFiles {
 
         self.record_bytes_max.store(old.record_bytes_max(), Ordering::Relaxed);
         for Slot { file, live_bytes } in &old.slots {
-            let heir = self.slot_of(file.through).expect("the new files cover the old ones");
-            heir.live_bytes.fetch_add(live_bytes.load(Ordering::Relaxed), Ordering::Relaxed);
+            let successor = self.slot_of(file.through).expect("the new files cover the old ones");
+            successor.live_bytes.fetch_add(live_bytes.load(Ordering::Relaxed), Ordering::Relaxed);
         }
         true
     }

@@ -235,8 +235,8 @@ impl Table {
 }
 
 impl BlockHeader {
-    /// Encodes the header of the block at offset `start`. Its own checksum covers that offset, so a
-    /// search ignores a block that the disk has written at another offset.
+    /// Encodes the header of the block at offset `start`. The header's checksum covers that offset,
+    /// so a search ignores a block that the disk has written at another offset.
     fn encode(self, start: u64) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(HEADER_BYTES);
         bytes.extend(BLOCK_MAGIC.0);
@@ -359,7 +359,8 @@ impl<I: Iterator<Item = io::Result<Version>>> Encoder<I> {
             first.get_or_insert(version.position());
             self.add_record(&version);
 
-            // A huge value gets its own block, or each read of a neighbour would decompress it.
+            // End the block before a value that is larger than a block. Otherwise each read of the
+            // values before it would have to decompress the large one too.
             if let Some(Ok(next)) = versions.peek()
                 && self.block_bytes < next.key_bytes().len() + next.value_len()
             {

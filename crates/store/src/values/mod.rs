@@ -12,7 +12,7 @@
 //! | [`salvage`] | files whose checkpoint is damaged |
 //! | [`spool`] | files for a store that belongs to no member |
 //!
-//! These modules of the higher rows use the files:
+//! These modules elsewhere in the crate use the files:
 //!
 //! | module | purpose |
 //! |---|---|

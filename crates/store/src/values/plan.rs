@@ -119,7 +119,8 @@ fn emptiest_first(files: &[FileUsage]) -> Vec<usize> {
     };
     let mut numbers: Vec<_> = (0..files.len()).filter(has_garbage).collect();
 
-    // This compares the live shares of two files without a division.
+    // Sort by `live_bytes / value_bytes`. Multiplying each file's live bytes by the other's total
+    // gives the same order without a division.
     let scaled_share = |one: usize, other: usize| {
         u128::from(files[one].live_bytes) * u128::from(files[other].value_bytes)
     };
@@ -127,7 +128,8 @@ fn emptiest_first(files: &[FileUsage]) -> Vec<usize> {
     numbers
 }
 
-/// Chooses small files from each long series of them.
+/// Chooses small files to be joined, from each series of at least [`SMALL_FILES_MAX`] small
+/// neighbours.
 ///
 /// A file is skipped if it is larger than all later ones together. Each join thus usually doubles
 /// the size of a value's file, so a value is copied a logarithmic number of times.
@@ -208,7 +210,8 @@ mod tests {
 
         let runs = runs_of(&half_dead);
 
-        // The limit is two full files, and each of those has room for two halves.
+        // One checkpoint copies at most the size of two full files. That covers four half-dead
+        // files, of which each pair becomes one new file.
         assert_eq!(runs, [(0, 1), (2, 3)]);
     }
 

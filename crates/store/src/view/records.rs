@@ -34,7 +34,8 @@ pub struct Record {
     pub pair: KeyValue,
 }
 
-/// The rule that selects among the versions at or before the compacted revision.
+/// The versions that a pass selects among those at or before the compacted revision. Later versions
+/// are always selected.
 #[derive(Clone, Copy)]
 enum Oldest {
     All,
@@ -56,6 +57,7 @@ impl InOrder {
         Self { pass: Some(first), found: std::vec::IntoIter::default() }
     }
 
+    /// Returns the next version. Runs another pass over the tree once the last one is used up.
     fn next(&mut self, context: &ReadContext<'_>) -> Option<Version> {
         while self.found.as_slice().is_empty() {
             let mut pass = self.pass.take()?;
@@ -169,7 +171,8 @@ impl Pass {
         }
     }
 
-    /// Returns the earliest versions in order. If more than `limit` remain, it may set `end`.
+    /// Returns the earliest selected versions from `self.from` on, in order. If the buffer has
+    /// overflowed, returns at least `limit` of them, and sets `self.end` to the first omitted one.
     fn run(&mut self, context: &ReadContext<'_>, limit: usize) -> Vec<Version> {
         // Allocate the whole buffer at once, with room for the step that crosses the threshold. A
         // flush starts at a later revision and finds far fewer versions, so it skips this.
@@ -203,7 +206,8 @@ impl HistoryVisitor for Pass {
         let is_live = self.remaining == 0 && !version.is_tombstone() && !self.is_deleted;
         self.has_live |= is_live;
 
-        // This rule applies only up to the compacted revision. Every later version is selected.
+        // Apply the rule in `oldest` only up to the compacted revision, and select every later
+        // version. Then keep the version if its value is large enough and it lies in `from..end`.
         let is_selected = match self.oldest {
             Oldest::All => true,
             Oldest::Puts => !version.is_tombstone(),

@@ -53,7 +53,8 @@ impl View {
         let context = self.context();
         let all = Revisions { after: 0, through: status.revision, compacted: status.compacted };
         let span = Span::new(key, range_end);
-        let mut visitor = Summarizer { span, visit, is_done: false, left: 0, history_bytes: 0 };
+        let mut visitor =
+            Summarizer { span, visit, is_done: false, versions_left: 0, history_bytes: 0 };
         let mut walk = Walk::new(all).starting_at(key);
 
         // A walk has no upper bound, so the visitor must detect the end of the range.
@@ -79,14 +80,14 @@ struct Summarizer<'a, F> {
     visit: F,
     is_done: bool,
     /// The number of the current key's versions that have not been visited.
-    left: usize,
+    versions_left: usize,
     history_bytes: usize,
 }
 
 impl<F: FnMut(KeySummary<'_>)> HistoryVisitor for Summarizer<'_, F> {
     fn key(&mut self, key: &[u8], versions: usize) {
         self.is_done = !self.span.reaches(key);
-        self.left = versions;
+        self.versions_left = versions;
         self.history_bytes = 0;
     }
 
@@ -100,8 +101,8 @@ impl<F: FnMut(KeySummary<'_>)> HistoryVisitor for Summarizer<'_, F> {
         let value_bytes = version.value_len_in(&metadata);
 
         // The versions of a key ascend, so only the last one can be current.
-        self.left -= 1;
-        let is_last = self.left == 0;
+        self.versions_left -= 1;
+        let is_last = self.versions_left == 0;
         let is_current = is_last && !version.is_tombstone();
         if !is_current {
             self.history_bytes += key.len() + value_bytes;

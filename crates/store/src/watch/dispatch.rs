@@ -1,7 +1,7 @@
 //! The dispatch, which finds the watchers of the new changes in bounded steps.
 //!
-//! A *round* covers the revisions that were published when it began. It wakes the streams when it
-//! ends, so that one response can carry all its events.
+//! A *round* covers the revisions that were published when it began. The streams are woken only at
+//! the end of a round, so that one response can carry all events of the round.
 
 use std::task::Waker;
 
@@ -11,7 +11,8 @@ use crate::mvcc::history::{Cursor, Missing, Position};
 use crate::mvcc::version::Version;
 use crate::shared::Shared;
 
-/// The budget of one step of the dispatch, in multiples of a watcher's turn.
+/// The work of one step of the dispatch, as a multiple of
+/// [`WatchLimits::turn_events_max`](super::WatchLimits::turn_events_max).
 const TURNS_PER_STEP: usize = 4;
 
 /// The number of compacted changes that a step frees, once watchers no longer need them.
@@ -25,7 +26,8 @@ pub(super) struct Round {
     /// The sub-revision of the next change to dispatch. It belongs to the revision after the last
     /// dispatched one.
     sub: i64,
-    /// The last watcher that has received this change.
+    /// The last watcher that has received the change at `sub`, if the previous step ran out of
+    /// budget within that change.
     after: Option<Entry>,
     wakers: Vec<Waker>,
 }
@@ -74,8 +76,8 @@ impl Watches {
     }
 
     fn set_paused(&mut self, is_paused: bool) {
-        // Wake all streams at the end of a pause. They have gone to sleep with queued turns, and no
-        // later change might wake them.
+        // Wake all streams at the end of a pause. During the pause, a stream goes idle even if its
+        // watchers have unread changes, and no later change might wake it.
         if self.hub.is_paused && !is_paused {
             let wakers = self.streams.values_mut().filter_map(|stream| stream.waker.take());
             self.hub.round.wakers.extend(wakers);
@@ -127,11 +129,12 @@ impl Watches {
         let Round { sub, after, wakers, .. } = &mut hub.round;
         let hit = version.position();
 
-        // The index cannot change during the visit, so watchers leave it afterwards.
+        // Collect the watchers that leave the index, and remove them afterwards. The index cannot
+        // change during the visit.
         let mut leaving = Vec::new();
         let flow = hub.index.visit(version.key_bytes(), after.as_ref(), budget, &mut |entry| {
-            let (number, id) = entry.watcher;
-            let stream = streams.get_mut(&number).expect(HAS_STREAM);
+            let (stream_number, id) = entry.watcher;
+            let stream = streams.get_mut(&stream_number).expect(HAS_STREAM);
             let is_leaving = stream.on_change(id, hit.revision, Some(hit), wakers);
             if is_leaving {
                 leaving.push(entry.clone());
@@ -152,7 +155,8 @@ impl Watches {
         true
     }
 
-    /// Completes the revisions through `head`, or first notifies one watcher that waits for them.
+    /// Marks the revisions through `head` as dispatched. If a watcher waits for one of them, only
+    /// notifies that watcher, and the dispatch then calls this method again.
     fn advance_head(&mut self, head: i64) {
         // First give a turn to each watcher that waits for one of these revisions. It is not in the
         // index, so it would otherwise miss their changes.
@@ -171,8 +175,8 @@ impl Watches {
 
     /// Notifies a watcher that any key may have changed at `revision` or later.
     fn request_scan(&mut self, watcher: WatcherId, revision: i64) {
-        let (number, id) = watcher;
-        let stream = self.streams.get_mut(&number).expect(HAS_STREAM);
+        let (stream_number, id) = watcher;
+        let stream = self.streams.get_mut(&stream_number).expect(HAS_STREAM);
         stream.on_change(id, revision, None, &mut self.hub.round.wakers);
     }
 }

@@ -1,6 +1,7 @@
 //! Events, which share the memory of the store's versions.
 //!
-//! An event may have stubs. Its sizes are then known, but its pairs need [`Events::load`].
+//! An event may have stubs, which are versions whose values are in files. The sizes of such an
+//! event are known, but its pairs are available only after [`Events::load`].
 
 use std::collections::VecDeque;
 use std::sync::{Arc, OnceLock};
@@ -203,12 +204,13 @@ impl Events {
             return 0;
         }
 
-        // Add a list of all events, because loading copies even those that now share the history's
-        // chunks.
+        // Add the memory of one `Event` for each event. Loading builds a plain list of all events,
+        // including those that now only refer to the history's chunks.
         self.unloaded_bytes + self.len * size_of::<Event>()
     }
 
-    /// Returns the memory of the list and of the loaded values. The store has the other values.
+    /// Returns the memory of the list, and of the values that were loaded from files for it. This
+    /// excludes the versions that the list shares with the store.
     pub fn bytes(&self) -> usize {
         let of_rest = |rest: &Rest| {
             rest.chunks.capacity() * size_of::<usize>() + rest.last.capacity() * size_of::<Event>()
@@ -244,20 +246,20 @@ impl Events {
         let mut event = Event::new(found.update, filter);
 
         // In a large revision, refer to the history's chunks instead of copying each event.
-        let shares = COPIED_EVENTS <= self.len
+        let shares_chunk = COPIED_EVENTS <= self.len
             && found.chunk.is_one_revision()
             && !self.has_before(position.revision);
 
         // Cache the encoding only for an event that is copied and has all its values.
         let unloaded_bytes = event.unloaded_bytes();
-        let cache = cache.filter(|_| !shares && unloaded_bytes == 0);
+        let cache = cache.filter(|_| !shares_chunk && unloaded_bytes == 0);
         event.encodings = cache.and_then(|cache| cache.get(found, position));
 
         self.unloaded_bytes += unloaded_bytes;
         self.len += 1;
         self.encoded_len += event.encoded_len();
 
-        if shares {
+        if shares_chunk {
             return self.share(filter, found);
         }
         self.retained_bytes += event.bytes();
@@ -284,7 +286,8 @@ impl Events {
         }
     }
 
-    /// Removes the events of `revision`, which must not be the only one.
+    /// Removes the events of `revision` from the end of the list. The list must also have events of
+    /// an earlier revision.
     pub(super) fn truncate(&mut self, revision: i64) {
         while let Some(event) = self.first.pop_back_if(|event| event.revision() == revision) {
             self.len -= 1;

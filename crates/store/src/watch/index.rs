@@ -1,7 +1,8 @@
 //! The index that finds the watchers of a key.
 //!
 //! It is an interval tree: an AVL tree of ranges, ordered by their first keys. Each node knows the
-//! farthest end in its subtree. A lookup can pause and resume, which the available crates lack.
+//! farthest end in its subtree. The tree is implemented here because a lookup must be able to pause
+//! and resume, which the available crates do not support.
 
 use std::cmp::Ordering;
 use std::ops::ControlFlow;

@@ -249,11 +249,13 @@ impl WatchStream {
     /// Does a bounded amount of work for the next watcher in turn.
     pub fn step(&mut self, waker: &Waker) -> WatchStep {
         let mut watches = self.watches.lock();
-        // Run a step of the dispatch here if a round is unfinished, or if this stream needs one.
-        // The stream then never waits for another thread to do that.
-        let helps = watches.hub.is_dispatching()
+        // Run a step of the dispatch here if a round is unfinished, or if a progress request of
+        // this stream waits for an undispatched revision. The stream then never depends on another
+        // thread to run the dispatch.
+        let needs_dispatch = watches.hub.is_dispatching()
             || watches.streams[&self.number].awaits_dispatch(&watches.hub);
-        let wakers = if helps { watches.dispatch(&self.shared).wakers } else { Vec::new() };
+        let wakers =
+            if needs_dispatch { watches.dispatch(&self.shared).wakers } else { Vec::new() };
 
         let Watches { hub, streams, .. } = &mut *watches;
         let step = streams.get_mut(&self.number).expect(IS_OPEN).step(hub, &self.shared, waker);

@@ -22,7 +22,8 @@ const EVENTS_PER_SEARCH_STEP: usize = 64;
 /// The number of scanned changes per match above which a watcher also searches.
 const SCANNED_PER_MATCH_MAX: usize = 8;
 
-/// The next notification of a watcher. It needs several turns if it is a large revision.
+/// The next notification of a watcher while it is being read. A revision with many changes may need
+/// several turns.
 #[derive(Debug)]
 pub(super) struct Read {
     pub(super) events: Events,
@@ -59,8 +60,8 @@ impl Read {
             Some(Search::Running(..)) | None => self.scan(hub, shared, scope, hits),
         };
 
-        // A notification must not end within a revision. If it has a complete one, it is sent now,
-        // and the next turn reads the incomplete one again.
+        // A notification must not end within a revision. If the events include a complete revision,
+        // drop those of the incomplete one, which the next turn reads again.
         if self.events.has_before(self.position.revision) {
             self.events.truncate(self.position.revision);
             self.position.sub = 0;
@@ -83,8 +84,8 @@ impl Read {
         self.position.sub == 0
     }
 
-    /// Advances the watcher's search. Starts one if few changes match and more than one turn of
-    /// them remains.
+    /// Advances the watcher's search. Starts a search if few changes match the watcher, and the
+    /// unread history is too long for one turn.
     fn search(&self, hub: &mut Hub, shared: &Shared, scope: Scope<'_>) -> Option<Search> {
         let span = scope.filter.span();
         let limit = hub.limits.turn_events_max;

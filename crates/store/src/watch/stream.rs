@@ -31,8 +31,8 @@ pub(super) struct Stream {
     next_id: i64,
     /// An upper bound on the start revisions of the watchers.
     start_max: i64,
-    /// The store's revision at the client's last request. No progress notification may report a
-    /// lower one.
+    /// The store's revision when the client last created a watcher or requested progress. No
+    /// progress notification may report a lower revision.
     progress_min: i64,
     /// The memory of the watchers.
     pub(super) bytes: usize,
@@ -61,7 +61,8 @@ struct Watcher {
     filter: Arc<Filter>,
     /// The first unread revision. A synced watcher has also read all dispatched revisions.
     next: i64,
-    /// The positions of the unread changes, or `None` if the dispatch does not report them.
+    /// The positions of the unread changes. This is `None` if they are unknown, so that the watcher
+    /// must scan the history. An empty list means that the watcher is synced.
     hits: Option<Vec<Position>>,
     /// True if the last turn found many changes.
     is_dense: bool,
@@ -282,8 +283,8 @@ impl Stream {
     }
 
     pub(super) fn periodic_progress(&mut self, hub: &Hub) -> Vec<Notification> {
-        // Withdraw a queued progress notification, which could otherwise follow these with a lower
-        // revision.
+        // Withdraw a queued progress notification for the whole stream. It could otherwise follow
+        // the notifications below with a lower revision.
         self.postpone_progress();
         let revision = hub.head;
         if revision < self.progress_min {
@@ -327,8 +328,9 @@ impl Stream {
         // Send no progress below the start revision of any watcher. A client would resume that
         // watcher at the reported revision, which is too early.
         if revision < self.start_max {
-            // Drop the other requests too, except for the latest, which may have arrived after that
-            // start. Then recompute the highest start, because its watcher may be cancelled.
+            // Drop the other pending requests too, except for the latest, which may have arrived
+            // after the store reached that start revision. Then recompute `start_max`, because the
+            // watcher with the highest start may have been cancelled.
             self.progress_requests = self.progress_requests.min(1);
             self.start_max = self.watchers.values().map(|watcher| watcher.filter.start).max()?;
         }
@@ -415,16 +417,16 @@ impl Stream {
             return;
         }
 
-        // Mark a watcher as synced if it has read all dispatched revisions, unless its start is
-        // compacted. That can happen while the dispatch lags behind a compaction, and only a turn
-        // cancels such a watcher.
+        // Mark a watcher as synced if it has read all dispatched revisions. The exception is a
+        // watcher whose start is compacted, which can occur here while the dispatch lags behind a
+        // compaction. That watcher needs a turn, because only a turn cancels it.
         let is_compacted = watcher.next < watcher.filter.compacted;
         if hub.head < watcher.next && watcher.hits.is_none() && !is_compacted {
             watcher.hits = Some(Vec::new());
             watcher.is_dense = false;
-            // A watcher that starts later waits for its revision outside the index. So does any
-            // watcher during a round, because the dispatch may already have searched the index for
-            // its next changes.
+            // Put the watcher into `waiting` instead of the index if it starts at a later revision.
+            // Also do so during a round, because the dispatch may already have searched the index
+            // for the watcher's next changes, and the watcher would miss them.
             if hub.head + 1 < watcher.next || hub.is_dispatching() {
                 hub.waiting.insert((watcher.next, (self.number, id)));
             } else {

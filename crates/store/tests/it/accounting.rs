@@ -36,7 +36,8 @@ fn each_put_raises_the_usage_until_it_is_compacted() {
 fn a_value_counts_with_its_size_class() {
     let usage = |bytes| Fixture::with(&[("k", &"v".repeat(bytes))]).store.usage();
 
-    // With its header, a value of 4,096 bytes is already in the next class, which is 1 KiB larger.
+    // With its header, a value of 4,096 bytes is already in the allocator's next size class, which
+    // is 1 KiB larger.
     assert_eq!(usage(4096), usage(5000));
     assert_eq!(usage(4096) - usage(4000), 1024);
     assert_eq!(usage(1_100_000) - usage(1_000_000), 64 << 10);
@@ -148,7 +149,8 @@ fn a_defragmentation_moves_each_unshared_value_in_bounded_steps() {
     let before = addresses();
     let content = bytes(&fixture.store);
     let status = fixture.store.status();
-    // This response shares the first value, which therefore must stay in its place.
+    // This response shares the memory of the first value, so a defragmentation must not move that
+    // value.
     let _response = fixture.get("k0");
 
     let mut steps = 0;

@@ -73,7 +73,8 @@ fn a_compaction_costs_its_garbage() {
         fill(&mut fixture, "live/", size / 2);
         fill(&mut fixture, "gone/", size / 2);
 
-        // The next delta needs these tombstones, so they outlast the compactions.
+        // Take a checkpoint before the deletion. The next delta then needs the tombstones, so the
+        // compactions must keep them.
         drop(fixture.store.checkpoint(0));
         fixture.delete("gone/", "gone0");
         let revision = fixture.put("hot", "");

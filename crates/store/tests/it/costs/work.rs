@@ -149,7 +149,8 @@ proptest! {
         let members = members(&steps);
         let count = count(&members[0], &request);
 
-        // Each member rejects one step less than the count, regardless of the size of its reply.
+        // Each member rejects the transaction if one step less than the count is reserved,
+        // regardless of the size of its reply.
         let mut results = Vec::new();
         for (mut member, pairs_max) in members.into_iter().zip(pairs_max) {
             let mut run = |steps| {
@@ -228,7 +229,7 @@ fn skewed() -> (Store, i64) {
         fixture.delete(&format!("sparse/{:06}", key + 1), &format!("sparse/{:06}", key + 64));
     }
 
-    // A key with too many versions to share its leaf, beside a long key.
+    // A key with so many versions that a scan must read its leaf under the lock, beside a long key.
     for _ in 0..1_100 {
         fixture.put("hot/a", "");
     }
@@ -326,7 +327,8 @@ fn one_comparison_one_read_and_the_deleted_keys_are_exempt() {
     let unselected = TxnRequest { failure: vec![op(read.clone()); 128], ..txn(vec![]) };
     assert_eq!(run(unselected), Ok(()));
 
-    // One of each is allowed, together with deletions of all keys.
+    // One such sort and one such comparison are allowed, because the costliest of each kind is
+    // exempt. Deletions of all keys may accompany them.
     let deletions = vec![op(delete("k", "l")); 127];
     let success = [vec![op(read)], deletions].concat();
     assert_eq!(run(TxnRequest { success, ..comparing(comparison, 1) }), Ok(()));

@@ -122,7 +122,8 @@ fn only_a_new_leader_renews_an_expiring_lease() {
     let in_next_term = renew(&lessor, NEXT_TERM, at(12), LEASE).unwrap();
     assert_eq!(in_next_term.ttl, TTL);
 
-    // Late events of the old term do not affect the renewed lease, which ends at 22.
+    // Apply the old term's expiry and step-down late. Neither affects the lease, which was renewed
+    // at 12 and so ends at 22.
     commit(&mut fixture, NEXT_TERM, late_expiry);
     lessor.step_down(TERM);
     assert_eq!(leases_at(&mut fixture, &lessor, at(21)), [LEASE]);
@@ -272,7 +273,8 @@ fn a_renewal_counts_from_its_arrival_and_never_shortens_a_lease() {
     grant(&mut fixture, LEASE, TTL);
     let lessor = elect(&fixture, TERM, at(0));
 
-    // The first renewal moves the end to 18. The second one has an earlier time.
+    // The renewal at 8 moves the end to 18. The second renewal has read the clock earlier, at 5,
+    // and must not move the end back to 15.
     lessor.on_received(at(8), &[TimerQuery { id: LEASE, renews: true }]);
     renew(&lessor, TERM, at(5), LEASE).unwrap();
 
@@ -295,7 +297,8 @@ fn the_deadline_is_the_time_from_which_a_tick_has_work() {
     leases_at(&mut fixture, &lessor, at(FIRST_TICK));
     assert_eq!(lessor.deadline(), Some(end));
 
-    // The proposal of an expiry may fail, so the work remains until the lease has ended.
+    // The proposal of an expiry may fail, so the lessor keeps asking for a tick until the lease has
+    // ended.
     let expiry = propose(&lessor, end).unwrap();
     assert_eq!(lessor.deadline(), Some(Duration::ZERO));
 

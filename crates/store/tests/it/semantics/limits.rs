@@ -1,4 +1,4 @@
-//! Tests of the limit on a transaction's reply, and of the distinction of short requests.
+//! Tests of the limit on a transaction's reply, and of which reads count as short.
 
 use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use quorate_proto::etcdserverpb::range_request::{SortOrder, SortTarget};

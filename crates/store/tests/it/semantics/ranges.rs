@@ -228,7 +228,8 @@ fn any_filter_makes_the_sort_precede_the_limit() {
     }
 }
 
-/// A response is charged only for its pairs, and a transaction can have thousands of responses.
+/// Memory is reserved only for the pairs that a response returns. Spare capacity would add up,
+/// because a transaction can have thousands of responses.
 #[test]
 fn a_limited_response_keeps_no_memory_for_the_pairs_that_it_omits() {
     let mut fixture = Fixture::new();

@@ -20,14 +20,15 @@ const NOTHING: [&str; 0] = [];
 /// The start revision of a watcher that receives only later changes.
 const FROM_NOW: i64 = 0;
 
-/// A size of the buffer of recent changes that is too small for any. Watchers must then replay the
-/// changes from the history.
+/// A size of the buffer of recent changes that is too small for a single change. Watchers must then
+/// replay the changes from the history.
 const NO_BUFFER: usize = 1;
 
 /// A size of that buffer that suffices for all changes of a test.
 const LARGE_BUFFER: usize = 10_000;
 
-/// A number of changes for each turn of a watcher that exceeds the size of each revision.
+/// A limit on the changes in one turn of a watcher that is high enough for any whole revision in
+/// these tests.
 const LONG_TURN: usize = 10;
 
 /// Returns a store that sends one revision at a time.
@@ -258,11 +259,12 @@ fn a_compaction_ends_only_the_watchers_that_need_its_history() {
     let with_previous = WatchCreateRequest { prev_kv: true, ..watcher("a", "", 4) };
     let mut slow = open(&fixture, &[watcher("a", "", 3), watcher("a", "", 4), with_previous]);
 
-    // The first watcher needs revision 3 for its event, and the last one for its previous pair.
+    // The compaction ends watcher 0, which starts at revision 3. It also ends watcher 2, which
+    // needs the pair of revision 3 as the previous pair of its event.
     fixture.compact(4).unwrap();
     assert_eq!(drain(&fixture, &mut slow), ["0: compacted 4", "1: -a4", "2: compacted 4"]);
 
-    // The remaining watcher keeps up, so it gets these changes despite the compaction.
+    // Watcher 1 keeps up, so it gets these changes despite the compaction.
     fixture.put("a", "3");
     fixture.put("a", "4");
     fixture.compact(6).unwrap();
@@ -416,8 +418,8 @@ fn only_a_watcher_that_loses_a_previous_pair_ends_at_the_compacted_revision() {
     let request = |key| WatchCreateRequest { prev_kv: true, ..watcher(key, "", 3) };
     let mut stream = open(&fixture, &[request("a"), request("b")]);
 
-    // Watcher 0 loses the previous pair of `a`, while `b` has none. As in etcd, watcher 2, which
-    // starts after the compaction, gets its event without that pair.
+    // The compaction removes the previous pair of `a`, which watcher 0 needs. `b` never had one. As
+    // in etcd, watcher 2, which starts after the compaction, gets its event without that pair.
     fixture.compact(3).unwrap();
 
     stream.create(&request("a")).unwrap();

@@ -74,8 +74,9 @@ impl Member {
 /// Returns the receiver's deltas that it can reuse, followed by those that it needs from the
 /// sender. Returns `None` if the reusable ones end before the sender's first one does.
 fn combine(receiver: &Deltas, sender: &Deltas, sender_compacted: i64) -> Option<Deltas> {
-    // A receiver reuses no delta that was written after the sender's checkpoint. Such a delta can
-    // be a base, which has early revisions but a later compaction.
+    // A receiver reuses no delta that was written at a later compacted revision than the sender's
+    // checkpoint. Such a delta can be a base, which covers early revisions but lacks versions that
+    // the sender still has.
     let is_earlier = |bytes: &[u8]| Delta::open(bytes).unwrap().compacted() <= sender_compacted;
     let earlier = receiver.iter().take_while(|(_, bytes)| is_earlier(bytes));
     let mut combined = Vec::from_iter(earlier.cloned());
@@ -110,7 +111,8 @@ proptest! {
                 member.fixture.apply(command);
             }
 
-            // After half of the commands, one member captures a checkpoint or writes it.
+            // For about every second command, one of the members captures a checkpoint, or writes
+            // the one that it has captured.
             let Some(member) = members.get_mut(chosen) else { continue };
             let Some(snapshot) = member.captured.take() else {
                 member.captured = Some(member.fixture.store.checkpoint(end(&member.deltas)));

@@ -97,7 +97,8 @@ fn members_write_equal_bytes_regardless_of_the_versions_that_they_have_freed() {
         fixture.put("0150", "3");
     };
 
-    // A view keeps `held` from freeing anything. `swept` frees all at once, and `half` only a part.
+    // Three stores free their compacted versions differently. `held` frees none, because a view
+    // retains them. `swept` frees all at once, and `half` only a part.
     let mut held = Fixture::new();
     let mut swept = Fixture::new();
     let mut half = Fixture::new();

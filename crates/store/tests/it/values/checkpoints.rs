@@ -1,4 +1,5 @@
-//! Checkpoints and value files in memory. They replace the replica, which writes them in a server.
+//! Checkpoints and value files in memory. These helpers stand in for the replica, which writes such
+//! files in a server.
 
 use std::io::{self, Cursor, Read};
 use std::sync::atomic::{AtomicBool, Ordering};

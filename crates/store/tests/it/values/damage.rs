@@ -125,7 +125,8 @@ fn only_further_damage_repeats_a_failed_repair() {
     let mut member = Member::with_keys(4);
     member.damage(0);
 
-    // The checkpoint tries a repair, which fails. Another read of that block requests no new one.
+    // The checkpoint tries a repair, which fails. Reading the same block again does not request
+    // another repair.
     member.try_get(0).unwrap_err();
     member.flush();
     member.try_get(0).unwrap_err();

@@ -53,7 +53,8 @@ fn only_a_write_that_needs_a_stored_value_may_read_files() {
     assert!(may_read(Write::Txn(&outdated)));
     assert!(!may_read(Write::Txn(&recent)));
 
-    // An earlier write of the same batch could make this one fail, and read the other key.
+    // This transaction's failure branch reads key 1 from its file. That branch may run, because an
+    // earlier write of the same batch could change key 0.
     let other = TxnRequest { failure: vec![op(range(&key(1), ""))], ..successful.clone() };
     assert!(may_read(Write::Txn(&other)));
 

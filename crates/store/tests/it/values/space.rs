@@ -67,7 +67,8 @@ fn a_deletion_empties_the_files_without_a_read() {
     member.compact();
     assert_eq!(member.fixture.reader.files_status().reclaimable_bytes, 50 * VALUE_BYTES as u64);
 
-    // Destroy one file. If the checkpoint read it, the files could not all be replaced.
+    // Empty one file. The checkpoint must replace all files without reading them, and a read of
+    // this one would fail.
     member.checkpoints.files[2].body.bytes.lock().unwrap().clear();
     member.flush();
 
