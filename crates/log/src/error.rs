@@ -231,8 +231,8 @@ pub(crate) fn is_out_of_descriptors(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(ENFILE | EMFILE))
 }
 
-/// Returns true if an error points to the file or the device. A lack of descriptors or of
-/// permissions concerns only this process, and not the data.
+/// Returns true if an I/O error indicates a problem with the file or the device. A lack of
+/// descriptors or of permissions concerns only this process, and not the data.
 pub(crate) fn is_of_device(error: &io::Error) -> bool {
     !is_out_of_descriptors(error) && error.kind() != io::ErrorKind::PermissionDenied
 }

@@ -79,8 +79,9 @@ impl Position {
 
 /// A random number that the log receives at its creation, and that no client can read.
 ///
-/// The checksum of each record header is combined with it. After damage, recovery searches for the
-/// next header, and would otherwise accept one that a client has put into a value.
+/// The salt is mixed into the checksum of each record header. After damage, recovery searches for
+/// the next valid header. Without the salt, it would accept a forged header that a client has
+/// stored inside a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Salt(pub(crate) u32);
 
@@ -135,8 +136,9 @@ pub(crate) struct RecordHeader {
 }
 
 impl RecordHeader {
-    /// Returns true for the marker that ends a finished segment. Only that marker is written after
-    /// the next segment is durable, so only its `synced` lies in a later segment.
+    /// Returns true for the marker that ends a finished segment. Such a marker is written after the
+    /// next segment is durable, so its `synced` lies in a later segment than the marker itself.
+    /// That is true of no other record.
     pub(crate) fn is_final_marker(&self) -> bool {
         self.position.segment() < self.synced.segment()
     }
@@ -237,7 +239,7 @@ impl RecordHeader {
         })
     }
 
-    /// Returns the salt that makes the checksum of these 64 header bytes valid. Exactly one does.
+    /// Returns the only salt with which the checksum of these 64 header bytes is valid.
     pub(crate) fn implied_salt(bytes: &[u8]) -> Salt {
         Salt(u32_at(bytes, 4) ^ crc32c::crc32c(&bytes[8..]))
     }

@@ -184,7 +184,8 @@ impl<D: Disk> Log<D> {
         for block in blocks {
             let bytes = record_bytes(wide(block.bytes().len()));
             if self.options.segment_bytes < used + bytes {
-                // The record starts a new segment. Count the unused rest of this one as consumed.
+                // The record would start a new segment. Count the unused rest of the current
+                // segment and the new segment's header as consumed.
                 let header = wide(SEGMENT_HEADER_BYTES);
                 consumed += self.options.segment_bytes.saturating_sub(used) + header;
                 used = header;
@@ -306,8 +307,8 @@ impl<D: Disk> Log<D> {
     fn append_block(&mut self, block: Block) {
         assert!(self.records.accepts(block.first(), block.term()), "a block leaves a gap");
 
-        // This may start a segment, whose header names the last entry before the block. The block
-        // must therefore enter the index only afterwards.
+        // Assign the position before adding the block to `records`. `next_position` may start a
+        // segment, whose header must record the last entry before this block.
         let body_bytes = field(block.bytes().len());
         let position = self.next_position(record_bytes(u64::from(body_bytes)));
         let header = RecordHeader {

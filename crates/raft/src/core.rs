@@ -100,8 +100,8 @@ impl Core {
     /// campaign to found a cluster.
     ///
     /// Voters may campaign. A former voter may also campaign until its removal is known to be
-    /// committed (thesis 4.2.2). It may have the longest log, and then no other member could win.
-    /// The vote of a former voter is not part of its own quorum.
+    /// committed (thesis 4.2.2). The former voter may have the longest log and refuse its vote to
+    /// all others, so that only it can win. It does not count its own vote towards the quorum.
     pub(crate) fn can_campaign(&self) -> bool {
         if self.is_blank() {
             return !self.founders.incoming.is_empty();

@@ -16,7 +16,7 @@ impl Raft {
     ///
     /// Read `now` from the clock *after* the input has arrived. Leases are measured from `now`, and
     /// so is a follower's promise not to vote during a lease. If `now` is earlier than in a
-    /// previous call, the later time is used.
+    /// previous call, the core keeps the time of that call.
     pub fn step(&mut self, now: Instant, input: Input) {
         self.core.advance(now);
         let was_blank = self.core.is_blank();
@@ -32,8 +32,8 @@ impl Raft {
         self.apply_transition(transition);
 
         if was_blank && !self.core.is_blank() {
-            // The cluster is founded now, so this member may be a voter that needs an election
-            // timer.
+            // This input has completed the founding of the cluster, so this member may be a voter
+            // that needs an election timer.
             self.update_election_timer();
         }
 
@@ -154,8 +154,8 @@ impl Raft {
     /// Handles an AppendEntries from the leader of the current term, as a follower of that leader.
     fn on_append(&mut self, from: NodeId, append: &Append) {
         let follower = Self::follower_of(&mut self.role, &mut self.core, from);
-        // Append first: the entries may contain a membership that starts or stops the election
-        // timer.
+        // Append the entries before resetting the election timer. They may contain a membership
+        // that changes whether this member may campaign, and so whether it has a timer.
         follower.on_append(&mut self.core, append);
         follower.on_leader_heard(&mut self.core);
     }
@@ -196,8 +196,8 @@ impl Raft {
                 && was_pre_candidate
                 && self.core.can_campaign()
             {
-                // Retry soon. The refusal showed only that this member's term was stale, not that a
-                // leader exists.
+                // Start the next pre-vote soon. The refusal showed only that this member's term was
+                // stale, not that a leader exists.
                 let interval = self.core.config.heartbeat_interval;
                 follower.election_due = self.core.random_deadline(interval / 2, interval);
             }
@@ -316,8 +316,8 @@ impl Raft {
         }
 
         // Compare the message with the entries that are committed or known to match the leader's
-        // log. A real leader never contradicts them: it has every committed entry (§5.4), and never
-        // overwrites its own entries.
+        // log. A real leader never contradicts these entries: it has every committed entry (§5.4),
+        // and never overwrites its own entries.
         let verified = following.as_ref().map_or(Index::ZERO, |following| following.verified);
         let log_terms = &self.core.log_terms;
         let settled = self.core.commit_index.max(verified);

@@ -77,8 +77,9 @@ impl RealDisk {
         let mut file = options.open(&path)?;
         let mut inode = reclaimer.register(&file)?;
 
-        // Open the name again if the file has no name left. Another thread has then removed it
-        // before its registration, and the reclaimer may already be truncating it.
+        // Open the path again if the file was unlinked in the meantime. Another thread has then
+        // removed the file before this one registered it, so the reclaimer may already be
+        // truncating it.
         if file.metadata()?.nlink() == 0 {
             file = options.open(&path)?;
             inode = reclaimer.register(&file)?;
@@ -133,8 +134,9 @@ impl Disk for RealDisk {
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        // Open the file first, so that the reclaimer can free it gradually. If that fails, remove
-        // it anyway. The file system then frees it at once.
+        // Open the file before removing it, so that the reclaimer can free its space gradually. If
+        // the file cannot be opened, remove it anyway. The file system then frees all its space at
+        // once.
         let opened = self.reclaimer.as_ref().and_then(|_| self.open(name).ok());
         std::fs::remove_file(self.path.join(name))?;
 

@@ -1,8 +1,9 @@
 //! Frees the space of removed files in small steps, on a thread of its own.
 //!
-//! A file system frees a removed file at once, as soon as its last handle closes. If it discards
-//! the blocks, all syncs on the device wait meanwhile, which can take 35 ms for 64 MiB. Each
-//! checkpoint removes several such files. RocksDB's `DeleteScheduler` has the same purpose.
+//! A file system frees a removed file at once, as soon as its last handle closes. If the file
+//! system also discards (trims) the freed blocks, all syncs on the device wait for that, which can
+//! take 35 ms for 64 MiB. Each checkpoint removes several such files. RocksDB's `DeleteScheduler`
+//! has the same purpose.
 //!
 //! **Invariant.** A file shrinks only if its removal is durable, it has no other name, and the disk
 //! has no other handle to it.

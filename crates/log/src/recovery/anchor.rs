@@ -27,7 +27,8 @@ pub(super) struct Survey {
     anchor: Option<Anchor>,
     /// The highest term so far.
     term: Term,
-    /// The highest incarnation so far. Records of earlier ones are left over from a torn write.
+    /// The highest incarnation found so far. Later records with a lower incarnation are left over
+    /// from a torn write.
     incarnation: u32,
     /// The last segment whose final marker was found. Any record after that marker is left over
     /// from a torn write.
@@ -43,8 +44,9 @@ struct Anchor {
 }
 
 impl Survey {
-    /// Finds the anchor for a snapshot that ends at `covered`. If a failed read hides the anchor,
-    /// an earlier block is chosen, and recovery then has to read the hidden part again.
+    /// Finds the anchor for a snapshot that ends at `covered`. If the true anchor is unreadable,
+    /// the scan chooses an earlier block. No entry is lost silently: recovery reads on from that
+    /// block, and fails if the unreadable part fails again.
     pub(super) fn run<D: Disk>(
         disk: &D,
         identity: Identity,
@@ -125,7 +127,9 @@ impl Recovery {
         let Anchor { header, term } = anchor;
         let first_segment = self.records.first_segment();
 
-        // If the snapshot covers the whole anchor, even its body may be damaged, so it is skipped.
+        // Continue after the anchor if the snapshot covers all its entries, because the anchor's
+        // own body may be damaged. Otherwise continue at the anchor, whose later entries are
+        // needed.
         let last = last_of(&header);
         if last.index <= covered.index {
             self.records = Records::new(first_segment, last);
@@ -135,7 +139,8 @@ impl Recovery {
             self.tail = header.position;
         }
 
-        // The skipped segments remain part of the log, so that a compaction removes them.
+        // Register the skipped segments as part of the log, with an unknown end of 0, so that a
+        // compaction removes them.
         for skipped in first_segment..header.position.segment() {
             self.records.begin_segment(skipped + 1);
             self.ends.push(0);

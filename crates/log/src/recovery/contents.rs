@@ -73,8 +73,9 @@ pub(super) fn is_unused<D: Disk>(
         return Ok(false);
     }
 
-    // Look for any record that shows use. An interrupted creation leaves only one segment, with the
-    // `Opened` record of the first incarnation.
+    // Look for a vote, a block, a reset or a second incarnation, each of which proves that the log
+    // was used. An interrupted creation leaves only one segment, with the `Opened` record of the
+    // first incarnation.
     let shows_use = |header: RecordHeader| {
         matches!(header.kind, RecordKind::HardState | RecordKind::Block | RecordKind::Base)
             || 1 < header.incarnation
@@ -94,8 +95,9 @@ fn is_snapshot(name: &str) -> bool {
 
 /// Returns whether a log of one segment has at most the founding entry.
 fn is_blank<D: Disk>(disk: &D, identity: Identity, salt: Salt) -> Result<bool, OpenError> {
-    // Look for a block after entry 1 first. Nearly every log has one among its first records, which
-    // saves the full recovery below.
+    // As a shortcut, look for a block that starts after entry 1, which proves that the log is not
+    // blank. Nearly every log has such a block among its first records, so the full recovery below
+    // is rarely needed.
     if has_record(disk, |header| header.kind == RecordKind::Block && 1 < header.first)? {
         return Ok(false);
     }
@@ -107,8 +109,9 @@ fn is_blank<D: Disk>(disk: &D, identity: Identity, salt: Salt) -> Result<bool, O
 
 /// Returns whether any header in the first segment satisfies `is_wanted`.
 ///
-/// The salt may be lost, so it is ignored. A forged header does no harm here: it lies inside a
-/// client's value, which shows just as well that the log has data.
+/// Accepts headers with any salt, because the identity file with the salt may be lost. A forged
+/// header does no harm here. It can only lie inside a client's value, and a log with such a value
+/// has data anyway.
 fn has_record<D: Disk>(
     disk: &D,
     is_wanted: impl Fn(RecordHeader) -> bool,

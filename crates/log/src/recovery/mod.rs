@@ -128,7 +128,8 @@ impl Recovery {
     ) -> Result<(), OpenError> {
         let mut next_error = FormatError::Missing;
 
-        // Skip the segments that were already read. A recovery that began at an anchor has some.
+        // Start at the first segment that has no entry in `ends`. If recovery began at an anchor
+        // (see `anchor.rs`), the segments up to the anchor's are already done.
         let unread = (self.records.first_segment()..=u32::MAX).skip(self.ends.len());
         for number in unread.take_while(|number| segments.contains(number)) {
             let file = open_segment(disk, number)?;
@@ -220,8 +221,9 @@ impl Recovery {
     /// Persists the marker that ends the segment before the last one. An earlier process may have
     /// stopped before that step, and nothing else would reveal a later loss of the last segment.
     fn mark_finished_segment<D: Disk>(&self, disk: &D) -> Result<(), OpenError> {
-        // Do nothing if there is no previous segment, or if it was skipped. Its end is then
-        // recorded as 0, and a marker at that offset would destroy its header.
+        // Do nothing if there is no previous segment, or if recovery skipped it. The end of a
+        // skipped segment is recorded as 0, and a marker at that offset would destroy the segment's
+        // header.
         let [.., end @ 1..=u64::MAX, _] = self.ends[..] else { return Ok(()) };
         let position = Position::new(self.tail.segment() - 1, 0).plus(end);
         let blank = RecordHeader::blank(RecordKind::Marker, self.next_incarnation() - 1, self.salt);
@@ -250,14 +252,15 @@ impl Recovery {
             Err(FormatError::Version(found)) => {
                 return Err(OpenError::of_version(disk.path_of(&name), found, VERSION));
             }
-            // End the log before a segment without a valid header. That alone is no damage, because
-            // the segment may be only preallocated, or torn.
+            // End the log before a segment without a valid header. An invalid header does not prove
+            // damage: the segment may be merely preallocated, or a crash may have torn its first
+            // write.
             Err(what) => return Ok(NextSegment::Detached(what)),
         };
         check_owner(disk, &header, identity)?;
 
-        // If the log was compacted, take the base and the hard state from its first header. The
-        // records that set them were removed.
+        // If this is the first segment of a compacted log, take the base and the hard state from
+        // its header. The records that set these values were in the removed segments.
         if self.ends.is_empty() && number > 1 {
             self.adopt_base(&header);
         }
@@ -283,16 +286,17 @@ impl Recovery {
         disk: &D,
         header: &SegmentHeader,
     ) -> Result<(), OpenError> {
-        // If records were skipped, take the hard state from the header, because they may have held
-        // a vote or a later term. A lower term is not taken. Terms never decrease, so the check
-        // below reports it as damage.
+        // If recovery has skipped damaged records, take the hard state from this header, because
+        // the skipped records may have held a vote or a later term. Do not take a lower term: terms
+        // never decrease, so the check below must report that header as damaged.
         if self.has_skipped && self.hard_state.term <= header.hard_state.term {
             self.hard_state = header.hard_state;
         }
         self.has_skipped = false;
 
-        // Check that the header agrees with the records before it. After a compaction, the header
-        // replaces them, and the next recovery would otherwise find another base or vote.
+        // Check that the header agrees with the records before it. Once the earlier segments are
+        // compacted, only this header remains of them. If it disagreed, a later recovery would find
+        // a different base or vote.
         let start = Position::new(header.number, 0);
         let is_consistent = header.last == self.records.last()
             && header.hard_state == self.hard_state
@@ -369,7 +373,8 @@ impl Recovery {
             self.apply_record(&header, body).map_err(|what| self.record_error(disk, what))?;
             self.synced = self.synced.max(header.synced);
 
-            // The tail stays before a marker, because the next record must overwrite it.
+            // Stop at a marker without moving the tail past it, because the next record must
+            // overwrite it.
             if header.kind == RecordKind::Marker {
                 return Ok(EndReason::Marker);
             }
@@ -537,7 +542,7 @@ impl Recovery {
     /// Returns the more likely location of damage: the tail, or the next segment's header.
     fn suspect(&self, segments: &[u32], reason: &EndReason, next_error: FormatError) -> Suspect {
         // Blame the next segment's header only if the tail looks clean and that header is corrupt.
-        // A blank or stale header is normal. One that is out of order is intact, and indicates that
+        // A blank or stale header is normal. An out-of-order header is intact, and indicates that
         // records are missing at the tail.
         let next = self.tail.segment() + 1;
         let is_header_plausible =
@@ -608,7 +613,8 @@ impl Recovery {
         }
 
         // A record proves damage if the log was durable past the tail when it was written. The
-        // records of a torn write never do, because their `synced` is the start of that write.
+        // records of a torn write cannot give that proof, because their `synced` is the position at
+        // which that write started.
         evidence.was_durable |= header.synced > self.tail;
         if evidence.was_durable { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     }

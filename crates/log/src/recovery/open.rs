@@ -87,8 +87,8 @@ impl<D: Disk> Log<D> {
         let segments: Vec<u32> = names.iter().filter_map(|name| segment_number(name)).collect();
         let writer = Writer::new(disk.clone(), lock, options);
 
-        // Recover the log if the identity file exists. That file is created last, so it proves that
-        // a complete log existed.
+        // Recover the log if the identity file exists. The identity file is created last, so it
+        // proves that a complete log existed.
         if names.iter().any(|name| name == IDENTITY_FILE) {
             let salt = check_identity(&disk, IDENTITY_FILE, identity)?;
             let recovery = Recovery::run(&disk, identity, salt, &segments)?;
@@ -111,11 +111,11 @@ impl<D: Disk> Log<D> {
         Self::create(&disk, identity, options, writer)
     }
 
-    /// Opens a log that [`Self::open`] found damaged or unreadable, if the snapshot that ends at
-    /// `covered` replaces those entries. Returns `None` if it does not.
+    /// Opens a log that [`Self::open`] found damaged or unreadable, provided that the snapshot that
+    /// ends at `covered` includes all damaged entries. Returns `None` otherwise.
     ///
-    /// The log then begins near that snapshot. The last vote may be lost, so only the sole voter of
-    /// a cluster may continue with the result.
+    /// The opened log starts at or shortly before the end of that snapshot. The last vote may be
+    /// lost, so only the sole voter of a cluster may continue with the result.
     ///
     /// # Errors
     /// Fails like [`Self::open`], except for damage and failed reads of segments.
@@ -195,11 +195,13 @@ impl<D: Disk> Log<D> {
         recovery: Recovery,
         writer: Writer<D>,
     ) -> Result<(Self, Recovered), OpenError> {
-        // The next record declares everything before it durable, so that must be true first.
+        // Make the recovered records durable before writing a new one. The `synced` field of the
+        // new record claims that all earlier records are durable.
         recovery.rewrite_tail(writer.disk())?;
         recovery.mark_finished_segment(writer.disk())?;
 
-        // The new incarnation distinguishes its records from the remains of a dropped write.
+        // Start a new incarnation, so that the next recovery can tell new records from the remains
+        // of a torn write that this recovery has dropped.
         let incarnation = recovery.next_incarnation();
         let recovered = Recovered {
             hard_state: recovery.hard_state,

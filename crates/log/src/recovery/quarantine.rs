@@ -66,7 +66,8 @@ fn quarantine<D: Disk>(disk: &D, identity: Identity) -> Result<(), OpenError> {
         return Err(OpenError::Damaged { file, offset: 0, what: FormatError::Missing });
     }
 
-    // Sync even if an earlier process did the rename: it may have exited before its own sync.
+    // Make the rename of the identity file durable before renaming the segments. Sync even if an
+    // earlier process renamed that file, because that process may have exited before its own sync.
     disk.sync_dir().map_err(io_error(disk, ""))?;
 
     for name in names.iter().filter(|name| segment_number(name).is_some() || *name == SEAL_FILE) {

@@ -44,8 +44,9 @@ pub struct Salvage<D: Disk> {
     pub may_lack_end: bool,
     /// The last readable entry before each run of lost records across which the term changes.
     ///
-    /// In a lost record, a new leader may have replaced that entry and some before it. The log
-    /// cannot rule this out, but the entries of a sole voter are never replaced.
+    /// One of the lost records may have come from a new leader, and may have replaced the listed
+    /// entry and some entries before it. The log cannot rule this out. With a sole voter there is
+    /// no such risk, because its entries are never replaced.
     pub unconfirmed: Vec<Index>,
 }
 
@@ -58,8 +59,9 @@ impl<D: Disk> Salvage<D> {
         lock(disk)
     }
 
-    /// Returns the identity of a directory. If its file is unusable, a segment has a copy.
-    /// Without one, a snapshot provides the cluster's id, and the other ids are 0.
+    /// Returns the identity of a directory. If the identity file is unusable, takes the copy in a
+    /// segment header. If no such header is intact either, takes the cluster id from a snapshot,
+    /// and sets the other ids to 0.
     ///
     /// # Errors
     /// Fails if another version wrote the files, or if all copies are damaged or unreadable.
@@ -85,7 +87,7 @@ impl<D: Disk> Salvage<D> {
     ///
     /// # Errors
     /// Fails if a file belongs to another member or version, or if this process may not open it.
-    /// Damage and failed reads are no errors.
+    /// Damage and failed reads do not cause an error.
     pub fn open(disk: D, identity: Identity) -> Result<Self, OpenError> {
         let names = disk.list().map_err(io_error(&disk, ""))?;
         let segments: Vec<u32> = names.iter().filter_map(|name| segment_number(name)).collect();
@@ -142,7 +144,8 @@ impl<D: Disk> Salvage<D> {
     }
 }
 
-/// Returns the salt from any of its copies. If all are lost, the records still reveal it.
+/// Returns the log's salt from a segment header or the identity file. If all of these are lost,
+/// derives the salt from the checksum of the last record header.
 fn find_salt<D: Disk>(disk: &D, names: &[String], segments: &[u32]) -> Result<Salt, OpenError> {
     if let Some(header) = any_segment_header(disk, names)? {
         return Ok(header.salt);
@@ -214,7 +217,7 @@ struct Walk<D: Disk> {
     incarnation: u32,
     /// The length that the segment of `next` is proven to have had.
     length_synced: u64,
-    /// True if records were lost since the last header that named an entry.
+    /// True if records were lost since the last block, reset or segment header.
     has_gap: bool,
     /// The last entry that a compaction or a reset has discarded.
     base: Index,
@@ -257,8 +260,9 @@ impl<D: Disk> Walk<D> {
             self.base = header.last.index;
         }
 
-        // Drop the entries that contradict the last entry in this header. A lost record has
-        // replaced them.
+        // The header records the last entry before this segment. Drop all salvaged entries after
+        // that index, and also the entry at that index if its term differs. A lost record must have
+        // replaced the dropped entries.
         let last = header.last;
         let is_replaced = self.found.term_at(last.index).is_some_and(|term| term != last.term);
         self.replace(if is_replaced { last.index } else { last.index.next() }, last);
@@ -303,8 +307,8 @@ impl<D: Disk> Walk<D> {
         Ok(ControlFlow::Continue(()))
     }
 
-    /// Returns false for a marker, for the remains of a dropped write, and for numbers that no
-    /// member writes.
+    /// Returns whether a record belongs to the log. It does not if it is a marker, is left over
+    /// from a dropped write, or has an index or a size that no member writes.
     fn is_in_log(&self, header: &RecordHeader) -> bool {
         let has_valid_indexes = match header.kind {
             RecordKind::Marker => return false,
@@ -343,7 +347,8 @@ impl<D: Disk> Walk<D> {
         }
     }
 
-    /// Applies a record. Its header alone determines which entries it replaces.
+    /// Applies a record. Even a record with a damaged body replaces earlier entries, because its
+    /// header gives their indexes. Its own entries are added only if the body is intact.
     fn apply(&mut self, header: &RecordHeader, body: &Body) {
         match header.kind {
             RecordKind::Block => {
@@ -377,9 +382,10 @@ impl<D: Disk> Walk<D> {
             records.pop();
         }
 
-        // Decide whether a lost record may have replaced the last kept entry. That is possible
-        // after a gap, or if an unconfirmed entry was just dropped, whose doubt then moves to the
-        // kept one.
+        // Decide whether a lost record may have replaced the last entry that is kept. That is
+        // possible if records were lost just before this one. It is also possible if an unconfirmed
+        // entry was dropped above, because the record that may have replaced the dropped entry may
+        // have replaced earlier entries too.
         let kept = records.last().map_or(Index::ZERO, |record| record.next().previous());
         let is_in_doubt = self.has_gap || unconfirmed.last().is_some_and(|index| kept <= *index);
         unconfirmed.retain(|index| *index < kept);

@@ -35,7 +35,8 @@ pub(super) fn scan<D: Disk>(
         let Some(file) = readable(disk, &name, disk.open(&name))? else { continue };
         let mut window = Window { piece_bytes: Some(piece_bytes), ..Window::new(&file) };
 
-        // If the segment's header is damaged, the records after it can still be valid.
+        // Visit the segment's header if it is intact. Scan the records in either case, because they
+        // can be valid even if that header is damaged.
         let bytes = readable(disk, &name, window.bytes(0, SEGMENT_HEADER_BYTES))?;
         if let Some(header) = segment_header(disk, number, bytes.unwrap_or_default())? {
             check_owner(disk, &header, identity)?;
@@ -54,8 +55,8 @@ pub(super) fn scan<D: Disk>(
 
 /// Returns the salt of the last record header, or `None` if no segment has one.
 ///
-/// The first header after damage may lie inside a client's value. The last one is the log's own,
-/// because a marker follows the last record.
+/// An earlier header could be a forgery inside a client's value. The last header is always genuine,
+/// because the log writes a marker after its last record.
 pub(super) fn last_salt<D: Disk>(
     disk: &D,
     segments: &[u32],

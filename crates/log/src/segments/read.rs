@@ -127,7 +127,8 @@ impl<D: Disk> Log<D> {
             return (0, 0);
         }
 
-        // The cache holds the end of the log, so the entries that are only on disk come first.
+        // First select the entries that are only on disk, and then the cached ones. The cache
+        // always holds the end of the log.
         let mut selection = Selection { count: 0, bytes: 0, count_max, bytes_max };
         let first_cached = self.cache.first();
         for record in self.records.from(first) {
@@ -162,7 +163,8 @@ impl Selection {
         let available = record.next().since(from);
         let mut count = available.min(self.count_left()).min(self.bytes_left() / entry_bytes);
 
-        // Always select the first entry. One that exceeds the limit could otherwise never be sent.
+        // Always select the first entry. An entry that exceeds the limit could otherwise never be
+        // sent.
         if self.count == 0 {
             count = count.max(1);
         }
@@ -234,14 +236,15 @@ impl<D: Disk> ReadJob<D> {
                 block = block.slice(next, block.next().min(self.to));
             }
 
-            // Only the first entry may exceed the limit. A large entry could otherwise never be
-            // read.
+            // Stop if the next entry exceeds the limit, unless it is the first entry of the result.
+            // Without that exception, an entry above the limit could never be read.
             let (count, bytes) = block.prefix(bytes_left);
             if bytes > bytes_left && !blocks.is_empty() {
                 break;
             }
 
-            // After a part of a block, even a block that fits would leave a gap.
+            // Stop if only a part of this block fits. A later, smaller block might still fit, but
+            // adding it would leave a gap in the result.
             let end = next.plus(u64::from(count));
             if end < block.next() {
                 blocks.push(block.slice(next, end));

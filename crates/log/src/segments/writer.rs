@@ -242,18 +242,20 @@ impl<D: Disk> Writer<D> {
             self.has_new_names = false;
         }
 
-        // A marker that reached the disk before the records would make a torn write look like
-        // damage. The markers therefore follow all syncs.
+        // Write the markers only now, after all syncs. A marker claims that the records before it
+        // are durable. If it reached the disk before them, recovery would mistake a torn write for
+        // damage.
         self.mark_finished_segments(chunks, marker)?;
         match self.mark(marker) {
-            // A full disk may prevent the marker. That is harmless, because the next job's records
-            // also prove that this batch is durable.
+            // Ignore a marker that cannot be written on a full disk. The missing marker is
+            // harmless, because the next job's records also prove that this batch is durable.
             Err(failure) if !failure.is_fatal => {}
             result => result?,
         }
 
-        // Record the durable file length last. It is encoded into the records, so an earlier update
-        // would make a retry of this job write different bytes.
+        // Update the durable file length only after everything has succeeded. Each record header
+        // contains this length, so after an earlier update, a retry of this job would write
+        // different bytes.
         let current = self.current.as_ref().expect("a segment is open");
         let length = u32::try_from(current.allocated).unwrap_or(u32::MAX);
         self.file_end_synced = Position::new(current.number, length);
@@ -289,8 +291,9 @@ impl<D: Disk> Writer<D> {
         }
     }
 
-    /// Writes a marker at the end of each finished segment, so that recovery detects the loss of
-    /// the next one. No later job writes to that file, so the marker is required and synced.
+    /// Writes a marker at the end of each finished segment, so that recovery notices if the
+    /// following segment is lost. No later job writes to a finished segment, so this marker is
+    /// synced at once, and a failure to write it fails the job.
     fn mark_finished_segments(
         &self,
         chunks: &[Chunk],
@@ -334,10 +337,12 @@ impl<D: Disk> Writer<D> {
 
     /// Preallocates the current segment up to `end`, and further ahead if possible.
     fn reserve(&mut self, end: u64) -> Result<(), WriteError> {
-        // An oversized record extends its segment.
+        // Let the segment exceed `segment_bytes` if a single oversized record ends beyond that
+        // size.
         let capacity = self.options.segment_bytes.max(end);
 
-        // The segment is put back even after an error, because the job may be retried.
+        // Grow the current segment, and return it to `self.current` before checking for an error. A
+        // retry of the job needs the segment.
         let mut current = self.current.take().expect("a segment is open");
         let grown = self.grow_ahead(&mut current, end, capacity);
         let usable_end = current.allocated.saturating_sub(MARKER_BYTES).min(capacity);
@@ -373,7 +378,8 @@ impl<D: Disk> Writer<D> {
         let needed = end + MARKER_BYTES;
         let length_with = |ahead: u64| (end + ahead).clamp(needed, capacity + MARKER_BYTES);
 
-        // Allocate again only once half of the step is used. Otherwise every job would allocate.
+        // Allocate again only once less than half of `ahead_bytes` is left after `end`. Otherwise
+        // every job would allocate.
         if segment.allocated >= length_with(self.options.ahead_bytes / 2) {
             return Ok(true);
         }

@@ -98,8 +98,8 @@ impl<D: Disk> SnapshotDownload<D> {
         }
 
         // Remove other partial downloads of the same kind, which would otherwise fill the disk. A
-        // snapshot stays partial while its deltas arrive, so snapshots and deltas must not remove
-        // each other.
+        // snapshot keeps its partial name while its deltas are downloaded, so a delta must not
+        // remove a partial snapshot, nor the reverse.
         let is_other = |kind, other: FileId| {
             kind == NameKind::Part && other != id && other.after.is_some() == id.after.is_some()
         };
@@ -190,8 +190,8 @@ impl<D: Disk> SnapshotDownload<D> {
         let name = file_name(NameKind::Complete, self.id);
         let path = self.disk.path_of(&name);
         let checked = self.check(identity).and_then(|checked| {
-            // After a failed sync the content on disk is unknown, so the file is removed like a
-            // damaged one.
+            // Sync and rename the verified file. If the sync fails, the content on disk is unknown,
+            // so the error path below removes the file as if it were damaged.
             self.file.sync_data().map_err(in_file(&self.path, 0))?;
             self.disk.rename(&self.name, &name).map_err(in_file(&path, 0))?;
             Ok(checked)
@@ -260,8 +260,8 @@ impl<D: Disk> SnapshotDownload<D> {
             Err(error) => return Ok(Leftover::after_error(&error, 0)),
         };
 
-        // Discard the beginning of another snapshot now. It would otherwise fail the verification
-        // only after the whole download.
+        // Discard the file now if its header belongs to another snapshot. Otherwise the mismatch
+        // would be noticed only after the whole download.
         if head.header.last_included != self.id.last_included {
             return Ok(Leftover::Unusable);
         }

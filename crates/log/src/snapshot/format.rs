@@ -58,7 +58,8 @@ pub struct FileId {
     /// The number of a delta's chain, or 0 for a snapshot. Each chain has its own revisions.
     pub chain: u8,
     /// The last revision of a value file, or 0 for other files. Two checkpoints of one entry may
-    /// divide their values differently, and one's file must not replace the other's.
+    /// divide their values into files differently. This field gives such files different names, so
+    /// that neither replaces the other.
     pub through: u64,
 }
 
@@ -291,7 +292,8 @@ impl Footer {
         Ok(Self::unverified(bytes))
     }
 
-    /// Decodes a footer without its checksum, which only an intact header can verify.
+    /// Decodes a footer without verifying it. Verification needs the header's checksum, which is
+    /// unknown if the header is damaged.
     pub(crate) fn unverified(bytes: &[u8; FOOTER_BYTES]) -> Self {
         Self {
             last_crc: u32_at(bytes, 12),

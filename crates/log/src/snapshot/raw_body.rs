@@ -46,7 +46,8 @@ pub struct RawBody<F> {
 }
 
 impl<F: ReadAt> RawBody<F> {
-    /// Finds the body in a file of `file_bytes`. Either the header or the footer is enough.
+    /// Locates the body in a file of `file_bytes` bytes, using the header or else the footer. If
+    /// both are damaged, assumes that the metadata has the size that it has in a delta.
     pub fn new(file: F, file_bytes: u64) -> Self {
         let footer_start = file_bytes.saturating_sub(wide(FOOTER_BYTES));
         let footer = read_array(&file, footer_start).map(|bytes| Footer::unverified(&bytes));

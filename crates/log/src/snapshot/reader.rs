@@ -141,8 +141,8 @@ impl<D: Disk> SnapshotFile<D> {
         SnapshotReader { file: Arc::clone(&self.file), footer: self.footer, chunks, at: 0 }
     }
 
-    /// Fills `buffer` with the body's bytes at `offset`, without verifying them. It is for a body
-    /// with checksums of its own, of which a reader needs less than a chunk.
+    /// Fills `buffer` with the body's bytes at `offset`, without verifying them. Use it to read
+    /// less than a whole chunk from a body that has checksums of its own.
     ///
     /// # Errors
     /// If the disk fails, or if the body or the file ends too early.

@@ -108,7 +108,8 @@ impl<D: Disk> Write for Temporary<D> {
 impl<D: Disk> Drop for Temporary<D> {
     fn drop(&mut self) {
         if !*self.is_renamed.get_mut() {
-            // If the removal fails, the next sweep repeats it.
+            // Remove the file, and ignore an error. `sweep_snapshots` removes any file that
+            // remains.
             drop(self.disk.remove(&self.name));
         }
     }

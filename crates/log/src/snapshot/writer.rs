@@ -118,8 +118,9 @@ impl<D: Disk> SnapshotWriter<D> {
         self.write_footer(plain_bytes)?;
         self.sync()?;
 
-        // Check the file that has the temporary name now. If the caller wrongly started a second
-        // writer, that writer may have replaced this writer's file.
+        // Reopen the file by its temporary name, which verifies its header and footer. If the
+        // caller wrongly started a second writer for the same id, the name may now refer to that
+        // writer's incomplete file, which must not receive the final name.
         let written = SnapshotFile::open_any(&self.disk, &self.name)?;
 
         let name = file_name(NameKind::Complete, self.id);
@@ -212,7 +213,8 @@ impl<D: Disk> Write for SnapshotWriter<D> {
 impl<D: Disk> Drop for SnapshotWriter<D> {
     fn drop(&mut self) {
         if !self.is_renamed {
-            // Free the disk space. If the removal fails, the next writer retries it.
+            // Remove the unfinished file to free its space. If the removal fails, `sweep_snapshots`
+            // removes the file later.
             drop(self.disk.remove(&self.name));
         }
     }

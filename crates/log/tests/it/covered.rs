@@ -1,4 +1,7 @@
 //! A snapshot can replace the damaged part of a log, but damage after it is never overlooked.
+//!
+//! Recovery skips the damage by resuming at the *anchor*: the last block that starts at or before
+//! the first entry after the snapshot.
 
 use quorate_log::{
     Block, Disk, IDENTITY_FILE, Identity, Log, MemDisk, OpenError, Salvage, SnapshotWriter,
@@ -118,7 +121,8 @@ fn an_unreadable_sector_is_skipped_only_if_the_snapshot_covers_it() {
             assert!(found.compacted_to(COVERED).unwrap() == contents, "{name}:{sector}");
         }
 
-        // Once the error has ended, even the covered entries are back.
+        // Once the sector is readable again, the log opens normally with all 36 entries, including
+        // those that the snapshot covers.
         damaged.recover();
         assert_eq!(Contents::of(&open(&damaged).unwrap().0).entries.len(), 36);
     }
@@ -140,9 +144,8 @@ fn the_last_block_may_be_damaged_only_if_the_snapshot_covers_all_of_it() {
 #[test]
 fn a_restart_does_not_hide_an_anchor_in_the_last_segment() {
     for restarts in 1..=3 {
-        // Recovery resumes at the anchor: the last block that starts at or before the end of the
-        // snapshot. Each restart rewrites the marker before the last segment with a newer
-        // incarnation, which must not make the anchor look stale.
+        // The last block is the anchor. Each restart rewrites the marker before the last segment
+        // with a newer incarnation, which must not make the anchor look stale.
         let (disk, [.., last]) = one_block_per_segment();
 
         for _ in 0..restarts {
@@ -171,7 +174,8 @@ fn a_stale_marker_does_not_hide_a_later_anchor_in_its_segment() {
 
     log.close().unwrap();
 
-    // A lost write brings the first marker back.
+    // Simulate a lost write: put the marker that followed entry 1 back in place of the record
+    // header of entry 2.
     let first = Stored::find(&disk, &blocks[0]);
     let marker = first.end..first.end + HEADER_BYTES;
     first.edit(|bytes| bytes[marker.clone()].copy_from_slice(&versions[0][marker.clone()]));
@@ -181,40 +185,56 @@ fn a_stale_marker_does_not_hide_a_later_anchor_in_its_segment() {
 }
 
 #[test]
-fn a_block_that_an_earlier_start_has_dropped_is_no_anchor() {
-    // Write a block far into the segment of a second log. Its record belongs to the first
-    // incarnation, like the remains of a torn write.
-    let dropped = entry(2).seed(7).of_bytes(10);
-    let earlier = MemDisk::new();
-    let (mut log, _) = open(&earlier).unwrap();
-    log.append(Some(vote_for(1).in_term(1)), &[entry(1).seed(8).of_bytes(350), dropped.clone()]);
-    log.close().unwrap();
-    let remains = Stored::find(&earlier, &dropped);
-
-    // Write the log under test in its second incarnation. It ends before that record's offset.
+fn a_leftover_block_of_an_earlier_incarnation_is_not_chosen_as_the_anchor() {
     let blocks = [1, 2].map(|first| entry(first).term(2).of_bytes(10));
-    let disk = MemDisk::new();
-    drop(open(&disk).unwrap());
-    let (mut log, _) = open(&disk).unwrap();
-    log.append(Some(vote_for(1).in_term(2)), &blocks);
-    log.close().unwrap();
-
-    // Copy the old record behind the end of the log, and damage the first block.
-    let record = remains.start..remains.end;
+    let disk = log_in_second_incarnation(&blocks);
     let first = Stored::find(&disk, &blocks[0]);
-    assert_eq!(remains.name, first.name, "both lie in the first segment");
 
-    let old_bytes = earlier.content(&remains.name).unwrap();
-    first.edit(|bytes| bytes[record.clone()].copy_from_slice(&old_bytes[record.clone()]));
+    // Copy a record of incarnation 1 to an offset after the end of the log, as if a torn write had
+    // left it there. It holds entry 2, so only its incarnation disqualifies it as the anchor.
+    let (earlier_disk, leftover) = distant_record_of_first_incarnation();
+    assert_eq!(leftover.name, first.name, "both lie in the first segment");
+
+    let range = leftover.start..leftover.end;
+    let earlier_bytes = earlier_disk.content(&leftover.name).unwrap();
+    first.edit(|bytes| bytes[range.clone()].copy_from_slice(&earlier_bytes[range.clone()]));
+
+    // Damage entry 1, and open the log after a snapshot that covers that entry.
     first.damage_body();
-
     let log = open_after_entry(&disk, blocks[0].last()).unwrap();
 
     assert_eq!(log.last(), blocks[1].last());
 }
 
+/// Returns a closed log that was reopened once before it received `blocks`, in term 2.
+fn log_in_second_incarnation(blocks: &[Block]) -> MemDisk {
+    let disk = MemDisk::new();
+    drop(open(&disk).unwrap());
+
+    let (mut log, _) = open(&disk).unwrap();
+    log.append(Some(vote_for(1).in_term(2)), blocks);
+    log.close().unwrap();
+    disk
+}
+
+/// Returns a log in its first incarnation, and the location of its record with entry 2.
+fn distant_record_of_first_incarnation() -> (MemDisk, Stored) {
+    // Entry 1 is so large that entry 2 lies after the end of a log with two small entries.
+    const FILLER_BYTES: usize = 350;
+    let filler = entry(1).seed(8).of_bytes(FILLER_BYTES);
+    let distant = entry(2).seed(7).of_bytes(10);
+
+    let disk = MemDisk::new();
+    let (mut log, _) = open(&disk).unwrap();
+    log.append(Some(vote_for(1).in_term(1)), [&filler, &distant]);
+    log.close().unwrap();
+
+    let record = Stored::find(&disk, &distant);
+    (disk, record)
+}
+
 #[test]
-fn a_skipped_vote_returns_with_the_header_of_the_next_segment() {
+fn a_vote_in_a_skipped_segment_is_recovered_from_the_next_segment_header() {
     let (disk, [first, ..]) = one_block_per_segment();
     Stored::find(&disk, &first).damage_body();
 
@@ -238,7 +258,7 @@ fn a_compaction_removes_the_skipped_segments() {
 }
 
 #[test]
-fn a_block_that_no_member_writes_is_no_anchor() {
+fn a_block_with_index_or_count_zero_is_not_chosen_as_the_anchor() {
     for fields in [[Field::First(0), Field::Count(3)], [Field::First(1), Field::Count(0)]] {
         let (disk, [.., last]) = one_block_per_segment();
 
@@ -246,13 +266,14 @@ fn a_block_that_no_member_writes_is_no_anchor() {
             Stored::find(&disk, &last).forge(field);
         }
 
-        // As an anchor, the last block would discard the entries after the snapshot.
+        // The forged block must not be chosen as the anchor. Recovery would otherwise resume there,
+        // and lose the entries after the snapshot.
         assert!(open_after_entry(&disk, entry(5).id()).is_none(), "{fields:?}");
     }
 }
 
 #[test]
-fn no_snapshot_replaces_a_lost_identity() {
+fn a_log_without_its_identity_file_does_not_open_after_a_snapshot() {
     let (disk, _) = closed_log();
     disk.remove(IDENTITY_FILE).unwrap();
 

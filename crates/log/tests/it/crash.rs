@@ -122,7 +122,7 @@ fn a_dropped_tail_never_comes_back() {
 }
 
 #[test]
-fn a_dropped_tail_never_comes_back_behind_a_large_write() {
+fn a_dropped_tail_never_comes_back_after_a_large_write() {
     // This repeats the previous test with a large first record. The second record then lies beyond
     // the range that the writer prefills with zeros.
     let options = Options { segment_bytes: 1 << 20, ..Options::default() };

@@ -17,6 +17,8 @@ fn damaged_log() -> MemDisk {
     let (log, _) = open(&disk).unwrap();
     log.close().unwrap();
     let segment = segments(&disk).remove(0);
+
+    // Offset 200 lies in the header of the first appended record.
     disk.flip_bits(&segment, 200, 0x40);
     assert!(matches!(open(&disk), Err(OpenError::Damaged { .. })));
     disk
@@ -274,7 +276,8 @@ fn a_log_is_not_blank_if_its_second_entry_looks_torn() {
     log.append(None, [&second]);
     sync(&mut log);
 
-    // Without its marker, a damaged entry looks like a torn one.
+    // Damage entry 2 and erase the marker that proves it durable. Recovery would now drop the entry
+    // as a torn write.
     let record = Stored::find(&disk, &second);
     record.erase_next_header();
     record.damage_body();

@@ -63,7 +63,7 @@ pub fn assert_flips_noticed(disk: &MemDisk, contents: &Contents, Stride(stride):
 }
 
 #[test]
-fn a_damaged_record_below_the_cache_is_never_returned() {
+fn a_damaged_record_that_is_not_cached_is_never_returned() {
     let (mut log, disk) = uncached_log();
     log.append(None, &[entries(1..=3).of_bytes(50), entry(4).seed(2).of_bytes(0)]);
     log.append(None, &[entries(3..=4).term(2).of_bytes(70)]);
@@ -396,7 +396,7 @@ fn a_truncated_or_lost_identity_is_damage_even_if_the_log_was_only_reopened() {
 }
 
 #[test]
-fn the_seal_of_a_deleted_log_does_not_make_a_new_log_look_cut() {
+fn the_seal_of_a_deleted_log_does_not_make_a_new_log_look_truncated() {
     let (old, _) = closed_log();
     let disk = MemDisk::new();
     disk.set_content("sealed", old.content("sealed").unwrap());
@@ -439,7 +439,7 @@ fn unrelated_files_do_not_prevent_a_new_log() {
 }
 
 #[test]
-fn a_read_error_is_not_taken_for_the_end() {
+fn a_read_error_is_not_mistaken_for_the_end_of_the_log() {
     // A failed read of the seal is ignored, so remove that file.
     let (disk, _) = closed_log();
     disk.remove("sealed").unwrap();
@@ -493,7 +493,7 @@ fn log_with_one_write() -> MemDisk {
 }
 
 #[test]
-fn the_record_of_the_next_job_proves_a_write_without_any_marker() {
+fn without_a_marker_the_next_record_proves_that_a_write_was_durable() {
     let disk = crash_after_two_jobs(&entry(1).of_bytes(3), &entry(2).of_bytes(3));
 
     damage_first_block(&disk);
@@ -502,7 +502,7 @@ fn the_record_of_the_next_job_proves_a_write_without_any_marker() {
 }
 
 #[test]
-fn the_header_of_the_next_segment_proves_a_write_without_any_marker() {
+fn without_a_marker_the_next_segment_header_proves_that_a_write_was_durable() {
     // The second block is so large that it starts a new segment.
     let first = entry(1).of_bytes(3);
     let disk = crash_after_two_jobs(&first, &entry(2).of_bytes(1800));
@@ -560,7 +560,7 @@ fn damage_in_the_header_of_a_segment_is_reported_there() {
 }
 
 #[test]
-fn a_base_that_no_member_writes_is_rejected() {
+fn a_base_with_an_index_above_the_maximum_or_with_term_zero_is_rejected() {
     // An index must not exceed `NUMBER_MAX`, and no entry has term 0.
     for (index, term, is_valid) in
         [(NUMBER_MAX, 1, true), (NUMBER_MAX + 1, 1, false), (5, 0, false)]

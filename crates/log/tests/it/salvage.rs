@@ -170,7 +170,7 @@ fn check_all_damage(mut steps: Vec<Step>) {
 }
 
 #[test]
-fn damage_costs_only_its_records() {
+fn a_salvage_loses_only_the_damaged_records() {
     let job = |number: u64| {
         let term = 1 + number / 5;
         let entries = Change::Entries(
@@ -183,7 +183,7 @@ fn damage_costs_only_its_records() {
 }
 
 #[test]
-fn damage_brings_back_no_replaced_entry_without_a_warning() {
+fn a_salvage_warns_if_damage_may_have_restored_a_replaced_entry() {
     check_all_damage(workload());
 }
 
@@ -224,7 +224,7 @@ fn after_a_crash_a_salvage_finds_the_same_entries_as_a_recovery() {
 }
 
 #[test]
-fn a_cut_segment_is_damage_even_without_a_seal() {
+fn a_truncated_segment_is_damage_even_without_a_seal() {
     let options = Options { segment_bytes: 8192, ahead_bytes: 8192, ..SMALL };
     let intact = MemDisk::new();
     let (mut log, _) = Log::open(intact.clone(), IDENTITY, options).unwrap();
@@ -251,14 +251,14 @@ fn a_cut_segment_is_damage_even_without_a_seal() {
 }
 
 #[test]
-fn a_log_without_segments_may_lack_its_end() {
+fn a_salvage_without_segments_warns_that_entries_may_be_missing() {
     let (salvage, _) = salvage(&MemDisk::new());
 
     assert!(salvage.may_lack_end);
 }
 
 #[test]
-fn a_cut_is_reported_at_the_first_incomplete_record() {
+fn a_truncation_is_reported_at_the_first_incomplete_record() {
     let blocks = [entries(1..=3).of_bytes(10), entries(4..=6).seed(2).of_bytes(10)];
     let disk = log_of(&blocks);
     let first = Stored::find(&disk, &blocks[0]);
@@ -270,7 +270,7 @@ fn a_cut_is_reported_at_the_first_incomplete_record() {
 }
 
 #[test]
-fn a_cut_of_unused_space_is_no_damage_even_without_a_marker() {
+fn a_log_opens_if_only_unused_space_and_its_marker_are_lost() {
     let blocks = [entries(1..=3).of_bytes(10)];
     let disk = log_of(&blocks);
     let last = Stored::find(&disk, &blocks[0]);
@@ -301,7 +301,7 @@ fn a_file_that_ends_within_a_record_is_damaged_only_below_its_durable_length() {
 }
 
 #[test]
-fn a_torn_body_at_the_durable_end_is_no_damage() {
+fn a_torn_body_after_the_durable_end_is_not_reported_as_damage() {
     let blocks = [entries(1..=3).of_bytes(10), entries(4..=6).seed(2).of_bytes(10)];
     let disk = log_of(&blocks);
     let torn = Stored::find(&disk, &blocks[1]);
@@ -388,7 +388,7 @@ fn an_entry_is_unconfirmed_if_the_term_changes_across_the_lost_records_after_it(
 }
 
 #[test]
-fn a_header_with_numbers_that_no_member_writes_counts_as_lost() {
+fn a_record_with_an_impossible_index_count_or_size_counts_as_lost() {
     for field in [Field::First(0), Field::Count(0), Field::BodyBytes(u32::MAX)] {
         let blocks = [entries(1..=3).of_bytes(10), entries(4..=6).seed(2).of_bytes(10)];
         let disk = log_of(&blocks);
@@ -450,7 +450,7 @@ fn large_records_are_salvaged_far_into_a_segment() {
 }
 
 #[test]
-fn a_log_that_is_compacted_to_its_end_lacks_nothing() {
+fn a_salvage_of_a_fully_compacted_log_reports_no_loss() {
     let disk = MemDisk::new();
     let (mut log, _) = open(&disk).unwrap();
     log.append(None, &[entry(1).of_bytes(SEGMENT_FILLING)]);

@@ -31,9 +31,10 @@ pub struct Config {
     pub election_timeout_max: Duration,
     /// The interval between the heartbeats of an idle leader.
     pub heartbeat_interval: Duration,
-    /// The time for which a busy leader delays a message that may prove unnecessary. It delays new
-    /// commit indexes, which the next append may carry. It also delays a read's heartbeats to the
-    /// voters that the last quorum did not need. Zero disables both delays.
+    /// The time for which a busy leader delays a message that may prove unnecessary. Two kinds of
+    /// messages are delayed. The first is a new commit index, because the next append may carry it.
+    /// The second is the heartbeat that confirms a read, for those voters whose replies the
+    /// previous read did not need. Zero disables both delays.
     pub linger: Duration,
     /// The maximum payload bytes per append. A single entry may exceed it.
     pub append_bytes_max: u64,

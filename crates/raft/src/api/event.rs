@@ -119,9 +119,9 @@ pub enum Event {
     AcknowledgedEntryMissing {
         /// The entry. Its term is zero if the leader has compacted it.
         entry: EntryId,
-        /// True if the heartbeats of two intervals have all named a missing entry. The caller must
-        /// then stop this member without sending further messages, and never start it under the
-        /// same id again.
+        /// True if, for two heartbeat intervals, every heartbeat has named an entry that the log
+        /// lacks. The caller must then stop this member without sending further messages, and never
+        /// start it under the same id again.
         is_proven: bool,
     },
     /// This member needs a snapshot, because the leader has compacted entries that it lacks.

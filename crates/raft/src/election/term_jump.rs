@@ -33,8 +33,10 @@ pub(crate) struct TermQuery {
 }
 
 impl Raft {
-    /// Returns whether a message's term is plausible. Adopts a very high term once a quorum has
-    /// confirmed it.
+    /// Returns whether a message's term is at most [`TERM_JUMP_MAX`] above this member's term. For
+    /// a higher term, this call also changes state: it queries the voters for their terms, or
+    /// records a voter's answer to that query. Once a quorum has reported a very high term, it
+    /// adopts that term.
     pub(crate) fn is_term_plausible(
         &mut self,
         from: NodeId,

@@ -44,7 +44,8 @@ impl Leader {
         let to = match to {
             Some(to) if core.membership().incoming.contains(&to) => to,
             Some(_) => return Err(TransferError::NotAVoter),
-            // Prefer the successor of a transfer in progress.
+            // No successor was named. Keep the successor of a transfer in progress, or else choose
+            // the most up-to-date voter.
             None => self
                 .transferring()
                 .or_else(|| self.best_successor(core))
@@ -61,7 +62,8 @@ impl Leader {
         let until = core.now.after(core.config.election_timeout_min);
         self.transfer = Some(Transfer { to, until, sent_at: None });
 
-        // Release the lease first, because the successor's election ignores lease promises.
+        // Give up the lease before sending `TimeoutNow`. In the successor's election, voters ignore
+        // the promises on which the lease relies.
         self.lease_use = LeaseUse::Released;
         core.emit(Event::TransferBegan { to });
 
@@ -75,7 +77,8 @@ impl Leader {
         let Some(transfer) = self.transfer else { return };
         let Transfer { to, until, sent_at } = transfer;
 
-        // Also abort if a membership change has removed the successor's vote.
+        // Abort the transfer if its deadline has passed, or if a membership change has removed the
+        // successor's vote.
         let slot = self.slot(to).filter(|_| core.membership().incoming.contains(&to));
         let Some(slot) = slot.filter(|_| core.now < until) else {
             self.transfer = None;
@@ -89,9 +92,11 @@ impl Leader {
         };
 
         if self.peers[slot].match_index < core.log_terms.last_index() {
-            // Wait for the successor to catch up, and cancel any resend of `TimeoutNow`. A leader
-            // that completes the founding appends an entry even during a transfer. A resend that is
-            // due but never sent would keep the deadline in the past.
+            // Wait for the successor to catch up, and cancel any resend of `TimeoutNow`. The
+            // successor can fall behind after the first `TimeoutNow`, because a leader that
+            // completes the founding appends an entry even during a transfer. If `sent_at` stayed
+            // set, the resend would remain overdue, and `deadline` would keep returning a time in
+            // the past.
             self.transfer = Some(Transfer { sent_at: None, ..transfer });
             return;
         }
@@ -108,7 +113,8 @@ impl Leader {
     fn best_successor(&self, core: &Core) -> Option<NodeId> {
         let timeout = core.config.election_timeout_min;
         let heard = self.peers.iter().filter(|peer| {
-            // Skip voters that are leaving, because they would have to transfer leadership again.
+            // Skip voters that a membership change is removing or demoting. As the leader, such a
+            // voter would soon have to transfer leadership again.
             core.membership().incoming.contains(&peer.id) && core.now.since(peer.heard_at) < timeout
         });
         heard.max_by_key(|peer| (peer.match_index, peer.heard_at)).map(|peer| peer.id)

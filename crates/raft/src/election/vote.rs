@@ -91,7 +91,8 @@ impl Raft {
 
         follower.pending_vote = Some(candidate);
         if core.is_hard_state_durable() {
-            // The request is a duplicate, and the vote is already durable.
+            // Reply now. The vote is already durable, so this request is a duplicate, and no
+            // further write will trigger the reply.
             follower.on_persisted(core);
         }
     }

@@ -268,7 +268,8 @@ impl Leader {
                 return Err(ChangeError::Silent { member });
             }
 
-            // The learner must have acknowledged an entry of this term and the entry that added it.
+            // Reject a learner that lags. It must have acknowledged both an entry of this term and
+            // the current membership entry, and may lack at most `CATCH_UP_MAX` committed entries.
             let least = self.term_start.max(core.memberships.current_index());
             let missing = core.commit_index.since(peer.match_index);
             if peer.match_index < least || CATCH_UP_MAX < missing {
@@ -356,8 +357,8 @@ impl Leader {
     /// commit index for a non-voter.
     ///
     /// A candidate with an older membership may still need the non-voter's vote. If the non-voter
-    /// had uncommitted entries, it could refuse that vote because of its longer log. It cannot
-    /// campaign itself, so no leader would be elected.
+    /// had uncommitted entries, it could refuse that vote because of its longer log. The non-voter
+    /// cannot campaign either, so no leader would be elected.
     pub(crate) fn last_for(&self, core: &Core, id: NodeId) -> Index {
         if core.membership().is_voter(id) { core.log_terms.last_index() } else { core.commit_index }
     }
@@ -369,8 +370,7 @@ impl Leader {
         let index = core.memberships.current_index();
 
         // Continue only if both the membership and an entry of this term are committed (§5.4.2).
-        // The first does not imply the second, because an earlier leader may have committed the
-        // membership.
+        // Both checks are needed, because an earlier leader may have committed the membership.
         let is_committed = self.term_start <= core.commit_index && index <= core.commit_index;
         if !is_committed || self.transfer.is_some() {
             return;

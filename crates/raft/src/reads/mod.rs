@@ -125,9 +125,10 @@ impl Leader {
         }
     }
 
-    /// Sends a follower its read index. If the follower has entries that the read needs but does
-    /// not know that they are committed, it also receives the commit index now. Otherwise its reads
-    /// would wait until it has synced the append in flight.
+    /// Sends a follower its read index. The follower can serve the reads only once it knows that
+    /// this index is committed. If it holds entries up to the index without knowing that they are
+    /// committed, it therefore also receives the commit index now. Otherwise the reads would wait
+    /// until the follower has synced the append in flight.
     fn confirm_remote(
         &mut self,
         core: &mut Core,

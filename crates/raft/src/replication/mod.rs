@@ -26,9 +26,9 @@ impl Leader {
     /// Figure 2, Leaders: send AppendEntries with the entries starting at `next_index`.
     ///
     /// A repeated probe carries only one entry, because the peer may be down or its disk stalled.
-    /// It is not empty, so that the reply waits for the peer's disk. A stalled peer would
-    /// acknowledge an empty probe, and the leader would resume pipelining. Only an entry above
-    /// [`PROBE_BYTES_MAX`] is left out of a probe.
+    /// That entry makes the reply wait for the peer's disk. A stalled peer would acknowledge an
+    /// empty probe, and the leader would resume pipelining. Only an entry above [`PROBE_BYTES_MAX`]
+    /// is left out of a probe.
     pub(crate) fn pull(&mut self, core: &Core, to: NodeId, log: &impl Sizes) -> Option<Envelope> {
         let slot = self.slot(to)?;
         if self.peers[slot].next_index.previous() < core.log_terms.base().index {
@@ -73,7 +73,7 @@ impl Leader {
 
                 if !peer.unsynced.is_empty() {
                     // Limit the unsynced and in-flight bytes together to one full window. The peer
-                    // reserves only that much disk space.
+                    // reserves disk space for only one window.
                     let unacknowledged = in_flight + peer.unsynced.bytes();
                     let reserve = config.inflight_bytes_max.saturating_sub(unacknowledged);
                     free_bytes = free_bytes.min(reserve);
@@ -185,19 +185,22 @@ impl Leader {
             return;
         }
 
-        // Find the last index at which the logs may match. If it is before the base, the peer needs
-        // a snapshot and an estimate is enough.
+        // Find the last index at which the logs may match. If that index is before the base of the
+        // leader's log, its exact value is unknown. An estimate is then enough, because the peer
+        // needs a snapshot anyway.
         let agreed = core.log_terms.last_at_or_below(hint.index, hint.term);
         let agreed = agreed.map_or(hint.index.min(rejected.previous()), |agreed| agreed.index);
         if rejected < hint.index || rejected <= agreed {
-            // The hint claims that the peer has the entry that it rejected.
+            // Drop a rejection that contradicts itself: its hint claims that the logs may match at
+            // or after the rejected entry.
             let what = Misbehaviour::HintImpossible;
             core.emit(Event::PeerMisbehaved { peer: peer.id, what });
             return;
         }
 
         if agreed < peer.match_index && !matches!(peer.state, PeerState::Probing(_)) {
-            // This rejection is a late duplicate from before `match_index` advanced.
+            // Ignore a hint below `match_index`. The peer has since acknowledged more entries, so
+            // this rejection is a late duplicate.
             core.emit(Event::MessageIgnored { from: peer.id, reason: IgnoreReason::Stale });
             return;
         }
@@ -212,7 +215,7 @@ impl Leader {
     pub(crate) fn restart_probing(&mut self, core: &mut Core, slot: usize) {
         let peer = &mut self.peers[slot];
         let next_index = match &peer.state {
-            // Resume the search for the match index.
+            // The match index is not known yet, so repeat the probe at the same index.
             PeerState::Probing(_) | PeerState::Snapshot { .. } => peer.next_index,
             PeerState::Replicating(_) => peer.match_index.next(),
         };
@@ -231,8 +234,9 @@ impl Leader {
         let peer = &mut self.peers[slot];
         let PeerState::Replicating(window) = &peer.state else { return };
 
-        // Measure from the oldest unacknowledged append. That includes appends which the peer has
-        // reported as received, because their acknowledgements can be lost too.
+        // Measure the stall from the send time of the oldest unacknowledged append. Include the
+        // appends that the peer has reported as received but not synced, because their
+        // acknowledgements can be lost too.
         let Some(oldest_at) = peer.unsynced.oldest_at().or(window.oldest_at()) else { return };
 
         let config = &core.config;

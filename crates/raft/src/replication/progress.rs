@@ -238,10 +238,12 @@ impl Progress {
                 self.advanced_at = now;
                 self.state = PeerState::Replicating(window);
             }
-            // This acknowledges an earlier append. Later appends may still be in flight, and the
-            // reply to the probe will show whether they arrived.
+            // Keep probing, because this acknowledgement is for an append before the probe. Later
+            // appends may still be in flight, and the reply to the probe will show whether they
+            // arrived.
             PeerState::Probing(_) => self.next_index = self.next_index.max(self.match_index.next()),
-            // The peer has installed a snapshot, or had more entries than the leader knew.
+            // Resume replication, because the peer has acknowledged further entries. It has
+            // installed a snapshot, or had more entries than the leader knew.
             PeerState::Snapshot { .. } if ack == Ack::Advanced => {
                 self.next_index = self.match_index.next();
                 self.state = PeerState::Replicating(Inflights::default());
@@ -298,7 +300,8 @@ impl Progress {
         let is_behind_appends = self.next_index == next_index;
         self.next_index = next_index;
         if !is_behind_appends {
-            // Forget the peer's reports of unsynced entries. It may have restarted and lost them.
+            // The probe does not follow the entries already sent, so forget which of them the peer
+            // has reported as received. The peer may have restarted and lost its unsynced entries.
             self.unsynced = Inflights::default();
         }
 

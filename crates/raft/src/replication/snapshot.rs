@@ -77,7 +77,8 @@ impl Raft {
         let may_have_it = !self.is_leader()
             || core.log_terms.term_at(last_included.index) == Some(last_included.term);
 
-        // An entry must not become durable before its term does.
+        // Install only a snapshot that extends past the commit index, and whose term is already
+        // durable. Otherwise a crash could leave a log with a higher term than the hard state.
         core.commit_index < last_included.index
             && last_included.term <= core.writes.durable_term()
             && may_have_it

@@ -126,9 +126,10 @@ impl PreCandidate {
         }
     }
 
-    /// Forgets the pre-vote of `voter`, because this member has just granted `voter` a pre-vote in
-    /// return. Otherwise both could keep each other's grants while they wait for a slow third
-    /// voter. They would then campaign at the same time, and split the votes in each term.
+    /// Forgets the pre-vote that `voter` has granted, because `voter` is now a rival: this member
+    /// has just granted it a pre-vote too. Otherwise both members could keep each other's grants
+    /// while they wait for a slow third voter. Its reply would make both campaign at the same time,
+    /// and they would split the votes in each term.
     pub(crate) fn on_rival(&mut self, voter: NodeId) {
         self.granted.remove(&voter);
     }
@@ -232,7 +233,8 @@ impl Candidate {
     ) -> Transition {
         match granted {
             VoteResult::Refused => Transition::Stay,
-            // No request has been sent yet, so a correct peer cannot have granted its vote.
+            // Report a vote that arrives before this candidate's own vote is durable. No request
+            // has been sent yet, so a correct peer cannot have granted one.
             VoteResult::Granted if !self.has_own_vote(core) => {
                 let what = Misbehaviour::GrantImpossible;
                 core.emit(Event::PeerMisbehaved { peer: from, what });

@@ -14,8 +14,9 @@ use crate::{
 };
 
 /// The number of heartbeat intervals after which a follower concludes that it has lost an
-/// acknowledged entry, if all heartbeats in that time name a missing one. A single forged heartbeat
-/// must not stop the follower, and a real one refutes it within one interval.
+/// acknowledged entry, if all heartbeats in that time name a missing one. The delay prevents a
+/// single forged heartbeat from stopping the follower: the leader's next real heartbeat arrives
+/// within one interval, and clears the suspicion.
 const PROOF_INTERVALS: u32 = 2;
 
 /// The state of a follower. All its methods are in this file.
@@ -51,8 +52,8 @@ pub(crate) struct Following {
     /// ReadIndex replies are then ignored. The flag is cleared once a later message shows that the
     /// logs match up to this member's commit index.
     pub(crate) is_disputed: bool,
-    /// The time of the first in a series of heartbeats that each named an acknowledged entry which
-    /// the log lacks. Any consistent heartbeat or append resets it.
+    /// The time since which every heartbeat has named an acknowledged entry that the log lacks. A
+    /// heartbeat or an append that matches the log clears this field.
     missing_since: Option<Instant>,
 }
 
@@ -150,7 +151,8 @@ impl Follower {
         }
 
         if core.is_promised() {
-            // Postpone the election until the promise expires. The leader's lease relies on it.
+            // Postpone the election until this member's lease promise expires. The leader serves
+            // reads on the assumption that no other leader is elected before then.
             self.election_due = core.deadline_after_promise();
             return Transition::Stay;
         }
@@ -212,8 +214,8 @@ impl Follower {
         }
 
         // The leader caps `commit_index` at the follower's `match_index`, so the logs match up to
-        // that index, even after a restart. If that covers all of this member's committed entries,
-        // an earlier conflict with the leader is resolved.
+        // that index, even after a restart. If `commit_index` is at least this member's own commit
+        // index, the leader agrees with all its committed entries, so clear `is_disputed`.
         if core.commit_index <= commit_index {
             self.following_mut().is_disputed = false;
         }
@@ -277,8 +279,9 @@ impl Follower {
         let following = self.following_mut();
         following.verified = following.verified.max(last);
 
-        // Reset the suspicion of a lost entry, as a consistent heartbeat does. A busy leader sends
-        // appends instead of heartbeats, so two forged heartbeats could otherwise prove a loss.
+        // Clear `missing_since`, as a heartbeat that matches the log does. A busy leader sends
+        // appends instead of heartbeats. If appends did not clear it, two forged heartbeats could
+        // convince this member that it has lost an acknowledged entry.
         following.missing_since = None;
 
         if last <= core.writes.durable_index() && core.is_term_durable() {

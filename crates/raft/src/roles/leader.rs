@@ -211,7 +211,8 @@ impl Leader {
         let peer = &mut self.peers[slot];
         peer.sent_commit = core.commit_index.min(peer.held_index());
 
-        // Send nothing if the entry is compacted. Such a peer needs a snapshot instead.
+        // Send nothing if the entry at that index is compacted, because its term is unknown. A peer
+        // that is so far behind needs a snapshot instead.
         if let Some(term) = core.log_terms.term_at(peer.sent_commit) {
             core.send(peer.id, Message::Commit { last: EntryId::new(term, peer.sent_commit) });
         }
@@ -223,8 +224,8 @@ impl Leader {
     /// For a peer that was busy recently, the message is delayed by `linger`, because another
     /// append is likely. It is not delayed if a client of that peer waits for the commit.
     fn commit_due(&self, core: &Core, peer: &Progress) -> Instant {
-        // Never delay the first commit of the term. The peer waits for it before it resends its
-        // clients' proposals to a new leader.
+        // Treat the term's first entry as awaited, so that its commit is never delayed. The peer
+        // resends its clients' proposals to a new leader only after it learns of that commit.
         let awaited = peer.awaited.max(self.term_start);
 
         if core.commit_index.min(peer.held_index()) <= peer.sent_commit

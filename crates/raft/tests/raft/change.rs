@@ -7,7 +7,7 @@ use quorate_raft::{
     Term, TransferError,
 };
 
-use crate::rig::{self, Cluster, entry, index, node, target, term};
+use crate::rig::{self, Cluster, SEED, entry, index, node, target, term};
 
 /// Returns a running cluster of the voters 1 to 3, in which member 1 leads and all entries are
 /// committed.
@@ -20,7 +20,7 @@ fn three_voters_with_learners(learners: &[u64]) -> Cluster {
     let mut membership = voters(&[1, 2, 3]);
     membership.learners = learners.iter().copied().map(node).collect();
 
-    let mut cluster = Cluster::with_membership(&membership, 1);
+    let mut cluster = Cluster::with_membership(&membership, SEED);
     cluster.start_all();
     cluster.elect(1);
     cluster.advance(Duration::from_millis(100));
@@ -85,7 +85,7 @@ fn section_6_a_configuration_applies_once_appended() {
 /// Agreement, for elections and for entries, needs separate majorities of the old and the new
 /// configuration.
 #[test]
-fn section_6_separate_majorities_elect() {
+fn section_6_an_election_needs_majorities_of_the_old_and_the_new_voters() {
     // The old voters are 1, 2 and 3, and the new ones are 1, 4 and 5. Each case lists the members
     // that run beside the candidate, member 1.
     let cases: [(&[u64], bool); 4] =
@@ -143,7 +143,7 @@ fn section_6_the_final_entry_waits_for_the_joint_commit() {
 #[test]
 fn section_6_new_voters_must_catch_up_first() {
     let mut cluster = three_voters();
-    let spare = cluster.add_spares(1, 1)[0];
+    let spare = cluster.add_spares(1, SEED)[0];
     cluster.start(spare);
     let change = target(&[1, 2, 3, 4], &[]);
 
@@ -172,7 +172,7 @@ fn section_6_new_voters_must_catch_up_first() {
 /// A learner cannot be promoted if it has acknowledged nothing in this term, or was silent for an
 /// election timeout.
 #[test]
-fn section_6_a_learner_proves_itself_to_each_leader() {
+fn section_6_a_learner_is_promoted_only_if_it_is_active_and_caught_up() {
     let mut cluster = three_voters_with_learners(&[4]);
 
     // Member 2 becomes the leader while the learner is cut off and misses 300 entries.
@@ -265,7 +265,8 @@ fn section_6_check_quorum_excludes_a_removed_leader() {
     }
     assert_eq!(membership(&cluster, 1), &voters(&[2, 3]));
 
-    // The leader and member 2 would be a majority of three, but not of the two voters.
+    // Member 3 crashes. The leader, member 1, and member 2 would be a majority of three, but only
+    // members 2 and 3 are voters now.
     cluster.crash_after_sync(node(3));
     cluster.advance(Duration::from_secs(3));
 
@@ -275,7 +276,7 @@ fn section_6_check_quorum_excludes_a_removed_leader() {
 
 /// A member that is unaware of its removal wins no pre-vote and raises no term.
 #[test]
-fn section_6_a_removed_member_that_does_not_know_disrupts_nobody() {
+fn section_6_a_member_unaware_of_its_removal_does_not_disrupt_the_leader() {
     let mut cluster = three_voters();
     cluster.partition(&[vec![node(1), node(2)], vec![node(3)]]);
     cluster.change(node(1), &target(&[1, 2], &[])).expect("a change");
@@ -293,7 +294,7 @@ fn section_6_a_removed_member_that_does_not_know_disrupts_nobody() {
 /// Members reply to vote requests from outside their configuration. A candidate may need the vote
 /// of a member that missed the change.
 #[test]
-fn section_6_a_voter_that_is_behind_blocks_nobody() {
+fn section_6_a_voter_that_missed_its_promotion_still_votes() {
     let mut cluster = three_voters_with_learners(&[4, 5, 6]);
 
     // The learners replace the voters, but member 6 misses the change.
@@ -425,7 +426,8 @@ fn a_change_that_would_stop_the_cluster_is_refused() {
     cluster.transfer(node(1), Some(node(2)));
     cluster.settle();
 
-    // The new voters need each other for a quorum, but member 3 is down.
+    // Member 2 now leads. The requested voters 2 and 3 are both needed for a quorum, but member 3
+    // is down.
     let change = target(&[2, 3], &[]);
     assert_eq!(cluster.change(node(2), &change), Err(ChangeError::QuorumUnreachable));
 

@@ -9,11 +9,11 @@ use quorate_raft::{
 
 use crate::rig::member::Member;
 use crate::rig::rng::{Rng, Seed};
-use crate::rig::{self, Cluster, config, ms, node, target};
+use crate::rig::{self, Cluster, SEED, config, ms, node, target};
 
 /// Returns a cluster that was just founded from blank logs.
 fn founded(founders: u64) -> Cluster {
-    let mut cluster = Cluster::blank(founders, 1);
+    let mut cluster = Cluster::blank(founders, SEED);
     cluster.start_all();
     cluster.advance(ms(1000));
     cluster
@@ -43,7 +43,7 @@ fn reconnect(cluster: &mut Cluster, one: NodeId, other: NodeId) {
 /// and the third founder would form a majority unaware of the existing data.
 #[test]
 fn founding_waits_for_all_founders() {
-    let mut cluster = Cluster::blank(3, 1);
+    let mut cluster = Cluster::blank(3, SEED);
     let [first, second, third] = [1, 2, 3].map(|number| cluster.current_id(number));
 
     cluster.start(first);
@@ -71,7 +71,7 @@ fn founding_waits_for_all_founders() {
 /// the data.
 #[test]
 fn a_message_from_a_later_member_aborts_founding() {
-    let mut cluster = Cluster::blank(3, 1);
+    let mut cluster = Cluster::blank(3, SEED);
 
     cluster.start_all();
     let last = EntryId::new(Term::new(4), Index::new(9));
@@ -133,7 +133,7 @@ fn an_interrupted_founding_is_repeated() {
 /// founder, so no leader is elected.
 #[test]
 fn founders_vote_for_founders_only() {
-    let mut cluster = Cluster::blank(3, 1);
+    let mut cluster = Cluster::blank(3, SEED);
     let outsider = node(4).in_directory(1);
     let mut member = Member::new(config(outsider, 4), Membership::default());
     member.founders = Membership::of_voters([1, 2, 4].map(node));
@@ -150,7 +150,7 @@ fn founders_vote_for_founders_only() {
 /// A leader cannot propose or transfer leadership until all founders have the founding entry.
 #[test]
 fn founding_blocks_proposals_and_transfers() {
-    let mut cluster = Cluster::blank(3, 1);
+    let mut cluster = Cluster::blank(3, SEED);
     cluster.start_all();
     let leader = elect_founder(&mut cluster);
     let others: Vec<NodeId> = cluster.up().into_iter().filter(|id| *id != leader).collect();
@@ -172,7 +172,7 @@ fn founding_blocks_proposals_and_transfers() {
 /// due while the successor lacks that entry, or the leader's deadline would stay in the past.
 #[test]
 fn a_transfer_during_the_founding_does_not_spin() {
-    let mut cluster = Cluster::blank(3, 1);
+    let mut cluster = Cluster::blank(3, SEED);
     cluster.start_all();
     let leader = elect_founder(&mut cluster);
     let others: Vec<NodeId> = cluster.up().into_iter().filter(|id| *id != leader).collect();
@@ -203,7 +203,7 @@ fn a_transfer_during_the_founding_does_not_spin() {
 /// A member restarts with a new data directory, and then receives appends addressed to the lost
 /// one. It must ignore them.
 #[test]
-fn a_message_for_a_lost_directory_is_not_for_the_next_one() {
+fn a_member_ignores_messages_for_its_lost_data_directory() {
     let mut cluster = founded(3);
     let leader = cluster.leader().expect("all founders are running");
     let lost = cluster.up().into_iter().find(|id| *id != leader).expect("there are three");
@@ -230,7 +230,7 @@ fn a_message_for_a_lost_directory_is_not_for_the_next_one() {
 /// data directory it is no longer a voter, so it cannot help elect another leader during the lease.
 #[test]
 fn a_lease_outlives_the_disk_of_a_voter() {
-    let mut cluster = Cluster::blank(3, 1);
+    let mut cluster = Cluster::blank(3, SEED);
     for member in cluster.members.values_mut() {
         member.config.lease = Some(LeaseConfig { duration: ms(800), clock_drift_max: 100 });
     }
@@ -489,7 +489,7 @@ fn survive(founders: u64, seed: u64, totals: &mut Totals) {
 }
 
 #[test]
-fn lost_disks_cost_no_entry_and_no_member() {
+fn a_cluster_keeps_all_entries_and_members_despite_lost_disks() {
     let mut totals = Totals::default();
 
     for seed in 0..1000 {

@@ -238,7 +238,7 @@ fn reads_are_linearizable_while_clocks_keep_the_bound() {
 
 /// If clocks drift by more than the configured bound, the same faults produce stale reads.
 #[test]
-fn the_bound_is_needed() {
+fn clock_drift_above_the_bound_causes_stale_reads() {
     let mut totals = Totals::default();
 
     for seed in 0..60 {

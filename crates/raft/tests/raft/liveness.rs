@@ -7,7 +7,7 @@ use std::time::Duration;
 use quorate_raft::{Envelope, Input, Instant, Message, NodeId, VoteResult};
 
 use crate::rig::rng::Seed;
-use crate::rig::{Cluster, Packet, ms, node, term};
+use crate::rig::{Cluster, Packet, SEED, ms, node, term};
 
 /// A cluster whose messages and writes have latency.
 struct Slow {
@@ -123,7 +123,7 @@ impl Slow {
 /// One of three members is down, and the other follower's disk stalls for almost two election
 /// timeouts. That follower still replies to heartbeats, so the leader does not step down.
 #[test]
-fn a_follower_with_a_stalled_disk_deposes_no_leader() {
+fn a_leader_keeps_its_quorum_while_the_disk_of_a_follower_stalls() {
     for seed in 0..20 {
         let _guard = Seed(seed);
         let mut cluster = Cluster::tuned(3, seed, |config| config.inflight_appends_max = 1_000);
@@ -217,7 +217,7 @@ fn a_majority_of_slow_disks_elects_a_leader() {
 /// connection resets the backoff.
 #[test]
 fn unanswered_pre_votes_back_off_until_a_peer_connects() {
-    let mut cluster = Cluster::new(3, 1);
+    let mut cluster = Cluster::new(3, SEED);
     cluster.crash(node(2));
     cluster.crash(node(3));
 
@@ -258,7 +258,7 @@ fn unanswered_pre_votes_back_off_until_a_peer_connects() {
 /// Returns three members that use the production flow control limits and entries of `entry_bytes`
 /// bytes. Member 1 is the leader.
 fn with_large_entries(entry_bytes: u64) -> Slow {
-    let mut cluster = Cluster::tuned(3, 1, |config| {
+    let mut cluster = Cluster::tuned(3, SEED, |config| {
         config.append_bytes_max = 1 << 20;
         config.inflight_appends_max = 16;
         config.inflight_bytes_max = 8 << 20;

@@ -296,7 +296,7 @@ fn status(cluster: &Cluster, all: &[NodeId]) -> Vec<quorate_raft::Status> {
 }
 
 #[test]
-fn three_members_survive_everything() {
+fn three_members_stay_safe_and_converge_after_random_faults() {
     let mut totals = Totals::default();
 
     for seed in 0..1_500 {
@@ -309,7 +309,7 @@ fn three_members_survive_everything() {
 }
 
 #[test]
-fn five_members_survive_everything() {
+fn five_members_stay_safe_and_converge_after_random_faults() {
     let mut totals = Totals::default();
 
     for seed in 0..500 {
@@ -321,7 +321,7 @@ fn five_members_survive_everything() {
 }
 
 #[test]
-fn even_and_single_memberships_survive_too() {
+fn one_two_or_four_members_stay_safe_and_converge_after_random_faults() {
     let mut totals = Totals::default();
 
     for seed in 0..150 {
@@ -389,7 +389,7 @@ fn a_fresh_cluster_elects_within_tens_of_milliseconds() {
 
 /// With pre-votes, a member that returns from a partition does not disrupt the leader.
 #[test]
-fn a_member_that_comes_back_disturbs_nobody() {
+fn a_member_that_returns_from_a_partition_does_not_disrupt_the_leader() {
     for seed in 0..100 {
         let mut cluster = Cluster::new(3, seed);
         cluster.elect(1);
@@ -408,7 +408,8 @@ fn a_member_that_comes_back_disturbs_nobody() {
 /// An isolated leader steps down within two election timeouts.
 #[test]
 fn an_isolated_leader_steps_down() {
-    let mut cluster = Cluster::new(3, 5);
+    let seed = 5;
+    let mut cluster = Cluster::new(3, seed);
     cluster.elect(1);
 
     cluster.drop_packets(|envelope| !matches!(envelope.message, Message::Heartbeat { .. }));

@@ -8,14 +8,14 @@ use quorate_raft::{
     NodeId, RoleName, Run, Term, VoteResult,
 };
 
-use crate::rig::{self, Cluster, entry, index, node, term};
+use crate::rig::{self, Cluster, SEED, entry, index, node, term};
 
 /// Returns a running cluster in the term `current`. Each log lists the terms of its entries, and
 /// the first log belongs to member 1.
 fn with_logs(current: Term, logs: &[&[u64]]) -> Cluster {
     let count = u64::try_from(logs.len()).expect("few logs");
     let membership = Membership::of_voters((1..=count).map(node));
-    let mut cluster = Cluster::with_membership(&membership, 1);
+    let mut cluster = Cluster::with_membership(&membership, SEED);
 
     for (id, log) in (1..).zip(logs) {
         cluster.prepare(id, HardState { term: current, voted_for: None }, log);
@@ -54,7 +54,7 @@ fn deliver_first(cluster: &mut Cluster, fits: impl Fn(&Envelope) -> bool) {
 fn section_5_1_a_higher_term_is_adopted_by_every_role() {
     for role in [RoleName::Follower, RoleName::PreCandidate, RoleName::Candidate, RoleName::Leader]
     {
-        let mut cluster = Cluster::new(3, 1);
+        let mut cluster = Cluster::new(3, SEED);
         match role {
             RoleName::Follower => {}
             RoleName::PreCandidate => cluster.time_out(node(1)),
@@ -112,7 +112,7 @@ fn section_5_2_a_silent_leader_is_replaced() {
 /// Each server votes for at most one candidate in a term, first come, first served.
 #[test]
 fn section_5_2_one_vote_in_a_term() {
-    let mut cluster = Cluster::new(3, 1);
+    let mut cluster = Cluster::new(3, SEED);
 
     // Member 2 receives a request from member 1, one from member 3, and the first one again.
     for candidate in [1, 3, 1] {
@@ -172,7 +172,7 @@ fn section_5_2_timeouts_are_random_within_their_range() {
 /// commit index.
 #[test]
 fn section_5_3_a_majority_commits_and_followers_learn_it() {
-    let mut cluster = Cluster::new(5, 1);
+    let mut cluster = Cluster::new(5, SEED);
     cluster.elect(1);
     cluster.propose(node(1), 1);
     cluster.persist_all(node(1));
@@ -310,7 +310,8 @@ fn figure_7_all_six_followers_converge() {
     ];
 
     for (name, follower) in followers {
-        // The third member elects the leader even if the follower refuses.
+        // Member 1 is the leader of the figure, and member 2 is the follower. Member 3 has the
+        // leader's log, so its vote elects member 1 even if member 2 refuses.
         let mut cluster = with_logs(term(7), &[leader, follower, leader]);
         cluster.elect(1);
 
@@ -385,7 +386,7 @@ fn figure_8_e_a_committed_entry_cannot_be_overwritten() {
 /// Messages are idempotent, so they can be resent after a follower or candidate crashes.
 #[test]
 fn section_5_5_repeated_messages_do_no_harm() {
-    let mut cluster = Cluster::new(3, 1);
+    let mut cluster = Cluster::new(3, SEED);
     cluster.elect(1);
     cluster.propose(node(1), 3);
 
@@ -414,7 +415,7 @@ fn section_8_a_new_leader_commits_an_empty_entry() {
 /// The leader ignores acknowledgements of entries that it never sent.
 #[test]
 fn section_5_3_acks_of_unsent_entries_are_ignored() {
-    let mut cluster = Cluster::tuned(3, 1, |config| {
+    let mut cluster = Cluster::tuned(3, SEED, |config| {
         config.append_entries_max = 1;
         config.inflight_appends_max = 1;
     });
@@ -437,7 +438,7 @@ fn section_5_3_acks_of_unsent_entries_are_ignored() {
 /// Installing it would lose later entries.
 #[test]
 fn section_7_an_older_snapshot_changes_nothing() {
-    let mut cluster = Cluster::new(3, 1);
+    let mut cluster = Cluster::new(3, SEED);
     cluster.elect(1);
     cluster.propose(node(1), 5);
     cluster.settle();
@@ -466,7 +467,7 @@ fn section_7_an_older_snapshot_changes_nothing() {
 /// acknowledged.
 #[test]
 fn section_7_entries_after_the_snapshot_are_kept() {
-    let mut cluster = Cluster::new(3, 1);
+    let mut cluster = Cluster::new(3, SEED);
     cluster.elect(1);
 
     // Member 2 stores the entries 2 to 5, which are not committed.
@@ -521,7 +522,7 @@ fn section_7_a_leader_learns_from_a_snapshot_what_is_committed() {
 /// a higher term than the hard state.
 #[test]
 fn section_7_a_snapshot_waits_for_its_term() {
-    let mut cluster = Cluster::new(3, 1);
+    let mut cluster = Cluster::new(3, SEED);
     cluster.elect(1);
 
     // Member 3 learns of term 9, but has not stored it yet.
@@ -565,10 +566,10 @@ fn thesis_9_6_a_stale_pre_vote_reply_is_ignored() {
 /// A leader must hear from a majority before it serves a read, because it may have been replaced.
 #[test]
 fn section_8_a_deposed_leader_serves_no_read() {
-    let mut cluster = Cluster::new(3, 1);
+    let mut cluster = Cluster::new(3, SEED);
     cluster.elect(1);
 
-    // The others elect a new leader and commit an entry that member 1 lacks.
+    // Member 1 is cut off. Members 2 and 3 elect member 2, and commit an entry that member 1 lacks.
     cluster.partition(&[vec![node(1)], vec![node(2), node(3)]]);
     cluster.elect(2);
     cluster.propose(node(2), 1);
@@ -592,12 +593,13 @@ fn section_8_a_deposed_leader_serves_no_read() {
 fn section_8_learners_confirm_no_read() {
     let mut membership = Membership::of_voters([1, 2, 3].map(node));
     membership.learners = [4, 5].map(node).into();
-    let mut cluster = Cluster::with_membership(&membership, 1);
+    let mut cluster = Cluster::with_membership(&membership, SEED);
     cluster.start_all();
     cluster.elect(1);
     cluster.settle();
 
-    // The old leader reaches only the learners, while the other voters elect a new leader.
+    // The old leader, member 1, reaches only the learners 4 and 5, while voters 2 and 3 elect
+    // member 2.
     cluster.partition(&[[1, 4, 5].map(node).to_vec(), [2, 3].map(node).to_vec()]);
     cluster.elect(2);
     let served = cluster.checker.served;
@@ -617,7 +619,7 @@ fn section_8_learners_confirm_no_read() {
 /// the candidate's term (end of §6).
 #[test]
 fn section_6_removed_servers_do_not_disrupt() {
-    let mut cluster = Cluster::new(3, 1);
+    let mut cluster = Cluster::new(3, SEED);
     cluster.elect(1);
 
     for voter in [1, 2] {

@@ -9,7 +9,7 @@ use quorate_raft::{
     ReplicationState, RestoreError, Restored, RoleName, Run, Term, VoteResult,
 };
 
-use crate::rig::{self, config, entry, index, node, term};
+use crate::rig::{self, SEED, config, entry, index, node, term};
 
 fn valid_config() -> Config {
     config(node(1), 7)
@@ -229,7 +229,7 @@ fn a_joint_membership_elects_with_both_halves() {
         outgoing: [node(1), node(4), node(5)].into(),
         ..Membership::default()
     };
-    let mut cluster = rig::Cluster::with_membership(&joint, 1);
+    let mut cluster = rig::Cluster::with_membership(&joint, SEED);
 
     // Start all incoming voters, which include only one of the three outgoing voters.
     for id in [1, 2, 3] {
@@ -332,7 +332,7 @@ fn message(kind: u64, [a, b, c, d]: [u64; 4]) -> Message {
 
 /// The peers are all other members, without duplicates.
 #[test]
-fn peers_are_the_others() {
+fn the_peers_are_all_other_members() {
     let raft = start(restored(0, &[])).expect("a valid disk");
 
     assert_eq!(raft.peers().collect::<Vec<NodeId>>(), [node(2), node(3)]);
@@ -420,7 +420,7 @@ fn a_leader_with_a_diverged_history_confirms_no_read() {
 /// An append can conflict with committed entries indirectly: through a lower term at a later index,
 /// or through a different term at the base.
 #[test]
-fn a_log_that_cannot_have_the_committed_entries_is_refused() {
+fn a_message_that_indirectly_contradicts_a_committed_entry_is_rejected() {
     // Entry 10 of term 4 is the base, and entry 11 of term 5 is committed.
     let restored = Restored {
         hard_state: HardState { term: term(5), ..HardState::default() },

@@ -18,7 +18,7 @@ use quorate_raft::{
     Run, VoteResult,
 };
 
-use crate::rig::{self, Cluster, entry, index, node, render, term};
+use crate::rig::{self, Cluster, SEED, entry, index, node, render, term};
 
 /// The disk mode. Fast disks persist all writes after each command.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -34,13 +34,13 @@ struct Script {
 
 impl Script {
     fn new() -> Self {
-        let mut cluster = Cluster::with_membership(&Membership::of_voters([node(1)]), 1);
+        let mut cluster = Cluster::with_membership(&Membership::of_voters([node(1)]), SEED);
         cluster.transcript = Some(Vec::new());
         Self { cluster, disks: Disks::Fast }
     }
 
     fn make_founders(&mut self, count: u64) {
-        self.cluster = Cluster::blank(count, 1);
+        self.cluster = Cluster::blank(count, SEED);
         self.cluster.transcript = Some(Vec::new());
     }
 

@@ -30,7 +30,7 @@ pub(crate) struct Content {
     length_durable: usize,
     /// The writes since the last sync, in order.
     writes: Vec<Write>,
-    /// The sectors that those writes overwrote.
+    /// The previous content of the sectors that `writes` overwrote.
     saved: Vec<u8>,
     /// The latest version of each stale sector.
     stale: BTreeMap<usize, Box<Sector>>,
@@ -211,7 +211,8 @@ impl Content {
         let (inside, past_end) = bytes.split_at(bytes.len().min(self.held.len() - offset));
         self.held[offset..offset + inside.len()].copy_from_slice(inside);
 
-        // Do not store trailing zeros. The log writes many of them ahead of its end.
+        // Store the bytes past the end of `held` only if they are not all zeros. The log prefills
+        // its segments with zeros, which would waste memory here.
         if past_end.chunks(SECTOR_BYTES).any(|part| *part != [0; SECTOR_BYTES][..part.len()]) {
             self.held.extend_from_slice(past_end);
         }

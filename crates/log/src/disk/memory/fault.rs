@@ -88,7 +88,8 @@ pub(crate) struct Faults {
     pub(crate) space_left: Option<u64>,
     /// One-time faults, each with the number of operations of its kind to skip first.
     once: Vec<(OperationKind, u64, Fault)>,
-    /// A one-time fault of any operation but a read, with the number of those to skip first.
+    /// A one-time fault that can hit any operation except a read, with the number of such
+    /// operations to skip first.
     pub(crate) any_change: Option<(u64, Fault)>,
     /// Permanent faults, by kind of operation.
     always: BTreeMap<OperationKind, Fault>,
@@ -196,7 +197,8 @@ impl Faults {
             SilentFault::Lost => None,
             SilentFault::Misdirected { by } => match misdirect(by, offset, bytes, length) {
                 Some(target) => Some(target),
-                // Keep the fault for the next write, which may fit elsewhere.
+                // The file has no other offset at which this write fits. Write it correctly, and
+                // keep the fault for the next write.
                 None => return Some(offset),
             },
         };

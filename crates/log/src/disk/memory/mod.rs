@@ -194,8 +194,8 @@ impl MemDisk {
         self.state().faults_mut().fail(kind, skip, fault);
     }
 
-    /// Runs `work`, and fails one of its operations after `skip` others, excluding reads. If it has
-    /// fewer, nothing fails.
+    /// Runs `work`, lets its first `skip` operations succeed, and fails the next one. Reads are not
+    /// counted. If `work` has no further operation, nothing fails.
     pub fn fail_during<T>(&self, skip: u64, fault: Fault, work: impl FnOnce() -> T) -> T {
         self.state().faults_mut().any_change = Some((skip, fault));
         let result = work();

@@ -188,6 +188,7 @@ fn the_workloads_remove_segments() {
 fn a_removal_by_a_process_that_was_killed_leaves_no_gap() {
     // One process removes a segment and exits before it syncs the directory. The next process
     // removes another. A power failure must not keep the second removal and lose the first.
+    // The compaction removes four segments. `skip` selects the one whose directory sync fails.
     for skip in 0..4 {
         let disk = MemDisk::new();
         run(&disk, &fill(Term::new(1), 1..=9));

@@ -200,7 +200,7 @@ fn a_reopened_log_can_be_compacted_further() {
 }
 
 #[test]
-fn replaced_entries_keep_no_segment() {
+fn segments_whose_entries_were_replaced_can_be_compacted() {
     let (mut log, disk) = log_with_entries(9);
 
     // The header of segment 6 records entry 10 as the last entry. A later block replaces that
@@ -326,10 +326,10 @@ fn a_log_with_only_votes_can_be_compacted() {
 }
 
 #[test]
-fn a_first_segment_needs_no_opened_record() {
+fn a_log_reopens_after_compaction_has_removed_its_opened_record() {
     // With 40 bytes left, the `Opened` record of the second start begins segment 2. With 400, it
     // stays in segment 1, which the compaction removes.
-    for left in [40, 400] {
+    for (left, segment_count) in [(40, 2), (400, 1)] {
         let (mut log, disk) = new_log(SMALL);
         let headers = FIRST_RECORD + HEADER_BYTES + ENTRY_FRAME_BYTES;
         let body_bytes = usize::try_from(SMALL.segment_bytes).unwrap() - headers - left;
@@ -337,7 +337,7 @@ fn a_first_segment_needs_no_opened_record() {
         log.close().unwrap();
 
         let (mut log, _) = open(&disk).unwrap();
-        assert_eq!(segment_numbers(&disk).len(), if left < HEADER_BYTES { 2 } else { 1 });
+        assert_eq!(segment_numbers(&disk).len(), segment_count);
 
         log.append(None, [&entry(2).of_bytes(600), &entry(3).of_bytes(600)]);
         sync(&mut log);
@@ -431,7 +431,7 @@ fn a_write_to_a_full_disk_is_retried_after_a_removal() {
 }
 
 #[test]
-fn a_disk_that_stays_full_loses_no_removal() {
+fn compacted_segments_are_removed_even_if_the_disk_stays_full() {
     let (mut log, disk) = log_with_entries(5);
     log.compact(Index::new(4));
     log.append(None, [&entry(6).of_bytes(900)]);
@@ -489,7 +489,8 @@ fn removing_segments_restores_disk_space() {
         index += 1;
     }
 
-    // The job's first allocation still fails. It must try again after its removal.
+    // Lift the limit, but fail the job's first allocation. The job must retry the allocation after
+    // it has removed the compacted segments.
     disk.limit_space(None);
     log.compact(Index::new(4));
     disk.fail_next(OperationKind::Allocate, Fault::Full);

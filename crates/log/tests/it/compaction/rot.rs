@@ -93,7 +93,7 @@ fn a_first_segment_without_any_record_is_damage() {
 
     assert_damaged_at(&disk, SEGMENT_HEADER_BYTES);
 
-    // Without any segment, the error names the one with which every log begins.
+    // If no segment is left at all, the error reports segment 1 as missing.
     disk.remove(&names[0]).unwrap();
     let text = open(&disk).unwrap_err().to_string();
     assert!(text.contains("log-0000000000000001.seg"), "{text}");
@@ -192,7 +192,8 @@ fn a_block_before_the_base_of_a_reset_is_damage() {
     log.append(None, [&entries(10..=11).term(9).seed(1).of_bytes(8)]);
     log.close().unwrap();
 
-    // The block follows the reset. Make it start at the reset's base instead of after it.
+    // The block follows the reset. Forge its first index from 10 to 9, which is the index of the
+    // reset's base.
     let block_at = FIRST_RECORD + HEADER_BYTES;
     forge_record_header(&disk, block_at, |header| header[FIRST_INDEX_AT] = 9);
 

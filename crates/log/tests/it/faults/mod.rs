@@ -407,13 +407,15 @@ fn only_small_records_are_followed_by_zeros() {
             disk.operations().iter().filter(|done| done.kind == OperationKind::Write).count()
         };
 
+        // Count only the last 300 syncs. The first 49 let the writer learn the size of a record.
+        let measured_syncs = 300;
         let before = write(1..50);
         let after = write(50..350);
 
         // Each sync writes a record and a marker. The zeros are written once, page by page.
-        let pages = after - before - 2 * 300;
+        let pages = after - before - 2 * measured_syncs;
 
         assert_eq!(0 < pages, has_zeros, "records of {length} B");
-        assert!(pages < 300, "{pages} pages of zeros");
+        assert!(pages < measured_syncs, "{pages} pages of zeros");
     }
 }

@@ -194,7 +194,7 @@ fn an_incomplete_write_is_torn_unless_later_data_proves_that_it_was_durable() {
         (&[Zeros(64), Segment(Header { synced: end, ..second })], Torn(end, Blank)),
         (&[Zeros(64), Segment(Header { synced: later, ..second })], Damaged(end, Blank)),
         (&[Zeros(64), Segment(third)], Damaged(end, Blank)),
-        // The segment of another member proves nothing.
+        // A segment of another member (9) does not prove that this log's lost record was durable.
         (&[Zeros(64), Segment(Header { member: 9, ..third })], Clean),
     ]);
 }

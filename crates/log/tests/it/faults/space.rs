@@ -153,7 +153,7 @@ fn an_io_error_of_the_next_segment_stops_the_log() {
 /// three segments almost completely, so a retry starts while a later segment is already
 /// preallocated.
 #[test]
-fn a_full_disk_at_any_write_but_the_last_marker_repeats_the_job() {
+fn a_job_is_retried_if_any_write_but_its_last_marker_finds_the_disk_full() {
     let start = || {
         let (mut log, disk) = new_log(SMALL);
         let before = disk.operations().len();

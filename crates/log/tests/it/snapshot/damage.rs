@@ -286,7 +286,7 @@ fn a_renamed_file_is_distinguished_from_damage() {
 }
 
 #[test]
-fn another_version_counts_only_if_the_checksum_is_right() {
+fn a_later_version_is_reported_only_if_the_header_checksum_is_valid() {
     const VERSION_AT: usize = 12;
     let sample = Sample::at(7).with_body_bytes(100);
     let mut bytes = sample.bytes();
@@ -419,7 +419,7 @@ proptest! {
     }
 
     #[test]
-    fn no_mixture_of_pieces_is_taken_for_the_file(cuts in pieces()) {
+    fn a_file_spliced_from_its_own_pieces_is_rejected(cuts in pieces()) {
         let sample = Sample::at(7).with_body_bytes(300);
         let intact = sample.bytes();
 

@@ -123,7 +123,7 @@ fn a_download_of_an_impossible_size_is_rejected_without_io() {
 }
 
 #[test]
-fn more_than_was_announced_is_rejected() {
+fn bytes_beyond_the_announced_size_are_rejected() {
     let disk = MemDisk::new();
     let sample = Sample::at(7).with_body_bytes(300);
     let bytes = sample.bytes();
@@ -204,7 +204,7 @@ fn a_download_resumes_before_any_damage() {
 }
 
 #[test]
-fn the_part_of_another_snapshot_is_dropped() {
+fn a_new_download_removes_the_partial_file_of_another_snapshot() {
     let disk = MemDisk::new();
     let old = Sample::at(6).with_body_bytes(300);
     old.write(&disk).unwrap();

@@ -81,7 +81,7 @@ fn a_snapshot_cannot_finish_after_a_failed_sync() {
 }
 
 #[test]
-fn a_failing_disk_under_a_writer_harms_no_other_snapshot() {
+fn a_disk_fault_during_a_write_harms_no_other_snapshot() {
     let old = Sample::at(5).with_body_bytes(100);
     let new = Sample::at(6).with_body_bytes(PAYLOAD_BYTES + 100);
 
@@ -122,7 +122,7 @@ fn a_writer_that_failed_leaves_no_file_that_fills_the_disk() {
 }
 
 #[test]
-fn a_failing_disk_under_a_receiver_harms_no_other_snapshot() {
+fn a_disk_fault_during_a_download_harms_no_other_snapshot() {
     let old = Sample::at(5).with_body_bytes(100);
     let new = Sample::at(6).with_body_bytes(2 * PAYLOAD_BYTES);
     let other = Sample::at(7).with_body_bytes(100);
@@ -171,7 +171,7 @@ fn a_failed_download_write_can_be_retried() {
 }
 
 #[test]
-fn a_part_whose_sync_failed_is_received_again() {
+fn a_download_whose_sync_failed_starts_over() {
     let disk = MemDisk::new();
     let sample = Sample::at(6).with_body_bytes(PAYLOAD_BYTES + 9);
 
@@ -200,7 +200,7 @@ fn a_download_with_an_unreadable_sector_starts_over() {
 }
 
 #[test]
-fn a_failing_disk_under_pruning_and_sweeping_harms_nothing() {
+fn a_disk_fault_during_pruning_or_sweeping_keeps_the_needed_snapshot() {
     let old = Sample::at(5).with_body_bytes(100);
     let prepare = |disk: &MemDisk| {
         for index in [3, 4] {

@@ -49,7 +49,7 @@ fn a_part_past_the_body_is_an_error() {
 }
 
 #[test]
-fn a_read_that_must_not_wait_fails_on_a_disk_without_such_reads() {
+fn a_non_blocking_read_fails_on_a_disk_that_does_not_support_it() {
     let disk = MemDisk::new();
     let sample = Sample::at(5).with_body_bytes(BODY_BYTES);
     let file = sample.write(&disk).unwrap();
@@ -61,7 +61,7 @@ fn a_read_that_must_not_wait_fails_on_a_disk_without_such_reads() {
 }
 
 #[test]
-fn a_read_that_must_not_wait_returns_the_right_bytes_or_none() {
+fn a_non_blocking_read_returns_the_right_bytes_or_fails() {
     let directory = tempfile::tempdir().unwrap();
     let disk = RealDisk::at(directory.path()).unwrap();
     let sample = Sample::at(5).with_body_bytes(BODY_BYTES);

@@ -76,7 +76,7 @@ fn a_part_past_the_body_is_an_error() {
 }
 
 #[test]
-fn a_part_that_the_open_file_has_lost_is_an_error() {
+fn a_read_fails_if_the_file_was_truncated_after_it_was_opened() {
     let (disk, sample) = disk_with_sample();
     let body = open(&disk, &sample);
 

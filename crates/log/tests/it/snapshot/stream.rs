@@ -122,7 +122,7 @@ fn a_later_version_is_distinguished_from_damage() {
 }
 
 #[test]
-fn only_a_meta_part_that_is_too_long_is_rejected() {
+fn a_sink_accepts_metadata_up_to_the_size_limit() {
     let longest =
         Sample { meta: vec![1; SNAPSHOT_META_BYTES_MAX], ..Sample::at(1).with_body_bytes(9) };
     let bytes = encode(&longest, 9);
@@ -136,18 +136,26 @@ fn only_a_meta_part_that_is_too_long_is_rejected() {
 }
 
 #[test]
-fn one_write_fills_the_rest_of_a_chunk() {
+fn one_write_to_a_sink_fills_the_rest_of_a_chunk() {
     let sample = Sample::at(9).with_body_bytes(2 * PAYLOAD_BYTES);
     let mut sink =
         SnapshotSink::create(io::sink(), IDENTITY.cluster, sample.last_included, &[]).unwrap();
     sink.write_all(&[1; 10]).unwrap();
-    let accepted = sink.write(&sample.body).unwrap();
-    assert_eq!(accepted, PAYLOAD_BYTES - 10);
 
+    let accepted = sink.write(&sample.body).unwrap();
+
+    assert_eq!(accepted, PAYLOAD_BYTES - 10);
+}
+
+#[test]
+fn one_write_to_a_writer_fills_the_rest_of_a_chunk() {
+    let sample = Sample::at(9).with_body_bytes(2 * PAYLOAD_BYTES);
     let mut writer =
         SnapshotWriter::create(&MemDisk::new(), IDENTITY, sample.last_included, &[]).unwrap();
     writer.write_all(&[1; 10]).unwrap();
+
     let accepted = writer.write(&sample.body).unwrap();
+
     assert_eq!(accepted, PAYLOAD_BYTES - 10);
 }
 

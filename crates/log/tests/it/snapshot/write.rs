@@ -121,7 +121,7 @@ fn a_file_records_the_size_of_its_body_before_compression() {
 }
 
 #[test]
-fn the_meta_part_has_a_bound() {
+fn a_writer_accepts_metadata_up_to_the_size_limit() {
     let disk = MemDisk::new();
 
     for length in [0, 1, SNAPSHOT_META_BYTES_MAX] {
@@ -162,7 +162,7 @@ fn raw_bytes_are_those_of_the_file() {
 }
 
 #[test]
-fn exactly_the_parts_around_a_damaged_byte_fail_their_verification() {
+fn a_damaged_byte_fails_the_verification_of_exactly_one_part() {
     let disk = MemDisk::new();
     let sample = Sample::at(9).with_body_bytes(2 * PAYLOAD_BYTES + 5);
     let file = sample.write(&disk).unwrap();
@@ -276,7 +276,7 @@ fn concurrent_writers_never_finish_an_incomplete_file() {
 }
 
 #[test]
-fn a_full_disk_can_be_cleared_under_a_writer() {
+fn a_writer_continues_after_space_is_freed_on_a_full_disk() {
     let disk = MemDisk::new();
     let sample = Sample::at(5).with_body_bytes(300_000);
     let mut writer =

@@ -163,7 +163,7 @@ fn only_an_undisputed_leader_confirms_a_read() {
     let ticket = solo.act(Raft::read);
     let reply = Message::ReadIndexReply { ticket, index: index(3) };
 
-    // Member 3 is not the leader.
+    // Member 2 is the leader, so a reply from member 3 confirms nothing.
     solo.receive(node(3), term(2), reply.clone());
     assert_eq!(solo.reads, []);
 
@@ -261,6 +261,8 @@ fn the_timer_of_a_candidate_restarts_when_its_vote_is_durable() {
 #[test]
 fn a_restarted_member_keeps_its_promise_even_if_it_has_not_voted() {
     let lease = LeaseConfig { duration: ms(800), clock_drift_max: 100 };
+
+    // The promise lasts for the lease's duration plus the clock drift of 10 %.
     let promise_ms = 880;
 
     for voted_for in [None, Some(node(2))] {

@@ -36,7 +36,7 @@ fn an_empty_sole_founder_waits_longer_than_an_election_timeout() {
 }
 
 #[test]
-fn a_peer_of_a_founded_cluster_ends_the_wait_without_a_founding() {
+fn a_sole_founder_does_not_campaign_after_meeting_a_founded_cluster() {
     let mut solo = founder(1, EntryId::ZERO);
 
     solo.act(|raft, _| raft.on_founded_peer(node(2)));

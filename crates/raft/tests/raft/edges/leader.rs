@@ -37,7 +37,8 @@ fn only_a_reply_to_the_probe_ends_the_probing() {
     assert_eq!(solo.state_of(node(2)), Some(Probing));
     assert_eq!(solo.raft.match_index(node(2)), Some(index(1)));
 
-    // Neither does a rejection whose hint names the rejected entry itself.
+    // A rejection whose hint names the rejected entry itself does not answer the probe either. The
+    // leader reports it as a protocol violation.
     let rejection = Message::AppendRejected { rejected: index(3), hint: entry(3, 1) };
     solo.receive(node(2), term(2), rejection);
     assert_eq!(solo.misbehaviour(), Some(Misbehaviour::HintImpossible));
@@ -48,7 +49,8 @@ fn only_a_reply_to_the_probe_ends_the_probing() {
 
 #[test]
 fn a_rejection_with_a_hint_below_the_match_index_is_stale() {
-    // The match index is 4. The leader ignores the stale hint, and probes after the other one.
+    // The match index of peer 2 is 4. The leader ignores a rejection with the hint 3, but starts
+    // probing after a rejection with the hint 4.
     for (hint, state) in [(entry(3, 1), Replicating), (entry(4, 2), Probing)] {
         let mut solo = Solo::new(log_with_entries(voters(3), 3)).elected().replicated();
         for _ in 0..2 {
@@ -84,7 +86,8 @@ fn a_stalled_peer_is_probed_after_at_least_two_heartbeat_intervals() {
     solo.propose(1);
     solo.pull(node(2));
 
-    // Two heartbeat intervals have passed after the second pause.
+    // The first pause ends 1 ms short of two heartbeat intervals, and the second one completes
+    // them.
     for (pause, state) in [(2 * 400 - 1, Replicating), (1, Probing)] {
         solo.pass(ms(pause));
         solo.report_alive(node(2));
@@ -94,7 +97,7 @@ fn a_stalled_peer_is_probed_after_at_least_two_heartbeat_intervals() {
 }
 
 #[test]
-fn no_heartbeat_carries_a_commit_that_the_next_append_carries() {
+fn a_commit_index_is_not_sent_separately_if_the_next_append_carries_it() {
     let mut solo = Solo::new(empty_log(voters(2))).elected().replicated();
     solo.propose(1);
     solo.pull(node(2));
@@ -180,26 +183,42 @@ fn the_check_of_a_change_returns_its_error_and_appends_nothing() {
     assert_eq!(solo.raft.last(), last);
 }
 
+/// Returns a leader that has just committed the removal of learner 4, which never replies.
+fn leader_after_removal_of_silent_learner() -> Solo {
+    let mut solo = Solo::new(empty_log(voters_and_learners(3, &[4]))).elected().replicated();
+    solo.change(&[1, 2, 3], &[]);
+    solo.replicate(node(2));
+    solo
+}
+
+/// Advances the time, and delivers a message from peer 2. Each message makes the leader drop the
+/// removed peers that have timed out.
+fn pass_and_check_removed_peers(solo: &mut Solo, duration: Duration) {
+    solo.pass(duration);
+    solo.accept(node(2), index(2));
+}
+
 #[test]
-fn a_silent_removed_peer_is_dropped_unless_it_is_added_again() {
-    for is_added in [false, true] {
-        let mut solo = Solo::new(empty_log(voters_and_learners(3, &[4]))).elected().replicated();
+fn a_silent_removed_peer_is_dropped_after_an_election_timeout() {
+    let mut solo = leader_after_removal_of_silent_learner();
 
-        // Commit the removal of learner 4, which never replies.
-        solo.change(&[1, 2, 3], &[]);
-        solo.replicate(node(2));
-        if is_added {
-            solo.change(&[1, 2, 3], &[4]);
-        }
+    pass_and_check_removed_peers(&mut solo, default_config().election_timeout_min - ms(1));
+    assert!(solo.state_of(node(4)).is_some());
 
-        // The leader waits for one election timeout. The message from peer 2 makes it check.
-        for (pause, is_peer) in [(999, true), (1, is_added)] {
-            solo.pass(ms(pause));
-            solo.accept(node(2), index(2));
+    pass_and_check_removed_peers(&mut solo, ms(1));
+    assert_eq!(solo.state_of(node(4)), None);
+}
 
-            assert_eq!(solo.state_of(node(4)).is_some(), is_peer);
-        }
-    }
+#[test]
+fn a_silent_removed_peer_is_kept_if_it_is_added_again() {
+    let mut solo = leader_after_removal_of_silent_learner();
+    solo.change(&[1, 2, 3], &[4]);
+
+    pass_and_check_removed_peers(&mut solo, default_config().election_timeout_min - ms(1));
+    assert!(solo.state_of(node(4)).is_some());
+
+    pass_and_check_removed_peers(&mut solo, ms(1));
+    assert!(solo.state_of(node(4)).is_some());
 }
 
 #[test]

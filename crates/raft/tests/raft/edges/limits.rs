@@ -78,7 +78,7 @@ fn received_numbers_may_equal_the_maximum() {
 }
 
 #[test]
-fn a_number_that_is_too_large_proves_no_loss_of_safety() {
+fn an_oversized_number_does_not_count_as_a_safety_violation() {
     assert!(!Misbehaviour::NumberTooLarge.is_proof_of_lost_safety());
 }
 
@@ -91,7 +91,8 @@ fn a_membership_may_have_the_maximum_size() {
         solo.act(|raft, now| raft.change_membership(now, &target)).err()
     };
 
-    // The number of voters passes its check, so the next check rejects this change.
+    // Exactly `VOTERS_MAX` voters are within the limit. The change fails only because the new
+    // voters, starting with member 4, are not learners yet.
     let error = change_error(VOTERS_MAX, VOTERS_MAX);
     assert_eq!(error, Some(ChangeError::NotALearner { member: node(4) }));
 
@@ -148,7 +149,8 @@ fn appends_may_fill_the_window_exactly() {
 fn a_pre_vote_raises_the_term_only_after_more_than_half_of_the_largest_jump() {
     let half_jump = 1 << 31;
 
-    // The member starts in term 1.
+    // The member starts in term 1. The largest allowed jump is 2^32. Each case has the term of the
+    // pre-vote request, and the member's term afterwards.
     for (candidate_term, expected) in [(1 + half_jump, 1), (2 + half_jump, 2 + half_jump)] {
         let mut solo = Solo::new(empty_log(voters(3)));
 
@@ -163,7 +165,8 @@ fn the_terms_of_the_voters_are_queried_once_per_heartbeat_interval() {
     let mut solo = Solo::new(empty_log(voters(3)));
     let implausible_term = 1 << 40;
 
-    // The pauses add up to one heartbeat interval.
+    // The first message triggers a query to voters 2 and 3. A message 99 ms later does not, but a
+    // message after the full heartbeat interval of 100 ms does.
     for (pause, receivers) in [(0, &[2, 3][..]), (99, &[]), (1, &[2, 3])] {
         solo.pass(ms(pause));
         solo.receive(node(2), term(implausible_term), Message::HigherTerm);
@@ -209,7 +212,8 @@ fn a_pre_vote_expires_once_its_voter_becomes_a_rival() {
 }
 
 #[test]
-fn a_peer_that_was_silent_for_an_election_timeout_is_no_successor() {
+fn a_peer_that_was_silent_for_an_election_timeout_is_not_chosen_as_successor() {
+    // The minimum election timeout is 1000 ms.
     for (pause, expected) in [(999, Some(node(2))), (1000, None)] {
         let mut solo = Solo::new(empty_log(voters(2))).elected().replicated();
 

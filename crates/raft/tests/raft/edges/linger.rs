@@ -27,7 +27,8 @@ fn commit(index: u64) -> (NodeId, Message) {
 fn only_a_busy_follower_without_waiting_clients_waits_for_the_commit_index() {
     let mut solo = leader(voters(3));
 
-    // Entry 2 directly follows an acknowledgement, so the follower is busy and waits.
+    // Entry 2 directly follows an acknowledgement, so follower 2 counts as busy, and the leader
+    // delays the commit index for it.
     solo.propose(1);
     solo.replicate(node(2));
     assert_eq!(sent(&solo), []);
@@ -37,18 +38,19 @@ fn only_a_busy_follower_without_waiting_clients_waits_for_the_commit_index() {
     solo.input(Input::Timeout);
     assert!(sent(&solo).contains(&commit(2)));
 
-    // Entry 3 follows a pause, so the follower is idle.
+    // Entry 3 follows a pause, so follower 2 is idle, and receives the commit index at once.
     solo.propose(1);
     solo.replicate(node(2));
     assert_eq!(sent(&solo), [commit(3)]);
 
-    // The follower is busy again, but it has forwarded entry 4 for a client.
+    // Follower 2 is busy again, but it has forwarded entry 4 for a client, so the leader does not
+    // delay the commit index.
     solo.propose(1);
     solo.act(|raft, _| raft.on_forwarded(node(2)));
     solo.replicate(node(2));
     assert_eq!(sent(&solo), [commit(4)]);
 
-    // The follower is still busy, but a read needs entry 5.
+    // Follower 2 is still busy, but one of its reads needs entry 5, which ends the delay.
     solo.propose(1);
     solo.replicate(node(2));
     solo.receive(node(2), term(2), Message::ReadIndex { ticket: ReadTicket(1) });

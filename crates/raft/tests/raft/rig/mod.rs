@@ -20,6 +20,9 @@ use quorate_raft::{
 use checker::Checker;
 use member::{Entry, Member, Output};
 
+/// The seed of the tests whose outcome does not depend on chance.
+pub const SEED: u64 = 1;
+
 /// A message with its payloads.
 #[derive(Clone, Debug)]
 pub struct Packet {
