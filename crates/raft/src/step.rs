@@ -48,7 +48,7 @@ impl Raft {
             self.core.emit(Event::PeerMisbehaved { peer: from, what });
             return Transition::Stay;
         }
-        if !self.is_term_plausible(from, term, &message) {
+        if !self.admit_term(from, term, &message) {
             self.ignore(from, IgnoreReason::TermTooHigh { term });
             return Transition::Stay;
         }

@@ -37,12 +37,7 @@ impl Raft {
     /// a higher term, this call also changes state: it queries the voters for their terms, or
     /// records a voter's answer to that query. Once a quorum has reported a very high term, it
     /// adopts that term.
-    pub(crate) fn is_term_plausible(
-        &mut self,
-        from: NodeId,
-        term: Term,
-        message: &Message,
-    ) -> bool {
+    pub(crate) fn admit_term(&mut self, from: NodeId, term: Term, message: &Message) -> bool {
         if !self.core.is_term_too_high(term) {
             return true;
         }
