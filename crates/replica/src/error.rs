@@ -20,12 +20,12 @@ pub enum EnqueueError {
     DiskFull,
 }
 
-/// The two ways out for a member whose real cluster exists elsewhere.
+/// The advice for a member whose real cluster exists elsewhere.
 const SUPERSEDED_ADVICE: &str = "Check which of the two has the data that you need. To keep this \
     data as a separate cluster, force a new cluster on this member. To rejoin the other cluster, \
     start its members, move the data directory away, and start this member again";
 
-/// The ways out for a member whose log has lost acknowledged entries.
+/// The advice for a member whose log has lost acknowledged entries.
 const OLD_COPY_ADVICE: &str = "The data is kept. If the other members serve, move the directory \
     away, and start this member with an empty data directory. If they are lost permanently, force \
     a new cluster on this member, or restore a newer backup";

@@ -105,8 +105,8 @@ pub enum Body {
     Digest {
         /// The index of the check request.
         index: Index,
-        /// The digest of the state just before that entry. With 0, a member that has started asks
-        /// for a check after `index`.
+        /// The digest of the state just before that entry. The value 0 is not a digest. A member
+        /// sends it after its start, to ask for a check after `index`.
         digest: u64,
     },
 }
@@ -124,7 +124,8 @@ pub struct PriorityReport {
     pub suspension: Suspension,
 }
 
-/// A time in which priorities move no leadership. A later one replaces an earlier one.
+/// A period in which no leader transfers its leadership because of priorities. A later suspension
+/// replaces an earlier one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Suspension {
     /// The term of the leader that has ordered the suspension.

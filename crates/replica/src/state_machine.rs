@@ -163,8 +163,9 @@ pub trait RawStateMachine {
     /// deltas. Without any, `head` is the output of [`Self::snapshot`].
     ///
     /// A chain's deltas cover all its revisions, oldest first. They may come from different
-    /// members, and may overlap. None was written after the checkpoint's last entry. All this holds
-    /// for the `values` too. Any of those may be damaged, which must not fail the restore.
+    /// members, and may overlap. None was written after the checkpoint's last entry. The same rules
+    /// hold for the files in `values`. A value file may be damaged, which must not fail the
+    /// restore.
     ///
     /// # Errors
     /// Fails like [`Self::restore`].
@@ -255,8 +256,9 @@ pub struct Checkpoint {
     /// The parts of the state that are stored in deltas, by the number of their chain. A part that
     /// does not exist at this entry is `None`, or lies beyond the end. At most 255 are allowed.
     pub chains: Vec<Option<History>>,
-    /// The changes to the value files that the state machine has [adopted](ValueStore::adopt),
-    /// or `None` if it uses none. If a file only replaces others and fails, those remain.
+    /// The changes to the value files that the state machine has [adopted](ValueStore::adopt), or
+    /// `None` if it uses none. If the write of a file fails that only replaces existing files, the
+    /// existing files remain.
     pub values: Option<NewValueFiles>,
 }
 

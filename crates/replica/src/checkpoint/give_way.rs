@@ -26,13 +26,13 @@ use crate::notice::Notice;
 impl<D: Disk> Checkpoints<D> {
     /// Returns whether a peer's checkpoint may fit once this member's own files are gone.
     ///
-    /// The available space is estimated for the case that the next file fills the disk. It is then
-    /// about the size of this member's checkpoints, of the files already received, and of that next
-    /// file.
+    /// The replica does not know the size of the volume, so it estimates it. If the next file fills
+    /// the disk, the volume holds about this member's checkpoints, the files already received, and
+    /// that next file.
     pub(super) fn fits_after_removal(&self, assembly: &Assembly<D>) -> bool {
-        let own = self.retained.iter().flat_map(|kept| kept.infos());
-        let next = assembly.missing().map(|(_, info)| info);
-        let files = own.chain(assembly.chosen()).chain(next);
+        let own_files = self.retained.iter().flat_map(|kept| kept.infos());
+        let next_file = assembly.missing().map(|(_, info)| info);
+        let files = own_files.chain(assembly.chosen()).chain(next_file);
 
         // The checkpoints and the transfer share files. The map has each file only once.
         let sizes: BTreeMap<_, _> = files.map(|info| (info.id().name(), info.file_bytes)).collect();
@@ -48,7 +48,8 @@ impl<D: Disk> Checkpoints<D> {
 
     /// Returns whether the state must be discarded now.
     pub(crate) fn can_give_way(&self) -> bool {
-        // Wait for a running checkpoint, which would list the files that are about to be removed.
+        // Wait until a checkpoint that is being written has ended. It would list the files that are
+        // about to be removed.
         self.incoming.is_giving_way() && !self.is_writing()
     }
 
@@ -62,8 +63,8 @@ impl<D: Disk> Checkpoints<D> {
         }
     }
 
-    /// Removes the files of the state, if the state machine has discarded it. No transfer has begun
-    /// since the full disk, so none depends on them.
+    /// Removes the files of the state, if the state machine has discarded it. No transfer can
+    /// depend on these files, because none has begun since the disk filled up.
     pub(crate) fn on_gave_way(&mut self, is_discarded: bool, outbox: &mut Outbox) {
         self.incoming = Incoming::Idle;
         if !is_discarded {

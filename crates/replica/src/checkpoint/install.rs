@@ -49,8 +49,8 @@ impl<D: Disk> Checkpoints<D> {
             return None;
         };
 
-        // If a checkpoint is already queued, keep that one. A job may be restoring it, and its
-        // metadata is needed afterwards.
+        // If an earlier checkpoint is still queued, drop the new one. A job may be restoring the
+        // earlier checkpoint, whose metadata is needed after that job.
         self.install.get_or_insert(Install { checkpoint, meta });
         None
     }
@@ -69,8 +69,8 @@ impl<D: Disk> Checkpoints<D> {
             return self.install.as_ref();
         }
 
-        // The log caught up first, or the snapshot's term is not yet durable here. The file is
-        // pruned after a later snapshot.
+        // Drop the checkpoint: either the log has caught up during the transfer, or this member has
+        // not stored the snapshot's term yet. The file is pruned after a later snapshot.
         if machine.lacks_state {
             self.next_fetch.delay(context.now);
         }

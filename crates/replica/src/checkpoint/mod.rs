@@ -78,7 +78,8 @@ pub(crate) struct CheckpointSetup<D> {
     pub(crate) policy: SnapshotPolicy,
     /// The highest cluster version that this program supports.
     pub(crate) supported: Version,
-    /// The snapshot that a restore wrote. It has no history yet, so no peer may receive it.
+    /// The snapshot that was written when a backup was restored. No peer may receive it, because it
+    /// predates the cluster's history id.
     pub(crate) restored: Option<EntryId>,
     /// True if the state has its own files.
     pub(crate) is_on_disk: bool,
@@ -246,8 +247,8 @@ impl<D: Disk> Checkpoints<D> {
 
     /// Records entries that a job has applied in `time`.
     pub(crate) fn on_applied(&mut self, blocks: &[Block], time: Duration) {
-        // Count only the time of jobs with entries. That time estimates the replay after a restart,
-        // which does not repeat the other jobs.
+        // Count only the time of jobs that apply entries. The schedule uses the sum to estimate how
+        // long a restart would replay the log, and a replay does not repeat the other jobs.
         if !blocks.is_empty() {
             self.schedule.add_apply_time(time);
         }
@@ -353,8 +354,8 @@ impl<D: Disk> Checkpoints<D> {
 
     /// Returns whether the state machine lacks the value files of the newest checkpoint.
     pub(crate) fn can_adopt(&self) -> bool {
-        // Wait for a running checkpoint. It has planned its rewrites for the files that the state
-        // machine has now, so those must not change.
+        // Wait until a checkpoint that is being written has ended. It rewrites some of the state
+        // machine's current value files, so that set of files must not change meanwhile.
         self.needs_adoption && !self.is_writing()
     }
 
@@ -370,7 +371,8 @@ impl<D: Disk> Checkpoints<D> {
         Some(Adoption { files: handles(&self.newest()?.values), spares: handles(&spares) })
     }
 
-    /// Returns whether a further snapshot would free much space, and no peer would miss it.
+    /// Returns whether a further snapshot would free much space, and no peer needs the files that
+    /// it would remove.
     pub(crate) fn has_replaced_files(&self, context: &Context<'_>, admission: &Admission) -> bool {
         let bytes_max = self.setup.policy.log_bytes / REPLACED_DIVISOR;
         bytes_max < self.retained.replaced_bytes() && !self.must_wait_for_peers(context, admission)
@@ -405,22 +407,23 @@ impl<D: Disk> Checkpoints<D> {
 
         // If this member's disk is full, keep nothing for peers, because freeing space comes first.
         // A peer with a full disk is ignored below, because it could not store the entries.
-        let full = admission.members_with_full_disk(context);
-        if full.contains(&raft.id()) {
+        let full_members = admission.members_with_full_disk(context);
+        if full_members.contains(&raft.id()) {
             return false;
         }
 
         let silence_max = election_timeout * SILENCE_MAX;
-        let cut = self.last_included().index;
-        let catches_up = |peer: &PeerView| {
+        let snapshot_index = self.last_included().index;
+        let is_catching_up = |peer: &PeerView| {
             peer.state != ReplicationState::Snapshot
-                && !full.contains(&peer.id)
-                && peer.match_index < cut
+                && !full_members.contains(&peer.id)
+                && peer.match_index < snapshot_index
                 && now < peer.heard_at.after(election_timeout)
                 && now < peer.advanced_at.after(silence_max)
         };
 
-        self.retained.is_older_fetched(now, silence_max) || raft.peer_views().iter().any(catches_up)
+        self.retained.is_older_fetched(now, silence_max)
+            || raft.peer_views().iter().any(is_catching_up)
     }
 
     /// Schedules the removal of all snapshots that are not retained, and of unused deltas.

@@ -8,8 +8,9 @@
 //!
 //! Steps 3 and 4 repeat with each peer in turn, and ever more rarely if no peer has the values.
 //!
-//! An entry that needs a lost value waits for the repair. A peer's checkpoint from before that
-//! entry has the value. A later one may have compacted it, so the member installs it instead.
+//! An entry that needs a lost value waits for the repair. If the peer's checkpoint ends before that
+//! entry, it still has the value. Otherwise the value may have been compacted there, so the member
+//! installs the whole checkpoint, which skips the entry.
 //!
 //! **Invariant.** A spare never enters the directory. The state machine copies only the values that
 //! it has verified, so a wrong or outdated spare costs one more attempt and nothing else.
@@ -30,12 +31,14 @@ use crate::state_machine::ValueFile;
 /// The number of searches for new damage in one election timeout. Each one visits all files.
 const CHECKS_PER_TIMEOUT: u32 = 4;
 
-/// The largest exponent of the pause after useless spares. That pause is 1,024 election timeouts.
+/// The maximum number of doublings of the pause between two fetches that repair nothing. The
+/// longest pause is thus 1,024 election timeouts.
 const PAUSE_EXPONENT_MAX: usize = 10;
 
 /// The progress of the repairs.
 #[derive(Debug)]
 pub(super) struct ValueRepair<D: Disk> {
+    /// The timer for the next search for newly damaged files.
     check: Retry,
     /// The delay between two fetches that have repaired nothing.
     fetch_retry: Retry,
@@ -107,9 +110,9 @@ impl<D: Disk> Checkpoints<D> {
 
         // Start nothing while a peer's checkpoint is about to replace all files. Also wait for a
         // checkpoint of this member, which may repair the damage.
-        let is_replaced =
+        let will_replace_files =
             context.machine.lacks_state || self.is_installing() || self.incoming.is_giving_way();
-        if is_replaced || self.is_requested || self.is_writing() {
+        if will_replace_files || self.is_requested || self.is_writing() {
             return None;
         }
 
@@ -136,8 +139,8 @@ impl<D: Disk> Checkpoints<D> {
 
         // Double the pause each time that every file has been tried with every peer. If all members
         // have lost a value, they would otherwise send each other whole files for ever.
-        let round = context.raft.peers().count() * repair.damaged_files;
-        let exponent = (repair.useless_fetches / round.max(1)).min(PAUSE_EXPONENT_MAX);
+        let fetches_per_round = context.raft.peers().count() * repair.damaged_files;
+        let exponent = (repair.useless_fetches / fetches_per_round.max(1)).min(PAUSE_EXPONENT_MAX);
         repair.useless_fetches += 1;
         repair.fetch_retry = Retry::new(context.election_timeout * (1 << exponent));
         repair.fetch_retry.start(context.now);
@@ -168,7 +171,7 @@ impl<D: Disk> Checkpoints<D> {
         repair.damaged_files = damaged.len();
     }
 
-    /// Requests the copies for one of the `damaged` files.
+    /// Asks a peer for its copy of the values in one of the `damaged` files.
     fn fetch_spares(
         &mut self,
         context: &Context<'_>,

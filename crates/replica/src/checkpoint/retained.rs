@@ -16,10 +16,11 @@ pub(super) struct Retained<D: Disk> {
     newest: Option<Kept<D>>,
     /// The previous snapshot. The log still has all entries after it.
     older: Option<Kept<D>>,
-    /// Even older snapshots that a peer still needs, oldest first. The log continues them too.
+    /// Even older snapshots that a peer still needs, oldest first. The log still has all entries
+    /// after these too.
     held: Vec<Kept<D>>,
-    /// The index of a compaction that waits for a peer. At the second checkpoint, only the log is
-    /// held, so `held` is empty.
+    /// The index up to which the log may be compacted once no peer needs it. This can be set while
+    /// `held` is empty: a member's second checkpoint has no snapshot to remove yet.
     held_cut: Option<Index>,
     /// The size of the deltas and value files that `older` lists, but `newest` does not.
     replaced_bytes: u64,
@@ -54,8 +55,10 @@ impl<D: Disk> Retained<D> {
         let mut retained =
             Self { newest: None, older: None, held: Vec::new(), held_cut: None, replaced_bytes: 0 };
 
+        // These checkpoints were taken before this incarnation has applied anything.
+        let taken_bytes = 0;
         for checkpoint in older.into_iter().chain(newest) {
-            retained.push(checkpoint, 0, Succession::Rotate);
+            retained.push(checkpoint, taken_bytes, Succession::Rotate);
         }
         retained
     }
@@ -108,7 +111,8 @@ impl<D: Disk> Retained<D> {
         self.earlier().next().map_or(EntryId::ZERO, |kept| kept.checkpoint.last_included())
     }
 
-    /// Returns the applied bytes at the checkpoint with which the log begins.
+    /// Returns the [`Kept::taken_bytes`] of the oldest checkpoint, or 0 without a second
+    /// checkpoint.
     pub(super) fn oldest_taken_bytes(&self) -> u64 {
         self.earlier().next().map_or(0, |kept| kept.taken_bytes)
     }

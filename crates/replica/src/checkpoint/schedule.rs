@@ -12,10 +12,12 @@ use crate::checkpoint::stored::StoredCheckpoint;
 /// [`Schedule::long_interval`].
 const HELD_INTERVALS: u64 = 6;
 
-/// The fraction of an interval's bytes or work above which a clean stop takes a snapshot.
+/// A clean stop takes a snapshot if the bytes or the work since the last one reach an interval
+/// divided by this number.
 const STOP_DIVISOR: u32 = 32;
 
-/// The divisor of [`SnapshotPolicy::entry_age`] after a failed snapshot.
+/// After a failed snapshot, the next one is due after [`SnapshotPolicy::entry_age`] divided by this
+/// number.
 const RETRY_DIVISOR: u32 = 20;
 
 /// The bytes of entries between two snapshots are at least the size of chain 0 divided by this
@@ -85,7 +87,7 @@ struct Sizes {
 pub(super) struct Schedule {
     policy: SnapshotPolicy,
     newest: Sizes,
-    /// The size of the last snapshot that had a whole state on disk.
+    /// For a state on disk, the size of the last snapshot file that contained all its data.
     complete_bytes: u64,
     /// The bytes of entries applied by this incarnation.
     applied_bytes: u64,
@@ -229,17 +231,18 @@ impl Schedule {
     /// Returns the index up to which the log may be compacted after a snapshot at `applied`. Drops
     /// older samples.
     pub(super) fn cut(&mut self, applied: Index) -> Index {
-        let enough = self.applied_bytes.saturating_sub(self.policy.trailing_bytes);
+        let compactable_bytes = self.applied_bytes.saturating_sub(self.policy.trailing_bytes);
         if self.policy.trailing_bytes == 0 {
             self.samples.clear();
             return applied;
         }
 
-        let old = self.samples.partition_point(|(_, bytes)| *bytes <= enough);
-        // Drop the samples before the chosen one, but keep that one. This snapshot may be unable to
-        // compact that far, and the next one may follow before another sample is old enough.
-        let Some(last) = old.checked_sub(1) else { return Index::ZERO };
-        self.samples.drain(..last);
+        let old_samples = self.samples.partition_point(|(_, bytes)| *bytes <= compactable_bytes);
+        // Use the newest sample that leaves the trailing bytes, and drop the samples before it.
+        // Keep the chosen sample: this snapshot may be unable to compact that far, and the next
+        // snapshot then needs the sample again.
+        let Some(chosen) = old_samples.checked_sub(1) else { return Index::ZERO };
+        self.samples.drain(..chosen);
         self.samples[0].0
     }
 
@@ -254,14 +257,15 @@ impl Schedule {
         self.policy.log_bytes.max(whole.max(self.complete_bytes) / 2)
     }
 
-    /// Lengthens a time of the policy like the interval, because a large snapshot file is costly.
+    /// Multiplies `time` by the factor by which the interval exceeds [`SnapshotPolicy::log_bytes`].
+    /// A large snapshot file is costly to write, so it is written less often.
     fn scaled(&self, time: Duration) -> Duration {
         let factor = self.interval().checked_div(self.policy.log_bytes).unwrap_or(1);
         time.saturating_mul(factor.try_into().unwrap_or(u32::MAX))
     }
 
-    /// Returns whether the bytes or the work since the latest snapshot reach this fraction of an
-    /// interval.
+    /// Returns whether the bytes or the work since the latest snapshot reach an interval divided by
+    /// `divisor`.
     fn has_reached(&self, divisor: u32) -> bool {
         // Lengthen the interval with the size of chain 0, so that a long history has few deltas and
         // needs no merges. Ignore the other chains, so that their size never lengthens the replay

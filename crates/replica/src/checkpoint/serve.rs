@@ -69,13 +69,14 @@ impl<D: Disk> Checkpoints<D> {
         outbox: &mut Outbox,
     ) {
         if self.setup.restored == Some(self.last_included()) {
-            // The snapshot of a restore names no history, so no peer may receive it. Take a new
-            // one, which the peer receives when it repeats its request.
+            // The newest snapshot was written when a backup was restored. It lacks the history id,
+            // so no peer may receive it. Take a new one, which the peer receives when it repeats
+            // its request.
             self.request();
             return;
         }
 
-        // A request without a term names the lowest index that the peer can use. Take a snapshot if
+        // A request with term 0 names the lowest index that the peer can use. Take a snapshot if
         // the newest one is too old, and this member has applied that index.
         let wanted = request.last_included;
         let is_missing = self.last_included().index < wanted.index;

@@ -154,8 +154,8 @@ impl<D: Disk> Checkpoints<D> {
         error: SnapshotError,
         outbox: &mut Outbox,
     ) {
-        // Only mark a damaged value file. It has its own repair (`repair.rs`), and its checkpoint
-        // remains usable.
+        // If the file is a value file, only mark it as damaged. It has its own repair
+        // (`repair.rs`), and its checkpoint remains usable.
         if let Some(values) = self.retained.iter().find_map(|kept| kept.value_file(file)) {
             values.mark_damaged(&error.to_string());
             return;

@@ -42,7 +42,8 @@ pub struct CheckpointWrite<D: Disk> {
     pending: VecDeque<PendingChain<D>>,
     /// The number of the chain that is being written.
     chain: u8,
-    /// That chain's deltas in the previous checkpoint, which become those of the new one.
+    /// The deltas of that chain. They start as the previous checkpoint's, and are updated as new
+    /// deltas are written.
     deltas: Deltas<D>,
     /// The complete chains.
     finished: Chains<D>,
@@ -50,7 +51,8 @@ pub struct CheckpointWrite<D: Disk> {
     verifies: bool,
     /// The damage that was found in a delta of the previous checkpoint.
     damage: Option<SnapshotError>,
-    /// The value files of the previous checkpoint, which become those of the new one.
+    /// The value files. They start as the previous checkpoint's, and are updated as new files are
+    /// written.
     values: ValueFiles<D>,
     /// The value files that are not begun yet.
     new_values: Option<NewValueFiles>,
@@ -69,7 +71,7 @@ pub(crate) struct Destination<D: Disk> {
     pub(crate) meta: Meta,
     /// The deltas that may be reused.
     pub(crate) chains: Chains<D>,
-    /// True if the checksums of those deltas are verified.
+    /// True if the checksums of the reused deltas are verified.
     pub(crate) verifies: bool,
     /// The value files that the state machine has adopted.
     pub(crate) values: ValueFiles<D>,
@@ -141,12 +143,13 @@ impl<D: Disk> Written<D> {
             outbox.notify(Notice::NotRewritten { error });
         }
 
-        // Find the new files by their index alone. Their terms may differ, because a base has term
-        // 0.
+        // Count the files that this checkpoint has written. Compare only the index in their ids,
+        // because a base has term 0 instead of the checkpoint's term.
         let last_included = checkpoint.last_included();
         let listed = checkpoint.files().skip(1);
-        let new = listed.filter(|file| file.last_included().index == last_included.index);
-        let written = checkpoint.file.file_bytes() + new.map(|file| file.body_bytes()).sum::<u64>();
+        let new_files = listed.filter(|file| file.last_included().index == last_included.index);
+        let written =
+            checkpoint.file.file_bytes() + new_files.map(|file| file.body_bytes()).sum::<u64>();
 
         outbox.notify(Notice::Taken { last_included, bytes: checkpoint.bytes(), written });
         checkpoint
@@ -289,7 +292,8 @@ impl<D: Disk> CheckpointWrite<D> {
         }
     }
 
-    /// Writes one part of a value file. After the last one, that file replaces those in its range.
+    /// Writes one part of a value file. After the last part, the new file replaces the existing
+    /// files for the same revisions.
     fn write_value_part(&mut self, mut write: Box<ValueFileWrite<D>>) -> io::Result<Stage<D>> {
         let part_bytes = self.policy.part_bytes as u64;
         let count = io::copy(&mut write.from.body.by_ref().take(part_bytes), &mut write.to)?;
@@ -338,7 +342,7 @@ impl<D: Disk> CheckpointWrite<D> {
     fn begin_base(&mut self, mut history: History) -> io::Result<Stage<D>> {
         let is_due = self.is_too_large(&history) || self.policy.deltas_max <= self.deltas.0.len();
         let is_useful = |base: &Base| {
-            let replaced = self.deltas.0.iter().filter(|one| one.info.through <= base.revision);
+            let replaced = self.deltas.0.iter().filter(|delta| delta.info.through <= base.revision);
             let replaced = Deltas(replaced.cloned().collect());
             base.bytes.saturating_mul(2) < replaced.bytes()
                 && base.revision < self.deltas.revision()
@@ -360,8 +364,9 @@ impl<D: Disk> CheckpointWrite<D> {
 
     /// Returns the id of a base. It has term 0, which no entry has.
     ///
-    /// A peer may have written the whole history at the same entry. That delta ends at another
-    /// revision, so a download must neither replace the base nor be replaced by it.
+    /// The special term keeps the base's name apart from that of a peer's delta with the whole
+    /// history at the same entry. The two end at different revisions, so neither file may overwrite
+    /// the other.
     fn base_id(&self) -> FileId {
         let mut id = self.delta_id(0);
         id.last_included.term = Term::ZERO;
@@ -384,7 +389,8 @@ impl<D: Disk> CheckpointWrite<D> {
             return Ok(Stage::NextChain);
         };
 
-        self.deltas.0.retain(|one| delta.info.through < one.info.through);
+        // The delta is a base, so it replaces the oldest deltas. The new changes are written next.
+        self.deltas.0.retain(|later| delta.info.through < later.info.through);
         self.deltas.0.insert(0, delta);
         self.begin_delta(history)
     }
@@ -400,8 +406,8 @@ impl<D: Disk> CheckpointWrite<D> {
         }
 
         let sizes: Vec<_> = self.deltas.0.iter().map(Delta::bytes).collect();
-        let kept = kept(&sizes, self.policy.deltas_max);
-        let merged = Deltas(self.deltas.0.split_off(kept));
+        let kept_count = unmerged_count(&sizes, self.policy.deltas_max);
+        let merged = Deltas(self.deltas.0.split_off(kept_count));
         let after = merged.0.first().map_or(stored, |first| first.info.after);
 
         // Encode the delta from memory if it has the whole history, or if the state machine can
@@ -440,7 +446,7 @@ impl<D: Disk> fmt::Debug for CheckpointWrite<D> {
 ///
 /// A merge keeps the deltas that are larger than all later ones together. A delta thus usually
 /// doubles when it is merged, so each byte is rewritten a logarithmic number of times.
-fn kept(sizes: &[u64], deltas_max: usize) -> usize {
+fn unmerged_count(sizes: &[u64], deltas_max: usize) -> usize {
     if sizes.len() < deltas_max {
         return sizes.len();
     }
@@ -462,7 +468,7 @@ mod tests {
 
         // Each checkpoint writes one new byte, together with the deltas that it merges.
         for _ in 0..checkpoints {
-            let merged = sizes.split_off(kept(&sizes, deltas_max));
+            let merged = sizes.split_off(unmerged_count(&sizes, deltas_max));
             let new_size = 1 + merged.iter().sum::<u64>();
             written += new_size;
             sizes.push(new_size);
@@ -476,9 +482,9 @@ mod tests {
     fn a_merge_keeps_only_deltas_that_exceed_all_later_ones_together() {
         let deltas_max = 3;
 
-        assert_eq!(kept(&[1, 1], deltas_max), 2, "the limit is not reached");
-        assert_eq!(kept(&[4, 2, 1], deltas_max), 2);
-        assert_eq!(kept(&[4, 1, 1], deltas_max), 1, "1 does not exceed 1");
-        assert_eq!(kept(&[3, 2, 1], deltas_max), 0, "3 does not exceed 2 + 1");
+        assert_eq!(unmerged_count(&[1, 1], deltas_max), 2, "the limit is not reached");
+        assert_eq!(unmerged_count(&[4, 2, 1], deltas_max), 2);
+        assert_eq!(unmerged_count(&[4, 1, 1], deltas_max), 1, "1 does not exceed 1");
+        assert_eq!(unmerged_count(&[3, 2, 1], deltas_max), 0, "3 does not exceed 2 + 1");
     }
 }

@@ -80,13 +80,15 @@ impl Members {
         membership: Membership,
         new_contexts: &BTreeMap<NodeId, Bytes>,
     ) -> Self {
-        let of_number = |id: NodeId| {
+        let of_other_directory = |id: NodeId| {
             let mut known = self.contexts.iter();
             known.find(|(known, _)| known.value() == id.value()).map(|(_, context)| context)
         };
         let context = |id: NodeId| {
-            let known =
-                new_contexts.get(&id).or_else(|| self.contexts.get(&id)).or_else(|| of_number(id));
+            let known = new_contexts
+                .get(&id)
+                .or_else(|| self.contexts.get(&id))
+                .or_else(|| of_other_directory(id));
             known.map(|context| (id, context.clone()))
         };
         let contexts = membership.members().filter_map(context).collect();
@@ -110,8 +112,8 @@ impl Members {
     }
 
     /// Marks the only member as the founder of a cluster that continues an existing single member.
-    /// The original cluster may have grown since, so the founder stops if another member of it
-    /// calls. Calls from the members in `removed` are ignored.
+    /// The original cluster may have grown since, so the founder stops if another member of that
+    /// cluster connects to it. Connections from the members in `removed` are ignored.
     #[must_use]
     pub fn continued(self, removed: &[NodeId]) -> Self {
         let removed = removed.iter().copied().take(REMOVED_MAX).collect();
@@ -125,14 +127,15 @@ impl Members {
     }
 
     /// Returns whether `member` founded a cluster alone and never added a member, or continues a
-    /// single member. A restore or a fork is excluded, because it must replace the old cluster.
+    /// single member. The result is false after a restore or a fork, because such a cluster is
+    /// meant to replace the old one, and must not stop for it.
     pub(crate) fn is_only_founder(&self, member: NodeId) -> bool {
-        let may_be_mistaken = match self.backup {
+        let may_exist_elsewhere = match self.backup {
             Some(backup) => backup == CONTINUED,
             None => self.removed.is_empty(),
         };
 
-        may_be_mistaken
+        may_exist_elsewhere
             && self.history.is_some()
             && self.fork.is_none()
             && self.membership.members().eq([member])

@@ -73,26 +73,27 @@ fn force_new_cluster<D: Disk>(
     setup: &Setup,
     command: Option<Bytes>,
 ) -> Result<Notice, OpenError> {
-    let own = setup.raft.id;
+    let own_id = setup.raft.id;
     let current = open.members();
     if open.log.last().index == Index::ZERO {
         return Err(OpenError::EmptyLog);
     }
-    if current.removed.contains(&own) {
+    if current.removed.contains(&own_id) {
         return Err(OpenError::WasRemoved);
     }
-    let removed = current.membership.members().filter(|id| *id != own).collect();
+    let removed = current.membership.members().filter(|id| *id != own_id).collect();
 
-    // Reuse a fork of the current term instead of appending a second one. No election has followed
-    // it, so a crash has interrupted this function before it wrote the marker.
+    // If the log already has a fork of the current term, reuse it instead of appending a second
+    // one. No election has followed that fork, so a crash must have interrupted this function
+    // before it wrote the `FORCED` marker.
     let term = open.recovered.hard_state.term;
     let fork = match current.fork {
         Some(fork) if open.log.term_at(fork.index) == Some(term) => fork,
         Some(_) | None => append_fork(open, setup, command)?,
     };
 
-    // Remove the marker only now that the fork is durable. Until then, it must keep the member from
-    // starting in its old cluster.
+    // Remove the `SUPERSEDED` marker only now that the fork is durable. Until then, the marker must
+    // keep the member from starting in its old cluster.
     marker::remove(disk, SUPERSEDED)?;
     marker::write(disk, FORCED, TEXT).map_err(marker::failed(disk, FORCED))?;
     Ok(Notice::NewClusterForced { removed, last: open.log.last(), cluster: fork.cluster })
@@ -104,21 +105,25 @@ fn append_fork<D: Disk>(
     setup: &Setup,
     command: Option<Bytes>,
 ) -> Result<Fork, OpenError> {
-    let own = setup.raft.id;
+    let own_id = setup.raft.id;
     let term = open.recovered.hard_state.term.next();
     let index = open.log.last().index.next();
 
     // The incarnation is random, so two survivors are unlikely to choose the same id.
     let fork = Fork { index, cluster: derive_id([setup.incarnation, index.value()]).get() };
-    let members = open.members().followed_by(Membership::of_voters([own]), &BTreeMap::new());
+    let members = open.members().followed_by(Membership::of_voters([own_id]), &BTreeMap::new());
     let members = Members { fork: Some(fork), ..members };
 
+    // No client has proposed the internal entries, so they have no incarnation or sequence number.
+    let no_incarnation = 0;
+    let no_sequence = 0;
     let mut builder = BlockBuilder::new();
-    builder.push(EntryKind::Membership, 0, 0, &members.encode());
+    builder.push(EntryKind::Membership, no_incarnation, no_sequence, &members.encode());
     if open.members().is_restored() {
-        // In a restored directory, the membership is the founding entry. Add a second entry,
-        // because the founding is complete only once the log has one.
-        builder.push(EntryKind::NoOp, 0, 0, &[]);
+        // In a directory that was restored from a backup, this membership is the cluster's founding
+        // entry. Add a no-op entry, because a founding is complete only once a second entry follows
+        // it.
+        builder.push(EntryKind::NoOp, no_incarnation, no_sequence, &[]);
     }
     if let Some(command) = command {
         // Use the new cluster id as the command's incarnation, which is just as unique. With this
@@ -129,7 +134,7 @@ fn append_fork<D: Disk>(
 
     // Record a vote for this member in the new term, as if it had been elected. It is the only
     // voter of the new cluster, so no other entry there has this term and index.
-    let hard_state = HardState { term, voted_for: Some(own) };
+    let hard_state = HardState { term, voted_for: Some(own_id) };
     open.log.append(Some(hard_state), [&block]);
     sync(&mut open.log)?;
 

@@ -111,8 +111,8 @@ pub(crate) fn start<D: Disk, M: RawStateMachine>(
     now: Instant,
     may_rejoin: &mut MayRejoin<'_>,
 ) -> Result<Started<D, M>, OpenError> {
-    // Check the markers and the version before opening the log. That writes to the directory, which
-    // a refused start must leave unchanged.
+    // Check the markers and the version before opening the log. Opening writes to the directory,
+    // and a refused start must leave the directory unchanged.
     check_markers(&disk, setup.force_new_cluster)?;
     let is_divergence_cleared = marker::exists(&disk, DIVERGED_CLEARED)?;
     let supported = Version { release: setup.upgrades.release, machine: machine.version() };
@@ -130,9 +130,10 @@ pub(crate) fn start<D: Disk, M: RawStateMachine>(
     let mut commit_index = found.start.last_included.index;
     if let Some(state) = machine.on_disk() {
         match found.compare_with_log(state, setup, &disk)? {
-            // The state has applied this command, so it is committed: raise the commit index. A
-            // state that is ahead of that index cannot be captured, so a leader could send no
-            // snapshot to a follower that it needs for its next commit.
+            // Raise the commit index to the state's last command, which was applied and so is
+            // committed. Otherwise the state would be ahead of the applied entries, and could not
+            // be captured. A leader could then send no snapshot to a follower that it needs for its
+            // next commit.
             LastCommand::InLog => commit_index = commit_index.max(state.last_index),
             LastCommand::Unchecked => {}
             LastCommand::Foreign => {
@@ -154,8 +155,8 @@ pub(crate) fn start<D: Disk, M: RawStateMachine>(
     let forced = force_new_cluster::apply_flag(&disk, &mut log, setup, supported, &machine)?;
     notices.extend(forced);
 
-    // Forget an earlier removal. After a forced new cluster, it no longer applies. In any other
-    // case, the peers will report it again.
+    // Delete the marker that says that the cluster has removed this member. After a forced new
+    // cluster, it no longer applies. Otherwise the peers will report the removal again.
     marker::remove(&disk, REMOVED)?;
 
     let election_timeout = setup.raft.election_timeout_min;
@@ -190,11 +191,11 @@ pub(crate) fn start<D: Disk, M: RawStateMachine>(
 
 /// The relation between the log and the last command of a state on disk.
 enum LastCommand {
-    /// The log has it. It was applied, so it is committed.
+    /// The log has the command. It was applied, so it is committed.
     InLog,
-    /// A checkpoint covers it, or the replay will compare it.
+    /// A checkpoint covers the command, or the replay will compare it with the log.
     Unchecked,
-    /// It belongs to another log.
+    /// The command belongs to another log.
     Foreign,
 }
 
@@ -226,9 +227,9 @@ impl<D: Disk> Found<D> {
             return Ok(if is_same { LastCommand::InLog } else { LastCommand::Foreign });
         }
 
-        // The state has commands beyond the end of the log. After a quarantine, the peers send them
-        // again. Any other empty log may result from a wrong path, so refuse to start, and neither
-        // use nor replace the state.
+        // The state has commands beyond the end of the log. If a damaged log was quarantined, the
+        // peers send these commands again. If the log is empty for another reason, the data
+        // directory may be the wrong one. Then refuse to start, and leave the state as it is.
         let names = disk.list().map_err(marker::failed(disk, ""))?;
         let has_quarantined = names.iter().any(|name| quorate_log::is_quarantined(name));
         let is_new = last_index == Index::ZERO && !has_quarantined;
@@ -240,7 +241,7 @@ impl<D: Disk> Found<D> {
 
     /// Returns whether the member may catch up from other members.
     fn can_use_peers(&self, setup: &Setup) -> bool {
-        // An empty log has no membership yet.
+        // An empty log has no membership yet, so assume that such a member has peers.
         let mut members = self.log.members().membership.members();
         let has_peers = members.any(|id| id != setup.raft.id);
         (has_peers || self.log.log.last().index == Index::ZERO) && !setup.force_new_cluster
@@ -454,8 +455,9 @@ impl<D: Disk> LogOpener<'_, D> {
             return Ok(Attempt::Skipped);
         };
 
-        // Use the snapshot of a restore only with the log that begins right after it, because the
-        // snapshot itself names no history. After a quarantine, that log is gone.
+        // Use the snapshot of a restored backup only with the log that begins right after it. The
+        // snapshot has no history id, so it needs that log's founding entry, which a quarantine
+        // removes.
         if meta.members().is_restored() && last_included.index != log.base().index {
             return Ok(Attempt::Skipped);
         }
@@ -575,12 +577,13 @@ fn initial_membership(Setup { founders, bootstrap, .. }: &Setup) -> (Index, Memb
 
 /// Returns the members with which this member founds a cluster while its log is blank.
 fn founders(setup: &Setup, initial: &Members, history: &[(Index, Members)]) -> Membership {
-    let omits_own = |(_, members): &(Index, Members)| {
+    let omits_this_member = |(_, members): &(Index, Members)| {
         !members.membership.incoming.is_empty() && !members.membership.is_member(setup.raft.id)
     };
-    if history.last().is_some_and(omits_own) {
-        // The log has a membership without this data directory, so found nothing. Only the leader
-        // of an existing cluster can have sent that entry.
+    if history.last().is_some_and(omits_this_member) {
+        // Return no founders if the latest membership lacks this data directory. Only the leader of
+        // an existing cluster can have sent that entry, so this member must not found another
+        // cluster.
         Membership::default()
     } else if initial.is_restored() {
         initial.membership.clone()

@@ -79,7 +79,7 @@ impl<D: Disk> StoppedMember<D> {
     /// Returns the checkpoint that has lost the least, if [`Self::restore`] has found none.
     pub fn best_damaged_checkpoint(&self) -> EntryId {
         // Prefer a checkpoint whose snapshot file is intact. The deltas of other checkpoints can
-        // replace damaged deltas, but nothing can replace the head in that file.
+        // replace damaged deltas, but the rest of the state is only in the snapshot file.
         let has_head = |checkpoint: &EntryId| {
             let file = SnapshotFile::open_id(&self.disk, self.identity, (*checkpoint).into());
             file.is_ok_and(|file| file.verify().is_ok())
@@ -133,8 +133,8 @@ impl<D: Disk> StoppedMember<D> {
         records.filter_map(Result::ok).flat_map(entries)
     }
 
-    /// Returns the last readable entry before each loss of records across which the term changes.
-    /// In a lost record, a later leader may have replaced that entry and some before it.
+    /// Returns the last readable entry before each gap in the log after which the term differs. The
+    /// lost records may have replaced that entry, and some before it, with those of a later leader.
     pub fn unconfirmed(&self) -> &[Index] {
         &self.log.unconfirmed
     }

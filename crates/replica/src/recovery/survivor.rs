@@ -116,10 +116,13 @@ impl Survivor {
 
     /// Returns whether both logs began with the same founding or restore.
     fn shares_founding(&self, other: &Self) -> bool {
-        let own = &self.members;
-        let others = &other.members;
-        let is_same_founding = own.history.zip(others.history).is_none_or(|(a, b)| a == b);
-        self.founded == other.founded && own.backup == others.backup && is_same_founding
+        let own_members = &self.members;
+        let other_members = &other.members;
+        let is_same_founding =
+            own_members.history.zip(other_members.history).is_none_or(|(a, b)| a == b);
+        self.founded == other.founded
+            && own_members.backup == other_members.backup
+            && is_same_founding
     }
 }
 

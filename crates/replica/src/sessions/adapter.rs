@@ -21,7 +21,8 @@ use crate::version::Version;
 pub struct Sessions<M: RawStateMachine> {
     machine: M,
     table: SessionTable,
-    /// True if a request with a known idempotency key must also repeat the first one's bytes.
+    /// True if a request with a known idempotency key must have the same bytes as the first request
+    /// with that key.
     compares_keyed_commands: bool,
     /// A reusable buffer for the replies of the inner state machine.
     replies: Vec<M::Reply>,
@@ -31,7 +32,8 @@ impl<M: RawStateMachine<Reply: SavedReply>> Sessions<M> {
     /// Wraps a state machine, which must be in its initial state.
     ///
     /// The sizes of its replies never decide whether a command is applied, because they may differ
-    /// between two versions of a program. Above 64 MiB, the oldest replies are only dropped.
+    /// between two versions of a program. Above 64 MiB, the oldest replies are dropped, but their
+    /// sessions remain.
     ///
     /// An idempotency key alone identifies its request. A retry may have other bytes, because its
     /// proposer adds the current time, or runs another version.

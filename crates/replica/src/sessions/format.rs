@@ -227,7 +227,8 @@ fn load_session(from: &mut dyn Read, table: &Table) -> io::Result<(ClientId, Ses
     let acknowledged = read_u64(from)?;
     let floor = Index::new(read_u64(from)?);
 
-    // Sessions are evicted oldest first, and a floor is an earlier value of `evicted_through`.
+    // Sessions are evicted oldest first, so each remaining one was used after `evicted_through`.
+    // Its floor is an earlier value of `evicted_through`, and so cannot be higher.
     let is_consistent = table.evicted_through < last_used && floor <= table.evicted_through;
     ensure(is_consistent, "a session is inconsistent with the eviction index")?;
 

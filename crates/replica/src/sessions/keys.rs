@@ -85,8 +85,8 @@ impl Keys {
         number(self.len()) * RECORD_BYTES + self.bytes
     }
 
-    /// Evicts until the usage is at most `bytes_max`. Records have priority for half of it, because
-    /// they prevent duplicates even without their replies.
+    /// Evicts until the usage is at most `bytes_max`. Replies are evicted first while they use more
+    /// than half of that limit, because a record prevents a duplicate even without its reply.
     pub(super) fn trim(&mut self, bytes_max: u64) {
         while bytes_max < self.usage() {
             // Evict a reply if the replies use more than half of the limit. Also evict the oldest
@@ -127,7 +127,8 @@ impl Keys {
             return reply;
         }
 
-        // The key of a pending request is not recorded, so that a retry is applied again.
+        // Record the key only if the reply is final. Any other request has changed nothing, so its
+        // retry must be applied again.
         let reply = apply();
         let step = if reply.is_final() {
             let saved = Saved::of(&reply, self.limits.reply_bytes_max, &mut self.buffer);

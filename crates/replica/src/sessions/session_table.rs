@@ -76,8 +76,8 @@ impl SessionTable {
         self.keys.trim(bytes_max - self.table.usage());
     }
 
-    /// Drops the oldest replies of the sessions if all exceed `bytes_max`. Unlike an eviction, this
-    /// never changes whether a command is applied.
+    /// Drops the oldest replies of the sessions if their total size exceeds `bytes_max`. Unlike an
+    /// eviction, this never changes whether a command is applied.
     pub(super) fn drop_replies_above(&mut self, bytes_max: u64) {
         self.table.drop_replies_above(bytes_max);
     }

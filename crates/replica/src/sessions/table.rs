@@ -131,13 +131,15 @@ impl Table {
         }
     }
 
-    /// Drops the oldest replies if all exceed `bytes_max`. Their requests remain known.
+    /// Drops the oldest replies if their total size exceeds `bytes_max`. Their requests remain
+    /// known.
     pub(super) fn drop_replies_above(&mut self, bytes_max: u64) {
         if self.bytes <= bytes_max {
             return;
         }
 
-        // Freeing a quarter at once keeps the next commands from visiting all sessions again.
+        // Drop replies until only three quarters of the limit are used. Otherwise each of the next
+        // commands would visit all sessions again.
         for slot in self.sessions.oldest_first() {
             if self.bytes <= bytes_max / 4 * 3 {
                 return;
@@ -175,7 +177,8 @@ impl Table {
         match lookup {
             Ok(Lookup::New(slot)) => {
                 let reply = apply();
-                // Without a cached reply, a retry of a pending request is applied again.
+                // Cache only a final reply. Any other request has changed nothing, so its retry
+                // must be applied again.
                 if reply.is_final() {
                     self.cache_reply(at, header, fingerprint, slot, &reply);
                 } else {
@@ -235,7 +238,8 @@ impl Table {
             return Ok(Lookup::Duplicate(reply));
         }
 
-        // An earlier attempt may have been applied in a session that was evicted since.
+        // Reject a request that may be older than this session. An earlier attempt may have been
+        // applied in a previous session of this client, which has been evicted.
         if header.since.is_some_and(|since| since < session.floor) {
             return Err(SessionError::Expired { at });
         }

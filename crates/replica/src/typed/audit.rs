@@ -64,20 +64,22 @@ impl<M: StateMachine> Audit<M> {
         let copy = self.copy.take().or_else(|| restored_copy(machine));
         let reply = machine.apply(command());
 
-        // A difference proves nothing unless the fingerprint of this reply is stable.
+        // Compare the reply with those of the other members. Ignore a difference if the reply's
+        // fingerprint is unstable, because equal replies may then differ too.
         let fingerprint = fingerprint_of_reply(&reply);
-        let agrees = fingerprint.is_none_or(|Fingerprint(hash)| self.witness.agrees(index, hash));
-        if !agrees && is_stable(&reply) {
+        let members_agree =
+            fingerprint.is_none_or(|Fingerprint(hash)| self.witness.agrees(index, hash));
+        if !members_agree && is_stable(&reply) {
             self.fail(index, "two members have different replies");
         }
 
         let Some((mut copy, commands_left)) = copy else { return reply };
-        let other = copy.apply(command());
-        if fingerprint_of_reply(&other) != fingerprint && is_stable(&reply) {
+        let reply_of_copy = copy.apply(command());
+        if fingerprint_of_reply(&reply_of_copy) != fingerprint && is_stable(&reply) {
             self.fail(index, "a copy that was restored from a snapshot has a different reply");
         }
 
-        // Comparing whole states is expensive, so it waits for the copy's last command.
+        // Compare the whole states only after the copy's last command, because that is expensive.
         if 0 < commands_left {
             self.copy = Some((copy, commands_left - 1));
         } else if states_differ(machine, &copy) {
@@ -112,16 +114,16 @@ fn snapshot_of(machine: &impl StateMachine) -> Option<Vec<u8>> {
 }
 
 fn states_differ<M: StateMachine>(machine: &M, copy: &M) -> bool {
-    let plain = |state: &M| Fingerprint::of(&snapshot_of(state)?);
-    if plain(machine) == plain(copy) {
+    let fingerprint = |state: &M| Fingerprint::of(&snapshot_of(state)?);
+    if fingerprint(machine) == fingerprint(copy) {
         return false;
     }
 
     // Compare both states again after a restore, because a snapshot may contain values that a
     // restore ignores, such as statistics. Report a difference only if the encoding is stable.
-    let restored = |state: &M| plain(&M::decoder()?(&snapshot_of(state)?).ok()?);
-    let own = restored(machine);
-    own != restored(copy) && (0..ROUND_TRIPS).all(|_| restored(machine) == own)
+    let restored = |state: &M| fingerprint(&M::decoder()?(&snapshot_of(state)?).ok()?);
+    let original = restored(machine);
+    original != restored(copy) && (0..ROUND_TRIPS).all(|_| restored(machine) == original)
 }
 
 fn fingerprint_of_reply(reply: &impl Serialize) -> Option<Fingerprint> {

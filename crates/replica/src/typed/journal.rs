@@ -156,8 +156,9 @@ impl Journal {
         let chain_start = (1..replay.len()).rfind(is_gap).unwrap_or(0);
         replay.drain(..chain_start);
 
-        let stored =
-            replay.iter().map(|one| StoredRecord { key: one.key, last_index: one.last.index });
+        let stored = replay
+            .iter()
+            .map(|record| StoredRecord { key: record.key, last_index: record.last.index });
         let stored = stored.collect();
         let first = replay.front().map_or(Position::START, |oldest| oldest.previous);
         let committed = replay.back().map_or(Position::START, |newest| newest.last);
@@ -224,7 +225,8 @@ impl Journal {
         }
     }
 
-    /// Commits the open transaction, if there is one. No replay begins before `first_checkpoint`.
+    /// Commits the open transaction, if there is one. Deletes the records up to `first_checkpoint`,
+    /// because no replay begins before that index.
     pub(super) fn commit(&mut self, database: &mut dyn Database, first_checkpoint: Index) {
         let Some(last) = self.uncommitted.take() else { return };
 
@@ -241,14 +243,14 @@ impl Journal {
         Head { position: self.committed, is_complete }
     }
 
-    /// Lets the replay begin after a checkpoint, if the database includes it. Returns whether it
-    /// does. Otherwise nothing changes.
+    /// Lets the replay begin after a checkpoint, if the database includes it. Returns false and
+    /// changes nothing if it does not.
     pub(super) fn resume_after(&mut self, head: Head) -> bool {
         if !self.is_open {
             return false;
         }
 
-        let next = self.replay.iter().position(|one| one.previous == head.position);
+        let next = self.replay.iter().position(|transaction| transaction.previous == head.position);
         let passed = match next {
             Some(next) => next,
             None if self.committed == head.position => self.replay.len(),

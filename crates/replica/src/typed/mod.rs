@@ -69,7 +69,8 @@ pub trait StateMachine: Snapshot + Send + 'static {
         0
     }
 
-    /// Returns the version that introduced a command. Before it, such a proposal fails.
+    /// Returns the version that introduced a command. Proposing the command fails until the cluster
+    /// has reached that version.
     fn version_of(_command: &Self::Command) -> u32 {
         0
     }
@@ -213,7 +214,7 @@ impl<M: StateMachine> Typed<M> {
         }
     }
 
-    /// Applies a command to a state on disk, unless that already has it.
+    /// Applies a command to a state on disk, unless the database already has the command.
     fn apply_on_disk(&mut self, command: &Command) -> Reply<M::Reply> {
         if let Some(journal) = self.journal.as_mut().filter(|journal| journal.is_replaying()) {
             let recorded = journal.replay(command);
@@ -295,7 +296,8 @@ impl<M: StateMachine> RawStateMachine for Typed<M> {
             let (journal, database) = self.journal_and_database();
             database.sync();
 
-            let head = journal.head(false).encode();
+            let is_complete = false;
+            let head = journal.head(is_complete).encode();
             Box::new(move |out| out.write_all(&head))
         } else {
             RawStateMachine::snapshot(self)
@@ -307,7 +309,8 @@ impl<M: StateMachine> RawStateMachine for Typed<M> {
         let write = self.machine.snapshot();
         let Some(journal) = &self.journal else { return write };
 
-        let head = journal.head(true).encode();
+        let is_complete = true;
+        let head = journal.head(is_complete).encode();
         Box::new(move |out| out.write_all(&head).and_then(|()| write(out)))
     }
 

@@ -62,7 +62,7 @@ pub struct Assembly<D: Disk> {
     chosen: Chains<D>,
     /// The unverified local deltas, oldest first.
     local: Vec<Delta<D>>,
-    /// The revisions of [`Purpose::Repair`].
+    /// The revisions that a [`Purpose::Repair`] needs, or `None` for an install.
     repair: Option<Range<u64>>,
 }
 
@@ -169,6 +169,7 @@ impl<D: Disk> Assembly<D> {
         self.advance()
     }
 
+    /// Reuses local deltas until one must be fetched. If none is missing, ends the transfer.
     fn advance(mut self: Box<Self>) -> Result<Fetched<D>, SnapshotError> {
         while let Some((_, DeltaInfo { chain, .. })) = self.missing() {
             let covered = self.covered(chain);

@@ -87,7 +87,7 @@ pub(crate) struct Fetch<D: Disk> {
     part_bytes: u64,
     /// The checkpoint whose deltas are being fetched.
     assembly: Option<Box<Assembly<D>>>,
-    /// True if that checkpoint may fit once this member's own files are gone.
+    /// True if the checkpoint in `assembly` may fit once this member's own files are gone.
     fits_after_removal: bool,
     /// The response timeout. Each request and each response restarts it.
     retry: Retry,
@@ -292,7 +292,7 @@ impl<D: Disk> Checkpoints<D> {
         outbox: &mut Outbox,
     ) {
         // Require a checkpoint that reaches the entry at which the damaged file was written. An
-        // earlier one may not have the last of these values in a value file yet.
+        // earlier checkpoint's value files may lack the newest values of the damaged file.
         let index_min = file.last_included.index;
         let fetch = Fetch::new(from, index_min, Retry::new(context.election_timeout));
 
@@ -330,6 +330,8 @@ impl<D: Disk> Checkpoints<D> {
     /// Handles a response timeout. The link may be slow or broken, or the sender may be restarting.
     fn on_overdue(&mut self, context: &Context<'_>, outbox: &mut Outbox) {
         let Some(fetch) = self.incoming.fetch_mut() else { return };
+
+        // If the sender is still writing its snapshot, ask it again without counting a timeout.
         let was_answered = mem::take(&mut fetch.is_being_prepared);
         if was_answered {
             return self.request_parts(context, outbox);
@@ -365,10 +367,10 @@ impl<D: Disk> Checkpoints<D> {
                 // is older then takes a new one.
                 let needs_recent = context.machine.needs_peer() || fetch.is_repair();
                 let index = if needs_recent { fetch.index_min } else { Index::ZERO };
-                let any = EntryId::new(Term::ZERO, index);
+                let any_snapshot = EntryId::new(Term::ZERO, index);
 
                 // Prefer a snapshot that is already partly on disk.
-                request(self.next_fetch.partial.unwrap_or(any), SNAPSHOT_FILE, 0);
+                request(self.next_fetch.partial.unwrap_or(any_snapshot), SNAPSHOT_FILE, 0);
             }
             State::Receiving(transfer) => {
                 for offset in transfer.parts.request(context.now) {
@@ -393,9 +395,9 @@ impl<D: Disk> Checkpoints<D> {
         }
 
         let leader = raft.leader().filter(|leader| *leader != raft.id() && *leader != fetch.from);
-        let other = leader.unwrap_or_else(|| peer_after(raft, fetch.from));
+        let next_sender = leader.unwrap_or_else(|| peer_after(raft, fetch.from));
         self.incoming =
-            Incoming::Fetching(Box::new(Fetch::new(other, fetch.index_min, fetch.retry)));
+            Incoming::Fetching(Box::new(Fetch::new(next_sender, fetch.index_min, fetch.retry)));
     }
 
     /// Handles a received part of a snapshot.
@@ -424,7 +426,8 @@ impl<D: Disk> Checkpoints<D> {
                 }
             }
             State::Requesting | State::Receiving(_) if chunk.is_damaged() => {
-                // Try another peer, and then this one again, which repairs its files meanwhile.
+                // The sender's files are damaged, so try another peer next. The sender repairs its
+                // files meanwhile, and may be tried again later.
                 self.incoming = Incoming::Idle;
                 self.next_fetch.avoid(Some(from));
                 self.next_fetch.delay(context.now);
@@ -569,9 +572,9 @@ impl<D: Disk> Checkpoints<D> {
             return;
         }
 
-        // If the checkpoint includes the entry that waits for a lost value, install it as a whole,
-        // which skips that entry. Its value files may not help, because the lost value may have
-        // been compacted since.
+        // Turn a repair into a full install if the peer's checkpoint includes the entry that waits
+        // for a lost value. The install skips that entry. A repair might fail, because the peer may
+        // have compacted the value since.
         if let Some(failed_index) = context.machine.failed_index
             && failed_index <= file.id().last_included.index
             && fetch.is_repair()
@@ -601,13 +604,15 @@ impl<D: Disk> Checkpoints<D> {
     ) {
         let fetch = self.incoming.take_fetch();
 
-        // After a local I/O error, the same transfer resumes. Any other error is the sender's.
+        // After a local I/O error, resume the same transfer later. Any other error means that the
+        // sender's file is unusable, so try another peer.
         if !matches!(error, SnapshotError::Io { .. }) {
             self.next_fetch.avoid(fetch.as_ref().map(|fetch| fetch.from));
         }
 
         if matches!(&error, SnapshotError::Io { error, .. } if is_full(error)) {
-            // The deltas of abandoned transfers may have filled the disk.
+            // Free space by pruning, because the deltas of abandoned transfers may have filled the
+            // disk.
             self.prune();
             if let Some(fetch) = fetch
                 && fetch.fits_after_removal

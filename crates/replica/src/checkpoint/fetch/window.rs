@@ -77,6 +77,8 @@ impl ReceiveWindow {
             return false;
         }
 
+        // Estimate the queueing delay as the time beyond the fastest response. Widen the window
+        // while that delay is short, and narrow it before heartbeats are delayed too much.
         let took = now.since(requested_at);
         self.fastest = self.fastest.min(took);
         let queued = took - self.fastest;
