@@ -39,7 +39,7 @@ fn a_transfer_ends_while_writes_arrive_faster_than_half_its_speed() {
         }
         assert!(4 < cluster.taken, "seed {seed}: the log must be compacted");
 
-        // It returns over a slow link, while the writes continue.
+        // The follower returns over a slow link, while the writes continue.
         cluster.slow_parts(Duration::from_millis(8));
         cluster.start(behind);
         let taken_before = cluster.taken;
@@ -61,7 +61,7 @@ fn a_transfer_ends_while_writes_arrive_faster_than_half_its_speed() {
 /// The leader keeps the entries that a slow follower still needs. Otherwise the follower would need
 /// a snapshot, and would be just as far behind after the transfer.
 #[test]
-fn the_log_is_not_cut_before_a_member_that_catches_up() {
+fn the_log_keeps_the_entries_that_a_slow_follower_needs() {
     for seed in 0..8 {
         let mut cluster = Cluster::new(3, seed, Faults::NONE, POLICY);
         let leader = cluster.leader();

@@ -172,7 +172,7 @@ fn a_leader_with_a_full_disk_transfers_leadership() {
 /// The leader's disk fills up while one follower is isolated. A new leader could not commit either,
 /// so writes must be rejected instead of hanging.
 #[test]
-fn a_leader_without_space_stays_while_no_others_could_commit() {
+fn a_full_leader_rejects_writes_if_no_other_leader_could_commit() {
     for seed in 0..25 {
         let mut cluster = Cluster::new(3, seed, Faults::NONE, SnapshotPolicy::default());
         let leader = cluster.leader();

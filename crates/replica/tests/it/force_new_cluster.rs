@@ -158,7 +158,8 @@ fn a_damaged_log_does_not_lead_back_to_the_old_cluster() {
     let cluster = open_forced(&disk).expect("there is data").0.cluster();
 
     let log = disk.list().expect("a list").into_iter().find(|name| name.ends_with(".seg"));
-    let is_damaged = disk.rot(&log.expect("there is a segment"), 300, 1);
+    let offset_in_log = 300;
+    let is_damaged = disk.rot(&log.expect("there is a segment"), offset_in_log, 1);
     assert!(is_damaged);
 
     let mut queried = Vec::new();
@@ -229,7 +230,7 @@ fn the_flag_takes_effect_only_once() {
 
 /// Both halves of the joint membership and the learners are removed.
 #[test]
-fn a_joint_membership_ends() {
+fn a_forced_cluster_ends_a_joint_membership() {
     let disk = MemDisk::new();
     let joint = Membership {
         incoming: [1, 4, 5].map(id).into(),
@@ -272,7 +273,7 @@ fn assert_applies_all_once(mut replica: Replica<MemDisk, Count>, case: &str) {
 /// After a power failure at any point, the membership is either the old or the new one, and a
 /// second attempt succeeds. In each case, the forced cluster applies its fork command exactly once.
 #[test]
-fn a_crash_on_the_way_is_harmless() {
+fn a_crash_during_a_forced_start_leaves_either_the_old_or_the_new_cluster() {
     let mut has_seen_old = false;
     let mut has_seen_forced = false;
 

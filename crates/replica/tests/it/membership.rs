@@ -196,7 +196,7 @@ fn a_responsive_directory_is_not_replaced() {
 /// Members 4 and 5 lose their data directories. Member 5 stops again while its new directory is
 /// still a learner, but member 4 must still regain its vote.
 #[test]
-fn a_replacement_that_waits_holds_up_no_other() {
+fn a_stalled_replacement_does_not_delay_another_one() {
     let mut cluster = Cluster::founded(5);
     cluster.stop(member(4, 1));
     cluster.stop(member(5, 1));

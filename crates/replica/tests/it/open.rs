@@ -68,7 +68,8 @@ fn a_log_without_its_first_segment_is_rejected() {
     assert!(text.contains("files are missing"), "{text}");
 }
 
-/// The first segment has several entries, so there is a gap between the snapshot and the log.
+/// The snapshot ends at entry 1, but the removed segment also had later entries. That leaves a gap
+/// between the snapshot and the log.
 #[test]
 fn a_snapshot_that_ends_before_the_log_is_not_restored() {
     let disk = disk_with_log_and_snapshot(entry(1, 1));
@@ -98,7 +99,8 @@ fn a_log_whose_beginning_is_missing_is_not_replaced() {
 fn a_damaged_log_is_replaced_if_the_member_may_rejoin() {
     let last_included = entry(3, 40);
     let disk = disk_with_snapshot(last_included, three_voters());
-    let is_damaged = disk.rot(&file_with_suffix(&disk, ".seg"), 300, 1);
+    let offset_in_log = 300;
+    let is_damaged = disk.rot(&file_with_suffix(&disk, ".seg"), offset_in_log, 1);
     assert!(is_damaged);
 
     // The peers' answer is the new data directory, or `None` if the member may not rejoin.
@@ -138,7 +140,7 @@ fn a_damaged_log_is_replaced_if_the_member_may_rejoin() {
 
 /// A compacted log needs its snapshot. If the snapshot's header is damaged, both are replaced.
 #[test]
-fn a_log_behind_a_damaged_snapshot_is_replaced() {
+fn a_compacted_log_is_replaced_if_its_snapshot_is_damaged() {
     let last_included = entry(3, 40);
     let disk = disk_with_snapshot(last_included, three_voters());
     let opened = Replica::open(setup(), disk.clone(), Stateless, Instant::default());
@@ -241,7 +243,8 @@ fn a_survivor_reports_the_end_of_its_log_unless_a_snapshot_replaces_that_log() {
     }
 }
 
-/// Such a directory may contain only a part of a log, so a member must not start from it.
+/// After an interrupted restore or discard, a directory may contain only a part of a log, so a
+/// member must not start from it.
 #[test]
 fn a_directory_is_empty_during_an_unfinished_restore_or_discard() {
     for name in ["restoring", "discarding"] {

@@ -109,7 +109,8 @@ fn a_follower_rejects_proposals_while_its_leader_is_overloaded() {
         let first = cluster.send(idle, 1);
         assert_eq!(first, Ok(()), "seed {seed}: the idle follower knows of no overload yet");
 
-        // From now on it rejects most proposals, long before it reaches its own limit.
+        // From now on, the idle follower rejects most proposals, long before it reaches its own
+        // limit.
         let mut rejected = 0;
         let mut pending_peak = 0;
         for _ in 0..300 {
@@ -193,7 +194,7 @@ fn a_stalled_leader_bounds_its_memory_and_transfers_leadership() {
 /// If all disks are equally slow, leadership is not transferred. Another leader would be no faster,
 /// and each leader change costs several disk writes.
 #[test]
-fn a_leader_stays_while_all_disks_are_slow_alike() {
+fn a_leader_stays_while_all_disks_are_equally_slow() {
     for seed in 0..8 {
         let (mut cluster, slots) = bounded_cluster(seed, PROPOSALS_MAX, UNLIMITED);
         cluster.slow_down(SLOW_WRITE_STEPS);

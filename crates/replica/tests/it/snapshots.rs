@@ -230,7 +230,7 @@ fn the_only_member_does_not_start_without_its_state() {
 /// While a peer fetches a snapshot, that snapshot and the entries after it are kept. Otherwise a
 /// transfer that lasts longer than the time between two snapshots would never end.
 #[test]
-fn a_snapshot_that_is_fetched_stays_with_the_log_behind_it() {
+fn a_snapshot_and_its_later_entries_are_kept_while_a_peer_fetches_it() {
     let mut member = Member::open(&MemDisk::new()).expect("a new member");
     member.write_kilobytes(120);
     let last_included = member.replica.last_included();
@@ -256,7 +256,7 @@ fn a_snapshot_that_is_fetched_stays_with_the_log_behind_it() {
 
 /// A member that never stops fetching does not fill the disk.
 #[test]
-fn the_log_grows_to_a_bound_for_a_member_that_fetches() {
+fn the_log_stays_bounded_while_a_peer_keeps_fetching() {
     let mut member = Member::open(&MemDisk::new()).expect("a new member");
     member.write_kilobytes(120);
 

@@ -95,7 +95,7 @@ fn a_snapshot_ignores_later_commands() {
 }
 
 #[test]
-fn the_digest_covers_table_and_machine() {
+fn the_digest_covers_the_session_table() {
     let digest = |rig: &Rig| rig.machine.full_digest();
 
     let mut one = with_sessions();
@@ -106,7 +106,11 @@ fn the_digest_covers_table_and_machine() {
     one.send(Client(4).request(5).acknowledging(4), "same").unwrap();
     other.send(Client(5).request(5).acknowledging(4), "same").unwrap();
     assert_ne!(digest(&one), digest(&other));
+}
 
+#[test]
+fn the_digest_covers_the_inner_state_machine() {
+    let digest = |rig: &Rig| rig.machine.full_digest();
     // These commands have no session, so only the ledgers differ.
     let mut one = with_sessions();
     let mut other = with_sessions();
@@ -297,7 +301,7 @@ fn a_snapshot_that_exceeds_a_limit_is_rejected() {
 proptest! {
     /// A damaged snapshot is either rejected or yields a working table. It never causes a panic.
     #[test]
-    fn damage_does_no_harm(position: prop::sample::Index, bit in 0..8_u8) {
+    fn a_flipped_bit_never_causes_a_panic(position: prop::sample::Index, bit in 0..8_u8) {
         let mut bytes = with_sessions_and_keys().bytes();
         let position = position.index(bytes.len());
         bytes[position] ^= 1 << bit;

@@ -26,7 +26,7 @@ fn a_request_with_a_key_is_applied_once() {
 
 /// If each key were a session, many keys would evict both the sessions and the other keys.
 #[test]
-fn keys_never_push_out_a_session_and_outlive_ten_thousand_others() {
+fn many_keys_evict_neither_a_session_nor_an_earlier_key() {
     let mut rig = Rig::new(Limits::STANDARD);
     rig.send(Client(1).request(1).since(0), "numbered").unwrap();
     rig.send(keyed(1 << 64), "keyed").unwrap();

@@ -161,7 +161,7 @@ fn too_many_bytes_are_rejected_until_some_are_acknowledged() {
 }
 
 #[test]
-fn a_reply_that_is_too_large_is_given_once() {
+fn a_reply_that_is_too_large_is_returned_but_not_cached() {
     // The reply is a little longer than the body, so it exceeds the limit of 40 bytes.
     let mut rig = Rig::new(SMALL);
     let body = "x".repeat(40);

@@ -76,7 +76,7 @@ fn bytes(machine: &Sessions<Counter>) -> Vec<u8> {
 
 /// A retry must not crash the process, and a snapshot with such a reply must remain valid.
 #[test]
-fn a_reply_that_cannot_be_read_is_lost_alike_on_all_members() {
+fn all_members_report_an_undecodable_reply_as_lost() {
     let lost = Err(SessionError::ReplyTooLarge { sequence: 1 });
     let mut running = Sessions::with_limits(Counter::default(), SMALL);
 

@@ -35,7 +35,7 @@ fn the_usage_covers_sessions_keys_and_replies() {
 }
 
 #[test]
-fn trimming_leaves_each_table_half_of_the_limit_and_all_that_the_other_does_not_use() {
+fn trimming_shares_the_limit_between_sessions_and_keys() {
     #[derive(Clone, Copy, Debug, PartialEq, Eq)]
     struct Size {
         sessions: u16,
@@ -45,6 +45,8 @@ fn trimming_leaves_each_table_half_of_the_limit_and_all_that_the_other_does_not_
     let size = |sessions, keys| Size { sessions, keys };
     let usage =
         |sessions: u64, keys: u64| sessions * SESSION_BYTES + keys * (KEY_BYTES + REPLY_BYTES);
+    // Each table may keep half of the limit, and whatever the other table does not use. Each case
+    // is the size before the trim, the limit, and the size afterwards.
     let cases = [
         // Everything fits exactly.
         (size(4, 2), usage(4, 2), size(4, 2)),

@@ -139,10 +139,10 @@ fn a_restored_state_is_used_even_if_the_log_has_caught_up() {
 
 #[test]
 fn entries_that_were_read_in_an_earlier_term_are_not_sent() {
-    let own = NodeId::new(1);
+    let own_id = NodeId::new(1);
     let learner = NodeId::new(2);
     let mut setup =
-        setup(Membership { learners: [learner].into(), ..Membership::of_voters([own]) }.into());
+        setup(Membership { learners: [learner].into(), ..Membership::of_voters([own_id]) }.into());
     setup.log.cache_bytes = 0;
     let now = Instant::default();
     let (mut replica, _) = Replica::open(setup, MemDisk::new(), Stateless, now).unwrap();

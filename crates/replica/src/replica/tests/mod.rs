@@ -289,8 +289,8 @@ fn parts_of_two_snapshots_are_not_put_together() {
     now = now.after(replica.consensus.setup.election_timeout);
     let requests = requested(&mut replica, now);
     assert_eq!(requests, [(older.last_included(), next)]);
-    let over = deliver(&mut replica, now, &newer, 0);
-    assert!(matches!(over[..], [Notice::StartedOver { .. }]), "{over:?}");
+    let notices = deliver(&mut replica, now, &newer, 0);
+    assert!(matches!(notices[..], [Notice::StartedOver { .. }]), "{notices:?}");
 
     for _ in 0..10 {
         warnings.extend(deliver(&mut replica, now, &newer, next));

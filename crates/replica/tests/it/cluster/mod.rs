@@ -429,9 +429,9 @@ impl Cluster {
                 member.replica.as_ref().and_then(|replica| replica.raft().leader())
             };
             let first = leader(&self.members[0]);
-            let agrees = |member: &Member| leader(member) == first;
+            let has_same_leader = |member: &Member| leader(member) == first;
             if let Some(first) = first
-                && self.members.iter().all(agrees)
+                && self.members.iter().all(has_same_leader)
             {
                 return usize::try_from(first.value() - 1).expect("small");
             }

@@ -39,43 +39,82 @@ impl Member {
     }
 }
 
+/// The number of entries that a leader holds under each of [`limits_of_three_proposals`].
+const LEADER_ENTRIES_MAX: u64 = 6;
+
+/// Returns two settings that limit one member to three proposals: by count, and by size.
+fn limits_of_three_proposals() -> [Setup; 2] {
+    let proposal_bytes_max = commands(PEER_INCARNATION, 1, &["a"; 3]).bytes_len();
+    [Setup { proposals_max: 3, ..three_voters() }, Setup { proposal_bytes_max, ..three_voters() }]
+}
+
+/// Stalls the leader's disk, and lets member 2 forward one proposal more than the leader may hold.
+fn overload(leader: &mut Member) {
+    let no_op_entries = 1;
+    let accepted_before = leader.last() - no_op_entries;
+
+    leader.is_stalled = true;
+    for previous in accepted_before..=accepted_before + LEADER_ENTRIES_MAX {
+        leader.receive(2, Body::Proposals(batch(previous, &["a"])));
+    }
+}
+
+/// Lets the leader commit all its entries and make them durable.
+fn end_overload(leader: &mut Member) {
+    leader.is_stalled = false;
+    leader.acknowledge(&[2, 3]);
+}
+
 #[test]
 fn a_leader_accepts_twice_the_limit_of_one_member() {
-    // Both settings limit one member to three proposals, so the leader holds six entries.
-    let proposal_bytes_max = commands(PEER_INCARNATION, 1, &["a"; 3]).bytes_len();
-    for setup in [
-        Setup { proposals_max: 3, ..three_voters() },
-        Setup { proposal_bytes_max, ..three_voters() },
-    ] {
+    for setup in limits_of_three_proposals() {
         let mut member = Member::leader(setup);
 
-        // `first` is the number of proposals that the leader has accepted in earlier rounds.
-        for first in [0, 6, 12] {
-            // The seventh proposal of each round is rejected.
-            member.is_stalled = true;
-            for previous in first..first + 7 {
-                member.receive(2, Body::Proposals(batch(previous, &["a"])));
-            }
+        // The limit is the same in each round, so a finished entry no longer counts against it.
+        for round in 1..=3 {
+            overload(&mut member);
             assert_eq!(member.rejections(), [(2, RejectReason::Overloaded)]);
-            assert_eq!(member.last(), 1 + first + 6, "the no-op entry and the proposals");
+            assert_eq!(member.last(), 1 + round * LEADER_ENTRIES_MAX, "entry 1 is the no-op");
 
-            // The leader holds an entry until it is both committed and durable. The first round
-            // only commits the entries, and the later rounds only make them durable.
-            if first == 0 {
-                member.acknowledge(&[2, 3]);
-            } else {
-                member.sync();
-                member.sync();
-            }
-            let proposed = member.propose(&["a"]);
-            assert_eq!(proposed, Err(EnqueueError::Overloaded));
-
-            member.is_stalled = false;
-            member.acknowledge(&[2, 3]);
+            end_overload(&mut member);
         }
 
         let proposed = member.propose(&["a"]);
         assert_eq!(proposed, Ok(1));
+    }
+}
+
+#[test]
+fn a_committed_entry_counts_against_the_limit_until_it_is_durable() {
+    for setup in limits_of_three_proposals() {
+        let mut member = Member::leader(setup);
+        overload(&mut member);
+
+        // The followers commit the entries, while the leader's own disk is still stalled.
+        member.acknowledge(&[2, 3]);
+
+        let proposed = member.propose(&["a"]);
+        assert_eq!(proposed, Err(EnqueueError::Overloaded));
+    }
+}
+
+#[test]
+fn a_durable_entry_counts_against_the_limit_until_it_is_committed() {
+    for setup in limits_of_three_proposals() {
+        let mut member = Member::leader(setup);
+
+        for _ in 0..3 {
+            overload(&mut member);
+
+            // The first write has the first entry, and the second write has all the others.
+            member.sync();
+            member.sync();
+
+            let proposed = member.propose(&["a"]);
+            assert_eq!(proposed, Err(EnqueueError::Overloaded));
+
+            end_overload(&mut member);
+        }
     }
 }
 
@@ -111,7 +150,7 @@ fn a_leader_reports_a_full_majority_until_the_reports_expire() {
     let reason = RejectReason::DiskFull { is_full: false };
     assert_eq!(member.rejections(), [(2, reason), (3, reason)]);
 
-    // It rejects forwarded proposals and membership changes.
+    // The leader also rejects forwarded proposals and membership changes.
     member.receive(2, Body::Proposals(batch(0, &["a"])));
     assert_eq!(member.rejections(), [(2, reason)]);
 
@@ -120,16 +159,21 @@ fn a_leader_reports_a_full_majority_until_the_reports_expire() {
     let changed = member.replica.change_membership(member.now, &change, BTreeMap::new());
     assert_eq!(changed, Err(ChangeRejected::DiskFull));
 
-    // It repeats its report, until those of the followers expire 200 ms after their arrival.
+    // The leader repeats its rejection every 12.5 ms. It continues until the followers' reports
+    // expire, 200 ms after their arrival.
     let times = member.times_when(40, |member| !member.rejections().is_empty());
     assert_eq!(times, [13, 26, 39]);
     assert_eq!(member.replica.raft().transferring(), None, "its own disk has space");
 
     let delay = member.time_until(|member| member.full_members().is_empty());
-    assert_eq!(delay, Some(160));
+    assert_eq!(delay, Some(200 - 40));
 
     let proposed = member.propose(&["a"]);
     assert_eq!(proposed, Ok(1));
+}
+
+fn is_transferring(member: &Member) -> bool {
+    member.replica.raft().transferring().is_some()
 }
 
 #[test]
@@ -147,54 +191,73 @@ fn a_full_leader_transfers_to_the_most_advanced_peer_with_its_second_report() {
         assert_eq!(member.full_members(), [1]);
 
         // The second report is due after 12.5 ms.
-        let delay = member.time_until(|member| member.replica.raft().transferring().is_some());
+        let delay = member.time_until(|member| is_transferring(member));
         assert_eq!(delay, Some(13));
         assert_eq!(member.replica.raft().transferring(), Some(node(peer)));
     }
 }
 
 #[test]
-fn a_full_leader_stays_if_a_peer_is_full_or_silent() {
-    for is_silent in [false, true] {
-        let mut member = Member::leader(little_preallocation());
-        if is_silent {
-            // The second report is due when the peer has been silent for one election timeout.
-            member.responsive = vec![2];
-            member.wait(87);
-        } else {
-            member.receive(3, DISK_FULL);
-        }
+fn a_full_leader_stays_if_a_peer_is_full() {
+    let mut member = Member::leader(little_preallocation());
+    member.receive(3, DISK_FULL);
 
-        member.fill_disk(&[2]);
-        let times = member.times_when(100, |member| member.replica.raft().transferring().is_some());
-        assert_eq!(times, []);
-    }
+    member.fill_disk(&[2]);
+
+    let times = member.times_when(TIMEOUT_MILLIS, |member| is_transferring(member));
+    assert_eq!(times, []);
 }
 
 #[test]
-fn a_full_follower_looks_for_space_with_each_report_and_each_rejected_proposal() {
-    for is_proposing in [false, true] {
-        let mut member = Member::follower(little_preallocation());
-        member.fill_disk(&[]);
-        assert_eq!(member.replica.deadline(), member.now.after(millis(TIMEOUT_MILLIS) / 8));
+fn a_full_leader_stays_if_a_peer_is_silent() {
+    let mut member = Member::leader(little_preallocation());
 
-        // The member does not notice the free space by itself.
-        member.disk.limit_space(None);
-        member.wait(1);
-        assert_eq!(member.full_members(), [1]);
+    // A full leader would transfer with its second report, 13 ms after its disk has filled. By
+    // then, member 3 has been silent for exactly one election timeout.
+    let second_report_millis = 13;
+    member.responsive = vec![2];
+    member.wait(TIMEOUT_MILLIS - second_report_millis);
 
-        if is_proposing {
-            let proposed = member.propose(&["a"]);
-            assert_eq!(proposed, Err(EnqueueError::DiskFull));
-        } else {
-            member.expire();
-        }
+    member.fill_disk(&[2]);
 
-        assert_eq!(member.full_members(), []);
+    let times = member.times_when(TIMEOUT_MILLIS, |member| is_transferring(member));
+    assert_eq!(times, []);
+}
 
-        let proposed = member.propose(&["a"]);
-        assert_eq!(proposed, Ok(1));
-    }
+/// Returns a follower whose disk was full and has space again, which it has not noticed yet.
+fn follower_with_unnoticed_space() -> Member {
+    let mut member = Member::follower(little_preallocation());
+    member.fill_disk(&[]);
+    let next_report = member.now.after(millis(TIMEOUT_MILLIS) / 8);
+    assert_eq!(member.replica.deadline(), next_report);
+
+    member.disk.limit_space(None);
+    member.wait(1);
+    assert_eq!(member.full_members(), [1]);
+    member
+}
+
+#[test]
+fn a_full_follower_looks_for_space_with_each_report() {
+    let mut member = follower_with_unnoticed_space();
+
+    member.expire();
+    assert_eq!(member.full_members(), []);
+
+    let proposed = member.propose(&["a"]);
+    assert_eq!(proposed, Ok(1));
+}
+
+#[test]
+fn a_full_follower_looks_for_space_with_each_rejected_proposal() {
+    let mut member = follower_with_unnoticed_space();
+
+    let first_attempt = member.propose(&["a"]);
+    assert_eq!(first_attempt, Err(EnqueueError::DiskFull));
+    assert_eq!(member.full_members(), []);
+
+    let second_attempt = member.propose(&["a"]);
+    assert_eq!(second_attempt, Ok(1));
 }
 
 #[test]

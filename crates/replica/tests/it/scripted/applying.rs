@@ -181,8 +181,8 @@ fn a_state_machine_has_cautious_defaults() {
 }
 
 #[test]
-fn sessions_pass_the_optional_methods_to_their_state_machine() {
-    let mut sessions = Sessions::new(Journal::default());
+fn sessions_ask_their_state_machine_whether_the_inner_command_is_short() {
+    let sessions = Sessions::new(Journal::default());
     let header = RequestHeader::of_key(ClientId::new(7));
 
     // The journal judges the inner command, with or without a header.
@@ -190,8 +190,12 @@ fn sessions_pass_the_optional_methods_to_their_state_machine() {
         assert_eq!(sessions.is_short(&plain(body.into())), is_short);
         assert_eq!(sessions.is_short(&header.encode(body.as_bytes())), is_short);
     }
+}
 
-    // The command leaves three steps of deferred work.
+/// Returns sessions that have applied a keyed command, which leaves three steps of deferred work.
+fn sessions_with_deferred_work() -> Sessions<Journal> {
+    let mut sessions = Sessions::new(Journal::default());
+    let header = RequestHeader::of_key(ClientId::new(7));
     let index = Index::new(1);
     let term = Term::new(1);
     let body = header.encode(b"defer");
@@ -199,10 +203,22 @@ fn sessions_pass_the_optional_methods_to_their_state_machine() {
         &[Command { index, term, incarnation: 1, body, reply_mode: ReplyMode::NoReply }],
         &mut Vec::new(),
     );
+    sessions
+}
+
+#[test]
+fn sessions_pass_deferred_work_to_their_state_machine() {
+    let mut sessions = sessions_with_deferred_work();
+
     let has_more_work = [(); 3].map(|()| sessions.maintain());
     assert_eq!(has_more_work, [true, true, false]);
+}
 
-    // An incremental checkpoint restores both the journal and the key of that command.
+#[test]
+fn an_incremental_checkpoint_of_sessions_restores_the_state_and_the_keys() {
+    let mut sessions = sessions_with_deferred_work();
+    while sessions.maintain() {}
+
     let mut checkpoint = sessions.checkpoint(&[]);
     let mut head = Vec::new();
     (checkpoint.head)(&mut head).unwrap();

@@ -107,7 +107,7 @@ fn a_hung_disk_drains_the_member_and_each_relapse_doubles_its_recovery() {
         assert_eq!(changes, [(recovery, Serving)]);
     }
 
-    // After 60 election timeouts without a fault, the next fault is no relapse.
+    // After 60 election timeouts without a fault, the recovery time is back at its initial value.
     member.wait(60 * TIMEOUT_MILLIS);
     member.hang_disk();
     member.changes_during(300, FAST_PEERS);
@@ -119,6 +119,8 @@ fn a_hung_disk_drains_the_member_and_each_relapse_doubles_its_recovery() {
 #[test]
 fn a_slow_disk_that_delays_no_client_does_not_drain_the_member() {
     // The disk always has a write in progress, but each command is committed and applied at once.
+    // Only a write of more than two election timeouts impairs the member, and even then it keeps
+    // its clients.
     for (sync_time, expected) in [(60, vec![]), (250, vec![Impaired(DiskSlow)])] {
         let mut member = Member::follower(three_voters());
         member.is_stalled = true;
@@ -379,7 +381,8 @@ fn a_member_that_is_elected_during_its_replay_transfers_to_a_peer_that_is_up_to_
     member.expire();
     member.grant_votes(&[3], Term::new(2));
 
-    // The former leader has failed, so the successor needs this member for its quorum.
+    // Member 2, the old leader, is down. Member 3 therefore needs this member for a quorum after
+    // the transfer.
     member.responsive = vec![3];
     member.acknowledge(&[3]);
 
@@ -506,18 +509,20 @@ fn impatient_clients_do_not_hide_a_stall() {
     }
     assert_eq!(member.replica.availability(), Impaired(Stalled));
 
-    // The member must serve again by itself. Only new requests can show that the fault has ended.
+    // Once no request waits, the member must serve again. Otherwise it would receive no new
+    // requests, and could never learn that the fault has ended.
     let recovery = member.time_until(|member| member.replica.availability() == Serving);
     assert!(recovery.is_some());
 }
 
 #[test]
 fn a_voter_with_a_new_disk_serves_only_once_its_vote_counts() {
-    let lost = node(1).in_directory(9);
-    let own = node(1);
+    let old_directory = node(1).in_directory(9);
+    let new_directory = node(1);
     let mut member = Member::follower(three_voters());
 
-    // Commits a membership with the voters 2 and 3 and these ids, and returns the availability.
+    // Commits a membership, and returns the availability. The arguments are the roles of member 1,
+    // whose old and new data directories have different ids. Members 2 and 3 are always voters.
     let mut commit = |incoming, outgoing: Option<_>, learner: Option<_>| {
         let with_peers = |voter| [voter, node(2), node(3)];
         let mut membership = Membership::of_voters(with_peers(incoming));
@@ -529,13 +534,13 @@ fn a_voter_with_a_new_disk_serves_only_once_its_vote_counts() {
         member.replica.availability()
     };
 
-    let as_learner = commit(lost, None, Some(own));
+    let as_learner = commit(old_directory, None, Some(new_directory));
     assert_eq!(as_learner, Impaired(AwaitingVote));
 
-    let in_joint_membership = commit(own, Some(lost), None);
+    let in_joint_membership = commit(new_directory, Some(old_directory), None);
     assert_eq!(in_joint_membership, Impaired(AwaitingVote));
 
-    let as_voter = commit(own, None, None);
+    let as_voter = commit(new_directory, None, None);
     assert_eq!(as_voter, Serving);
 }
 

@@ -133,7 +133,8 @@ fn a_checkpoint_rewrites_only_the_chain_that_lacks_a_delta() {
 fn the_timer_finds_and_repairs_damage_in_a_later_chain() {
     let setup = with_policy(|policy| policy.verify_interval = millis(1000));
     let mut member = Member::follower(setup).after_checkpoints(&["a", &chain_1_command(100), "+b"]);
-    member.flip_bit(&member.chain_files(1)[0], 160);
+    let offset_in_body = 160;
+    member.flip_bit(&member.chain_files(1)[0], offset_in_body);
     member.replica.chains()[1].verify().unwrap_err();
 
     let reports = member.times_when(1500, |member| 0 < member.damage_notices());
@@ -150,8 +151,9 @@ fn a_receiver_fetches_only_the_deltas_that_each_chain_lacks() {
     // Each case is the number of checkpoints that the receiver has, and the files that it fetches.
     let cases = [(0, &[0, 1, 2, 3, 4][..]), (1, &[0, 2, 3, 4]), (2, &[0, 2, 4]), (3, &[0, 4])];
 
-    for (own, expected) in cases {
-        let mut receiver = Member::follower(small_parts()).after_checkpoints(&bodies[..own]);
+    for (checkpoints, expected) in cases {
+        let mut receiver =
+            Member::follower(small_parts()).after_checkpoints(&bodies[..checkpoints]);
         let mut sender = Member::follower(small_parts()).after_checkpoints(&bodies);
 
         let fetched = receiver.fetch(&mut sender);

@@ -265,12 +265,13 @@ fn deltas_are_verified_once_per_interval_and_replaced_if_damaged() {
 /// older delta, and then the snapshot file.
 #[test]
 fn an_idle_member_verifies_and_repairs_its_checkpoint_on_a_timer() {
+    const OFFSET_AFTER_HEADER: u64 = 130;
     type Damage = fn(&Member);
     // Each case is a damage, and the time after which the member finds it.
     let cases: [(Damage, u64); 4] = [
         (|member| member.disk.remove(&member.files("delta-")[1]).unwrap(), 1000),
         (Member::damage_delta, 1100),
-        (|member| member.flip_bit(&member.files("snapshot-")[1], 130), 1200),
+        (|member| member.flip_bit(&member.files("snapshot-")[1], OFFSET_AFTER_HEADER), 1200),
         (|member| member.disk.remove(&member.files("snapshot-")[1]).unwrap(), 1200),
     ];
     let reports_damage = |member: &mut Member| 0 < member.damage_notices();
@@ -417,7 +418,7 @@ fn the_log_keeps_the_trailing_bytes_and_the_entries_after_the_older_snapshot() {
     }
 }
 
-/// The limit is six times the larger of 10,000 bytes and half of the newest checkpoint.
+/// The log may grow to six times the larger of 10,000 bytes and half of the newest checkpoint.
 #[test]
 fn snapshots_wait_for_a_lagging_peer_until_the_log_reaches_its_limit() {
     // If both peers keep up, each command causes a snapshot.

@@ -61,7 +61,9 @@ impl Member {
 
     /// Delivers a committed report for the request at index 3.
     fn commit_report(&mut self, member: u64, digest: u64) {
-        let numbers = [member, 0, 3, digest].map(u64::to_le_bytes);
+        let directory = 0;
+        let request_index = 3;
+        let numbers = [member, directory, request_index, digest].map(u64::to_le_bytes);
         self.append(&internal(EntryKind::Check, &[REPORT_PREFIX, numbers.as_flattened()].concat()));
     }
 }
@@ -78,7 +80,8 @@ fn follower_after_request(setup: Setup) -> Member {
 fn a_check_starts_when_either_limit_is_reached() {
     let by_bytes = Setup { checks: CheckPolicy { entries: u64::MAX, bytes: 12 }, ..three_voters() };
 
-    // Three commands of four bytes reach either limit. The default limits are never reached.
+    // Three commands of four bytes reach either limit. The requests are then the entries 5 and 10.
+    // The default limits are never reached.
     for (setup, expected) in
         [(check_every(3), &[5, 10][..]), (by_bytes, &[5, 10]), (three_voters(), &[])]
     {
@@ -264,27 +267,36 @@ fn a_diverged_member_stops_even_if_it_cannot_write_the_marker() {
     assert!(matches!(member.fatal, Some(Fatal::Unmarked { .. })), "{:?}", member.fatal);
 }
 
+/// Clears the `diverged` marker as an operator would, and returns the restarted follower.
+fn restarted_with_cleared_marker(member: &Member) -> Member {
+    member.disk.set_content("diverged-cleared", Vec::new());
+
+    let mut restarted = member.restarted(Journal::default());
+    restarted.follow(2, 1);
+    restarted
+}
+
 #[test]
-fn a_cleared_marker_excuses_only_the_checks_from_before_the_start() {
-    for is_check_before_start in [true, false] {
-        let mut member = Member::follower(three_voters());
-        member.commit("a");
-        if is_check_before_start {
-            member.append(&internal(EntryKind::Check, REQUEST));
-        }
+fn a_cleared_marker_excuses_a_check_from_before_the_start() {
+    let mut member = restarted_with_cleared_marker(&follower_after_request(three_voters()));
 
-        // The operator clears the marker, and restarts the member.
-        member.disk.set_content("diverged-cleared", Vec::new());
-        let mut member = member.restarted(Default::default());
-        member.follow(2, 1);
-        if !is_check_before_start {
-            member.append(&internal(EntryKind::Check, REQUEST));
-        }
+    member.commit_report(2, WRONG);
+    member.commit_report(3, WRONG);
 
-        member.commit_report(2, WRONG);
-        member.commit_report(3, WRONG);
-        assert_eq!(member.fatal.is_none(), is_check_before_start);
-    }
+    assert!(member.fatal.is_none(), "{:?}", member.fatal);
+}
+
+#[test]
+fn a_cleared_marker_does_not_excuse_a_check_after_the_start() {
+    let mut member = Member::follower(three_voters());
+    member.commit("a");
+    let mut member = restarted_with_cleared_marker(&member);
+
+    member.append(&internal(EntryKind::Check, REQUEST));
+    member.commit_report(2, WRONG);
+    member.commit_report(3, WRONG);
+
+    assert!(member.fatal.is_some());
 }
 
 #[test]
@@ -439,18 +451,34 @@ fn a_promotion_needs_no_check_if_the_state_has_no_digest() {
     assert!(promoted.is_ok(), "{promoted:?}");
 }
 
+/// The new data directory of voter 3.
+const NEW_DIRECTORY: NodeId = NodeId::new(3).in_directory(2);
+
+/// Returns a leader at which [`NEW_DIRECTORY`] has caught up as a learner, and waits for a check.
+fn leader_checking_new_directory() -> Member {
+    let mut member = leader_with(NEW_DIRECTORY, three_voters());
+    member.replica.connected(member.now, NEW_DIRECTORY);
+
+    // The old directory must first be silent for an election timeout.
+    member.replicate_with(NEW_DIRECTORY, 120);
+    assert!(!member.replica.raft().membership().is_voter(NEW_DIRECTORY));
+    member
+}
+
 #[test]
-fn a_new_data_directory_gets_the_vote_only_if_its_state_is_equal() {
-    let next = node(3).in_directory(2);
-    for (digest, is_voter) in [(RIGHT, true), (WRONG, false)] {
-        let mut member = leader_with(next, three_voters());
+fn a_new_data_directory_gets_the_vote_if_its_state_is_equal() {
+    let mut member = leader_checking_new_directory();
 
-        // Voter 3 returns with a new data directory, which has caught up as a learner.
-        member.replica.connected(member.now, next);
-        member.replicate_with(next, 120);
-        assert!(!member.replica.raft().membership().is_voter(next));
+    member.report_with(NEW_DIRECTORY, [RIGHT, RIGHT]);
 
-        member.report_with(next, [RIGHT, digest]);
-        assert_eq!(member.replica.raft().membership().is_voter(next), is_voter);
-    }
+    assert!(member.replica.raft().membership().is_voter(NEW_DIRECTORY));
+}
+
+#[test]
+fn a_new_data_directory_gets_no_vote_if_its_state_differs() {
+    let mut member = leader_checking_new_directory();
+
+    member.report_with(NEW_DIRECTORY, [RIGHT, WRONG]);
+
+    assert!(!member.replica.raft().membership().is_voter(NEW_DIRECTORY));
 }

@@ -145,7 +145,7 @@ fn the_batches_after_a_gap_are_resent_once() {
     let mut member = follower_with_batches(3);
     let gap = |through| rejection(RejectReason::Gap { through });
 
-    // These reports come from a follower and from an earlier term.
+    // The first report comes from member 3, which is a follower. The second has an earlier term.
     member.receive(3, gap(1));
     member.deliver(2, Term::ZERO, gap(1));
     member.settle();
@@ -166,8 +166,9 @@ fn the_batches_after_a_gap_are_resent_once() {
     assert_eq!(member.batches(), [(2, 3)], "another gap does not wait");
 }
 
-/// The old leader may have appended the batch. The follower knows whether that entry has survived
-/// only after it has applied one of the new term. An earlier resend could apply the batch twice.
+/// The old leader may have appended the batch. Only after the follower has applied an entry of the
+/// new term does it know whether the batch has survived. An earlier resend could apply the batch
+/// twice.
 #[test]
 fn a_new_leader_receives_a_batch_only_after_an_entry_of_its_term_is_applied() {
     let mut member = follower_with_batches(1);
@@ -235,16 +236,16 @@ fn a_pause_ends_with_the_leader_that_caused_it() {
 #[test]
 fn progress_reports_the_sent_and_the_committed_proposals() {
     let mut member = follower_with_batches(5);
-    let own = member.setup.incarnation;
+    let own_incarnation = member.setup.incarnation;
 
     // The proposals 1 to 3 are in the log as the entries 2 to 4, but are not committed.
-    member.append_with_commit_index(&commands(own, 1, &["a"; 3]), 1);
+    member.append_with_commit_index(&commands(own_incarnation, 1, &["a"; 3]), 1);
     let progress = member.replica.request_progress();
     assert_eq!(progress.sent, (Term::new(1), 5));
     assert_eq!(progress.committed, 0);
 
     // The next append commits those three, and adds the last two.
-    let uncommitted = commands(own, 4, &["a"; 2]);
+    let uncommitted = commands(own_incarnation, 4, &["a"; 2]);
     member.append_with_commit_index(&uncommitted, 4);
     assert_eq!(member.replica.request_progress().committed, 3);
 
@@ -290,13 +291,13 @@ fn a_leader_drops_foreign_and_malformed_batches() {
 
     let next = || batch(1, &["b"]);
     let entries = commands(1, 1, &["b"]).bytes().clone();
-    let own = Proposals { incarnation: 1, entries, ..batch(0, &["b"]) };
+    let in_leaders_name = Proposals { incarnation: 1, entries, ..batch(0, &["b"]) };
 
     // Each case is the sender, its term, its batch, and the reason to drop that batch.
     for (from, term, batch, reason) in [
         (3, 1, next(), "the incarnation belongs to member 2"),
         (2, 0, next(), "the term is over"),
-        (2, 1, own, "the incarnation is the leader's"),
+        (2, 1, in_leaders_name, "the incarnation is the leader's"),
         (2, 1, Proposals { last: 3, ..next() }, "the sequence numbers differ"),
         (2, 1, Proposals { count: 2, ..next() }, "an entry is missing"),
     ] {
@@ -378,7 +379,8 @@ fn a_late_copy_of_a_dropped_proposal_is_applied_like_any_command() {
 
 #[test]
 fn a_late_report_of_a_gap_does_not_change_the_next_batch() {
-    // This incarnation never sent proposal 50, so that report was meant for an earlier one.
+    // The proposals 1 and 2 are applied, so the gaps after 0 and 1 are closed. This incarnation
+    // never sent proposal 50, so that report was meant for an earlier incarnation.
     for through in [0, 1, 50] {
         let mut member = follower_with_batches(2);
         member.commit_own(1);

@@ -148,7 +148,8 @@ fn a_voter_that_is_down_delays_a_transfer_only_for_the_stable_time() {
     let transfer = member.await_transfer_with(2000, &reports);
     assert_eq!(transfer, None);
 
-    // Member 3 fails. After the stable time, it no longer matters who reaches it.
+    // Member 3 fails. Once it has been silent for the stable time, member 2 no longer needs to
+    // reach it.
     member.responsive = vec![2];
     let transfer = member.await_transfer_with(900, &reports);
     assert_eq!(transfer, None);
@@ -173,7 +174,8 @@ fn a_follower_reaches_only_the_peers_that_keep_answering_it() {
     let recovery_announcement = Body::Lag { lag: Duration::ZERO, wants_reply: false };
     let answer = Body::Lag { lag: LONG, wants_reply: false };
 
-    // A peer sends these announcements even if it receives nothing, so they prove nothing.
+    // A peer sends these announcements even if it receives nothing. They therefore do not prove
+    // that this member's messages reach it.
     let reached = reached_after(5, &lag_announcement);
     assert_eq!(reached, []);
 
@@ -194,8 +196,8 @@ fn each_failed_transfer_doubles_the_wait() {
     member.await_transfer_with(2000, &reports).expect("the first attempt");
 
     for wait in [1000, 2000, 4000] {
-        // The target never campaigns, so the transfer expires after one election timeout. Half of
-        // that has already passed.
+        // The target never campaigns, so the transfer expires after one election timeout.
+        // `await_transfer_with` has already waited for the first 50 ms.
         member.wait(50);
         let transfer = member.await_transfer_with(5000, &reports);
         assert_eq!(transfer, Some(Transfer { target: 2, after_millis: wait }));
@@ -243,18 +245,28 @@ fn a_leader_that_must_leave_prefers_a_high_priority_among_the_peers_that_have_ca
 }
 
 #[test]
-fn a_follower_reports_only_while_it_outranks_its_leader() {
-    for (own, leader_priority, is_reporting) in [(0, 0, false), (2, 2, false), (2, 1, true)] {
-        let mut member = Member::follower(with_priority(own));
+fn a_follower_reports_any_priority_above_zero_until_it_knows_that_of_its_leader() {
+    for (priority, is_reported) in [(0, false), (2, true)] {
+        let mut member = Member::follower(with_priority(priority));
 
-        // Until it knows the leader's priority, a follower reports any priority above zero.
         member.wait(50);
-        assert_eq!(member.reports().is_empty(), own == 0);
 
-        // A follower that outranks its leader reports every 50 ms.
+        assert_eq!(!member.reports().is_empty(), is_reported, "priority {priority}");
+    }
+}
+
+#[test]
+fn a_follower_reports_only_while_it_outranks_its_leader() {
+    // A follower that outranks its leader reports every 50 ms, and so four times in 200 ms.
+    for (own_priority, leader_priority, reports) in [(0, 0, 0), (2, 2, 0), (2, 1, 4)] {
+        let mut member = Member::follower(with_priority(own_priority));
+        member.wait(50);
+        member.messages.clear();
+
         member.receive(2, report(leader_priority, Duration::ZERO));
         member.wait(200);
-        assert_eq!(member.reports().len(), if is_reporting { 4 } else { 0 });
+
+        assert_eq!(member.reports().len(), reports, "{own_priority} against {leader_priority}");
     }
 }
 
@@ -286,7 +298,8 @@ fn a_follower_is_healthy_only_while_it_serves_and_reaches_a_quorum() {
 fn a_rejected_move_does_not_suspend_the_priorities() {
     let mut member = leader_with_priority(0);
 
-    let rejected = member.replica.move_leadership(member.now, Some(node(9)), LONG);
+    let non_member = node(9);
+    let rejected = member.replica.move_leadership(member.now, Some(non_member), LONG);
 
     assert_eq!(rejected, Err(TransferError::NotAVoter));
     assert!(member.replica.priority_status().suspended_until <= member.now);

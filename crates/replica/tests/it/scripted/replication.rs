@@ -57,23 +57,33 @@ fn a_failed_read_is_fatal() {
 /// The compaction may have removed the file during the read, so a failure proves no damage.
 #[test]
 fn a_failed_read_is_ignored_if_the_entries_were_compacted() {
-    for fails in [true, false] {
-        let (mut member, job) = leader_with_pending_read();
-        if fails {
-            member.disk.fail(OperationKind::Read, 0, Fault::Io);
-        }
-        let read = job.run();
+    let (mut member, job) = leader_with_pending_read();
+    member.disk.fail(OperationKind::Read, 0, Fault::Io);
+    let read = job.run();
+    compact_second_entry(&mut member);
 
-        // Each of these commands fills a segment of the log.
-        for _ in 0..4 {
-            member.write(&"x".repeat(4000), &[2]);
-            member.snapshot();
-        }
-        assert!(Index::new(2) <= member.replica.log().base().index, "the entry is compacted");
+    let message = member.replica.append_read(read).expect("the member continues");
+    assert!(message.is_none());
+}
 
-        let message = member.replica.append_read(read).expect("the member continues");
-        assert_eq!(message.is_none(), fails);
+#[test]
+fn a_successful_read_is_sent_even_if_the_entries_were_compacted() {
+    let (mut member, job) = leader_with_pending_read();
+    let read = job.run();
+    compact_second_entry(&mut member);
+
+    let message = member.replica.append_read(read).expect("the member continues");
+    assert!(message.is_some());
+}
+
+/// Writes commands and takes snapshots, so that the leader's log no longer has entry 2.
+fn compact_second_entry(leader: &mut Member) {
+    // Each of these commands fills a segment of the log.
+    for _ in 0..4 {
+        leader.write(&"x".repeat(4000), &[2]);
+        leader.snapshot();
     }
+    assert!(Index::new(2) <= leader.replica.log().base().index, "the entry is compacted");
 }
 
 #[test]

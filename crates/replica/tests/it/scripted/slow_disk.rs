@@ -52,8 +52,8 @@ fn a_disk_is_slow_after_an_election_timeout_and_four_times_the_latency_of_the_pe
 
 #[test]
 fn a_backlog_lowers_the_threshold() {
-    // One unwritten entry is a backlog with this limit, so a quarter of an election timeout
-    // suffices.
+    // With this limit, one unwritten entry already counts as a backlog. The disk is then slow after
+    // a quarter of an election timeout.
     let setup = Setup { proposals_max: 1, ..three_voters() };
 
     let latencies = stalled_leader(setup, 5).await_transfer();
@@ -71,28 +71,38 @@ fn a_failed_transfer_is_retried_after_eight_election_timeouts() {
     assert_eq!(latencies, Some(Latencies { own: 900, others: 5 }));
 }
 
-#[test]
-fn the_oldest_unwritten_entry_is_measured_from_its_append() {
-    // The peers need 5 ms for the first entry and 7 ms for the second. The reported latency shows
-    // which entry was measured.
-    for (is_first_written, others) in [(false, 5), (true, 7)] {
-        let mut member = stalled_leader(three_voters(), 5);
-        member.replicate(7);
-        member.wait(30);
-        if is_first_written {
-            member.sync();
-        }
+/// Returns a stalled leader with two unwritten entries. Its peers have needed 5 ms for the first
+/// and 7 ms for the second, so the reported latency shows which entry the leader measures.
+fn leader_with_two_unwritten_entries() -> Member {
+    let mut member = stalled_leader(three_voters(), 5);
+    member.replicate(7);
+    member.wait(30);
+    member
+}
 
-        let latencies = member.await_transfer();
-        assert_eq!(latencies, Some(Latencies { own: 100, others }));
-    }
+#[test]
+fn the_oldest_unwritten_entry_is_measured() {
+    let mut member = leader_with_two_unwritten_entries();
+
+    let latencies = member.await_transfer();
+    assert_eq!(latencies, Some(Latencies { own: 100, others: 5 }));
+}
+
+#[test]
+fn after_a_write_the_next_entry_is_measured_from_its_append() {
+    let mut member = leader_with_two_unwritten_entries();
+
+    member.sync();
+
+    let latencies = member.await_transfer();
+    assert_eq!(latencies, Some(Latencies { own: 100, others: 7 }));
 }
 
 #[test]
 fn a_leader_stays_if_its_disk_catches_up() {
     let mut member = stalled_leader(three_voters(), 5);
 
-    // The write completes after 99 ms, just before an election timeout.
+    // The write completes after 5 + 94 ms, just before an election timeout.
     member.wait(94);
     member.sync();
 

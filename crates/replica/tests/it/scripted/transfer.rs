@@ -198,10 +198,11 @@ fn a_sender_reports_an_unreadable_file_as_damaged() {
     assert_eq!(sender.damage_notices(), 1);
 }
 
-/// No entry is committed after the damage, and only the sender is running.
+/// The repair needs neither a new entry nor a peer: nothing is committed after the damage.
 #[test]
 fn a_sender_repairs_a_damaged_file_and_the_receiver_names_the_sender() {
-    // Each case selects the damaged file by its prefix and its position among those files.
+    // Each case selects the damaged file by its prefix and its position among the files with that
+    // prefix. The flag says whether the sender has applied an entry after its last checkpoint.
     let cases =
         [("delta-", 0, false), ("delta-", 0, true), ("delta-", 2, false), ("snapshot-", 1, false)];
 
@@ -212,7 +213,8 @@ fn a_sender_repairs_a_damaged_file_and_the_receiver_names_the_sender() {
             sender.commit("later");
         }
         let last_included = sender.replica.last_included();
-        sender.flip_bit(&sender.files(prefix)[position], 130);
+        let offset_after_header = 130;
+        sender.flip_bit(&sender.files(prefix)[position], offset_after_header);
 
         // The first transfer fails. The sender finds the damage, and repairs its checkpoint.
         receiver.fetch(&mut sender);
@@ -236,7 +238,8 @@ fn a_sender_repairs_a_damaged_file_and_the_receiver_names_the_sender() {
 fn a_damaged_snapshot_is_not_sent_while_its_repair_fails() {
     let mut sender = with_checkpoints(1);
     let last_included = sender.replica.last_included();
-    sender.flip_bit(&sender.files("delta-")[0], 160);
+    let offset_in_body = 160;
+    sender.flip_bit(&sender.files("delta-")[0], offset_in_body);
     sender.disk.fail(OperationKind::Create, 0, Fault::Full);
 
     // The sender finds the damage, and its first repair fails.
@@ -273,8 +276,8 @@ fn a_sender_queues_at_most_eight_distinct_parts_for_each_peer() {
 #[test]
 fn a_receiver_fetches_only_the_deltas_that_it_lacks() {
     // Each case is the number of checkpoints that the receiver has, and the files that it fetches.
-    for (own, files) in [(0, &[0, 1, 2, 3][..]), (2, &[0, 3])] {
-        let mut receiver = with_checkpoints(own);
+    for (checkpoints, files) in [(0, &[0, 1, 2, 3][..]), (2, &[0, 3])] {
+        let mut receiver = with_checkpoints(checkpoints);
         let mut sender = with_checkpoints(3);
 
         let fetched = receiver.fetch(&mut sender);
@@ -357,7 +360,7 @@ fn complete_deltas_survive_a_restart_of_the_receiver() {
 fn a_forced_cluster_discards_the_deltas_after_its_log() {
     let mut receiver = with_checkpoints(2);
     let mut sender = with_checkpoints(4);
-    let own = receiver.files("delta-");
+    let own_deltas = receiver.files("delta-");
 
     // The transfer stops after delta 3, which is ahead of the receiver's log.
     receiver.require_snapshot(sender.replica.last_included());
@@ -368,7 +371,7 @@ fn a_forced_cluster_discards_the_deltas_after_its_log() {
     receiver.setup.force_new_cluster = true;
     let kept = receiver.restarted(Journal::default()).files("delta-");
 
-    assert!(kept.starts_with(&own), "{kept:?}");
+    assert!(kept.starts_with(&own_deltas), "{kept:?}");
     assert!(!kept.contains(fetched), "{kept:?}");
 }
 
@@ -416,29 +419,40 @@ fn a_discarded_state_is_not_used_until_a_restore_succeeds() {
 }
 
 #[test]
-fn only_a_damaged_file_makes_the_receiver_change_the_sender() {
-    for (is_damaged, next_sender) in [(true, 3), (false, 2)] {
-        let mut receiver = with_checkpoints(0);
-        let mut sender = with_checkpoints(1);
-        let last_included = sender.replica.last_included();
-        receiver.require_snapshot(last_included);
+fn a_receiver_changes_the_sender_after_a_damaged_file() {
+    let mut receiver = with_checkpoints(0);
+    let mut sender = with_checkpoints(1);
+    let last_included = sender.replica.last_included();
+    receiver.require_snapshot(last_included);
 
-        // The transfer fails, either on the receiver's own disk or because of a zeroed delta.
-        if !is_damaged {
-            receiver.disk.fail(OperationKind::Rename, 0, Fault::Io);
+    // The delta from member 2 arrives as zeros.
+    receiver.fetch_with(&mut sender, |mut chunk| {
+        if chunk.delta == 1 {
+            chunk.bytes = vec![0; chunk.bytes.len()].into();
         }
-        receiver.fetch_with(&mut sender, |mut chunk| {
-            if is_damaged && chunk.delta == 1 {
-                chunk.bytes = vec![0; chunk.bytes.len()].into();
-            }
-            Some(chunk)
-        });
-        assert!(matches!(receiver.notices[..], [Notice::NotReceived { .. }]));
+        Some(chunk)
+    });
+    assert!(matches!(receiver.notices[..], [Notice::NotReceived { .. }]));
 
-        receiver.wait(TIMEOUT_MILLIS);
-        receiver.require_snapshot(last_included);
-        assert_eq!(receiver.requested_peer(), next_sender);
-    }
+    receiver.wait(TIMEOUT_MILLIS);
+    receiver.require_snapshot(last_included);
+    assert_eq!(receiver.requested_peer(), 3);
+}
+
+#[test]
+fn a_receiver_keeps_the_sender_after_an_error_of_its_own_disk() {
+    let mut receiver = with_checkpoints(0);
+    let mut sender = with_checkpoints(1);
+    let last_included = sender.replica.last_included();
+    receiver.require_snapshot(last_included);
+
+    receiver.disk.fail(OperationKind::Rename, 0, Fault::Io);
+    receiver.fetch_with(&mut sender, Some);
+    assert!(matches!(receiver.notices[..], [Notice::NotReceived { .. }]));
+
+    receiver.wait(TIMEOUT_MILLIS);
+    receiver.require_snapshot(last_included);
+    assert_eq!(receiver.requested_peer(), 2);
 }
 
 #[test]
@@ -478,27 +492,42 @@ fn a_receiver_stays_with_a_sender_for_as_long_as_it_prepares_a_snapshot() {
     assert_eq!(receiver.part_requests(), [(3, ANY_SNAPSHOT)], "the sender has become silent");
 }
 
+/// Returns a receiver that has the snapshot file from member 2, and waits for the first delta. Also
+/// returns the last entry of that snapshot.
+fn receiver_awaiting_delta() -> (Member, EntryId) {
+    let mut receiver = with_checkpoints(0);
+    let mut sender = with_checkpoints(1);
+    let last_included = sender.replica.last_included();
+
+    receiver.require_snapshot(last_included);
+    receiver.fetch_with(&mut sender, |chunk| (chunk.delta == SNAPSHOT_FILE).then_some(chunk));
+    (receiver, last_included)
+}
+
+/// Before a timeout, the response may be a late one to the receiver's first request.
+#[test]
+fn a_transfer_continues_if_its_sender_reports_preparing_before_a_timeout() {
+    let (mut receiver, last_included) = receiver_awaiting_delta();
+    receiver.messages.clear();
+
+    receiver.receive(2, Body::SnapshotChunk(SnapshotChunk::PREPARING));
+    receiver.wait(2 * TIMEOUT_MILLIS);
+
+    let start_of_delta = Part::new(last_included, 1, 0);
+    assert_eq!(receiver.part_requests(), [(2, start_of_delta)]);
+}
+
 #[test]
 fn a_transfer_starts_over_if_its_sender_prepares_another_snapshot_after_a_timeout() {
-    for has_timed_out in [false, true] {
-        let mut receiver = with_checkpoints(0);
-        let mut sender = with_checkpoints(1);
-        let begun = sender.replica.last_included();
-        receiver.require_snapshot(begun);
-        receiver.fetch_with(&mut sender, |chunk| (chunk.delta == SNAPSHOT_FILE).then_some(chunk));
-        if has_timed_out {
-            receiver.wait(TIMEOUT_MILLIS);
-        }
-        receiver.messages.clear();
+    let (mut receiver, _) = receiver_awaiting_delta();
+    receiver.wait(TIMEOUT_MILLIS);
+    receiver.messages.clear();
 
-        // The first timeout has doubled the next one.
-        receiver.receive(2, Body::SnapshotChunk(SnapshotChunk::PREPARING));
-        receiver.wait(2 * TIMEOUT_MILLIS);
+    // The first timeout has doubled the next one.
+    receiver.receive(2, Body::SnapshotChunk(SnapshotChunk::PREPARING));
+    receiver.wait(2 * TIMEOUT_MILLIS);
 
-        // Before a timeout, the response may be a late one to the first request.
-        let expected = if has_timed_out { ANY_SNAPSHOT } else { Part::new(begun, 1, 0) };
-        assert_eq!(receiver.part_requests(), [(2, expected)]);
-    }
+    assert_eq!(receiver.part_requests(), [(2, ANY_SNAPSHOT)]);
 }
 
 #[test]
@@ -509,8 +538,8 @@ fn parts_from_another_peer_and_early_deltas_are_ignored() {
     receiver.require_snapshot(last_included);
     receiver.messages.clear();
 
-    // The receiver has asked member 2 for the snapshot file. Only after that part does it request
-    // the next one.
+    // The receiver has asked member 2 for the start of the snapshot file. It ignores that part from
+    // member 3, and a delta from member 2. Only the expected part causes a further request.
     for (from, file, new_requests) in [(3, SNAPSHOT_FILE, 0), (2, 1, 0), (2, SNAPSHOT_FILE, 1)] {
         let chunk = sender.serve(Part::new(last_included, file, 0)).unwrap();
         receiver.receive(from, Body::SnapshotChunk(chunk));
@@ -521,6 +550,7 @@ fn parts_from_another_peer_and_early_deltas_are_ignored() {
 
 #[test]
 fn a_transfer_starts_over_if_the_leader_requires_a_later_snapshot() {
+    // The install causes one notice. If received bytes are lost, the restart causes another.
     for (delta_bytes, notices) in [(0, 1), (100, 2)] {
         let mut receiver = with_checkpoints(0);
         let mut sender = with_checkpoints(1);
@@ -614,11 +644,11 @@ fn sender_with_two_proposals_of(incarnation: u64) -> Member {
 #[test]
 fn proposals_inside_a_snapshot_are_reported_as_unanswered() {
     let mut receiver = with_checkpoints(0);
-    let own = receiver.setup.incarnation;
+    let own_incarnation = receiver.setup.incarnation;
     receiver.propose(&["a"; 3]).unwrap();
 
-    receiver.fetch(&mut sender_with_two_proposals_of(own));
-    receiver.append(&commands(own, 3, &["a"]));
+    receiver.fetch(&mut sender_with_two_proposals_of(own_incarnation));
+    receiver.append(&commands(own_incarnation, 3, &["a"]));
 
     // Only proposal 3 is applied from the log. It is the journal's fourth command.
     assert_eq!(receiver.unanswered, Some(2));
@@ -628,10 +658,10 @@ fn proposals_inside_a_snapshot_are_reported_as_unanswered() {
 #[test]
 fn a_snapshot_with_a_proposal_that_the_receiver_never_made_stops_it() {
     let mut receiver = with_checkpoints(0);
-    let own = receiver.setup.incarnation;
+    let own_incarnation = receiver.setup.incarnation;
     receiver.propose(&["a"]).unwrap();
 
-    receiver.fetch(&mut sender_with_two_proposals_of(own));
+    receiver.fetch(&mut sender_with_two_proposals_of(own_incarnation));
 
     assert!(matches!(receiver.fatal, Some(Fatal::UnexpectedProposal { .. })));
 }
@@ -640,14 +670,16 @@ fn a_snapshot_with_a_proposal_that_the_receiver_never_made_stops_it() {
 #[test]
 fn a_snapshot_has_the_last_proposal_of_each_member_that_shares_a_block() {
     let mut receiver = with_checkpoints(0);
-    let own = receiver.setup.incarnation;
+    let own_incarnation = receiver.setup.incarnation;
     receiver.propose(&["a"; 3]).unwrap();
 
     let mut builder = BlockBuilder::new();
-    for (incarnation, sequence) in [(own, 1), (own, 2), (PEER_INCARNATION, 1)] {
+    for (incarnation, sequence) in
+        [(own_incarnation, 1), (own_incarnation, 2), (PEER_INCARNATION, 1)]
+    {
         builder.push(EntryKind::Command, incarnation, sequence, b"a");
     }
-    let mut sender = Member::follower(Setup { incarnation: own + 1, ..small_parts() });
+    let mut sender = Member::follower(Setup { incarnation: own_incarnation + 1, ..small_parts() });
     sender.append(&builder.finish(Index::new(1), Term::ZERO));
     sender.snapshot();
 

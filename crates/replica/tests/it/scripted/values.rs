@@ -1,7 +1,7 @@
 //! Tests of damaged value files, and of a disk that has no space for fetched value files.
 
 use quorate_raft::Index;
-use quorate_replica::{Body, Fatal, Notice};
+use quorate_replica::{Body, Fatal, Notice, SnapshotChunk};
 
 use super::{Journal, Member, PEER_INCARNATION, commands, three_voters};
 
@@ -65,29 +65,40 @@ fn a_sole_member_stops_at_a_command_whose_value_it_cannot_repair() {
     assert_eq!(failure.index.value(), member.last());
 }
 
-#[test]
-fn a_damaged_value_file_is_sent_only_to_a_peer_that_accepts_damage() {
+/// Requests the start of a damaged value file from a member, and returns its response.
+fn request_damaged_value_file(accepts_damage: bool) -> SnapshotChunk {
     // The snapshot file has the number 0, and the only delta has the number 1.
     const VALUE_FILE: u32 = 2;
 
-    for accepts_damage in [false, true] {
-        let mut sender = Member::follower(three_voters());
-        let last_included = sender.checkpoint("value");
-        sender.journal().damage_values();
+    let mut sender = Member::follower(three_voters());
+    let last_included = sender.checkpoint("value");
+    sender.journal().damage_values();
 
-        let delta = VALUE_FILE;
-        sender
-            .receive(3, Body::SnapshotRequest { last_included, delta, offset: 0, accepts_damage });
-
-        let (_, chunk) = sender.chunks().pop().expect("the sender responds");
-        let is_sent = !chunk.bytes.is_empty();
-        assert_eq!(is_sent, accepts_damage);
-    }
+    let delta = VALUE_FILE;
+    sender.receive(3, Body::SnapshotRequest { last_included, delta, offset: 0, accepts_damage });
+    let (_, chunk) = sender.chunks().pop().expect("the sender responds");
+    chunk
 }
 
-/// The first missed value fills the receiver's disk. If it is the only one, the snapshot may fit
-/// once the receiver has removed its own files. With a second one, the receiver cannot know that,
-/// so it keeps its state.
+#[test]
+fn a_damaged_value_file_is_not_sent_to_an_ordinary_receiver() {
+    let accepts_damage = false;
+    let chunk = request_damaged_value_file(accepts_damage);
+
+    assert!(chunk.bytes.is_empty());
+}
+
+#[test]
+fn a_damaged_value_file_is_sent_to_a_peer_that_accepts_damage() {
+    let accepts_damage = true;
+    let chunk = request_damaged_value_file(accepts_damage);
+
+    assert!(!chunk.bytes.is_empty());
+}
+
+/// The receiver's disk fills up with the first value file that it lacks. If it lacks only that
+/// file, the snapshot may fit once the receiver has removed its own files. If it lacks a second
+/// file too, it cannot know whether the snapshot would fit, so it keeps its state.
 #[test]
 fn a_full_receiver_removes_its_state_only_if_the_snapshot_may_then_fit() {
     const VALUE_BYTES: usize = 10_000;

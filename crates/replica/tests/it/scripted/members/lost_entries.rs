@@ -38,7 +38,8 @@ fn marked_disk() -> MemDisk {
         assert!(member.disk.open("superseded").is_err());
     }
 
-    // The third one is. The member stops, and does not even answer a waiting vote request.
+    // The third heartbeat proves it. The member stops, and does not even answer a waiting vote
+    // request.
     member.messages.clear();
     member.hear_acknowledged(lost);
     member.deliver(3, Term::new(2), Body::Raft(Message::Vote { last: lost, by_transfer: true }));
@@ -64,18 +65,27 @@ fn is_refused(setup: Setup, disk: &MemDisk) -> bool {
     matches!(open(setup, disk), Err(OpenError::Superseded { .. }))
 }
 
-#[test]
-fn a_proven_copy_refuses_each_start_unchanged_even_with_a_damaged_log() {
-    for is_damaged in [false, true] {
-        let disk = marked_disk();
-        if is_damaged {
-            disk.open("log-0000000000000001.seg").unwrap().write_at(b"damage", 20).unwrap();
-        }
+#[track_caller]
+fn assert_start_is_refused_without_changes(disk: &MemDisk) {
+    let before = disk.files();
 
-        let before = disk.files();
-        assert!(is_refused(three_voters(), &disk));
-        assert!(before == disk.files(), "the files have changed");
-    }
+    assert!(is_refused(three_voters(), disk));
+    assert!(before == disk.files(), "the files have changed");
+}
+
+#[test]
+fn a_marked_copy_refuses_to_start_and_changes_no_file() {
+    assert_start_is_refused_without_changes(&marked_disk());
+}
+
+/// Without the marker, this member would quarantine its log and rejoin.
+#[test]
+fn a_marked_copy_refuses_to_start_even_with_a_damaged_log() {
+    let disk = marked_disk();
+    let offset_in_header = 20;
+    disk.open("log-0000000000000001.seg").unwrap().write_at(b"damage", offset_in_header).unwrap();
+
+    assert_start_is_refused_without_changes(&disk);
 }
 
 #[test]
@@ -117,7 +127,7 @@ fn the_last_copy_can_be_forced_and_no_crash_returns_it_to_its_old_cluster() {
 }
 
 #[test]
-fn a_flag_from_an_earlier_recovery_starts_no_copy_until_it_is_set_again() {
+fn a_leftover_force_flag_does_not_start_an_old_copy() {
     let disk = marked_disk();
     // This file shows that `force_new_cluster` was already used, and has been set ever since.
     disk.create("forced").unwrap();
@@ -143,24 +153,39 @@ fn a_member_that_lost_entries_stops_even_if_it_cannot_write_the_marker() {
     assert!(matches!(member.fatal, Some(Fatal::Unmarked { .. })), "{:?}", member.fatal);
 }
 
+/// Starts an only voter on `disk`, and lets a peer claim that its cluster has three voters. If the
+/// claim is true, the directory is an old copy. Returns whether the claim has changed any file.
+fn contradict_only_voter(setup: Setup, disk: &MemDisk) -> bool {
+    let replica = open(setup, disk).expect("the member starts");
+    let before = disk.files();
+    let since = replica.raft().membership_index();
+    replica.check_only_voter(since, replica.members()).expect("its own members are accepted");
+
+    let grown = Membership::of_voters([1, 2, 3].map(node)).into();
+    replica.check_only_voter(since, &grown).expect_err("the member must stop");
+    before != disk.files()
+}
+
 #[test]
-fn a_list_with_other_voters_marks_an_only_voter_only_if_peers_are_authenticated() {
-    for authenticates_peers in [false, true] {
-        let setup = Setup { authenticates_peers, ..crate::setup([1]) };
-        let disk = MemDisk::new();
-        let replica = open(setup.clone(), &disk).unwrap();
-        let before = disk.files();
+fn an_authenticated_peer_can_mark_an_only_voter_as_an_old_copy() {
+    let setup = Setup { authenticates_peers: true, ..crate::setup([1]) };
+    let disk = MemDisk::new();
 
-        let since = replica.raft().membership_index();
-        replica.check_only_voter(since, replica.members()).unwrap();
+    let has_changed_files = contradict_only_voter(setup.clone(), &disk);
 
-        // A peer claims that the cluster has more voters, so this directory would be an old copy.
-        let grown = Membership::of_voters([1, 2, 3].map(node)).into();
-        replica.check_only_voter(since, &grown).unwrap_err();
+    assert!(has_changed_files);
+    let crashed = disk.crash(&mut Choices::first());
+    assert!(is_refused(setup, &crashed));
+}
 
-        let is_marked = before != disk.files();
-        assert_eq!(is_marked, authenticates_peers);
-        let crashed = disk.crash(&mut Choices::first());
-        assert_eq!(is_refused(setup, &crashed), authenticates_peers);
-    }
+#[test]
+fn an_unauthenticated_peer_cannot_prevent_the_restart_of_an_only_voter() {
+    let setup = Setup { authenticates_peers: false, ..crate::setup([1]) };
+    let disk = MemDisk::new();
+
+    let has_changed_files = contradict_only_voter(setup.clone(), &disk);
+
+    assert!(!has_changed_files);
+    let crashed = disk.crash(&mut Choices::first());
+    assert!(!is_refused(setup, &crashed));
 }

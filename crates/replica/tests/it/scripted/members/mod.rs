@@ -31,6 +31,8 @@ impl Member {
 #[test]
 fn a_context_must_be_small_and_describe_a_requested_member() {
     let mut member = Member::leader(three_voters());
+
+    // Adds learner 4, together with a context of this size for the member `id`.
     let mut add_with = |id, bytes| {
         let contexts = [(node(id), Bytes::from(vec![7; bytes]))].into();
         member.replica.change_membership(member.now, &target(&[1, 2, 3], &[4]), contexts)
@@ -201,7 +203,8 @@ fn a_learner_stays_until_the_directory_that_replaces_it_responds() {
 
 #[test]
 fn a_leader_removes_the_learner_that_was_meant_to_replace_it() {
-    // The learner has the leader's own number, but the leader's directory is evidently not lost.
+    // The learner is another data directory of member 1, which is the leader. The leader's own
+    // directory is not lost, so no replacement is needed.
     let mut member = leader_with(&[node(1).in_directory(2)]);
 
     let learners = member.learners_after_reply(node(2));

@@ -74,8 +74,8 @@ fn the_version_rises_only_if_every_member_supports_it_and_responds() {
     let result = member.replica.finalize_upgrade(member.now);
     assert_eq!(result, rejected, "member 3 may have just exited");
 
-    // Member 3 keeps responding, which is enough. If only the connection that it had opened was
-    // lost, it never sends a new greeting.
+    // Member 3 keeps responding to heartbeats, so the leader counts it again. The leader must not
+    // wait for a new greeting: if only one connection was lost, member 3 never sends one.
     member.wait(50);
     let entry = member.replica.finalize_upgrade(member.now).unwrap();
     assert!(entry.is_some());
@@ -267,7 +267,7 @@ fn an_older_program_refuses_a_newer_snapshot_fork_or_cluster() {
 #[test]
 fn a_follower_reports_unsynced_entries_only_with_a_slow_disk() {
     let mut member = Member::follower(three_voters());
-    // Appends one entry, and returns the number of reports that it has been received.
+    // Appends one entry, and returns the number of `Received` messages that the member sends.
     let reports_of_next = |member: &mut Member| {
         member.commit("a");
         member.sent(|body| matches!(body, Body::Received { .. }).then_some(())).len()
