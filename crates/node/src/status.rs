@@ -101,9 +101,9 @@ pub(crate) struct SharedStatus {
     applied_index: AtomicU64,
     last_term: AtomicU64,
     last_index: AtomicU64,
-    /// The position of the member kind in [`MEMBER_KINDS`], combined with [`AWAITS_VOTE`]. Both
-    /// share one atomic. Otherwise a reader could see a new voter without the flag, and assume that
-    /// its vote is already valid.
+    /// The position of the member kind in [`MEMBER_KINDS`], combined with the bit [`AWAITS_VOTE`].
+    /// The two values share one atomic. Otherwise a reader could see a new voter before the bit is
+    /// set, and assume that its vote already counts.
     member_kind: AtomicU8,
     disk_full: AtomicBool,
     rejects_writes: AtomicBool,
@@ -415,7 +415,8 @@ fn last_entries(log: &Log<Storage>, entries_max: u64) -> Option<ReadJob<Storage>
         return None;
     }
 
-    // The newest entry is shown even if it exceeds the limit by itself.
+    // Start at the oldest entry from which the rest of the log fits into the limit. The newest
+    // entry is shown even if it exceeds the limit by itself.
     let first = (oldest..newest).find(|first| can_show(log, *first, end)).unwrap_or(newest);
     log.begin_read(Index::new(first), Index::new(end), u64::MAX).ok()
 }

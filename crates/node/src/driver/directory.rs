@@ -1,7 +1,7 @@
 //! The check that the data directory still exists.
 //!
-//! Open files outlive their deletion. Without this check, a member would keep acknowledging writes
-//! that its next start cannot find.
+//! A process can still write to an open file after the file was deleted. Without this check, a
+//! member would keep acknowledging writes that its next start cannot find.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -79,11 +79,13 @@ impl IdentityFile {
         (first == second).then_some(first)
     }
 
-    /// Returns whether the file was certainly deleted or replaced. Other errors return false,
-    /// because they may be temporary.
+    /// Returns whether the file was certainly deleted or replaced. Any error other than "not found"
+    /// returns false, because it may be temporary.
     fn is_gone(&self) -> bool {
         match (self.path.metadata(), self.file.metadata()) {
-            (Ok(found), Ok(own)) => (found.dev(), found.ino()) != (own.dev(), own.ino()),
+            (Ok(at_path), Ok(opened)) => {
+                (at_path.dev(), at_path.ino()) != (opened.dev(), opened.ino())
+            }
             (Err(error), _) => error.kind() == io::ErrorKind::NotFound,
             (Ok(_), Err(_)) => false,
         }

@@ -44,7 +44,7 @@ pub(crate) enum Event<M: RawStateMachine> {
     /// The apply thread has run these queries.
     Queried(Vec<Box<dyn Finished>>),
     /// A client requests a leadership transfer. Without a target, the leader picks the voter that
-    /// can take over soonest. With a duration, it also suspends the priorities.
+    /// can take over soonest. With a duration, the leader priorities are suspended for that long.
     TransferLeadership(Option<NodeId>, Option<Duration>, TransferWaiter),
     /// A client requests the members with their metadata.
     Members(oneshot::Sender<MembersView>),
@@ -218,7 +218,8 @@ impl<M: RawStateMachine> Inbox<M> {
         self.wake.notified().await;
     }
 
-    /// Swaps the queued events with `into`, which must be empty. Returns their timelines.
+    /// Moves the queued events to `into`, which must be empty. Returns the timelines of the
+    /// requests among these events.
     pub(crate) fn take(&self, into: &mut Vec<Event<M>>) -> RoundTimelines {
         assert!(into.is_empty(), "the previous batch was processed");
 

@@ -24,8 +24,8 @@ use crate::storage::Storage;
 /// that space was freed.
 const FULL_PAUSE: Duration = Duration::from_millis(250);
 
-/// The pause after each MiB that is freed from a removed file. It is several times as long as
-/// freeing that MiB takes.
+/// The pause after each MiB that is freed from a removed file. The pause is several times as long
+/// as freeing a MiB takes, which leaves most of the disk's time to the log.
 const REMOVAL_PAUSE: Duration = Duration::from_millis(7);
 
 /// The nice value of a thread with [`Priority::Low`].
@@ -193,8 +193,8 @@ impl<M: Machine> Runner<M> {
             }
         })?;
 
-        // Ignore the result of the send. It cannot fail, because the thread runs as long as the
-        // sender exists.
+        // Ignore the result of the send. The send cannot fail, because the thread runs as long as
+        // the sender exists.
         Ok(Box::new(move |job| drop(sender.send(job))))
     }
 
@@ -287,7 +287,8 @@ impl<M: Machine> Runner<M> {
                 }
             }
 
-            // Only the write of a checkpoint has more than one step.
+            // Abort between two steps if the member is shutting down. Report the abort as a failed
+            // write, because only the write of a checkpoint has more than one step.
             if let Err(error) = check_running(&self.is_stopping) {
                 return CheckpointDone::Written(Err(error));
             }
@@ -304,7 +305,8 @@ impl<M: Machine> Runner<M> {
         match done {
             CheckpointDone::Written(Ok(_)) => {
                 self.metrics.checkpoints.record(begun.elapsed());
-                // The last step writes the snapshot file, which commits the checkpoint.
+                // Record the last step separately. That step writes and syncs the snapshot file,
+                // which commits the checkpoint.
                 self.metrics.checkpoint_commits.record(last_step_begun.elapsed());
                 self.metrics.snapshot_syncs.record(last_step_begun.elapsed());
             }

@@ -20,7 +20,7 @@ const ELECTIONS_AT_FOUNDING: u32 = 2;
 /// The longest time between two reports of a missing leader.
 const REPORT_INTERVAL_MAX: Duration = Duration::from_secs(60);
 
-/// The time since this member last knew a leader.
+/// The state that decides when a missing leader, or the end of an outage, is logged.
 #[derive(Debug)]
 pub(super) struct Leadership {
     /// The time of the lost leader's last heartbeat. `None` while there is a leader.
@@ -113,7 +113,8 @@ impl Leadership {
             return None;
         }
 
-        // The interval doubles up to its limit, so that a long outage does not flood the log.
+        // Wait as long again as the outage has lasted, up to a limit. The interval thus doubles, so
+        // that a long outage does not flood the log.
         let outage = now.since(missing_since);
         self.report_at = now.after(outage.min(REPORT_INTERVAL_MAX));
         self.is_reported = true;
@@ -197,7 +198,8 @@ impl<M: Machine> Driver<M> {
             return true;
         }
 
-        // An isolated member keeps its connections, but drops their messages.
+        // Check the isolation too, because `set_isolated` keeps the connections open and only drops
+        // their messages.
         !self.transport.is_isolated() && self.transport.is_connected(id)
     }
 
@@ -212,9 +214,11 @@ impl<M: Machine> Driver<M> {
             return Vec::new();
         }
 
-        // The core lists the other founders by their numbers, without data directory ids.
-        let own = member_number(self.replica.raft().id());
-        let founders = self.replica.peers().filter(|id| *id == member_number(*id) && *id != own);
+        // Select the peers whose ids have no data directory part, because the core lists the other
+        // founders by their numbers alone.
+        let own_number = member_number(self.replica.raft().id());
+        let founders =
+            self.replica.peers().filter(|id| *id == member_number(*id) && *id != own_number);
         founders.filter(|id| !self.transport.is_connected(*id)).collect()
     }
 }
@@ -289,6 +293,10 @@ mod tests {
     const ONE: NodeId = NodeId::new(1);
     const TWO: NodeId = NodeId::new(2);
 
+    /// The times in milliseconds of the last heartbeat from `ONE`, and of the election of `TWO`.
+    const LAST_HEARTBEAT: u64 = 1_000;
+    const ELECTION: u64 = 2_750;
+
     fn at(millis: u64) -> Instant {
         Instant::new(Duration::from_millis(millis))
     }
@@ -314,6 +322,15 @@ mod tests {
         leadership.update(at(900), heard(ONE, 900));
         leadership.update(at(millis), heard(ONE, millis));
         leadership.update(at(millis), None);
+        leadership
+    }
+
+    /// Returns the state of a member shortly before [`ELECTION`]. The member still follows `ONE`,
+    /// which has been silent since [`LAST_HEARTBEAT`].
+    fn with_silent_leader() -> Leadership {
+        let mut leadership = started();
+        leadership.update(at(LAST_HEARTBEAT), heard(ONE, LAST_HEARTBEAT));
+        leadership.update(at(ELECTION - 50), heard(ONE, LAST_HEARTBEAT));
         leadership
     }
 
@@ -354,7 +371,8 @@ mod tests {
         assert_eq!(leadership.deadline(), at(20_000));
         assert_eq!(leadership.update(at(20_000), None), missing(10_000));
 
-        // Another 100 seconds would exceed the limit.
+        // After 100 s of outage, the next report follows after the limit of 60 s, not after another
+        // 100 s.
         assert_eq!(leadership.update(at(110_000), None), missing(100_000));
         assert_eq!(leadership.deadline(), at(170_000));
     }
@@ -373,22 +391,22 @@ mod tests {
 
     #[test]
     fn an_outage_begins_at_the_last_heartbeat() {
-        const LAST_HEARTBEAT: u64 = 1_000;
-        const ELECTION: u64 = 2_750;
+        let mut leadership = with_silent_leader();
 
-        // The member may hear from the new leader before its own election timer fires.
-        for notices_loss in [true, false] {
-            let mut leadership = started();
-            leadership.update(at(LAST_HEARTBEAT), heard(ONE, LAST_HEARTBEAT));
-            leadership.update(at(2_700), heard(ONE, LAST_HEARTBEAT));
-            if notices_loss {
-                leadership.update(at(2_746), None);
-            }
+        // The election timer fires just before the new leader is known.
+        leadership.update(at(ELECTION - 4), None);
+        let report = leadership.update(at(ELECTION), heard(TWO, ELECTION));
 
-            let report = leadership.update(at(ELECTION), heard(TWO, ELECTION));
+        assert_eq!(report, back(TWO, ELECTION - LAST_HEARTBEAT));
+    }
 
-            assert_eq!(report, back(TWO, ELECTION - LAST_HEARTBEAT));
-        }
+    #[test]
+    fn an_outage_is_reported_even_if_the_election_timer_has_not_fired() {
+        let mut leadership = with_silent_leader();
+
+        let report = leadership.update(at(ELECTION), heard(TWO, ELECTION));
+
+        assert_eq!(report, back(TWO, ELECTION - LAST_HEARTBEAT));
     }
 
     #[test]

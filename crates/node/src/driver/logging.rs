@@ -121,7 +121,7 @@ pub(super) fn change(change: &Change, peers: &Peers) {
             let learners = names(learners, peers);
             tracing::info!(voters, learners, "changing the membership");
         }
-        // Each member logs the new version when it applies the entry.
+        // Log nothing here, because each member logs the new version when it applies the entry.
         Change::FinalizeUpgrade => {}
     }
 }

@@ -109,15 +109,16 @@ impl MembershipState {
 
 impl<M: Machine> Driver<M> {
     pub(super) fn members_view(&self) -> MembersView {
-        // An only voter names itself as the leader even before its election. Otherwise the gate
-        // would admit an unknown caller as a possible leader.
+        // If this member is the only voter, report it as the leader even before its election.
+        // Without a leader, the transport would admit an unknown caller, because that caller might
+        // be the leader.
         let raft = self.replica.raft();
-        let own = self.is_only_voter_with_data().then(|| raft.id());
+        let only_voter = self.is_only_voter_with_data().then(|| raft.id());
 
         MembersView {
             current: self.current_members(),
             applied: self.membership.complete(self.replica.members_applied()),
-            leader: raft.active_leader(self.clock.now()).or(own),
+            leader: raft.active_leader(self.clock.now()).or(only_voter),
         }
     }
 
@@ -132,8 +133,9 @@ impl<M: Machine> Driver<M> {
 
     /// Returns whether this member is meant to vote, but its vote does not count yet.
     pub(super) fn awaits_vote(&self) -> bool {
-        let own = self.replica.raft().id().value();
-        self.replica.awaits_vote() || self.membership.to_promote.iter().any(|id| id.value() == own)
+        let own_number = self.replica.raft().id().value();
+        self.replica.awaits_vote()
+            || self.membership.to_promote.iter().any(|id| id.value() == own_number)
     }
 
     /// Returns the answer to the survey of a member that is about to force a new cluster.
@@ -186,7 +188,8 @@ impl<M: Machine> Driver<M> {
     }
 
     fn count_rejected_promotion(&self, error: &ChangeError) {
-        // Omit this error from the metrics, because the caller retries until the leader is ready.
+        // Do not count `NotLeader` as a rejection, because the caller retries until a leader is
+        // ready.
         if error.kind == ChangeErrorKind::NotLeader {
             return;
         }
@@ -306,9 +309,9 @@ impl<M: Machine> Driver<M> {
     pub(super) fn sync_membership(&mut self, now: Instant, events: &[CoreEvent]) {
         let is_removed = events.iter().any(|event| matches!(event, CoreEvent::Removed { .. }));
         if is_removed {
-            let own = self.replica.raft().id();
+            let own_id = self.replica.raft().id();
             let membership = &self.replica.members().membership;
-            let reason = Halted::of_member(own, membership).unwrap_or(Halted::Removed);
+            let reason = Halted::of_member(own_id, membership).unwrap_or(Halted::Removed);
             self.on_removed(now, reason);
         }
 
@@ -338,13 +341,13 @@ impl<M: Machine> Driver<M> {
 
     /// Makes the transport reject the members whose removal is final, which normally means applied.
     ///
-    /// If this is the only member, its entries are committed as soon as they are written, so
-    /// removed members are rejected immediately. If they could still connect, they could overwrite
-    /// the removal entry before it is applied.
+    /// If this is the only member, its entries are committed as soon as they are written, so it
+    /// rejects removed members immediately. A removed member that could still connect could
+    /// overwrite the entry of its removal before that entry is applied.
     pub(super) fn reject_removed(&mut self) {
         let current = self.replica.members();
-        let own = self.replica.raft().id();
-        let is_sole_member = current.membership == Membership::of_voters([own]);
+        let own_id = self.replica.raft().id();
+        let is_sole_member = current.membership == Membership::of_voters([own_id]);
         let members = if is_sole_member { current } else { self.replica.members_applied() };
 
         let last_removed = members.removed.last().copied();
@@ -364,7 +367,7 @@ impl<M: Machine> Driver<M> {
     fn admit_members(&self) {
         let MembersView { current, applied, .. } = self.members_view();
 
-        // The sources go from the oldest to the newest, so that newer URLs replace older ones.
+        // Add the URLs from the oldest source to the newest, so that newer URLs replace older ones.
         let mut known = PeerUrls::new();
         if self.replica.raft().member_kind() == MemberKind::NonMember {
             known.extend(self.membership.initial.iter().map(|(id, context)| (*id, urls(context))));
@@ -388,7 +391,7 @@ impl<M: Machine> Driver<M> {
         let learners = members.membership.learners.iter().copied();
         self.membership.to_promote =
             learners.filter(|id| is_auto_promoted(&members, *id)).collect();
-        // The next attempt is due at once.
+        // Try to promote these learners in the next round.
         self.membership.promote_at = Instant::default();
     }
 
@@ -431,16 +434,18 @@ impl<M: Machine> Driver<M> {
             targets.insert(*id, known_urls.filter(|urls| !urls.is_empty()));
         }
 
-        // The membership in the log may be outdated, so also try the members known at startup.
+        // If the log does not list this member, its membership may be outdated. Then also connect
+        // to the members known at startup.
         if self.replica.raft().member_kind() == MemberKind::NonMember {
             for (id, context) in &self.membership.initial {
                 targets.entry(*id).or_insert_with(|| Some(urls(context)));
             }
         }
 
-        // This member may be listed under another data directory id, so compare the numbers.
-        let own = self.replica.raft().id();
-        targets.retain(|id, _| id.value() != own.value());
+        // Never connect to this member itself. Compare only the member numbers, because the log may
+        // list it with another data directory id.
+        let own_id = self.replica.raft().id();
+        targets.retain(|id, _| id.value() != own_id.value());
         targets
     }
 
@@ -454,8 +459,8 @@ impl<M: Machine> Driver<M> {
         history: HistoryId,
         urls: Vec<String>,
     ) {
-        // Report the call to a replica without peers. If that replica has founded a cluster of its
-        // own, its next poll fails, which stops the member.
+        // If this member has no peers, pass the call to the replica. If the replica has already
+        // founded a cluster of its own, its next poll fails, which stops the member.
         if self.peers.is_empty() {
             self.replica.contacted(now, peer, history);
         }
@@ -475,8 +480,8 @@ impl<M: Machine> Driver<M> {
     /// stops. Otherwise it first asks the other voters to confirm the removal.
     pub(super) fn on_rejected(&mut self) {
         if !self.is_stopping && self.replica.raft().is_blank() {
-            // Schedule the stop instead of stopping at once. If the member was added again, its
-            // peers can still call it during that delay.
+            // Schedule the stop instead of stopping at once. If this member was added again under a
+            // new id, its peers can call it during the delay, which makes it rejoin.
             self.on_removed(self.clock.now(), Halted::NotAFounder);
         }
         if !self.can_check() {
@@ -499,16 +504,18 @@ impl<M: Machine> Driver<M> {
     }
 
     /// Checks whether this member, the only voter in its log, runs from an old copy of its data
-    /// directory. It requests the current members from `peers`, one of which has contradicted the
-    /// log. Such a copy elects itself, so it would never learn of the change from a leader.
+    /// directory. Requests the current members from `peers`, one of which has contradicted the log.
+    /// A member with such a copy elects itself, so no leader would ever tell it that the cluster
+    /// has gained voters.
     pub(super) fn check_only_voter(&mut self, peers: Vec<Peer>) {
         if !self.is_only_voter_with_data() || !self.can_check() {
             return;
         }
 
-        // Skip the check while this leader is changing the membership, because a peer may still
-        // list the earlier one. A member that is not elected yet has applied nothing, so this
-        // exception must not cover it.
+        // Skip the check while this member leads and has not applied its latest membership entry,
+        // because a peer may still list the earlier membership. Before its election, the member has
+        // applied nothing at all, so the comparison of the indexes alone would always skip the
+        // check.
         let raft = self.replica.raft();
         let membership_index = raft.membership_index();
         let is_changing = raft.is_leader() && self.replica.applied().index < membership_index;

@@ -56,9 +56,9 @@ const CPU_SAMPLE_INTERVAL: Duration = Duration::from_millis(4);
 /// The longest time that a requested stop waits for a checkpoint, which shortens the next start.
 const LAST_CHECKPOINT_MAX: Duration = Duration::from_secs(3);
 
-/// The stack size of each thread that runs the state machine. It is as large as that of a usual
-/// main thread. Otherwise a deeply nested command could pass its check there, and overflow the
-/// stack here.
+/// The stack size of each thread that runs the state machine, which equals that of a usual main
+/// thread. A caller decodes its command on its own thread as a check. With a smaller stack, a
+/// deeply nested command could pass that check, and then overflow the stack of the state machine.
 const STACK_BYTES: usize = 8 << 20;
 
 /// A fatal error that stops the driver.
@@ -97,7 +97,7 @@ struct Driver<M: Machine> {
     shared: Shared<M>,
     clock: Clock,
     turns: Turns,
-    /// The last leader that this member has known.
+    /// The last leader that this member has known, for the count of leader changes.
     last_leader: Option<NodeId>,
     pending: PendingRequests<M>,
     timelines: Timelines,
@@ -158,7 +158,7 @@ impl<M: Machine> Driver<M> {
         let mut event = pin!(self.shared.inbox.wait());
         let has_event = event.as_mut().now_or_never().is_some();
         if !has_event {
-            // The event is polled first, because a poll of the timer may move it, which costs
+            // Poll the event before the timer, because polling the timer may reset it, which costs
             // system calls.
             let expired = poll_fn(|context| poll_timer(timer.as_mut(), due, context));
             tokio::select! {
@@ -199,7 +199,8 @@ impl<M: Machine> Driver<M> {
     fn round(&mut self) -> Result<NextRound, Failure> {
         let mut events = mem::take(&mut self.events);
         let timelines = self.shared.inbox.take(&mut events);
-        // Note the sequence number before the events, because a flush proposes commands early.
+        // Read the next sequence number before handling the events, because a `Flush` event already
+        // proposes the commands that precede it.
         let first_sequence = self.pending.next_sequence();
 
         // Read the clock only after collecting the events. Leases are measured from `now`, so `now`
@@ -357,11 +358,11 @@ impl<M: Machine> Driver<M> {
         // Look up the target's full id. Callers know only member numbers, but the core's ids
         // include the data directory.
         let target = to.map(|member| voter(self.replica.raft().membership(), member));
-        let begun = match suspension {
+        let transfer = match suspension {
             Some(suspension) => self.replica.move_leadership(now, target, suspension),
             None => self.replica.transfer(now, target),
         };
-        self.transfers.add(begun, waiter);
+        self.transfers.add(transfer, waiter);
     }
 
     /// Handles a requested stop, which first leaves a limited time for a last checkpoint.
@@ -455,7 +456,8 @@ impl<M: Machine> Driver<M> {
         }
     }
 
-    /// Reports the abandoned commands of this round, which all have a sequence number by now.
+    /// Tells the replica which commands their callers have abandoned in this round. Call this after
+    /// [`Self::propose`], which assigns the sequence numbers.
     fn abandon(&mut self) {
         for ticket in self.abandoned.drain(..) {
             if let Some(sequence) = self.pending.abandon(ticket) {
@@ -470,7 +472,8 @@ impl<M: Machine> Driver<M> {
             return;
         }
 
-        // The search for abandoned reads visits every reader, so it runs only at the limit.
+        // Drop abandoned reads only if the limit on pending reads is reached, because finding them
+        // visits every reader.
         if !self.pending.has_capacity(self.readers.len()) {
             self.pending.drop_abandoned_reads();
         }
@@ -516,9 +519,13 @@ impl<M: Machine> Driver<M> {
         // to the apply thread.
         self.serve_reads(reads, apply.as_ref());
         if let Some(job) = apply {
+            // A loan applies nothing. It only lends the state machine to the waiting queries.
             let queries = if job.is_loan() { self.pending.take_queries() } else { Vec::new() };
             self.workers.apply(MachineJob { job, queries });
         }
+
+        // If queries still wait, request a loan for them. If the replica can begin that loan at
+        // once, the next round must follow without waiting for an event.
         let can_lend = self.pending.has_queries() && self.replica.request_loan();
 
         for job in checkpoint_jobs {
@@ -683,8 +690,8 @@ impl<M: Machine> Driver<M> {
         metrics.reads_waiting.set(self.pending.reader_count() as u64);
 
         for &peer in &self.peers {
-            // Publish the highest match index among the ids of the member. It has several while its
-            // data directory is replaced.
+            // Publish the highest match index among the ids of the member. A member has several ids
+            // while its data directory is replaced.
             let ids = self.peers.iter().filter(|id| id.value() == peer.value());
             let match_index = ids.filter_map(|id| self.replica.raft().match_index(*id)).max();
             self.transport.publish_match_index(peer, match_index.map(|index| index.value()));
@@ -727,7 +734,7 @@ fn poll_timer(
     timer.poll(context)
 }
 
-/// Wakes the receivers of a channel only if its value changes.
+/// Stores `current` in a channel, and wakes the receivers only if the value has changed.
 fn publish<T: Copy + PartialEq>(channel: &watch::Sender<T>, current: T) {
     channel.send_if_modified(|known| {
         let is_changed = *known != current;
@@ -778,7 +785,7 @@ fn thread_cpu_time() -> Duration {
 
 /// The time of the driver's next round.
 enum NextRound {
-    /// Immediately, because more entries are ready to apply.
+    /// Immediately, because more entries are ready to apply, or queries are ready to run.
     Now,
     /// After the next event or timeout.
     Later,

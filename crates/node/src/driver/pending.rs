@@ -100,8 +100,8 @@ impl<M: Machine> PendingRequests<M> {
         let proposal = &self.proposals[position];
         let sequence = proposal.sequence;
 
-        // Keep the proposal if its channel is open. Such a caller has cancelled, but still wants
-        // the reply if the command is applied.
+        // Remove the proposal only if its reply channel is closed. A caller whose channel is open
+        // has cancelled the command, but still wants the reply if the command is applied anyway.
         if proposal.proposer.waiter.is_closed() {
             self.proposals.remove(position);
         }
@@ -115,8 +115,8 @@ impl<M: Machine> PendingRequests<M> {
         reply: M::Reply,
         answers: &mut Answers<M::Reply>,
     ) {
-        // Fail all earlier commands that still wait. Commands are applied in order, so these were
-        // cancelled and will get no reply.
+        // Fail all earlier commands that still wait. Commands are applied in order, so an earlier
+        // command without a reply was cancelled, and will never get one.
         self.fail_unknown(sequence - 1, answers);
 
         if let Some(proposal) = self.proposals.pop_front_if(|oldest| oldest.sequence == sequence) {
@@ -232,6 +232,7 @@ impl<M: Machine> PendingRequests<M> {
     }
 }
 
+/// Adds `query` to `queries`. If the list is full, fails the query as overloaded instead.
 fn push_or_reject<M: Machine>(
     queries: &mut Vec<Box<dyn Query<M>>>,
     query: Box<dyn Query<M>>,

@@ -134,7 +134,8 @@ impl<R: Send + 'static> Outbox<R> {
 
         let mut queued = self.answers.lock();
         if queued.is_empty() {
-            // A swap copies nothing, and gives the driver empty buffers to reuse.
+            // Swap the batches instead of appending. That copies nothing, and gives the driver
+            // empty buffers to reuse.
             mem::swap(&mut *queued, round);
         } else {
             queued.append(round);
@@ -209,7 +210,8 @@ where
     fn run(&mut self, machine: &M) {
         let Some(closure) = self.closure.take() else { return };
 
-        // The closure only reads, so a panic leaves the state intact and must not stop the member.
+        // Catch a panic, and pass it to the caller. The member can continue, because the closure
+        // only reads the state.
         let result = catch_unwind(AssertUnwindSafe(|| Ok(closure(machine))));
         self.result = Some(result);
     }

@@ -119,8 +119,9 @@ fn prepare_next_start(
         return marker::write(disk, REMOVED, "").map_err(marker::failed(disk, REMOVED));
     }
 
-    // Store the caller's URLs only if peers are authenticated. Every later start joins through
-    // these URLs, so an attacker must not be able to choose them.
+    // Store the URLs of the peer that told this member to rejoin, but only if peers are
+    // authenticated. Every later start joins through these URLs, so an attacker must not be able to
+    // choose them.
     if let Halted::MustRejoin { urls } = reason
         && authenticates_peers
     {

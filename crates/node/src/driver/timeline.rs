@@ -12,7 +12,8 @@ use quorate_raft::{ReadTicket, Term};
 use quorate_replica::RequestProgress;
 use tokio::time::Instant;
 
-/// The maximum number of tracked batches of one kind. Later batches appear to wait for the leader.
+/// The maximum number of tracked batches of writes, and of reads. A batch beyond the limit records
+/// no progress, so its requests report all their time as waiting for the leader.
 const BATCHES_MAX: usize = 64 * 1024;
 
 /// The time that a request spent in each stage. If the request failed or was dropped, its last
@@ -130,8 +131,8 @@ impl Timelines {
         let (term, sent) = progress.sent;
         if self.term != term {
             self.term = term;
-            // Return the uncommitted writes to the first stage. They must be sent again, so the
-            // time until then is spent waiting for a leader.
+            // Return the uncommitted writes to the first stage. In a new term they must be sent
+            // again, and the time until then counts as waiting for a leader.
             self.writes.passed[Stage::Leader as usize] = self.writes.passed[Stage::Log as usize];
         }
 
@@ -161,7 +162,8 @@ pub(super) struct Batches {
 }
 
 impl Batches {
-    /// Tracks a new batch if it has a timeline. First forgets the oldest batches that are over.
+    /// Tracks a new batch if it has a timeline. First drops the oldest batches, as long as they are
+    /// applied or have no callers left.
     pub(super) fn add(&mut self, number: u64, timeline: Option<Arc<Timeline>>) {
         let applied = self.passed[Stage::Apply as usize];
         while self.pending.front().is_some_and(|oldest| oldest.is_over(applied)) {
@@ -175,7 +177,8 @@ impl Batches {
         }
     }
 
-    /// Ends `stage` for the batches up to the number `through`. Calls `now` only after progress.
+    /// Ends `stage` for the batches up to the number `through`. Calls `now` only if `through` has
+    /// advanced.
     fn pass(&mut self, stage: Stage, through: u64, now: impl FnOnce() -> Instant) {
         let passed = self.passed[stage as usize];
         if through <= passed {
@@ -342,7 +345,7 @@ mod tests {
         requests.apply_first(50);
         drop(requests.second);
 
-        // Only the next batch triggers the cleanup.
+        // Add a batch, because finished batches are dropped only then.
         requests.timelines.writes.add(SECOND + 1, None);
 
         assert!(requests.timelines.writes.pending.is_empty());

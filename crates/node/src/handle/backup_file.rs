@@ -1,8 +1,8 @@
 //! Backups of the state machine.
 //!
 //! A file has [`MAGIC`], the term, index and cluster version of the last applied entry, the
-//! snapshot, and a CRC-32C of all that. Numbers are big-endian. A restored log continues after that
-//! entry, because the state may contain indexes.
+//! snapshot, and a CRC-32C of all preceding bytes. Numbers are big-endian. A restored log continues
+//! after that entry instead of at index 1, because the state may refer to log indexes.
 
 use std::fmt;
 use std::fs::{self, File};
@@ -72,7 +72,8 @@ pub(super) fn write(
     version: Version,
     state: WriteSnapshot,
 ) -> Result<(), BackupError> {
-    // The random name keeps concurrent backups to the same path apart.
+    // Write to a temporary file first. Its name is random, so that concurrent backups to the same
+    // path do not overwrite each other's temporary file.
     let id = u128::from_le_bytes(random_bytes());
     let partial = path.with_added_extension(format!("{id:x}.partial"));
 
@@ -140,6 +141,8 @@ pub(crate) fn restore(
     let founders = Members { version, ..members }.restored(state_id);
 
     let disk = platform.create_dir(data_dir).map_err(file_error(data_dir))?;
+
+    // If an earlier call has already restored this backup, only make its files durable.
     if start::has_restore(&disk, identity, &founders) {
         return disk.sync_dir().map_err(file_error(data_dir));
     }

@@ -1,7 +1,8 @@
 //! A client that applies each command exactly once (thesis 6.3).
 //!
 //! Each call borrows a session from a pool, so a session has at most one request in flight. That
-//! request acknowledges all earlier ones, including those whose caller has stopped waiting.
+//! request acknowledges all earlier requests of its session, even if their callers have stopped
+//! waiting.
 
 use std::fmt;
 use std::sync::Arc;
@@ -115,8 +116,8 @@ impl<M: StateMachine> Client<M> {
                 return Ok(value);
             }
 
-            // Use a new clone of the target for each wait. A clone in a test cluster fails after 30
-            // s without a reply, but the condition may take any time.
+            // Use a new clone of the target for each wait. In a test cluster, a target fails the
+            // test after 30 s without a reply, but the query may take any time to return a value.
             let mut target = self.target.clone();
             let query = query.clone();
             let wait = |node: Node<M>| async move { node.wait_locally(query).await };
@@ -153,8 +154,8 @@ impl<M: StateMachine> Client<M> {
             match target.attempt(propose).await {
                 Ok(Ok(reply)) => return value_of(reply),
 
-                // The session may have expired, but no attempt was applied. It is therefore safe to
-                // retry with the newer index.
+                // The session may have been evicted, but no attempt of this command was applied. It
+                // is therefore safe to retry as a new request, sent since the index `at`.
                 Ok(Err(SessionError::Expired { at })) if !may_be_applied => header.since = Some(at),
                 Ok(Err(SessionError::ReplyTooLarge { .. })) => return Err(Error::ReplyLost),
                 Ok(Err(_)) => return Err(Error::Unknown),
@@ -162,8 +163,8 @@ impl<M: StateMachine> Client<M> {
                 // A retry is safe, because the session applies the command at most once.
                 Err(Error::Unknown) => may_be_applied = true,
                 Err(Error::Rejected(EnqueueError::Overloaded)) => {}
-                // Keep retrying. A rejection would promise that the command is never applied, but
-                // an earlier attempt may have been.
+                // Keep retrying. Returning the rejection would promise that the command is never
+                // applied, but an earlier attempt may have been applied.
                 Err(Error::Rejected(_)) if may_be_applied => {}
                 Err(error) => return Err(error),
             }

@@ -52,13 +52,13 @@ impl<M: StateMachine> Failover<M> {
         let node = self.nodes()[position].clone();
         let size = self.nodes().len();
 
-        // With no other member to try, a timeout would not help.
+        // Wait without a timeout if there is no other member to try.
         if size == 1 {
             return call(node).await;
         }
 
         match timeout(ATTEMPT_TIMEOUT, call(node)).await {
-            // The member has stopped, or may be cut off.
+            // Move on to the next member, because this one has stopped or may be cut off.
             Ok(Err(Error::Stopped)) | Err(_) => {
                 self.position.store((position + 1) % size, Ordering::Relaxed);
             }

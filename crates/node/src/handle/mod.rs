@@ -189,8 +189,9 @@ where
 
     /// Like [`Self::propose`], but calls `report` when the call ends or its future is dropped.
     ///
-    /// Once `cancelled` completes, the command is abandoned, but the call still returns its reply
-    /// if it is applied. Use that to undo a command. Otherwise the call may never end.
+    /// Once `cancelled` completes, the command is abandoned. If it is applied anyway, the call
+    /// still returns its reply, so that the caller can undo the command. If it is not applied, the
+    /// call may never end.
     ///
     /// # Errors
     /// As [`Self::propose`].
@@ -215,7 +216,7 @@ where
             () = cancelled => proposal.abandon(),
         }
 
-        // A leader may already have the command, so keep waiting for its reply.
+        // Keep waiting for the reply, because a leader may already have the abandoned command.
         attempt.end(proposal.await)
     }
 
@@ -372,8 +373,8 @@ where
     }
 
     /// Works like [`Self::transfer_leadership`], and suspends the leader priorities of all members
-    /// for `suspension`. That replaces any earlier suspension, so zero ends one. If `to` is this
-    /// leader, only the suspension changes.
+    /// for `suspension`. The new suspension replaces any earlier one, so a duration of zero ends a
+    /// suspension. If `to` is this leader, only the suspension changes.
     ///
     /// # Errors
     /// Fails like [`Self::transfer_leadership`]. A rejected transfer suspends nothing.
@@ -401,8 +402,8 @@ where
         self.inner.status.priorities().priority
     }
 
-    /// Returns whether this member knows of any leader priority above 0. A leader hears of those of
-    /// all running voters.
+    /// Returns whether this member knows of any leader priority above 0. A leader knows the
+    /// priorities of all running voters.
     #[must_use]
     pub fn has_leader_priorities(&self) -> bool {
         self.inner.status.priorities().is_used
@@ -510,8 +511,8 @@ where
     /// Waits until this member has applied a completed change. Errors are ignored, because the
     /// change is already committed.
     async fn wait_until_applied(&self, change: &Change) {
-        let own = member_number(self.inner.local.member);
-        let removes_itself = matches!(change, Change::Remove { id } if *id == own);
+        let own_number = member_number(self.inner.local.member);
+        let removes_itself = matches!(change, Change::Remove { id } if *id == own_number);
 
         // Do not wait if this member has removed itself, because it may never hear from the cluster
         // again.
@@ -595,7 +596,8 @@ where
     /// Fails with [`Error::NeedsUpgrade`], or like [`Self::linearize`].
     pub async fn require_version(&self, needed: Version) -> Result<(), Error> {
         if !self.status().cluster_version.covers(needed) {
-            // This member may still be replaying its log.
+            // Catch up before failing. This member may not have applied the entry that raised the
+            // version yet, for example while it replays its log.
             self.linearize().await?;
         }
 
@@ -604,8 +606,9 @@ where
             return Ok(());
         }
 
-        // Report the higher value of each part of the version. The parts rise independently, so
-        // `needed` alone could suggest a downgrade of one.
+        // For the release and for the state machine, report the higher of the needed and the
+        // current version. The two parts rise independently, so `needed` alone could suggest a
+        // downgrade of one part.
         Err(Error::NeedsUpgrade { needed: needed.highest(current), current })
     }
 
@@ -643,8 +646,9 @@ where
 
     /// Returns a channel with the current term and leader, which closes when the node stops.
     ///
-    /// It is updated before any request is answered. If it shows this member as the leader of one
-    /// term before and after [`Self::linearize`], no later leader existed when that call began.
+    /// The channel is updated before any request is answered. If it shows this member as the leader
+    /// of the same term before and after [`Self::linearize`], no later leader existed when that
+    /// call began.
     #[must_use]
     pub fn leadership(&self) -> watch::Receiver<Leadership> {
         self.inner.leadership.clone()
@@ -691,7 +695,8 @@ where
     }
 
     /// Returns the time from the previous leader's last heartbeat until this member knew the leader
-    /// of `term`. Only the latest outage is known. The first election after a start has none.
+    /// of `term`. Returns `None` unless that outage is the latest one. A prompt first election
+    /// after a start does not count as an outage.
     #[must_use]
     pub fn outage_before(&self, term: u64) -> Option<Duration> {
         self.inner.status.outage_before(term)
@@ -760,7 +765,7 @@ where
     }
 
     /// Reads the first applied entries in a range from the log, about four megabytes at most.
-    /// Together with [`Self::capture`], they reproduce every later state.
+    /// Applying such entries to a state from [`Self::capture`] reproduces every later state.
     ///
     /// # Errors
     /// Fails if the first entry is compacted, if the log is unreadable, or if the node stops.
@@ -794,9 +799,9 @@ where
     /// Returns the reason why the node stopped, or `None` while it runs.
     #[must_use]
     pub fn halted(&self) -> Option<Halted> {
-        // Check whether the channel is closed before reading the reason, which the driver publishes
-        // first. In the other order, a clean stop between the two reads would look like an exit
-        // without a reason.
+        // Check whether the channel is closed before reading the reason. The driver publishes the
+        // reason and then closes the channel. If this function read them in that same order, a
+        // clean stop between the two reads would look like an exit without a reason.
         let is_driver_gone = self.inner.halted.has_changed().is_err();
         let reason = self.inner.halted.borrow().clone();
 

@@ -1,8 +1,8 @@
 //! Membership changes as users request them.
 //!
-//! The leader computes each change from its current membership, so concurrent changes never undo
-//! each other: the second one waits. The log records whether a learner should become a voter,
-//! so any leader can promote it once it has caught up.
+//! The leader computes each change from its current membership, and a second change waits until the
+//! first is complete. Concurrent changes therefore never undo each other. The log records whether a
+//! learner should become a voter, so any leader can promote the learner once it has caught up.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -163,7 +163,7 @@ impl From<ChangeRejected> for ChangeError {
             ChangeRejected::ContextTooLarge { .. } | ChangeRejected::NotAMember { .. } => {
                 ChangeErrorKind::Invalid
             }
-            // `RawNode::change` retries errors of this kind.
+            // Report this temporary state as `NotLeader`, so that `RawNode::change` retries.
             ChangeRejected::Comparing { .. } => ChangeErrorKind::NotLeader,
             ChangeRejected::Unconfirmed { .. } => ChangeErrorKind::NotReady,
             ChangeRejected::NotUpgraded { .. } => ChangeErrorKind::NotUpgraded,
@@ -176,9 +176,9 @@ impl From<ChangeRejected> for ChangeError {
 
 fn kind_of_core_error(error: &CoreError) -> ChangeErrorKind {
     match error {
-        // Report these as `NotLeader`, which `RawNode::change` retries. That includes a change in
-        // progress, because the leader may have begun it by itself, and the caller could not wait
-        // for its end.
+        // Report these temporary states as `NotLeader`, so that `RawNode::change` retries.
+        // `InProgress` is retried too, because the leader may have begun the other change by
+        // itself, such as a promotion. The caller has no way to wait for such a change.
         CoreError::NotLeader { .. }
         | CoreError::InProgress { .. }
         | CoreError::Transferring { .. }
@@ -252,7 +252,8 @@ impl Plan {
 
     /// Turns a learner into a voter. Fails while the member has two data directories.
     fn promote(&mut self, members: &Members, member: NodeId) -> Result<(), ChangeError> {
-        // A member has one id for each of its data directories.
+        // Find the member's id. It has two ids while a new data directory is replacing its old one,
+        // and cannot be promoted then.
         let ids: Vec<_> = ids_of(&members.membership, member).collect();
         let id = match ids[..] {
             [] => return Err(ChangeError::not_found(member)),
@@ -397,17 +398,17 @@ fn target_of(
     let mut target = MembershipChange::default();
 
     for voter in voters {
-        let (voting, others): (BTreeSet<_>, BTreeSet<_>) =
+        let (voting, non_voting): (BTreeSet<_>, BTreeSet<_>) =
             ids_of(current, *voter).partition(|id| current.incoming.contains(id));
 
         if !voting.is_empty() {
             // The member is a voter and keeps its vote. A new data directory that is replacing the
             // old one remains a learner.
             target.voters.extend(voting);
-            target.learners.extend(others);
-        } else if !others.is_empty() {
+            target.learners.extend(non_voting);
+        } else if !non_voting.is_empty() {
             // The member is a learner, so this is its promotion.
-            target.voters.extend(others);
+            target.voters.extend(non_voting);
         } else {
             // The member is unknown. The core rejects it, because it is not a learner.
             target.voters.insert(*voter);
@@ -526,8 +527,9 @@ mod tests {
 
     #[test]
     fn a_learner_is_not_promoted_while_its_data_directory_is_replaced() {
+        let new_directory = 5;
         let mut members = members();
-        members.membership.learners.insert(LEARNER.in_directory(5));
+        members.membership.learners.insert(LEARNER.in_directory(new_directory));
 
         let error = Change::Promote { id: LEARNER }.plan(&members).unwrap_err();
 

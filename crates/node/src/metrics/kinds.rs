@@ -260,7 +260,9 @@ mod tests {
 
     #[test]
     fn a_new_histogram_has_an_empty_bucket_for_each_bound() {
-        let histogram = Histogram::new(doubling(1000, 2));
+        let first_micros = 1000;
+        let bound_count = 2;
+        let histogram = Histogram::new(doubling(first_micros, bound_count));
 
         let (buckets, total) = histogram.buckets();
         assert_eq!(buckets, [(BOUNDS[0], 0), (BOUNDS[1], 0)]);

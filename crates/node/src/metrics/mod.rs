@@ -20,7 +20,8 @@ use crate::metric_table;
 const APPLY_SLOW: Duration = Duration::from_millis(100);
 pub(crate) const READ_SLOW: Duration = Duration::from_millis(500);
 
-/// Returns etcd's buckets for syncs, from 1 ms to 8 s, after three smaller ones.
+/// Returns the bucket bounds for syncs: 125, 250 and 500 µs, followed by etcd's bounds from 1 ms to
+/// 8 s.
 fn sync_bounds() -> impl Iterator<Item = Duration> {
     doubling(125, 17)
 }
@@ -159,7 +160,8 @@ impl NodeMetrics {
         self.log_bytes.add(bytes);
     }
 
-    /// Counts a leader other than `last`. The re-election of the same leader is not a change.
+    /// Counts a leader change and updates `last`, if `leader` is another member than `last`. The
+    /// re-election of the same leader is not a change.
     pub(crate) fn on_leader(&self, last: &mut Option<NodeId>, leader: Option<NodeId>) {
         let Some(leader) = leader else { return };
 
@@ -193,24 +195,24 @@ impl NodeMetrics {
 #[derive(Debug)]
 pub(crate) struct Attempt<'a> {
     failed: &'a Counter,
-    is_done: bool,
+    has_succeeded: bool,
 }
 
 impl<'a> Attempt<'a> {
     pub(crate) const fn new(failed: &'a Counter) -> Self {
-        Self { failed, is_done: false }
+        Self { failed, has_succeeded: false }
     }
 
     /// Records the outcome and returns it.
     pub(crate) fn end<T, E>(mut self, outcome: Result<T, E>) -> Result<T, E> {
-        self.is_done = outcome.is_ok();
+        self.has_succeeded = outcome.is_ok();
         outcome
     }
 }
 
 impl Drop for Attempt<'_> {
     fn drop(&mut self) {
-        if !self.is_done {
+        if !self.has_succeeded {
             self.failed.increment();
         }
     }

@@ -18,7 +18,7 @@ pub struct Checkpoints(Arc<Mutex<State>>);
 enum State {
     #[default]
     Running,
-    /// A checkpoint hangs at the first step for which this function is true.
+    /// The next checkpoint will hang at the first step for which this function returns true.
     Armed(fn(&CheckpointWrite<Storage>) -> bool),
     /// A checkpoint hangs. The function runs its remaining steps.
     Hanging(Box<dyn FnOnce() + Send>),
@@ -49,8 +49,9 @@ impl Checkpoints {
         }
     }
 
-    /// Returns the job unless a test has requested a hang. Otherwise runs the job until the step
-    /// that must hang, and passes its eventual result to `report`.
+    /// Returns the job unchanged if no test has requested a hang. Otherwise runs the job up to the
+    /// step that must hang, and returns `None`. `report` receives the result once the job has
+    /// finished.
     pub(crate) fn intercept(
         &self,
         mut job: CheckpointJob<Storage>,

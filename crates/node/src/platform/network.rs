@@ -48,6 +48,8 @@ impl Network {
     /// Drops all messages between `group` and the other members, and ends any earlier partition.
     pub fn partition(&self, group: impl IntoIterator<Item = u64>) {
         let group: BTreeSet<u64> = group.into_iter().collect();
+
+        // Panic if the test names an unknown member.
         for id in &group {
             self.position(*id);
         }
@@ -76,6 +78,7 @@ impl Network {
         self.state.lock().disks.keys().copied().collect()
     }
 
+    /// Returns the position of a member among [`Self::ids`]. Panics if the member is unknown.
     pub(crate) fn position(&self, id: u64) -> usize {
         let position = self.ids().iter().position(|known| *known == id);
         position.unwrap_or_else(|| self.unknown(id))

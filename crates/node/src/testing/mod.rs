@@ -58,7 +58,8 @@ impl<M: StateMachine> Cluster<M> {
             nodes.push(start(&network, id, machine).await);
         }
 
-        // The first election needs all founders, so no member serves before the last has started.
+        // Wait for the members only after starting all of them, because the first election needs
+        // every founder.
         for node in &nodes {
             node.linearize().await.expect("a new cluster serves");
         }
@@ -88,7 +89,7 @@ impl<M: StateMachine> Cluster<M> {
         while begun.elapsed() < TEST_TIMEOUT {
             for id in self.network.ids() {
                 let node = self.node(id);
-                check(id, node.raw.halted());
+                assert_not_failed(id, node.raw.halted());
 
                 if is_confirmed_leader(&node).await {
                     return id;
@@ -109,7 +110,7 @@ impl<M: StateMachine> Cluster<M> {
     /// Stops a member at once, without a snapshot or a sync of your database. Its restart replays
     /// the log since the last snapshot.
     pub async fn crash(&self, id: u64) {
-        check(id, Some(self.node(id).raw.crash().await));
+        assert_not_failed(id, Some(self.node(id).raw.crash().await));
     }
 
     /// Crashes a member, and empties its data directory. After its restart, it catches up from the
@@ -142,7 +143,7 @@ impl<M: StateMachine> Cluster<M> {
 
         let begun = Instant::now();
         while node.status().member_kind != MemberKind::Voter || node.status().applied_index == 0 {
-            check(id, node.raw.halted());
+            assert_not_failed(id, node.raw.halted());
             assert!(begun.elapsed() < TEST_TIMEOUT, "member {id} does not become a voter");
             sleep(TIMING.heartbeat_interval).await;
         }
@@ -166,8 +167,8 @@ impl<M: StateMachine> Cluster<M> {
 }
 
 impl<M: StateMachine> Drop for Cluster<M> {
-    /// Fails the test if the members have diverged. The test may not have noticed, if only a member
-    /// that it did not use has stopped.
+    /// Fails the test if the members have diverged. A diverged member stops, which a test that
+    /// never uses that member would miss.
     fn drop(&mut self) {
         // Do not panic during another panic, because that would abort the process.
         if let Some(divergence) = self.ledger.divergence()
@@ -223,7 +224,7 @@ async fn stop<M: StateMachine>(id: u64, node: &Node<M>) {
     }
 
     node.take_snapshot();
-    check(id, Some(node.stop().await));
+    assert_not_failed(id, Some(node.stop().await));
 }
 
 /// Returns whether `node` leads, and a majority follows it.
@@ -240,7 +241,7 @@ async fn is_confirmed_leader<M: StateMachine>(node: &Node<M>) -> bool {
 }
 
 /// Fails the test if the member `id` has halted because of a failure.
-fn check(id: u64, halted: Option<Halted>) {
+fn assert_not_failed(id: u64, halted: Option<Halted>) {
     if let Some(Halted::Failed(reason)) = halted {
         panic!("member {id} has failed: {reason}");
     }

@@ -9,7 +9,7 @@ use quorate_replica::sessions::{ClientId, RequestHeader, SavedReply, Sessions};
 use quorate_replica::typed::{Reply, StateMachine, Typed, are_equivalent};
 use tokio::time::timeout;
 
-use super::{Cluster, Network, TEST_TIMEOUT, check, start, stop};
+use super::{Cluster, Network, TEST_TIMEOUT, assert_not_failed, start, stop};
 use crate::{Error, Node};
 
 /// The ids of the members.
@@ -22,8 +22,9 @@ impl<Old: StateMachine> Cluster<Old> {
     ///
     /// Three members are upgraded one by one, rolled back, upgraded again and finalized. After each
     /// restart, both programs propose each of the `commands` that the old version allows. After the
-    /// finalization, the others follow. `old` and `new` receive a member's id, as in
-    /// [`Self::start_with_ids`]. Ids above 3 need a new, empty state.
+    /// finalization, all `commands` are proposed. `old` and `new` receive a member's id, as in
+    /// [`Self::start_with_ids`]. For an id above 3, they must return a new, empty state, into which
+    /// the test restores a snapshot.
     ///
     /// List each variant with its new fields at their defaults, and also with them set. `query`
     /// returns the part of the state to compare, such as all of it with `Clone::clone`. It receives
@@ -69,7 +70,7 @@ impl<Old: StateMachine> Cluster<Old> {
         test.propose(&commands.all).await;
         test.compare_states(&query).await;
 
-        // The new program must also restore its own snapshots.
+        // Restart each member once more, to check that the new program restores its own snapshots.
         for id in MEMBERS {
             test.restart(id, Program::New).await;
             test.propose(&commands.all).await;
@@ -224,8 +225,8 @@ impl<Old: StateMachine, New: StateMachine> UpgradeTest<'_, Old, New> {
         for Encoded { position, bytes } in commands {
             let replies = self.replies_to(bytes).await;
 
-            // During the rollout, compare the replies as the old program reads them, because it
-            // ignores the fields that the new one has added.
+            // During the rollout, compare the replies as the old program decodes them. The old
+            // program ignores the fields that the new one has added, so those fields may differ.
             let are_equal = match self.phase {
                 Phase::Rollout => are_equal_for::<Old>,
                 Phase::Finalized => are_equal_for::<New>,
@@ -238,7 +239,8 @@ impl<Old: StateMachine, New: StateMachine> UpgradeTest<'_, Old, New> {
         }
     }
 
-    /// Proposes a command at each member, with one key. Returns the replies that they have cached.
+    /// Proposes a command at each member under the same idempotency key, so that it is applied
+    /// once. Returns the encoded reply that each member has cached.
     async fn replies_to(&mut self, command: &Bytes) -> Vec<Vec<u8>> {
         self.last_key += 1;
         let request = RequestHeader::of_key(ClientId::new(self.last_key)).encode(command);
@@ -297,11 +299,12 @@ impl<Old: StateMachine, New: StateMachine> UpgradeTest<'_, Old, New> {
         self.phase = Phase::Finalized;
     }
 
-    /// Awaits a call. If it fails, reports the member whose stop is the likely cause.
+    /// Awaits a call, and panics if it fails or times out. If a member has failed, the panic
+    /// reports that failure instead, because it is the likely cause.
     async fn complete<T>(&self, call: impl Future<Output = Result<T, Error>>) -> T {
         let result = timeout(TEST_TIMEOUT, call).await;
         for (id, member) in MEMBERS.into_iter().zip(&self.members) {
-            check(id, either!(member, node => node.raw.halted()));
+            assert_not_failed(id, either!(member, node => node.raw.halted()));
         }
 
         match result {
@@ -331,6 +334,7 @@ fn restored<M: StateMachine>(machine: M, mut snapshot: &[u8], program: &str) -> 
     sessions
 }
 
+/// Returns the bytes of a snapshot. Panics if it cannot be written.
 fn written(write: crate::WriteSnapshot) -> Vec<u8> {
     let mut bytes = Vec::new();
     if let Err(error) = write(&mut bytes) {

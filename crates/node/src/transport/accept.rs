@@ -149,7 +149,8 @@ impl Handshakes {
         &self,
         work: impl Future<Output = T> + Send + 'static,
     ) -> io::Result<T> {
-        // The guard of a runtime must not live across an await, so each poll enters it again.
+        // Enter the driver's runtime for each poll, so that new sockets are registered there.
+        // Entering it once is not possible, because the guard must not live across an await.
         let driver = self.driver.clone();
         let work = async move {
             let mut work = pin!(work);
@@ -160,7 +161,7 @@ impl Handshakes {
             .await
         };
 
-        // The set aborts the task if the caller stops waiting.
+        // Spawn the task in a `JoinSet`, which aborts it if the caller stops waiting.
         let mut task = JoinSet::new();
         task.spawn_on(work, &self.thread);
 
@@ -174,7 +175,8 @@ impl Handshakes {
 /// The first stage of one listener's connections.
 struct FirstStage {
     tls: Option<Tls>,
-    /// False if callers may also use clear text. They can then move to TLS on the same port.
+    /// False if callers may also use clear text. A cluster can then move to TLS without changing
+    /// its ports.
     requires_tls: bool,
     driver: Handle,
     /// The limit on the connections in the second stage.
@@ -195,7 +197,8 @@ impl FirstStage {
                 Ok(accepted) => accepted,
                 Err(error) => {
                     self.rejections.log(None, &error.to_string());
-                    // Without free file descriptors, an immediate retry would only spin.
+                    // Pause before the next attempt. If the process has run out of file
+                    // descriptors, an immediate retry would only spin.
                     sleep(ACCEPT_PAUSE).await;
                     continue;
                 }
@@ -223,10 +226,10 @@ impl FirstStage {
     /// Detects the protocol from the first byte, and completes any handshake. The connection then
     /// enters the second stage.
     async fn pass(&self, stream: TcpStream, address: RemoteAddress) -> io::Result<()> {
-        // A timeout, an error or an end before the first byte needs no log message, because probes
-        // of the port send nothing.
-        let mut first = [0];
-        let Ok(Ok(1)) = timeout(STAGE_TIMEOUT, stream.peek(&mut first)).await else {
+        // Wait for the first byte. If none arrives, close the connection without a log message,
+        // because a health check of the port sends nothing.
+        let mut first_byte = [0];
+        let Ok(Ok(1)) = timeout(STAGE_TIMEOUT, stream.peek(&mut first_byte)).await else {
             return Ok(());
         };
 
@@ -236,7 +239,7 @@ impl FirstStage {
         // in clear text then fails the handshake.
         let mut caller = Caller::at(address);
         let io: Box<dyn Io> = match &self.tls {
-            Some(tls) if self.requires_tls || first == [HANDSHAKE_RECORD] => {
+            Some(tls) if self.requires_tls || first_byte == [HANDSHAKE_RECORD] => {
                 let stream = tls.accept(stream).await?;
                 caller.certificate = stream.certificate();
                 caller.is_tls = true;
@@ -257,7 +260,8 @@ impl FirstStage {
 
     /// Queues a connection for the driver thread, with the limits of the second stage.
     async fn deliver(&self, io: Box<dyn Io>, caller: Arc<Caller>) {
-        // The queue is closed only if the listener is no longer served.
+        // Wait for room in the queue. If the queue is closed, the listener is no longer served, so
+        // drop the connection.
         let Ok(slot) = self.ready.reserve().await else { return };
 
         let permit = self.unidentified.admit_from(caller.address.ip());
@@ -402,7 +406,8 @@ impl Socket {
                 Ok(())
             }
             Poll::Ready(Err(error)) => {
-                // The future has completed, so later calls must fail without polling it.
+                // Make later calls fail at the check of `bytes_left` above, because the completed
+                // future must not be polled again.
                 limits.bytes_left = 0;
                 Err(error)
             }
@@ -517,7 +522,7 @@ impl Rejections {
         interval.reasons.push(reason.to_owned());
         let omitted = std::mem::take(&mut interval.omitted);
 
-        // A field whose value is `None` does not appear in the line.
+        // Turn a count of 0 into `None`, so that the field does not appear in the line.
         let omitted = (omitted != 0).then_some(omitted);
         let caller = caller.map(|address| address.to_string());
         tracing::error!(caller, reason, omitted, "rejected a connection to the peer URL");

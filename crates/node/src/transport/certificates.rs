@@ -62,9 +62,9 @@ fn find_owner(
 
 /// Checks that a peer with these URLs may use the certificate.
 ///
-/// A member's certificate is valid for its peer host, unlike that of a client of the same CA. The
-/// rule does not apply if the settings list the allowed names, or have a separate certificate for
-/// outbound connections.
+/// The certificate must be valid for the host of one of the URLs. That tells a member apart from a
+/// client with a certificate of the same CA. The rule does not apply if the settings list the
+/// allowed names, or have a separate certificate for outbound connections.
 pub(super) fn check_hosts(
     certificate: &Certificate,
     urls: &[String],
@@ -97,7 +97,8 @@ pub(super) async fn check_address(
         return Ok(());
     }
 
-    // A wildcard cannot be resolved, so the URLs supply the hosts that it matches.
+    // Collect the names to resolve. A wildcard cannot be resolved, so replace it with the hosts in
+    // `urls` that it matches.
     let covered = urls.iter().map(|url| host(url)).filter(|host| certificate.is_valid_for(host));
     let listed = hosts.iter().map(String::as_str).filter(|host| !host.starts_with('*'));
     let names = covered.chain(listed).take(LOOKUPS_MAX).map(str::to_owned).collect();

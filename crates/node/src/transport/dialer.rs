@@ -59,23 +59,23 @@ pub(crate) struct Dialer {
 }
 
 impl Dialer {
-    /// Returns the dialer of a member with the `own` URLs, which knows no names yet.
+    /// Returns the dialer of a member with the peer URLs `own_urls`. It has no member names yet.
     pub(crate) fn new(
         tls: Option<&Tls>,
-        own: &[String],
+        own_urls: &[String],
         timing: Timing,
         local_address: Option<IpAddr>,
     ) -> Self {
         // Infer from the advertised URLs whether the member accepts only TLS, because this function
         // does not know the listeners.
-        let has_only_tls = !own.is_empty() && own.iter().all(|url| is_tls_url(url));
+        let has_only_tls = !own_urls.is_empty() && own_urls.iter().all(|url| is_tls_url(url));
 
         Self {
             tls: tls.cloned(),
             requires_certificates: has_only_tls
                 && tls.is_some_and(Tls::requires_client_certificate),
             local_address,
-            own_urls: own.into(),
+            own_urls: own_urls.into(),
             backoff_max: Config::reconnect_time_max(timing.election_timeout) / 4,
             timeouts: Timeouts { silence_max: timing.election_timeout_max },
             ..Self::default()
@@ -93,7 +93,8 @@ impl Dialer {
         self.tls.is_some()
     }
 
-    /// Returns the URLs of one member that may be tried. If one has TLS, the others are omitted.
+    /// Returns those of a member's `urls` that may be dialled. If this member has TLS settings and
+    /// any of the URLs uses TLS, the URLs in clear text are omitted.
     pub(crate) fn select(&self, urls: &[String]) -> Vec<String> {
         let needs_tls = self.has_tls() && urls.iter().any(|url| is_tls_url(url));
         urls.iter().filter(|url| !needs_tls || is_tls_url(url)).cloned().collect()

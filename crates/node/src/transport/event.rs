@@ -77,7 +77,8 @@ impl dyn PeerSink {
 
 /// Returns a sink and its events, for a member that has no driver and sends no entries.
 ///
-/// Like the driver's inbox, the queue needs no limit, because the peers' calls in flight have one.
+/// Like the driver's inbox, the queue needs no limit, because the number of calls that the peers
+/// may have in flight is limited.
 pub(crate) fn event_queue() -> (SharedSink, mpsc::UnboundedReceiver<PeerEvent>) {
     let (sender, events) = mpsc::unbounded_channel();
     (Arc::new(sender), events)

@@ -5,9 +5,10 @@
 //! confirm its removal, or to force a new cluster.
 //!
 //! The local log may lack the entry that added the caller. Before the gate rejects a caller, it
-//! therefore requests the current member list from all members that it knows. If none has another
-//! leader, the caller may be the leader that this member needs, or may need its vote (thesis §4.1).
-//! The caller is then *unconfirmed*: it may only lead and campaign, until a list becomes available.
+//! therefore requests the current member list from all members that it knows. If no list is
+//! available and no member reports another leader, the caller may be the leader that this member
+//! needs, or a candidate that needs this member's vote (thesis §4.1). The caller is then
+//! *unconfirmed*: it may only lead and campaign, until a list becomes available.
 //!
 //! **Invariant.** A slow reply never admits a caller. Each running member must report its leader.
 
@@ -174,7 +175,8 @@ impl Gate {
         let is_confirmed = self.check_membership(&claim, caller).await?;
         let Claim { route, urls, .. } = claim;
 
-        // An unconfirmed caller may only lead and campaign.
+        // Allow an unconfirmed caller only the Raft streams, which it needs to lead and to
+        // campaign.
         if !is_confirmed && !method.starts_with("Raft/") {
             return Err(Status::permission_denied(Denial::NotAMember(route.from).to_string()));
         }
@@ -245,9 +247,9 @@ impl Gate {
         let is_known = self.states.members.lock().contains_key(&member_number(from));
         let is_unlisted = claim.shares_history && !is_known;
 
-        // Report the caller before confirming it. An only voter that runs from an old copy must
-        // learn of the caller before it elects itself, and the confirmation would wait for that
-        // election.
+        // Report the caller before confirming it. If this member is the only voter in an old copy
+        // of its data directory, it must learn of the caller before it elects itself. The
+        // confirmation would come too late, because it waits for that election.
         if is_unlisted && self.authenticate(caller, from, &claim.urls).await.is_ok() {
             self.sink.push(PeerEvent::Unlisted(from, claim.urls.clone()));
         }
@@ -303,7 +305,8 @@ impl Gate {
 
         let known = self.states.members.lock().clone();
         if let Err(denial) = self.check_member(caller, from, &known).await {
-            // The local log may lack the entry that added the caller.
+            // Check the caller against the cluster's current members, because the local log may
+            // lack the entry that added the caller.
             match self.current_members(&known).await {
                 Listing::Members(current) => self.check_member(caller, from, &current).await?,
                 Listing::Unavailable { leaders } => {
@@ -411,16 +414,17 @@ impl Gate {
     async fn fetch_members(&self, known: &PeerUrls) -> Listing {
         let mut requests = JoinSet::new();
 
-        // Ask this member too, unless it has no data. An empty member has no leader, and a sole
-        // founder would wait here for its own election.
+        // Ask this member too, unless it has no data. A member without data has no leader that
+        // could confirm the list. If it is the sole founder, the request would wait for its own
+        // election.
         if self.local.history() != HistoryId::EMPTY {
             let sink = self.sink.clone();
             let timeouts = self.timeouts;
             requests.spawn(async move { members::list_locally(&sink, timeouts).await });
         }
 
-        let own = member_number(self.local.member);
-        for (&id, urls) in known.iter().filter(|(id, _)| **id != own) {
+        let own_number = member_number(self.local.member);
+        for (&id, urls) in known.iter().filter(|(id, _)| **id != own_number) {
             let local = self.local.clone();
             let urls = urls.clone();
             requests.spawn(async move { members::list_at(&local, id, &urls).await });
@@ -440,9 +444,9 @@ impl Gate {
     }
 }
 
-/// Returns whether one of the `leaders` may be another member than the caller, which claims to be
-/// `from`. If `from` is `known`, a leader with that id is another member too. The caller has then
-/// failed that member's certificate check, so it is not that member.
+/// Returns whether one of the `leaders` may be a member other than the caller, which claims to be
+/// `from`. If `from` is in `known`, the caller has already failed the certificate check for that
+/// id. A leader with the id `from` is then not the caller either.
 fn has_other_leader(leaders: &BTreeSet<NodeId>, from: NodeId, known: &PeerUrls) -> bool {
     leaders.iter().any(|leader| *leader != from || known.contains_key(leader))
 }
@@ -491,7 +495,8 @@ impl Gated {
         }
 
         let Some(method) = head.uri.path().strip_prefix(PACKAGE) else {
-            // Leave the message empty, because callers recognise an unknown service by that.
+            // Leave the message empty, because callers recognise an unknown service by an empty
+            // message.
             return Ok(Status::unimplemented("").into_http());
         };
 
@@ -507,7 +512,7 @@ impl Gated {
             }
         };
 
-        // The service reads the caller's checked identity from the extensions.
+        // Attach the checked identity of the caller to the request, where the service reads it.
         head.headers = metadata.into_headers();
         if let Some(admitted) = admitted {
             head.extensions.insert(admitted);

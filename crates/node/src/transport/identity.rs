@@ -72,7 +72,8 @@ pub(super) fn introduce<T>(request: &mut Request<T>, local: &LocalIdentity, to: 
     }
     name_directory(metadata, local.member);
 
-    // The founders only improve an error message, so the call proceeds without them.
+    // Omit the founders if they are not a valid header value. The receiver uses them only in an
+    // error message.
     if let Ok(founders) = MetadataValue::try_from(&*local.founders) {
         metadata.insert(FOUNDERS, founders);
     }
@@ -145,8 +146,8 @@ fn names_own_url(metadata: &MetadataMap, local: &LocalIdentity) -> bool {
 }
 
 /// Returns the rejection of a caller from another history. The rejection omits the flag
-/// [`OTHER_CLUSTER`]. That flag can make scripts delete the caller's data, which may be the data
-/// that must survive.
+/// [`OTHER_CLUSTER`], which makes the caller log a text on which deployment scripts delete its data
+/// directory. The caller may hold the history that must survive.
 pub(super) fn other_history(route: Route, conflict: HistoryConflict) -> Status {
     let from = route.from.value();
     let to = route.to.value();
@@ -158,10 +159,10 @@ pub(super) fn other_history(route: Route, conflict: HistoryConflict) -> Status {
 }
 
 /// Returns the rejection of a caller from another cluster. It has the flag [`OTHER_CLUSTER`] only
-/// if the receiver has data. An empty receiver may itself be misconfigured, so it must not make
-/// scripts delete the caller's data.
-fn other_cluster(text: String, own: HistoryId) -> Status {
-    let has_data = matches!(own, HistoryId::Founded(_));
+/// if the receiver has data. The flag can make deployment scripts delete the caller's data, and a
+/// receiver without data may itself be the misconfigured member.
+fn other_cluster(text: String, own_history: HistoryId) -> Status {
+    let has_data = matches!(own_history, HistoryId::Founded(_));
     if has_data { flagged(OTHER_CLUSTER, text) } else { Status::failed_precondition(text) }
 }
 
@@ -173,11 +174,12 @@ fn flagged(flag: &'static str, text: String) -> Status {
 }
 
 /// Returns the reason for a rejection, for the receiver's log. If the call was meant for another
-/// member, the reason begins with [`ID_MISMATCH`], which makes scripts delete the data directory.
-/// The status itself lacks that text, because the caller logs it and must keep its data.
+/// member, the reason begins with [`ID_MISMATCH`], which makes deployment scripts delete the
+/// receiver's data directory. The status itself lacks that text, because the caller logs the status
+/// and must keep its data.
 ///
-/// The text is omitted if the receiver knows the addressee. One of the two members has then only
-/// moved, so the receiver must keep its data too.
+/// [`ID_MISMATCH`] is omitted if the receiver knows the addressee as a member. The receiver or the
+/// addressee has then only moved to another URL, so the receiver must keep its data too.
 pub(super) fn reason_to_log(status: &Status, knows_addressee: bool) -> String {
     let text = status.message();
     if status.metadata().contains_key(OTHER_MEMBER) && !knows_addressee {
@@ -316,8 +318,9 @@ fn wrong_receiver(to: NodeId, own: NodeId, was_removed: bool) -> Status {
     let to = to.value();
     let own = own.value();
 
-    // Omit the flag if the addressee was removed, because the caller merely lags behind. With the
-    // flag, this member would log a text that makes scripts delete its data.
+    // Omit the flag `OTHER_MEMBER` if the addressee was removed, because the caller merely lags
+    // behind. With the flag, this member would log `ID_MISMATCH`, which makes deployment scripts
+    // delete its data.
     if was_removed {
         return Status::failed_precondition(format!(
             "member {to:x} was removed, and member {own:x} now has its peer URL; the caller \
@@ -360,7 +363,8 @@ fn explain_cluster_mismatch(
 ) -> String {
     let LocalIdentity { cluster, founded, member, founders, .. } = local;
 
-    // Only a forced new cluster has another id than it was founded with.
+    // If the caller has the id that this cluster was founded with, this member belongs to a new
+    // cluster that was forced from the caller's. Nothing else changes a cluster's id.
     if caller_cluster == *founded {
         let member = member.value();
         return format!(
@@ -412,7 +416,8 @@ mod tests {
         NodeId::new(member).in_directory(0xd0 + member)
     }
 
-    /// Returns a member without data. The port of its founder is the cluster id.
+    /// Returns a member without data. Its list of founders is one URL whose port is the cluster id,
+    /// so that a test can tell the lists of two clusters apart.
     fn member_of(cluster: u64, member: u64) -> LocalIdentity {
         let founders = format!("http://h:{cluster}").into();
         LocalIdentity { founders, ..LocalIdentity::for_test(cluster, full_id(member)) }
@@ -455,9 +460,12 @@ mod tests {
     }
 
     #[test]
-    fn only_a_member_with_data_reports_another_cluster() {
+    fn only_a_receiver_with_data_flags_a_rejection_as_from_another_cluster() {
+        let foreign_cluster = 0xb;
         let with_data = other_cluster(String::new(), founded_history(0xb));
-        let without_data = call(0xb, CALLER, RECEIVER).unwrap_err();
+
+        // The receiver of `call` has no data.
+        let without_data = call(foreign_cluster, CALLER, RECEIVER).unwrap_err();
 
         assert!(is_other_cluster(&with_data));
         assert!(!is_other_cluster(&without_data));
@@ -573,6 +581,7 @@ mod tests {
             reason_to_log(&call(CLUSTER_ID, CALLER, to).unwrap_err(), knows_addressee)
         };
 
+        // The second argument is whether the receiver knows the addressee as a member.
         let for_unknown_member = logged(THIRD, false);
         let for_moved_member = logged(THIRD, true);
         let for_removed_member = logged(REMOVED_MEMBER, false);

@@ -82,8 +82,9 @@ impl MembersApi for MembersService {
 
 /// Returns the members that this member has applied, once a quorum has confirmed them.
 ///
-/// The timeout is longer than an ordinary election. It can also expire because this member applies
-/// slowly, so the error names any leader that this member heard from meanwhile.
+/// The timeout is longer than an ordinary election. It can also expire although there is a leader,
+/// if this member applies its log slowly. The error therefore names any leader that this member
+/// heard from meanwhile.
 pub(super) async fn list_locally(sink: &SharedSink, timeouts: Timeouts) -> Result<Members, Status> {
     let leader = tokio::select! {
         listed = read_members(sink) => return listed,
@@ -140,7 +141,8 @@ pub(crate) async fn forward(
     (leader, urls): (NodeId, Vec<String>),
     change: &Change,
 ) -> Result<(), ChangeError> {
-    // Use the tunnel if there is one, because this member then cannot dial the leader.
+    // If the connection to the leader runs through a tunnel, use it, because this member then
+    // cannot dial the leader.
     if let Some(channel) = peers.tunnel_to(leader) {
         let connection = Connection { client: MembersClient::new(channel), dial: None };
         return connection.change(local, leader, change).await;
@@ -170,8 +172,8 @@ pub(crate) async fn list_at(
             Ok(_) => {
                 return Err(Status::failed_precondition("the member belongs to another cluster"));
             }
-            // Return at once if the failure indicates a leader. The gate needs that fact, and the
-            // failure of a later URL would overwrite it.
+            // Return at once if the failure shows that the peer may have a leader. The gate then
+            // rejects unknown callers, so the failure of a later URL must not replace this one.
             Err(status) if possible_leader(&status).is_some() => return Err(status),
             Err(status) => failure = status,
         }
@@ -355,6 +357,7 @@ mod tests {
             node.linearize().await.unwrap();
         }
 
+        // Any caller may request the list, so its cluster id and member id are arbitrary.
         let dialer = LocalIdentity::for_test(1, NodeId::new(9)).dialer;
         let result = list(&dialer, None, &format!("http://{address}")).await;
         node.stop().await;

@@ -76,7 +76,7 @@ impl Switch {
         Some(member.callee.clone())
     }
 
-    /// Returns the service of the running member at `url`, whatever the partition.
+    /// Returns the service of the running member at `url`. Partitions do not apply to these calls.
     pub(super) fn service_at(&self, url: &str) -> Result<Arc<dyn MembersApi>, Status> {
         let state = self.state.lock();
         let found = state.members.values().find(|member| member.urls.iter().any(|own| own == url));

@@ -16,7 +16,8 @@
 //! dropped. Raft tolerates loss, and a slow peer must not delay the others.
 //!
 //! If a member cannot dial its peer, it starts a [`search`] at the URLs in its settings.
-//! Meanwhile, it opens both connections through a [`tunnel`] in the peer's.
+//! During the search, it opens both connections through a [`tunnel`] inside the connections that
+//! the peer has dialled.
 //!
 //! A stream's metadata identifies the cluster, the sender's history, both members and their data
 //! directories. On a mismatch the stream is rejected, and both sides log the reason. A message is
@@ -187,7 +188,8 @@ struct PeerState {
     sent: Arc<SentMetrics>,
     received: Arc<ReceivedMetrics>,
     disconnects: Counter,
-    /// The index after the peer's match index, or 0 if this member is not the leader.
+    /// The peer's match index plus one. The value 0 means that this member is not the leader, and
+    /// knows no match index.
     matched_end: Gauge,
 }
 
@@ -300,8 +302,8 @@ impl PeerState {
         let outbound = self.outbound.lock();
         let inbound = self.replies.lock();
 
-        // Address such a message to whichever data directory is connected. A founder requests votes
-        // before it knows its peers' directory ids.
+        // If the message is for any data directory of the peer, address it to the one that is
+        // connected. A founder requests votes before it knows its peers' directory ids.
         if is_for_any_directory && let Some(outbound) = &*outbound {
             to = outbound.peer;
         }
@@ -422,8 +424,8 @@ impl Peers {
         Some(state.clone())
     }
 
-    /// Records which of the tracked members are peers. Removes the others, unless they have an open
-    /// stream.
+    /// Records which of the tracked members are peers. Forgets each member that is not a peer,
+    /// unless it has an open stream to this member.
     fn tidy(&self, is_peer: impl Fn(NodeId) -> bool) {
         self.states.write().retain(|id, state| {
             let is_known = is_peer(*id);
@@ -547,7 +549,8 @@ impl Transport {
             }
         }
 
-        // Connections through tunnels have no listener, but pass the same gate.
+        // Serve the connections that arrive through tunnels. They have no listener, but pass the
+        // same gate.
         let (tunnelled, sockets) = Sockets::channel();
         states.tunnelled.get_or_init(|| tunnelled);
         inbound::start(&gate, sockets);
@@ -599,8 +602,8 @@ impl Transport {
             return;
         }
 
-        // A member has two ids while its data directory is being replaced. Both have the same
-        // address, so they share one connection.
+        // Key the peers by member number. A member has two ids while its data directory is being
+        // replaced, but both ids have the same address and share one connection.
         let peers: BTreeMap<_, _> =
             peers.iter().map(|(id, urls)| (member_number(*id), urls.as_deref())).collect();
 

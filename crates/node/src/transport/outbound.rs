@@ -114,7 +114,8 @@ impl Failure {
             return Self::Rejected(identity::explain_unknown_service(status));
         }
 
-        // If TLS has refused a connection, HTTP/2 may only report that it was closed.
+        // Prefer the TLS failure of either connection to `status`, because HTTP/2 may only report
+        // that the connection was closed.
         let refusal = dials.control.take_refusal().or(dials.data.take_refusal());
         match refusal {
             Some(refusal) => Self::Untrusted(Status::unavailable(refusal)),
@@ -131,7 +132,8 @@ impl Link {
     /// Keeps the peer connected, until the task is aborted.
     async fn maintain(self) {
         loop {
-            // Tunnels carry the messages only until a direct connection succeeds.
+            // Dial the peer, and meanwhile use any tunnels that it offers. The tunnels are dropped
+            // once a direct connection succeeds.
             let direct = tokio::select! {
                 direct = self.connect() => direct,
                 never = self.use_tunnels() => match never {},
@@ -157,7 +159,8 @@ impl Link {
         let data = streams.data.requests.channel.clone();
         let offer = |channel, class| self.offer_tunnels(&url, channel, class);
 
-        // The messages are polled first. The offers never finish, and are dropped with the streams.
+        // Pass messages, and keep offering tunnels meanwhile. The messages are polled first. The
+        // offers never finish, and are dropped when a stream ends.
         let ended = tokio::select! {
             biased;
             ended = self.serve(streams, Some(url.clone())) => ended,
@@ -188,7 +191,8 @@ impl Link {
         };
 
         // Record the URL that has worked, so that other calls to this peer use it too. The search
-        // may have stored another one meanwhile.
+        // may have stored another URL meanwhile, which must be forgotten if a listed URL has
+        // worked.
         if self.state.urls.lock().contains(&direct.url) {
             dialer.forget_found_url(self.id);
         } else {
@@ -303,7 +307,8 @@ impl Link {
         let reason = status.message();
         let is_other_cluster = identity::is_other_cluster(status);
 
-        // All members of another cluster give the same reason, so one line suffices.
+        // Log a rejection by another cluster only once, because all its members give the same
+        // reason.
         let is_logged = is_other_cluster && self.peers.has_failure(reason);
         let is_new = self.state.record_failure(reason);
         if is_new && !is_logged {
@@ -355,7 +360,8 @@ impl Link {
         let needs_tls = has_tls_url && self.local.dialer.has_tls();
         let is_usable = |offer: &Offer| offer.is_tls || !needs_tls;
 
-        // A single offer stays stored until the other one arrives.
+        // Take the offers only if both are present and usable. A single offer stays stored until
+        // the other one arrives.
         let mut offers = self.state.offers.lock();
         if !is_usable(offers.control.as_ref()?) || !is_usable(offers.data.as_ref()?) {
             return None;
@@ -465,9 +471,8 @@ impl Link {
             forward_client.forward(self.request(forward_queue, class)),
         )?;
 
-        // Treat a response without a greeting as one from a server that is not a peer. That
-        // server's HTTP error would come too late, because tonic reports it only at the end of the
-        // stream.
+        // Fail if the response has no greeting, because the server is then not a peer. Do not wait
+        // for that server's HTTP error, which tonic reports only at the end of the stream.
         let Some(greeting) = identity::greeting(appends.metadata()) else {
             return Err(Status::unimplemented(
                 "the server at this address has no peer service; correct the address, or add the \
@@ -556,8 +561,9 @@ pub(super) fn endpoint(url: Url<'_>, timeouts: Timeouts) -> Result<Endpoint, Str
     Ok(with_pings(plain_endpoint(url)?, timeouts))
 }
 
-/// Returns an endpoint without a timeout, because that would include the lookup of the host. TCP
-/// and TLS have their own timeouts, so a slow name server only delays a connection.
+/// Returns an endpoint without pings and without a connect timeout. Such a timeout would include
+/// the lookup of the host, so a slow name server could prevent every connection. TCP and TLS have
+/// their own timeouts.
 fn plain_endpoint(url: Url<'_>) -> Result<Endpoint, String> {
     Endpoint::from_shared(url.http_url()).map(windowed).map_err(|error| error.to_string())
 }
@@ -584,7 +590,7 @@ fn endpoints(url: Url<'_>, timeouts: Timeouts) -> Result<ByClass<Endpoint>, Stri
 /// Returns the connector of the data connection. TCP closes the connection if the peer's host stops
 /// acknowledging data, regardless of how much data is queued.
 fn data_connector(timeouts: Timeouts) -> HttpConnector {
-    // The operating system measures idle time in whole seconds.
+    // Use at least one second, because the operating system measures idle time in whole seconds.
     let idle_max = timeouts.silence_max.max(Duration::from_secs(1));
 
     let mut connector = HttpConnector::new();
@@ -639,7 +645,7 @@ mod tests {
         let (_request, mut responder) = connection.accept().await.unwrap().unwrap();
         let _body = responder.send_response(Response::new(()), false).unwrap();
 
-        // The connection writes only while it is polled.
+        // Keep polling the connection, because it sends the response only while it is polled.
         connection.accept().await;
     }
 

@@ -53,8 +53,8 @@ pub(crate) async fn check(local: LocalIdentity, known: Members, sink: SharedSink
 fn voters_to_ask(membership: Membership, member: NodeId) -> Membership {
     let Membership { incoming, mut outgoing, .. } = membership;
 
-    // The local log may already hold the joint configuration that removes this member. The
-    // incoming voters then know the outcome, so ask only them.
+    // The local log may already hold the joint configuration that removes this member. In that case
+    // ask only the incoming voters, because they know whether the change was completed.
     if !incoming.contains(&member) {
         outgoing.clear();
     }

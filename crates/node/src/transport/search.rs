@@ -47,9 +47,9 @@ impl Search<'_> {
             urls.extend(dialer.select(&peer.urls));
         }
 
-        // Also try the URLs at which the membership lists this member. If a peer has moved there,
-        // the server derives this member's own id for it, and so omits it from the configured
-        // peers.
+        // Also try the URLs at which the membership lists this member itself. A peer that has moved
+        // to such a URL is missing from the configured peers: the server derives ids from URLs, so
+        // it takes that peer for this member.
         if let Some(former) = self.peers.members.lock().get(&member_number(self.local.member)) {
             urls.extend(dialer.select(former));
         }

@@ -1,4 +1,5 @@
-//! A test cluster notices a state machine that would diverge, and only such a one.
+//! A test cluster fails the test of a state machine that would diverge, and passes a deterministic
+//! one.
 
 use std::collections::{HashMap, HashSet};
 use std::panic::AssertUnwindSafe;
@@ -11,7 +12,8 @@ use quorate_node::testing::Cluster;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
-/// Proposes some numbers, until the members stop.
+/// Proposes the numbers below 30 in a test cluster. Ends early if a proposal fails, which happens
+/// once a divergence has stopped the members.
 async fn exercise<M: StateMachine<Command = u64> + Default>() {
     let cluster = Cluster::start(3, M::default).await;
     let client = cluster.client();

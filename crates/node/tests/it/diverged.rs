@@ -16,7 +16,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 #[derive(Debug)]
 struct Bytecount {
     count: u64,
-    is_wrong: bool,
+    is_faulty: bool,
 }
 
 impl RawStateMachine for Bytecount {
@@ -24,7 +24,7 @@ impl RawStateMachine for Bytecount {
 
     fn apply(&mut self, commands: &[Command], replies: &mut Vec<u64>) {
         for command in commands {
-            self.count += command.body.len() as u64 + u64::from(self.is_wrong);
+            self.count += command.body.len() as u64 + u64::from(self.is_faulty);
             if command.reply_mode == ReplyMode::Reply {
                 replies.push(self.count);
             }
@@ -56,7 +56,7 @@ async fn start(
     listener: TcpListener,
 ) -> Result<RawNode<Bytecount>, StartError> {
     let member = NodeBuilder::new(id, dir.join(id.to_string())).members((1..).zip(addresses));
-    member.listener(listener).start_raw(Bytecount { count: 0, is_wrong: id == 3 }).await
+    member.listener(listener).start_raw(Bytecount { count: 0, is_faulty: id == 3 }).await
 }
 
 /// Proposes a large command. About two such commands trigger a consistency check.
@@ -74,11 +74,13 @@ async fn a_diverged_member_stops_with_a_reason() {
     for (id, listener) in (1..).zip(listeners) {
         nodes.push(start(dir.path(), id, &addresses, listener).await.unwrap());
     }
-    let wrong = nodes.remove(2);
-    assert_eq!(wrong.halted(), None);
+
+    // Member 3 is faulty. `nodes` keeps the healthy members 1 and 2.
+    let faulty = nodes.remove(2);
+    assert_eq!(faulty.halted(), None);
 
     // A client of the faulty member proposes commands until a consistency check stops that member.
-    let client = wrong.clone();
+    let client = faulty.clone();
     let waiting = tokio::spawn(async move {
         loop {
             if let Err(error) = propose(&client).await {
@@ -86,20 +88,20 @@ async fn a_diverged_member_stops_with_a_reason() {
             }
         }
     });
-    let Halted::Failed(reason) = timeout(TIMEOUT, wrong.stopped()).await.expect("in time") else {
+    let Halted::Failed(reason) = timeout(TIMEOUT, faulty.stopped()).await.expect("in time") else {
         panic!("expected a failure");
     };
 
     assert!(reason.contains("differs from that of a majority"), "{reason}");
     assert!(reason.contains("with an empty data directory"), "{reason}");
-    assert_eq!(wrong.halted(), Some(Halted::Failed(reason)));
+    assert_eq!(faulty.halted(), Some(Halted::Failed(reason)));
 
     // Pending and new requests fail.
     let result = timeout(TIMEOUT, waiting).await.expect("the pending proposal ends");
     assert_eq!(result.expect("it ends"), Error::Stopped);
-    let stale = timeout(TIMEOUT, wrong.stale_read(|machine| machine.count)).await;
+    let stale = timeout(TIMEOUT, faulty.stale_read(|machine| machine.count)).await;
     assert_eq!(stale.expect("in time"), Err(Error::Stopped), "stale reads fail too");
-    drop(wrong);
+    drop(faulty);
 
     // The other members continue.
     for node in &nodes {

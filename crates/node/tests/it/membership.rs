@@ -59,6 +59,8 @@ fn listener() -> (String, TcpListener) {
     (address, listener)
 }
 
+/// Returns the settings of the member `id`. It takes a snapshot after 8 MiB of log, and keeps no
+/// entries before a snapshot.
 fn builder(dir: &TempDir, id: u64) -> NodeBuilder {
     let timing = Timing::new(Duration::from_millis(50), Duration::from_secs(1));
     let snapshots = SnapshotPolicy { log_bytes: 8 << 20, trailing_bytes: 0, ..Default::default() };
@@ -136,6 +138,7 @@ async fn all_members_are_replaced_and_nothing_is_lost() {
     let (mut nodes, mut addresses) = cluster(&dir).await;
     let mut expected = String::new();
 
+    // Member 4 replaces member 1, then 5 replaces 2, and 6 replaces 3.
     for id in 4..=6 {
         propose(&nodes[0], "a").await;
 
@@ -201,8 +204,8 @@ async fn members_find_each_other_at_the_addresses_of_their_settings() {
         }
     }
 
-    // Each member can request a change. A follower must forward it to the leader's current address,
-    // and not to the member that now has the leader's former one.
+    // Request a change at each member. A follower must forward the change to the leader's current
+    // address, and not to the member that now has the leader's former address.
     for (id, node) in (1..).zip(&nodes) {
         timeout(TIMEOUT, node.update(id, &ports::free_address())).await.unwrap().unwrap();
     }
@@ -232,6 +235,8 @@ async fn members_that_have_moved_use_certificates_for_their_new_hosts() {
     let dir = tempfile::tempdir().unwrap();
     let pki = Directory::create(dir.path().join("pki"), &[], LIFETIME).unwrap();
 
+    // Members 1 and 2 first run at `localhost`. They then restart at `127.0.0.1`, with a
+    // certificate for only that host.
     for (name, host) in [("old", "localhost"), ("new", "127.0.0.1")] {
         pki.add_member(name, &[host.to_owned()], LIFETIME).unwrap();
         let tls = Tls::load(TlsConfig::peer_port_folder(pki.folder(name))).unwrap();
@@ -254,7 +259,8 @@ async fn members_that_have_moved_use_certificates_for_their_new_hosts() {
     }
 }
 
-/// Replaces members 2 and 3, and returns the new members.
+/// Replaces members 2 and 3 with members 4 and 5, and then proposes "b". Returns the two new
+/// members.
 async fn replace_two(
     dir: &TempDir,
     nodes: Vec<RawNode<Text>>,
@@ -282,7 +288,7 @@ async fn replace_two(
 /// Member 1 loses its data directory after both of its configured peers were replaced. It must
 /// catch up from a leader that it does not know.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_lost_directory_is_replaced_by_members_that_came_later() {
+async fn a_member_without_data_rejoins_after_all_its_peers_were_replaced() {
     let dir = tempfile::tempdir().unwrap();
     let (nodes, addresses) = cluster(&dir).await;
     propose(&nodes[0], "a").await;
@@ -301,7 +307,7 @@ async fn a_lost_directory_is_replaced_by_members_that_came_later() {
     assert_eq!(text(&first).await, "ab");
     assert_eq!(ids(&first).await, [1, 4, 5]);
 
-    // Member 1 votes again: without member 4, a commit needs it.
+    // Stop member 4. A commit then needs members 1 and 5, which proves that member 1 votes again.
     await_kind(&first, MemberKind::Voter).await;
     newcomers[0].stop().await;
     propose(&first, "c").await;
@@ -339,7 +345,8 @@ async fn a_member_catches_up_after_all_its_peers_were_replaced() {
         .unwrap();
     assert_eq!(text(&first).await, "ab");
 
-    // Without member 4, a commit needs member 1.
+    // Stop member 4. A commit then needs members 1 and 5, which proves that member 1 takes part
+    // again.
     newcomers[0].stop().await;
     propose(&first, "c").await;
     assert_eq!(text(&newcomers[1]).await, "abc");
@@ -388,7 +395,7 @@ async fn cluster_with_delays(dir: &TempDir, far: &[(usize, u64)]) -> Vec<RawNode
 
 /// The delays keep the first change uncommitted until the second one arrives.
 #[tokio::test(flavor = "multi_thread")]
-async fn of_two_changes_at_once_the_second_waits() {
+async fn two_concurrent_changes_both_succeed() {
     let dir = tempfile::tempdir().unwrap();
     let delay_ms = 40;
     let nodes = cluster_with_delays(&dir, &[(2, delay_ms), (3, delay_ms)]).await;
@@ -409,8 +416,17 @@ async fn of_two_changes_at_once_the_second_waits() {
     first.unwrap();
     second.unwrap();
     assert_eq!(ids(&nodes[0]).await, [1, 2, 3, 8, 9]);
+}
 
-    // A change that expects an earlier membership is rejected, because waiting could not help it.
+/// Unlike a change that meets another one in progress, an outdated change is not retried.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_change_that_expects_an_earlier_membership_is_rejected() {
+    let dir = tempfile::tempdir().unwrap();
+    let (nodes, _addresses) = cluster(&dir).await;
+    propose(&nodes[0], "a").await;
+    timeout(TIMEOUT, nodes[0].add_learner(8, "127.0.0.1:1")).await.unwrap().unwrap();
+
+    // The change expects the membership at index 1, which lacks the learner.
     let voters = [1, 2, 3].map(NodeId::new).into();
     let change = Change::Set { voters, learners: [].into(), expected: Some(Index::new(1)) };
     let rejected = timeout(TIMEOUT, nodes[0].change(change)).await.unwrap().unwrap_err();
@@ -425,7 +441,7 @@ async fn a_change_is_visible_on_the_member_that_requested_it() {
     let delay_ms = 150;
     let nodes = cluster_with_delays(&dir, &[(3, delay_ms)]).await;
 
-    // Make sure that the slow member is a follower.
+    // Make sure that member 3, which receives its messages late, is a follower.
     propose(&nodes[2], "a").await;
     if nodes[2].status().leader == Some(3) {
         timeout(TIMEOUT, transfer(&nodes[2], 1)).await.unwrap().unwrap();
@@ -441,7 +457,7 @@ async fn a_change_is_visible_on_the_member_that_requested_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_that_joined_starts_again_without_asking_anybody() {
+async fn a_member_that_has_joined_restarts_without_reachable_contacts() {
     let dir = tempfile::tempdir().unwrap();
     let (nodes, addresses) = cluster(&dir).await;
 
@@ -513,14 +529,20 @@ async fn invalid_changes_are_rejected_at_any_member() {
         let unknown_updated = node.update(7, "h:1").await.unwrap_err();
         assert_eq!(unknown_updated.kind, ChangeErrorKind::NotFound);
     }
+}
 
-    // A learner that never starts cannot be promoted.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_learner_that_never_starts_cannot_be_promoted() {
+    let dir = tempfile::tempdir().unwrap();
+    let (nodes, _addresses) = cluster(&dir).await;
+    propose(&nodes[0], "a").await;
+
     let (address, _listener) = listener();
     nodes[0].add_learner(7, &address).await.unwrap();
     let rejected = nodes[1].promote(7).await.unwrap_err();
     assert_eq!(rejected.kind, ChangeErrorKind::NotReady, "{rejected}");
 
-    // Wait until member 3 has applied the addition of the learner.
+    // The learner remains a member. The read makes member 3 apply its addition first.
     nodes[2].linearize().await.unwrap();
     assert_eq!(ids(&nodes[2]).await, [1, 2, 3, 7]);
 }
@@ -554,7 +576,8 @@ async fn members_join_and_leave_with_tls() {
     assert_eq!(second.members().await.unwrap()[0].urls, [format!("https://{address}")]);
 }
 
-/// The first member listens at another address than the one that its peers know.
+/// Member 1 listens at another address than the one that its peers know, so they reach it only
+/// through tunnels in the connections that it has dialled.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_that_nobody_can_dial_serves_and_leads() {
     let dir = tempfile::tempdir().unwrap();
@@ -581,10 +604,10 @@ async fn a_member_that_nobody_can_dial_serves_and_leads() {
 #[tokio::test(flavor = "multi_thread")]
 async fn after_the_first_start_only_another_id_or_cluster_name_prevents_a_start() {
     let dir = tempfile::tempdir().unwrap();
-    let own = ports::free_address();
+    let own_address = ports::free_address();
     let start = async |id, name: &str, others: &[u64]| {
         let others = others.iter().map(|id| (*id, format!("127.0.0.1:{id}")));
-        let node = NodeBuilder::new(id, dir.path()).cluster(name).members([(id, &own)]);
+        let node = NodeBuilder::new(id, dir.path()).cluster(name).members([(id, &own_address)]);
         let timing = Timing::new(Duration::from_millis(10), Duration::from_millis(100));
         node.members(others).timing(timing).start_raw(Text::default()).await
     };
@@ -597,6 +620,7 @@ async fn after_the_first_start_only_another_id_or_cluster_name_prevents_a_start(
         node.stop().await;
     }
 
+    // The data directory refuses another member id, and another cluster name.
     let refusal = start(2, "first", &[1]).await.unwrap_err().to_string();
     assert!(refusal.contains("belongs to member 1"), "{refusal}");
 

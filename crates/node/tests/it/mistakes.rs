@@ -1,4 +1,5 @@
-//! The natural changes of a new version, and the test that finds the harmful ones.
+//! Typical changes in a new version of a state machine. `Cluster::test_upgrade` must accept the
+//! safe changes, and find the harmful ones.
 
 use std::collections::BTreeSet;
 
@@ -175,18 +176,23 @@ async fn a_reworded_reply_stops_no_member_even_with_a_digest() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_key_outlives_the_finalization() {
+async fn a_retry_after_the_finalization_gets_the_first_reply() {
+    const KEY: u128 = 7;
+
+    // The old program founds the cluster, and the new one applies a command at the old version.
     let network = Network::new(1);
     let old = network.builder(1).start(Old::default()).await.unwrap();
     old.linearize().await.unwrap();
     old.stop().await;
 
-    // The second proposal is a retry after the finalization. If it were applied again, the reply
-    // would be "taken".
     let node = network.builder(1).start(New::<NO_MISTAKE>::default()).await.unwrap();
-    for _ in 0..2 {
-        let reply = node.client().propose_with_key(7, lock("a", Mode::Exclusive)).await.unwrap();
-        assert_eq!(reply.text, "granted");
-        node.finalize_upgrade().await.unwrap();
-    }
+    let first = node.client().propose_with_key(KEY, lock("a", Mode::Exclusive)).await.unwrap();
+    assert_eq!(first.text, "granted");
+
+    node.finalize_upgrade().await.unwrap();
+    let retry = node.client().propose_with_key(KEY, lock("a", Mode::Exclusive)).await.unwrap();
+
+    // If the command were applied again, the reply would be "taken".
+    assert_eq!(retry.text, "granted");
+    node.finalize_upgrade().await.expect("a repeated finalization succeeds");
 }

@@ -144,7 +144,7 @@ async fn a_clean_stop_takes_a_snapshot_if_the_log_is_long() {
     // The next start finds a snapshot with these commands.
     let node = start_single(&dir).await;
     let snapshot_index = node.detail(0).await.unwrap().snapshot_index;
-    assert!(3 < snapshot_index, "{snapshot_index}");
+    assert!((part_count as u64) < snapshot_index, "{snapshot_index}");
     assert_eq!(text(&node).await, part.repeat(part_count));
 
     // A member that started from a snapshot also stops cleanly with a long log.
@@ -156,7 +156,7 @@ async fn a_clean_stop_takes_a_snapshot_if_the_log_is_long() {
 
 /// Waits until a member is the leader or has an election timer. A new member has no timer until it
 /// has caught up.
-async fn may_lead(node: &RawNode<Text>) {
+async fn wait_until_caught_up(node: &RawNode<Text>) {
     let settled = async {
         loop {
             let detail = node.detail(0).await.expect("it runs");
@@ -181,7 +181,7 @@ async fn detail_shows_the_log_the_peers_and_the_timer() {
     for node in &nodes {
         // The read ensures that this member has applied all three commands.
         assert_eq!(text(node).await, "abc");
-        may_lead(node).await;
+        wait_until_caught_up(node).await;
         let detail = timeout(TIMEOUT, node.detail(20)).await.expect("in time").expect("it runs");
 
         // The log has the three commands, and all entries are committed and applied.
@@ -207,9 +207,17 @@ async fn detail_shows_the_log_the_peers_and_the_timer() {
         leaders += u32::from(is_leader);
     }
     assert_eq!(leaders, 1);
+}
 
-    nodes[0].stop().await;
-    assert_eq!(nodes[0].detail(2).await, Err(Error::Stopped));
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stopped_member_shows_no_detail() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = start_single(&dir).await;
+    let entries_max = 2;
+
+    node.stop().await;
+
+    assert_eq!(node.detail(entries_max).await, Err(Error::Stopped));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -218,16 +226,16 @@ async fn leadership_is_transferred_to_the_target() {
     let nodes = cluster(&dir).await;
     propose(&nodes[0], "a").await.unwrap();
     let leader = nodes.iter().find(|node| node.status().role == RoleName::Leader).unwrap();
-    let old = leader.status().leader.unwrap();
-    let to = old % 3 + 1;
+    let old_leader = leader.status().leader.unwrap();
+    let follower = old_leader % 3 + 1;
 
-    let new_leader = timeout(TIMEOUT, transfer(leader, to)).await.unwrap();
-    assert_eq!(new_leader, Ok(to));
-    assert_eq!(leader.status().leader, Some(to));
+    let new_leader = timeout(TIMEOUT, transfer(leader, follower)).await.unwrap();
+    assert_eq!(new_leader, Ok(follower));
+    assert_eq!(leader.status().leader, Some(follower));
 
     // The old leader rejects another transfer, and names its successor.
     let rejected = leader.transfer_leadership(None).await;
-    let leader = Some(NodeId::new(to));
+    let leader = Some(NodeId::new(follower));
     assert_eq!(
         rejected,
         Err(LeadershipTransferError::Rejected(TransferError::NotLeader { leader }))
@@ -239,7 +247,7 @@ async fn leadership_is_transferred_to_the_target() {
 async fn acknowledged_commands_survive_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let node = start_single(&dir).await;
-    assert_eq!(propose(&node, "kept").await, Ok(4));
+    assert_eq!(propose(&node, "kept").await, Ok("kept".len()));
 
     // A stopped member rejects all requests.
     assert_eq!(node.stop().await, Halted::Requested);
@@ -248,7 +256,7 @@ async fn acknowledged_commands_survive_a_restart() {
     assert_eq!(node.stale_read(|_| ()).await, Err(Error::Stopped));
     assert_eq!(node.membership().await, Err(Error::Stopped));
 
-    // The address may change across a restart.
+    // After a restart, even at another address, the text has only the acknowledged command.
     let node = start_single(&dir).await;
     assert_eq!(text(&node).await, "kept");
 }
@@ -282,11 +290,11 @@ async fn a_panic_in_a_query_propagates_to_the_caller() {
     assert_eq!(error.into_panic().downcast_ref::<&str>(), Some(&"my own"));
 
     // The member keeps running.
-    assert_eq!(propose(&node, "on").await, Ok(2));
+    assert_eq!(propose(&node, "on").await, Ok("on".len()));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_machine_that_panics_stops_the_member_and_nobody_waits_for_ever() {
+async fn a_panic_in_the_state_machine_stops_the_member_and_fails_all_requests() {
     let dir = tempfile::tempdir().unwrap();
     let node = start_single(&dir).await;
 
@@ -313,7 +321,7 @@ async fn a_command_that_is_too_long_is_rejected() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn settings_that_cannot_work_leave_no_trace() {
+async fn a_start_with_unusable_settings_creates_no_data_directory() {
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("data");
     let (address, listener) = listeners(1).remove(0);

@@ -133,11 +133,12 @@ impl<'a> Single<'a> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_retry_gets_the_first_reply_although_a_restart_applies_nothing_again() {
+async fn a_restart_keeps_the_stored_replies_without_applying_commands_again() {
     let (cluster, databases) = cluster().await;
 
-    // Each key adds 1. After each new key, every member crashes and then receives retries of the
-    // first key and the newest key. Some of the restarts follow a checkpoint.
+    // The command of each key adds 1. After each new key, every member in turn applies the command,
+    // crashes, and then receives retries of the first key and the newest key. After the keys 2 and
+    // 5, the members take a checkpoint, so that some restarts begin from one.
     for key in 1..=6 {
         let sum = u64::try_from(key).unwrap();
         assert_eq!(cluster.client().propose_with_key(key, 1).await, Ok(sum));
@@ -156,6 +157,7 @@ async fn a_retry_gets_the_first_reply_although_a_restart_applies_nothing_again()
         }
     }
 
+    // Each database has applied each of the six commands once, and has needed no snapshot.
     for database in databases {
         assert_eq!(database.0.lock().calls, Calls { applies: 6, snapshots: 0, restores: 0 });
     }
@@ -242,7 +244,8 @@ async fn only_one_member_writes_a_snapshot_for_a_peer_whose_state_is_foreign() {
     *databases[0].0.lock() = foreign[0].0.lock().clone();
     cluster.restart(1).await;
 
-    // A snapshot from one peer restores the sum, and also the stored reply for the key.
+    // A snapshot from one peer restores the sum of 5, from the four commands of the loop and the
+    // command with the key. The snapshot also restores the stored reply for that key.
     assert_eq!(sum_at(&cluster.node(1)).await, 5);
     assert_eq!(cluster.node(1).client().propose_with_key(KEY, 1).await, Ok(5));
     let snapshots = databases.iter().map(|database| database.0.lock().calls.snapshots);
@@ -256,11 +259,14 @@ async fn only_one_member_writes_a_snapshot_for_a_peer_whose_state_is_foreign() {
 
 #[tokio::test(start_paused = true)]
 async fn a_foreign_state_is_replaced_whether_it_is_behind_or_ahead_of_the_log() {
-    // Each case has the number of commands in this cluster, and in the other one.
-    for (own, foreign) in [(0, 1), (0, 9), (3, 1), (3, 3), (3, 9)] {
+    // Each case has the number of commands in this cluster, and in the other one. Each command adds
+    // 1 in this cluster and 1000 in the other, so the sum shows which state a member has.
+    for (own_count, foreign_count) in [(0, 1), (0, 9), (3, 1), (3, 3), (3, 9)] {
         let (cluster, databases) = cluster().await;
         let (other_cluster, others) = self::cluster().await;
-        for (cluster, count, amount) in [(&cluster, own, 1), (&other_cluster, foreign, 1000)] {
+        for (cluster, count, amount) in
+            [(&cluster, own_count, 1), (&other_cluster, foreign_count, 1000)]
+        {
             for _ in 0..count {
                 cluster.node(1).propose(amount).await.unwrap();
             }
@@ -272,7 +278,7 @@ async fn a_foreign_state_is_replaced_whether_it_is_behind_or_ahead_of_the_log() 
         *databases[0].0.lock() = others[0].0.lock().clone();
         cluster.restart(1).await;
 
-        assert_eq!(sum_at(&cluster.node(1)).await, own, "{foreign} foreign commands");
+        assert_eq!(sum_at(&cluster.node(1)).await, own_count, "{foreign_count} foreign commands");
     }
 }
 
@@ -294,7 +300,7 @@ async fn a_start_treats_the_commands_of_the_database_as_committed() {
 }
 
 #[tokio::test]
-async fn a_state_beside_another_log_is_neither_used_nor_changed() {
+async fn a_database_with_the_wrong_data_directory_is_refused_and_left_unchanged() {
     let dir = tempfile::tempdir().unwrap();
     let single = Single::at(dir.path());
     let [database, other] = [Sum::default(), Sum::default()];

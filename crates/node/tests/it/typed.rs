@@ -93,7 +93,7 @@ async fn each_command_is_applied_once_under_restarts_and_partitions() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn more_calls_than_the_limits_admit_all_succeed() {
+async fn all_calls_succeed_even_beyond_the_limits_of_a_member() {
     let client = Cluster::start(1, List::default).await.client();
     let push = |number| {
         let client = client.clone();
@@ -110,10 +110,11 @@ async fn more_calls_than_the_limits_admit_all_succeed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_key_returns_the_first_reply_at_every_member_whatever_its_command() {
+async fn a_repeated_key_gets_the_first_reply_even_with_another_command() {
     let cluster = Cluster::start(3, List::default).await;
 
-    // Only the first command is applied, so each reply is a length of 1.
+    // Send two different commands with the same key to each member, and then restart the next
+    // member. Only the very first command is applied, so each reply is a list length of 1.
     for id in 1..=3 {
         let client = cluster.node(id).client();
         assert_eq!(client.propose_with_key(KEY, Change::Push(5)).await.unwrap(), "1");
@@ -123,27 +124,40 @@ async fn a_key_returns_the_first_reply_at_every_member_whatever_its_command() {
 
     let client = cluster.client();
     assert_eq!(client.read(|list| list.0.clone()).await, Ok(vec![5]));
+}
 
-    // A retry is not applied either if the first reply was too large to keep.
-    let large_key = KEY + 1;
+#[tokio::test(start_paused = true)]
+async fn a_retry_fails_if_the_first_reply_was_too_large_to_keep() {
+    let cluster = Cluster::start(3, List::default).await;
+    let client = cluster.client();
+
+    // A member keeps replies of at most 1 MiB.
     let reply_bytes = 2 << 20;
-    let first_reply = client.propose_with_key(large_key, Change::Letters(reply_bytes)).await;
+    let first_reply = client.propose_with_key(KEY, Change::Letters(reply_bytes)).await;
     assert!(first_reply.is_ok());
-    let retry = client.propose_with_key(large_key, Change::Letters(reply_bytes)).await;
+
+    let retry = client.propose_with_key(KEY, Change::Letters(reply_bytes)).await;
     assert_eq!(retry, Err(Error::ReplyLost));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_command_that_cannot_be_decoded_is_refused_or_stops_the_member() {
+async fn a_proposed_command_that_cannot_be_decoded_is_refused() {
     let node = Cluster::start(1, List::default).await.node(1);
 
     // The member refuses a command that it cannot decode itself, and keeps running.
     let refused = node.client().propose(Change::Unreadable).await;
     assert!(matches!(refused, Err(Error::Encoding(_))), "{refused:?}");
     assert_eq!(node.propose(Change::Push(1)).await.unwrap(), "1");
+}
 
-    // A newer version commits a variant that this one lacks. The bytes encode its name, `Clear`.
+#[tokio::test(start_paused = true)]
+async fn a_committed_command_that_cannot_be_decoded_stops_the_member() {
+    let node = Cluster::start(1, List::default).await.node(1);
+
+    // Commit a variant that `Change` lacks, as a newer version would. The bytes encode its name,
+    // `Clear`.
     let result = raw(&node).propose(&b"\xa5Clear"[..]).await;
+
     assert!(result.is_err());
     let Halted::Failed(reason) = node.stopped().await else { panic!("it must fail") };
     assert!(reason.contains("unknown variant `Clear`"), "{reason}");
@@ -298,32 +312,35 @@ async fn a_wrong_secret_and_missing_routes_are_reported() {
     let dir = tempfile::tempdir().unwrap();
 
     // Member 1 has the right secret.
-    let own = ports::free_address();
+    let first_address = ports::free_address();
     let port = SharedPort::new(SECRET);
     let server = tonic::transport::Server::builder().add_routes(port.routes().into());
-    tokio::spawn(server.serve(own.parse().unwrap()));
+    tokio::spawn(server.serve(first_address.parse().unwrap()));
 
     // Member 2 has another secret.
-    let (other, wrong) = serve("sixteen or more bytez").await;
+    let (second_address, wrong_port) = serve("sixteen or more bytez").await;
 
     // The server at the address of member 3 lacks the routes.
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let bare = listener.local_addr().unwrap().to_string();
+    let third_address = listener.local_addr().unwrap().to_string();
     tokio::spawn(axum::serve(listener, axum::Router::new()).into_future());
 
     let start = |id: u64, port| {
         let member = NodeBuilder::new(id, dir.path().join(id.to_string())).shared_port(port);
-        member.members([(1, &own), (2, &other), (3, &bare)]).start(List::default())
+        member
+            .members([(1, &first_address), (2, &second_address), (3, &third_address)])
+            .start(List::default())
     };
 
-    // A short secret prevents the start.
+    // Member 1 cannot start with a secret that is too short.
     let short = SharedPort::new("short");
     let refused = start(1, &short).await.unwrap_err();
     assert!(matches!(refused, StartError::Config(ConfigError::SecretTooShort)), "{refused}");
 
-    // The calls of member 2 report each problem, once a connection has been tried.
+    // Member 2 calls members 1 and 3. Each call fails with the reason, once the first attempt to
+    // connect to that member has failed.
     let _first = start(1, &port).await.unwrap();
-    let second = start(2, &wrong).await.unwrap();
+    let second = start(2, &wrong_port).await.unwrap();
     let rejected = async {
         for (id, reason) in [(1, "the secret is wrong"), (3, "has no peer service")] {
             while !second.call(id, "".into()).await.unwrap_err().to_string().contains(reason) {
@@ -336,14 +353,15 @@ async fn a_wrong_secret_and_missing_routes_are_reported() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_proposal_does_not_outlive_its_caller() {
+async fn a_proposal_is_not_sent_again_after_its_caller_has_given_up() {
     let cluster = Cluster::start(3, List::default).await;
     let follower = cluster.leader().await % 3 + 1;
     let node = cluster.node(follower);
     node.propose(Change::Push(1)).await.unwrap();
 
-    // Both callers give up. The isolated member has forwarded the first proposal, which is lost. By
-    // the second one, it knows no leader.
+    // Two proposals time out at the isolated follower. It forwards the first one, which the
+    // partition drops. By the time of the second one, it knows no leader. Neither may be sent after
+    // the partition ends.
     cluster.partition([follower]);
     for number in [2, 3] {
         timeout(Duration::from_secs(5), node.propose(Change::Push(number))).await.unwrap_err();
@@ -359,6 +377,7 @@ async fn a_wait_survives_restarts_elections_and_a_long_time() {
     let cluster = Cluster::start(3, List::default).await;
     let leader = cluster.leader().await;
     let follower = leader % 3 + 1;
+    let other_follower = follower % 3 + 1;
 
     // Two clients wait for the list to have a second number.
     let second = |list: &List| list.0.get(1).copied();
@@ -368,8 +387,8 @@ async fn a_wait_survives_restarts_elections_and_a_long_time() {
     // The list has only one number during the restarts, so both clients keep waiting.
     cluster.client().propose(Change::Push(1)).await.unwrap();
     cluster.restart(leader).await;
-    cluster.crash(follower % 3 + 1).await;
-    cluster.restart(follower % 3 + 1).await;
+    cluster.crash(other_follower).await;
+    cluster.restart(other_follower).await;
     sleep(TIMEOUT).await;
     assert!(!waits.iter().any(|wait| wait.is_finished()));
 
@@ -394,7 +413,7 @@ async fn a_wait_ends_with_its_member() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_stale_read_waits_only_for_the_past_of_its_member() {
+async fn a_stale_read_waits_only_until_its_member_has_caught_up_once() {
     let cluster = Cluster::start(3, List::default).await;
     let stale_length =
         async || timeout(TIMEOUT, cluster.node(1).stale_read(|list| list.0.len())).await.ok();

@@ -128,8 +128,8 @@ async fn the_leader_finalizes_after_the_delay() {
     let node = start::<1>(network.builder(1).upgrade_delay(Some(delay))).await;
     sleep(delay * 5 / 10).await;
 
-    // A clean restart keeps the running time, which excludes the downtime. After 90 % of the
-    // delay, the cluster still has the old version.
+    // Stop the member for a whole delay, and then run it for another 40 %. The first 50 % still
+    // count, but the downtime does not. At 90 %, the cluster thus still has the old version.
     node.stop().await;
     sleep(delay).await;
     let node = start::<1>(network.builder(1).upgrade_delay(Some(delay))).await;

@@ -220,7 +220,7 @@ async fn receive<Frame: Incoming + Message>(
             }
         };
 
-        // `decode` has already logged and counted a malformed frame.
+        // End the stream at a malformed frame, which `decode` has already logged and counted.
         let Ok(message) = state.decode(frame, admitted.route) else { return };
 
         // A caller whose membership is unconfirmed may only lead and campaign, so its other
@@ -411,8 +411,11 @@ mod tests {
             if let PeerEvent::Members(waiter) = event {
                 waiter.send(view(leader)).ok();
             } else if let PeerEvent::Read(waiter) = event {
-                // Drop the first read, as an overloaded member would reject it.
-                waiting_reads.extend(has_rejected_read.then_some(waiter));
+                // Drop the first read, as an overloaded member would reject it. Keep all later
+                // reads waiting.
+                if has_rejected_read {
+                    waiting_reads.push(waiter);
+                }
                 has_rejected_read = true;
             }
         }
@@ -428,7 +431,7 @@ mod tests {
         let response = client(address).append_entries(request(&local(PEER), frames)).await;
         assert_ends(response.unwrap().into_inner()).await;
 
-        // Only the heartbeat before the damaged frame has arrived.
+        // Only the heartbeat of round 1, which precedes the damaged frame, has reached the driver.
         let events = take_queued(&mut events);
         let [PeerEvent::Message(message), PeerEvent::Disconnected(PEER)] = &events[..] else {
             panic!("expected one message and a disconnect, got {} events", events.len());
@@ -437,7 +440,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_unconfirmed_caller_only_leads_and_is_expelled_by_the_next_list() {
+    async fn an_unconfirmed_caller_may_only_lead_until_a_member_list_rejects_it() {
         // The receiver neither lists the caller nor has a leader, so the caller is unconfirmed.
         let Started { transport, events, address } = start_with(ME, SHORT);
         transport.admit([(ME, Vec::new())].into());
@@ -452,7 +455,8 @@ mod tests {
             assert_ends(append.unwrap().into_inner()).await;
         };
 
-        // The driver panics if the request for a snapshot reaches it.
+        // Run the driver beside the caller. The driver panics if the unconfirmed caller's request
+        // for a snapshot reaches it.
         tokio::select! {
             () = caller => {}
             _ = tokio::time::timeout(TIMEOUT, follow_caller(events)) => {
@@ -462,11 +466,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_slow_apply_admits_no_non_member_while_any_member_has_another_leader() {
+    async fn without_a_member_list_an_unknown_caller_is_admitted_only_if_no_other_member_leads() {
         const OTHER: NodeId = NodeId::new(3);
         const TIMEOUTS: Timeouts = Timeouts { silence_max: Duration::from_millis(400) };
 
-        // The leader that `ME` hears, the leader that `OTHER` hears, and the verdict on `PEER`.
+        // Each case has the leader that `ME` hears from, the leader that `OTHER` hears from, and
+        // whether `ME` admits the caller `PEER`, which neither of them lists.
         for (own_leader, other_leader, is_admitted) in [
             (Some(ME), None, false),
             (Some(OTHER), None, false),
@@ -521,7 +526,7 @@ mod tests {
     /// In clear text, any caller can open a stream in a peer's name and receive its replies. The
     /// peer's own stream must end, or the peer would wait on it for replies that never arrive.
     #[tokio::test]
-    async fn a_stream_ends_when_another_one_gets_the_replies() {
+    async fn a_second_stream_of_the_same_peer_ends_the_first() {
         let Started { transport: _transport, address, .. } = start(ME);
         let first = open(address).await.unwrap();
 

@@ -81,7 +81,8 @@ const CASES: [(Caller, After, Effect); 14] = [
     (Caller::OtherHistory, After::Nothing, Effect::Contradiction),
     (Caller::OtherClusterId, After::Nothing, Effect::Contradiction),
     (Caller::EarlierRelease, After::Nothing, Effect::None),
-    // No quorum confirms this caller, so it does not prove that the receiver is an old copy.
+    // A caller with the same history could mean that the receiver runs from an old copy. No quorum
+    // confirms that here, so the receiver keeps serving.
     (Caller::SameHistory, After::Nothing, Effect::None),
     (Caller::SameHistory, After::RemovalOfCaller, Effect::None),
     (Caller::SameHistory, After::Restore, Effect::None),
@@ -133,7 +134,8 @@ async fn check_call(host: &Host, caller: Caller, after: After, expected: Outcome
     let served_history = node.history_id();
     let files_before = host.file_names();
 
-    // The driver learns of a call before the caller is rejected, so the read sees its effect.
+    // Call the member, and then test it with a read. The driver learns of a call before the caller
+    // is rejected, so the read fails if the call stops the member.
     host.call(caller, cluster, history).await;
     let serves = timeout(TIMEOUT, node.linearize()).await.unwrap().is_ok();
     let has_new_files = host.file_names() != files_before;
@@ -160,33 +162,44 @@ async fn check_call(host: &Host, caller: Caller, after: After, expected: Outcome
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn only_a_caller_with_a_certificate_binds_the_later_starts_of_an_empty_founder() {
+async fn an_empty_founder_stores_the_urls_of_a_caller_with_a_certificate() {
+    let host = Host::new(Certificate::Presented);
+
+    let contacts = contacts_after_call_to_rejoin(&host).await;
+
+    assert_eq!(contacts, [host.url(CALLER_ADDRESS)]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_empty_founder_does_not_store_the_urls_of_a_caller_in_clear_text() {
+    let host = Host::new(Certificate::NotRequired);
+
+    let contacts = contacts_after_call_to_rejoin(&host).await;
+
+    assert!(contacts.is_empty(), "{contacts:?}");
+}
+
+/// Starts an empty founder, and stops it with a call from a running cluster that lists it. Returns
+/// the stored contacts, through which its next start joins that cluster.
+async fn contacts_after_call_to_rejoin(host: &Host) -> Vec<String> {
     const ANY_HISTORY: u64 = 7;
 
-    for certificate in [Certificate::NotRequired, Certificate::Presented] {
-        // This member cannot found its cluster before the call, because a founder is missing.
-        let host = Host::new(certificate);
-        let builder = host.builder().members([(3, "127.0.0.1:2")]);
-        let node = builder.start_machine(EmptyMachine).await.unwrap();
-        let caller_urls = vec![host.url(CALLER_ADDRESS)];
+    // The member stays empty until the call, because the other founder, member 3, never starts.
+    let builder = host.builder().members([(3, "127.0.0.1:2")]);
+    let node = builder.start_machine(EmptyMachine).await.unwrap();
 
-        host.call(Caller::OtherClusterId, node.cluster(), ANY_HISTORY).await;
-        let halted = timeout(TIMEOUT, node.stopped()).await.unwrap();
+    host.call(Caller::OtherClusterId, node.cluster(), ANY_HISTORY).await;
+    let halted = timeout(TIMEOUT, node.stopped()).await.unwrap();
+    assert_eq!(halted, Halted::MustRejoin { urls: vec![host.url(CALLER_ADDRESS)] });
 
-        assert_eq!(halted, Halted::MustRejoin { urls: caller_urls.clone() });
-
-        // The next start joins the cluster through the stored contacts.
-        let disk = RealDisk::at(host.data_dir()).unwrap();
-        let contacts = FirstStart::read(&disk).unwrap().unwrap().contacts;
-        let expected = if certificate == Certificate::Presented { caller_urls } else { Vec::new() };
-        assert_eq!(contacts, expected);
-    }
+    let disk = RealDisk::at(host.data_dir()).unwrap();
+    FirstStart::read(&disk).unwrap().unwrap().contacts
 }
 
 /// A member without a leader usually admits an unknown caller, which may be its leader. An only
 /// voter needs no other leader, so it rejects that caller even before its own election.
 #[tokio::test(flavor = "multi_thread")]
-async fn an_unknown_caller_does_not_lead_an_only_voter_that_starts() {
+async fn an_only_voter_rejects_an_unknown_caller_even_before_its_election() {
     let host = Host::new(Certificate::NotRequired);
     let founder = serve(host.builder()).await;
     let history = founder.history_id().unwrap();
