@@ -47,7 +47,7 @@ impl SourceCopy {
         }
         for file in walk(&copy.root, &[])? {
             if !files.contains(&file) {
-                std::fs::remove_file(copy.root.join(&file))?;
+                copy.remove(&file)?;
             }
         }
         Ok(copy)
@@ -55,6 +55,20 @@ impl SourceCopy {
 
     pub(crate) fn root(&self) -> &Path {
         &self.root
+    }
+
+    /// Removes a file, and the folders that become empty. Cargo would take the empty folder of a
+    /// removed crate for a broken member of the workspace.
+    fn remove(&self, file: &Path) -> std::io::Result<()> {
+        std::fs::remove_file(self.root.join(file))?;
+
+        for folder in file.ancestors().skip(1) {
+            let has_other_files = std::fs::remove_dir(self.root.join(folder)).is_err();
+            if has_other_files {
+                break;
+            }
+        }
+        Ok(())
     }
 
     fn update(&self, root: &Path, file: &Path, text: Option<&String>) -> anyhow::Result<()> {
@@ -202,6 +216,19 @@ group: read
         std::fs::create_dir_all(root.join("src")).expect("the folder can be made");
         std::fs::write(root.join("src/a.rs"), "fn one() -> u32 {\n    1\n}\n").expect("written");
         SourceCopy { root, _lock: None }
+    }
+
+    #[test]
+    fn a_removed_file_leaves_no_empty_folder() {
+        let copy = tree("removed");
+        let file = Path::new("crate/src/lib.rs");
+        std::fs::create_dir_all(copy.root.join("crate/src")).expect("the folder can be made");
+        std::fs::write(copy.root.join(file), "").expect("written");
+
+        copy.remove(file).expect("it exists");
+
+        assert!(!copy.root.join("crate").exists());
+        assert!(copy.root.join("src/a.rs").exists());
     }
 
     #[test]
