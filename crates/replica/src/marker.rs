@@ -31,7 +31,8 @@ pub(crate) const FORK: &str = "fork";
 /// The cluster has removed the member.
 pub const REMOVED: &str = "removed";
 
-/// The settings of a server's restore, until the member has caught up once.
+/// The member was restored from a backup, and has not caught up yet. The file holds the settings of
+/// that restore.
 pub const RESTORED: &str = "restored";
 
 /// A restore has not finished, so the other files are incomplete and must not be used.

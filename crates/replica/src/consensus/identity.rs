@@ -74,7 +74,10 @@ impl<D: Disk> Consensus<D> {
         // The peer has data. Remember the peer, so that this member does not run a second history
         // of the same cluster.
         self.history.witness = Some((peer, history));
-        if own_history == HistoryId::EMPTY || is_founded && conflict.is_none() {
+
+        // The cluster already exists, so this member must not found it again.
+        let shares_history = is_founded && conflict.is_none();
+        if own_history == HistoryId::EMPTY || shares_history {
             self.raft.on_founded_peer(peer);
         }
 

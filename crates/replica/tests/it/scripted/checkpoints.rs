@@ -418,7 +418,7 @@ fn the_log_keeps_the_trailing_bytes_and_the_entries_after_the_older_snapshot() {
     }
 }
 
-/// The log may grow to six times the larger of 10,000 bytes and half of the newest checkpoint.
+/// The log may grow to `6 * max(10_000, checkpoint_bytes / 2)` bytes.
 #[test]
 fn snapshots_wait_for_a_lagging_peer_until_the_log_reaches_its_limit() {
     // If both peers keep up, each command causes a snapshot.
