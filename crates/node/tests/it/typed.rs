@@ -93,7 +93,7 @@ async fn each_command_is_applied_once_under_restarts_and_partitions() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn all_calls_succeed_even_beyond_the_limits_of_a_member() {
+async fn all_calls_succeed_even_past_the_limits_of_a_member() {
     let client = Cluster::start(1, List::default).await.client();
     let push = |number| {
         let client = client.clone();

@@ -47,7 +47,7 @@ pub struct CheckpointWrite<D: Disk> {
     deltas: Deltas<D>,
     /// The complete chains.
     finished: Chains<D>,
-    /// True if the checksums of the reused deltas are verified.
+    /// True if each delta must pass its checksums before it is reused.
     verifies: bool,
     /// The damage that was found in a delta of the previous checkpoint.
     damage: Option<SnapshotError>,
@@ -71,7 +71,7 @@ pub(crate) struct Destination<D: Disk> {
     pub(crate) meta: Meta,
     /// The deltas that may be reused.
     pub(crate) chains: Chains<D>,
-    /// True if the checksums of the reused deltas are verified.
+    /// True if each delta must pass its checksums before it is reused.
     pub(crate) verifies: bool,
     /// The value files that the state machine has adopted.
     pub(crate) values: ValueFiles<D>,

@@ -432,7 +432,7 @@ fn a_deleted_file_frees_its_space_once_it_is_closed() {
 }
 
 #[test]
-fn a_write_beyond_the_free_space_consumes_no_space() {
+fn a_write_past_the_free_space_consumes_no_space() {
     const FREE_BYTES: u64 = 600;
     const LENGTH_MAX: u64 = SECTOR_U64 + FREE_BYTES;
     let (disk, file) = disk_with_sectors(1);

@@ -123,7 +123,7 @@ fn a_download_of_an_impossible_size_is_rejected_without_io() {
 }
 
 #[test]
-fn bytes_beyond_the_announced_size_are_rejected() {
+fn bytes_past_the_announced_size_are_rejected() {
     let disk = MemDisk::new();
     let sample = Sample::at(7).with_body_bytes(300);
     let bytes = sample.bytes();
