@@ -96,6 +96,18 @@ fn without_a_copy_of_the_salt_a_salvage_finds_the_real_records() {
 }
 
 #[test]
+fn the_search_for_a_lost_salt_skips_an_unreadable_sector() {
+    let first = entry(1).of_bytes(MemDisk::SECTOR_BYTES);
+    let disk = log_of(&[first.clone(), entry(2).of_bytes(10)]);
+
+    // The first sector has the header of the segment, and that of entry 1.
+    disk.remove(IDENTITY_FILE).unwrap();
+    disk.break_sector(&Stored::find(&disk, &first).name, 0);
+
+    assert_eq!(salvaged_indexes(&disk), [2]);
+}
+
+#[test]
 #[expect(clippy::disallowed_methods, reason = "the test inspects the files directly")]
 fn each_real_log_has_its_own_salt() {
     let identity_of_new_log = || {

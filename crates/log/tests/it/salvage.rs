@@ -489,8 +489,9 @@ fn a_report_distinguishes_a_missing_segment_from_an_unreadable_one() {
 fn a_file_is_skipped_if_the_device_fails_but_not_if_descriptors_run_out() {
     let intact = log_of(&[entry(1).of_bytes(SEGMENT_FILLING)]);
 
-    // A salvage first opens each segment, and then the seal file. Fail each of these calls.
-    let files = u64::try_from(segments(&intact).len()).unwrap() + 1;
+    // A salvage opens one segment for the salt, then each segment, and then the seal file. Fail
+    // each of these calls.
+    let files = u64::try_from(segments(&intact).len()).unwrap() + 2;
 
     for file in 0..files {
         for (fault, is_skipped) in [(Fault::Io, true), (Fault::Descriptors, false)] {
