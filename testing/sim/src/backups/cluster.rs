@@ -219,13 +219,14 @@ impl Cluster {
             let others = (0..size).filter(|peer| *peer != host && !world.one_in(4));
             let peers = Vec::from_iter(others.map(|peer| self.hosts[peer].read(world)));
             let own = self.hosts[host].read(world);
+            let had_time = self.hosts[host].clock.now(own.at).is_some();
             self.hosts[host].clock.compare(
                 own,
                 &peers,
                 Voters { count: size, includes_self: true },
             );
 
-            let pause = if own.shared.is_some() { COMPARISON_INTERVAL } else { SECOND };
+            let pause = if had_time { COMPARISON_INTERVAL } else { SECOND };
             self.hosts[host].compares_at = world.now.get() + pause;
         }
     }
