@@ -167,7 +167,8 @@ mod tests {
     fn each_incarnation_is_ordered_separately() {
         let mut dedup = accepted_through_2();
 
-        let (previous, last) = (0, 1);
+        let previous = 0;
+        let last = 1;
         let order = dedup.classify(TERM, A, INCARNATION + 1, previous, last);
 
         assert_eq!(order, BatchOrder::New);
@@ -177,7 +178,8 @@ mod tests {
     fn an_incarnation_belongs_to_its_first_sender() {
         let mut dedup = accepted_through_2();
 
-        let (previous, last) = (5, 6);
+        let previous = 5;
+        let last = 6;
         let order = dedup.classify(TERM, B, INCARNATION, previous, last);
 
         assert_eq!(order, BatchOrder::WrongSender);
