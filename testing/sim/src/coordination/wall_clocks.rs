@@ -136,7 +136,8 @@ impl WallClocks {
 
     /// Returns the time that a member puts into an entry.
     pub(super) fn timestamp(&self, member: usize) -> Timestamp {
-        let Reading { wall, shared, .. } = self.read(member);
+        let Reading { at, wall, .. } = self.read(member);
+        let shared = self.members[member].clock.now(at);
         let estimate = self.estimate(member);
         let ms = u64::try_from(estimate.unwrap_or(wall).as_millis()).expect("a time fits");
 
