@@ -13,6 +13,7 @@ use std::ops::Range;
 use bytes::{Buf, BufMut};
 use quorate_codec::{Magic, NewValueFile, ValueFileBody, encode_varint, take_varint};
 
+use crate::limits::NUMBER_MAX;
 use crate::mvcc::history::Position;
 use crate::mvcc::version::Version;
 
@@ -216,17 +217,24 @@ impl Table {
 
     fn decode(mut bytes: &[u8]) -> Option<Self> {
         let mut table = Self { value_bytes: take_varint(&mut bytes)?, ..Self::default() };
+        let mut plain_total = 0_u64;
 
         while !bytes.is_empty() {
             let first = take_position(&mut bytes)?;
             let compressed_bytes = u32::try_from(take_varint(&mut bytes)?).ok()?;
             let plain_bytes = u32::try_from(take_varint(&mut bytes)?).ok()?;
-            if !table.can_append(first) {
+            if !table.can_append(first) || !can_compress(plain_bytes, compressed_bytes) {
                 return None;
             }
+            plain_total = plain_total.checked_add(plain_bytes.into())?;
 
             let start = table.end();
             table.blocks.push(BlockInfo { first, start, compressed_bytes, plain_bytes });
+        }
+
+        // The values lie within the blocks. Without this bound, a sum over files could overflow.
+        if plain_total < table.value_bytes {
+            return None;
         }
 
         table.blocks.shrink_to_fit();
@@ -257,8 +265,7 @@ impl BlockHeader {
             checksum: fields.try_get_u32_le().ok()?,
         };
 
-        let plain_bytes_max = u64::from(header.compressed_bytes) * COMPRESSION_RATIO_MAX;
-        let is_possible = u64::from(header.plain_bytes) <= plain_bytes_max;
+        let is_possible = can_compress(header.plain_bytes, header.compressed_bytes);
         (is_possible && header.encode(start) == bytes).then_some(header)
     }
 }
@@ -308,11 +315,16 @@ impl Block {
 
     fn decompress(compressed: &[u8], plain_bytes: u32) -> Option<Self> {
         let plain = lz4_flex::block::decompress(compressed, plain_bytes as usize).ok()?;
-        let mut records = Vec::new();
+        let mut records: Vec<RecordRanges> = Vec::new();
         let mut unread = &plain[..];
 
         while !unread.is_empty() {
+            // One record that is repeated compresses so well that its list would fill the memory.
             let position = take_position(&mut unread)?;
+            if records.last().is_some_and(|last| position <= last.position) {
+                return None;
+            }
+
             let key = take_range(&mut unread, plain.len())?;
             let value = take_range(&mut unread, plain.len())?;
             records.push(RecordRanges { position, key, value });
@@ -452,6 +464,11 @@ pub(crate) fn is_read_error(error: &io::Error) -> bool {
     !matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof)
 }
 
+/// Returns whether LZ4 can produce a block with these sizes.
+fn can_compress(plain_bytes: u32, compressed_bytes: u32) -> bool {
+    u64::from(plain_bytes) <= u64::from(compressed_bytes) * COMPRESSION_RATIO_MAX
+}
+
 fn end_of_block(start: u64, compressed_bytes: u32) -> u64 {
     start.saturating_add(HEADER_BYTES as u64 + u64::from(compressed_bytes))
 }
@@ -493,7 +510,7 @@ fn put_position(out: &mut Vec<u8>, position: Position) {
 fn take_position(bytes: &mut &[u8]) -> Option<Position> {
     let revision = take_varint(bytes)?.try_into().ok()?;
     let sub = take_varint(bytes)?.try_into().ok()?;
-    Some(Position { revision, sub })
+    (revision <= NUMBER_MAX && sub <= NUMBER_MAX).then_some(Position { revision, sub })
 }
 
 /// Consumes a length and that many bytes, and returns their offsets in the block. `unread` is the
@@ -523,6 +540,43 @@ mod tests {
         let mut body = Vec::new();
         Encoder::new(versions, 1).read_to_end(&mut body).unwrap();
         body
+    }
+
+    fn varints(numbers: &[u64]) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        for number in numbers {
+            put_number(&mut bytes, *number);
+        }
+        bytes
+    }
+
+    #[test]
+    fn a_table_with_impossible_numbers_is_rejected() {
+        // The length of all values. For each block, its revision, sub-revision and both sizes.
+        let is_valid = |numbers: &[u64]| Table::decode(&varints(numbers)).is_some();
+
+        assert!(is_valid(&[0]));
+        assert!(is_valid(&[2550, 2, 0, 10, 2550]));
+
+        assert!(!is_valid(&[1 << 63]), "values without a block");
+        assert!(!is_valid(&[2551, 2, 0, 10, 2550]), "more values than the block holds");
+        assert!(!is_valid(&[2551, 2, 0, 10, 2551]), "a ratio that LZ4 cannot reach");
+        assert!(!is_valid(&[1, 1 << 62, 0, 10, 10]), "a revision out of range");
+        assert!(!is_valid(&[1, 2, 1 << 62, 10, 10]), "a sub-revision out of range");
+    }
+
+    #[test]
+    fn a_block_with_impossible_positions_is_rejected() {
+        // For each record, its revision, its sub-revision, and the lengths of its key and value.
+        let is_valid = |numbers: &[u64]| {
+            let compressed = lz4_flex::block::compress(&varints(numbers));
+            Block::decompress(&compressed, 100).is_some()
+        };
+
+        assert!(is_valid(&[2, 0, 0, 0, 2, 1, 0, 0]));
+
+        assert!(!is_valid(&[2, 0, 0, 0, 2, 0, 0, 0]), "a repeated position");
+        assert!(!is_valid(&[1 << 62, 0, 0, 0]), "a revision out of range");
     }
 
     #[test]

@@ -81,11 +81,8 @@ pub(crate) fn rewrites(files: &[FileUsage], limits: &ValueLimits) -> Vec<Range<u
 fn choose_emptiest(files: &[FileUsage], limits: &ValueLimits, is_chosen: &mut [bool]) {
     let candidates = emptiest_first(files);
 
-    // Add with saturation. The sizes are read from the files, so a damaged one could cause an
-    // overflow.
-    let sum = u64::saturating_add;
-    let mut total_bytes = files.iter().map(|file| file.value_bytes).fold(0, sum);
-    let mut dead_bytes = candidates.iter().map(|number| files[*number].dead_bytes()).fold(0, sum);
+    let mut total_bytes: u64 = files.iter().map(|file| file.value_bytes).sum();
+    let mut dead_bytes: u64 = candidates.iter().map(|number| files[*number].dead_bytes()).sum();
     let mut copied_bytes = 0;
 
     for number in candidates {
@@ -105,8 +102,8 @@ fn choose_emptiest(files: &[FileUsage], limits: &ValueLimits, is_chosen: &mut [b
         }
 
         is_chosen[number] = true;
-        total_bytes = total_bytes.saturating_sub(file.dead_bytes());
-        dead_bytes = dead_bytes.saturating_sub(file.dead_bytes());
+        total_bytes -= file.dead_bytes();
+        dead_bytes -= file.dead_bytes();
         copied_bytes += file.live_bytes;
     }
 }
