@@ -120,7 +120,7 @@ fn impossible_or_unsupported_content_is_rejected() {
         (vec![put(2, 1), put(2, 1)], "out of order"),
         (vec![put(i64::MAX, 2)], "is invalid"),
         (vec![put(2, i64::MIN)], "is invalid"),
-        (vec![put(2, 1), compaction(i64::MAX)], "out of range"),
+        (vec![put(2, 1), compaction(i64::MAX)], "is invalid"),
         (vec![lease(7, 0)], "time to live"),
         (vec![lease(0, 1)], "lease id"),
         (vec![row(bucket::KEY, b"short", b"")], "a revision is invalid"),

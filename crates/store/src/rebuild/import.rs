@@ -211,6 +211,10 @@ impl Import {
     pub fn finish(mut self) -> Result<(Store, Vec<Bytes>), ImportError> {
         self.flush()?;
         let through = self.revision();
+        if NUMBER_MAX < through {
+            return Err(ImportError::Invalid(through));
+        }
+
         let Self { compacted, hash, mut versions, leases, limits, spool, files, .. } = self;
         let files = ValueFiles::open(files)?;
 

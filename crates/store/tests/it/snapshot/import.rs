@@ -203,3 +203,16 @@ fn a_lease_without_a_time_to_live_is_rejected() {
 
     assert!(matches!(result, Err(ImportError::Rejected(_))));
 }
+
+#[test]
+fn a_compaction_at_the_highest_integer_is_rejected() {
+    // The encoder adds 1 to the compacted revision when it ends a page, so the key fills one.
+    let mut record = created("a", At(2, 0));
+    record.pair.key = vec![b'a'; quorate_codec::PAGE_BYTES].into();
+    let mut import = Import::new(i64::MAX);
+    import.add(&record).unwrap();
+
+    let error = import.finish().unwrap_err();
+
+    assert!(matches!(error, ImportError::Invalid(i64::MAX)), "{error}");
+}
