@@ -22,6 +22,7 @@ mod problem;
 mod settings;
 mod sources;
 mod units;
+pub mod url_password;
 
 pub use plan::{BindError, Plan, address_of};
 pub use problem::{Problem, Problems};

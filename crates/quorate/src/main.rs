@@ -10,6 +10,7 @@ mod runtime;
 mod serve;
 mod supervisor;
 
+use std::ffi::OsStr;
 use std::panic;
 use std::path::{Path, PathBuf};
 use std::process::{self, ExitCode};
@@ -18,9 +19,9 @@ use std::{env, fs, thread};
 
 use anyhow::{Context, Result};
 use clap::error::ErrorKind;
-use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand};
 use quorate_config::log::{Logging, json as json_log, output as log_output};
-use quorate_config::{CommandLine, Configuration, Invocation, Problem, Problems};
+use quorate_config::{CommandLine, Configuration, Invocation, Problem, Problems, url_password};
 use quorate_node::StartError;
 use quorate_server::{ServerError, diagnostics};
 use tokio::runtime::Builder;
@@ -147,7 +148,8 @@ fn print_usage(usage: &clap::Error) -> ExitCode {
     let report = usage.to_string();
     let Some(text) = report.strip_prefix("error: ") else { usage.exit() };
 
-    // clap would quote an argument or a variable with its control characters.
+    // clap would quote an argument or a variable with its password and its control characters.
+    let text = url_password::unless_quoted(text);
     format!("Error: {}", text.trim_end()).lines().for_each(output::note);
     ExitCode::from(USAGE_ERROR)
 }
@@ -182,8 +184,9 @@ fn run() -> Result<ExitCode> {
         Invocation::Other(line) => line,
     };
 
-    let parser = help::lay_out(without_empty_variables(Arguments::command()));
-    let matches = parser.try_get_matches_from(line).map_err(help::suggest)?;
+    let mut parser = help::lay_out(without_empty_variables(Arguments::command()));
+    let matches = parser.try_get_matches_from_mut(line).map_err(help::suggest)?;
+    check_locations(&parser, &matches).map_err(Problems::from)?;
     let Arguments { logging, client, command } = Arguments::from_arg_matches(&matches)
         .map_err(|error| error.format(&mut Arguments::command()))?;
 
@@ -208,6 +211,30 @@ fn run() -> Result<ExitCode> {
         Command::Completion { shell } => print_completion(shell),
         Command::Man { directory } => write_man_pages(&directory),
     }
+}
+
+/// Refuses a URL with a password in each argument that names an address or a file. Other arguments
+/// are data, such as the value of a key, which may well be such a URL.
+fn check_locations(command: &clap::Command, matches: &ArgMatches) -> Result<(), Problem> {
+    const LOCATIONS: [&str; 5] = ["URL", "HOST", "MEMBERS", "FILE", "DIR"];
+
+    for argument in command.get_arguments() {
+        let names = argument.get_value_names().unwrap_or_default();
+        if !names.iter().any(|name| LOCATIONS.iter().any(|word| name.contains(word))) {
+            continue;
+        }
+
+        // clap splits some lists at their commas, which a password may contain too.
+        let values = matches.get_raw(argument.get_id().as_str()).into_iter().flatten();
+        url_password::check_flag(argument, &Vec::from_iter(values).join(OsStr::new(",")))?;
+    }
+
+    if let Some((name, matches)) = matches.subcommand()
+        && let Some(subcommand) = command.find_subcommand(name)
+    {
+        return check_locations(subcommand, matches);
+    }
+    Ok(())
 }
 
 /// Prints the version in the format of `etcd --version`.
@@ -381,6 +408,33 @@ mod tests {
     /// The environment variable that the test sets when it reruns itself as a child process. The
     /// child panics and must abort.
     const VICTIM: &str = "QUORATE_TEST_PANICS";
+
+    /// Returns the problem of a command line's URLs, if they have one.
+    fn url_problem(line: &str) -> Option<String> {
+        let mut parser = <super::Arguments as clap::CommandFactory>::command();
+        let matches = parser.try_get_matches_from_mut(line.split(' ')).expect("the line is valid");
+        super::check_locations(&parser, &matches).err().map(|problem| problem.to_string())
+    }
+
+    #[test]
+    fn only_data_may_be_a_url_with_a_password() {
+        for line in [
+            "quorate --endpoints URL get a",
+            "quorate member list --endpoints h:1,URL",
+            "quorate member add n4 --peer-urls URL",
+            "quorate snapshot save URL",
+            "quorate snapshot status URL",
+            "quorate snapshot restore URL",
+            "quorate snapshot restore a --initial-cluster n1=URL",
+            "quorate revert a --to 5 --from URL",
+            "quorate dev --backup-url URL",
+        ] {
+            let problem = url_problem(&line.replace("URL", "s3://ann:a/hunter,b@h:1"));
+            assert!(problem.is_some_and(|text| !text.contains("hunter")), "{line}");
+        }
+
+        assert_eq!(url_problem("quorate put database postgres://ann:hunter@h:1"), None);
+    }
 
     #[test]
     fn a_panic_of_any_thread_ends_a_server() {

@@ -95,13 +95,7 @@ impl Storage {
 
 /// Returns the error for an invalid URL.
 fn invalid(url: &str, reason: &str) -> Error {
-    // The part before an `@` may be a password.
-    let shown = match url.rsplit_once('@') {
-        Some((_, rest)) => format!("…@{rest}"),
-        None => url.to_owned(),
-    };
-
-    Error::new(format!("'{shown}' is invalid: {reason}; use a directory, or s3://BUCKET/PATH"))
+    Error::new(format!("'{url}' is invalid: {reason}; use a directory, or s3://BUCKET/PATH"))
 }
 
 impl Location {

@@ -30,7 +30,7 @@ pub use self::inspection::Invoked;
 use self::setting::Setting;
 use crate::log::Logging;
 use crate::origin::{Origin, Origins};
-use crate::{Plan, Problem, Problems, Settings};
+use crate::{Plan, Problem, Problems, Settings, url_password};
 
 /// The variables of a process.
 pub type Environment = BTreeMap<OsString, OsString>;
@@ -230,7 +230,13 @@ impl Configuration {
         for setting in settings {
             self.given.insert(setting.name.clone());
             self.origins.record(&setting.name, &setting.origin);
-            if let Err(error) = self.parse_value(&mut parser, setting) {
+
+            // This check comes first, because the problem of an invalid value shows that value.
+            if let Some(flag) = own_flag(&parser, &setting.name)
+                && let Err(problem) = url_password::check_flag(flag, &setting.value)
+            {
+                self.problems.push(self.origins.locate(problem));
+            } else if let Err(error) = self.parse_value(&mut parser, setting) {
                 self.problems.push(self.origins.locate(invalid_value(setting, &error)));
             }
         }

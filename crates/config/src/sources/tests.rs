@@ -386,3 +386,83 @@ fn invalid_files_are_refused() {
         assert!(error.to_string().contains(expected), "{text}: {error}");
     }
 }
+
+/// URLs whose password contains `hunter`.
+const URLS_WITH_PASSWORDS: [&str; 7] = [
+    "http://ann:hunter@h:1",
+    "https://hunter@h:1",
+    "s3://KEY:a/hunter+b/c@bucket/path",
+    "s3:KEY:hunter@bucket",
+    "http://ann:hunter,b@c@h:1",
+    "http://h:1,unix:///a,http://ann:hunter@h:2",
+    "n1=http://h:1,n2=http://ann:hunter@h:2",
+];
+
+/// Returns everything that a member would keep or report, if `PATH` is a file with this text.
+fn outcome(line: &str, text: &str) -> String {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&file, text).unwrap();
+
+    format!("{:?}", read(&line.replace("PATH", file.path().to_str().unwrap())))
+}
+
+#[test]
+fn no_setting_keeps_or_shows_the_password_in_a_url() {
+    let serve = serve_command();
+    let own = serve.get_arguments().filter_map(clap::Arg::get_long);
+    let mut names = BTreeSet::from_iter(own.chain(flags::all().map(|(flag, _)| flag.name)));
+
+    // These two are never shown. The first is a password, and only an import opens the second.
+    names.remove("root-password");
+    names.remove("wal-dir");
+
+    for (name, url) in names.into_iter().zip(URLS_WITH_PASSWORDS.into_iter().cycle()) {
+        let variable = name.to_uppercase().replace('-', "_");
+        for (line, text) in [
+            (format!("quorate serve --{name}={url}"), String::new()),
+            (format!("QUORATE_{variable}={url} quorate serve"), String::new()),
+            (format!("ETCD_{variable}={url} etcd"), String::new()),
+            ("etcd --config-file PATH".to_owned(), format!("{name}: '{url}'")),
+            (
+                "quorate serve --member n1 --config PATH".to_owned(),
+                with_settings(&format!("{name} = '{url}'")),
+            ),
+        ] {
+            let outcome = outcome(&line, &text);
+            assert!(!outcome.contains("hunter"), "{line} {text}: {outcome}");
+        }
+    }
+}
+
+#[test]
+fn the_refusal_of_a_password_names_its_setting() {
+    for url in URLS_WITH_PASSWORDS.into_iter().chain(["ann:hunter@h:1"]) {
+        let error = run(&format!("QUORATE_JOIN={url} quorate serve")).unwrap_err().to_string();
+        assert!(error.starts_with("QUORATE_JOIN: join has a URL with a user name"), "{error}");
+    }
+
+    for text in [
+        "[[member]]\nname = 'n1'\npeer = 'ann:hunter@h:1'\nclient = 'h:2'",
+        "member = 'http://ann:hunter@h:1'",
+        r#"{"addresses": ["http://ann:hunter@h:1"]}"#,
+    ] {
+        let error = load_error("cluster", text, None);
+        assert!(error.starts_with("cluster, line 1: ") && !error.contains("hunter"), "{error}");
+    }
+}
+
+#[test]
+fn an_at_sign_outside_of_credentials_is_accepted() {
+    for flags in [
+        "--data-dir=/var/lib/quorate@12:00/a@b",
+        "--initial-restore=backup-12:00@host.snap",
+        "--initial-restore=file:///backups/12:00@host",
+        "--backup-url=s3://bucket/12:00@host",
+        "--listen-client-urls=http://h:1,unix:///run/a@1,unixs://a:1@b,unix:@a",
+        "--initial-cluster=a@x=http://h:1,b@x=http://h:2,c@x=unix:c@x",
+        "--initial-cluster-token=a:b@c",
+    ] {
+        run(&format!("quorate serve {flags}")).unwrap();
+    }
+    run("QUORATE_ROOT_PASSWORD=a://b:c@d quorate serve").unwrap();
+}

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use quorate_client::{Client, Options};
-use quorate_config::duration;
+use quorate_config::{duration, url_password};
 
 use super::Session;
 use super::failure::Failure;
@@ -138,11 +138,14 @@ impl ClientOptions {
     }
 }
 
-/// Returns the list of endpoints in the environment. Fails if any of its variables is not UTF-8.
+/// Returns the list of endpoints in the environment. Fails if any of its variables is not UTF-8,
+/// or has a URL with a password.
 fn endpoints_variable() -> Result<Option<String>, Failure> {
     let mut first = None;
     for prefix in VARIABLE_PREFIXES {
-        let value = variable(&format!("{prefix}ENDPOINTS"))?;
+        let name = format!("{prefix}ENDPOINTS");
+        let value = variable(&name)?;
+        url_password::check(&name, value.as_deref().unwrap_or_default()).map_err(Failure::new)?;
         first = first.or(value);
     }
 

@@ -13,7 +13,7 @@ use self::flags::{CONFIG_FILE, FEATURE_GATES, Flag, Kind, Rule};
 use super::{CommandLine, Environment, Invoked, keep_last};
 use crate::origin::Origin;
 use crate::sources::setting::Setting;
-use crate::{Problem, Problems};
+use crate::{Problem, Problems, url_password};
 
 /// The start of the names of etcd's variables.
 pub(super) const VARIABLE_PREFIX: &str = "ETCD_";
@@ -71,6 +71,7 @@ impl Translation {
                 let cause = "--config and --config-file are both set";
                 return Err(Problem::new(CONFIG_FILE, cause, "remove one of them"));
             }
+            check_no_password(&file)?;
             if let Some(process) = process {
                 process.locate(&mut file);
             }
@@ -143,6 +144,11 @@ impl Translation {
         for setting in given {
             if setting.name != FEATURE_GATES {
                 settings.push(setting);
+                continue;
+            }
+
+            if let Err(problem) = check_no_password(&setting) {
+                self.problems.push(problem);
                 continue;
             }
 
@@ -228,6 +234,11 @@ impl Translation {
 /// Returns the table's entry for a setting, unless only quorate has it.
 fn flag_of(setting: &Setting) -> Option<Flag> {
     flags::find(&setting.name).map(|(flag, _)| flag)
+}
+
+/// Refuses a URL with a password, in a setting that the translation itself uses.
+fn check_no_password(setting: &Setting) -> Result<(), Problem> {
+    url_password::check(&setting.origin.to_string(), &setting.value.to_string_lossy())
 }
 
 /// Removes the settings that name etcd's file, and returns the last one that is not empty.

@@ -9,7 +9,7 @@ use serde_json::value::RawValue;
 
 use super::cluster_file::{ClusterFile, Listed};
 use super::{SEE_GUIDE, Text};
-use crate::{Problem, Problems};
+use crate::{Problem, Problems, url_password};
 
 /// The default distance between the client port and the peer port.
 const INTERNAL_PORT_OFFSET: u16 = 10_000;
@@ -79,7 +79,7 @@ fn invalid(text: Text<'_>, first_line: usize, error: &serde_json::Error) -> Prob
     let cause = message.strip_suffix(&position).unwrap_or(&message);
 
     let line = first_line + error.line().saturating_sub(1);
-    Problem::general(cause, SEE_GUIDE).at(text.origin(line))
+    Problem::general(url_password::unless_quoted(cause), SEE_GUIDE).at(text.origin(line))
 }
 
 #[cfg(test)]

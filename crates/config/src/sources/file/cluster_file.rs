@@ -32,7 +32,7 @@ use super::{Entry, Keys, SEE_GUIDE, Text, settings};
 use crate::origin::Origin;
 use crate::sources::keep_last;
 use crate::sources::setting::Setting;
-use crate::{Problem, Problems, address_of};
+use crate::{Problem, Problems, address_of, url_password};
 
 /// The remedy for a file that is not TOML.
 const CORRECT_SYNTAX: &str = "correct the TOML, or pass etcd's YAML file to 'serve --config-file'";
@@ -393,7 +393,9 @@ impl<'a> Taken<'a> {
     }
 
     fn add_address(&mut self, member: &'a Listed, given: &'a str) -> Result<(), Problem> {
-        check_url(&url("http", given)).map_err(Problem::from_error)?;
+        let url = url("http", given);
+        url_password::check("the member", &url)?;
+        check_url(&url).map_err(Problem::from_error)?;
 
         let address = address_of(given).trim_end_matches('/');
         let Some(other) = self.addresses.insert(address, member) else { return Ok(()) };

@@ -18,7 +18,7 @@ pub(super) use self::cluster_file::ClusterFile;
 use super::own_flag;
 use crate::origin::Origin;
 use crate::sources::setting::Setting;
-use crate::{Problem, Problems, Settings};
+use crate::{Problem, Problems, Settings, url_password};
 
 /// The remedy for an unknown key that resembles no setting.
 const SEE_HELP: &str = "see 'quorate serve --help' for the keys";
@@ -90,7 +90,8 @@ impl Text<'_> {
     fn parse_toml<T: DeserializeOwned>(self, remedy: &str) -> Result<T, Problem> {
         toml::from_str(self.content).map_err(|error| {
             let line = error.span().map_or(1, |span| self.line_at(span.start));
-            Problem::general(error.message().replace('\n', " "), remedy).at(self.origin(line))
+            let cause = url_password::unless_quoted(error.message());
+            Problem::general(cause.replace('\n', " "), remedy).at(self.origin(line))
         })
     }
 

@@ -202,7 +202,8 @@ fn the_data_of_a_member_is_not_taken_for_an_archive() {
 fn invalid_settings_are_refused() {
     for (flags, reason) in [
         ("--backup-url gs://bucket", "its scheme is unknown"),
-        ("--backup-url s3://id:secret@bucket", "has only a bucket and a path"),
+        ("--backup-url s3://id:secret@bucket", "has a URL with a user name or a password"),
+        ("--backup-url s3://bucket/path?region=a", "has only a bucket and a path"),
         ("--backup-url s3:/bucket/path", "a scheme needs two slashes"),
         ("--backup-url s3://bucket/path", "AWS_ENDPOINT_URL"),
         ("--backup-retention 1d", "set --backup-url too"),
