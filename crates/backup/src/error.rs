@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use quorate_archive::EARLIER_RELEASE_ADVICE;
 use quorate_log::{EARLIER_RELEASE, SnapshotError};
+use quorate_os::MEMORY_LIMIT_VARIABLE;
 use quorate_replica::Version;
 use quorate_state::snapshot::ReadError;
 
@@ -30,6 +31,11 @@ pub(crate) enum Problem {
     /// The volume for the large values has no space. The error has the remedy.
     #[error("cannot be loaded, because {0}")]
     NoSpace(io::Error),
+    #[error(
+        "cannot be loaded, because {0}; use a host with more memory, or raise \
+         {MEMORY_LIMIT_VARIABLE}"
+    )]
+    NoMemory(io::Error),
     #[error("is not a snapshot; use a file from `snapshot save` of quorate or etcdctl")]
     NotABackup,
     #[error(
@@ -69,6 +75,9 @@ impl From<io::Error> for Problem {
         if error.kind() == io::ErrorKind::NotSeekable {
             return Self::NotSeekable;
         }
+        if error.kind() == io::ErrorKind::OutOfMemory {
+            return Self::NoMemory(error);
+        }
 
         if quorate_log::is_full(&error) { Self::NoSpace(error) } else { Self::Read(error) }
     }
@@ -107,6 +116,7 @@ impl Problem {
             | ReadError::Topics(OfTopics::Incompatible { found: version }) => {
                 Self::Incompatible { version }
             }
+            ReadError::Store(error @ OfStore::TooLarge { .. }) => Self::NoMemory(error.into()),
             ReadError::Store(
                 error @ (OfStore::Truncated { .. }
                 | OfStore::Damaged { .. }

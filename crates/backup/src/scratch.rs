@@ -1,4 +1,4 @@
-//! The temporary file in which the large values of a loaded backup wait.
+//! The resources of a load: its memory, and the temporary file in which the large values wait.
 
 use std::env;
 use std::fs::File;
@@ -8,8 +8,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use bytesize::ByteSize;
 use parking_lot::Mutex;
 use quorate_auth::Auth;
+use quorate_os::MEMORY_LIMIT_VARIABLE;
 use quorate_queue::Topics;
 use quorate_replica::{ValueFile, ValueFileBody};
 use quorate_state::{Attributes, ServerState};
@@ -24,14 +26,16 @@ const MEMORY_BYTES_MAX: u64 = 16 << 20;
 pub(super) const LIMITS: ValueLimits =
     ValueLimits { unflushed_bytes_max: 16 << 20, cache_bytes: 4 << 20, ..ValueLimits::STANDARD };
 
-/// The directories that may receive the temporary file, in the order of their preference.
-///
-/// `TMPDIR` comes first if it is set. `/tmp` comes last, because it often uses memory.
+/// The memory and the temporary space that the load of a backup may use.
 #[derive(Clone, Debug)]
 pub struct Scratch {
+    /// The directories that may receive the temporary file, in the order of their preference.
+    /// `TMPDIR` comes first if it is set. `/tmp` comes last, because it often uses memory.
     directories: Vec<PathBuf>,
     /// The spool of a restore, which needs no temporary file.
     spool: Option<Arc<dyn Spool>>,
+    /// The limit that replaces that of the process.
+    memory_limit: Option<u64>,
 }
 
 impl Default for Scratch {
@@ -52,7 +56,13 @@ impl Scratch {
         let chosen = env::var_os("TMPDIR").filter(|path| !path.is_empty()).map(PathBuf::from);
         let usual = ["/var/tmp", "/tmp"].map(PathBuf::from);
         let directories = chosen.into_iter().chain(directory.map(Path::to_owned)).chain(usual);
-        Self { directories: directories.collect(), spool: None }
+        Self { directories: directories.collect(), spool: None, memory_limit: None }
+    }
+
+    /// Replaces the memory limit, which is otherwise that of a member in this process.
+    #[must_use]
+    pub fn with_memory_limit(self, bytes: u64) -> Self {
+        Self { memory_limit: Some(bytes), ..self }
     }
 
     pub(super) fn with_spool(self, spool: Arc<dyn Spool>) -> Self {
@@ -61,7 +71,10 @@ impl Scratch {
 
     /// Returns an empty store whose large values leave the memory.
     pub(super) fn store(&self) -> Store {
-        Store::with_value_limits(LIMITS).with_spool(self.spool())
+        // The load must fail before the system ends the process, so a quarter stays in reserve. A
+        // member's quota is below the other three quarters.
+        let limit = self.memory_limit.or_else(process_memory_limit).unwrap_or(u64::MAX);
+        Store::with_value_limits(LIMITS).with_spool(self.spool()).with_load_limit(limit / 4 * 3)
     }
 
     /// Returns an empty state with such a store.
@@ -95,6 +108,15 @@ impl Scratch {
 
         let text = "no directory accepts a temporary file for the values; set TMPDIR";
         self.directories.iter().find_map(create).ok_or_else(|| io::Error::other(text))
+    }
+}
+
+/// Returns the memory limit from the variable, or else from the system.
+fn process_memory_limit() -> Option<u64> {
+    let text = env::var(MEMORY_LIMIT_VARIABLE).unwrap_or_default();
+    match text.parse::<ByteSize>() {
+        Ok(size) => Some(size.as_u64()),
+        Err(_) => quorate_os::memory_limit(None),
     }
 }
 

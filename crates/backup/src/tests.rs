@@ -515,3 +515,26 @@ fn a_backup_has_no_alarms() {
             .unwrap();
     assert!(loaded.alarms.is_empty());
 }
+
+#[test]
+fn versions_that_exceed_the_memory_end_the_load_with_an_error() {
+    // The file has this key once, and each version in memory has a copy.
+    let mut store = Store::new();
+    let put = PutRequest { key: vec![b'k'; 10_000].into(), ..PutRequest::default() };
+    for _ in 0..200 {
+        store.put(&put, ReplyMode::NoReply).unwrap();
+    }
+    let intact = bytes(&store);
+
+    // The strict reader loads the first file, and the tolerant reader the second.
+    for file in [&intact[..], &intact[..intact.len() - 1]] {
+        let read = |memory_limit| {
+            let scratch = Scratch::default().with_memory_limit(memory_limit);
+            Backup::read(Path::new("backup"), io::Cursor::new(file), HashCheck::Verify, &scratch)
+        };
+
+        assert_eq!(read(3 << 20).unwrap().store.status(), store.status());
+        let error = read(2 << 20).unwrap_err();
+        assert!(matches!(error.problem, Problem::NoMemory(_)), "{error}");
+    }
+}

@@ -130,6 +130,11 @@ impl<R: Read> FrameReader<R> {
         Ok(None)
     }
 
+    /// Returns the number of bytes that were consumed.
+    pub fn offset(&self) -> u64 {
+        self.offset
+    }
+
     /// Returns whether any damage precedes the last frame that was returned.
     pub fn has_skipped(&self) -> bool {
         self.has_skipped

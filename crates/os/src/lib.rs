@@ -28,6 +28,9 @@ pub use self::linux::*;
 pub use self::macos::*;
 pub use self::process::{Launch, Process, Usage};
 
+/// The variable with which an operator replaces the result of [`memory_limit`].
+pub const MEMORY_LIMIT_VARIABLE: &str = "QUORATE_MEMORY_LIMIT";
+
 /// The descendants that this process gains after the creation of this value.
 ///
 /// A listed process remains a descendant if its parent exits, even without [`adopt_orphans`].

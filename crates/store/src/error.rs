@@ -166,6 +166,12 @@ pub enum RestoreError {
     /// The input does not start with the magic bytes.
     #[error("the data is not a store snapshot")]
     NoSnapshot,
+    /// The versions exceed the [limit](crate::Store::with_load_limit) of the store.
+    #[error("the keys and their history need more than {} MiB of memory", bytes_max >> 20)]
+    TooLarge {
+        /// The limit.
+        bytes_max: u64,
+    },
     /// The bytes could not be read.
     #[error("cannot read the snapshot: {0}")]
     Read(#[from] io::Error),
@@ -176,6 +182,7 @@ impl From<RestoreError> for io::Error {
     fn from(error: RestoreError) -> Self {
         match error {
             RestoreError::Read(error) => error,
+            RestoreError::TooLarge { .. } => Self::new(io::ErrorKind::OutOfMemory, error),
             RestoreError::Truncated { .. }
             | RestoreError::Damaged { .. }
             | RestoreError::Mismatch(_)

@@ -25,7 +25,7 @@ const ARROWS: [(&str, &[&str]); 33] = [
         "backup",
         &[
             "codec", "raft", "log", "replica", "node", "store", "queue", "auth", "state",
-            "archive", "proto", "tls", "net",
+            "archive", "proto", "tls", "net", "os",
         ],
     ),
     ("http", &["tls", "net"]),

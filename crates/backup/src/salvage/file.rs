@@ -56,6 +56,7 @@ fn describe_damage(problem: &Problem) -> Option<String> {
             Some(format!("is damaged at offset {offset} ({what})"))
         }
         Problem::NoSpace(_)
+        | Problem::NoMemory(_)
         | Problem::NotABackup
         | Problem::NoChecksum
         | Problem::Unsupported(_)

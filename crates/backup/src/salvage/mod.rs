@@ -80,7 +80,8 @@ impl Salvage {
 
         let disk =
             RealDisk::read_only(&path).map_err(|error| SalvageError::Directory(path, error))?;
-        match Self::read(disk, Scratch::default().state()) {
+        // A member wrote these files, and the parts of several checkpoints may exceed its limit.
+        match Self::read(disk, Scratch::default().with_memory_limit(u64::MAX).state()) {
             Err(SalvageError::Open(OpenError::Log(quorate_log::OpenError::Locked { .. }))) => {
                 Err(SalvageError::Running(data_dir.to_owned()))
             }

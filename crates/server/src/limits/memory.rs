@@ -4,13 +4,11 @@ use std::env;
 
 use bytesize::ByteSize;
 use quorate_http::budget::{Budget, Budgets};
+use quorate_os::MEMORY_LIMIT_VARIABLE as VARIABLE;
 use quorate_store::{ValueLimits, WatchLimits};
 
 use crate::limits::responses::PAIR_BYTES;
 use crate::limits::volume::Volume;
-
-/// The variable that replaces the detected limit of the process.
-const VARIABLE: &str = "QUORATE_MEMORY_LIMIT";
 
 /// The limit that is assumed if the system reports none.
 const ASSUMED_BYTES: u64 = 2 << 30;

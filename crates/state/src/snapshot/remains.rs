@@ -9,8 +9,8 @@ use quorate_replica::ValueFile;
 
 use super::sections::{Label, Section};
 use super::{
-    AUTH, DELTA, KEYS, MESSAGES, Parts, ReadError, TOPICS, VALUES, after_magic, load_store,
-    spool_value_file,
+    AUTH, DELTA, KEYS, MESSAGES, Parts, ReadError, TOPICS, VALUES, after_magic, invalid,
+    load_store, spool_value_file,
 };
 use crate::ServerState;
 use crate::salvage::{Loss, Salvage};
@@ -32,9 +32,9 @@ impl Remains {
     #[must_use]
     pub fn new(empty: ServerState) -> Self {
         Self {
+            store: quorate_store::Remains::new(empty.store()),
             state: empty,
             parts: Parts::default(),
-            store: quorate_store::Remains::default(),
             messages: quorate_queue::Remains::default(),
             absent: vec![Loss::Sessions, Loss::Users, Loss::Topics],
         }
@@ -51,7 +51,7 @@ impl Remains {
     /// # Errors
     /// Fails if the input or the spool fails, or if an intact frame has an unknown format.
     pub fn read(&mut self, from: &mut dyn Read) -> Result<bool, ReadError> {
-        let mut frames = Intact { reader: FrameReader::new(from), next: None };
+        let mut frames = Intact { reader: FrameReader::new(from), next: None, hole_bytes: 0 };
         let mut has_frames = false;
 
         while let Some(frame) = frames.next_if(|_| true)? {
@@ -156,6 +156,8 @@ struct Intact<'a> {
     reader: FrameReader<&'a mut dyn Read>,
     /// A frame that was read, but belongs to the next section.
     next: Option<Frame>,
+    /// The number of zeros that have replaced lost frames.
+    hole_bytes: u64,
 }
 
 impl Intact<'_> {
@@ -164,6 +166,18 @@ impl Intact<'_> {
             self.next = self.reader.next_intact()?;
         }
         Ok(self.next.take_if(|frame| is_wanted(frame)))
+    }
+
+    /// Fills `hole` with zeros. Each lost frame had its own bytes in the stream, so all holes
+    /// together cannot exceed the stream. Without that bound, a small file could fill the disk.
+    fn fill_hole(&mut self, hole: &mut [u8]) -> io::Result<()> {
+        self.hole_bytes += hole.len() as u64;
+        if self.reader.offset() < self.hole_bytes {
+            return Err(invalid("the frames claim more lost data than the file can have held"));
+        }
+
+        hole.fill(0);
+        Ok(())
     }
 }
 
@@ -191,7 +205,12 @@ impl Read for WithHoles<'_, '_> {
                 data.set_position(offset);
                 data.read(buffer)?
             }
-            None => io::repeat(0).take(self.frame.start - self.position).read(buffer)?,
+            None => {
+                let hole_bytes = usize::try_from(self.frame.start - self.position);
+                let count = buffer.len().min(hole_bytes.unwrap_or(usize::MAX));
+                self.frames.fill_hole(&mut buffer[..count])?;
+                count
+            }
         };
 
         self.position += count as u64;

@@ -15,7 +15,8 @@ use crate::lease::{LEASE_TTL_MAX, Lease};
 use crate::limits::NUMBER_MAX;
 use crate::mvcc::leaf::Revisions;
 use crate::mvcc::version::Version;
-use crate::snapshot::read::{Boundary, Decoder, Delta};
+use crate::snapshot::budget::MemoryBudget;
+use crate::snapshot::read::{BatchEnd, Boundary, Decoder, Delta};
 use crate::snapshot::write::Encoder;
 use crate::snapshot::{Loaded, Preamble, load};
 use crate::values::salvage::{chain, stubs};
@@ -39,7 +40,7 @@ pub struct Gap {
 }
 
 /// The intact parts of a store.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct Remains {
     versions: Vec<Found>,
     runs: Vec<Run>,
@@ -49,6 +50,8 @@ pub struct Remains {
     revision: Option<i64>,
     leases: BTreeMap<i64, Lease>,
     files: Vec<ValueFile>,
+    /// The memory that remains for versions and gaps.
+    budget: MemoryBudget,
 }
 
 /// The result of [`Remains::finish`].
@@ -75,6 +78,13 @@ struct Found {
     through: i64,
 }
 
+/// The revisions of a [`Gap`].
+#[derive(Clone, Copy, Debug)]
+struct LostRevisions {
+    after: i64,
+    through: Option<i64>,
+}
+
 /// Consecutive intact pages of one delta.
 #[derive(Debug)]
 struct Run {
@@ -86,10 +96,23 @@ struct Run {
 }
 
 impl Remains {
+    /// Begins without any part, and with the [limit](Store::with_load_limit) of `store`.
+    pub fn new(store: &Store) -> Self {
+        Self {
+            versions: Vec::new(),
+            runs: Vec::new(),
+            last: None,
+            revision: None,
+            leases: BTreeMap::new(),
+            files: Vec::new(),
+            budget: store.load_budget,
+        }
+    }
+
     /// Adds a page of a delta. The pages of each delta must arrive in their order.
     ///
     /// # Errors
-    /// Fails if the page is invalid, or has an unknown format.
+    /// Fails if the page is invalid, has an unknown format, or exceeds the store's limit.
     pub fn add_delta_page(&mut self, page: &Page) -> Result<(), RestoreError> {
         let mut decoder = if page.context.is_empty() {
             Delta::open(&page.data[..])?.batches
@@ -99,10 +122,14 @@ impl Remains {
 
         let Revisions { after, through, .. } = decoder.revisions;
         let start = decoder.boundary().unwrap_or_default();
-        let batch = decoder.read_through(page.data.len() as u64)?;
+        let page_end =
+            BatchEnd { offset: page.data.len() as u64, memory: self.budget.bytes_left() };
+        let batch = decoder.read_through(page_end)?;
         let end = decoder.boundary();
 
+        // If the budget has ended the batch before the end of the page, one of these charges fails.
         for decoded in batch.versions {
+            self.budget.charge_version(&decoded.version)?;
             self.versions.push(Found { version: decoded.version, through });
         }
 
@@ -141,11 +168,12 @@ impl Remains {
     /// Builds the state for [`Store::replace`] on `store`.
     ///
     /// # Errors
-    /// Fails if the spool fails, or if the pages are not those of one history.
+    /// Fails if the spool fails, if the pages are not those of one history, or if the state exceeds
+    /// the store's limit.
     pub fn finish(mut self, store: &Store) -> io::Result<Salvaged> {
         let revision = self.revision.unwrap_or_else(|| self.highest_revision());
-        let gaps = self.find_gaps();
-        self.add_stubs_within(&gaps);
+        let gaps = self.find_gaps()?;
+        self.add_stubs_within(&gaps)?;
         self.sort_versions(revision);
 
         // If anything is lost, keep only the newest version of each key. The store cannot represent
@@ -167,7 +195,7 @@ impl Remains {
     }
 
     /// Returns the keys and revisions that no run covers.
-    fn find_gaps(&self) -> Vec<Gap> {
+    fn find_gaps(&mut self) -> Result<Vec<Gap>, RestoreError> {
         // Split the key space at the first key and at the end of each run. All keys between two
         // neighbouring bounds are then covered by the same runs.
         let mut bounds = BTreeSet::from([Vec::new()]);
@@ -179,46 +207,45 @@ impl Remains {
         let mut gaps: Vec<Gap> = Vec::new();
         let mut bounds = bounds.into_iter().peekable();
         while let Some(key) = bounds.next() {
-            for gap in self.gaps_between(&key, bounds.peek()) {
+            for LostRevisions { after, through } in self.lost_revisions(&key) {
+                // Each gap copies its bounds, and one range of keys may have a gap for each run.
+                let gap =
+                    Gap { key: key.clone(), range_end: bounds.peek().cloned(), after, through };
+                self.budget.charge(gap.memory())?;
+
                 match gaps.iter_mut().find(|earlier| earlier.precedes(&gap)) {
                     Some(earlier) => earlier.range_end = gap.range_end,
                     None => gaps.push(gap),
                 }
             }
         }
-        gaps
+        Ok(gaps)
     }
 
-    /// Returns the gaps in a range of keys, within which no run begins or ends.
-    fn gaps_between(&self, key: &[u8], range_end: Option<&Vec<u8>>) -> Vec<Gap> {
-        let gap = |after, through| Gap {
-            key: key.to_vec(),
-            range_end: range_end.cloned(),
-            after,
-            through,
-        };
+    /// Returns the revisions for which no run has the changes of a key.
+    fn lost_revisions(&self, key: &[u8]) -> Vec<LostRevisions> {
         let mut runs = Vec::from_iter(self.runs.iter().filter(|run| run.has_key(key)));
         runs.sort_by_key(|run| run.after);
 
         // The empty store has revision 1, so no change has that revision.
         let mut covered = 1;
-        let mut gaps = Vec::new();
+        let mut lost = Vec::new();
         for run in runs {
             if covered < run.after {
-                gaps.push(gap(covered, Some(run.after)));
+                lost.push(LostRevisions { after: covered, through: Some(run.after) });
             }
             covered = covered.max(run.through);
         }
 
         if self.revision.is_none_or(|revision| covered < revision) {
-            gaps.push(gap(covered, self.revision));
+            lost.push(LostRevisions { after: covered, through: self.revision });
         }
-        gaps
+        lost
     }
 
     /// Adds the puts that lie in a gap but have a large value. A value file stores the key with
     /// each value, so these puts can be rebuilt.
-    fn add_stubs_within(&mut self, gaps: &[Gap]) {
+    fn add_stubs_within(&mut self, gaps: &[Gap]) -> Result<(), RestoreError> {
         for file in &self.files {
             if !gaps.iter().any(|gap| gap.overlaps(file)) {
                 continue;
@@ -226,10 +253,12 @@ impl Remains {
 
             for version in stubs(&*file.body) {
                 if gaps.iter().any(|gap| gap.contains(version.key_bytes(), version.revision())) {
+                    self.budget.charge_version(&version)?;
                     self.versions.push(Found { version, through: IN_VALUE_FILE });
                 }
             }
         }
+        Ok(())
     }
 
     /// Orders the versions by key and position. Drops duplicates, and those that were compacted.
@@ -364,6 +393,10 @@ impl Gap {
     pub fn contains(&self, key: &[u8], revision: i64) -> bool {
         let has_key = *self.key <= *key && self.range_end.as_deref().is_none_or(|end| key < end);
         has_key && self.after < revision && self.through.is_none_or(|last| revision <= last)
+    }
+
+    fn memory(&self) -> u64 {
+        (size_of::<Self>() + self.key.len() + self.range_end.as_ref().map_or(0, Vec::len)) as u64
     }
 
     fn overlaps(&self, file: &ValueFile) -> bool {

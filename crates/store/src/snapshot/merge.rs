@@ -12,6 +12,7 @@ use std::io::Read;
 use std::vec;
 
 use super::Preamble;
+use super::budget::MemoryBudget;
 use super::read::{Batch, Decoded, Delta, Header};
 use crate::lease::{Attachment, LeaseTable};
 use crate::mvcc::history::{History, Update};
@@ -47,20 +48,23 @@ pub struct Values {
     pub is_durable: bool,
     /// The [limit](ValueLimits::inline_bytes_max) of the store that receives the state.
     pub inline_bytes_max: usize,
+    /// The memory that the versions may use in that store.
+    pub(crate) budget: MemoryBudget,
 }
 
 impl Default for Values {
     fn default() -> Self {
         let inline_bytes_max = ValueLimits::STANDARD.inline_bytes_max;
-        Self { files: ValueFiles::default(), is_durable: false, inline_bytes_max }
+        let budget = MemoryBudget::UNLIMITED;
+        Self { files: ValueFiles::default(), is_durable: false, inline_bytes_max, budget }
     }
 }
 
 /// Loads the state from `deltas`, oldest first, and from the `last` delta. It reads no value file.
 ///
 /// # Errors
-/// Fails if a delta is unreadable or invalid, or if the deltas or the files do not cover all
-/// revisions.
+/// Fails if a delta is unreadable or invalid, if the deltas or the files do not cover all
+/// revisions, or if the versions exceed the store's [limit](crate::Store::with_load_limit).
 pub fn load<I>(
     deltas: Vec<Delta<I>>,
     last: &mut dyn Read,
@@ -69,7 +73,7 @@ pub fn load<I>(
 where
     I: Iterator<Item = Result<Batch, RestoreError>>,
 {
-    let Values { files, is_durable, inline_bytes_max } = values;
+    let Values { files, is_durable, inline_bytes_max, budget } = values;
     let mut last = Delta::open(last)?;
     let mut leases = LeaseTable::new(std::mem::take(&mut last.leases));
 
@@ -79,7 +83,7 @@ where
     let stored = if after == through { through } else { 0 };
 
     let deltas = deltas.into_iter().map(boxed).collect();
-    let merge = Merge::new(deltas, boxed(last))?;
+    let merge = Merge { budget, ..Merge::new(deltas, boxed(last))? };
 
     // The merge accepts any consecutive deltas, but a state needs the history from its start.
     if merge.preamble.revisions.after != 0 {
@@ -208,6 +212,8 @@ pub(super) struct Merge<I> {
     checksum: u32,
     /// The deltas that have more versions.
     cursors: BinaryHeap<Box<Cursor<I>>>,
+    /// The memory that remains for the versions that the merge returns.
+    budget: MemoryBudget,
 }
 
 impl<I: Iterator<Item = Result<Batch, RestoreError>>> Merge<I> {
@@ -236,7 +242,8 @@ impl<I: Iterator<Item = Result<Batch, RestoreError>>> Merge<I> {
             covered = through;
         }
 
-        Ok(Self { preamble, key: Vec::new(), history: Vec::new(), checksum: 0, cursors })
+        let budget = MemoryBudget::UNLIMITED;
+        Ok(Self { preamble, key: Vec::new(), history: Vec::new(), checksum: 0, cursors, budget })
     }
 
     /// Advances to the next key that has versions. Returns false after the last key.
@@ -262,11 +269,13 @@ impl<I: Iterator<Item = Result<Batch, RestoreError>>> Merge<I> {
         let Revisions { after, compacted, .. } = self.preamble.revisions;
         let mut last = None::<Header>;
         let mut bytes = 0;
+        let budget_before = self.budget;
         while let Some(Decoded { header, checksum, version, .. }) = self.next_version()? {
             if header.revision <= compacted && last.is_none_or(|last| last.revision < compacted) {
                 // Drop the versions collected so far. This one is at or before the compacted
                 // revision, so no read can return an earlier one.
                 self.history.clear();
+                self.budget = budget_before;
             } else if (after == 0 || last.is_some()) && !header.follows(last) {
                 return Err(RestoreError::Mismatch("the history of a key has a gap"));
             }
@@ -278,6 +287,7 @@ impl<I: Iterator<Item = Result<Batch, RestoreError>>> Merge<I> {
             // it, because it must delete the key from the deltas that precede the merged one.
             let is_deleted = version.is_tombstone() && header.revision < compacted;
             if !is_deleted || 0 < after {
+                self.budget.charge_version(&version)?;
                 bytes += version.bytes();
                 self.history.push(if bytes <= COPIED_BYTES_MAX { version } else { share(version) });
             }

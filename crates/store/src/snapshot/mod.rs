@@ -20,6 +20,7 @@
 //!
 //! The enclosing file stores the cluster identity, the log position and checksums.
 
+pub(crate) mod budget;
 mod input;
 mod merge;
 pub(crate) mod read;

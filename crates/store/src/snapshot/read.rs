@@ -80,6 +80,17 @@ pub struct Batch {
     /// lines than the versions.
     pub(crate) keys: Vec<u8>,
     pub(crate) versions: Vec<Decoded>,
+    /// The memory of the versions. Each one copies its key, so this may far exceed their encoding.
+    memory: u64,
+}
+
+/// The point at which a batch ends.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct BatchEnd {
+    /// The offset in the input at which no further version begins.
+    pub(crate) offset: u64,
+    /// The memory of the batch above which no further version begins.
+    pub(crate) memory: u64,
 }
 
 /// A version in a [`Batch`].
@@ -119,7 +130,7 @@ impl<R: Read> Iterator for Decoder<R> {
             return None;
         }
 
-        let batch = self.read_through(self.input.consumed() + BATCH_BYTES);
+        let batch = self.read_through(BatchEnd { offset: u64::MAX, memory: BATCH_BYTES });
         self.is_ended |= batch.is_err();
         Some(batch)
     }
@@ -196,13 +207,17 @@ struct Generation {
 }
 
 impl<R: Read> Decoder<R> {
-    /// Reads the versions that begin before the offset `end`.
-    pub(crate) fn read_through(&mut self, end: u64) -> Result<Batch, RestoreError> {
+    /// Reads the versions that begin before `end`.
+    pub(crate) fn read_through(&mut self, end: BatchEnd) -> Result<Batch, RestoreError> {
         let mut batch = Batch::default();
-        while !self.is_ended && self.input.consumed() < end {
+        while !self.is_ended && self.is_before(&batch, end) {
             self.read_key(&mut batch, end)?;
         }
         Ok(batch)
+    }
+
+    fn is_before(&self, batch: &Batch, end: BatchEnd) -> bool {
+        self.input.consumed() < end.offset && batch.memory <= end.memory
     }
 
     /// Returns the current point in the delta, or `None` after its end marker.
@@ -210,8 +225,8 @@ impl<R: Read> Decoder<R> {
         (!self.is_ended).then(|| Boundary { key: self.key.clone(), unread: self.unread })
     }
 
-    /// Reads the versions of a key until the offset `end`, or reads the end marker.
-    fn read_key(&mut self, batch: &mut Batch, end: u64) -> Result<(), RestoreError> {
+    /// Reads the versions of a key until `end`, or reads the end marker.
+    fn read_key(&mut self, batch: &mut Batch, end: BatchEnd) -> Result<(), RestoreError> {
         // Begin the next key, unless the last batch has ended within the history of the current
         // one.
         if self.unread == 0 {
@@ -232,22 +247,23 @@ impl<R: Read> Decoder<R> {
         Ok(())
     }
 
-    /// Adds the unread versions of `key` to the batch, until the offset `end`.
+    /// Adds the unread versions of `key` to the batch, until `end`.
     fn read_versions(
         &mut self,
         key: &[u8],
         batch: &mut Batch,
-        end: u64,
+        end: BatchEnd,
     ) -> Result<(), RestoreError> {
         let start = batch.keys.len();
         batch.keys.extend_from_slice(key);
 
-        while 0 < self.unread && self.input.consumed() < end {
+        while 0 < self.unread && self.is_before(batch, end) {
             let header = match self.last {
                 None => self.read_first_header()?,
                 Some(last) => self.read_later_header(last)?,
             };
             let version = self.read_version(key, header)?;
+            batch.memory += version.memory();
             batch.versions.push(Decoded {
                 key: start..batch.keys.len(),
                 header,
@@ -485,7 +501,7 @@ fn fixed(
     if range.contains(&number) { Ok(number) } else { Err(input.damaged(what)) }
 }
 
-/// The encoded size at which a batch ends.
+/// The memory at which a batch ends.
 const BATCH_BYTES: u64 = 1 << 18;
 
 /// The revision of the first change to a store.

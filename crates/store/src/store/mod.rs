@@ -33,6 +33,7 @@ use crate::ops::write::{
 };
 use crate::shared::compact::Compactor;
 use crate::shared::{Holder, Keys, Shared, Status};
+use crate::snapshot::budget::MemoryBudget;
 use crate::snapshot::{self, Delta, Loaded, Values};
 use crate::store::flush::Flushes;
 use crate::watch::SharedWatches;
@@ -53,6 +54,7 @@ pub struct Store {
     hash: StateHash,
     compactor: Compactor,
     flushes: Flushes,
+    pub(crate) load_budget: MemoryBudget,
 }
 
 impl Store {
@@ -69,7 +71,14 @@ impl Store {
             hash: StateHash::new(),
             compactor: Compactor::new(-1),
             flushes: Flushes::default(),
+            load_budget: MemoryBudget::UNLIMITED,
         }
+    }
+
+    /// Lets each restore fail once its versions need more than `bytes_max` bytes of memory.
+    #[must_use]
+    pub fn with_load_limit(self, bytes_max: u64) -> Self {
+        Self { load_budget: MemoryBudget::new(bytes_max), ..self }
     }
 
     /// Sets the limits of the watches, before any stream is opened.
@@ -399,7 +408,8 @@ impl Store {
 
     /// Returns the [`Values`] with which a state must be [loaded](crate::load) for this store.
     pub fn values_in(&self, files: ValueFiles, is_durable: bool) -> Values {
-        Values { files, is_durable, inline_bytes_max: self.shared.inline_bytes_max }
+        let inline_bytes_max = self.shared.inline_bytes_max;
+        Values { files, is_durable, inline_bytes_max, budget: self.load_budget }
     }
 
     /// Replaces the whole state with a loaded one.

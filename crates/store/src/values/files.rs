@@ -73,7 +73,7 @@ pub struct LostValue {
 
 impl LostValue {
     pub(crate) fn of(version: &Version) -> Self {
-        Self { key: Bytes::copy_from_slice(version.key_bytes()), revision: version.revision() }
+        Self { key: version.key(), revision: version.revision() }
     }
 }
 

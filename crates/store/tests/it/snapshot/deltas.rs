@@ -358,3 +358,16 @@ fn a_long_history_of_one_key_is_decoded_and_merged_in_parts() {
     assert_eq!(batches.count(), 7, "a batch has three of the twenty values");
     assert_eq!(load(deltas, &fixture.store.snapshot().head()).unwrap(), bytes(&fixture.store));
 }
+
+#[test]
+fn the_copies_of_a_long_key_are_split_between_batches() {
+    let mut fixture = Fixture::of(inline_store());
+    for _ in 0..10 {
+        fixture.put(&"k".repeat(100_000), "");
+    }
+
+    let snapshot = bytes(&fixture.store);
+    let (_, batches) = Delta::open(&snapshot[..]).unwrap().replace(());
+
+    assert_eq!(batches.count(), 4, "a batch has three of the ten versions");
+}

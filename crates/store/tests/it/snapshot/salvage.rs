@@ -28,7 +28,7 @@ fn pages_after(store: &Store, stored: i64) -> Vec<Page> {
 }
 
 fn remains_of(pages: &[Page]) -> Remains {
-    let mut remains = Remains::default();
+    let mut remains = Remains::new(&Store::new());
     for page in pages {
         remains.add_last_page(page).unwrap();
     }
@@ -117,4 +117,26 @@ fn a_gap_contains_only_the_changes_of_its_keys_at_its_revisions() {
     ] {
         assert_eq!(gap.contains(key.as_bytes(), revision), is_lost, "{key} at {revision}");
     }
+}
+
+#[test]
+fn the_bounds_of_gaps_count_towards_the_limit_of_a_load() {
+    // Only every second delta survives. The long key then bounds a gap between each two of them.
+    let mut fixture = Fixture::of(inline_store());
+    fixture.put(&"k".repeat(PAGE_BYTES), "");
+    let mut pages = pages_after(&fixture.store, 0);
+    pages.truncate(1);
+    for stored in (3..200).step_by(2) {
+        fixture.put("a", "");
+        fixture.put("a", "");
+        pages.extend(pages_after(&fixture.store, stored));
+    }
+
+    let store = Store::new().with_load_limit(1 << 20);
+    let mut remains = Remains::new(&store);
+    for page in &pages {
+        remains.add_delta_page(page).unwrap();
+    }
+
+    assert_eq!(remains.finish(&store).unwrap_err().kind(), std::io::ErrorKind::OutOfMemory);
 }
