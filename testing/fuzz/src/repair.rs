@@ -1,10 +1,11 @@
 //! The repair of checksums, so that a changed input reaches the code behind them.
 //!
 //! A checksum of zero is left unchanged, so that inputs also reach the handling of damage. The
-//! offsets are those of `docs/internals/log-format.md` and `docs/internals/snapshots.md`. Each
+//! offsets are those of `log-format.md`, `snapshots.md` and `values.md` in `docs/internals`. Each
 //! function returns `None` if the file ends early.
 
 use crc32c::{crc32c, crc32c_append};
+use sha2::{Digest, Sha256};
 
 /// Repairs the identity file, a segment of the log, a snapshot file or a stream of frames.
 pub(crate) fn file(bytes: &mut [u8]) -> Option<()> {
@@ -15,6 +16,21 @@ pub(crate) fn file(bytes: &mut [u8]) -> Option<()> {
         [b'q', b'F', b'r', 0xc1, ..] => frames(bytes),
         _ => None,
     }
+}
+
+/// Appends the trailer of a backup to a snapshot file.
+pub(crate) fn add_trailer(file: &mut Vec<u8>) {
+    let snapshot_bytes = file.len() as u64;
+    file.resize((file.len() + 8).next_multiple_of(512) - 8, 0);
+    file.extend(snapshot_bytes.to_le_bytes());
+    file.extend(Sha256::digest(&file));
+}
+
+/// Reverses [`add_trailer`].
+pub(crate) fn remove_trailer(file: &mut Vec<u8>) -> Option<()> {
+    let snapshot_bytes = length_at(file, file.len().checked_sub(40)?)?;
+    file.truncate(snapshot_bytes);
+    Some(())
 }
 
 /// Repairs a meta page of etcd's database, whose checksum is FNV-1a.
@@ -65,13 +81,17 @@ fn snapshot(bytes: &mut [u8]) -> Option<()> {
     replace(footer, 8, sum.to_le_bytes())
 }
 
-/// Repairs consecutive frames, but not those inside a compressed one.
+/// Repairs consecutive frames, and each value file that one of them holds.
 fn frames(bytes: &mut [u8]) -> Option<()> {
     let mut offset = 0;
     while offset < bytes.len() {
         let (header, rest) = bytes[offset..].split_at_mut_checked(38)?;
-        let length = usize::from(header[21]) + length_at(header, 22)? + length_at(header, 26)?;
-        let content = rest.get(..length)?;
+        let data_start = usize::from(header[21]) + length_at(header, 22)?;
+        let length = data_start + length_at(header, 26)?;
+        let content = rest.get_mut(..length)?;
+        if content.starts_with(b"values") {
+            value_file(&mut content[data_start..]);
+        }
 
         replace(header, 4, (offset as u64).to_le_bytes())?;
         replace(header, 30, crc32c(content).to_le_bytes())?;
@@ -79,6 +99,24 @@ fn frames(bytes: &mut [u8]) -> Option<()> {
         offset += header.len() + length;
     }
     Some(())
+}
+
+/// Repairs the blocks of a value file, and the table that follows them.
+fn value_file(bytes: &mut [u8]) -> Option<()> {
+    let mut offset = 0;
+    while bytes[offset..].starts_with(b"qvb1") {
+        let (header, rest) = bytes[offset..].split_at_mut_checked(20)?;
+        let compressed = rest.get(..length_at(header, 4)?)?;
+
+        replace(header, 12, crc32c(compressed).to_le_bytes())?;
+        let sum = crc32c_append(crc32c(&header[..16]), &(offset as u64).to_le_bytes());
+        replace(header, 16, sum.to_le_bytes())?;
+        offset += header.len() + compressed.len();
+    }
+
+    let (table, trailer) = bytes[offset..].split_last_chunk_mut::<16>()?;
+    replace(trailer, 0, (offset as u64).to_le_bytes())?;
+    replace(trailer, 8, crc32c(table).to_le_bytes())
 }
 
 fn length_at(bytes: &[u8], offset: usize) -> Option<usize> {

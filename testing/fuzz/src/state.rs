@@ -94,6 +94,13 @@ pub(crate) fn key_commands() -> Vec<Bytes> {
     ]
 }
 
+/// Returns commands that leave large values, of which a backup keeps some in separate blocks.
+pub(crate) fn value_commands() -> Vec<Bytes> {
+    let large = |key, bytes| PutRequest { value: vec![b'v'; bytes].into(), ..put(key, 0) };
+    let puts = [large("a", 600), large("b", 700), large("a", 17_000), large("d", 600)];
+    [key_commands(), puts.map(|put| Entry::new(put).encode()).into()].concat()
+}
+
 /// Returns commands for all parts of the state.
 pub(crate) fn commands() -> Vec<Bytes> {
     let topic = || "t".to_owned();

@@ -7,9 +7,19 @@ use quorate_backup::{Backup, BackupError, BackupInfo, Content, HashCheck, Scratc
 use quorate_raft::EntryId;
 use quorate_replica::{RawStateMachine, ReplyMode};
 use quorate_state::ServerState;
-use sha2::{Digest, Sha256};
 
-use crate::{repair, state};
+use crate::{allocator, repair, state};
+
+/// The memory that a load may use: a fixed part, and a part for each byte of the file.
+const LOAD_BYTES_FIXED: usize = 4 << 20;
+const LOAD_BYTES_PER_BYTE: usize = 1000;
+
+/// The share of that memory which a load receives as its limit. The limit covers one copy of each
+/// version, and a single long key also passes through several buffers.
+const LIMIT_DIVISOR: usize = 16;
+
+/// The revision above which a store may have no revisions left, with which to remove lost values.
+const REVISION_MAX: i64 = 1 << 59;
 
 pub(super) fn run(input: &[u8]) -> bool {
     let mut file = input.to_vec();
@@ -18,20 +28,36 @@ pub(super) fn run(input: &[u8]) -> bool {
     if file.len() % 512 == 32 {
         drop(read(&file, HashCheck::Verify));
     }
-    file.resize((file.len() + 8).next_multiple_of(512) - 8, 0);
-    file.extend((input.len() as u64).to_le_bytes());
-    file.extend(Sha256::digest(&file));
+    repair::add_trailer(&mut file);
     read(&file, HashCheck::Verify).map(check).is_ok()
 }
 
+/// Loads a file, and checks the memory of the load. That includes the copies of the value files,
+/// because a load creates a temporary file only after 16 MiB of them.
 pub(super) fn read(file: &[u8], check: HashCheck) -> Result<Backup, BackupError> {
-    Backup::read(Path::new("backup"), Cursor::new(file), check, &Scratch::default())
+    let bytes_max = LOAD_BYTES_FIXED + LOAD_BYTES_PER_BYTE * file.len();
+    let memory_limit = (bytes_max / LIMIT_DIVISOR) as u64;
+
+    let (result, peak_bytes) = allocator::measure(|| read_within(file, check, memory_limit));
+    assert!(peak_bytes <= bytes_max, "a file of {} bytes needs {peak_bytes} bytes", file.len());
+    result
+}
+
+fn read_within(file: &[u8], check: HashCheck, memory_limit: u64) -> Result<Backup, BackupError> {
+    let scratch = Scratch::default().with_memory_limit(memory_limit);
+    Backup::read(Path::new("backup"), Cursor::new(file), check, &scratch)
 }
 
 /// Checks that an accepted backup can be saved and read again, and that its store accepts commands.
 pub(super) fn check(mut backup: Backup) {
+    // A restore refuses such a backup, because it cannot advance the revision.
+    if !backup.missing.is_empty() && REVISION_MAX < backup.store.status().revision {
+        return;
+    }
+
     let file = write(&content(&backup));
-    let copy = read(&file, HashCheck::Verify).expect("a backup of restored data is valid");
+    let copy = read_within(&file, HashCheck::Verify, u64::MAX)
+        .expect("a backup of restored data is valid");
     assert_eq!(write(&content(&copy)), file, "a backup preserves the data");
     state::check_keys(&backup.store.reader());
     // A restore advances the revision, which fails if it is too high.
@@ -75,11 +101,26 @@ pub(super) fn contents() -> [Content; 3] {
 }
 
 pub(super) fn seeds() -> Vec<Vec<u8>> {
-    let seeds = contents().map(|content| {
+    let seed = |content| {
         let mut file = write(&content);
-        let length = u64::from_le_bytes(*file[file.len() - 40..].first_chunk().expect("it fits"));
-        file.truncate(length.try_into().expect("the file is in memory"));
+        repair::remove_trailer(&mut file).expect("a backup has a trailer");
         file
-    });
-    seeds.into()
+    };
+
+    // Without the frame of the keys, a load rebuilds them from the value file. Without the file's
+    // table too, it searches for the blocks.
+    let with_values = seed(Content::of(&state::after(&state::value_commands())));
+    let without_keys = clear_checksum_before(with_values.clone(), b"keys");
+    let without_table = clear_checksum_before(without_keys.clone(), b"qvf1");
+
+    let mut seeds = Vec::from(contents().map(seed));
+    seeds.extend([with_values, without_keys, without_table]);
+    seeds
+}
+
+/// Sets the checksum that precedes the last `marker` to zero, which the repair leaves unchanged.
+fn clear_checksum_before(mut file: Vec<u8>, marker: &[u8; 4]) -> Vec<u8> {
+    let end = file.windows(4).rposition(|bytes| bytes == marker).expect("the file has the marker");
+    file[end - 4..end].fill(0);
+    file
 }
