@@ -31,7 +31,7 @@ impl Lessor {
     }
 
     /// Extends the timers of the renewed leases as soon as the queries arrive. Otherwise a lease
-    /// could expire while this member confirms its leadership.
+    /// could expire while its renewal waits for a batch, or for the confirmation of the leadership.
     pub fn on_received(&self, now: Duration, queries: &[TimerQuery]) {
         self.shared.write().leases.on_received(now, queries);
     }
@@ -52,7 +52,7 @@ impl Lessor {
     }
 
     /// Starts the timers of new leases. If a timer is due, returns the time for [`Self::expire`].
-    /// The caller should first process the renewals that have arrived by then.
+    /// The caller should first pass the renewals that have arrived to [`Self::on_received`].
     pub fn tick(&self, clock: impl FnOnce() -> Duration) -> Option<Duration> {
         self.shared.write().leases.tick(clock, self.has_checkpoints)
     }

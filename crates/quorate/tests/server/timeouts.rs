@@ -7,7 +7,7 @@ use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::lease_client::LeaseClient;
 use quorate_proto::etcdserverpb::{LeaseGrantRequest, LeaseKeepAliveRequest, PutRequest};
 use quorate_servers::Cluster;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 use tonic::Code;
 
 #[tokio::test(start_paused = true)]
@@ -63,6 +63,36 @@ async fn a_lease_that_a_restarted_follower_renews_expires_on_time() {
     assert_eq!(follower.send(&get).await.status, 200);
     sleep(Duration::from_secs(1)).await;
     assert_eq!(follower.send(&get).await.status, 404);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_renewal_takes_effect_on_arrival_at_the_leader_even_if_it_never_gets_its_turn() {
+    let cluster = Cluster::start(3).await;
+    let index = cluster.leader().await;
+    let leader = &cluster.members[index];
+    let grant = LeaseGrantRequest { id: 1, ttl: 10 };
+    LeaseClient::new(leader.channel()).lease_grant(grant).await.unwrap();
+    let put = PutRequest { key: "k".into(), lease: 1, ..PutRequest::default() };
+    KvClient::new(leader.channel()).put(put).await.unwrap();
+    sleep(Duration::from_secs(5)).await;
+
+    // The batch of the first renewal gets no confirmation, so the second one stays in the queue.
+    cluster.partition(&[index]);
+    for id in [2, 1] {
+        let renewals = futures_util::stream::iter([LeaseKeepAliveRequest { id }]);
+        let mut client = LeaseClient::new(leader.channel());
+        let mut replies = client.lease_keep_alive(renewals).await.unwrap().into_inner();
+        timeout(Duration::from_millis(50), replies.message()).await.unwrap_err();
+    }
+    sleep(Duration::from_millis(50)).await;
+    cluster.heal();
+
+    // An election would also save the lease, but for longer.
+    let get = Request::new("GET", "/kv/k");
+    sleep(Duration::from_millis(9_500)).await;
+    assert_eq!(leader.send(&get).await.status, 200);
+    sleep(Duration::from_secs(1)).await;
+    assert_eq!(leader.send(&get).await.status, 404);
 }
 
 #[tokio::test(start_paused = true)]

@@ -92,32 +92,23 @@ impl LeaseTimers {
     }
 
     /// Returns the leader's reply to each query. The call waits while there is no leader.
+    ///
+    /// A renewal may take effect at once, so the caller must have checked its permission.
     pub(crate) async fn query(
         &self,
         owner: Owner,
         queries: Vec<TimerQuery>,
     ) -> Result<Vec<TimerState>, Error> {
+        // An expiry does not wait for the queue, so it would overtake a renewal that came in time.
+        if self.leader_term().is_some() {
+            self.lessor.on_received(self.now(), &queries);
+        }
+
         let (reply, replied) = oneshot::channel();
         let _slot = Slot::take(&self.queue, owner, Waiting { queries, reply })?;
         self.queued.notify_one();
 
         replied.await.map_err(|_| Error::Stopped)
-    }
-
-    /// Waits until the queries that have already arrived are answered.
-    pub(crate) async fn until_answered(&self) -> Result<(), Error> {
-        let queue = || self.queue.upgrade().ok_or(Error::Stopped);
-        let last_number = queue()?.lock().counter;
-
-        // The batches are answered in order, so an empty query follows all calls that have left the
-        // queue. It may overtake the others, whose leases would then expire despite their renewals.
-        loop {
-            let may_overtake = queue()?.lock().has_calls_through(last_number);
-            self.query(Owner::Member, Vec::new()).await?;
-            if !may_overtake {
-                return Ok(());
-            }
-        }
     }
 
     /// Sends the clients' queries to the leader, one batch at a time, until the node stops.
@@ -224,11 +215,6 @@ impl Queue {
         ticket
     }
 
-    /// Returns whether a ticket with this number or a lower one still waits.
-    fn has_calls_through(&self, number: u64) -> bool {
-        self.calls.keys().any(|ticket| ticket.number <= number)
-    }
-
     /// Moves calls to `batch` until it is full. Returns the queries of all its calls.
     fn fill(&mut self, batch: &mut Vec<Waiting>) -> Vec<TimerQuery> {
         let mut queries: Vec<_> = batch.iter().flat_map(|call| &call.queries).copied().collect();
@@ -326,19 +312,6 @@ mod tests {
 
         assert_eq!(next_batch(&mut queue), ids[..BATCH_QUERIES]);
         assert_eq!(next_batch(&mut queue), ids[BATCH_QUERIES..]);
-    }
-
-    #[test]
-    fn an_expiry_waits_for_the_earlier_calls_but_not_for_later_ones() {
-        let mut queue = Queue::default();
-        queue.push(GREEDY, renewals(1, BATCH_QUERIES));
-        let last = queue.push(GREEDY, renewals(2, BATCH_QUERIES));
-        queue.push(GREEDY, renewals(3, BATCH_QUERIES));
-
-        next_batch(&mut queue);
-        assert!(queue.has_calls_through(last.number));
-        next_batch(&mut queue);
-        assert!(!queue.has_calls_through(last.number));
     }
 
     #[test]

@@ -148,10 +148,6 @@ async fn execute(member: &LocalMember, step: Step, wake: &Notify) -> Result<Even
             propose(member, operation).await?;
             Ok(Event::Applied)
         }
-        Step::AnswerRenewals => {
-            timers.until_answered().await?;
-            Ok(Event::RenewalsAnswered)
-        }
         Step::FreeTimers(term) => {
             // The call is slow, and the task need not wait for it.
             let lessor = timers.lessor.clone();

@@ -37,10 +37,10 @@ impl Task for LeaseExpiry {
         let Some(term) = self.term else { return Step::Sleep(None) };
 
         match event {
+            // The pause lets the renewals arrive that have waited for the same read.
+            Event::Linearized if self.has_timers => self.paused_until = clock() + TICK,
             // The first answer in a term starts all timers, even without a query.
             Event::Linearized => self.has_timers = lessor.answer(term, clock, &[]).is_some(),
-            // The pause lets the followers send their renewals too.
-            Event::RenewalsAnswered => self.paused_until = clock() + TICK,
             // The lessor reports a lease until it has ended, so the next tick finds it again.
             Event::Failed => {
                 self.due = None;
@@ -89,8 +89,9 @@ impl LeaseExpiry {
 
         self.due = lessor.tick(clock);
         if self.due.is_some() {
-            // A slow read may have delayed renewals that arrived in time.
-            return Step::AnswerRenewals;
+            // A renewal that was sent in time may still wait for a slow read: for the check of its
+            // permission, or behind the previous batch of its member. This read ends no sooner.
+            return Step::Linearize;
         }
 
         // The idle check bounds the delay of any work that arrives without a signal.
@@ -161,14 +162,14 @@ mod tests {
     }
 
     #[test]
-    fn a_lease_expires_after_the_renewals_and_a_pause_and_a_failure_is_retried() {
+    fn a_lease_expires_after_a_read_and_a_pause_and_a_failure_is_retried() {
         let (mut member, mut task) = leader_with_lease();
         assert_eq!(step_at(&mut member, &mut task, 999, Event::Woken), sleep_until(1049));
 
         for start in [1049, 1149] {
             let mut step = |ms, event| step_at(&mut member, &mut task, start + ms, event);
-            assert_eq!(step(0, Event::Woken), Step::AnswerRenewals);
-            assert_eq!(step(0, Event::RenewalsAnswered), sleep_until(start + 50));
+            assert_eq!(step(0, Event::Woken), Step::Linearize);
+            assert_eq!(step(0, Event::Linearized), sleep_until(start + 50));
             assert_eq!(step(49, Event::Woken), sleep_until(start + 50));
 
             let Step::Propose(expiry) = step(50, Event::Woken) else { panic!("no expiry") };
@@ -186,7 +187,7 @@ mod tests {
     #[test]
     fn an_idle_leader_sleeps_until_a_grant_wakes_it_and_then_until_the_deadline() {
         let (mut member, mut task) = leader_with_lease();
-        assert_eq!(step_at(&mut member, &mut task, 1000, Event::Woken), Step::AnswerRenewals);
+        assert_eq!(step_at(&mut member, &mut task, 1000, Event::Woken), Step::Linearize);
         let Step::Propose(expiry) = member.step(&mut task, Event::Woken) else { panic!() };
         member.apply(expiry);
         assert_eq!(member.step(&mut task, Event::Applied), sleep_until(2000));
@@ -196,14 +197,14 @@ mod tests {
         assert!(member.state.take_changes().grant);
         assert_eq!(step_at(&mut member, &mut task, 1300, Event::Woken), sleep_until(2000));
         assert_eq!(step_at(&mut member, &mut task, 2000, Event::Woken), sleep_until(2300));
-        assert_eq!(step_at(&mut member, &mut task, 2300, Event::Woken), Step::AnswerRenewals);
+        assert_eq!(step_at(&mut member, &mut task, 2300, Event::Woken), Step::Linearize);
     }
 
     #[test]
     fn a_renewal_that_arrives_during_the_pause_saves_a_due_lease() {
         let (mut member, mut task) = leader_with_lease();
-        assert_eq!(step_at(&mut member, &mut task, 1000, Event::Woken), Step::AnswerRenewals);
-        assert_eq!(member.step(&mut task, Event::RenewalsAnswered), sleep_until(1050));
+        assert_eq!(step_at(&mut member, &mut task, 1000, Event::Woken), Step::Linearize);
+        assert_eq!(member.step(&mut task, Event::Linearized), sleep_until(1050));
 
         let round = begin_renewal(&member);
         assert_eq!(step_at(&mut member, &mut task, 1050, Event::Woken), sleep_until(2000));
@@ -219,7 +220,7 @@ mod tests {
         member.step(&mut task, Event::Linearized);
 
         member.lessor().with_checkpoints(true).tick(|| Duration::from_secs(400));
-        assert_eq!(step_at(&mut member, &mut task, 400_000, Event::Woken), Step::AnswerRenewals);
+        assert_eq!(step_at(&mut member, &mut task, 400_000, Event::Woken), Step::Linearize);
         let Step::Propose(checkpoint) = member.step(&mut task, Event::Woken) else { panic!() };
         member.apply(checkpoint);
         assert_eq!(member.step(&mut task, Event::Applied), sleep_until(401_000));

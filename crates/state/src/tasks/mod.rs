@@ -81,8 +81,6 @@ pub enum Step {
     Linearize,
     /// Proposes an operation as the member itself, and waits until it is applied.
     Propose(Operation),
-    /// Waits until the renewals that have arrived at this member are answered.
-    AnswerRenewals,
     /// Calls [`Lessor::step_down`] with this term. The call is slow, so it may finish later.
     FreeTimers(u64),
     /// Proposes a compaction at this revision before the retention has passed, like
@@ -101,8 +99,6 @@ pub enum Event {
     Linearized,
     /// The operation was applied.
     Applied,
-    /// The earlier renewals were answered.
-    RenewalsAnswered,
     /// The step failed or was interrupted. A proposal may still be applied.
     Failed,
 }

@@ -243,7 +243,7 @@ impl Task for QuotaCheck {
             // Sessions may exceed their share at every check, so a trim must not end the check.
             // A compaction may have freed too little.
             Event::Applied if was_freeing => self.check_usage(context),
-            Event::Applied | Event::RenewalsAnswered | Event::Failed => None,
+            Event::Applied | Event::Failed => None,
         };
 
         step.unwrap_or_else(|| self.finish_check(context))
@@ -578,7 +578,7 @@ mod tests {
                     }
                     Step::Propose(operation) => operation,
                     Step::Sleep(_) => return proposals,
-                    step @ (Step::AnswerRenewals | Step::FreeTimers(_) | Step::TakeCheckpoint) => {
+                    step @ (Step::FreeTimers(_) | Step::TakeCheckpoint) => {
                         panic!("{step:?}")
                     }
                 };

@@ -41,7 +41,7 @@ const CHECKPOINT_SECONDS_MIN: i64 = 150;
 
 impl Leases {
     /// Extends the timers of the renewed leases as soon as the queries arrive. Otherwise a lease
-    /// could expire while this member confirms its leadership.
+    /// could expire while its renewal waits for a batch, or for the confirmation of the leadership.
     pub(crate) fn on_received(&mut self, now: Duration, queries: &[TimerQuery]) {
         let Self { table, timers, .. } = self;
         let Some(timers) = timers else { return };

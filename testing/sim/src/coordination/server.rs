@@ -89,8 +89,8 @@ struct Runner {
 
 enum Wait {
     Sleep(Option<Duration>),
-    /// A linearizable read, and the event that follows it.
-    Read(usize, Event),
+    /// The linearizable read with this number.
+    Read(usize),
     /// The operation with this number.
     Call(usize),
     Finished(Event),
@@ -296,7 +296,7 @@ impl Tasks<'_> {
                 let is_due = deadline.is_some_and(|deadline| deadline <= self.clock);
                 (is_due || is_interrupted).then_some(Event::Woken)
             }
-            Wait::Read(read, event) => self.server.reads.is_finished(*read).then_some(*event),
+            Wait::Read(read) => self.server.reads.is_finished(*read).then_some(Event::Linearized),
             Wait::Call(call) if self.cluster.open.contains(call) => None,
             Wait::Call(call) => match self.cluster.calls[*call].reply {
                 Some(Ok(_)) => Some(Event::Applied),
@@ -311,10 +311,8 @@ impl Tasks<'_> {
     fn begin(&mut self, step: Step) -> Wait {
         match step {
             Step::Sleep(deadline) => Wait::Sleep(deadline),
-            Step::Linearize => Wait::Read(self.server.begin_read(), Event::Linearized),
+            Step::Linearize => Wait::Read(self.server.begin_read()),
             Step::Propose(operation) => Wait::Call(self.propose(operation)),
-            // The simulated renewals arrive like those of a follower, so they are not awaited.
-            Step::AnswerRenewals => Wait::Read(self.server.begin_read(), Event::RenewalsAnswered),
             Step::FreeTimers(term) => {
                 self.server.state().lessor.step_down(term);
                 Wait::Finished(Event::Woken)
