@@ -228,11 +228,32 @@ impl Composition {
     }
 }
 
+/// The number of full topics at the last survey, and the facts from which it follows.
+#[derive(Debug, Default)]
+struct FullTopics {
+    count: usize,
+    applied_index: u64,
+    usage_max: u64,
+}
+
+impl FullTopics {
+    /// Repeats the survey if its result may differ. An idle member thus visits no topic.
+    fn update(&mut self, member: &LocalMember) {
+        let applied_index = member.node.status().applied_index;
+        let usage_max = member.topics_usage_max();
+        if applied_index == self.applied_index && usage_max == self.usage_max {
+            return;
+        }
+
+        *self = Self { count: Survey::of(member).full_topics(), applied_index, usage_max };
+    }
+}
+
 /// Looks at the member in each second.
 async fn observe(member: &LocalMember) {
     let mut outages = Outages::new(member.settings.election_timeout);
     let mut problems = Problems::default();
-    let mut has_full_topic = false;
+    let mut full_topics = FullTopics::default();
 
     for look in 0_u64.. {
         let slept_at = Instant::now();
@@ -254,9 +275,9 @@ async fn observe(member: &LocalMember) {
         member.telemetry.recent_syncs.add(&member.node.metrics().syncs);
 
         if look.is_multiple_of(LOOKS_PER_SURVEY) && member.lifecycle.has_caught_up() {
-            has_full_topic = Survey::of(member).full_topics() > 0;
+            full_topics.update(member);
         }
-        let status = Status { has_full_topic, ..collect::health(member) };
+        let status = Status { has_full_topic: full_topics.count > 0, ..collect::health(member) };
         problems.update(member, &status, &outages);
 
         let peers = peer_samples(member, &outages).await;
