@@ -8,7 +8,7 @@ use crate::hash::{Change, StateHash};
 use crate::messages::{Key, Message, Messages, number};
 use crate::progress::{Progress, Stage};
 use crate::superseded::WINDOW_DELIVERIES;
-use crate::topic::{Amount, Dated, INDEXED, Position, TOPIC_BYTES, Topic, TopicData};
+use crate::topic::{Amount, Dated, INDEXED, Position, Settings, TOPIC_BYTES, Topic, TopicData};
 
 /// The revision of the topics before their first message.
 pub(crate) const FIRST_REVISION: u64 = 1;
@@ -49,8 +49,8 @@ pub(crate) struct State {
     names: BTreeMap<Arc<str>, u64>,
     /// The topics, by creation number.
     topics: BTreeMap<u64, Topic>,
-    /// The topics that limit the age of their messages.
-    pub(crate) aging_topics: BTreeSet<u64>,
+    /// The next message that becomes too old in each topic, by the end of its age.
+    pub(crate) age_ends: BTreeSet<Deadline>,
     /// The messages in flight, by the numbers of their timers.
     pub(crate) timers: BTreeMap<u64, Key>,
     /// The messages by the number of their newest delivery, unless that was returned.
@@ -58,7 +58,7 @@ pub(crate) struct State {
     /// The messages that have superseded deliveries, by the first number of each of their windows.
     pub(crate) windows: BTreeMap<u64, Key>,
     /// The delayed messages, by the end of their delay.
-    pub(crate) delays: BTreeSet<Delay>,
+    pub(crate) delays: BTreeSet<Deadline>,
     /// The messages of all topics, in all stages.
     pub(crate) all: Amount,
     waiting: Amount,
@@ -82,10 +82,10 @@ pub(crate) struct Counters {
     pub(crate) last_deleted_id: u64,
 }
 
-/// The delay of a message.
+/// The end of the delay or the age of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Delay {
-    /// Its end, in milliseconds since 1970.
+pub(crate) struct Deadline {
+    /// The time, in milliseconds since 1970.
     pub(crate) due_ms: u64,
     pub(crate) key: Key,
 }
@@ -197,9 +197,18 @@ impl State {
         self.get_topic(created).expect(EXISTS)
     }
 
-    /// Returns the data of an existing topic. The caller must not change its messages.
+    /// Returns the data of an existing topic. The caller must not change its messages or settings.
     pub(crate) fn data_mut(&mut self, created: u64) -> &mut TopicData {
         &mut self.topics.get_mut(&created).expect(EXISTS).data
+    }
+
+    /// Replaces the settings of an existing topic.
+    pub(crate) fn set_settings(&mut self, created: u64, settings: Settings) {
+        let old_age_end = self.topic(created).age_end();
+        self.data_mut(created).settings = settings;
+
+        self.replace_age_end(old_age_end, self.topic(created).age_end());
+        self.notices.has_new_schedule |= settings.max_age_ms > 0;
     }
 
     /// Implements [`crate::Topics::skip_ids`].
@@ -217,10 +226,6 @@ impl State {
 
     /// Adds a topic without messages. Its name and creation number must be unused.
     pub(crate) fn add_topic(&mut self, data: TopicData) -> &mut Topic {
-        if data.settings.max_age_ms > 0 {
-            self.aging_topics.insert(data.created);
-        }
-
         self.names.insert(data.name.clone(), data.created);
         self.topics.entry(data.created).or_insert(Topic::new(data))
     }
@@ -229,7 +234,7 @@ impl State {
     pub(crate) fn remove_topic(&mut self, created: u64) -> Topic {
         let topic = self.topics.remove(&created).expect(EXISTS);
         self.names.remove(&topic.data.name);
-        self.aging_topics.remove(&created);
+        self.replace_age_end(topic.age_end(), None);
 
         self.all.subtract(topic.totals.all);
         self.waiting.subtract(topic.totals.waiting);
@@ -278,6 +283,7 @@ impl State {
     fn index(&mut self, indexed: Indexed) {
         let Indexed { key, amount, position, age, .. } = indexed;
         let topic = self.topics.get_mut(&key.topic).expect(EXISTS);
+        let old_age_end = topic.age_end();
 
         let totals = &mut topic.totals;
         let largest_other = if totals.all.messages == 0 { 0 } else { totals.largest };
@@ -296,7 +302,7 @@ impl State {
             Stage::Delayed { due_ms } => {
                 topic.delayed.insert(key.id);
                 topic.ages.insert(age);
-                self.delays.insert(Delay { due_ms, key });
+                self.delays.insert(Deadline { due_ms, key });
                 self.notices.has_new_schedule = true;
             }
             Stage::Waiting => {
@@ -320,11 +326,16 @@ impl State {
                 topic.dead.insert(key.id);
             }
         }
+
+        let age_end = topic.age_end();
+        self.replace_age_end(old_age_end, age_end);
     }
 
     fn unindex(&mut self, indexed: Indexed) {
         let Indexed { key, amount, position, age, .. } = indexed;
         let topic = self.topics.get_mut(&key.topic).expect(EXISTS);
+        let old_age_end = topic.age_end();
+
         topic.totals.all.subtract(amount);
         self.all.subtract(amount);
 
@@ -349,7 +360,22 @@ impl State {
                 topic.dead.remove(&key.id);
             }
         }
+
+        let age_end = topic.age_end();
+        self.replace_age_end(old_age_end, age_end);
         self.unindex_shared(indexed);
+    }
+
+    /// Replaces the entry of a topic in [`Self::age_ends`].
+    fn replace_age_end(&mut self, old: Option<Deadline>, new: Option<Deadline>) {
+        if old == new {
+            return;
+        }
+
+        if let Some(old) = old {
+            self.age_ends.remove(&old);
+        }
+        self.age_ends.extend(new);
     }
 
     /// Removes a message from the indexes outside its own topic.
@@ -363,7 +389,7 @@ impl State {
 
         match stage {
             Stage::Delayed { due_ms } => {
-                self.delays.remove(&Delay { due_ms, key });
+                self.delays.remove(&Deadline { due_ms, key });
             }
             Stage::InFlight { timer, .. } => {
                 self.timers.remove(&timer);

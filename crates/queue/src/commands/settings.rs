@@ -104,14 +104,7 @@ impl State {
         if changes.max_bytes.is_some() && caller != Caller::User {
             settings.is_limited_by_root = settings.max_bytes > 0;
         }
-        self.data_mut(created).settings = settings;
-
-        if settings.max_age_ms == 0 {
-            self.aging_topics.remove(&created);
-        } else {
-            self.aging_topics.insert(created);
-            self.notices.has_new_schedule = true;
-        }
+        self.set_settings(created, settings);
 
         self.counters.hash.change(Change::Settings, &[created]);
         self.counters.hash.change(Change::Settings, &settings.to_numbers());

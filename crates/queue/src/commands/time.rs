@@ -9,15 +9,14 @@ use crate::Proposal;
 use crate::check::MESSAGES_MAX;
 use crate::messages::Key;
 use crate::progress::Stage;
-use crate::state::{Delay, State};
+use crate::state::{Deadline, State};
 use crate::topic::Topic;
 
 impl State {
     /// Implements [`crate::Reader::next_tick_ms`].
     pub(crate) fn next_tick_ms(&self) -> Option<u64> {
-        let delay_end = self.delays.first().map(|delay| delay.due_ms);
-        let age_ends = self.aging_topics.iter().filter_map(|topic| self.topic(*topic).age_end_ms());
-        age_ends.chain(delay_end).min()
+        let deadlines = [self.delays.first(), self.age_ends.first()];
+        deadlines.into_iter().flatten().map(|deadline| deadline.due_ms).min()
     }
 
     /// Ends a bounded number of the delays and the ages that are over.
@@ -34,7 +33,7 @@ impl State {
 
     fn end_delays(&mut self, now_ms: u64) {
         for _ in 0..MESSAGES_MAX {
-            let Some(&Delay { due_ms, key }) = self.delays.first() else { return };
+            let Some(&Deadline { due_ms, key }) = self.delays.first() else { return };
             if now_ms < due_ms {
                 return;
             }
@@ -48,21 +47,27 @@ impl State {
 
     /// Makes the messages dead that are too old. A running job is exempt, because it may succeed.
     fn end_ages(&mut self, now_ms: u64) {
-        let too_old = self.aging_topics.iter().flat_map(|&topic| {
-            let by_age = self.topic(topic).ages.iter().map(move |age| Key { topic, id: age.id });
-            by_age.take_while(|key| self.is_too_old(*key, now_ms))
-        });
+        for _ in 0..MESSAGES_MAX {
+            let Some(&Deadline { due_ms, key }) = self.age_ends.first() else { return };
+            if now_ms < due_ms {
+                return;
+            }
 
-        let keys: Vec<Key> = too_old.take(MESSAGES_MAX).collect();
-        for key in keys {
             self.make_dead(key, self.progress(key), DeadReason::MaxAge);
         }
     }
 }
 
 impl Topic {
-    /// Returns the time at which the first message reaches the maximum age.
-    fn age_end_ms(&self) -> Option<u64> {
-        self.ages.first().map(|oldest| oldest.since_ms + self.data.settings.max_age_ms)
+    /// Returns the next message that reaches the maximum age, with that time.
+    pub(crate) fn age_end(&self) -> Option<Deadline> {
+        let max_age_ms = self.data.settings.max_age_ms;
+        if max_age_ms == 0 {
+            return None;
+        }
+
+        let oldest = self.ages.first()?;
+        let key = Key { topic: self.data.created, id: oldest.id };
+        Some(Deadline { due_ms: oldest.since_ms.saturating_add(max_age_ms), key })
     }
 }
