@@ -283,6 +283,24 @@ def test_a_purge_removes_only_its_selection(q: Queue[Any]) -> None:
     assert not q.ack(running) and q.stats().settings == settings
 
 
+def test_a_purge_by_state_is_repeated_but_ends_while_a_producer_sends(
+    q: Queue[Any], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    q.put_many(range(10_000))
+    q.put("last")
+    topic = q._topic.name
+    write = q._topic._write
+
+    async def write_and_send(method: str, route: str, **options: Any) -> Any:
+        body = await write(method, route, **options)
+        if route == "/purge":
+            await write("PUT", "/messages", body={"topic": topic, "messages": [0] * 10_000})
+        return body
+
+    monkeypatch.setattr(q._topic, "_write", write_and_send)
+    assert q.purge("waiting") == 20_000
+
+
 def test_a_result_expires(cluster: Cluster, d: DistDict[str], q: Queue[Any]) -> None:
     def leases() -> Set[str]:
         return set(map(str, cluster.call("GET", "/lease").body["leases"]))

@@ -345,7 +345,8 @@ pub struct PurgeRequest {
     /// True to remove the messages in all states.
     #[prost(bool, tag = "2")]
     pub all: bool,
-    /// The state that a message must have.
+    /// The state that a message must have. Without `ids`, one request removes at most 10,000
+    /// messages: the next waiting ones, or those with the lowest ids in another state.
     #[prost(enumeration = "MessageState", optional, tag = "3")]
     pub state: ::core::option::Option<i32>,
     /// The ids of up to 10,000 messages. An id without a message is not an error.
@@ -358,6 +359,11 @@ pub struct PurgeResponse {
     /// The number of removed messages.
     #[prost(uint64, tag = "1")]
     pub purged: u64,
+    /// The number of selected messages that are left, which is 0 for `all` and for `ids`. Repeat the
+    /// request to remove them. Stop once the later requests have removed as many messages as the first
+    /// one left, because producers may keep sending.
+    #[prost(uint64, tag = "2")]
+    pub remaining: u64,
 }
 /// A transaction over keys and topics.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -125,6 +125,16 @@ impl Topic {
         self.data.messages.get(id).expect(INDEXED)
     }
 
+    /// Returns the number of messages in a state.
+    pub(crate) fn count_in(&self, state: MessageState) -> u64 {
+        number(match state {
+            MessageState::Waiting => self.waiting.len(),
+            MessageState::Delayed => self.delayed.len(),
+            MessageState::Running => self.running.len(),
+            MessageState::Dead => self.dead.len(),
+        })
+    }
+
     /// Returns the IDs of the messages in a state, or in all states, from the ID `first` on. The
     /// waiting messages are an exception: all of them come in the order of their delivery.
     pub(crate) fn ids_in(&self, state: Option<MessageState>, first: u64) -> Ids<'_> {

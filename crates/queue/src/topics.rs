@@ -168,18 +168,18 @@ impl Topics {
         self.change(|state| state.redrive(request, proposal))
     }
 
-    /// Removes all messages of a topic, or those with a state or with given IDs.
+    /// Removes all messages of a topic, or up to 10,000 with a state or with given IDs.
     ///
     /// # Errors
     /// Fails if the topic does not exist, or if the selection is invalid.
     pub fn purge(&mut self, request: &PurgeRequest) -> Result<PurgeResponse, Error> {
-        let purged = if request.all {
-            // As for a deletion, the messages are freed outside the lock.
-            self.change(|state| state.purge_all(request))?.totals.all.messages
-        } else {
-            self.change(|state| state.purge_selected(request))?
-        };
-        Ok(PurgeResponse { purged })
+        if !request.all {
+            return self.change(|state| state.purge_selected(request));
+        }
+
+        // As for a deletion, the messages are freed outside the lock.
+        let old = self.change(|state| state.purge_all(request))?;
+        Ok(PurgeResponse { purged: old.totals.all.messages, remaining: 0 })
     }
 
     /// Applies a transaction. Once its operations on topics are known to succeed, `change_keys`

@@ -13,8 +13,8 @@ use bytes::Bytes;
 use quorate_proto::v1::queue_client::QueueClient;
 use quorate_proto::v1::{
     AckRequest, AppendRequest, CreateTopicRequest, DeleteTopicRequest, ExtendRequest, LenRequest,
-    ListTopicsRequest, NackRequest, PeekRequest, RedriveRequest, TakeRequest, TakeWaitRequest,
-    UpdateTopicRequest,
+    ListTopicsRequest, NackRequest, PeekRequest, PurgeResponse, RedriveRequest, TakeRequest,
+    TakeWaitRequest, UpdateTopicRequest,
 };
 use tokio::time::Instant;
 
@@ -341,10 +341,14 @@ impl Client {
     /// Removes messages without delivering them, and returns their number. The topic, its settings
     /// and its workers stay.
     ///
+    /// A purge of all messages, or by ids, is atomic. A purge by state needs one request for each
+    /// 10,000 messages. It ends once the state is empty, or once it has removed as many messages as
+    /// it found at first.
+    ///
     /// # Errors
     ///
     /// See [`Error`]. If the [outcome is unknown](Error::is_outcome_unknown), the messages may have
-    /// been removed.
+    /// been removed. After any error, a purge by state may have removed some of them.
     pub async fn purge(
         &self,
         topic: impl Into<String>,
@@ -352,7 +356,16 @@ impl Client {
     ) -> Result<u64, Error> {
         let Some(request) = options.into_request(topic.into()) else { return Ok(0) };
         let call = |channel| async { queue(channel).purge(request.clone()).await };
-        Ok(self.pool.write(call).await?.purged)
+        let PurgeResponse { mut purged, mut remaining } = self.pool.write(call).await?;
+
+        // New messages must not keep this loop running.
+        let goal = purged.saturating_add(remaining);
+        while remaining > 0 && purged < goal {
+            let part = self.pool.write(call).await?;
+            purged = purged.saturating_add(part.purged);
+            remaining = part.remaining;
+        }
+        Ok(purged)
     }
 
     /// Repeats a take until it returns messages or `wait` has passed.

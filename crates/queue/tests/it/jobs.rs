@@ -3,7 +3,7 @@
 use quorate_proto::v1::{
     AckRequest, AppendRequest, CreateTopicRequest, DeadReason, DeleteTopicRequest, ExtendRequest,
     Message, MessageState, NackRequest, PurgeRequest, RedriveRequest, TakeRequest, TopicSettings,
-    TransactRequest,
+    TransactRequest, UpdateTopicRequest,
 };
 use quorate_queue::check::{ERROR_BYTES_MAX, MESSAGES_MAX};
 use quorate_queue::{Caller, EXPIRED_TEXT, Error, ReplyMode, Topics};
@@ -292,6 +292,32 @@ fn a_purge_removes_exactly_its_selection() {
 }
 
 #[test]
+fn a_purge_by_state_removes_a_bounded_part_and_counts_the_rest() {
+    use MessageState::{Dead, Delayed, Running, Waiting};
+
+    for state in [Waiting, Delayed, Running, Dead] {
+        let mut topics = with_topic(aging());
+        for count in [MESSAGES_MAX, 2] {
+            send(&mut topics, count, u64::from(state == Delayed));
+            match state {
+                Running => drop(deliver(&mut topics, u32::MAX)),
+                Dead => topics.tick(at(1000)),
+                Waiting | Delayed => {}
+            }
+        }
+
+        let state_only =
+            PurgeRequest { topic: "t".into(), state: Some(state.into()), ..Default::default() };
+        let first = topics.purge(&state_only).unwrap();
+        assert_eq!((first.purged, first.remaining), (10_000, 2), "{state:?}");
+        assert_eq!(ids_in(&topics, Some(state)), [10_001, 10_002], "{state:?}");
+
+        let listed = topics.purge(&PurgeRequest { ids: vec![10_001], ..state_only }).unwrap();
+        assert_eq!((listed.purged, listed.remaining), (1, 0), "{state:?}");
+    }
+}
+
+#[test]
 fn a_new_topic_reuses_no_id_of_a_deleted_or_lost_one() {
     for skipped in [0, 1000] {
         let mut topics = with_topic(TopicSettings::default());
@@ -336,6 +362,37 @@ fn a_tick_handles_a_bounded_number_of_messages_and_later_ones_the_rest() {
         send(&mut topics, 1, delay_ms);
         assert_eq!(tick_until_idle(&mut topics), [1000, 1000]);
     }
+}
+
+#[test]
+fn a_tick_begins_with_the_earliest_end_of_an_age_in_any_topic() {
+    let mut topics = with_topic(aging());
+    let create = CreateTopicRequest { topic: "u".into(), settings: Some(aging()) };
+    topics.create(&create, Caller::Anyone).unwrap();
+    topics.append(&batch("u", 1, 1), at(0)).unwrap();
+    topics.append(&batch("t", MESSAGES_MAX, 1), at(1)).unwrap();
+
+    topics.tick(at(2000));
+    assert_eq!(topics.reader().length("u"), Ok(0));
+    assert_eq!(topics.reader().next_tick_ms(), Some(1001));
+}
+
+#[test]
+fn the_next_tick_follows_the_maximum_age_and_ends_with_the_topic() {
+    let mut topics = with_topic(TopicSettings::default());
+    send(&mut topics, 1, 0);
+
+    for (max_age_ms, due_ms) in
+        [(2000, Some(2000)), (0, None), (1000, Some(1000)), (3000, Some(3000))]
+    {
+        let settings = Some(TopicSettings { max_age_ms: Some(max_age_ms), ..Default::default() });
+        topics.update(&UpdateTopicRequest { topic: "t".into(), settings }, Caller::Anyone).unwrap();
+        assert_eq!(topics.reader().next_tick_ms(), due_ms);
+        assert_eq!(load_whole(&bytes_of(&topics)).unwrap().reader().next_tick_ms(), due_ms);
+    }
+
+    topics.delete(&DeleteTopicRequest { topic: "t".into() }, Caller::Anyone).unwrap();
+    assert_eq!(topics.reader().next_tick_ms(), None);
 }
 
 #[test]

@@ -324,7 +324,9 @@ class Queue(Generic[V]):
     def purge(self, state: Optional[State] = None, ids: Optional[Iterable[int]] = None) -> int:
         """Removes messages, and returns their number. The settings and the workers stay.
 
-        It selects all messages, unless ``state`` or ``ids`` limits the selection.
+        It selects all messages, unless ``state`` or ``ids`` limits the selection. With only
+        ``state``, it removes 10,000 messages at a time, and ends even if producers keep sending.
+        Every other purge is atomic.
         """
         return run(self._topic.purge(state, ids))
 

@@ -140,7 +140,15 @@ class Topic(Generic[V]):
                 return 0
 
         request = {"topic": self.name, **(selection or {"all": True})}
-        return int((await self._write("POST", "/purge", body=request))["purged"])
+        body = await self._write("POST", "/purge", body=request)
+        purged = int(body["purged"])
+
+        # One request has a limit. New messages must not keep this call running.
+        goal = purged + body["remaining"]
+        while body["remaining"] > 0 and purged < goal:
+            body = await self._write("POST", "/purge", body=request)
+            purged += body["purged"]
+        return purged
 
     async def redrive(self, count: Optional[int], ids: Optional[Iterable[int]]) -> int:
         if count is not None:

@@ -17,7 +17,10 @@ Examples:
   quorate topic purge jobs --id 7 --state delayed  cancel a job if it is still delayed
 
 On a terminal, the command asks first. The topic keeps its settings and its workers, and reuses no
-id. A running job is not interrupted, but its transaction fails.";
+id. A running job is not interrupted, but its transaction fails.
+
+With only --state, the command removes 10,000 messages at a time. It ends even if producers keep
+sending, and may remove some of their new messages. Every other purge is atomic.";
 
 /// Remove messages from a topic without delivering them
 #[derive(Args, Debug)]

@@ -2,6 +2,7 @@
 
 use std::future::pending;
 use std::panic::resume_unwind;
+use std::pin::pin;
 use std::time::Duration;
 
 use futures_util::FutureExt;
@@ -71,6 +72,30 @@ async fn each_operation_moves_a_message_to_its_state() {
     ];
     assert_eq!(states, expected);
     assert_eq!(bodies(&client.list_messages("t", 3, 9).await.unwrap()), ["d"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_purge_by_state_repeats_its_request_but_ends_while_a_producer_sends() {
+    let cluster = Cluster::start(1).await;
+    let client = fill(&cluster, &["m"]).await;
+    let producer = cluster.client(0);
+    let send_batch = async || producer.append("t", vec!["m"; 10_000]).await.unwrap();
+    let purge = || client.purge("t", PurgeOptions::all().state(MessageState::Waiting));
+
+    send_batch().await;
+    assert_eq!(purge().await, Ok(10_001));
+
+    // The producer sends a batch between any two polls of the purge, so the topic is never empty.
+    send_batch().await;
+    send_batch().await;
+    let mut purging = pin!(purge());
+    let purged = loop {
+        match purging.as_mut().now_or_never() {
+            Some(result) => break result.unwrap(),
+            None => send_batch().await,
+        };
+    };
+    assert!(purged >= 20_000, "{purged}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -225,12 +225,12 @@ async fn redrive_and_purge_change_only_the_selected_messages() {
         ("redrive", r#""ids":[]"#, json!({"moved": 0, "remaining": 4, "last_id": 0})),
         ("redrive", r#""after_id":9"#, json!({"moved": 0, "remaining": 4, "last_id": 0})),
         ("redrive", r#""ids":[2,5]"#, json!({"moved": 1, "remaining": 3, "last_id": 2})),
-        ("purge", r#""ids":[]"#, json!({"purged": 0})),
-        ("purge", r#""state":"dead","ids":[]"#, json!({"purged": 0})),
-        ("purge", r#""state":"dead","ids":[1,2]"#, json!({"purged": 1})),
-        ("purge", r#""ids":[1,3]"#, json!({"purged": 1})),
-        ("purge", r#""state":"waiting""#, json!({"purged": 2})),
-        ("purge", r#""all":true"#, json!({"purged": 2})),
+        ("purge", r#""ids":[]"#, json!({"purged": 0, "remaining": 0})),
+        ("purge", r#""state":"dead","ids":[]"#, json!({"purged": 0, "remaining": 0})),
+        ("purge", r#""state":"dead","ids":[1,2]"#, json!({"purged": 1, "remaining": 0})),
+        ("purge", r#""ids":[1,3]"#, json!({"purged": 1, "remaining": 0})),
+        ("purge", r#""state":"waiting""#, json!({"purged": 2, "remaining": 0})),
+        ("purge", r#""all":true"#, json!({"purged": 2, "remaining": 0})),
     ] {
         let call = format!(r#"POST /{path} {{"topic":"t",{selection}}}"#);
         assert_eq!(fields_of(member, &call).await, expected, "{call}");

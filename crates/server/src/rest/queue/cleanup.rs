@@ -5,7 +5,7 @@
 
 use axum::extract::Request;
 use axum::http::StatusCode;
-use quorate_proto::v1::{MessageState, PurgeRequest, RedriveRequest};
+use quorate_proto::v1::{MessageState, PurgeRequest, PurgeResponse, RedriveRequest};
 use quorate_queue::Error::TooManyIds;
 use quorate_queue::check::MESSAGES_MAX;
 use serde::Deserialize;
@@ -77,10 +77,10 @@ pub(crate) async fn purge(call: Call, request: Request) -> Reply {
     let request = parse(&call, body, parse_purge).await?;
 
     let _charge = request::charge_lists(&call, size_of_val(request.ids.as_slice()))?;
-    let purged = queue::purge(&call, session, request).await?.purged;
+    let PurgeResponse { purged, remaining } = queue::purge(&call, session, request).await?;
 
     let body = response::fields(StatusCode::OK, |json| {
-        json.field("purged", purged);
+        json.field("purged", purged).field("remaining", remaining);
     });
     Ok(body.line(&call))
 }

@@ -247,8 +247,16 @@ async function redrive(topic, { ids }) {
 }
 
 async function purge(topic, selection) {
-  const { purged } = await post("purge", { topic, ...selection });
-  return `Purged ${plural(purged, "message")}.`;
+  let { purged: total, remaining } = await post("purge", { topic, ...selection });
+
+  // One request has a limit. New messages must not keep this loop running.
+  const goal = total + remaining;
+  while (remaining > 0 && total < goal) {
+    const part = await post("purge", { topic, ...selection });
+    total += part.purged;
+    remaining = part.remaining;
+  }
+  return `Purged ${plural(total, "message")}.`;
 }
 
 /** Opens a dialog whose button has this `tag` and `verb`. It calls `run`, which returns a text. */

@@ -210,9 +210,20 @@ impl Model {
         check::purge(request)?;
         let topic = self.find(&request.topic)?;
 
-        let keys = self.select(topic, request.state.map(|_| request.state()), &request.ids);
-        self.items.retain(|key, _| !keys.contains(key));
-        Ok(PurgeResponse { purged: number(keys.len()) })
+        let state = request.state.map(|_| request.state());
+        let mut keys = self.select(topic, state, &request.ids);
+        if state == Some(MessageState::Waiting) {
+            keys.sort_by_key(|key| self.items[key].position);
+        }
+
+        let selected = keys.len();
+        if !request.all {
+            keys.truncate(check::MESSAGES_MAX);
+        }
+        for key in &keys {
+            self.items.remove(key);
+        }
+        Ok(PurgeResponse { purged: number(keys.len()), remaining: number(selected - keys.len()) })
     }
 
     pub(crate) fn has_topic(&self, name: &str) -> bool {
