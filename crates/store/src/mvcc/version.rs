@@ -276,16 +276,10 @@ impl Version {
         &self.record[metadata.key_at..metadata.value_at]
     }
 
-    /// Returns the value. Panics for a stub, as do [`Self::value_shared`] and [`Self::key_value`].
+    /// Returns the value. Panics for a stub, as does [`Self::key_value`].
     pub(crate) fn value(&self, metadata: &Metadata) -> &[u8] {
         assert!(!self.is_stub(), "{IS_LOADED}");
         &self.record[metadata.value_at..]
-    }
-
-    /// Returns the value without copying it.
-    pub(crate) fn value_shared(&self, metadata: &Metadata) -> Bytes {
-        assert!(!self.is_stub(), "{IS_LOADED}");
-        self.shared().slice(metadata.value_at..)
     }
 
     /// Returns the protobuf pair, which shares the version's memory.

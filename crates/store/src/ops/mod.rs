@@ -4,7 +4,6 @@ pub(crate) mod compare;
 pub(crate) mod loads;
 pub(crate) mod plan;
 pub(crate) mod range;
-mod sort;
 pub(crate) mod txn;
 pub(crate) mod work;
 pub(crate) mod write;

@@ -29,7 +29,8 @@ use crate::mvcc::leaf::Visitor;
 use crate::mvcc::span::{Direction, End, Span};
 use crate::mvcc::tree::Scan;
 use crate::mvcc::version::{Metadata, Version};
-use crate::ops::sort::sort_by_value;
+use crate::ops::loads;
+use crate::shared::load::Loader;
 use crate::shared::unloaded::Stubs;
 use crate::shared::{ReadContext, Status};
 
@@ -70,22 +71,19 @@ impl SizeLimit {
 pub(crate) fn range(
     context: &ReadContext<'_>,
     request: &RangeRequest,
-    mut size_limit: Option<&mut SizeLimit>,
+    size_limit: Option<&mut SizeLimit>,
     stubs: &mut Stubs,
 ) -> Result<RangeResponse, Error> {
     context.shared.activity.ranges.add(1);
     let sorting = sorting(request)?;
     let revision = context.status.revision_to_read(request.revision)?;
 
-    let mut collector = Collector::new(request, sorting, size_limit.as_deref_mut());
+    let mut collector = Collector::new(request, sorting, size_limit);
     let span = Span::new(&request.key, &request.range_end);
     context.run(Scan { span, direction: direction(request), revision }, &mut collector);
 
-    // If a sort by value has met a value that is in a file, start again with a sort that can load
-    // it. The first scan may hold the lock, so it must not read files.
     if collector.needs_files() {
-        collector = Collector::new(request, sorting, size_limit);
-        collector.sort_stored_values(context, span, revision)?;
+        collector.collect_deferred(context, revision)?;
     }
 
     // The response of an interrupted read is discarded, so it need not be sorted.
@@ -191,6 +189,9 @@ struct Collector<'r> {
     /// The number of pairs that a sort keeps.
     kept_max: usize,
     pairs: Vec<KeyValue>,
+    /// The versions of a sort by value, from its first stub on. A scan may hold the lock, so they
+    /// are loaded after it.
+    deferred: Vec<Version>,
     /// The number of keys visited.
     count: usize,
     /// An upper bound on the compared bytes of values.
@@ -257,6 +258,7 @@ impl<'r> Collector<'r> {
             collected_max: pairs_to_collect(request),
             kept_max: pairs_to_keep(request, pairs_left),
             pairs: Vec::new(),
+            deferred: Vec::new(),
             count: 0,
             compared_bytes: Cell::new(0),
             size_limit,
@@ -347,25 +349,34 @@ impl<'r> Collector<'r> {
             return;
         }
 
-        // Check for a stub before ranking the version, because a sort by value cannot compare a
-        // value that is in a file.
-        let needs_value = !self.request.keys_only || self.target == SortTarget::Value;
-        self.has_stubs |= needs_value && version.is_stub();
-        if self.needs_files() || self.is_outranked(version, &metadata) {
+        // A sort by value cannot compare a value that is in a file. The later versions wait too,
+        // because ties must stay in key order.
+        self.has_stubs |= self.needs_values() && version.is_stub();
+        if self.needs_files() {
+            self.deferred.push(version.clone());
+        } else {
+            self.collect(version, &metadata);
+        }
+    }
+
+    /// Collects the pair of a version, unless it ranks below the limit.
+    fn collect(&mut self, version: &Version, metadata: &Metadata) {
+        if self.is_outranked(version, metadata) {
             return;
         }
 
+        let needs_value = self.needs_values();
         let pair = if needs_value && !version.is_stub() {
-            version.key_value(&metadata)
+            version.key_value(metadata)
         } else {
-            version.key_only(&metadata)
+            version.key_only(metadata)
         };
 
         // Charge the pair now if it is certain to be returned. The scan then ends before an
         // oversized response has used the memory.
         let is_returned = self.is_final && self.pairs.len() < limit(self.request);
         if is_returned {
-            let value_len = if needs_value { version.value_len_in(&metadata) } else { 0 };
+            let value_len = if needs_value { version.value_len_in(metadata) } else { 0 };
             self.error = self.charge(pair.key.len() + value_len).err();
         }
 
@@ -385,39 +396,38 @@ impl<'r> Collector<'r> {
         self.sorted = Sorted::Kept;
     }
 
-    /// Returns whether the scan must be repeated by [`Self::sort_stored_values`].
+    /// Returns whether the response or its sort needs the values.
+    fn needs_values(&self) -> bool {
+        !self.request.keys_only || self.target == SortTarget::Value
+    }
+
+    /// Returns whether a sort by value has met a value that is in a file.
     fn needs_files(&self) -> bool {
         self.has_stubs && self.target == SortTarget::Value
     }
 
-    /// Collects the pairs of a sort by value, without holding all values in memory.
-    fn sort_stored_values(
-        &mut self,
-        context: &ReadContext<'_>,
-        span: Span<'_>,
-        revision: i64,
-    ) -> Result<(), Error> {
-        let Self { request, collected_max, .. } = *self;
-        let mut candidates = Candidates { request, collected_max, versions: Vec::new(), count: 0 };
-        context.scan(&span, revision, &mut candidates);
-
-        let is_descending = self.order == SortOrder::Descend;
-        let best = sort_by_value(context, &candidates.versions, is_descending, self.kept_max)?;
-
-        // Leave out the values that are in files, although the sort has read them. The caller loads
-        // them again once it has reserved their memory.
-        for version in best {
-            let metadata = version.metadata();
-            self.pairs.push(if version.is_stub() {
-                version.key_only(&metadata)
-            } else {
-                version.key_value(&metadata)
-            });
+    /// Loads and collects the deferred versions, and sorts the pairs.
+    fn collect_deferred(&mut self, context: &ReadContext<'_>, revision: i64) -> Result<(), Error> {
+        let mut loader = Loader::for_scan();
+        for version in std::mem::take(&mut self.deferred) {
+            if context.is_interrupted() {
+                return Ok(());
+            }
+            let loaded = loads::load(context, &mut loader, &version)?;
+            self.collect(&loaded, &loaded.metadata());
         }
 
-        self.count = candidates.count;
+        self.sort();
         self.sorted = Sorted::All;
-        self.has_stubs = true;
+        self.pairs.truncate(self.kept_max);
+
+        // Free the loaded values, which even a pair's key would keep in memory. The caller loads
+        // those of the response again, once it has reserved their memory.
+        for pair in &mut self.pairs {
+            if let Some(stub) = context.at(&pair.key, revision).filter(Version::is_stub) {
+                *pair = stub.key_only(&stub.metadata());
+            }
+        }
         Ok(())
     }
 
@@ -503,43 +513,14 @@ pub(crate) fn passes_filters(
         && within(created, request.min_create_revision, request.max_create_revision)
 }
 
-/// A visitor that collects the versions which a sort must compare.
-struct Candidates<'r> {
-    request: &'r RangeRequest,
-    /// The number of versions to collect. Further keys are only counted.
-    collected_max: usize,
-    versions: Vec<Version>,
-    /// The number of keys visited.
-    count: usize,
-}
-
-impl Visitor for Candidates<'_> {
-    fn visit(&mut self, version: &Version) -> ControlFlow<()> {
-        self.count += 1;
-        if passes_filters(self.request, version, &version.metadata()) {
-            self.versions.push(version.clone());
-        }
-        ControlFlow::Continue(())
-    }
-
-    fn counts_only(&self) -> bool {
-        self.versions.len() >= self.collected_max
-    }
-
-    fn count(&mut self, keys: usize) {
-        self.count += keys;
-    }
-}
-
 impl Visitor for Collector<'_> {
     fn visit(&mut self, version: &Version) -> ControlFlow<()> {
         self.add(version);
-        let has_ended = self.error.is_some() || self.needs_files();
-        if has_ended { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        if self.error.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     }
 
     fn counts_only(&self) -> bool {
-        self.pairs.len() >= self.collected_max
+        self.pairs.len() + self.deferred.len() >= self.collected_max
     }
 
     fn count(&mut self, keys: usize) {

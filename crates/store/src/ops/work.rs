@@ -61,7 +61,8 @@ const STEP_COMPARISONS: u64 = 4;
 /// The number of pairs that a sort handles at once, in addition to twice its limit.
 const SORT_PAIRS_EXTRA: u64 = 32;
 
-/// The number of times that a [sort by value](super::sort) loads each value.
+/// The factor on the steps for loading the large values of a sort. A sort may hold all of those
+/// values at once, so this factor limits their memory in a write to 128 MiB.
 pub(crate) const SORT_LOADS: u64 = 2;
 
 /// The number of bytes that count as one step if a value is compared, copied or loaded.
