@@ -222,6 +222,10 @@ pub struct Session {
     /// True if the proposer has no room for the request. Only a retry then receives its saved reply.
     #[prost(bool, optional, tag = "6")]
     pub is_over_quota: ::core::option::Option<bool>,
+    /// The size of the largest saved reply for which the proposer has reserved memory. It affects only
+    /// the reply to a retry, and never the state.
+    #[prost(uint64, optional, tag = "7")]
+    pub saved_bytes_max: ::core::option::Option<u64>,
 }
 /// A lease whose id the client leaves to the server.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

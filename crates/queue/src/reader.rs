@@ -81,6 +81,14 @@ impl Reader {
         Ok(shown.map(with_state).collect())
     }
 
+    /// Returns the number of a topic's messages in all states, or 0 if it does not exist.
+    #[must_use]
+    pub fn message_count(&self, topic: &str) -> usize {
+        let state = self.shared.read();
+        let count = state.topic_named(topic).map_or(0, |topic| topic.totals.all.messages);
+        usize::try_from(count).unwrap_or(usize::MAX)
+    }
+
     /// Returns the number of waiting messages that a take might find too old, and make dead.
     #[must_use]
     pub fn aging_length(&self, topic: &str) -> u64 {

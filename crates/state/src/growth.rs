@@ -1,14 +1,12 @@
-//! The operations that add data, and estimates of an entry's growth and work.
+//! The operations that add data, and estimates of an entry's growth.
 //!
 //! An alarm rejects exactly the operations whose growth is not 0. That set is part of the state
 //! machine, and must not change. The amounts only pace or refuse a member's own proposals.
 
-use quorate_proto::entry::LeasedTxn;
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::{PutRequest, RequestOp, TxnRequest};
 use quorate_proto::v1::AppendRequest;
-use quorate_queue::check::MESSAGES_MAX;
-use quorate_store::{Cost, Reader, WorkLimit, Write, is_short_txn};
+use quorate_store::{Reader, Write};
 
 use crate::tasks::Usage;
 use crate::throttle::WriteSize;
@@ -25,20 +23,6 @@ const MESSAGE_BYTES: usize = 320;
 
 /// The memory of a lease or a topic.
 const CONTAINER_BYTES: usize = 1024;
-
-/// The steps that are added for each range of a transaction. Pending writes may fill a range after
-/// it was measured, so few ranges may be pending at once, even if they are empty.
-const RANGE_STEPS: u64 = 1024;
-
-/// The counted steps that are added for each range, so that several hundred keys may arrive before
-/// the transaction is applied. The waiters of a lock arrive like that.
-const RANGE_COUNTED_STEPS: u64 = 4096;
-
-/// The steps that equal one change of a message's state.
-const MESSAGE_STEPS: u64 = 16;
-
-/// The number of comparisons and operations whose estimate takes about a millisecond.
-const SHORT_ESTIMATE_OPS_MAX: usize = 512;
 
 impl Entry {
     /// Returns the estimated memory that the entry adds, or 0 if it is accepted during an alarm.
@@ -107,62 +91,6 @@ impl Entry {
         WriteSize { growth: self.growth() as u64, large_values: large_values as u64 }
     }
 
-    /// Returns the estimated cost of the entry. It is small if the entry accesses only a few keys.
-    #[must_use]
-    #[expect(clippy::wildcard_enum_match_arm, reason = "the size of a request limits the others")]
-    pub fn cost(&self, store: &Reader) -> Cost {
-        if let Some(txn) = self.txn()
-            && !is_short_txn(txn)
-        {
-            return cost_of_txn(txn, store);
-        }
-
-        match &self.operation {
-            Operation::DeleteRange(delete) if !delete.range_end.is_empty() => {
-                store.cost_of_delete_range(delete)
-            }
-            Operation::LeaseRevoke(revoke) => store.cost_of_revoke(revoke.id),
-
-            // A send has paid for a message's first take and its removal. These requests can be
-            // repeated without end, and a return or a redrive also enables another take.
-            Operation::Extend(extend) => cost_of_messages(extend.deliveries.len()),
-            Operation::Purge(purge) => cost_of_messages(purge.ids.len()),
-            Operation::Nack(nack) => cost_of_messages(2 * nack.deliveries.len()),
-            Operation::Redrive(redrive) => {
-                let count = if redrive.ids.is_empty() { MESSAGES_MAX } else { redrive.ids.len() };
-                cost_of_messages(2 * count)
-            }
-            _ => self.cost_of_single_key(store),
-        }
-    }
-
-    /// Returns the cost of a short write, which matters only if it needs a value from a file. Its
-    /// reply then holds a copy, and thousands of such writes may be pending.
-    fn cost_of_single_key(&self, store: &Reader) -> Cost {
-        match self.write().filter(|write| store.may_read_files(*write)) {
-            Some(Write::Put(put)) => store.cost_of_put(put),
-            Some(Write::DeleteRange(deletion)) => store.cost_of_delete_range(deletion),
-            Some(Write::Txn(txn)) => cost_of_txn(txn, store),
-            None => Cost::default(),
-        }
-    }
-
-    /// Returns the entry's transaction, if its operations are too numerous for a quick estimate.
-    #[expect(clippy::wildcard_enum_match_arm, reason = "no other operation has a transaction")]
-    pub fn large_txn_mut(&mut self) -> Option<&mut TxnRequest> {
-        let txn = match &mut self.operation {
-            Operation::Txn(txn) | Operation::LeasedTxn(LeasedTxn { txn, .. }) => txn,
-            Operation::Transact(request) => request.txn.as_mut()?,
-            _ => return None,
-        };
-        (SHORT_ESTIMATE_OPS_MAX < count_ops(txn)).then_some(txn)
-    }
-
-    /// Returns the limit on the entry's work.
-    pub(crate) fn work_limit(&self) -> WorkLimit {
-        self.steps_reserved.map_or(WorkLimit::Bounded, WorkLimit::Reserved)
-    }
-
     /// Returns the entry's change to the keys, if that may need their values.
     #[must_use]
     #[expect(clippy::wildcard_enum_match_arm, reason = "no other operation uses a value")]
@@ -193,17 +121,6 @@ impl Entry {
     }
 }
 
-/// Returns the estimated cost of a transaction, with margins for the writes that precede it.
-#[must_use]
-pub fn cost_of_txn(txn: &TxnRequest, store: &Reader) -> Cost {
-    let cost = store.cost_of_txn(txn);
-    let ranges = count_ranges(txn);
-
-    let steps = cost.steps.saturating_add(RANGE_STEPS * ranges);
-    let margin = cost.counted_steps / 4 + RANGE_COUNTED_STEPS * ranges;
-    Cost { steps, counted_steps: cost.counted_steps.saturating_add(margin), ..cost }
-}
-
 /// Returns whether a transaction may copy `bytes` of values. Each of the `members` may admit one
 /// at the same time, and together they may exceed the quota by a quarter.
 #[must_use]
@@ -225,10 +142,6 @@ pub fn can_grant(usage: Usage, empty_bytes: u64) -> bool {
     let free_after_compaction =
         usage.limit.saturating_add(usage.history).saturating_sub(usage.used());
     empty_bytes <= free_after_compaction
-}
-
-fn cost_of_messages(count: usize) -> Cost {
-    Cost { steps: MESSAGE_STEPS * count as u64, ..Cost::default() }
 }
 
 fn append_growth(append: &AppendRequest) -> usize {
@@ -267,33 +180,6 @@ fn sum_of_branch(branch: &[RequestOp], size: &impl Fn(&PutRequest) -> usize) -> 
         total = total.saturating_add(bytes);
     }
     total
-}
-
-/// Counts the comparisons and operations in all branches of a transaction.
-fn count_ops(txn: &TxnRequest) -> usize {
-    let mut count = txn.compare.len() + txn.success.len() + txn.failure.len();
-    for operation in txn.success.iter().chain(&txn.failure) {
-        if let Some(Request::RequestTxn(nested)) = &operation.request {
-            count += count_ops(nested);
-        }
-    }
-    count
-}
-
-/// Counts the ranges in all comparisons and branches of a transaction.
-fn count_ranges(txn: &TxnRequest) -> u64 {
-    let compared_ranges = txn.compare.iter().filter(|compare| !compare.range_end.is_empty());
-    let mut count = compared_ranges.count() as u64;
-
-    for operation in txn.success.iter().chain(&txn.failure) {
-        count += match &operation.request {
-            Some(Request::RequestRange(range)) => u64::from(!range.range_end.is_empty()),
-            Some(Request::RequestTxn(nested)) => count_ranges(nested),
-            // A key is deleted only once, so the work of its put has already paced its deletion.
-            Some(Request::RequestPut(_) | Request::RequestDeleteRange(_)) | None => 0,
-        };
-    }
-    count
 }
 
 /// Counts the puts with `ignore_value` in all branches of a transaction.

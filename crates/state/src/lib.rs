@@ -23,6 +23,7 @@
 mod alarms;
 mod authorize;
 mod backups;
+mod cost;
 mod entry;
 mod growth;
 pub mod locks;
@@ -43,7 +44,7 @@ pub use backups::{
 pub use entry::reply::{Error, Reply, Saved};
 pub use entry::request::{Request, TakeWait};
 pub use entry::{Entry, Principal};
-pub use growth::{REQUEST_BYTES_MAX, can_copy, can_grant, cost_of_txn};
+pub use growth::{REQUEST_BYTES_MAX, can_copy, can_grant};
 pub use machine::{Attributes, Changes, ServerState};
 pub use quorate_proto::entry::entry::Operation;
 pub use quorate_proto::entry::reply::Response;

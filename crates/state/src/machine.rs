@@ -20,6 +20,7 @@ use quorate_store::{IncompleteReply, SearchScope, Store, WorkLimit};
 
 use crate::authorize::{Decision, authorize};
 use crate::backups::apply_bump;
+use crate::cost::ENCODED_PAIR_BYTES_MIN;
 use crate::entry::reply::{Executed, Saved};
 use crate::next_release::Proposers;
 use crate::snapshot::{self, Contents, Files, Head, Keys, LoadStore, Loaded};
@@ -32,10 +33,10 @@ use crate::{
 /// The response to an operation that returns no data.
 const DONE: Response = Response::Done(Empty {});
 
-/// A number of pairs with which a reply is too large for a session to save it. An encoded pair has
-/// at least eight bytes.
+/// A number of pairs with which a reply is too large for a session to save it.
 const UNSAVED_PAIRS: usize = 1 << 18;
-const _: () = assert!(Limits::STANDARD.reply_bytes_max < 8 * UNSAVED_PAIRS as u64);
+const _: () =
+    assert!(Limits::STANDARD.reply_bytes_max < ENCODED_PAIR_BYTES_MIN * UNSAVED_PAIRS as u64);
 
 /// The error of an entry that needs a value from a damaged file.
 const UNREADABLE: Error = Error::Store(quorate_store::Error::Unreadable);
@@ -379,7 +380,20 @@ impl ServerState {
         // The checks can reject only the first attempt. A retry receives its saved reply even after
         // a loss of rights, and during an alarm.
         let request = entry.repeated_part(&command.body);
+        let saved_bytes_max = entry.saved_bytes_max;
         let first_attempt = || data.run(entry, denial, execution);
+
+        // A decoded reply is a copy, so it must wait until the proposer has reserved its memory.
+        // The session records this retry as it does on the members that send no reply.
+        if is_reply_wanted && let Some(bytes_max) = saved_bytes_max {
+            let bytes = sessions.saved_bytes(header);
+            if bytes_max < bytes {
+                let unanswered = Command { reply_mode: ReplyMode::NoReply, ..command.clone() };
+                sessions.apply_once(&unanswered, &header, request, first_attempt);
+                return Some(Err(Error::LargeSavedReply { bytes }));
+            }
+        }
+
         match sessions.apply_once(command, &header, request, first_attempt)? {
             Ok(executed) => Some(executed.into_reply()),
             Err(error) => Some(Err(Error::Session(error))),

@@ -1,6 +1,7 @@
 //! A gRPC request with the header `quorate-request` is applied exactly once.
 
 use quorate_client::{PutOptions, RangeOptions};
+use quorate_harness::process::WAIT_MAX;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::{PutRequest, PutResponse};
 use quorate_servers::{Cluster, Member};
@@ -34,6 +35,25 @@ async fn the_first_reply_outlives_all_members() {
 
     let found = cluster.client(0).get("once", RangeOptions::new()).await.unwrap();
     assert_eq!(found.kvs[0].version, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_retry_with_a_large_reply_is_admitted_again_at_any_member() {
+    let cluster = Cluster::start(3).await;
+    cluster.client(0).put("large", vec![7; 500_000], PutOptions::new()).await.unwrap();
+    let first = send(&cluster.members[0], put("large"), "00c0ffee-1").await.unwrap();
+    assert_eq!(first.prev_kv.as_ref().unwrap().value.len(), 500_000);
+
+    for member in &cluster.members {
+        member.client(WAIT_MAX).linearize(&member.endpoint()).await.unwrap();
+        let index_before = member.status().await.unwrap().raft_index;
+
+        let again = send(member, put("large"), "00c0ffee-1").await.unwrap();
+        assert!(again.prev_kv == first.prev_kv);
+
+        // The first entry learns the size of the reply, and the second one has reserved it.
+        assert!(index_before + 2 <= member.status().await.unwrap().raft_index);
+    }
 }
 
 #[tokio::test(start_paused = true)]

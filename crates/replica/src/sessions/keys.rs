@@ -80,6 +80,11 @@ impl Keys {
         self.numbers.contains_key(&key)
     }
 
+    /// Returns the size of a key's reply, or 0 if it has none.
+    pub(super) fn saved_bytes(&self, key: ClientId) -> u64 {
+        self.numbers.get(&key).map_or(0, |found| length(self.record(*found).reply.as_ref()))
+    }
+
     /// Returns the estimated memory of the records and their replies.
     pub(super) fn usage(&self) -> u64 {
         number(self.len()) * RECORD_BYTES + self.bytes

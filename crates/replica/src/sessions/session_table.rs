@@ -92,6 +92,16 @@ impl SessionTable {
         }
     }
 
+    /// Returns the size of the reply that is saved for a request, or 0 without a reply. This call
+    /// does not change the replicated state.
+    pub fn saved_bytes(&mut self, header: RequestHeader) -> u64 {
+        if header.is_key() {
+            self.keys.saved_bytes(header.client)
+        } else {
+            self.table.saved_bytes(&header)
+        }
+    }
+
     /// Calls `apply` unless the request is a duplicate, and saves its reply. A retry must repeat
     /// the bytes of `request`. Returns the reply if `command` asks for one.
     pub fn apply_once<R: SavedReply>(

@@ -156,6 +156,15 @@ impl Table {
         })
     }
 
+    /// Returns the size of the request's cached reply, or 0 if it has none.
+    pub(super) fn saved_bytes(&mut self, header: &RequestHeader) -> u64 {
+        let Some(slot) = self.sessions.find(header.client) else { return 0 };
+        let session = self.sessions.session(slot);
+
+        let Ok(position) = session.position_of(header.sequence) else { return 0 };
+        session.cached[position].reply.as_ref().map_or(0, |reply| number(reply.bytes().len()))
+    }
+
     /// Handles the command at index `at`. Calls `apply` only if the request is new.
     pub(super) fn command<R: SavedReply>(
         &mut self,

@@ -220,10 +220,11 @@ pub(crate) async fn list(call: &Call, _: LeaseLeasesRequest) -> Result<LeaseLeas
     call.linearize().await?;
 
     let read = || call.read_long(&call.member.data.reader, Reader::leases);
-    let ids = call.delivery().build(read, |ids| with_flight(ids.len() * LISTED_BYTES)).await?;
+    let bytes = |ids: &Vec<i64>| with_flight(ids.len() * LISTED_BYTES);
+    let delivery = call.delivery();
+    let ids = call.read(Access::AnyUser, || delivery.build(read, bytes)).await??;
 
-    // The loop checks nothing if the list is empty.
-    call.authorize_read(Access::AnyUser).await?;
+    // The permission depends on the keys of the listed leases, so it cannot be checked earlier.
     for chunk in ids.chunks(CHECKED_LEASES_MAX) {
         call.authorize_read(Access::ReadLeases(chunk)).await?;
         consume_budget().await;

@@ -354,11 +354,9 @@ pub(crate) async fn show_topic(call: &Call, name: &str) -> Result<ShownTopic, Er
     let is_serializable = false;
     call.await_read(None, is_serializable).await?;
 
-    let topic = call.member.data.topics.topic(name);
-
-    // A denial precedes the error of the read, which would reveal whether the topic exists.
-    call.authorize_read(Access::ReadTopic(name)).await?;
-    Ok(ShownTopic { topic: topic?, now: now(call) })
+    let read = || ready(call.member.data.topics.topic(name));
+    let topic = call.read(Access::ReadTopic(name), read).await??;
+    Ok(ShownTopic { topic, now: now(call) })
 }
 
 /// Returns the cluster's time in seconds since 1970, or 0 if it is unknown.
@@ -380,9 +378,9 @@ pub(crate) async fn list_topics(
         call.read_long(&call.member.data.reader, copy)
     };
     let bytes = |list: &ListTopicsResponse| bytes_of_copies(list, list.topics.len());
-    let mut list = call.delivery().build(read, bytes).await?;
+    let delivery = call.delivery();
+    let mut list = call.read(Access::AnyUser, || delivery.build(read, bytes)).await??;
 
-    call.authorize_read(Access::AnyUser).await?;
     let mut are_readable = Vec::with_capacity(list.topics.len());
     for topic in &list.topics {
         are_readable.push(call.is_allowed(Access::ReadTopic(&topic.name)));
@@ -409,11 +407,9 @@ pub(crate) async fn peek(call: &Call, request: PeekRequest) -> Result<PeekRespon
         ready(messages.map(|messages| PeekResponse { messages }))
     };
     let bytes = |peeked: &PeekResponse| bytes_of_copies(peeked, peeked.messages.len());
-    let response = call.delivery().build(read, bytes).await;
-
-    // A denial precedes the error of the read, which would reveal whether the topic exists.
-    call.authorize_read(Access::ReadTopic(&request.topic)).await?;
-    Ok(response?)
+    let delivery = call.delivery();
+    let build = || delivery.build(read, bytes);
+    Ok(call.read(Access::ReadTopic(&request.topic), build).await??)
 }
 
 /// Returns the state whose messages a peek lists, or `None` for all states.
@@ -433,9 +429,7 @@ pub(crate) async fn length(call: &Call, request: LenRequest) -> Result<LenRespon
     check::name(&request.topic)?;
     call.await_read(None, request.serializable).await?;
 
-    let length = call.member.data.topics.length(&request.topic);
-
-    // A denial precedes the error of the read, which would reveal whether the topic exists.
-    call.authorize_read(Access::ReadTopic(&request.topic)).await?;
-    Ok(LenResponse { length: length? })
+    let read = || ready(call.member.data.topics.length(&request.topic));
+    let length = call.read(Access::ReadTopic(&request.topic), read).await??;
+    Ok(LenResponse { length })
 }

@@ -123,6 +123,7 @@ impl Error {
             Rejection::NoSpace => Self::QuotaExceeded.saved_in(session),
             Rejection::Auth(error) | Rejection::Denied(error) => error.into(),
             Rejection::Session(error) => error.into(),
+            Rejection::LargeSavedReply { .. } => Self::TooManyRequests,
             Rejection::Malformed | Rejection::Unknown => quorate_store::Error::Malformed.into(),
         }
     }

@@ -9,6 +9,10 @@
 //! is then admitted again with a larger charge. A transaction that is too costly for any share has
 //! no reservation. It needs the budget's exemption, so each member has only one such proposal.
 //!
+//! A retry in a session receives a saved reply, whose size no estimate shows. Its entry therefore
+//! names the size that was charged. If the saved reply is larger, apply returns only its size, and
+//! the entry is admitted again.
+//!
 //! **Invariant:** a charge lasts as long as its proposal, even if the request is cancelled.
 
 use parking_lot::Mutex;
@@ -16,7 +20,7 @@ use quorate_http::budget::{Budget, Charge, Owner};
 use quorate_http::delivery::{FLIGHT_BYTES, PREPAID_BYTES};
 use quorate_proto::entry::NewLease;
 use quorate_proto::etcdserverpb::TxnRequest;
-use quorate_state::{Entry, Operation, Reply, Response, can_copy, can_grant, cost_of_txn};
+use quorate_state::{Entry, Operation, Reply, Response, can_copy, can_grant};
 use quorate_store::{Cost, Grantee, Interrupt, Reader, ReplyMode, TXN_STEPS_MAX, WorkLimit};
 use tokio::sync::Notify;
 use tokio::task::spawn_blocking;
@@ -157,7 +161,7 @@ impl Demand {
         let share = dominant_share(member, entry, cost).max(share(steps, TXN_STEPS_MAX));
         let steps_reserved = (1..=STEPS_RESERVED_MAX).contains(&steps).then_some(steps);
 
-        let reply = usize::try_from(reply_bytes(member, entry, cost)).unwrap_or(usize::MAX);
+        let reply = usize::try_from(reply_bytes(cost)).unwrap_or(usize::MAX);
         Ok(Self { share, reply: if reply <= PREPAID_BYTES { 0 } else { reply }, steps_reserved })
     }
 
@@ -191,18 +195,19 @@ enum Stage {
 
 /// Estimates the cost of an entry, without delaying the other clients of this thread.
 async fn estimate(call: &Call, entry: &mut Entry, stage: Stage) -> Result<Cost, Error> {
-    match entry.large_txn_mut() {
+    if entry.has_large_txn() {
         // The box keeps the future of every other write small.
-        Some(txn) => Box::pin(estimate_large(call, txn, stage)).await,
-        None => Ok(entry.cost(&call.member.data.reader)),
+        return Box::pin(estimate_large(call, entry, stage)).await;
     }
+    Ok(entry.cost(&call.member.data.reader, &call.member.data.topics))
 }
 
-/// Estimates a transaction on a blocking thread. If this fails or is cancelled, `txn` is empty.
-async fn estimate_large(call: &Call, txn: &mut TxnRequest, stage: Stage) -> Result<Cost, Error> {
+/// Estimates an entry on a blocking thread. If this fails or is cancelled, `entry` is empty.
+async fn estimate_large(call: &Call, entry: &mut Entry, stage: Stage) -> Result<Cost, Error> {
     let reader = call.member.data.reader.clone();
-    let moved = std::mem::take(txn);
-    let measure = move || (cost_of_txn(&moved, &reader), moved);
+    let topics = call.member.data.topics.clone();
+    let moved = std::mem::replace(entry, Entry::new(TxnRequest::default()));
+    let measure = move || (moved.cost(&reader, &topics), moved);
 
     let (cost, moved) = match stage {
         Stage::Waiting => call.member.resources.decoders.run(call.owner(), measure).await?,
@@ -211,7 +216,7 @@ async fn estimate_large(call: &Call, txn: &mut TxnRequest, stage: Stage) -> Resu
         Stage::Charged => spawn_blocking(measure).await.map_err(|_| Error::Stopped)?,
     };
 
-    *txn = moved;
+    *entry = moved;
     Ok(cost)
 }
 
@@ -239,15 +244,9 @@ fn dominant_share(member: &LocalMember, entry: &Entry, cost: Cost) -> usize {
     of_number.max(of_bytes).max(of_growth).max(of_work)
 }
 
-/// Returns the memory of a reply. Pairs share their values with the store, unless those come from
-/// files. Messages are copies.
-fn reply_bytes(member: &LocalMember, entry: &Entry, cost: Cost) -> u64 {
-    if let Operation::Take(take) | Operation::TakeWait(take) = &entry.operation {
-        let (messages, bytes) = member.data.topics.take_size_max(&take.topic, take.max);
-        return messages.saturating_mul(PAIR_BYTES as u64).saturating_add(bytes);
-    }
-
-    let value_bytes = cost.bytes.min(FLIGHT_BYTES as u64).max(cost.loaded_bytes);
+/// Returns the memory of a reply. The bytes that it shares with the store need only their pieces.
+fn reply_bytes(cost: Cost) -> u64 {
+    let value_bytes = cost.bytes.min(FLIGHT_BYTES as u64).max(cost.copied_bytes);
     cost.pairs.saturating_mul(PAIR_BYTES as u64).saturating_add(value_bytes)
 }
 
@@ -360,11 +359,19 @@ async fn wait(
 
     loop {
         let reservation = member.resources.budgets.responses.reserve(owner, demand.reply);
-        let reply = member.while_it_may_fit(demand.reply, reservation).await?;
-        let share = member.resources.admission.budget.reserve(owner, demand.share).await;
+        let mut reply = member.while_it_may_fit(demand.reply, reservation).await?;
+        let mut share = member.resources.admission.budget.reserve(owner, demand.share).await;
 
         let current = Demand::of(call, entry, Stage::Charged).await?;
         if demand.covers(current) {
+            // Earlier takes may have emptied the topic. With their old charges, hundreds of woken
+            // consumers would find that out one after another.
+            if current.share < demand.share && current.reply <= demand.reply {
+                demand = current;
+                share.shrink_to(demand.share);
+                reply.shrink_to(demand.reply);
+            }
+
             // A prepaid reply needs no charge.
             let reply = if demand.reply > 0 { Some(reply) } else { None };
             return Ok(Charges { _share: share, reply, steps_reserved: demand.steps_reserved });

@@ -12,6 +12,13 @@ use super::measurements::Measurements;
 use super::{Call, LocalMember, admission, quota};
 use crate::common::Error;
 
+/// The size of the saved reply that each request in a session may receive. Its memory is prepaid.
+const SAVED_BYTES_PREPAID: u64 = 128;
+
+/// The error for a retry whose saved reply needs more memory than the member can provide.
+const SAVED_REPLY_TOO_LARGE: &str = "quorate: the request was applied, but its reply does not fit \
+                                     into the member's free memory; retry at another member";
+
 /// The signal that a write is no longer wanted, although its outcome is still needed.
 pub(crate) type Cancellation = SetOnce<()>;
 
@@ -41,7 +48,8 @@ impl Call {
             return Err(Error::TooLarge);
         }
 
-        let entry = Entry { session, ..Entry::new(request) };
+        let saved_bytes_max = session.map(|_| SAVED_BYTES_PREPAID);
+        let entry = Entry { session, saved_bytes_max, ..Entry::new(request) };
         let reply = self.propose_for_caller(entry, cancellation).await?;
         self.record_load(true, bytes);
 
@@ -49,7 +57,7 @@ impl Call {
     }
 
     /// Authorizes the caller, and proposes the entry on its behalf. If apply denies an anonymous
-    /// entry, finds its reservation too small, or needs the first comparison of the clocks,
+    /// entry, finds a reservation too small, or needs the first comparison of the clocks,
     /// authorizes and proposes it again.
     async fn propose_for_caller(
         &self,
@@ -59,12 +67,19 @@ impl Call {
         record_keys(&self.measurements, &entry.operation);
 
         let mut has_retried = false;
+        let mut is_applied = false;
         loop {
             let identity = self.authorize(entry.access()).await?;
             entry.principal = identity.map_or(Principal::Anonymous, Principal::User);
 
             let has_compared = self.member.clock.compared.initialized();
-            let reply = self.propose_entry(&mut entry, cancellation).await?;
+            let reply = match self.propose_entry(&mut entry, cancellation).await {
+                // The usual error claims that nothing was changed.
+                Err(Error::Exhausted(_)) if is_applied => {
+                    return Err(Error::Unavailable(SAVED_REPLY_TOO_LARGE.into()));
+                }
+                proposed => proposed?,
+            };
             self.await_vote().await?;
 
             // Just after a start, the time may be unknown only because no voter has answered yet.
@@ -79,6 +94,11 @@ impl Call {
 
             // Each attempt reserves more, and the last one has no reservation to exceed.
             if matches!(reply, Err(Rejection::Store(quorate_store::Error::Underestimated))) {
+                continue;
+            }
+            if let Err(Rejection::LargeSavedReply { bytes }) = reply {
+                entry.saved_bytes_max = Some(bytes);
+                is_applied = true;
                 continue;
             }
             let Err(Rejection::Denied(denial)) = reply else { return Ok(reply) };

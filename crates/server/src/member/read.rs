@@ -1,4 +1,4 @@
-//! The path of a read: wait until the local state is recent enough, read it, and check the caller.
+//! The path of a read: wait until the local state is recent enough, check the caller, and read.
 //!
 //! One runtime thread serves many clients and health probes, so a read must not block that thread
 //! for long. Reading a few keys is faster than switching threads, so such reads run inline. Longer
@@ -138,6 +138,21 @@ impl Call {
         Box::pin(self.member.in_time(loaded)).await
     }
 
+    /// Runs `read` if the caller has `access`, both before and after it.
+    ///
+    /// Without the first check, the time until a denial would reveal the size of the data. The
+    /// second one is needed because the data may be newer than the permissions of the first.
+    pub(crate) async fn read<F: Future>(
+        &self,
+        access: Access<'_>,
+        read: impl FnOnce() -> F,
+    ) -> Result<F::Output, Error> {
+        self.authorize_read(access).await?;
+        let result = read().await;
+        self.authorize_read(access).await?;
+        Ok(result)
+    }
+
     /// Reads a range of keys from the local state.
     pub(crate) fn range(
         &self,
@@ -154,18 +169,19 @@ impl Call {
         request: RangeRequest,
     ) -> Result<RangeResponse, Error> {
         self.measurements.record_key(&request.key, &request.range_end);
-        self.authorize_read(Access::Read(&request.key, &request.range_end)).await?;
 
-        let span = self.measurements.span(Part::Apply);
-        let response = self.load(|| self.find_range(reader, &request)).await?;
+        let read = || async {
+            let span = self.measurements.span(Part::Apply);
+            let response = self.load(|| self.find_range(reader, &request)).await;
 
-        match &response {
-            Ok(_) => self.member.telemetry.metrics.ranges.record(span.elapsed()),
-            Err(_) => self.member.telemetry.metrics.failed_ranges.record(span.elapsed()),
-        }
-
-        // The data may be newer than the permissions of the first check.
-        self.authorize_read(Access::Read(&request.key, &request.range_end)).await?;
+            match &response {
+                Ok(Ok(_)) => self.member.telemetry.metrics.ranges.record(span.elapsed()),
+                Ok(Err(_)) => self.member.telemetry.metrics.failed_ranges.record(span.elapsed()),
+                Err(_) => {}
+            }
+            response
+        };
+        let response = self.read(Access::Read(&request.key, &request.range_end), read).await??;
 
         let is_write = false;
         self.record_load(is_write, response.as_ref().map_or(0, bytes_of));
@@ -177,15 +193,14 @@ impl Call {
         &self,
         request: TxnRequest,
     ) -> Result<Result<TxnResponse, quorate_store::Error>, Error> {
-        self.authorize_read(Access::Txn(&request)).await?;
-
         // A long read shares the request with its thread, because the last check needs it.
         let request = Arc::new(request);
-        let _span = self.measurements.span(Part::Apply);
-        let response = self.load(|| self.find_txn(&request)).await?;
+        let read = || async {
+            let _span = self.measurements.span(Part::Apply);
+            self.load(|| self.find_txn(&request)).await
+        };
+        let response = self.read(Access::Txn(&request), read).await??;
 
-        // The data may be newer than the permissions of the first check.
-        self.authorize_read(Access::Txn(&request)).await?;
         self.record_load(false, response.as_ref().map_or(0, Message::encoded_len));
         Ok(response)
     }
@@ -215,7 +230,7 @@ impl Call {
             self.read_long(reader, move |reader| reader.range_unloaded(&request)).await?
         };
 
-        // Filters may have left fewer pairs than the estimate.
+        // Filters may have left fewer pairs than the estimate, and a sort has freed its values.
         let pairs = response.as_ref().map_or(0, |range| range.peek().kvs.capacity());
         let list_bytes = bytes_of_pairs(pairs);
         if let Some(delivery) = delivery {
@@ -230,7 +245,7 @@ impl Call {
         let reader = &self.member.data.reader;
         let estimate = || reader.cost_of_read_txn(request);
         let delivery = self.reserve_pairs(estimate).await?;
-        let list_bytes = delivery.map_or(0, |_| self.member.bytes_of_estimate(estimate()));
+        let list_bytes = delivery.as_ref().map_or(0, |_| self.member.bytes_of_estimate(estimate()));
 
         if reader.is_short_txn(request)
             && let Some(response) = try_inline(reader, |reader| reader.txn_unloaded(request))
@@ -241,11 +256,18 @@ impl Call {
         // Only a transaction can read for minutes, so an operator must be able to end it.
         let request = request.clone();
         let read = self.read_long(reader, move |reader| reader.txn_unloaded(&request));
-        tokio::select! {
+        let response = tokio::select! {
             biased;
-            response = read => Ok(Found { response: response?, list_bytes }),
-            error = self.revocation(Access::AnyUser) => Err(error),
+            response = read => response?,
+            error = self.revocation(Access::AnyUser) => return Err(error),
+        };
+
+        // The sorts have freed their values.
+        if let Some(delivery) = delivery {
+            let value_bytes = response.as_ref().map_or(0, Unloaded::bytes);
+            delivery.shrink_to(with_values(list_bytes, value_bytes));
         }
+        Ok(Found { response, list_bytes })
     }
 
     /// Completes the response that `find` returns with its values from files, and charges their
@@ -274,9 +296,16 @@ impl Call {
         }
     }
 
-    /// Waits until the call holds the memory for a read's pairs. Returns `None` for a few pairs.
+    /// Waits until the call holds the memory for a read's pairs, and for the values that it sorts.
+    /// Returns `None` if that memory is prepaid.
     async fn reserve_pairs(&self, estimate: impl Fn() -> Cost) -> Result<Option<Delivery>, Error> {
-        let mut needed = self.member.bytes_of_estimate(estimate());
+        let measure = || {
+            let cost = estimate();
+            let sorted_bytes = usize::try_from(cost.copied_bytes).unwrap_or(usize::MAX);
+            with_values(self.member.bytes_of_estimate(cost), sorted_bytes)
+        };
+
+        let mut needed = measure();
         if needed <= PREPAID_BYTES {
             return Ok(None);
         }
@@ -286,7 +315,7 @@ impl Call {
             // The margin allows the range to grow while the call waits.
             let amount = needed + needed / 8;
             self.member.while_it_may_fit(amount, delivery.reserve(amount)).await?;
-            needed = self.member.bytes_of_estimate(estimate());
+            needed = measure();
         }
         Ok(Some(delivery))
     }

@@ -40,7 +40,7 @@ const TIME_KEY: &[u8] = &[15 << 3];
 /// The first bytes of the topics' time: field 16, which is a varint.
 const TOPICS_TIME_KEY: &[u8] = &[16 << 3, 1];
 
-/// One change to the state. The estimates of its memory are in `growth.rs`, and its rules for
+/// One change to the state. Its estimates are in `cost.rs` and `growth.rs`, and its rules for
 /// topics in `jobs.rs`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Entry {
@@ -51,6 +51,9 @@ pub struct Entry {
     /// True if the proposer's quota has no room for a request in a session. Apply then rejects the
     /// request as during an alarm, so a retry still receives its saved reply.
     pub is_over_quota: bool,
+    /// The size of the largest saved reply that the proposer's admission has charged. A retry whose
+    /// reply is larger receives [`Error::LargeSavedReply`].
+    pub saved_bytes_max: Option<u64>,
     /// The usage that all topics together may reach by the entry. Apply must not depend on a local
     /// quota, so the proposer derives this from its own.
     pub topics_usage_max: Option<u64>,
@@ -134,6 +137,7 @@ impl From<Operation> for Entry {
             principal,
             session: None,
             is_over_quota: false,
+            saved_bytes_max: None,
             topics_usage_max: None,
             steps_reserved: None,
             time: None,
@@ -154,7 +158,7 @@ impl Entry {
     pub fn encode(&self) -> Bytes {
         let header = proto::Entry {
             caller: self.principal.to_caller(),
-            session: self.session.map(|header| to_session(header, self.is_over_quota)),
+            session: self.session.map(|header| to_session(header, self)),
             topics_usage_max: self.topics_usage_max,
             steps_reserved: self.steps_reserved,
             time: self.time,
@@ -186,6 +190,7 @@ impl Entry {
         let principal = Principal::from_caller(entry.caller)?;
 
         let is_over_quota = entry.session.is_some_and(|session| session.is_over_quota());
+        let saved_bytes_max = entry.session.and_then(|session| session.saved_bytes_max);
         let session = entry.session.map(to_request_header);
         if session.is_some_and(|header| !header.is_valid()) {
             return Err(Error::Malformed);
@@ -195,6 +200,7 @@ impl Entry {
             principal,
             session,
             is_over_quota,
+            saved_bytes_max,
             topics_usage_max: entry.topics_usage_max,
             steps_reserved: entry.steps_reserved,
             time: entry.time,
@@ -361,7 +367,7 @@ fn skip_caller_or_session(bytes: &[u8]) -> Option<&[u8]> {
 }
 
 #[expect(clippy::cast_possible_truncation, reason = "each cast selects one half")]
-fn to_session(header: RequestHeader, is_over_quota: bool) -> Session {
+fn to_session(header: RequestHeader, entry: &Entry) -> Session {
     let RequestHeader { client, sequence, acknowledged, since } = header;
     Session {
         client_high: (client.value() >> u64::BITS) as u64,
@@ -370,7 +376,8 @@ fn to_session(header: RequestHeader, is_over_quota: bool) -> Session {
         acknowledged,
         since: since.map(Index::value),
         // An unset field adds no bytes to the entry, whereas `Some(false)` would.
-        is_over_quota: is_over_quota.then_some(true),
+        is_over_quota: entry.is_over_quota.then_some(true),
+        saved_bytes_max: entry.saved_bytes_max,
     }
 }
 

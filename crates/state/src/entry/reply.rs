@@ -26,6 +26,14 @@ pub enum Error {
     /// The client's session rejected the request.
     #[error(transparent)]
     Session(#[from] SessionError),
+    /// The request was already applied, and its saved reply exceeds
+    /// [`Entry::saved_bytes_max`](crate::Entry::saved_bytes_max). The proposer reserves more memory
+    /// and retries, so no client receives this error.
+    #[error("the saved reply has {bytes} bytes, which is more than its proposer has reserved")]
+    LargeSavedReply {
+        /// The encoded size of the reply.
+        bytes: u64,
+    },
     /// An alarm is active, and the operation adds data. A session saves this reply, or else a
     /// delayed attempt could be applied after the client has seen the rejection.
     #[error("{}", ErrorKind::NoSpace)]
@@ -149,7 +157,9 @@ fn to_failure(error: Error) -> Option<Failure> {
         Error::Auth(error) => number_of(&quorate_auth::Error::ALL, &error).map(Failure::Auth),
         Error::Denied(error) => number_of(&quorate_auth::Error::ALL, &error).map(Failure::Denied),
         Error::NoSpace => Some(Failure::NoSpace(Empty {})),
-        Error::Malformed | Error::Unknown | Error::Session(_) => None,
+        Error::Malformed | Error::Unknown | Error::Session(_) | Error::LargeSavedReply { .. } => {
+            None
+        }
     }
 }
 

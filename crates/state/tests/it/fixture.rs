@@ -8,6 +8,7 @@ use quorate_raft::{Index, Term};
 use quorate_replica::sessions::{ClientId, RequestHeader};
 use quorate_replica::{Command, RawStateMachine, ReplyMode};
 use quorate_state::{Entry, Principal, Reply, Request, ServerState};
+use quorate_store::Cost;
 
 /// Encodes an anonymous entry without a session.
 pub(crate) fn plain(request: impl Request) -> Bytes {
@@ -63,6 +64,10 @@ pub(crate) fn with_messages(messages: Vec<Bytes>) -> ServerState {
     let append = AppendRequest { topic: "t".into(), messages, delay_ms: 0 };
     apply(&mut state, &[plain(create), plain(append)]);
     state
+}
+
+pub(crate) fn cost(state: &ServerState, entry: &Entry) -> Cost {
+    entry.cost(&state.store().reader(), &state.topics().reader())
 }
 
 pub(crate) fn written(state: &ServerState) -> Vec<u8> {

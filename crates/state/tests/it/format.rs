@@ -55,6 +55,10 @@ fn basic_entries() -> Vec<(Entry, &'static str)> {
             "1207 0a03616e6e 1009  1a18 090100000000000000 110200000000000000 1805 2003 2800  \
              2203 0a016b",
         ),
+        (
+            Entry { session: Some(key), saved_bytes_max: Some(128), ..write() },
+            "1a19 090100000000000000 110200000000000000 1800 2000 388001  2203 0a016b",
+        ),
         (Entry::new(etcd::DeleteRangeRequest::default()), "2a00"),
         (Entry::new(etcd::TxnRequest::default()), "3200"),
         (

@@ -221,20 +221,6 @@ fn an_alarm_does_not_hide_an_existing_topic() {
 }
 
 #[test]
-fn each_request_that_can_repeat_its_work_is_charged_for_it() {
-    let numbers = || vec![1; 10_000];
-    for entry in [
-        Entry::new(ExtendRequest { deliveries: numbers(), ..ExtendRequest::default() }),
-        Entry::new(NackRequest { deliveries: numbers(), ..NackRequest::default() }),
-        Entry::new(PurgeRequest { ids: numbers(), ..PurgeRequest::default() }),
-        Entry::new(RedriveRequest { ids: numbers(), ..RedriveRequest::default() }),
-        Entry::new(RedriveRequest::default()),
-    ] {
-        assert!(100_000 < entry.cost(&running().store().reader()).steps);
-    }
-}
-
-#[test]
 fn a_short_entry_accesses_only_a_few_small_messages() {
     let small = with_messages(vec!["m".into(); 100]);
     for (body, expected) in [

@@ -5,6 +5,7 @@
 mod access;
 mod apply;
 mod checkpoint;
+mod cost;
 mod fixture;
 mod format;
 mod jobs;

@@ -17,7 +17,7 @@ use quorate_state::{Attributes, Entry, Error, ServerState};
 use quorate_store::Error::{TooCostly, Underestimated};
 use quorate_store::{MemorySpool, Store, ValueLimits};
 
-use crate::fixture::{apply, commands, keyed, plain, put, restored};
+use crate::fixture::{apply, commands, cost, keyed, plain, put, restored};
 
 fn txn(requests: impl IntoIterator<Item = Request>) -> TxnRequest {
     let success = requests.into_iter().map(|request| RequestOp { request: Some(request) });
@@ -101,7 +101,7 @@ fn the_cost_of_each_entry_includes_the_stored_values_of_its_reply() {
         Entry::new(txn([get()])),
         Entry::new(txn([get(), get()])),
     ] {
-        assert!(10_000 <= entry.cost(&state.store().reader()).loaded_bytes, "{entry:?}");
+        assert!(10_000 <= cost(&state, &entry).copied_bytes, "{entry:?}");
     }
 }
 

@@ -47,14 +47,21 @@ pub struct Cost {
     /// The encoded size of those pairs. The estimate is close for a read at the current revision,
     /// in key order and without filters. For other reads, it assumes pairs of an average size.
     pub bytes: u64,
-    /// An upper bound on the bytes that the reply to a write loads from files. An average is not
-    /// enough, because a command that is being applied cannot wait for more memory.
-    pub loaded_bytes: u64,
+    /// An upper bound on the bytes that the request holds and does not share with the store, such
+    /// as values from files. An average is not enough, because running work cannot wait for memory.
+    /// For a read, this covers only a sort, because the returned values are loaded later.
+    pub copied_bytes: u64,
     /// The size of the stored values that `ignore_value` copies.
     pub growth: u64,
 }
 
 impl Cost {
+    /// Returns the cost of a request that does the work of either `self` or `other`.
+    #[must_use]
+    pub fn max(self, other: Self) -> Self {
+        self.combine(other, u64::max)
+    }
+
     fn of_steps(steps: usize) -> Self {
         Self { steps: steps as u64, ..Self::default() }
     }
@@ -74,7 +81,7 @@ impl Cost {
             counted_steps: combine(self.counted_steps, other.counted_steps),
             pairs: combine(self.pairs, other.pairs),
             bytes: combine(self.bytes, other.bytes),
-            loaded_bytes: combine(self.loaded_bytes, other.loaded_bytes),
+            copied_bytes: combine(self.copied_bytes, other.copied_bytes),
             growth: combine(self.growth, other.growth),
         }
     }
@@ -117,7 +124,7 @@ impl Reader {
         };
 
         match path {
-            Path::Read => scan,
+            Path::Read => scan + self.loaded_for_sort(request, all),
             Path::Write => {
                 scan + self.counted_for_read(request, all) + self.loaded_for_read(request, all)
             }
@@ -215,12 +222,25 @@ impl Reader {
         self.loaded(limit(request).min(all.keys), bytes)
     }
 
+    /// Returns an upper bound on the bytes that a sort by value loads from files. `all` summarizes
+    /// the keys of its range.
+    fn loaded_for_sort(&self, request: &RangeRequest, all: Summary) -> Cost {
+        if !sorts_values(request) {
+            return Cost::default();
+        }
+
+        // The summary lacks the sizes of old values, but only large ones can be in files.
+        let large_bytes = usize::try_from(self.status().large.bytes).unwrap_or(usize::MAX);
+        let bytes = if is_old(request, all) { large_bytes } else { all.bytes.min(large_bytes) };
+        self.loaded(loads::candidates_max(request, 0).min(all.keys), bytes)
+    }
+
     /// Returns an upper bound on the bytes that are loaded for a number of `pairs`. `bytes` is the
     /// total size of the versions from which they are selected.
     fn loaded(&self, pairs: usize, bytes: usize) -> Cost {
         let record_bytes_max = self.shared.read().files.record_bytes_max();
-        let loaded_bytes = bytes.min(pairs.saturating_mul(record_bytes_max)) as u64;
-        Cost { loaded_bytes, ..Cost::default() }
+        let copied_bytes = bytes.min(pairs.saturating_mul(record_bytes_max)) as u64;
+        Cost { copied_bytes, ..Cost::default() }
     }
 
     /// Returns the cost of `prev_kv` for the keys of `old`.
@@ -294,7 +314,7 @@ impl Reader {
         };
 
         let of_branch = |ops: &[RequestOp]| ops.iter().map(of_op).fold(Cost::default(), Add::add);
-        let branch = of_branch(&request.success).combine(of_branch(&request.failure), u64::max);
+        let branch = of_branch(&request.success).max(of_branch(&request.failure));
         request.compare.iter().map(|compare| self.cost_of_compare(compare)).fold(branch, Add::add)
     }
 

@@ -3,6 +3,8 @@
 use quorate_client::{DeleteOptions, Error, PutOptions, WatchOptions};
 use quorate_harness::clients::http;
 use quorate_harness::process::WAIT_MAX;
+use quorate_proto::etcdserverpb::kv_client::KvClient;
+use quorate_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use quorate_proto::etcdserverpb::request_op::Request::{RequestPut, RequestRange};
 use quorate_proto::etcdserverpb::{PutRequest, RangeRequest, RequestOp, TxnRequest};
 use quorate_proto::v1::queue_client::QueueClient;
@@ -74,6 +76,37 @@ async fn a_reply_above_the_memory_is_refused_whatever_its_transaction_changes() 
         let refusal = queue.transact(request).await.map(drop).unwrap_err();
         assert!(refusal.message().contains("free memory"), "{refusal}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_sort_by_value_is_refused_if_its_range_exceeds_the_memory() {
+    let mut cluster = Cluster::new(1).with_memory_limit(MEMORY_BYTES);
+    cluster.start_all().await;
+    let client = cluster.members[0].client(WAIT_MAX);
+    for number in 0..135 {
+        client.put(key(number), vec![0; 1_000_000], PutOptions::new()).await.unwrap();
+    }
+
+    let all = RangeRequest {
+        key: "k".into(),
+        range_end: "l".into(),
+        sort_order: SortOrder::Descend.into(),
+        sort_target: SortTarget::Value.into(),
+        keys_only: true,
+        limit: 1,
+        ..RangeRequest::default()
+    };
+    let success = vec![RequestOp { request: Some(RequestRange(all.clone())) }];
+    let txn = TxnRequest { success, ..TxnRequest::default() };
+
+    let mut kv = KvClient::new(cluster.members[0].channel());
+    for refusal in [kv.range(all.clone()).await.unwrap_err(), kv.txn(txn).await.unwrap_err()] {
+        assert!(refusal.message().contains("free memory"), "{refusal}");
+    }
+
+    // These values exceed the budget for responses, but fit into the memory.
+    let part = RangeRequest { range_end: key(10).into(), ..all };
+    assert_eq!(kv.range(part).await.unwrap().into_inner().count, 10);
 }
 
 #[tokio::test(start_paused = true)]

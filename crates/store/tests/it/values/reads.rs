@@ -99,7 +99,7 @@ fn a_read_is_measured_before_it_loads_a_value() {
 }
 
 #[test]
-fn a_sort_by_value_reads_each_value_at_most_twice() {
+fn a_sort_by_value_reads_each_value_once() {
     let member = Member::with_keys(100);
     let request = RangeRequest {
         sort_order: SortOrder::Descend.into(),
@@ -111,7 +111,39 @@ fn a_sort_by_value_reads_each_value_at_most_twice() {
 
     let keys = member.fixture.range(request).kvs.into_iter().map(|pair| pair.key);
     assert!(keys.eq((0..100).rev().map(key).map(Bytes::from)));
-    assert_eq!(member.file_reads(), 200);
+    assert_eq!(member.file_reads(), 100);
+}
+
+#[test]
+fn the_cost_of_a_read_covers_the_values_that_it_sorts() {
+    let mut member = Member::with_keys(20);
+    let revision = member.fixture.reader.revision();
+    let sorted = RangeRequest {
+        sort_order: SortOrder::Descend.into(),
+        sort_target: SortTarget::Value.into(),
+        keys_only: true,
+        limit: 1,
+        ..range("k", "l")
+    };
+    let copied_values = |member: &Member, read: RangeRequest| {
+        let reader = &member.fixture.reader;
+        let bytes = reader.cost_of_range(&read).copied_bytes;
+        assert_eq!(reader.cost_of_read_txn(&txn(vec![op(read)])).copied_bytes, bytes);
+        usize::try_from(bytes).unwrap() / VALUE_BYTES
+    };
+
+    for (read, values) in [
+        (sorted.clone(), 20),
+        (RangeRequest { count_only: true, ..sorted.clone() }, 0),
+        (RangeRequest { sort_target: SortTarget::Mod.into(), ..sorted.clone() }, 0),
+        // Without an order, only one key more than the limit is sorted.
+        (RangeRequest { sort_order: SortOrder::None.into(), ..sorted.clone() }, 2),
+    ] {
+        assert_eq!(copied_values(&member, read), values);
+    }
+
+    member.fixture.delete("k", "l");
+    assert_eq!(copied_values(&member, RangeRequest { revision, ..sorted }), 20);
 }
 
 #[test]
@@ -145,18 +177,18 @@ fn the_cost_of_a_write_covers_all_values_that_its_reply_may_load() {
         member.fixture.put(&format!("j{number}"), "small");
     }
     let revision = member.fixture.reader.revision();
-    let loaded_bytes = |member: &Member, read: RangeRequest| {
+    let copied_bytes = |member: &Member, read: RangeRequest| {
         let request = txn(vec![op(put("other", "")), op(read)]);
-        usize::try_from(member.fixture.reader.cost_of_txn(&request).loaded_bytes).unwrap()
+        usize::try_from(member.fixture.reader.cost_of_txn(&request).copied_bytes).unwrap()
     };
 
     // The first ten keys are small. The estimate still assumes ten large values, because a sort or
     // a deletion in the same transaction could make the read select those.
-    let ten = loaded_bytes(&member, RangeRequest { limit: 10, ..range("j", "l") });
+    let ten = copied_bytes(&member, RangeRequest { limit: 10, ..range("j", "l") });
     assert!((10 * VALUE_BYTES..11 * VALUE_BYTES).contains(&ten), "{ten}");
 
     // A read of an earlier revision loads the values of keys that are deleted by now.
     member.fixture.delete("k", "l");
-    let old = loaded_bytes(&member, RangeRequest { revision, ..range("k", "l") });
+    let old = copied_bytes(&member, RangeRequest { revision, ..range("k", "l") });
     assert!((20 * VALUE_BYTES..22 * VALUE_BYTES).contains(&old), "{old}");
 }
