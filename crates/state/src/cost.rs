@@ -32,7 +32,7 @@ const STEP_BYTES: u64 = 256;
 /// The memory of a delivery's number in a reply, together with its encoding.
 const NUMBER_BYTES: u64 = 24;
 
-/// The size of the smallest encoded pair or message.
+/// The size of the smallest encoded pair. A message with its ID and its time is larger.
 pub(crate) const ENCODED_PAIR_BYTES_MIN: u64 = 8;
 
 /// The number of comparisons and operations whose estimate takes about a millisecond.
@@ -66,7 +66,7 @@ impl Entry {
             }
             Operation::Purge(purge) => cost_of_selection(&purge.ids),
 
-            // These count twice, because a take may be admitted before their messages wait again.
+            // These pay twice, because a take may be admitted before their messages wait again.
             Operation::Nack(nack) => {
                 cost_of_deliveries(&nack.deliveries) + cost_of_messages(nack.deliveries.len())
             }

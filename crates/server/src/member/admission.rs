@@ -20,6 +20,8 @@ use quorate_http::budget::{Budget, Charge, Owner};
 use quorate_http::delivery::{FLIGHT_BYTES, PREPAID_BYTES};
 use quorate_proto::entry::NewLease;
 use quorate_proto::etcdserverpb::TxnRequest;
+use quorate_proto::v1::TakeResponse;
+use quorate_queue::check::REPLY_BYTES_MAX;
 use quorate_state::{Entry, Operation, Reply, Response, can_copy, can_grant};
 use quorate_store::{Cost, Grantee, Interrupt, Reader, ReplyMode, TXN_STEPS_MAX, WorkLimit};
 use tokio::sync::Notify;
@@ -161,7 +163,15 @@ impl Demand {
         let share = dominant_share(member, entry, cost).max(share(steps, TXN_STEPS_MAX));
         let steps_reserved = (1..=STEPS_RESERVED_MAX).contains(&steps).then_some(steps);
 
-        let reply = usize::try_from(reply_bytes(cost)).unwrap_or(usize::MAX);
+        let mut reply = usize::try_from(reply_bytes(cost)).unwrap_or(usize::MAX);
+
+        // A take may find messages that arrive after its estimate, and `charge_taken` must then
+        // hold them while it waits. Further takes must not add to that memory.
+        let is_take = matches!(entry.operation, Operation::Take(_) | Operation::TakeWait(_));
+        if is_take && member.resources.deliveries.has_waiting_calls() {
+            reply = reply.max(REPLY_BYTES_MAX);
+        }
+
         Ok(Self { share, reply: if reply <= PREPAID_BYTES { 0 } else { reply }, steps_reserved })
     }
 
@@ -321,6 +331,20 @@ pub(super) async fn admit(call: &Call, entry: &mut Entry) -> Result<Option<Charg
     entry.topics_usage_max = entry.grows_topics().then(|| member.topics_usage_max());
     entry.steps_reserved = charges.steps_reserved;
     Ok(Some(charges))
+}
+
+/// Adjusts the charge for the reply to a take to the messages that it has found.
+pub(super) async fn charge_taken(call: &Call, taken: &TakeResponse) {
+    let mut bytes = 0;
+    for message in &taken.messages {
+        bytes += PAIR_BYTES + message.body.len() + message.last_error.len();
+    }
+
+    let delivery = call.delivery();
+    delivery.shrink_to(bytes);
+    if !delivery.try_reserve(bytes) {
+        delivery.reserve(bytes).await;
+    }
 }
 
 /// Loads the values that an entry needs into the cache. Fails if one is lost, because this member

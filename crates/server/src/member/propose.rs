@@ -4,7 +4,7 @@ use bytes::Bytes;
 use quorate_proto::entry::LeasedTxn;
 use quorate_replica::sessions::RequestHeader;
 use quorate_state::tasks::WAIT_MAX;
-use quorate_state::{Entry, Error as Rejection, Operation, Principal, Reply, Request};
+use quorate_state::{Entry, Error as Rejection, Operation, Principal, Reply, Request, Response};
 use tokio::sync::SetOnce;
 use tokio::time::{Instant, timeout_at};
 
@@ -52,6 +52,11 @@ impl Call {
         let entry = Entry { session, saved_bytes_max, ..Entry::new(request) };
         let reply = self.propose_for_caller(entry, cancellation).await?;
         self.record_load(true, bytes);
+
+        // This wait has no timeout, because the messages have already left their topic.
+        if let Ok(Response::Take(taken) | Response::TakeWait(taken)) = &reply {
+            admission::charge_taken(self, taken).await;
+        }
 
         reply.and_then(R::response).map_err(|rejection| Error::of_apply(rejection, session))
     }

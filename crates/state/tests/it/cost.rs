@@ -78,7 +78,7 @@ fn a_take_from_an_empty_topic_costs_nothing() {
 
 /// Returns a state with 500 messages and 500 keys.
 fn filled() -> ServerState {
-    let mut state = with_messages(vec!["m".into(); 500]);
+    let mut state = with_messages(vec!["message".into(); 500]);
     let numbered =
         |number: u32| plain(PutRequest { key: format!("k{number}").into(), ..put("", 0) });
     apply(&mut state, &Vec::from_iter((0..500).map(numbered)));
