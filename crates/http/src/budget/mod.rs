@@ -130,6 +130,8 @@ struct State {
     exempt: usize,
     /// The largest amount that the exemption may cover.
     exempt_max: usize,
+    /// The sum of all amounts that were ever granted.
+    granted: u64,
     /// The owners that hold something or wait.
     holdings: BTreeMap<Owner, Holding>,
     /// The waiting owners, beginning with the one that needs the least.
@@ -207,6 +209,7 @@ impl State {
 
         let result = change(holding);
         self.free = self.free + held_before - holding.held;
+        self.granted = self.granted.wrapping_add(holding.held.saturating_sub(held_before) as u64);
 
         if let Some((free, turn)) = need_before {
             self.by_need.remove(&Need { free, turn, owner });
@@ -341,6 +344,7 @@ impl State {
         });
 
         self.exempt += grant.exempt;
+        self.granted = self.granted.wrapping_add(grant.exempt as u64);
     }
 }
 
@@ -376,6 +380,11 @@ impl Budget {
     /// Returns the amount that is held beside the capacity.
     pub fn exempt(&self) -> usize {
         self.shared.state.lock().exempt
+    }
+
+    /// Returns the sum of all amounts that were ever granted, including the exempt ones.
+    pub fn granted(&self) -> u64 {
+        self.shared.state.lock().granted
     }
 
     /// Sets the largest amount that the exemption may cover. A larger reservation waits, and a

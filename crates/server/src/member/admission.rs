@@ -92,6 +92,11 @@ impl Admission {
         }
     }
 
+    /// Returns the sum of the shares of all proposals until now. The whole budget is 1.
+    pub(crate) fn shares_granted(&self) -> f64 {
+        self.budget.granted() as f64 / CAPACITY as f64
+    }
+
     /// Frees abandoned charges, and never returns. `flush` must await all earlier proposals.
     pub(crate) async fn reclaim<F: Future>(&self, flush: impl Fn() -> F) {
         loop {

@@ -13,6 +13,7 @@ use axum::response::{IntoResponse, Response};
 use http::StatusCode;
 use http::header::CONTENT_TYPE;
 use quorate_backup::continuous::ArchiveConfig;
+use quorate_http::budget::{Budget, Budgets};
 use quorate_node::internal::metrics::{PeerMetrics, Sample};
 use quorate_node::{MemberKind, NodeStatus, RoleName, Upgrade};
 use quorate_proto::etcdserverpb::AlarmType;
@@ -84,6 +85,7 @@ fn collect(member: &LocalMember, has_names: bool) -> Page {
     add_backup(&mut page, member);
     add_clock(&mut page, member);
     add_activity(&mut page, member);
+    add_reservations(&mut page, member);
     add_watches(&mut page, member);
     add_leases(&mut page, member);
     add_logs(&mut page, member);
@@ -571,6 +573,24 @@ fn add_activity(page: &mut Page, member: &LocalMember) {
         "quorate_store_entry_steps_max",
         "The largest number of steps that one log entry has needed in the store.",
         activity.entry_steps_max.value(),
+    );
+}
+
+/// Adds the prices that the clients' calls have paid.
+fn add_reservations(page: &mut Page, member: &LocalMember) {
+    let Budgets { streams, requests, responses } = &member.resources.budgets;
+    let granted = [streams, requests, responses].map(Budget::granted);
+
+    page.counter(
+        "quorate_reserved_bytes_total",
+        "The memory that calls have reserved for their streams, requests and responses.",
+        granted.into_iter().fold(0, u64::wrapping_add),
+    );
+    page.add(
+        "quorate_reserved_write_shares_total",
+        "The shares that writes have reserved. The whole budget for pending writes is 1.",
+        &[],
+        Sample::Counter(member.resources.admission.shares_granted()),
     );
 }
 
