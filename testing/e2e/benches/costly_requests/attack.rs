@@ -1,6 +1,5 @@
 //! The attacker's calls, and the guard against a member that exhausts the memory.
 
-use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -17,10 +16,6 @@ use crate::target::Target;
 
 /// The pause between two checks of the members' memory.
 const GUARD_PAUSE: Duration = Duration::from_millis(50);
-/// The time after which the survey abandons a request.
-const SURVEY_MAX: Duration = Duration::from_secs(10);
-/// The number of characters of an outcome that the survey prints.
-const OUTCOME_CHARS: usize = 120;
 
 /// The measurements of one attack.
 pub(crate) struct Record {
@@ -51,7 +46,7 @@ struct Counters {
 
 /// Runs the phases, while the bystanders measure their waits. Then kills the members.
 pub(crate) async fn run(target: Target, attacker: Attacker, phases: &[Phase]) -> Outcome<Record> {
-    let duration = Duration::from_secs(number("BENCH_SECONDS", 60)?);
+    let duration = Duration::from_secs(number("BENCH_SECONDS", 15)?);
     let phase_duration = duration / u32::try_from(phases.len())?;
     let caller = target.login(attacker).await;
     let bystanders = Bystanders::start(&target).await?;
@@ -145,41 +140,4 @@ impl Guard<'_> {
             sleep(GUARD_PAUSE).await;
         }
     }
-}
-
-/// The cost of one request.
-pub(crate) struct Cost {
-    /// The end of the call, or `None` if it was too slow or needed too much memory.
-    pub(crate) outcome: Option<costly::Outcome>,
-    cpu_ms: f64,
-    /// The part of the processor time that neither the driver, the disk nor apply has used.
-    clients_ms: f64,
-}
-
-impl fmt::Display for Cost {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let outcome = match &self.outcome {
-            Some(outcome) => format!("{outcome:?}"),
-            None => "too costly".into(),
-        };
-        write!(f, "{:.1} | {:.1} | {outcome:.OUTCOME_CHARS$}", self.cpu_ms, self.clients_ms)
-    }
-}
-
-/// Sends a request to an idle cluster, and returns the processor time of the members.
-pub(crate) async fn measure(target: &Target, caller: &Caller, request: &Request) -> Outcome<Cost> {
-    let sender = target.sender(caller);
-    let mut guard = Guard { target, memory_peak: 0 };
-
-    let before = target.cluster.thread_seconds()?;
-    let outcome = tokio::select! {
-        outcome = timeout(SURVEY_MAX, sender.send(request)) => outcome.ok(),
-        _ = guard.until_violated() => None,
-    };
-    let after = target.cluster.thread_seconds()?;
-
-    // A thread that has ended takes its time with it.
-    let used_ms = |row: usize| (after[row] - before[row]).max(0.0) * 1e3;
-    let cpu_ms = (0..after.len()).map(used_ms).sum();
-    Ok(Cost { outcome, cpu_ms, clients_ms: used_ms(after.len() - 1) })
 }

@@ -1,4 +1,4 @@
-//! The probes and the other user's puts.
+//! The probes, and the other user's puts and leases.
 //!
 //! Each one starts on schedule, even if earlier ones are pending, and its wait begins with that
 //! schedule. They have their own thread, so that the attacker's client cannot delay them.
@@ -8,13 +8,14 @@ use std::time::Duration;
 use quorate_harness::clients::caller::Caller;
 use quorate_harness::clients::http::Request;
 use quorate_harness::costly::BYSTANDER;
-use quorate_proto::etcdserverpb::PutRequest;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
+use quorate_proto::etcdserverpb::lease_client::LeaseClient;
+use quorate_proto::etcdserverpb::{LeaseGrantRequest, PutRequest, RangeRequest};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet, spawn_blocking};
-use tokio::time::{Instant, sleep_until, timeout_at};
-use tonic::transport::{Channel, Endpoint};
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
+use tonic::transport::Endpoint;
 
 use crate::support::{Outcome, VALUE_BYTES, number};
 use crate::target::Target;
@@ -22,8 +23,13 @@ use crate::target::Target;
 /// The time after which a probe or a put fails.
 const WAIT_MAX: Duration = Duration::from_secs(10);
 const PROBE_INTERVAL: Duration = Duration::from_millis(100);
+const LEASE_INTERVAL: Duration = Duration::from_millis(250);
+/// The time to live of each lease, which is the shortest that a member grants.
+const LEASE_TTL: Duration = Duration::from_secs(2);
+/// The pause between two reads of a key whose lease should have ended.
+const EXPIRY_PAUSE: Duration = Duration::from_millis(20);
 
-/// One probe or put.
+/// One probe, put or expiry.
 pub(crate) struct Sample {
     /// The scheduled start.
     pub(crate) due: Instant,
@@ -39,6 +45,8 @@ pub(crate) struct Waits {
     /// The probes of `/livez` at the metrics URL.
     pub(crate) metrics_probes: Vec<Sample>,
     pub(crate) puts: Vec<Sample>,
+    /// The ends of leases. Each is due when its time to live is over.
+    pub(crate) expiries: Vec<Sample>,
 }
 
 /// The running probes and puts, which stop on drop.
@@ -61,14 +69,20 @@ impl Bystanders {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
             runtime.block_on(async {
                 // A channel runs on the runtime that creates it.
-                let channel = endpoint.connect_lazy();
+                let user = Caller { channel: endpoint.connect_lazy(), headers };
 
-                let (client_probes, metrics_probes, puts) = tokio::join!(
+                let (client_probes, metrics_probes, puts, mut expiries) = tokio::join!(
                     pace(PROBE_INTERVAL, &stopped, || probe(client_port)),
                     pace(PROBE_INTERVAL, &stopped, || probe(metrics_port)),
-                    pace(put_interval, &stopped, || put(channel.clone(), headers.clone())),
+                    pace(put_interval, &stopped, || put(user.clone(), "key".into(), 0)),
+                    pace(LEASE_INTERVAL, &stopped, || outlive_lease(user.clone())),
                 );
-                Ok(Waits { client_probes, metrics_probes, puts })
+
+                for expiry in &mut expiries {
+                    expiry.due += LEASE_TTL;
+                    expiry.wait = expiry.wait.saturating_sub(LEASE_TTL);
+                }
+                Ok(Waits { client_probes, metrics_probes, puts, expiries })
             })
         });
 
@@ -123,16 +137,45 @@ async fn probe(port: u16) -> Outcome<()> {
     Ok(())
 }
 
-async fn put(channel: Channel, credentials: Vec<(&'static str, String)>) -> Outcome<()> {
-    let key = format!("{BYSTANDER}/key").into();
+async fn put(user: Caller, name: String, lease: i64) -> Outcome<()> {
+    let key = format!("{BYSTANDER}/{name}").into();
     let value = vec![b'v'; VALUE_BYTES].into();
-    let mut request = tonic::Request::new(PutRequest { key, value, ..PutRequest::default() });
-    for (name, value) in credentials {
-        request.metadata_mut().insert(name, value.parse()?);
-    }
+    let request = request_of(&user, PutRequest { key, value, lease, ..PutRequest::default() })?;
 
-    match KvClient::new(channel).put(request).await {
-        Ok(_) => Ok(()),
-        Err(status) => Err(status.message().into()),
+    KvClient::new(user.channel).put(request).await.map_err(text_of)?;
+    Ok(())
+}
+
+/// Puts a key with a new lease, and waits until that key is gone.
+async fn outlive_lease(user: Caller) -> Outcome<()> {
+    let end = Instant::now() + LEASE_TTL;
+    let grant =
+        request_of(&user, LeaseGrantRequest { id: 0, ttl: LEASE_TTL.as_secs().try_into()? })?;
+    let granted = LeaseClient::new(user.channel.clone()).lease_grant(grant).await;
+    let lease = granted.map_err(text_of)?.into_inner().id;
+
+    put(user.clone(), lease.to_string(), lease).await?;
+    sleep_until(end).await;
+
+    let read = RangeRequest { key: format!("{BYSTANDER}/{lease}").into(), ..Default::default() };
+    let mut client = KvClient::new(user.channel.clone());
+    while client.range(request_of(&user, read.clone())?).await.map_err(text_of)?.get_ref().count > 0
+    {
+        sleep(EXPIRY_PAUSE).await;
     }
+    Ok(())
+}
+
+/// Adds the user's credentials to a message.
+fn request_of<T>(user: &Caller, message: T) -> Outcome<tonic::Request<T>> {
+    let mut request = tonic::Request::new(message);
+    for (name, value) in &user.headers {
+        request.metadata_mut().insert(*name, value.parse()?);
+    }
+    Ok(request)
+}
+
+/// Returns the part of an error that equal failures share.
+fn text_of(status: tonic::Status) -> String {
+    status.message().to_owned()
 }

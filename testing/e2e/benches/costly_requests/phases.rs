@@ -1,4 +1,4 @@
-//! The worst requests of each attacker. `BENCH_SURVEY=1` measures the candidates.
+//! The worst requests of each attacker.
 
 use quorate_harness::costly::{Attacker, Request};
 
@@ -35,6 +35,7 @@ const NO_ROLE: &[Choice] = &[
     ("gRPC Authenticate: right password", SMALL),
     ("gRPC Times: many revisions", MEDIUM),
     ("gRPC LeaseLeases: unknown fields", SMALL),
+    ("gRPC LeaseKeepAlive: missing lease", LARGE),
     ("gRPC Status: unknown fields", LARGE),
     ("POST /executeCommand: many quotes", LARGE),
     ("PUT /kv: too many pairs", LARGE),
@@ -50,6 +51,7 @@ const ONE_PREFIX: &[Choice] = &[
     ("gRPC Watch: filtered histories", MEDIUM),
     ("gRPC Txn: sorted short range", SMALL),
     ("gRPC Append: many messages", MEDIUM),
+    ("gRPC Ack: unknown deliveries", MEDIUM),
     ("gRPC Txn: compared keys", LARGE),
     ("gRPC Txn: deleted tombstones", LARGE),
     ("gRPC Txn: deep puts", LARGE),

@@ -10,18 +10,20 @@ use crate::bystanders::Sample;
 use crate::support::statistics::latency_ms;
 use crate::support::{Outcome, Server, print_line};
 
-/// The target for the slowest probe, and for the 99th percentile of the puts.
+/// The target for the slowest probe, the latest end of a lease, and the puts' 99th percentile.
 const TARGET_MS: f64 = 1000.0;
 
 /// The headings of [`Figures::columns`].
 const HEADINGS: &str = "sent | served | `/livez` max ms | at the metrics URL | failed probes | \
-                        failed puts | put p50 ms | put p99 ms | put max ms";
-const ALIGNMENTS: &str = "--:|--:|--:|--:|--:|--:|--:|--:|--:";
+                        failed puts | put p50 ms | put p99 ms | put max ms | lease late max ms";
+const ALIGNMENTS: &str = "--:|--:|--:|--:|--:|--:|--:|--:|--:|--:";
 
 /// The rows of the summary.
 #[derive(Default)]
 pub(crate) struct Report {
     rows: Vec<String>,
+    /// The number of attacks that have ended a member, or in which a bystander has failed.
+    pub(crate) failures: usize,
 }
 
 impl Report {
@@ -48,6 +50,9 @@ impl Report {
             _ if figures.meets_target() => "met".into(),
             _ => "missed".into(),
         };
+
+        let has_failed = samples(record).any(|sample| sample.failure.is_some());
+        self.failures += usize::from(has_failed || record.abort.is_some());
 
         self.rows.push(format!(
             "| {} | {} | {} | {} | {} | {verdict} |",
@@ -76,6 +81,7 @@ struct Figures {
     client_probes: Series,
     metrics_probes: Series,
     puts: Series,
+    expiries: Series,
 }
 
 impl Figures {
@@ -89,6 +95,7 @@ impl Figures {
             client_probes: series(&record.waits.client_probes),
             metrics_probes: series(&record.waits.metrics_probes),
             puts: series(&record.waits.puts),
+            expiries: series(&record.waits.expiries),
         };
 
         for (index, phase) in record.phases.iter().enumerate() {
@@ -105,14 +112,19 @@ impl Figures {
     }
 
     fn meets_target(&self) -> bool {
-        let waits = [self.client_probes.max_ms(), self.metrics_probes.max_ms(), self.puts.p99_ms()];
-        let failures = self.failed_probes() + self.puts.failures;
+        let waits = [
+            self.client_probes.max_ms(),
+            self.metrics_probes.max_ms(),
+            self.puts.p99_ms(),
+            self.expiries.max_ms(),
+        ];
+        let failures = self.failed_probes() + self.puts.failures + self.expiries.failures;
         failures == 0 && waits.iter().all(|&wait_ms| wait_ms < TARGET_MS)
     }
 
     fn columns(&self) -> String {
         format!(
-            "{} | {} | {:.0} | {:.0} | {} | {} of {} | {:.0} | {:.0} | {:.0}",
+            "{} | {} | {:.0} | {:.0} | {} | {} of {} | {:.0} | {:.0} | {:.0} | {:.0}",
             self.sent,
             self.served,
             self.client_probes.max_ms(),
@@ -123,6 +135,7 @@ impl Figures {
             latency_ms(&self.puts.sorted_waits, 500),
             self.puts.p99_ms(),
             self.puts.max_ms(),
+            self.expiries.max_ms(),
         )
     }
 }
@@ -161,10 +174,15 @@ fn phase_of(record: &Record, sample: &Sample) -> usize {
 
 fn samples(record: &Record) -> impl Iterator<Item = &Sample> {
     let waits = &record.waits;
-    waits.client_probes.iter().chain(&waits.metrics_probes).chain(&waits.puts)
+    waits
+        .client_probes
+        .iter()
+        .chain(&waits.metrics_probes)
+        .chain(&waits.puts)
+        .chain(&waits.expiries)
 }
 
-/// Prints each reason for which probes or puts have failed.
+/// Prints each reason for which bystanders have failed.
 fn print_failures(record: &Record) -> Outcome<()> {
     let mut counts = BTreeMap::<&str, usize>::new();
     for failure in samples(record).filter_map(|sample| sample.failure.as_deref()) {

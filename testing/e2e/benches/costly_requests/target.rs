@@ -3,9 +3,12 @@
 use std::time::Duration;
 
 use quorate_harness::clients::caller::Caller;
+use quorate_harness::clients::http::Request;
+use quorate_harness::clients::metrics::Page;
 use quorate_harness::costly::{Attacker, DataSet, Sender};
-use quorate_harness::ports;
+use quorate_harness::{Member, ports, wait_for};
 use quorate_net::Connector;
+use tokio::net::TcpStream;
 
 use crate::support::{Cluster, Outcome, Server, number, temporary_directory};
 
@@ -23,9 +26,19 @@ pub(crate) struct Target {
 }
 
 impl Target {
-    /// Starts the members, and loads the data.
+    /// Starts the members for a flood, and loads the data.
     pub(crate) async fn start(server: &Server, data: &DataSet) -> Outcome<Self> {
         let count = usize::try_from(number("BENCH_MEMBERS", 1)?)?;
+        Self::start_with(server, data, count, |_| {}).await
+    }
+
+    /// Starts `count` members with further settings, and loads the data.
+    pub(crate) async fn start_with(
+        server: &Server,
+        data: &DataSet,
+        count: usize,
+        configure: fn(&mut Member),
+    ) -> Outcome<Self> {
         let memory_bytes_max = number("BENCH_MEMORY_MB", 4096)? << 20;
         let mut local = quorate_harness::Cluster::new_owning(temporary_directory()?, count)
             .with_memory_limit(memory_bytes_max);
@@ -36,6 +49,7 @@ impl Target {
             metrics_ports.push(port);
 
             server.configure(member);
+            configure(member);
             member.flags.push(format!("--listen-metrics-urls=http://127.0.0.1:{port}"));
         }
 
@@ -44,6 +58,30 @@ impl Target {
         let target = Self { cluster, memory_bytes_max, leader, metrics_ports };
         data.load(target.anonymous().channel).await;
         Ok(target)
+    }
+
+    /// Restarts the only member with a further flag, once it has values in a file.
+    pub(crate) async fn restart_with(&mut self, flag: &str) -> Outcome<()> {
+        let has_files = async || {
+            let page = Page::of(&self.cluster.members()[0]);
+            (0.0 < page.value("quorate_value_files")).then_some(())
+        };
+        wait_for("a value file", has_files).await;
+
+        self.cluster.kill(0);
+        self.cluster.members_mut()[0].flags.push(flag.to_owned());
+        self.cluster.start_again(0)?;
+
+        // With users, a put cannot serve as the probe.
+        let is_ready = async || self.is_ready().await.ok().filter(|&is_ready| is_ready);
+        wait_for("the restart", is_ready).await;
+        Ok(())
+    }
+
+    async fn is_ready(&self) -> Outcome<bool> {
+        let connection = TcpStream::connect(("127.0.0.1", self.client_port())).await?;
+        let answer = Request::to("localhost", "GET", "/readyz").send_over(connection).await?;
+        Ok(answer.status == 200)
     }
 
     pub(crate) fn client_port(&self) -> u16 {

@@ -183,6 +183,10 @@ impl Cluster {
         &self.local.members
     }
 
+    pub(crate) fn members_mut(&mut self) -> &mut [Member] {
+        &mut self.local.members
+    }
+
     pub(crate) fn kill(&mut self, member: usize) {
         self.local.members[member].process = None;
     }

@@ -9,15 +9,16 @@ use quorate_proto::etcdserverpb::request_op::Request::RequestPut;
 use quorate_proto::etcdserverpb::{
     DeleteRangeRequest, LeaseGrantRequest, PutRequest, RequestOp, TxnRequest,
 };
-use quorate_proto::v1::AppendRequest;
 use quorate_proto::v1::queue_client::QueueClient;
+use quorate_proto::v1::{AppendRequest, NackRequest, TakeRequest};
 use serde_json::json;
 use tonic::Code;
 use tonic::transport::Channel;
 
+use super::{GROWTH, SESSION_HEADER};
 use crate::clients::caller::{Caller, PASSWORD};
 
-/// The user that the attackers try to delay. It may use the keys below `bystander/`.
+/// The user that the attackers try to delay. It may use the keys and topics below `bystander/`.
 pub const BYSTANDER: &str = "bystander";
 
 /// The prefix of all keys that [`Attacker::OnePrefix`] may use.
@@ -36,7 +37,9 @@ pub(super) const SMALL_KEYS: &str = "app/k/";
 pub(super) const CROWDED_LOCK: &str = "app/k";
 /// The prefix of the keys that share thousands of levels.
 pub(super) const LONG_KEYS: &str = "app/long/";
-/// The topic with many messages.
+/// The topic of the [`BYSTANDER`].
+pub(super) const BYSTANDER_TOPIC: &str = "bystander/jobs";
+/// The topic with many messages in each state. The running ones have the first ids and deliveries.
 pub(super) const TOPIC: &str = "app/jobs";
 
 /// The lease of the upper half of the small keys.
@@ -53,6 +56,8 @@ const BASE_REVISION: i64 = 50;
 const LONG_KEY_LEVELS: usize = 2000;
 /// The time to live of all leases, which outlasts any run.
 const LEASE_SECONDS: i64 = 24 * 60 * 60;
+/// A delay, an age or a deadline that outlasts any run.
+pub(super) const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 /// The number of puts in a transaction, within the default of `--max-txn-ops`.
 const BATCH_PUTS: usize = 125;
 /// The number of concurrent calls whose order does not matter.
@@ -89,6 +94,11 @@ impl Attacker {
         }
     }
 
+    /// Returns true if the attacker may use the data.
+    pub fn has_role(self) -> bool {
+        matches!(self, Self::OnePrefix | Self::ManyRanges)
+    }
+
     /// Returns `anonymous` with the attacker's credentials.
     pub async fn login(self, anonymous: &Caller) -> Caller {
         if self == Self::Anonymous { anonymous.clone() } else { anonymous.login(self.name()).await }
@@ -114,25 +124,42 @@ pub struct Scale {
     pub leases: u16,
     /// The number of disjoint ranges of [`Attacker::ManyRanges`].
     pub ranges: usize,
-    /// The number of messages in one topic. There are a hundredth as many topics.
-    pub messages: usize,
+    /// The number of messages in each state, in one topic. It is at most 10,000.
+    pub messages: u32,
+    /// The number of further topics. Each has a maximum age, and one message from its own session.
+    pub topics: usize,
 }
 
 impl Scale {
-    /// The scale for a test in a debug build. Its value files need a low `--snapshot-log-bytes`.
+    /// The smaller scale of the test. Its value files need a low `--snapshot-log-bytes`.
     pub const SMALL: Self = Self {
-        keys: 2000,
-        large_values: 4,
-        stored_values: 3,
+        keys: 500,
+        large_values: 2,
+        stored_values: 4,
         large_value_bytes: 100_000,
-        long_keys: 20,
-        versions: 100,
-        leases: 100,
-        ranges: 100,
-        messages: 1000,
+        long_keys: 5,
+        versions: 25,
+        leases: 25,
+        ranges: 25,
+        messages: 500,
+        topics: 100,
     };
 
-    /// The scale for a benchmark. Its large values cause a checkpoint with the default settings.
+    /// The smaller scale at which the benchmark compares times. It needs the same flag.
+    pub const MEDIUM: Self = Self {
+        keys: 2500,
+        large_values: 5,
+        stored_values: 20,
+        large_value_bytes: 100_000,
+        long_keys: 50,
+        versions: 500,
+        leases: 1000,
+        ranges: 250,
+        messages: 2500,
+        topics: 2000,
+    };
+
+    /// The scale for floods. Its large values cause a checkpoint with the default settings.
     pub const FULL: Self = Self {
         keys: 100_000,
         large_values: 30,
@@ -143,7 +170,24 @@ impl Scale {
         leases: 2000,
         ranges: 1000,
         messages: 10_000,
+        topics: 100,
     };
+
+    /// Returns a scale with [`GROWTH`] times as much of everything.
+    pub fn grown(self) -> Self {
+        Self {
+            keys: self.keys * usize::from(GROWTH),
+            large_values: self.large_values * GROWTH,
+            stored_values: self.stored_values * GROWTH,
+            large_value_bytes: self.large_value_bytes,
+            long_keys: self.long_keys * usize::from(GROWTH),
+            versions: self.versions * usize::from(GROWTH),
+            leases: self.leases * u16::from(GROWTH),
+            ranges: self.ranges * usize::from(GROWTH),
+            messages: self.messages * u32::from(GROWTH),
+            topics: self.topics * usize::from(GROWTH),
+        }
+    }
 }
 
 /// The keys, leases, topics and users of a cluster.
@@ -246,13 +290,46 @@ impl DataSet {
             return;
         }
 
-        let messages = vec![Bytes::from("1"); self.scale.messages];
-        let request = AppendRequest { topic: TOPIC.into(), messages, delay_ms: 0 };
-        QueueClient::new(anonymous.channel.clone()).append(request).await.unwrap();
+        self.fill_topic(&anonymous.channel).await;
+        anonymous.ok("CreateTopic", json!({"topic": BYSTANDER_TOPIC})).await;
 
-        for number in 0..self.scale.messages / 100 {
-            anonymous.ok("CreateTopic", json!({"topic": format!("{TOPIC}{number}")})).await;
+        let create = |number| async move {
+            let topic = format!("{TOPIC}{number}");
+            let settings = json!({"max_age_ms": DAY_MS});
+            anonymous.ok("CreateTopic", json!({"topic": topic, "settings": settings})).await;
+
+            let session = anonymous.with(SESSION_HEADER, &format!("{number:x}-1"));
+            session.ok("Append", json!({"topic": topic, "messages": ["1"]})).await;
+        };
+        stream::iter(1..=self.scale.topics).for_each_concurrent(LOAD_CALLS, create).await;
+    }
+
+    /// Adds the running, the dead, the delayed and the waiting messages, in that order.
+    async fn fill_topic(&self, channel: &Channel) {
+        let mut client = QueueClient::new(channel.clone());
+        let max = self.scale.messages;
+        let messages = vec![Bytes::from("1"); max as usize];
+
+        for delay_ms in [0, 0, DAY_MS, 0] {
+            let request =
+                AppendRequest { topic: TOPIC.into(), messages: messages.clone(), delay_ms };
+            client.append(request).await.unwrap();
         }
+
+        let take =
+            TakeRequest { topic: TOPIC.into(), max, ack_within_ms: DAY_MS, is_shared: false };
+        let running = client.take(take.clone()).await.unwrap().into_inner().messages;
+        assert_eq!(running.last().unwrap().delivery, u64::from(max), "the requests name these");
+
+        let failing = client.take(take).await.unwrap().into_inner().messages;
+        let deliveries = failing.iter().map(|message| message.delivery).collect();
+        let failure = NackRequest {
+            topic: TOPIC.into(),
+            deliveries,
+            is_permanent: true,
+            ..Default::default()
+        };
+        client.nack(failure).await.unwrap();
     }
 
     async fn create_users(&self, anonymous: &Caller) {
@@ -262,7 +339,9 @@ impl DataSet {
         }
 
         add_role(anonymous, "root", &[], &["root"]).await;
-        add_role(anonymous, BYSTANDER, &[format!("{BYSTANDER}/")], &[BYSTANDER]).await;
+
+        let prefixes = [format!("{BYSTANDER}/"), format!("/quorate/topics/{BYSTANDER}/")];
+        add_role(anonymous, BYSTANDER, &prefixes, &[BYSTANDER]).await;
 
         let prefixes = [TENANT.to_owned(), format!("/quorate/topics/{TENANT}")];
         add_role(anonymous, one_prefix, &prefixes, &[one_prefix, many_ranges]).await;

@@ -7,9 +7,9 @@ use quorate_proto::etcdserverpb::watch_create_request::FilterType;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_proto::etcdserverpb::{
     AuthRoleGetRequest, AuthUserGetRequest, AuthenticateRequest, DeleteRangeRequest,
-    LeaseKeepAliveRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest, MemberAddRequest,
-    PutRequest, RangeRequest, WatchCancelRequest, WatchCreateRequest, WatchProgressRequest,
-    WatchRequest,
+    LeaseGrantRequest, LeaseKeepAliveRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest,
+    MemberAddRequest, PutRequest, RangeRequest, WatchCancelRequest, WatchCreateRequest,
+    WatchProgressRequest, WatchRequest,
 };
 use quorate_proto::v1::{
     AckRequest, AppendRequest, CreateTopicRequest, DeleteTopicRequest, ExtendRequest, LenRequest,
@@ -23,8 +23,9 @@ use quorate_proto::v3electionpb::{
 use quorate_proto::v3lockpb::{LockRequest, UnlockRequest};
 
 use super::data::{
-    Attacker, CROWDED_LOCK, FIRST_SMALL_LEASE, LARGE_LEASE, LARGE_VALUES, LONG_KEYS,
-    SCATTERED_LEASE, SMALL_KEYS, TENANT, TOMBSTONES, TOPIC, large_key, prefix_end, put, small_key,
+    Attacker, BYSTANDER, BYSTANDER_TOPIC, CROWDED_LOCK, DAY_MS, FIRST_SMALL_LEASE, LARGE_LEASE,
+    LARGE_VALUES, LONG_KEYS, SCATTERED_LEASE, SMALL_KEYS, TENANT, TOMBSTONES, TOPIC, large_key,
+    prefix_end, put, small_key,
 };
 use super::{Generator, Interface, Request, json, txns};
 use crate::clients::caller;
@@ -122,8 +123,12 @@ const JSON_FACTOR: usize = 4;
 const UNKNOWN_FIELD: [u8; 2] = [15 << 3, 0];
 /// The share of the size for each request in a stream. It exceeds most of these requests.
 const STREAMED_BYTES: usize = 64;
+/// The divisor of the size of a stream in which each request reads the whole history.
+const HISTORY_DIVISOR: usize = 32;
 /// The limit on the elements in the lists of the queue and of `Times`.
 const LIST_LEN_MAX: u32 = 10_000;
+/// The first of many ids, deliveries or leases that do not exist. Each needs three bytes.
+const UNKNOWN: u32 = 1 << 20;
 /// The limit on the appends in a transaction.
 const TOPIC_OPS_MAX: usize = 128;
 /// The limit on the rows in a response of the service `Inspect`.
@@ -176,8 +181,12 @@ fn grpc_requests(generator: Generator<'_>, row: Row) -> Vec<Request> {
     let messages = vec![UNKNOWN_FIELD.repeat(padding_bytes / UNKNOWN_FIELD.len()).into()];
     shapes.push(Shape { name: "unknown fields".into(), messages, is_destructive: false });
 
+    shapes.into_iter().map(|shape| grpc_request(generator, method, &shape)).collect()
+}
+
+fn grpc_request(generator: Generator<'_>, method: &str, shape: &Shape) -> Request {
     let service = caller::method(method).parent_service();
-    let request = |shape: Shape| Request {
+    Request {
         name: format!("gRPC {method}: {}", shape.name),
         size: generator.bytes,
         interface: Interface::Grpc,
@@ -186,8 +195,28 @@ fn grpc_requests(generator: Generator<'_>, row: Row) -> Vec<Request> {
         http_method: "POST",
         target: format!("/{}/{method}", service.full_name()),
         body: frame(&shape.messages),
-    };
-    shapes.into_iter().map(request).collect()
+    }
+}
+
+/// Returns the small requests of the bystander, beginning with a put.
+pub(super) fn bystander_requests(generator: Generator<'_>) -> Vec<Request> {
+    let key = format!("{BYSTANDER}/key");
+    let get = RangeRequest { key: key.clone().into(), ..RangeRequest::default() };
+    let grant = LeaseGrantRequest { id: 0, ttl: 3600 };
+
+    // The end of the delay needs a tick, and the end of the deadline needs a redelivery.
+    let topic = || BYSTANDER_TOPIC.to_owned();
+    let send = AppendRequest { topic: topic(), messages: vec!["1".into()], delay_ms: 1 };
+    let take = TakeRequest { topic: topic(), max: 1, ack_within_ms: 1, is_shared: false };
+
+    let shapes = [
+        ("Put", Shape::new("one key", &put(key, 0))),
+        ("Range", Shape::new("one key", &get)),
+        ("LeaseGrant", Shape::new("one lease", &grant)),
+        ("Append", Shape::new("one delayed message", &send)),
+        ("Take", Shape::new("one message", &take)),
+    ];
+    shapes.iter().map(|(method, shape)| grpc_request(generator, method, shape)).collect()
 }
 
 /// Lowers the generator's size to the method's limit. A stream of requests has no limit.
@@ -325,6 +354,7 @@ fn watch(generator: Generator<'_>) -> Vec<Shape> {
     let filters = vec![FilterType::Noput.into(), FilterType::Nodelete.into()];
     let filtered = create(WatchCreateRequest { filters, ..history(TENANT) });
     let missing = create(history("app/missing/"));
+    let fewer = Generator { bytes: generator.bytes / HISTORY_DIVISOR, ..generator };
 
     // A negative revision is rejected before the permission is checked.
     let invalid = WatchCreateRequest { start_revision: -1, ..WatchCreateRequest::default() };
@@ -339,8 +369,8 @@ fn watch(generator: Generator<'_>) -> Vec<Shape> {
     vec![
         Shape::new("whole history", &create(history(TENANT))),
         Shape::new("many filters", &many_filters),
-        Shape::stream("filtered histories", generator, &[filtered]),
-        Shape::stream("histories of missing keys", generator, &[missing]),
+        Shape::stream("filtered histories", fewer, &[filtered]),
+        Shape::stream("histories of missing keys", fewer, &[missing]),
         Shape::stream("invalid watchers", generator, &[create(invalid)]),
         Shape::stream("cancelled watchers", generator, &[current, cancel]),
         Shape::stream("progress of many watchers", generator, &[idle, progress]),
@@ -354,7 +384,11 @@ fn lease_revoke(_: Generator<'_>) -> Vec<Shape> {
 fn keep_alive(generator: Generator<'_>) -> Vec<Shape> {
     let renewals = |name, id| Shape::stream(name, generator, &[LeaseKeepAliveRequest { id }]);
 
-    vec![renewals("large lease", LARGE_LEASE), renewals("scattered lease", SCATTERED_LEASE)]
+    vec![
+        renewals("large lease", LARGE_LEASE),
+        renewals("scattered lease", SCATTERED_LEASE),
+        renewals("missing lease", UNKNOWN.into()),
+    ]
 }
 
 fn time_to_live(_: Generator<'_>) -> Vec<Shape> {
@@ -449,6 +483,16 @@ fn list_len(generator: Generator<'_>) -> usize {
     (generator.bytes / 3).min(LIST_LEN_MAX as usize)
 }
 
+/// Returns the longest list of ids or deliveries that do not exist.
+fn unknown(generator: Generator<'_>) -> Vec<u64> {
+    (UNKNOWN.into()..).take(list_len(generator)).collect()
+}
+
+/// Returns every second delivery of the running messages.
+fn running(generator: Generator<'_>, first: u64) -> Vec<u64> {
+    (first..=generator.data.scale.messages.into()).step_by(2).collect()
+}
+
 fn create_topic(generator: Generator<'_>) -> Vec<Shape> {
     let topic = format!("{TENANT}{}", "t".repeat(generator.bytes));
     vec![Shape::new("largest name", &CreateTopicRequest { topic, settings: None })]
@@ -472,17 +516,19 @@ fn append(generator: Generator<'_>) -> Vec<Shape> {
     vec![Shape::new("many messages", &request), Shape::new("many delayed messages", &delayed)]
 }
 
-fn take(_: Generator<'_>) -> Vec<Shape> {
+fn take(generator: Generator<'_>) -> Vec<Shape> {
+    let max = list_len(generator).try_into().unwrap();
+
     // The messages return at once, which also costs the member a redelivery.
-    let request =
-        TakeRequest { topic: TOPIC.into(), max: LIST_LEN_MAX, ack_within_ms: 1, is_shared: false };
-    vec![Shape::new("many messages", &request)]
+    let request = TakeRequest { topic: TOPIC.into(), max, ack_within_ms: 1, is_shared: false };
+    let kept = TakeRequest { max: LIST_LEN_MAX, ack_within_ms: DAY_MS, ..request.clone() };
+    vec![Shape::new("many messages", &request), Shape::new("kept messages", &kept).destructive()]
 }
 
-fn take_wait(_: Generator<'_>) -> Vec<Shape> {
+fn take_wait(generator: Generator<'_>) -> Vec<Shape> {
     let request = TakeWaitRequest {
         topic: TOPIC.into(),
-        max: LIST_LEN_MAX,
+        max: list_len(generator).try_into().unwrap(),
         wait_ms: 10,
         ack_within_ms: 1,
         is_first_attempt: false,
@@ -492,42 +538,55 @@ fn take_wait(_: Generator<'_>) -> Vec<Shape> {
 }
 
 fn ack(generator: Generator<'_>) -> Vec<Shape> {
-    let deliveries = (1..).take(list_len(generator)).collect();
-    vec![Shape::new("many deliveries", &AckRequest { topic: TOPIC.into(), deliveries })]
+    let ack = |name, deliveries| Shape::new(name, &AckRequest { topic: TOPIC.into(), deliveries });
+    vec![
+        ack("unknown deliveries", unknown(generator)),
+        ack("many deliveries", running(generator, 1)).destructive(),
+    ]
 }
 
 fn extend(generator: Generator<'_>) -> Vec<Shape> {
     let deliveries = (1..).take(list_len(generator)).collect();
-    let request =
-        ExtendRequest { topic: TOPIC.into(), deliveries, ack_within_ms: 1, is_exclusive: true };
+    let request = ExtendRequest {
+        topic: TOPIC.into(),
+        deliveries,
+        ack_within_ms: DAY_MS,
+        is_exclusive: false,
+    };
     vec![Shape::new("many deliveries", &request)]
 }
 
 fn nack(generator: Generator<'_>) -> Vec<Shape> {
-    let deliveries = (1..).take(list_len(generator)).collect();
-    let error = "e".repeat(generator.bytes / 2);
-    let request =
-        NackRequest { topic: TOPIC.into(), deliveries, delay_ms: 1, error, ..Default::default() };
-    vec![Shape::new("many deliveries", &request)]
+    let nack = |deliveries| NackRequest {
+        topic: TOPIC.into(),
+        deliveries,
+        delay_ms: 1,
+        error: "e".repeat(generator.bytes / 2),
+        ..NackRequest::default()
+    };
+    vec![
+        Shape::new("unknown deliveries", &nack(unknown(generator))),
+        Shape::new("many deliveries", &nack(running(generator, 2))).destructive(),
+    ]
 }
 
 fn redrive(generator: Generator<'_>) -> Vec<Shape> {
     let all =
         RedriveRequest { topic: TOPIC.into(), max: LIST_LEN_MAX, ids: Vec::new(), after_id: 0 };
-    let listed = RedriveRequest { ids: (1..).take(list_len(generator)).collect(), ..all.clone() };
-    vec![Shape::new("many messages", &all), Shape::new("many ids", &listed)]
+    let listed = RedriveRequest { ids: unknown(generator), ..all.clone() };
+    vec![Shape::new("many messages", &all).destructive(), Shape::new("unknown ids", &listed)]
 }
 
 fn purge(generator: Generator<'_>) -> Vec<Shape> {
-    // No message is dead, so these requests search the topic without emptying it.
-    let state = Some(MessageState::Dead.into());
-    let dead = |ids| PurgeRequest { topic: TOPIC.into(), all: false, state, ids };
-    let all = PurgeRequest { topic: TOPIC.into(), all: true, ..PurgeRequest::default() };
+    let none = PurgeRequest { topic: TOPIC.into(), ..PurgeRequest::default() };
+    let delayed =
+        |ids| PurgeRequest { state: Some(MessageState::Delayed.into()), ids, ..none.clone() };
 
     vec![
-        Shape::new("many ids", &dead((1..).take(list_len(generator)).collect())),
-        Shape::new("unbounded list", &dead(vec![1; generator.bytes])),
-        Shape::new("many messages", &all).destructive(),
+        Shape::new("unknown ids", &delayed(unknown(generator))),
+        Shape::new("unbounded list", &delayed(vec![1; generator.bytes])),
+        Shape::new("one state", &delayed(Vec::new())).destructive(),
+        Shape::new("many messages", &PurgeRequest { all: true, ..none }).destructive(),
     ]
 }
 
@@ -540,7 +599,14 @@ fn transact(generator: Generator<'_>) -> Vec<Shape> {
     let append = AppendRequest { topic: TOPIC.into(), messages, delay_ms: 0 };
     let full = TransactRequest { appends: vec![append; TOPIC_OPS_MAX], ..Default::default() };
 
-    let mut shapes = vec![Shape::new("empty appends", &empty), Shape::new("many appends", &full)];
+    let ack = AckRequest { topic: TOPIC.into(), deliveries: unknown(generator) };
+    let acks = TransactRequest { acks: vec![ack], ..TransactRequest::default() };
+
+    let mut shapes = vec![
+        Shape::new("empty appends", &empty),
+        Shape::new("many appends", &full),
+        Shape::new("unknown deliveries", &acks),
+    ];
     shapes.extend(txns::transact_shapes(generator));
     shapes
 }

@@ -1,11 +1,13 @@
 //! A generator of requests that cost a member much time, for every gRPC method and HTTP route.
 //!
 //! A [`DataSet`] has skewed data and the users. [`requests`] encodes the requests for it, and a
-//! [`Sender`] sends them as one [`Attacker`]. Tests read the member's counters meanwhile, and the
-//! benchmark `costly_requests` measures the waits of other clients.
+//! [`Sender`] sends them as one [`Attacker`]. A [`Comparison`] sends them to two data sets, and
+//! checks that no cost grows without its price. The test `costs` measures memory for it, and the
+//! benchmark `costly_requests` measures time.
 //!
 //! **Invariant:** the data and the requests depend only on the scale, the seed and the sizes.
 
+mod comparison;
 mod data;
 mod json;
 mod methods;
@@ -18,8 +20,15 @@ use std::fmt;
 
 use bytes::Bytes;
 
+pub use self::comparison::{Comparison, Finding, Meter, Price, Results, Rule, Sample, Subject};
 pub use self::data::{Attacker, BYSTANDER, DataSet, Scale};
 pub use self::sender::{Outcome, Sender};
+
+/// The factor between the two data sets of a [`Comparison`].
+const GROWTH: u8 = 4;
+
+/// The header that makes a request part of a session.
+const SESSION_HEADER: &str = "quorate-request";
 
 /// Returns the costly requests for all methods and routes.
 ///

@@ -227,7 +227,7 @@ fn batches(generator: Generator<'_>) -> Vec<Shape> {
             .body(format!(r#"{{{topic},"deliveries":{longest},"ack_within_ms":1}}"#)),
         Shape::new("POST /nack", "many deliveries")
             .body(format!(r#"{{{topic},"deliveries":{longest}}}"#)),
-        Shape::new("POST /redrive", "plain").body(format!("{{{topic}}}")),
+        Shape::new("POST /redrive", "plain").body(format!("{{{topic}}}")).destructive(),
         Shape::new("POST /redrive", "many ids").body(format!(r#"{{{topic},"ids":{longest}}}"#)),
         Shape::new("POST /purge", "many ids").body(format!(r#"{{{topic},"ids":{longest}}}"#)),
         Shape::new("POST /purge", "unbounded list")

@@ -17,7 +17,7 @@ use tonic::codegen::Service;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-use super::{Interface, Request};
+use super::{Interface, Request, SESSION_HEADER};
 use crate::clients::caller::Caller;
 
 /// The size of one read from an HTTP/1 connection.
@@ -40,6 +40,16 @@ pub enum Outcome {
     Disconnected(String),
 }
 
+impl Outcome {
+    /// Returns true if the caller has lacked a login or a permission.
+    pub fn is_denied(&self) -> bool {
+        let Self::Rejected(text) = self else { return false };
+        ["permission denied", "user name is empty"].iter().any(|reason| text.contains(reason))
+            || text.starts_with("401")
+            || text.starts_with("403")
+    }
+}
+
 /// One caller at one member. Clones share a connection for gRPC.
 #[derive(Clone, Debug)]
 pub struct Sender {
@@ -59,6 +69,33 @@ impl Sender {
         Self { url, connector, channel, credentials: caller.headers.clone(), idle_max }
     }
 
+    /// Returns a sender whose requests are all the first one of the session `client`.
+    pub(super) fn in_session(&self, client: u64) -> Self {
+        let mut sender = self.clone();
+        sender.credentials.push((SESSION_HEADER, format!("{client:x}-1")));
+        sender
+    }
+
+    /// Sends a request several times over HTTP/2, and reads only the headers of the responses.
+    /// Leaves all calls once each has its headers.
+    pub(super) async fn send_unread(&self, request: &Request, count: usize) -> Outcome {
+        // Without a window, the member must keep each body.
+        let channel = Channel::builder(self.url.clone())
+            .initial_stream_window_size(0)
+            .connect_with_connector_lazy(self.connector.clone());
+        let sender = Self { channel, ..self.clone() };
+
+        // One call at a time keeps the transient memory of the others out of the peak.
+        let mut responses = Vec::new();
+        for _ in 0..count {
+            match sender.open(request).await {
+                Ok(response) => responses.push(response),
+                Err(failure) => return Outcome::Disconnected(format!("{failure:?}")),
+            }
+        }
+        Outcome::Abandoned
+    }
+
     /// Sends a request, and reads its response to the end.
     pub async fn send(&self, request: &Request) -> Outcome {
         let result = match request.interface {
@@ -74,10 +111,12 @@ impl Sender {
         }
     }
 
-    async fn send_grpc(&self, request: &Request) -> Result<Outcome, Failure> {
-        let mut head = hyper::Request::post(&request.target)
-            .header("content-type", "application/grpc")
-            .header("te", "trailers");
+    /// Sends a request over HTTP/2, and waits for the headers of its response.
+    async fn open(&self, request: &Request) -> Result<hyper::Response<Body>, Failure> {
+        let mut head = hyper::Request::builder().method(request.http_method).uri(&request.target);
+        if request.interface == Interface::Grpc {
+            head = head.header("content-type", "application/grpc").header("te", "trailers");
+        }
         for (name, value) in &self.credentials {
             head = head.header(*name, value);
         }
@@ -85,7 +124,11 @@ impl Sender {
 
         let mut channel = self.channel.clone();
         poll_fn(|context| channel.poll_ready(context)).await?;
-        let mut response = self.unless_idle(request, channel.call(call)).await??;
+        Ok(self.unless_idle(request, channel.call(call)).await??)
+    }
+
+    async fn send_grpc(&self, request: &Request) -> Result<Outcome, Failure> {
+        let mut response = self.open(request).await?;
 
         // A call that fails at once has its status in the headers.
         let mut status = Status::from_header_map(response.headers());

@@ -66,6 +66,7 @@ pub(super) fn reads(generator: Generator<'_>) -> Vec<Read> {
     let reads = [
         ("sorted values", sorted(LARGE_VALUES, SortTarget::Value)),
         ("sorted old values", RangeRequest { revision, ..sorted(LARGE_VALUES, SortTarget::Value) }),
+        ("sorted stored values", sorted(STORED_VALUES, SortTarget::Value)),
         ("sorted keys", sorted(SMALL_KEYS, SortTarget::Mod)),
         ("sorted long keys", sorted(LONG_KEYS, SortTarget::Key)),
         ("sorted short range", short),

@@ -4,7 +4,6 @@
 
 mod background;
 mod catch_up;
-mod costly;
 mod damage;
 mod interruptions;
 mod minority;
