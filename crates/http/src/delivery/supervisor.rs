@@ -7,7 +7,7 @@
 //! New data waits meanwhile.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -106,11 +106,6 @@ impl Deliveries {
     /// Returns whether no call holds a part of the budget, or waits for one.
     pub fn is_idle(&self) -> bool {
         self.responses.lock().by_number.is_empty()
-    }
-
-    /// Returns whether any call waits for the memory of its response.
-    pub fn has_waiting_calls(&self) -> bool {
-        0 < self.waiting.load(Ordering::Relaxed)
     }
 
     /// Ends all responses that may hold values, because the store has discarded them.

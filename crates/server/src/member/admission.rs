@@ -15,6 +15,8 @@
 //!
 //! **Invariant:** a charge lasts as long as its proposal, even if the request is cancelled.
 
+use std::sync::Arc;
+
 use parking_lot::Mutex;
 use quorate_http::budget::{Budget, Charge, Owner};
 use quorate_http::delivery::{FLIGHT_BYTES, PREPAID_BYTES};
@@ -69,6 +71,8 @@ pub(crate) struct Admission {
     /// The charges of the proposals that lost their callers.
     abandoned: Mutex<Vec<Charges>>,
     has_abandoned: Notify,
+    /// A token of which each take holds a clone while its messages wait for their memory.
+    waiting_takes: Arc<()>,
 }
 
 /// The charges of one proposal.
@@ -89,7 +93,12 @@ impl Admission {
             bytes_max: memory.node_buffers().min(BYTES_MAX),
             abandoned: Mutex::default(),
             has_abandoned: Notify::new(),
+            waiting_takes: Arc::default(),
         }
+    }
+
+    fn has_waiting_takes(&self) -> bool {
+        1 < Arc::strong_count(&self.waiting_takes)
     }
 
     /// Returns the sum of the shares of all proposals until now. The whole budget is 1.
@@ -173,7 +182,7 @@ impl Demand {
         // A take may find messages that arrive after its estimate, and `charge_taken` must then
         // hold them while it waits. Further takes must not add to that memory.
         let is_take = matches!(entry.operation, Operation::Take(_) | Operation::TakeWait(_));
-        if is_take && member.resources.deliveries.has_waiting_calls() {
+        if is_take && member.resources.admission.has_waiting_takes() {
             reply = reply.max(REPLY_BYTES_MAX);
         }
 
@@ -348,6 +357,7 @@ pub(super) async fn charge_taken(call: &Call, taken: &TakeResponse) {
     let delivery = call.delivery();
     delivery.shrink_to(bytes);
     if !delivery.try_reserve(bytes) {
+        let _waiting = call.member.resources.admission.waiting_takes.clone();
         delivery.reserve(bytes).await;
     }
 }

@@ -1,5 +1,8 @@
 //! Large and unread responses at a member with little memory.
 
+use std::pin::pin;
+use std::time::Duration;
+
 use futures_util::future::join_all;
 use h2::Reason;
 use quorate_client::{CompactOptions, PutOptions};
@@ -9,7 +12,10 @@ use quorate_harness::process::WAIT_MAX;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::request_op::Request::{RequestRange, RequestTxn};
 use quorate_proto::etcdserverpb::{RangeRequest, RangeResponse, RequestOp, TxnRequest};
+use quorate_proto::v1::TakeRequest;
+use quorate_proto::v1::queue_client::QueueClient;
 use quorate_servers::Cluster;
+use tokio::time::timeout;
 
 /// Starts a member with 8 MiB for responses, and 4 MiB for compacted values.
 async fn start(quota: &str) -> Cluster {
@@ -74,10 +80,32 @@ async fn unread_responses_cannot_retain_compacted_values_without_a_limit() {
             }
         }
     };
-    assert_eq!(tokio::time::timeout(WAIT_MAX, reset).await, Ok(Some(Reason::INTERNAL_ERROR)));
+    assert_eq!(timeout(WAIT_MAX, reset).await, Ok(Some(Reason::INTERNAL_ERROR)));
     drop(unread);
     let mut body = call(&client, "KV/Range", get).await;
     assert_eq!(read::<RangeResponse>(&mut body).await.unwrap().count, 1, "the connection stays");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_small_take_does_not_wait_behind_unread_responses() {
+    let cluster = start("-1").await;
+    let member = &cluster.members[0];
+    let worker = member.client(WAIT_MAX);
+    let put = async |key| worker.put(format!("k{key}"), "", PutOptions::new()).await.unwrap();
+    join_all((0..3000).map(put)).await;
+    worker.create_topic("small").await.unwrap();
+    worker.append("small", ["m"]).await.unwrap();
+
+    // These responses exceed the budget, so some of the calls wait for memory.
+    let slow = connect(member.connect().await, 0).await;
+    let list = RangeRequest { key: "k".into(), range_end: "l".into(), ..Default::default() };
+    let mut lists = pin!(join_all((0..40).map(|_| call(&slow, "KV/Range", list.clone()))));
+    assert!(timeout(Duration::from_millis(100), &mut lists).await.is_err());
+
+    let take = TakeRequest { topic: "small".into(), ..Default::default() };
+    let mut queue = QueueClient::new(member.channel());
+    let taken = timeout(Duration::from_millis(100), queue.take(take)).await.unwrap().unwrap();
+    assert_eq!(taken.into_inner().messages.len(), 1);
 }
 
 #[tokio::test(start_paused = true)]
