@@ -10,8 +10,8 @@ use crate::Problem;
 /// The names of the values that list network addresses, whose scheme may be missing.
 const ADDRESS_LISTS: [&str; 3] = ["URLS", "MEMBERS", "HOST:PORT,…"];
 
-/// The schemes after which a path follows, in which an `@` has no meaning.
-const PATH_SCHEMES: [&str; 3] = ["unix", "unixs", "file"];
+/// The schemes of Unix sockets, in whose paths an `@` has no meaning.
+const SOCKET_SCHEMES: [&str; 2] = ["unix", "unixs"];
 
 /// Checks the value of a flag.
 ///
@@ -32,7 +32,7 @@ pub fn check_flag(flag: &clap::Arg, value: &OsStr) -> Result<(), Problem> {
 
     Err(match flag.get_long() {
         Some(name) => refusal(&format!("--{name}")).of(name),
-        None => refusal(value_name),
+        None => refusal(&format!("the argument {value_name}")),
     })
 }
 
@@ -48,7 +48,7 @@ pub fn check(source: &str, text: &str) -> Result<(), Problem> {
 #[must_use]
 pub fn unless_quoted(error: &str) -> String {
     if error.lines().any(is_in) {
-        refusal("an invalid value").to_string()
+        refusal("one of the values").to_string()
     } else {
         error.to_owned()
     }
@@ -58,8 +58,8 @@ pub fn unless_quoted(error: &str) -> String {
 fn refusal(source: &str) -> Problem {
     Problem::general(
         format!("{source} has a URL with a user name or a password"),
-        "remove everything between the scheme and the host; S3 uses the AWS_… variables, and a \
-         client uses QUORATE_USER",
+        "remove USER:PASSWORD@; for S3, set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, and for a \
+         login, set QUORATE_USER and QUORATE_PASSWORD",
     )
 }
 
@@ -70,8 +70,9 @@ fn is_in(text: &str) -> bool {
         let after = &text[colon + 1..];
 
         // A URL with too few slashes is invalid, but its error would show it.
-        let ends_scheme = after.starts_with('/') || before == "s3";
-        let has_path = PATH_SCHEMES.iter().any(|scheme| before.ends_with(scheme));
+        let ends_scheme = after.starts_with('/') || before.eq_ignore_ascii_case("s3");
+        let is_socket = SOCKET_SCHEMES.iter().any(|scheme| before.ends_with(scheme));
+        let has_path = is_socket || after.starts_with("///") && before.ends_with("file");
         ends_scheme && !has_path && begins_with_credentials(after.trim_start_matches('/'))
     })
 }

@@ -146,7 +146,13 @@ fn main() -> ExitCode {
 fn print_usage(usage: &clap::Error) -> ExitCode {
     // The help and the version are also errors to clap, but have no prefix.
     let report = usage.to_string();
-    let Some(text) = report.strip_prefix("error: ") else { usage.exit() };
+    let Some(text) = report.strip_prefix("error: ") else {
+        // The help shows the values of the variables.
+        match url_password::check("a QUORATE_… variable", &report) {
+            Ok(()) => usage.exit(),
+            Err(problem) => return print_problems(&problem.into()),
+        }
+    };
 
     // clap would quote an argument or a variable with its password and its control characters.
     let text = url_password::unless_quoted(text);

@@ -388,11 +388,13 @@ fn invalid_files_are_refused() {
 }
 
 /// URLs whose password contains `hunter`.
-const URLS_WITH_PASSWORDS: [&str; 7] = [
+const URLS_WITH_PASSWORDS: [&str; 9] = [
     "http://ann:hunter@h:1",
     "https://hunter@h:1",
     "s3://KEY:a/hunter+b/c@bucket/path",
     "s3:KEY:hunter@bucket",
+    "S3:KEY:hunter@bucket",
+    "file://ann:hunter@h/path",
     "http://ann:hunter,b@c@h:1",
     "http://h:1,unix:///a,http://ann:hunter@h:2",
     "n1=http://h:1,n2=http://ann:hunter@h:2",

@@ -39,7 +39,8 @@ const VOTE_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The error for a response that needs more memory than the member can provide.
 const RESPONSE_TOO_LARGE: &str = "quorate: the response does not fit into the member's free \
-                                  memory, so nothing was changed; request fewer keys";
+                                  memory, so nothing was changed; request fewer keys, or a \
+                                  smaller range if you sort by value";
 
 /// The error for a read whose view retains the history that the writes need to be freed.
 const DELAYS_WRITES: &str = "quorate: the read was aborted, because the history that it retains \

@@ -394,7 +394,7 @@ impl<'a> Taken<'a> {
 
     fn add_address(&mut self, member: &'a Listed, given: &'a str) -> Result<(), Problem> {
         let url = url("http", given);
-        url_password::check("the member", &url)?;
+        url_password::check("an address of this member", &url)?;
         check_url(&url).map_err(Problem::from_error)?;
 
         let address = address_of(given).trim_end_matches('/');

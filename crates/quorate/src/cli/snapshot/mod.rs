@@ -16,11 +16,13 @@ use clap::{Args, Subcommand};
 use indicatif::{ProgressBar, ProgressStyle};
 use quorate_backup::continuous::is_archive;
 use quorate_backup::{Backup, HashCheck, Scratch};
+use quorate_os::MEMORY_LIMIT_VARIABLE;
+use quorate_server::Memory;
 pub(super) use save::progress_bar;
 
 use self::replay::KeyFile;
 use super::failure::Failure;
-use super::options::{ClientOptions, WithOptions};
+use super::options::{ClientOptions, WithOptions, variable};
 
 /// Back up and restore the cluster
 #[derive(Debug, Subcommand)]
@@ -149,6 +151,13 @@ impl Snapshot {
     /// Runs the subcommand. Only `save` connects to a member. `before` has the options that precede
     /// the command name.
     pub(super) async fn run(self, before: ClientOptions) -> Result<(), Failure> {
+        // A load would ignore a mistyped limit, and then use all of the host's memory.
+        if let Some(text) = variable(MEMORY_LIMIT_VARIABLE)?
+            && let Err(form) = Memory::parse(&text)
+        {
+            return Err(Failure::new(format!("{MEMORY_LIMIT_VARIABLE} is invalid; {form}")));
+        }
+
         match self {
             Self::Save(args) => {
                 let session = args.options.or(before).connect()?;
