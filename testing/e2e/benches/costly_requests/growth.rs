@@ -32,8 +32,10 @@ const EXCEPTIONS: &[&str] = &[
     // These check each lease or topic against each of the caller's roles, which only root can add.
     "GET /lease: many leases",
     "GET /status",
-    // A stream reuses one reservation for all its pieces, and other calls run between them.
+    // A watch that catches up reuses one reservation for all its pieces. The scheduler lets other
+    // clients run between them, which the floods measure.
     "GET /watch: whole history",
+    "Watch: filtered histories",
 ];
 
 /// The number of puts whose median is the unit of the limits.
