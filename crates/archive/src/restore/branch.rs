@@ -39,6 +39,9 @@ pub(super) struct Branch<'a, T> {
     /// The latest state that an intact object describes.
     pub(super) end: Summary,
     pub(super) doubts: Vec<Doubt>,
+    /// The warning that the last segment has no object. It is no doubt, because each segment of an
+    /// intact archive is empty for a moment.
+    pub(super) empty_end: Option<String>,
     pub(super) unknown: Vec<String>,
 }
 
@@ -158,6 +161,7 @@ struct ListedLogs {
     /// The objects, in the order of their first entries.
     objects: Vec<LogObject>,
     unknown_end: Option<Doubt>,
+    empty_end: Option<String>,
 }
 
 /// A term that has uploaded a log object or a checkpoint.
@@ -395,6 +399,7 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
                 logs,
                 end,
                 doubts: tree.doubts(info),
+                empty_end: tree.logs.empty_end.clone(),
                 unknown,
             });
         }
@@ -434,11 +439,13 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
         segments: &[Folder],
     ) -> Result<ListedLogs, Error> {
         let mut logs = Vec::new();
+        let mut empty = Vec::new();
         let mut unreadable = Vec::new();
         for batch in segments.chunks(DOWNLOADS_MAX) {
             let lists = join_all(batch.iter().map(|segment| list_settled(archive, *segment)));
             for (&segment, listed) in batch.iter().zip(self.executor.block_on(lists)) {
                 match listed {
+                    Ok(objects) if objects.is_empty() => empty.push(segment),
                     Ok(objects) => logs.extend(objects),
                     Err(error) => unreadable.push((segment, error)),
                 }
@@ -452,11 +459,20 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
 
         // A replay notices a gap within the log. Without the last segment, however, the archive
         // would only seem to end earlier.
-        unreadable.retain(|(segment, _)| !logs.iter().any(|log| continues(*log, *segment)));
+        let is_last = |segment: Folder| !logs.iter().any(|log| continues(*log, segment));
+        unreadable.retain(|(segment, _)| is_last(*segment));
         let unknown_end = unreadable.into_iter().next().map(|(_, error)| Doubt::End(error));
 
+        let empty_end = empty.pop().filter(|segment| is_last(*segment)).map(|segment| {
+            format!(
+                "the last log folder {} has no object, so the latest writes may be missing; if \
+                 this archive is a copy, check that it is complete",
+                archive.folder_path(segment)
+            )
+        });
+
         logs.sort();
-        Ok(ListedLogs { objects: logs, unknown_end })
+        Ok(ListedLogs { objects: logs, unknown_end, empty_end })
     }
 
     /// Returns the lineage of a term. It is empty if all manifests of that term are damaged.

@@ -1,7 +1,8 @@
 //! Reading an archive: a checkpoint is loaded, and the later entries are applied to it.
 //!
-//! **Invariant:** a restore returns exactly the state of the requested point, or an error. Only a
-//! salvage returns less, and lists the difference.
+//! **Invariant:** a restore returns exactly the state of the requested point, or an error. The one
+//! exception is a value that the leader had lost. A salvage may return less. Both list what is
+//! missing.
 
 mod branch;
 mod download;
@@ -14,8 +15,9 @@ use std::cell::Cell;
 use std::fmt;
 use std::time::{Duration, UNIX_EPOCH};
 
+use quorate_raft::Index;
 use quorate_state::ServerState;
-use quorate_state::salvage::Loss;
+use quorate_state::salvage::{Loss, Salvage};
 
 use self::branch::{Branch, StoredCheckpoint};
 use self::replay::{Fault, Goal, Replay, ReplayError};
@@ -87,8 +89,18 @@ pub struct Restored {
     pub point: Point,
     /// The faults that the restore has bypassed, and the limits of its result.
     pub warnings: Vec<String>,
-    /// The parts that the state lacks. Only [`Reader::salvage`] accepts any.
+    /// The parts that the state lacks. Unless this is empty, the user must consent to its use.
     pub missing: Vec<Loss>,
+}
+
+impl Restored {
+    /// Deletes the keys whose values are unreadable, and lists them as missing.
+    fn without_lost_values(self) -> Self {
+        let index = Index::new(self.point.index);
+        let mut salvage = Salvage { state: self.state, index, missing: self.missing };
+        salvage.remove_lost_values();
+        Self { state: salvage.state, missing: salvage.missing, ..self }
+    }
 }
 
 /// A way to wait for the target, because a state is loaded from a blocking reader.
@@ -157,14 +169,20 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
 
         // If the replay has failed, a doubt about any part of the branch may be the cause.
         let index = at.and(replayed.as_ref().ok()).map(|replay| replay.point().index);
-        let Some(doubt) = branch.doubts.iter().find(|doubt| doubt.affects(index)) else {
-            return self.confirm(branch, replayed?);
-        };
+        if let Some(doubt) = branch.doubts.iter().find(|doubt| doubt.affects(index)) {
+            return Err(Error::new(match replayed {
+                Ok(_) => format!("{doubt}; {PARTIAL_RESTORE}"),
+                Err(error) => format!("{doubt}; {error}"),
+            }));
+        }
 
-        Err(Error::new(match replayed {
-            Ok(_) => format!("{doubt}; {PARTIAL_RESTORE}"),
-            Err(error) => format!("{doubt}; {error}"),
-        }))
+        let mut restored = self.confirm(branch, replayed?)?;
+        if at.is_none() {
+            restored.warnings.extend(branch.empty_end.clone());
+        }
+
+        // The leader may have uploaded its checkpoint without a value that it had lost.
+        Ok(restored.without_lost_values())
     }
 
     /// Reproduces the state directly after the write that created `revision`.

@@ -67,6 +67,7 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
 
         let Restored { state, point, mut warnings, missing } = self.approach(&branch, goal)?;
         warnings.extend(branch.doubts.iter().map(Doubt::to_string));
+        warnings.extend(branch.empty_end.clone());
 
         let mut salvage = Salvage { state, index: Index::new(point.index), missing };
         let is_at_goal = match goal {

@@ -2,10 +2,13 @@
 //!
 //! A fault is an error if it costs a point of the latest period. If the cluster has noticed it and
 //! has begun a new period, or if other objects replace the damaged one, it is only a warning.
+//!
+//! **Invariant:** if there is no error, a restore of the end needs no consent. That restore is a
+//! part of each verification.
 
 use super::branch::{Branch, Doubt, Found, StoredCheckpoint};
 use super::replay::{Fault, Goal, Replay, ReplayError};
-use super::{Executor, Point, Reader, Source};
+use super::{Executor, PARTIAL_RESTORE, Point, Reader, Source};
 use crate::{Error, Target};
 
 /// The number of seconds by which the end of a live archive may seem to be in the future.
@@ -14,7 +17,7 @@ const SKEW_MAX: u64 = 600;
 /// The result of [`Reader::verify`].
 #[derive(Debug, Default)]
 pub struct Verified {
-    /// The URL of the archive or the branch.
+    /// The URL with which a restore selects the archive or the branch.
     pub url: String,
     /// The first and the last point of each period that can be restored, oldest first.
     pub periods: Vec<[Point; 2]>,
@@ -115,14 +118,23 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
             }
         }
 
+        // A script that restores the end with the same URL would fail, although this check passes.
+        if !notes.is_empty() {
+            notes.push(format!("to restore the newest point, pass the URL {}", latest.url));
+        }
+
         result.warnings.append(&mut notes);
         Ok(result)
     }
 
     fn verify_branch(&self, branch: &Branch<'a, T>) -> Result<Verified, Error> {
+        // This comes first, because the listed objects may expire during a long verification.
+        let refusal = self.find_refusal(branch);
+
         let mut verification = Verification::default();
         let unknown = branch.unknown.iter().map(|name| format!("{name} is unknown, and ignored"));
         verification.result.warnings.extend(unknown);
+        verification.result.warnings.extend(branch.empty_end.clone());
 
         let checkpoints = branch.checkpoints.iter().map(StoredCheckpoint::bytes);
         let sizes = checkpoints.chain(branch.logs.iter().map(|log| log.bytes));
@@ -137,7 +149,27 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
             verification.end_period(period.replay.point());
         }
 
-        self.conclude(branch, verification)
+        // Even if every fault is only a warning, the latest writes must be restorable. Otherwise
+        // the errors already name the cause.
+        let mut result = self.conclude(branch, verification)?;
+        if result.errors.is_empty() {
+            result.errors.extend(refusal);
+        }
+        Ok(result)
+    }
+
+    /// Restores the end of a branch. Returns the reason if that fails, or needs consent.
+    fn find_refusal(&self, branch: &Branch<'a, T>) -> Option<String> {
+        let missing = match self.restore_branch(branch, None) {
+            Ok(restored) => restored.missing,
+            Err(error) => return Some(format!("the newest point cannot be restored: {error}")),
+        };
+
+        let first = missing.first()?;
+        Some(format!(
+            "the newest point is incomplete: it lacks {first}. 'quorate doctor' shows the members \
+             that have lost values; {PARTIAL_RESTORE}"
+        ))
     }
 
     /// Continues the current period up to `end`, or ends it at a fault.
@@ -156,6 +188,15 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
 
         let last = replay.last_good_point(&fault);
         verification.end_period(last);
+
+        // A leader uploads its checkpoints and its log independently, so the newest checkpoint may
+        // be ahead. If an earlier one is too, the log has stopped or is lost.
+        let is_end_of_log = branch.logs.iter().all(|log| log.last <= last.index);
+        if matches!(fault, Fault::Gap(_)) && is_end_of_log && end == branch.last_index() {
+            let text = format!("the log after {last} is not uploaded, but a later checkpoint is");
+            verification.result.warnings.push(text);
+            return Ok(());
+        }
 
         let text = format!("{fault}; the last point before that is {last}");
         verification.on_fault(last.index, &fault, text);
@@ -225,12 +266,6 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
 
         // Each doubt makes a restore of the end fail.
         result.errors.extend(branch.doubts.iter().map(Doubt::to_string));
-
-        // Even if every fault is only a warning, the latest writes must be restorable.
-        let restorable_end = result.periods.last().map(|[_, last]| last.index);
-        if restorable_end != Some(branch.last_index()) && result.errors.is_empty() {
-            result.errors.push("the end of the backup has no usable checkpoint".to_owned());
-        }
         Ok(result)
     }
 

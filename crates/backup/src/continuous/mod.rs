@@ -19,7 +19,6 @@ use std::time::{Duration, UNIX_EPOCH};
 use bytes::Bytes;
 use quorate_archive::{Bypass, Entry, Error, Executor, Reader, Source, Target, is_archive_name};
 pub use quorate_archive::{End, Moment, Point, Verified, format_time};
-use quorate_state::salvage::remove_lost_values;
 use tokio::runtime::{Builder, Runtime};
 
 use self::directory::Directory;
@@ -213,7 +212,7 @@ pub fn restore(
     progress: Progress<'_>,
 ) -> Result<Restored, ArchiveError> {
     read(url, key, scratch, progress, |reader, source| {
-        let quorate_archive::Restored { state, point, mut warnings, mut missing } =
+        let quorate_archive::Restored { state, point, mut warnings, missing } =
             match request.consent {
                 Consent::CompleteOnly => reader.restore(source, request.at)?,
                 Consent::AllowPartial => reader.salvage(source, request.at)?,
@@ -221,10 +220,7 @@ pub fn restore(
         let revision_max = reader.revision_max(&mut warnings);
 
         let version = state.cluster_version();
-        let (mut store, topics, auth) = state.into_data();
-
-        // The leader may have uploaded its checkpoint without a value that it had lost.
-        remove_lost_values(&mut store, &mut missing);
+        let (store, topics, auth) = state.into_data();
         let backup = Backup {
             version,
             warnings,

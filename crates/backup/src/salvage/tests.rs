@@ -8,7 +8,7 @@ use std::io::{self, Read, Seek, SeekFrom};
 use std::path::Path;
 
 use bytes::Bytes;
-use quorate_archive::{Bypass, Moment, Point, Reader, Source};
+use quorate_archive::{Bypass, Moment, Point, Reader, Source, Verified};
 use quorate_log::{
     BlockBuilder, Disk, DiskFile, EntryKind, Identity, Log, MemDisk, MemFile, Options,
 };
@@ -464,9 +464,25 @@ fn a_frame_inside_a_value_never_replaces_the_users() {
     }
 }
 
+/// Verifies an archive. If that finds no error, checks that a restore of its end needs no consent.
+fn verify(bucket: &Bucket) -> Verified {
+    let key = Key::load(None).unwrap();
+    let target = Bypass::new(bucket);
+    let reader = Reader::new(&target, bucket, &key, &ServerState::default);
+
+    let verified = reader.verify(&Source::default(), 0).unwrap();
+    if verified.errors.is_empty() {
+        let restored = reader.restore(&Source::default(), None);
+        let missing = restored.map(|restored| restored.missing);
+        assert_eq!(missing, Ok(Vec::new()), "the verification has passed: {verified:?}");
+    }
+    verified
+}
+
 fn restore(archive: &MemDisk, case: &Case, at: Option<Moment>) -> quorate_archive::Restored {
     let bucket = Bucket(case.apply(archive));
     let key = Key::load(None).unwrap();
+    verify(&bucket);
 
     let target = Bypass::new(&bucket);
     let reader = Reader::new(&target, &bucket, &key, &ServerState::default);
@@ -556,14 +572,15 @@ fn an_archive_omits_a_lost_value_until_the_member_has_it_again() {
     let bucket = Bucket(MemDisk::unrecorded());
     let key = Key::load(None).unwrap();
 
-    // A block has two values. The second flip restores the bit.
-    for (run, lost_values) in [(3, 2), (4, 0)] {
+    // The second flip restores the bit.
+    for (run, is_complete) in [(3, false), (4, true)] {
         assert!(directory.rot(&file, 1000, 1));
         upload(&directory, &bucket, run);
 
         let reader = Reader::new(&bucket, &bucket, &key, &ServerState::default);
-        let state = reader.restore(&Source::default(), None).unwrap().state;
-        assert_eq!(state.store().reader().view().find_lost_values().len(), lost_values);
+        let missing = reader.restore(&Source::default(), None).unwrap().missing;
+        assert_eq!(missing.is_empty(), is_complete, "{missing:?}");
+        assert_eq!(verify(&bucket).errors.is_empty(), is_complete);
     }
 }
 
@@ -580,12 +597,37 @@ fn the_log_of_an_archive_has_a_value_that_its_newest_checkpoint_omits() {
     add_checkpoint(&directory, &bucket);
 
     let reader = Reader::new(&bucket, &bucket, &key, &ServerState::default);
-    let warnings = reader.verify(&Source::default(), 0).unwrap().warnings;
+    let Verified { warnings, errors, .. } = verify(&bucket);
     assert!(warnings.iter().any(|warning| warning.contains("the leader had lost")), "{warnings:?}");
+    assert!(errors.is_empty(), "{errors:?}");
 
     let state = reader.restore(&Source::default(), None).unwrap().state;
-    assert_eq!(state.store().reader().view().find_lost_values(), []);
     assert!(Data::of_state(&state).keys == data.keys);
+
+    // Without any part of that log, the gap precedes an intact checkpoint, which lacks the value.
+    for case in lost_log_objects(&bucket.0) {
+        verify(&Bucket(case.apply(&bucket.0)));
+    }
+}
+
+#[test]
+fn a_last_segment_without_any_object_is_a_warning() {
+    let bucket = Bucket(Fixture::new().archive);
+    let key = Key::load(None).unwrap();
+    let reader = Reader::new(&bucket, &bucket, &key, &ServerState::default);
+    let restore = || reader.restore(&Source::default(), None).unwrap();
+    assert!(restore().warnings.is_empty());
+
+    let objects = lost_log_objects(&bucket.0);
+    let (segment, _) = objects.last().unwrap().file.rsplit_once('|').unwrap();
+    for object in objects.iter().filter(|object| object.file.starts_with(segment)) {
+        bucket.0.remove(&object.file).unwrap();
+    }
+
+    let Verified { warnings, errors, .. } = verify(&bucket);
+    assert!(errors.is_empty(), "{errors:?}");
+    assert!(matches!(&warnings[..], [text] if text.contains("has no object")), "{warnings:?}");
+    assert_eq!(restore().warnings, warnings);
 }
 
 #[test]

@@ -3,7 +3,9 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use quorate_archive::{Bypass, Error, Key, Moment, Reader, Restored, Source};
+use quorate_archive::{
+    Bypass, Error, Executor, Key, Moment, Reader, Restored, Source, archive_names,
+};
 use quorate_proto::entry::ArchiveRecord;
 use quorate_replica::RawStateMachine;
 use quorate_state::time::{CLOCK_TOLERANCE, Selection};
@@ -157,6 +159,36 @@ impl Site<'_> {
             _ => Some(Moment::Time(self.random_time())),
         };
         self.restore(runner, &source, at).ok();
+        if at.is_none() {
+            self.check_verification(&source);
+        }
+    }
+
+    /// Checks the verification of the whole target, and of each archive in it.
+    pub(super) fn check_all_verifications(&mut self) {
+        self.check_verification(&Source::default());
+
+        let target = Remote::new(&self.world, None);
+        for name in Immediate.block_on(archive_names(&target)).unwrap_or_default() {
+            self.check_verification(&Source { archive: Some(name), term: None });
+        }
+    }
+
+    /// If a verification passes, checks that the URL in its result restores without consent.
+    fn check_verification(&mut self, source: &Source) {
+        let Ok(verified) = self.read(|reader| reader.verify(source, u64::MAX)) else { return };
+        if !verified.errors.is_empty() {
+            return;
+        }
+
+        self.marks.hit(Mark::BackupVerified);
+        let restored = self.read(|reader| reader.restore(&source_at(&verified.url), None));
+        let missing = restored.map(|restored| restored.missing);
+        ensure!(
+            missing.as_ref().is_ok_and(Vec::is_empty),
+            Backup,
+            "the verification passes with {verified:?}, but the restore yields {missing:?}"
+        );
     }
 
     /// Returns a second of the run, mostly a recent one.
@@ -348,17 +380,24 @@ fn source_of(runner: &Runner) -> Option<Source> {
     Some(Source { archive: Some(progress.archive.clone()?), term: Some(progress.term_id?) })
 }
 
+/// Returns the source that a URL of the form `target/ARCHIVE` or `target/ARCHIVE/TERM` names.
+fn source_at(url: &str) -> Source {
+    let mut names = url.split('/').skip(1);
+    let archive = names.next().map(str::to_owned);
+    let term = names.next().map(|term| u64::from_str_radix(term, 16).expect("it is a term"));
+    Source { archive, term }
+}
+
 fn check_restored(cluster: &Cluster, restored: &Restored, at: Option<Moment>) {
-    let Restored { state, point, warnings, .. } = restored;
+    let Restored { state, point, warnings, missing, .. } = restored;
+    ensure!(missing.is_empty(), Restore, "{point:?} lacks {missing:?}");
+
     let digest = cluster.entry(point.index).map(|entry| entry.digest);
     ensure!(
         digest == Some(state.digest()),
         Restore,
         "{point:?} has a state that the log never had"
     );
-
-    let lost = state.store().reader().view().find_lost_values();
-    ensure!(lost.is_empty(), Restore, "{point:?} lacks the values {lost:?}");
 
     match at {
         None => {}

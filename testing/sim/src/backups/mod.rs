@@ -13,6 +13,7 @@
 //! **Checks** (`checks.rs`, `ledger.rs`)
 //! - A restore gives exactly the state of its point, or an error. So does a read at a time.
 //!   Times are compared with the true time, unless a single member has had a wrong clock.
+//! - If the verification of an archive passes, the restore of its end needs no consent.
 //! - If the target loses nothing, each promised point can be restored for the whole retention.
 //! - After a loss, the promise is true again within the time that the guide states.
 //! - A leader deletes only abandoned uploads, and what a verified and expired checkpoint replaces.
@@ -136,7 +137,9 @@ pub(crate) fn run(seed: u64, marks: &mut Marks, trace: &mut Trace) {
         site.tick();
         site.maybe_check();
     }
+    site.check_all_verifications();
     site.check_recovery();
+    site.check_all_verifications();
 }
 
 impl<'a> Site<'a> {

@@ -126,6 +126,28 @@ fn a_checkpoint_counts_despite_an_unreadable_log_folder_but_only_if_it_is_intact
 }
 
 #[test]
+fn an_intact_archive_passes_its_verification_while_a_checkpoint_is_ahead_of_the_log() {
+    with_site(1, |site| {
+        run_until(site, 5 * SECOND);
+
+        let mut was_ahead = false;
+        while site.world.now.get() < FAULT_TIME / 2 {
+            step(site);
+            let verified = site.read(|reader| reader.verify(&Source::default(), u64::MAX)).unwrap();
+            assert!(verified.errors.is_empty(), "{verified:?}");
+            was_ahead |= 1 < verified.periods.len();
+        }
+        assert!(was_ahead, "no checkpoint has overtaken the log");
+
+        // Several checkpoints without any log prove a loss.
+        let is_segment = |path: &str| Name::of(path).kind == Kind::Segment;
+        site.world.storage.borrow_mut().objects.retain(|path, _| !is_segment(path));
+        let verified = site.read(|reader| reader.verify(&Source::default(), u64::MAX)).unwrap();
+        assert!(verified.errors.iter().any(|error| error.contains("gap")), "{verified:?}");
+    });
+}
+
+#[test]
 fn a_shorter_retention_begins_a_reading_pass_that_finds_all_damage_in_a_segment() {
     let mut marks = Marks::default();
     let mut trace = Trace::new(None, 1);

@@ -47,6 +47,7 @@ marks! {
     BackupGap = "a leader's log no longer had the entries that its archive lacked",
     BackupForked = "a leader left an archive in which a copy of its cluster had written",
     BackupForged = "a leader ignored an object that was not authentic",
+    BackupVerified = "an archive passed its verification",
     RestoredEnd = "the end of an archive was restored",
     RestoredRevision = "a revision was restored from an archive",
     RestoredTime = "a time was restored from an archive",

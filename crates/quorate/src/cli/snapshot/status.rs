@@ -27,9 +27,10 @@ that etcd wrote has no cluster id.
 
 A continuous backup is replayed, and its states are compared with the digests that the cluster had.
 The output lists the periods that it can restore. If the URL has several archives with this key, the
-newest one is used. This needs up to twice the memory of a member. The AWS_… variables configure S3.
+newest one is used, and its URL is printed. This needs up to twice the memory of a member. The AWS_…
+variables configure S3.
 
-Exit status: 0 if the backup is intact, 1 if it is not.";
+Exit status: 0 if the backup is intact, 1 if it is not. With 0, it needs no --allow-partial.";
 
 /// Verify a snapshot file or a continuous backup, and summarize it
 #[derive(Args, Debug)]
