@@ -1,4 +1,4 @@
-//! The choice of an archive, and of one log in it.
+//! The archives in a target, and the logs in each.
 //!
 //! The terms of an archive form a tree, because a copy of the cluster may have continued any of
 //! them. A *branch* is the path to one term. A *tip* is a term that no other one continues to its
@@ -103,6 +103,11 @@ impl<T> Branch<'_, T> {
     /// Returns the doubt that the branch ends at [`Self::last_index`], if it has that doubt.
     pub(super) fn unknown_end(&self) -> Option<&Doubt> {
         self.doubts.iter().find(|doubt| matches!(doubt, Doubt::End(_)))
+    }
+
+    /// Returns true if no damage hides a point after [`Self::end`].
+    pub(super) fn has_intact_end(&self) -> bool {
+        self.last_index() <= self.end.index && self.unknown_end().is_none()
     }
 
     /// Returns the log objects that have an entry after `start`, up to `end`.
@@ -237,31 +242,6 @@ impl Tree {
 }
 
 impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
-    /// Returns the branch that a restore uses.
-    pub(super) fn only_branch(&self, source: &Source) -> Result<Branch<'a, T>, Error> {
-        let Found { mut branches, notes } = self.find(source)?;
-
-        // Even an archive that this reader cannot restore may be the current one. The other one
-        // would then give an obsolete state.
-        if notes.is_empty() && branches.len() == 1 {
-            return Ok(branches.remove(0));
-        }
-
-        let is_in_first =
-            |branch: &Branch<'a, T>| branch.archive.name() == branches[0].archive.name();
-        let is_one_archive = notes.is_empty() && branches.iter().all(is_in_first);
-        let what = if is_one_archive { "branches" } else { "archives" };
-
-        let choices = branches.iter().map(Branch::describe).chain(notes);
-        let choices = (1..).zip(choices).map(|(number, choice)| format!("({number}) {choice}"));
-        Err(Error::new(format!(
-            "{} has several {what}: {}. Pass the URL of one; a running leader names its own in \
-             GET /status",
-            self.target.url(),
-            Vec::from_iter(choices).join("; ")
-        )))
-    }
-
     /// Finds the branches that `source` names, and that have this reader's key.
     pub(super) fn find(&self, source: &Source) -> Result<Found<'a, T>, Error> {
         let url = self.target.url();

@@ -5,6 +5,7 @@
 //! missing.
 
 mod branch;
+mod choice;
 mod download;
 mod replay;
 mod salvage;
@@ -83,6 +84,8 @@ pub struct End {
 /// The result of [`Reader::restore`].
 #[derive(Debug)]
 pub struct Restored {
+    /// The URL of the archive or the branch that was used.
+    pub url: String,
     /// The state.
     pub state: ServerState,
     /// The point of that state.
@@ -148,10 +151,10 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
     /// Reproduces the state at a moment, or at the end of the archive.
     ///
     /// # Errors
-    /// Fails if `source` has several archives or branches, if a time is ambiguous, or if the
-    /// archive cannot reproduce that state. The error names what can be restored instead.
+    /// Fails if `at` selects none of several archives or branches, if a time is ambiguous, or if
+    /// the archive cannot reproduce that state. The error names what can be restored instead.
     pub fn restore(&self, source: &Source, at: Option<Moment>) -> Result<Restored, Error> {
-        let branch = self.only_branch(source)?;
+        let branch = self.choose(source, at)?;
         let restored = self.restore_branch(&branch, at);
         restored.map_err(|error| Error::new(format!("{}: {error}", branch.url)))
     }
@@ -296,15 +299,12 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
 
     /// Continues a replay until the next digest of the leader has confirmed it.
     fn confirm(&self, branch: &Branch<'a, T>, mut replay: Replay) -> Result<Restored, Error> {
+        let url = branch.url.clone();
         let point = replay.point();
         let mut warnings = std::mem::take(&mut replay.warnings);
         let Some(index) = replay.unconfirmed_until() else {
-            return Ok(Restored {
-                state: replay.into_state(),
-                point,
-                warnings,
-                missing: Vec::new(),
-            });
+            let state = replay.into_state();
+            return Ok(Restored { url, state, point, warnings, missing: Vec::new() });
         };
 
         // Only a later state has a digest, so the wanted one is saved meanwhile.
@@ -324,7 +324,7 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
         // Two loaded states may not fit into the memory.
         drop(replay);
         let state = saved.load((self.new_state)())?;
-        Ok(Restored { state, point, warnings, missing: Vec::new() })
+        Ok(Restored { url, state, point, warnings, missing: Vec::new() })
     }
 
     fn expect_downloads(&self, bytes: u64) {

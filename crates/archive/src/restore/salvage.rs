@@ -33,10 +33,10 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
     /// the archive still has, and lists the difference in [`Restored::missing`].
     ///
     /// # Errors
-    /// Fails if the whole target fails, if `source` has several archives or branches, if the moment
+    /// Fails if the whole target fails, if `at` selects none of several archives or branches, if it
     /// lies outside of the archive, or if the archive needs a later release.
     pub fn salvage(&self, source: &Source, at: Option<Moment>) -> Result<Restored, Error> {
-        let branch = self.only_branch(source)?;
+        let branch = self.choose(source, at)?;
         let url = branch.url.clone();
 
         let restored = match self.restore_branch(&branch, at) {
@@ -65,7 +65,7 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
             }
         };
 
-        let Restored { state, point, mut warnings, missing } = self.approach(&branch, goal)?;
+        let Restored { url, state, point, mut warnings, missing } = self.approach(&branch, goal)?;
         warnings.extend(branch.doubts.iter().map(Doubt::to_string));
         warnings.extend(branch.empty_end.clone());
 
@@ -79,7 +79,7 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
         }
 
         salvage.remove_lost_values();
-        Ok(Restored { state: salvage.state, point, warnings, missing: salvage.missing })
+        Ok(Restored { url, state: salvage.state, point, warnings, missing: salvage.missing })
     }
 
     /// Loads the last checkpoint before `goal`. If it is exact, applies the log up to `goal`, or up
@@ -203,7 +203,7 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
                         status' lists the points, and --at selects one";
             warnings.push(text.to_owned());
         }
-        Ok(Start::Partial(Restored { state, point, warnings, missing }))
+        Ok(Start::Partial(Restored { url: branch.url.clone(), state, point, warnings, missing }))
     }
 
     /// Copies the value files of a checkpoint to a spool.
@@ -261,7 +261,7 @@ fn follows_intact_end<T>(branch: &Branch<'_, T>, at: Option<Moment>) -> bool {
         Some(Moment::Revision(revision)) => branch.end.revision < revision,
         Some(Moment::Time(time)) => branch.end.time < Some(time),
     };
-    follows_end && branch.last_index() <= branch.end.index && branch.unknown_end().is_none()
+    follows_end && branch.has_intact_end()
 }
 
 /// Returns the newest checkpoint that does not follow `goal`.

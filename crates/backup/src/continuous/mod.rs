@@ -190,6 +190,8 @@ pub struct Request {
 /// The result of [`restore`].
 #[derive(Debug)]
 pub struct Restored {
+    /// The URL of the archive or the branch that was used.
+    pub url: String,
     /// The state.
     pub backup: Backup,
     /// The point of that state.
@@ -212,7 +214,7 @@ pub fn restore(
     progress: Progress<'_>,
 ) -> Result<Restored, ArchiveError> {
     read(url, key, scratch, progress, |reader, source| {
-        let quorate_archive::Restored { state, point, mut warnings, missing } =
+        let quorate_archive::Restored { url, state, point, mut warnings, missing } =
             match request.consent {
                 Consent::CompleteOnly => reader.restore(source, request.at)?,
                 Consent::AllowPartial => reader.salvage(source, request.at)?,
@@ -231,8 +233,16 @@ pub fn restore(
             auth,
             ..Backup::default()
         };
-        Ok(Restored { backup, point })
+        Ok(Restored { url, backup, point })
     })
+}
+
+/// Returns the URL of the archive or the branch that [`restore`] uses. It blocks in the same way.
+///
+/// # Errors
+/// Fails if no archive can be read, or if the user must choose one.
+pub fn chosen_url(url: &str, key: &Key, at: Option<Moment>) -> Result<String, ArchiveError> {
+    read(url, key, &Scratch::default(), &|_, _| {}, |reader, source| reader.chosen_url(source, at))
 }
 
 /// Reads every object of the newest archive at `url`, replays the log, and compares the digests.

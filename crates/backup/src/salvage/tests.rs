@@ -761,6 +761,37 @@ fn the_logs_of_two_copies_are_never_mixed_even_if_a_lineage_is_lost() {
 }
 
 #[test]
+fn a_point_selects_the_only_branch_that_has_it() {
+    let Fixture { directory, archive, data, .. } = Fixture::new();
+    let bucket = Bucket(archive);
+    let [_, copy] = diverge(&directory, &bucket);
+    let last = &copy.steps.values().last().unwrap().data;
+
+    let key = Key::load(None).unwrap();
+    let reader = Reader::new(&bucket, &bucket, &key, &ServerState::default);
+    let restore = |at: Option<i64>| reader.restore(&Source::default(), at.map(Moment::Revision));
+
+    let restored = restore(Some(last.revision)).unwrap();
+    assert!(Data::of_state(&restored.state).keys == last.keys);
+
+    for (at, reason) in [
+        (None, "several branches. "),
+        (Some(data.revision), "more than one may have that point"),
+        (Some(last.revision + 1), "none has that point"),
+    ] {
+        let error = restore(at).unwrap_err().to_string();
+        let [heading, older, newest] = Vec::from_iter(error.lines())[..] else { panic!("{error}") };
+        assert!(heading.contains(reason) && !older.contains("newest"), "{error}");
+        assert!(newest.contains(&restored.url) && newest.ends_with("the newest"), "{error}");
+    }
+
+    // An archive with another key might have the same point.
+    bucket.0.set_content("00000000000000aa-0badc0de|object", Vec::new());
+    let error = restore(Some(last.revision)).unwrap_err().to_string();
+    assert!(error.contains("not all of them can be read"), "{error}");
+}
+
+#[test]
 fn a_last_segment_that_cannot_be_listed_costs_only_the_end() {
     let fixture = Fixture::new();
     let last_object = lost_log_objects(&fixture.archive).pop().unwrap();

@@ -70,6 +70,8 @@ const HINTS: &[(ErrorKind, &str)] = &[
 #[derive(Debug)]
 pub(super) struct Failure {
     text: String,
+    /// The items of a list that follows the message, each on its own line.
+    items: Vec<String>,
     code: u8,
     /// The failure without its general hint, if the state of the cluster may explain it.
     symptom: Option<(Symptom, String)>,
@@ -125,7 +127,15 @@ impl Symptom {
 impl Failure {
     /// Reports a failed command, with the exit code 1.
     pub(super) fn new(text: impl ToString) -> Self {
-        Self { text: text.to_string(), code: 1, symptom: None }
+        Self { text: text.to_string(), items: Vec::new(), code: 1, symptom: None }
+    }
+
+    /// Works like [`Self::new`], but keeps the lines after the first one as a list.
+    pub(super) fn with_list(text: impl ToString) -> Self {
+        let text = text.to_string();
+        let mut lines = text.lines();
+        let first = lines.next().unwrap_or_default();
+        Self { items: lines.map(str::to_owned).collect(), ..Self::new(first) }
     }
 
     /// Reports invalid arguments, with the exit code that `clap` uses.
@@ -162,6 +172,9 @@ impl Failure {
     pub(super) fn report(&self) -> ExitCode {
         if !self.text.is_empty() {
             note(&format!("Error: {self}"));
+        }
+        for item in &self.items {
+            note(&format!("  {item}"));
         }
         ExitCode::from(self.code)
     }

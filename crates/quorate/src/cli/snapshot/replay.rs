@@ -72,7 +72,7 @@ impl KeyFile {
 
         // The outer error is a panic of the reader, and the inner one comes from the archive.
         let result = reader.await.map_err(Failure::new)?;
-        result.map_err(Failure::new)
+        result.map_err(Failure::with_list)
     }
 
     /// Replays the archive at `url`, and prints the periods that it can restore. Fails if it is

@@ -5,7 +5,7 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 
 use clap::Args;
-use quorate_backup::continuous::{Point, Request};
+use quorate_backup::continuous::{Point, Request, Restored};
 use quorate_backup::initial_cluster::Cluster;
 use quorate_backup::{Backup, Consent, RestoreOptions, Scratch};
 use quorate_config::Configuration;
@@ -136,7 +136,7 @@ impl Restore {
         let restore = quorate_backup::Restore::begin(&options).map_err(Failure::new)?;
         let loaded = self.load(restore.scratch(), options.consent).await?;
         let warnings = self.warnings(&loaded);
-        let Loaded { backup, point } = loaded;
+        let Loaded { backup, origin } = loaded;
         let missing = backup.missing.iter().map(ToString::to_string).collect();
 
         let defers_bump = options.defers_bump();
@@ -149,7 +149,7 @@ impl Restore {
             keys: status.keys,
             revision: status.revision,
             defers_bump,
-            point,
+            origin,
             warnings,
             missing,
         };
@@ -224,22 +224,23 @@ impl Restore {
 
         match self.read.source(location, archive_flag)? {
             Source::File { path, check } => {
-                Ok(Loaded { backup: load_remains(path, check, &scratch)?, point: None })
+                Ok(Loaded { backup: load_remains(path, check, &scratch)?, origin: None })
             }
             Source::Archive { url } => {
                 let request = Request { at: self.at.map(Moment::in_archive), consent };
-                let restored = self.read.key.replay(url, request, scratch).await?;
-                Ok(Loaded { backup: restored.backup, point: Some(restored.point) })
+                let Restored { url, backup, point } =
+                    self.read.key.replay(url, request, scratch).await?;
+                Ok(Loaded { backup, origin: Some(Origin { url, point }) })
             }
         }
     }
 
     /// Returns the backup's own warnings, and those about differences from etcdutl.
-    fn warnings(&self, Loaded { backup, point }: &Loaded) -> Vec<String> {
+    fn warnings(&self, Loaded { backup, origin }: &Loaded) -> Vec<String> {
         let mut warnings = backup.warnings.clone();
 
         // etcdutl keeps the revision and the history by default, so its users may expect that.
-        let is_etcd = backup.source.is_none() && point.is_none() && backup.missing.is_empty();
+        let is_etcd = backup.source.is_none() && origin.is_none() && backup.missing.is_empty();
         let compacts_unrequested =
             self.bump_revision != Some(0) && self.mark_compacted != Some(true);
         if is_etcd && compacts_unrequested {
@@ -278,8 +279,14 @@ fn options_of(
 /// The state to restore.
 struct Loaded {
     backup: Backup,
-    /// The state's point in its archive. A file has none.
-    point: Option<Point>,
+    origin: Option<Origin>,
+}
+
+/// The archive and the point of a state. A file has neither.
+struct Origin {
+    /// The URL of the archive or the branch.
+    url: String,
+    point: Point,
 }
 
 /// The result of a restore.
@@ -290,8 +297,7 @@ struct Summary {
     revision: i64,
     /// True if the cluster raises the revision further when it starts.
     defers_bump: bool,
-    /// The state's point in its archive. A file has none.
-    point: Option<Point>,
+    origin: Option<Origin>,
     warnings: Vec<String>,
     /// The losses that `--allow-partial` has accepted.
     missing: Vec<String>,
@@ -300,7 +306,7 @@ struct Summary {
 impl Summary {
     /// Describes the restore, both as lines of text and as JSON fields.
     fn into_outcome(self) -> Outcome {
-        let Self { data_dir, cluster_id, keys, revision, defers_bump, point, warnings, missing } =
+        let Self { data_dir, cluster_id, keys, revision, defers_bump, origin, warnings, missing } =
             self;
         let data_dir = data_dir.display().to_string();
         let cluster = format!("{cluster_id:x}");
@@ -313,8 +319,8 @@ impl Summary {
         if defers_bump {
             lines.push("The cluster raises the revision further when it starts".to_owned());
         }
-        if let Some(point) = point {
-            lines.push(format!("The state is that of {point} in the backup"));
+        if let Some(Origin { url, point }) = &origin {
+            lines.push(format!("The state is that of {point} in the backup {url}"));
         }
         lines.extend(warnings.iter().map(|warning| format!("Warning: {warning}")));
         lines.extend(missing.iter().map(|loss| format!("Missing: {loss}")));
@@ -325,7 +331,8 @@ impl Summary {
             .field("revision", revision)
             .field("raisesRevision", defers_bump)
             .field("totalKey", keys)
-            .optional("point", point.map(DatedRevision::from))
+            .optional("archive", origin.as_ref().map(|origin| &origin.url))
+            .optional("point", origin.as_ref().map(|origin| DatedRevision::from(origin.point)))
             .field("warnings", warnings)
             .field("missing", missing)
     }

@@ -12,6 +12,7 @@ use quorate_backup::continuous::{
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
+use super::InitialRestore;
 use crate::server::ServerConfig;
 
 /// The time after which a member starts without an answer from its target.
@@ -29,9 +30,9 @@ pub(super) async fn find_newer(config: &ServerConfig) -> Option<String> {
         (Ok(false), _) => return None,
         (Ok(true), None) => return Some(advice_for_empty_cluster(own.location.url())),
         (Ok(true), Some(restore)) => {
-            let source = restore.source.clone();
+            let restore = restore.clone();
             let own = own.clone();
-            let comparison = spawn_blocking(move || find_newer_than(&source, &own));
+            let comparison = spawn_blocking(move || find_newer_than(&restore, &own));
             comparison.await.map_err(ArchiveError::new).flatten()
         }
         (Err(error), _) => Err(error),
@@ -72,8 +73,12 @@ fn advice_for_empty_cluster(url: &str) -> String {
     )
 }
 
-/// Compares the member's own archives with `source`, the value of `--initial-restore`.
-fn find_newer_than(source: &str, own: &ArchiveConfig) -> Result<Option<String>, ArchiveError> {
+/// Compares the member's own archives with the source of `--initial-restore`.
+fn find_newer_than(
+    restore: &InitialRestore,
+    own: &ArchiveConfig,
+) -> Result<Option<String>, ArchiveError> {
+    let source = &restore.source;
     let End { url, point, notes } = continuous::end(own.location.url(), &own.key)?;
     for reason in notes {
         tracing::warn!(reason, "{UNCERTAIN}");
@@ -88,6 +93,11 @@ fn find_newer_than(source: &str, own: &ArchiveConfig) -> Result<Option<String>, 
         );
         return Ok(None);
     }
+
+    // A forgotten `--initial-restore-at` selects the old archive again, and not the one that the
+    // restored cluster has written since. If it selects none, the restore fails and explains that.
+    let chosen = continuous::chosen_url(source, &own.key, restore.at);
+    let source = chosen.as_ref().unwrap_or(source);
 
     // Read the end of the source after that of the own archive. If both are the same archive, and
     // it is still growing, the other order would make the source look older.

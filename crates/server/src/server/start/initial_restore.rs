@@ -52,7 +52,10 @@ impl InitialRestore {
         // Restore on another thread, so that this one can still handle a shutdown signal.
         let restore =
             spawn_blocking(move || self.write(&options).map_err(|error| error.to_string()));
-        restore.await.map_err(|error| error.to_string())?
+        let restored = restore.await.map_err(|error| error.to_string())?;
+
+        // A list of archives has several lines, but the log needs one.
+        restored.map_err(|text| text.replace('\n', " "))
     }
 
     fn write(&self, options: &RestoreOptions) -> Result<(), Box<dyn Error>> {
@@ -101,7 +104,7 @@ impl InitialRestore {
         let key = Key::load(self.key_file.as_deref())?;
         let request = Request { at: self.at, consent: self.consent };
         let restored = continuous::restore(&self.source, &key, request, scratch, &report)?;
-        tracing::info!("restoring {} from the continuous backup", restored.point);
+        tracing::info!("restoring {} from the continuous backup {}", restored.point, restored.url);
         Ok(restored.backup)
     }
 }

@@ -447,7 +447,7 @@ impl Revert {
 
         if is_archive(from) {
             // The restore ends at the requested moment, so its latest revision has the old state.
-            let Restored { backup, point } = self.restore_archive(from).await?;
+            let Restored { backup, point, .. } = self.restore_archive(from).await?;
             let range = BackupRange::new(backup, from, self.range_request(key, 0));
             return Ok(Some(BackupRange { point: Some(point.into()), ..range }));
         }
@@ -469,8 +469,8 @@ impl Revert {
 
     /// Restores an archive, up to the moment of `--to`.
     async fn restore_archive(&self, url: &str) -> Result<Restored, Failure> {
-        let Restored { backup, point } =
-            self.key_file.restore(url, self.to, Scratch::default()).await?;
+        let restored = self.key_file.restore(url, self.to, Scratch::default()).await?;
+        let Restored { url, backup, point } = &restored;
         for warning in &backup.warnings {
             note(&format!("Warning: {warning}."));
         }
@@ -484,8 +484,8 @@ impl Revert {
             )));
         }
 
-        note(&format!("Comparing with {point} in the backup."));
-        Ok(Restored { backup, point })
+        note(&format!("Comparing with {point} in the backup {url}."));
+        Ok(restored)
     }
 
     /// Returns the request for the selected keys of a backup.

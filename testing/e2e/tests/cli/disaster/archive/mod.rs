@@ -49,6 +49,10 @@ fn a_deletion_is_undone_from_the_archive_and_a_restored_cluster_keeps_its_source
     site.expect("snapshot status @/backups --key-file @/key --max-age 1h", 0, &archive);
     site.expect(&format!("{revert} --key-file @/key"), 1, source.to_str().unwrap());
 
+    // Only the old archive has this revision.
+    let choice = format!("in the backup {}.", source.display());
+    site.expect(&format!("{revert} --to 3 --key-file @/key --dry-run"), 0, &choice);
+
     // An unreadable archive might be the current one, so the cron job must not skip it.
     for file in before.keys() {
         fs::write(file, "").unwrap();
@@ -163,7 +167,7 @@ fn a_restore_asks_which_of_two_branches_it_should_follow() {
 
     let error = site.expect("snapshot restore @/backups --data-dir @/new", 1, "branches");
     for revision in [2, 4] {
-        let choice = error.split("; ").find(|it| it.contains(&format!(" to revision {revision} ")));
+        let choice = error.lines().find(|it| it.contains(&format!(" to revision {revision} ")));
         let (before, _) = choice.unwrap().split_once(" has revision").unwrap();
         let branch = before.rsplit(' ').next().unwrap();
         let output = site.restore(0, branch);
