@@ -169,6 +169,19 @@ impl DataDir<'_> {
         Ok(())
     }
 
+    /// Works like [`Self::discard_restore`], but keeps [`Self::partial`] as an empty directory. A
+    /// full volume might not allow its creation again.
+    pub(crate) fn clear_partial(self) -> io::Result<()> {
+        let Some(partial) = self.platform.open_dir(&self.partial())? else {
+            return self.discard_restore();
+        };
+
+        for name in partial.list()? {
+            partial.remove(&name)?;
+        }
+        Ok(())
+    }
+
     /// Durably removes [`Self::partial`], if it exists.
     pub(crate) fn remove_partial(self) -> io::Result<()> {
         if !self.has(PARTIAL)? {

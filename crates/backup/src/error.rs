@@ -8,6 +8,7 @@ use quorate_log::{EARLIER_RELEASE, SnapshotError};
 use quorate_os::MEMORY_LIMIT_VARIABLE;
 use quorate_replica::Version;
 use quorate_state::snapshot::ReadError;
+use quorate_store::ImportError;
 
 /// An error from reading a backup.
 #[derive(Debug, thiserror::Error)]
@@ -124,6 +125,17 @@ impl Problem {
                 | OfStore::NoSnapshot),
             ) => Self::content(error),
             ReadError::Topics(error @ (OfTopics::Truncated | OfTopics::Damaged { .. })) => {
+                Self::content(error)
+            }
+        }
+    }
+
+    /// Converts an error from importing etcd's records.
+    pub(super) fn of_import(error: ImportError) -> Self {
+        match error {
+            ImportError::Spool(error) => error.into(),
+            ImportError::Rejected(error) => Self::of_content(ReadError::Store(error)),
+            ImportError::Invalid(_) | ImportError::Missing(_) | ImportError::Gap(_) => {
                 Self::content(error)
             }
         }

@@ -4,8 +4,8 @@
 //! exists without data. The data directory itself is never renamed, so it may be a mount point, and
 //! its parent may be read-only.
 //!
-//! `db.part` exists in both cases while the backup is loaded. If the restore is killed, it keeps
-//! the member from starting an empty cluster.
+//! `db.part` exists in both cases while the backup is loaded. If the restore is killed, or fails
+//! after it has begun to write, that directory keeps the member from starting an empty cluster.
 //!
 //! **Invariant.** Each value file is written in its final format and directory, and is removed with
 //! its last handle. A restore therefore needs no more space than a member with the same data.
@@ -30,7 +30,7 @@ use crate::data_dir::DataDir;
 /// The log position of the restored snapshot. The new cluster's log starts after it.
 pub(super) const POINT: EntryId = EntryId::new(Term::new(1), Index::new(1));
 
-/// The directory of an unfinished restore. Dropping it removes what that restore has created.
+/// The directory of an unfinished restore. Dropping it removes that restore's files.
 #[derive(Debug)]
 pub(super) struct Staging {
     spool: Arc<StagingSpool>,
@@ -49,9 +49,10 @@ impl Staging {
         }
 
         let mut directories = Directories::of(data_dir);
-        directories.keeps_partial = earlier.is_some();
+        let has_written = directories.has_written.clone();
+        has_written.store(earlier.is_some(), Ordering::Relaxed);
         data_dir.create()?;
-        data_dir.discard_restore()?;
+        data_dir.clear_partial()?;
 
         // A directory without data may have other files, such as a quarantined log, so it stays.
         let existing = data_dir.open_files()?;
@@ -60,7 +61,8 @@ impl Staging {
         let disk = existing.unwrap_or(partial);
 
         let lock = start::prepare_restore(&disk).map_err(into_io)?;
-        let spool = StagingSpool { disk, cluster, count: 0.into(), bodies: Mutex::default() };
+        let spool =
+            StagingSpool { disk, cluster, count: 0.into(), has_written, bodies: Mutex::default() };
         Ok(Self { spool: Arc::new(spool), lock, directories })
     }
 
@@ -84,6 +86,7 @@ impl Staging {
         write_files: impl FnOnce(&Storage) -> Result<(), OpenError>,
     ) -> io::Result<()> {
         let Self { spool, lock, mut directories } = self;
+        directories.has_written.store(true, Ordering::Relaxed);
 
         // The log locks its directory itself.
         drop(lock);
@@ -104,7 +107,7 @@ impl Staging {
     }
 }
 
-/// The guard that removes the directories of a failed restore.
+/// The guard that removes the files of a failed restore.
 #[derive(Debug)]
 struct Directories {
     platform: Platform,
@@ -113,8 +116,8 @@ struct Directories {
     created: Vec<PathBuf>,
     /// True if the restore writes into the member's existing directory.
     is_in_place: bool,
-    /// True if an earlier restore was interrupted. Its directory prevents an empty cluster.
-    keeps_partial: bool,
+    /// True if this restore, or an unfinished earlier one, has begun to write.
+    has_written: Arc<AtomicBool>,
     is_installed: bool,
 }
 
@@ -128,7 +131,7 @@ impl Directories {
             path: data_dir.path.to_owned(),
             created: all.filter(|path| !path.exists()).collect(),
             is_in_place: false,
-            keeps_partial: false,
+            has_written: Arc::default(),
             is_installed: false,
         }
     }
@@ -144,12 +147,14 @@ impl Drop for Directories {
             return;
         }
 
-        // If this fails, the next attempt repeats it.
-        self.data_dir().discard_restore().ok();
-        if self.keeps_partial {
-            self.platform.create_dir(&self.data_dir().partial()).ok();
+        // The directory prevents an empty cluster. If this fails, the next attempt repeats it.
+        if self.has_written.load(Ordering::Relaxed) {
+            self.data_dir().clear_partial().ok();
+            return;
         }
 
+        // A mistyped command leaves no trace.
+        self.data_dir().discard_restore().ok();
         for directory in &self.created {
             fs::remove_dir(directory).ok();
         }
@@ -163,6 +168,8 @@ struct StagingSpool {
     cluster: u64,
     /// The number of files that were begun.
     count: AtomicU64,
+    /// The flag of [`Directories`], which the first file sets.
+    has_written: Arc<AtomicBool>,
     bodies: Mutex<Vec<Weak<StagedBody>>>,
 }
 
@@ -189,6 +196,7 @@ impl StagingSpool {
 
 impl Spool for StagingSpool {
     fn copy(&self, after: u64, through: u64, body: &mut dyn Read) -> io::Result<ValueFile> {
+        self.has_written.store(true, Ordering::Relaxed);
         let number = self.count.fetch_add(1, Ordering::Relaxed);
         let id = file_id(after, through);
         let file = StagedFile::write(&self.disk, self.cluster, id, number, body)
@@ -235,7 +243,10 @@ mod tests;
 
 /// Keeps the kind of the error, by which the caller recognizes a full disk.
 fn into_io(error: OpenError) -> io::Error {
-    if let OpenError::Snapshots(cause) | OpenError::Mark { error: cause, .. } = error {
+    if let OpenError::Snapshots(cause)
+    | OpenError::Mark { error: cause, .. }
+    | OpenError::Log(quorate_log::OpenError::Full { error: cause, .. }) = error
+    {
         return cause;
     }
     io::Error::other(error)

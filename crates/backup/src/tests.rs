@@ -454,29 +454,25 @@ fn a_rejected_restore_changes_nothing() {
 }
 
 #[test]
-fn a_disk_that_fails_leaves_nothing_behind_and_may_be_tried_again() {
+fn a_disk_that_fails_leaves_only_an_empty_directory_and_may_be_tried_again() {
     let (directory, path) = file(&bytes(&store(3)));
     let options = options(&directory, "new");
 
     // These are the leftovers of an interrupted attempt. Only their directory must stay.
-    fs::create_dir_all(options.data_dir.join(PARTIAL).join("part")).unwrap();
+    let partial = options.data_dir.join(PARTIAL);
+    fs::create_dir_all(&partial).unwrap();
+    fs::write(partial.join("leftover"), "").unwrap();
+    drop(Restore::begin(&options).unwrap());
+    assert_eq!(fs::read_dir(&partial).unwrap().count(), 0);
+
+    fs::remove_dir_all(&options.data_dir).unwrap();
     let full = |_: &_, _, _, _| Err(OpenError::Snapshots(io::ErrorKind::StorageFull.into()));
     let error = write_member(load_valid(&path), &options, full).unwrap_err();
     assert!(matches!(error, RestoreError::NoSpace { .. }), "{error}");
-    assert_eq!(
-        fs::read_dir(options.data_dir.join(PARTIAL)).unwrap().count(),
-        0,
-        "something is left"
-    );
+    assert_eq!(fs::read_dir(&partial).unwrap().count(), 0);
 
-    fs::remove_dir_all(&options.data_dir).unwrap();
-    write_member(load_valid(&path), &options, full).unwrap_err();
-    assert!(!options.data_dir.exists(), "a directory is left");
-
-    // An existing empty directory is accepted.
-    fs::create_dir(&options.data_dir).unwrap();
     write_member(load_valid(&path), &options, |_, _, _, _| Ok(())).unwrap();
-    assert!(options.data_dir.is_dir());
+    assert!(files(&options.data_dir).is_dir() && !partial.exists());
 }
 
 #[test]

@@ -1,8 +1,8 @@
 //! Applying the log of a branch to one of its checkpoints.
 
-use std::io::Read;
+use std::io::{self, Read};
 
-use quorate_log::{Block, Entry, EntryKind};
+use quorate_log::{Block, Entry, EntryKind, is_full};
 use quorate_replica::{Command, Members, RawStateMachine, ReplyMode, ValueFile, Version};
 use quorate_state::{RELEASE, ServerState};
 use quorate_store::Spool;
@@ -121,7 +121,12 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
             return Err(error.into());
         }
 
-        let state = loaded.map_err(|cause| Fault::Unusable { path: path.clone(), cause })?;
+        // Neither must a lack of space on this host.
+        let state = match loaded {
+            Ok(state) => state,
+            Err(error) if is_full(&error) => return Err(Error::new(error).into()),
+            Err(error) => return Err(Fault::Unusable { path, cause: error.to_string() }.into()),
+        };
         if state.digest() != manifest.state.digest {
             return Err(Fault::Differs(path).into());
         }
@@ -360,9 +365,9 @@ fn load_state(
     version: Version,
     values: Vec<ValueFile>,
     from: &mut dyn Read,
-) -> Result<ServerState, String> {
-    let version = supported(version)?;
-    state.restore_spooled(values, from).map_err(|error| error.to_string())?;
+) -> io::Result<ServerState> {
+    let version = supported(version).map_err(io::Error::other)?;
+    state.restore_spooled(values, from)?;
     state.set_version(version);
     Ok(state)
 }

@@ -200,7 +200,7 @@ impl<R: Read + Seek> Database<R> {
         }
 
         // An operator compares HashKV after a migration, and must learn why it differs.
-        let (store, keys_without_lease) = import.finish().map_err(Problem::content)?;
+        let (store, keys_without_lease) = import.finish().map_err(Problem::of_import)?;
         if is_bumped {
             let text = "HashKV differs from etcd's, which includes an empty record from an earlier \
                         --bump-revision; no key is affected";
@@ -240,7 +240,7 @@ impl<R: Read + Seek> Database<R> {
             }
 
             let pair = KeyValue::decode(value).map_err(|_| invalid("a key-value pair"))?;
-            import.add(&Record { revision, sub, is_tombstone, pair }).map_err(Problem::content)
+            import.add(&Record { revision, sub, is_tombstone, pair }).map_err(Problem::of_import)
         })?;
 
         Ok(is_bumped)

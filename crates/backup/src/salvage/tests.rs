@@ -6,6 +6,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read, Seek, SeekFrom};
 use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use quorate_archive::{Bypass, Moment, Point, Reader, Source, Verified};
@@ -15,8 +18,10 @@ use quorate_log::{
 use quorate_proto::etcdserverpb::PutRequest;
 use quorate_proto::mvccpb::KeyValue;
 use quorate_raft::{HardState, Index, Term};
+use quorate_replica::ValueFile;
 use quorate_state::salvage::Loss;
 use quorate_state::{Entry, ServerState};
+use quorate_store::{MemorySpool, Spool};
 
 use super::Salvage;
 use super::fixture::{
@@ -827,6 +832,35 @@ fn a_segment_that_refuses_objects_stops_no_upload() {
     let key = Key::load(None).unwrap();
     let reader = Reader::new(&bucket, &bucket, &key, &ServerState::default);
     assert_eq!(reader.restore(&Source::default(), None).unwrap().point.revision, revision);
+}
+
+/// A spool on a volume that has space for a number of files.
+#[derive(Debug)]
+struct SmallSpool(AtomicU64);
+
+impl Spool for SmallSpool {
+    fn copy(&self, after: u64, through: u64, body: &mut dyn Read) -> io::Result<ValueFile> {
+        let space = self.0.fetch_update(Relaxed, Relaxed, |files| files.checked_sub(1));
+        space.map_err(|_| io::Error::new(io::ErrorKind::StorageFull, "no space"))?;
+        MemorySpool.copy(after, through, body)
+    }
+}
+
+#[test]
+fn a_lack_of_space_is_no_fault_of_the_archive() {
+    let bucket = Bucket(Fixture::new().archive);
+    let key = Key::load(None).unwrap();
+
+    for files in 0.. {
+        let scratch = Scratch::default().with_spool(Arc::new(SmallSpool(files.into())));
+        let new_state = || scratch.state();
+        let reader = Reader::new(&bucket, &bucket, &key, &new_state);
+
+        let Err(error) = reader.restore(&Source::default(), None) else {
+            return assert_ne!(files, 0, "the archive has no large values");
+        };
+        assert!(error.to_string().ends_with("-plain: no space"), "{files}: {error}");
+    }
 }
 
 /// A file of the disk in memory, as the standard library would open it.

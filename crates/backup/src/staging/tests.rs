@@ -132,15 +132,46 @@ fn native(store: &Store) -> Vec<u8> {
     write(&content(store, &Topics::new()), info(), Vec::new()).unwrap()
 }
 
+fn exported(store: &Store) -> Vec<u8> {
+    let content = content(store, &Topics::new());
+    let mut file = Vec::new();
+    Export::new(&content, info(), "3.6.0").unwrap().write_to(&mut file).unwrap();
+    file
+}
+
+#[test]
+fn a_restore_without_space_says_so_and_keeps_the_member_from_starting_empty() {
+    let store = filled(KEYS);
+
+    // The space ends among the values, or later at the log.
+    for bytes in [0, DATA_BYTES / 2, DATA_BYTES * 2] {
+        for file in [native(&store), exported(&store)] {
+            for has_blank_log in [false, true] {
+                let volume = Volume::of(MemDisk::new());
+                if has_blank_log {
+                    volume.create_blank_log();
+                }
+
+                volume.0.root.limit_space(Some(bytes));
+                let error = volume.restore(&file).unwrap_err().to_string();
+                assert!(error.contains("has no space") && !error.contains("another"), "{error}");
+                assert!(Volume::of(volume.0.root.fork()).is_marked(), "{bytes}: {error}");
+
+                volume.0.root.limit_space(None);
+                volume.restore(&file).unwrap();
+                volume.check(&store);
+                assert!(!volume.is_marked());
+            }
+        }
+    }
+}
+
 #[test]
 fn a_file_of_either_format_needs_the_space_for_its_values_once() {
     // With one more file, the restore would join them, because they are tiny.
     let store = filled(KEYS * 15 / 16);
-    let content = content(&store, &Topics::new());
-    let mut exported = Vec::new();
-    Export::new(&content, info(), "3.6.0").unwrap().write_to(&mut exported).unwrap();
 
-    for file in [native(&store), exported] {
+    for file in [native(&store), exported(&store)] {
         let volume = volume_for(110);
         let restore = volume.begin(Consent::CompleteOnly).unwrap();
         let backup = load(&file, &restore).unwrap();
@@ -209,7 +240,7 @@ fn a_restore_fails_if_a_value_has_become_unreadable() {
 }
 
 #[test]
-fn an_incomplete_backup_needs_consent_and_otherwise_changes_nothing() {
+fn an_incomplete_backup_needs_consent_and_otherwise_leaves_only_a_marker() {
     let store = filled(8);
     let volume = volume_for(110);
     volume.create_blank_log();
@@ -225,7 +256,7 @@ fn an_incomplete_backup_needs_consent_and_otherwise_changes_nothing() {
     let text = restore(Consent::CompleteOnly).unwrap_err().to_string();
     assert!(text.contains("loss 20. It has 5 more") && text.contains("--allow-partial"), "{text}");
     assert_eq!(volume.directory().files(), before);
-    assert!(!volume.is_marked());
+    assert!(volume.is_marked());
 
     restore(Consent::AllowPartial).unwrap();
     volume.check(&store);

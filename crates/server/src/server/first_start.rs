@@ -37,8 +37,8 @@ const BUMP_PAUSE: Duration = Duration::from_millis(200);
 pub enum FirstStartError {
     /// A restore has begun, but not finished.
     #[error(
-        "{0} is a restore that was interrupted or still runs, so this member has no data yet. \
-         Repeat 'quorate snapshot restore'. {WITHOUT_REMAINS}"
+        "{0} is a restore that was interrupted, has failed or still runs, so this member has no \
+         data yet. Repeat 'quorate snapshot restore'. {WITHOUT_REMAINS}"
     )]
     UnfinishedRestore(PathBuf),
     /// Files of etcd exist, but not a database that could be imported.
