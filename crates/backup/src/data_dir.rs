@@ -9,8 +9,11 @@
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use quorate_log::Disk;
+use quorate_archive::is_archive_name;
+use quorate_log::{Disk, is_log_file};
 use quorate_node::internal::{Platform, Storage};
+
+use crate::error::{BackupError, Problem};
 
 /// The name of the member's files in [`SNAP`].
 const FILES: &str = "db";
@@ -37,10 +40,34 @@ pub fn files(data_dir: &Path) -> PathBuf {
     data_dir.join(SNAP).join(FILES)
 }
 
-/// Returns whether `path` is the directory with a member's files. Users of etcd pass that path as a
-/// backup, because etcd has its database there.
+/// Returns the directory with a member's files, if `path` is a data directory, or a copy of its
+/// `member` or its `member/snap/db`. Scripts for etcd make such copies as a backup.
+#[must_use]
+pub fn find_files(path: &Path) -> Option<PathBuf> {
+    let inner = [files(path), path.join("snap").join(FILES)].into_iter().find(|path| path.is_dir());
+    inner.or_else(|| has_entry(path, is_log_file).then(|| path.to_owned()))
+}
+
+/// Returns whether `path` has a member's files, and is not also the target of a continuous backup.
 pub(crate) fn is_member_directory(path: &Path) -> bool {
-    path.ends_with(files(Path::new(""))) && path.is_dir()
+    find_files(path).is_some() && !has_entry(path, is_archive_name)
+}
+
+/// Fails if a path that should name a backup has a member's files instead.
+///
+/// # Errors
+/// The error names the command that reads those files.
+pub fn reject_member_directory(path: &Path) -> Result<(), BackupError> {
+    if is_member_directory(path) {
+        return Err(BackupError::new(path, Problem::MemberDirectory(path.to_owned())));
+    }
+    Ok(())
+}
+
+/// Returns whether a directory can be listed, and has a name that `matches`.
+fn has_entry(directory: &Path, matches: fn(&str) -> bool) -> bool {
+    let Ok(entries) = fs::read_dir(directory) else { return false };
+    entries.flatten().any(|entry| entry.file_name().to_str().is_some_and(matches))
 }
 
 /// Returns whether a member would start empty, without its own data or data to import.

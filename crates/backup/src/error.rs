@@ -40,10 +40,10 @@ pub(crate) enum Problem {
     #[error("is not a snapshot; use a file from `snapshot save` of quorate or etcdctl")]
     NotABackup,
     #[error(
-        "holds the data of a member, and is not a backup; stop that member, and make a snapshot \
-         with 'quorate snapshot salvage'"
+        "holds the data of a member, and is not a backup. To make a snapshot of that data, run \
+         'quorate snapshot salvage FILE --data-dir {0}' while no member uses it"
     )]
-    MemberDirectory,
+    MemberDirectory(PathBuf),
     #[error("is a pipe, but a snapshot cannot be read as a stream; save it to a file first")]
     NotSeekable,
     /// The file is an etcd database without a final SHA-256.

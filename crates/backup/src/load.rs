@@ -18,7 +18,7 @@ use quorate_state::tasks::Usage;
 use quorate_store::{Estimate, Store};
 
 use super::checksum::Hashing;
-use super::data_dir::is_member_directory;
+use super::data_dir::reject_member_directory;
 use super::error::{BackupError, Problem};
 use super::etcd::Keys;
 use super::framing::{Lengths, supported_version};
@@ -53,9 +53,7 @@ impl Backup {
         scratch: &Scratch,
         wrap: impl FnOnce(File, u64) -> R,
     ) -> Result<Self, BackupError> {
-        if is_member_directory(path) {
-            return Err(BackupError::new(path, Problem::MemberDirectory));
-        }
+        reject_member_directory(path)?;
 
         let unreadable = |error| BackupError::new(path, Problem::Read(error));
         let file = File::open(path).map_err(unreadable)?;

@@ -253,12 +253,22 @@ fn other_files_are_rejected() {
 #[test]
 fn the_directory_of_a_member_is_neither_kind_of_backup() {
     let directory = tempfile::tempdir().unwrap();
-    let path = files(directory.path());
-    fs::create_dir_all(&path).unwrap();
+    let root = directory.path();
+    let copy = root.join("copy.db");
+    for folder in [&files(root), &copy] {
+        fs::create_dir_all(folder).unwrap();
+        fs::write(folder.join("identity"), "").unwrap();
+    }
 
-    assert!(!is_archive(path.to_str().unwrap()));
-    let error = Backup::load(&path, HashCheck::Skip).unwrap_err();
-    assert!(matches!(error.problem, Problem::MemberDirectory), "{error}");
+    for path in [root.to_owned(), root.join("member"), files(root), copy] {
+        assert!(!is_archive(path.to_str().unwrap()));
+        let error = Backup::load(&path, HashCheck::Skip).unwrap_err();
+        assert!(matches!(error.problem, Problem::MemberDirectory(_)), "{error}");
+    }
+
+    // A member may upload into its own data directory.
+    fs::create_dir(root.join("00000000000000aa-plain")).unwrap();
+    assert!(is_archive(root.to_str().unwrap()));
 }
 
 #[test]

@@ -63,7 +63,7 @@ fn describe_damage(problem: &Problem) -> Option<String> {
         | Problem::Incompatible { .. }
         | Problem::LaterRelease(_)
         | Problem::EarlierRelease
-        | Problem::MemberDirectory
+        | Problem::MemberDirectory(_)
         | Problem::NotSeekable
         | Problem::Content(_) => None,
     }

@@ -23,14 +23,15 @@ use quorate_state::salvage::{self, Loss, Remains};
 use quorate_store::Status;
 
 use super::{BackupInfo, Content, SUPPORTED, Scratch, write};
-use crate::data_dir::files;
+use crate::data_dir::find_files;
 
 /// The reason why a directory yields no backup.
 #[derive(Debug, thiserror::Error)]
 pub enum SalvageError {
     /// The directory holds no files of quorate.
     #[error(
-        "{0} has no folder member/snap/db; pass the directory that the member had as --data-dir"
+        "{0} has no files of a member; pass the directory that the member had as --data-dir, or a \
+         copy of its folder member/snap/db"
     )]
     NoData(PathBuf),
     /// The directory cannot be opened.
@@ -73,11 +74,7 @@ impl Salvage {
     /// # Errors
     /// See [`SalvageError`].
     pub fn load(data_dir: &Path) -> Result<Self, SalvageError> {
-        let path = files(data_dir);
-        if !path.is_dir() {
-            return Err(SalvageError::NoData(data_dir.to_owned()));
-        }
-
+        let path = find_files(data_dir).ok_or_else(|| SalvageError::NoData(data_dir.to_owned()))?;
         let disk =
             RealDisk::read_only(&path).map_err(|error| SalvageError::Directory(path, error))?;
         // A member wrote these files, and the parts of several checkpoints may exceed its limit.

@@ -1,6 +1,7 @@
 //! A few short tests of the real program. `testing/e2e` has the others.
 #![cfg(test)]
 
+mod copies;
 mod crashes;
 mod dev;
 mod escapes;

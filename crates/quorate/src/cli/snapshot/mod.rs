@@ -15,6 +15,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use indicatif::{ProgressBar, ProgressStyle};
 use quorate_backup::continuous::is_archive;
+use quorate_backup::data_dir::reject_member_directory;
 use quorate_backup::{Backup, HashCheck, Scratch};
 use quorate_os::MEMORY_LIMIT_VARIABLE;
 use quorate_server::Memory;
@@ -67,6 +68,8 @@ impl ReadOptions {
         location: &'a Path,
         archive_flag: Option<&str>,
     ) -> Result<Source<'a>, Failure> {
+        // This comes first, or the advice about a flag would hide that the data can be salvaged.
+        reject_member_directory(location).map_err(Failure::new)?;
         let skips_hash = self.skip_hash_check == Some(true);
 
         if let Some(url) = location.to_str()

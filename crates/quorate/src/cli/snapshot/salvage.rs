@@ -4,6 +4,7 @@ use std::io::{BufWriter, Write};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use quorate_backup::data_dir::find_files;
 
 use super::part::PartFile;
 use crate::cli::failure::Failure;
@@ -24,8 +25,8 @@ Exit status: 0 if nothing is missing, 3 if some data is missing, 1 if no snapsho
 /// The exit status for a backup that lacks data.
 const INCOMPLETE: u8 = 3;
 
-/// The folders with a member's own files. Each of them may be a link to another disk.
-const MEMBER_FOLDERS: [&str; 3] = ["member", "member/snap", "member/snap/db"];
+/// The folders around a member's own files. Each of them may be a link to another disk.
+const MEMBER_FOLDERS: [&str; 2] = ["member", "member/snap"];
 
 /// Save a snapshot from the data directory of a stopped member, even a damaged one
 #[derive(Args, Debug)]
@@ -35,7 +36,7 @@ pub(crate) struct Salvage {
     #[arg(value_name = "FILE")]
     file: PathBuf,
 
-    /// Data directory of the stopped member
+    /// Data directory of the stopped member, or a copy of its member/snap/db
     #[arg(long, value_name = "DIR")]
     data_dir: PathBuf,
 
@@ -75,13 +76,14 @@ impl Salvage {
         Err(Failure::new(format!("'{file}' {problem}; name a new file for the snapshot")))
     }
 
-    /// Returns whether the file would be written below one of the [`MEMBER_FOLDERS`].
+    /// Returns whether the file would be written among the member's files, or around them.
     fn is_file_among_member_files(&self) -> bool {
         let Some(folder) = canonical_folder(&self.file) else { return false };
 
-        MEMBER_FOLDERS
-            .iter()
-            .filter_map(|name| self.data_dir.join(name).canonicalize().ok())
+        let around = MEMBER_FOLDERS.iter().map(|name| self.data_dir.join(name));
+        around
+            .chain(find_files(&self.data_dir))
+            .filter_map(|path| path.canonicalize().ok())
             .any(|member_folder| folder.starts_with(member_folder))
     }
 }

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use quorate_backup::continuous::{self, Key, Moment, Request, is_archive};
+use quorate_backup::data_dir::reject_member_directory;
 use quorate_backup::{Backup, Consent, HashCheck, Restore, RestoreOptions, Scratch};
 use quorate_node::internal::start::Contacts;
 use quorate_node::internal::{NodeConfig, Platform};
@@ -85,6 +86,7 @@ impl InitialRestore {
             return self.replay(scratch);
         }
 
+        reject_member_directory(Path::new(source))?;
         if self.at.is_some() {
             let text = format!("{source} is not a continuous backup; remove --initial-restore-at");
             return Err(text.into());

@@ -13,6 +13,7 @@ use bytes::Bytes;
 use clap::Args;
 use quorate_backup::continuous::Restored;
 use quorate_backup::continuous::is_archive;
+use quorate_backup::data_dir::reject_member_directory;
 use quorate_backup::{Backup, HashCheck, Scratch};
 use quorate_client::message::{KeyValue, StatusResponse};
 use quorate_client::{Client, ErrorKind, RangeOptions, prefix_end};
@@ -452,6 +453,7 @@ impl Revert {
             return Ok(Some(BackupRange { point: Some(point.into()), ..range }));
         }
 
+        reject_member_directory(Path::new(from)).map_err(Failure::new)?;
         let revision = match self.to {
             None => 0,
             Some(Moment::Revision(revision)) => revision,

@@ -194,15 +194,6 @@ fn a_flag_for_the_other_kind_of_backup_is_refused() {
 }
 
 #[test]
-fn the_data_of_a_member_is_not_taken_for_an_archive() {
-    let site = Site::new(1, "");
-    fs::create_dir_all(site.path("data/member/snap/db")).unwrap();
-
-    site.expect("snapshot status @/data/member/snap/db", 1, "snapshot salvage");
-    site.expect("snapshot restore @/data/member/snap/db --skip-hash-check", 1, "snapshot salvage");
-}
-
-#[test]
 fn invalid_settings_are_refused() {
     for (flags, reason) in [
         ("--backup-url gs://bucket", "its scheme is unknown"),
