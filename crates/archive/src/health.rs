@@ -27,6 +27,8 @@ pub enum Problem {
     Lost,
     /// The archive lacks writes that are over a minute old, or its listing takes that long.
     Late,
+    /// Another archive in the target has entries that this cluster lacks.
+    Newer,
     /// This leader cannot promise any point yet.
     Pending,
     /// Some points within the retention are not in the archive.
@@ -35,13 +37,14 @@ pub enum Problem {
 
 impl Problem {
     /// All problems.
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 9] = [
         Self::Unset,
         Self::Target,
         Self::KeyReplaced,
         Self::Differs,
         Self::Lost,
         Self::Late,
+        Self::Newer,
         Self::Pending,
         Self::Gap,
     ];
@@ -56,6 +59,7 @@ impl Problem {
             Self::Differs => "differs",
             Self::Lost => "lost",
             Self::Late => "late",
+            Self::Newer => "newer",
             Self::Pending => "pending",
             Self::Gap => "gap",
         }
@@ -67,7 +71,7 @@ impl Problem {
         match self {
             Self::Unset => is_leader,
             Self::Target | Self::KeyReplaced | Self::Differs | Self::Lost | Self::Late => true,
-            Self::Pending | Self::Gap => false,
+            Self::Newer | Self::Pending | Self::Gap => false,
         }
     }
 
@@ -96,6 +100,11 @@ impl Problem {
             Self::Late => format!(
                 "{member} has waited over a minute for the backup's target. Check the target and \
                  the link to it."
+            ),
+            Self::Newer => format!(
+                "Another archive at the --backup-url may have newer data, which this cluster \
+                 lacks. Keep that archive, which the log of {member} names, and see \
+                 docs/recovering/restore.md#if-the-backup-has-newer-data."
             ),
             Self::Pending => format!("{member} has not completed its first upload yet."),
             Self::Gap => format!(
@@ -146,6 +155,10 @@ impl Observations<'_> {
             }
             Problem::Lost => progress.is_some_and(|progress| progress.has_lost_objects),
             Problem::Late => progress.is_some_and(|progress| self.is_late(progress)),
+            Problem::Newer => {
+                let record = self.target.and_then(|target| self.backups.archive(target));
+                progress.is_some() && record.is_some_and(|record| record.newer.is_some())
+            }
             Problem::Pending => progress.is_some_and(|progress| progress.promise.is_none()),
             Problem::Gap => progress.is_some_and(|progress| progress.has_gap),
         }

@@ -409,7 +409,8 @@ pub struct Settings {
     pub backup_retention: Option<String>,
 
     /// Bootstrap a cluster even if --backup-url holds another cluster's archive, and begin a new
-    /// archive beside that one. Remove this flag after the first start
+    /// archive beside that one. On a leader, end the warning of a newer archive. Remove this flag
+    /// after one start
     #[arg(long, value_name = "BOOL", env = "QUORATE_BACKUP_NEW_ARCHIVE", num_args = 0..=1,
           require_equals = true, default_missing_value = "true", help_heading = BACKUP)]
     pub backup_new_archive: Option<bool>,

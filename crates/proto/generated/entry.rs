@@ -480,6 +480,12 @@ pub struct ArchiveRecord {
     /// the manifest. The next checkpoint may reuse the value files of only this one.
     #[prost(uint64, optional, tag = "8")]
     pub announced: ::core::option::Option<u64>,
+    /// True once a leader has looked for other archives in the target, or if none needs to.
+    #[prost(bool, required, tag = "9")]
+    pub is_compared: bool,
+    /// The id of another archive with entries that this log lacks, until the operator has decided.
+    #[prost(fixed64, optional, tag = "10")]
+    pub newer: ::core::option::Option<u64>,
 }
 /// A checkpoint, and the log that follows it without a gap.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

@@ -81,7 +81,8 @@ backup:
   # current one, initially 7d.
   retention: ""
   # A new cluster refuses to start empty if the URL already has a backup. To begin a new archive
-  # beside it, set this for the installation, and unset it afterwards.
+  # beside it, set this for the installation, and unset it afterwards. It also ends the warning
+  # of a newer archive.
   newArchive: false
   # A Secret whose entries become variables, such as AWS_ACCESS_KEY_ID and AWS_ENDPOINT_URL.
   existingSecret: ""

@@ -1,4 +1,4 @@
-//! One archive in a target. This module authenticates all that it reads.
+//! One archive in a target. This module authenticates all that a restore or a deletion uses.
 //!
 //! A method returns `None` or `false` for an object that is missing, damaged or forged. It returns
 //! an error only if the target fails, which proves nothing about the object.
@@ -123,6 +123,14 @@ impl<'a, T: Target> Archive<'a, T> {
             }
         }
         Ok(listing)
+    }
+
+    /// Lists the folders without checking their tags. Anyone can invent such a name, so it may
+    /// decide only a warning.
+    pub(crate) async fn list_with_any_key(&self) -> Result<Vec<Folder>, Error> {
+        let entries = self.target.list(&self.name).await?;
+        let stems = entries.iter().filter_map(|entry| entry.name.rsplit_once('-'));
+        Ok(stems.filter_map(|(stem, _tag)| Folder::parse(stem)).collect())
     }
 
     /// Lists the objects of a segment, in the order of their entries.

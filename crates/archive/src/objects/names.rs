@@ -17,6 +17,12 @@ pub(crate) fn archive_name(id: u64, key: &dyn Key) -> String {
     format!("{id:016x}-{}", key.id())
 }
 
+/// Returns the id in the name of an archive.
+pub(crate) fn id_of(name: &str) -> Option<u64> {
+    let (id, _) = name.split_once('-')?;
+    u64::from_str_radix(id, 16).ok()
+}
+
 /// Returns the id of the key, if `name` is that of an archive.
 pub(crate) fn key_of(name: &str) -> Option<&str> {
     let is_hex = |text: &str, digits| {

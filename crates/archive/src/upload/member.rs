@@ -77,6 +77,10 @@ pub struct Settings {
     pub target: u64,
     /// This member's retention, if it has that setting.
     pub retention: Option<Duration>,
+    /// True if the cluster began with neither a restore nor an import.
+    pub is_founded_empty: bool,
+    /// True if the operator wants this cluster's data, even if another archive has newer data.
+    pub accepts_new_archive: bool,
     /// The longest time between two checks of the archive. Each check makes up to seven requests.
     pub check_interval: Duration,
     /// The sizes.
@@ -158,6 +162,8 @@ pub enum Task {
     Checkpoint,
     /// The deletion of expired objects.
     Retention,
+    /// The look at the other archives in the target.
+    Comparison,
 }
 
 /// The state of one leader's uploads. Times are those of [`Member::now`].
@@ -212,6 +218,21 @@ pub enum Notice {
     Gap,
     /// Another copy of the cluster has written to the archive, so this one begins a new archive.
     Forked,
+    /// Another archive has entries that this cluster lacks.
+    Newer(NewerArchive),
     /// The archive has a name that no leader has written.
     UnknownName(String),
+}
+
+/// An archive with entries that the cluster lacks, and the one to which it uploads instead.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NewerArchive {
+    /// The URL of the other archive.
+    pub url: String,
+    /// Its last revision, unless that is unreadable.
+    pub revision: Option<i64>,
+    /// The URL of the cluster's archive.
+    pub own_url: String,
+    /// The cluster's revision.
+    pub own_revision: i64,
 }

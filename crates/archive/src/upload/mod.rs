@@ -3,12 +3,14 @@
 //! Two loops run side by side, so that a large checkpoint never delays the log. One uploads the
 //! applied entries (`log.rs`). The other checks the archive (`audit.rs`), deletes expired objects
 //! (`retention.rs`), and adds checkpoints (`checkpoint.rs`, `values.rs`). If either finds a loss
-//! or another writer, both end, and the leader opens the archive again (`open.rs`).
+//! or another writer, both end, and the leader opens the archive again (`open.rs`). If it begins
+//! a new one, it warns of newer data beside it (`newer.rs`).
 
 mod audit;
 mod checkpoint;
 mod log;
 pub(crate) mod member;
+mod newer;
 mod open;
 mod retention;
 mod unreadable;
@@ -123,6 +125,8 @@ struct State {
     values: values::Known,
     /// The index after which the next opening uploads the log again.
     lost_after: Option<u64>,
+    /// True once this leader has logged the newer archive.
+    has_reported_newer: bool,
     progress: Progress,
 }
 
@@ -166,6 +170,7 @@ impl State {
     fn switch_archive(&mut self, record: ArchiveRecord) {
         self.record = ArchiveRecord { has_gap: true, ..record };
         self.lost_after = None;
+        self.has_reported_newer = false;
         self.damaged_logs.clear();
         self.damaged_checkpoints.clear();
         self.values = values::Known::default();
@@ -242,6 +247,9 @@ impl<'a, M: Member, T: Target> Uploader<'a, M, T> {
             }
         };
 
+        let compared = self.check_other_archives().await;
+        self.settle(Task::Comparison, compared.map_err(Interrupt::Failed))?;
+
         let checked = self.check(audit, &listing, period).await;
         let has_passed = checked.is_ok();
         self.settle(Task::Check, checked)?;
@@ -305,7 +313,7 @@ impl<'a, M: Member, T: Target> Uploader<'a, M, T> {
             }
             Interrupt::Forked => {
                 self.member.notice(Notice::Forked);
-                let record = self.new_record(state.record.retention);
+                let record = self.begin_archive(Some(state.record));
                 state.switch_archive(record);
             }
         }
@@ -383,11 +391,6 @@ impl<'a, M: Member, T: Target> Uploader<'a, M, T> {
             revision: view.revision,
             nonce: u32::try_from(self.member.random() >> u32::BITS).expect("half of the bits fit"),
         })
-    }
-
-    fn new_record(&self, retention: u64) -> ArchiveRecord {
-        let id = self.member.random();
-        ArchiveRecord { target: self.settings.target, id, retention, ..ArchiveRecord::default() }
     }
 
     fn archive(&self) -> Archive<'a, T> {

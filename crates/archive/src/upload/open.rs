@@ -11,7 +11,7 @@ use quorate_state::Lineage;
 use super::checkpoint::Newest;
 use super::log::{Position, Volume};
 use super::member::{Member, Notice, Task, View};
-use super::retention::{RETENTION_DEFAULT, Uptime};
+use super::retention::Uptime;
 use super::{Interrupt, Uploader};
 use crate::objects::coverage::Coverage;
 use crate::objects::names::{Folder, LogObject};
@@ -65,9 +65,10 @@ impl<M: Member, T: Target> Uploader<'_, M, T> {
         self.member.linearize().await?;
         let view = self.member.view().await?;
 
-        let inherited = view.backups.latest().map(|other| other.retention);
-        let new = || self.new_record(inherited.unwrap_or(RETENTION_DEFAULT.as_secs()));
-        let record = view.backups.archive(self.settings.target).unwrap_or_else(new);
+        let record = match view.backups.archive(self.settings.target) {
+            Some(record) => self.maybe_accept(record),
+            None => self.begin_archive(view.backups.latest()),
+        };
 
         self.state.borrow_mut().record = record;
         self.state.borrow_mut().uptime = Some(Uptime::start(self.member));
@@ -202,7 +203,7 @@ struct Tail {
 }
 
 /// Returns true if this log has a term, and that term's entry at `index`.
-fn has_entry(lineage: &Lineage, term: u64, index: u64) -> bool {
+pub(super) fn has_entry(lineage: &Lineage, term: u64, index: u64) -> bool {
     lineage.span(term).is_some_and(|span| index <= span.last.value())
 }
 

@@ -290,6 +290,8 @@ impl Leader {
             term: self.term(),
             target: self.target,
             retention: None,
+            is_founded_empty: true,
+            accepts_new_archive: true,
             check_interval,
             limits,
         };

@@ -468,6 +468,14 @@ where
         Ok(by_number.into_values().collect())
     }
 
+    /// Returns true if the cluster began with neither a restore nor an import.
+    ///
+    /// # Errors
+    /// Fails if the node stops.
+    pub async fn is_founded_empty(&self) -> Result<bool, Error> {
+        Ok(self.current_members().await?.backup.is_none())
+    }
+
     async fn current_members(&self) -> Result<Members, Error> {
         let view = self.inner.inbox.ask(Event::Members).await.map_err(|_| Error::Stopped)?;
         Ok(view.current)

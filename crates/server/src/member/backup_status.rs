@@ -14,6 +14,8 @@ use crate::metrics::events::millis;
 #[derive(Debug)]
 pub(crate) struct BackupState {
     pub(crate) config: BackupConfig,
+    /// True with `--backup-new-archive`.
+    pub(crate) accepts_new_archive: bool,
     /// The replicated knowledge, as of the last applied entry.
     pub(crate) replicated: watch::Receiver<Backups>,
     /// The progress, while this member is the leader.
@@ -57,9 +59,14 @@ pub struct BackupStatus {
 }
 
 impl BackupState {
-    pub(crate) fn new(config: BackupConfig, replicated: watch::Receiver<Backups>) -> Self {
+    pub(crate) fn new(
+        config: BackupConfig,
+        accepts_new_archive: bool,
+        replicated: watch::Receiver<Backups>,
+    ) -> Self {
         Self {
             config,
+            accepts_new_archive,
             replicated,
             progress: watch::Sender::default(),
             probe_error: watch::Sender::default(),

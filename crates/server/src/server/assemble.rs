@@ -65,7 +65,11 @@ pub(super) async fn start_member(
     // The node owns the state machine, so all handles to it are created first.
     let EmptyState { machine, data, access } = EmptyState::new(config, resources, store, audit_log);
     let compaction_metrics = machine.compaction.metrics.clone();
-    let backup = BackupState::new(config.backup.clone(), machine.backups.subscribe());
+    let backup = BackupState::new(
+        config.backup.clone(),
+        config.begins_new_archive,
+        machine.backups.subscribe(),
+    );
     let applied = machine.applied.clone();
     let timers_changed = machine.timers_changed.clone();
 

@@ -77,7 +77,8 @@ pub struct ServerConfig {
     pub initial_restore: Option<InitialRestore>,
     /// True if a removed member waits until it is added again, and then deletes its data.
     pub waits_if_removed: bool,
-    /// True to found a cluster even if the target of `backup` has another cluster's archive.
+    /// True to found a cluster even if the target of `backup` has another cluster's archive, and
+    /// to end the warning of a newer archive.
     pub begins_new_archive: bool,
     /// True to continue as a single-member cluster with the local data, after all other members
     /// were permanently lost.

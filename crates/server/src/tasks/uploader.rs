@@ -15,7 +15,9 @@ use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, UNIX_EPOCH};
 
-use quorate_archive::{Error, Gap, Limits, Notice, Progress, Settings, Target, Values, View};
+use quorate_archive::{
+    Error, Gap, Limits, NewerArchive, Notice, Progress, Settings, Target, Values, View,
+};
 use quorate_backup::continuous::{ArchiveConfig, BackupConfig};
 use quorate_log::{Block, ReadError};
 use quorate_node::Error as NodeError;
@@ -273,10 +275,17 @@ impl Leader<'_> {
         let Runner { member, config, .. } = self.runner;
         member.backup.probe_error.send_replace(None);
 
+        // An error means that the node has stopped, so this future is about to be dropped.
+        let Ok(is_founded_empty) = member.node.is_founded_empty().await else {
+            return pending().await;
+        };
+
         let settings = Settings {
             term: self.term,
             target: config.target_hash(),
             retention: config.retention,
+            is_founded_empty,
+            accepts_new_archive: member.backup.accepts_new_archive,
             check_interval: config.location.check_interval(),
             limits: Limits::STANDARD,
         };
@@ -460,8 +469,19 @@ impl quorate_archive::Member for Leader<'_> {
                 tracing::warn!("the backup has a gap, because the log was compacted meanwhile");
             }
             Notice::Forked => tracing::warn!(
-                "the archive has objects of another log, so the backup begins a new archive; \
-                 check who else uses the URL"
+                "the archive has entries that this cluster lacks, so the backup begins a new \
+                 archive. Either this cluster has returned to old data, or a copy of it uses the \
+                 same URL"
+            ),
+            Notice::Newer(NewerArchive { url, revision, own_url, own_revision }) => tracing::warn!(
+                other_archive = url,
+                other_revision = revision,
+                own_archive = own_url,
+                own_revision,
+                "another archive may have newer data, which this cluster lacks. To get that data, \
+                 restore the other archive by its full URL. To continue without it, restart the \
+                 members once with --backup-new-archive (in the chart: backup.newArchive). See \
+                 docs/recovering/restore.md#if-the-backup-has-newer-data"
             ),
             Notice::UnknownName(name) => {
                 tracing::warn!(

@@ -106,7 +106,7 @@ fn basic_entries() -> Vec<(Entry, &'static str)> {
         (Entry::new(BackupSettings { member: 7, ..Default::default() }), "820302 0807"),
         (
             Entry::new(BackupProgress { term: 7, ..Default::default() }),
-            "8a031e 0807 121a 090000000000000000 110000000000000000 1800 2000 2800 3800",
+            "8a0320 0807 121c 090000000000000000 110000000000000000 1800 2000 2800 3800 4800",
         ),
         (Entry::new(BumpRevision { floor: 7, is_forced: true }), "920304 0807 1001"),
     ]

@@ -97,6 +97,12 @@ groups:
         annotations:
           summary: "The continuous backup may not restore the cluster; run quorate doctor."
           runbook_url: docs/operating/continuous-backup.md
+      - alert: QuorateBackupHasNewerData
+        expr: max by (job) (quorate_backup_problem{job="quorate",problem="newer"}) == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "Another archive may have newer data, which the cluster lacks; do not delete it."
+          runbook_url: docs/recovering/restore.md#if-the-backup-has-newer-data
       - alert: QuorateBackupNotSet
         expr: quorate_backup_enabled{job="quorate"} == 0 and on (job) quorate_backup_enabled{job="quorate"} == 1
         for: 30m

@@ -105,7 +105,7 @@ impl Site<'_> {
         }
     }
 
-    fn run_for(&mut self, duration: Time) {
+    pub(super) fn run_for(&mut self, duration: Time) {
         let end = self.world.now.get() + duration;
         while self.world.now.get() < end {
             self.tick();

@@ -69,6 +69,9 @@ pub(super) struct Cluster {
     pub(super) is_idle: bool,
     /// True if the only member has had a wrong clock, so that recorded times may be wrong.
     pub(super) has_wrong_times: bool,
+    pub(super) is_founded_empty: bool,
+    /// True if the members run with `--backup-new-archive`.
+    pub(super) accepts_new_archive: bool,
 }
 
 impl Cluster {
@@ -100,6 +103,7 @@ impl Cluster {
         let hosts = self.hosts.iter().map(|host| Host::boot(world, host.retention, 0));
         Self {
             has_wrong_times: self.has_wrong_times,
+            is_founded_empty: self.is_founded_empty,
             ..Self::with(self.log[..index].to_vec(), hosts.collect())
         }
     }
@@ -114,6 +118,8 @@ impl Cluster {
             elects_at: 0,
             is_idle: false,
             has_wrong_times: false,
+            is_founded_empty: true,
+            accepts_new_archive: false,
         }
     }
 

@@ -59,6 +59,8 @@ impl Process {
             term: leader.term,
             target: TARGET,
             retention: cluster.borrow().hosts[leader.host].retention,
+            is_founded_empty: cluster.borrow().is_founded_empty,
+            accepts_new_archive: cluster.borrow().accepts_new_archive,
             check_interval: CHECK_INTERVAL,
             limits,
         };
@@ -217,6 +219,8 @@ impl Member for Runner {
         drop(cluster);
 
         self.world.ledger.borrow_mut().announced.extend(after.announced);
+        let has_copies = self.world.ledger.borrow().has_copies;
+        ensure!(after.newer.is_none() || has_copies, Backup, "the only cluster warns: {after:?}");
         self.check_gap(before, after);
         self.check_record();
         Ok(())

@@ -19,6 +19,7 @@
 //! - A leader deletes only abandoned uploads, and what a verified and expired checkpoint replaces.
 //! - Each promised period was uploaded, and no leader has deleted a part of it.
 //! - A full target loses its expired objects, and an idle leader makes few requests.
+//! - A cluster without copies never warns of a newer archive.
 
 mod checks;
 mod cluster;
@@ -26,6 +27,8 @@ mod faults;
 mod leader;
 mod ledger;
 mod names;
+#[cfg(test)]
+mod newer_tests;
 mod target;
 #[cfg(test)]
 mod tests;
@@ -39,7 +42,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_archive::{Limits, Notice};
+use quorate_archive::{Limits, NewerArchive, Notice};
 
 use self::checks::PromisedPoint;
 use self::cluster::Cluster;
@@ -121,6 +124,8 @@ struct Site<'a> {
     promised: Vec<PromisedPoint>,
     /// The revision of the last checkpoint before which a leader has deleted everything.
     base_revision: i64,
+    /// The newer archives that the leaders have logged.
+    newer_archives: Vec<NewerArchive>,
     marks: &'a mut Marks,
     trace: &'a mut Trace,
 }
@@ -174,6 +179,7 @@ impl<'a> Site<'a> {
             swapped: BTreeMap::new(),
             promised: Vec::new(),
             base_revision: 0,
+            newer_archives: Vec::new(),
             marks,
             trace,
         }
@@ -215,6 +221,9 @@ impl<'a> Site<'a> {
         if let Notice::Expired(revision) = notice {
             self.base_revision = *revision;
         }
+        if let Notice::Newer(archive) = notice {
+            self.newer_archives.push(archive.clone());
+        }
 
         let is_full = self.world.storage.borrow().is_full;
         self.marks.hit(match notice {
@@ -223,7 +232,7 @@ impl<'a> Site<'a> {
             Notice::Expired(_) => Mark::BackupExpired,
             Notice::Lost(_) => Mark::BackupLost,
             Notice::Gap => Mark::BackupGap,
-            Notice::Forked => Mark::BackupForked,
+            Notice::Forked | Notice::Newer(_) => Mark::BackupForked,
             Notice::UnknownName(_) => Mark::BackupForged,
         });
     }

@@ -89,6 +89,21 @@ fn each_problem_of_a_topic_raises_its_alert_without_names() {
     }
 }
 
+#[test]
+#[ignore = "needs promtool"]
+fn a_newer_archive_raises_its_alert() {
+    let promtool = Promtool::require();
+    for (problem, value, expected) in [
+        ("newer", 0, alerts(&[])),
+        ("gap", 1, alerts(&[])),
+        ("newer", 1, alerts(&["QuorateBackupHasNewerData"])),
+    ] {
+        let series = format!(r#"quorate_backup_problem{{job="quorate",problem="{problem}"}}"#);
+        let constant = [json!({ "series": series, "values": format!("{value}+0x{MINUTES}") })];
+        promtool.evaluate(OWN_ALERTS, &constant, &expected).unwrap();
+    }
+}
+
 async fn write_until_checkpoint(member: &Member) {
     let checkpoints = || Page::of(member).value("quorate_snapshots_taken_total");
     let client = member.client(WAIT_MAX);

@@ -15,6 +15,10 @@ use serde_json::Value;
 use self::site::{Site, copy_directory};
 use super::runtime;
 
+fn warns_of_newer_data(status: &Value) -> bool {
+    status["backup"]["problems"].to_string().contains("newer")
+}
+
 #[test]
 fn a_deletion_is_undone_from_the_archive_and_a_restored_cluster_keeps_its_source() {
     let mut site = Site::start("--backup-key-file @/key");
@@ -43,6 +47,7 @@ fn a_deletion_is_undone_from_the_archive_and_a_restored_cluster_keeps_its_source
     site.expect("take t", 0, "last");
     let status = site.wait_for_upload();
     assert!(quorate_harness::directory::content(&source) == before);
+    assert!(!warns_of_newer_data(&status));
 
     // The cron job continues with the new archive, but a restore needs the URL of one.
     let archive = format!("Archive {}", status["backup"]["archive"].as_str().unwrap());
@@ -134,6 +139,7 @@ fn a_replaced_key_file_is_a_failure_until_a_restart_begins_a_new_archive() {
     site.restart(0, &format!("--backup-url @/backups {flags}"));
     site.put(1, "v");
     let status = site.wait_for_upload();
+    assert!(!warns_of_newer_data(&status));
     site.expect("snapshot status @/backups --key-file @/key --max-age 1h", 0, "has another key");
 
     // With the old key, the only readable archive would be obsolete. So a restore always asks.
@@ -141,6 +147,25 @@ fn a_replaced_key_file_is_a_failure_until_a_restart_begins_a_new_archive() {
     site.expect(&format!("{restore} @/backups"), 1, "has several archives");
     let archive = status["backup"]["archive"].as_str().unwrap();
     site.expect(&format!("{restore} {archive}"), 0, "that of revision 2 ");
+}
+
+#[test]
+fn an_empty_member_warns_of_another_archive_until_it_runs_with_the_flag() {
+    let mut site = Site::start("");
+    site.cluster.members[0].stop();
+    fs::remove_dir_all(&site.cluster.members[0].data_dir).unwrap();
+
+    // A member without a --backup-url cannot refuse to start.
+    site.set_flags(0, "");
+    site.cluster.start_all();
+    site.restart(0, "--backup-url @/backups");
+    site.wait_for_problem("newer");
+    site.wait_for_log("another archive may have newer data");
+
+    for flag in [" --backup-new-archive", ""] {
+        site.restart(0, &format!("--backup-url @/backups{flag}"));
+        assert!(!warns_of_newer_data(&site.wait_for_upload()));
+    }
 }
 
 #[test]
