@@ -21,12 +21,8 @@ pub enum OpenError {
         /// The directory.
         directory: String,
     },
-    /// The data directory belongs to another member.
-    #[error(
-        "{file} belongs to member {:x} of cluster {:x}, not to member {:x} of cluster {:x}; \
-         correct the configured directory or identity",
-        found.member, found.cluster, expected.member, expected.cluster
-    )]
+    /// A file belongs to another member, or to another data directory of this member.
+    #[error("{file} {}", describe_owner(*found, *expected))]
     Foreign {
         /// The file that holds the identity.
         file: String,
@@ -105,6 +101,23 @@ impl OpenError {
         }
         Self::Incompatible { file, offset: 0, what: FormatError::Version(found) }
     }
+}
+
+/// Describes the difference between two identities, and its fix.
+fn describe_owner(found: Identity, expected: Identity) -> String {
+    let Identity { cluster, member, .. } = found;
+    if cluster == expected.cluster && member == expected.member {
+        return format!(
+            "belongs to another data directory of member {member:x}; do not mix the files of two \
+             directories, and use only the one with which the member last ran"
+        );
+    }
+
+    format!(
+        "belongs to member {member:x} of cluster {cluster:x}, not to member {:x} of cluster {:x}; \
+         correct the configured directory or identity",
+        expected.member, expected.cluster
+    )
 }
 
 /// The reason why bytes on disk are invalid.

@@ -1,8 +1,8 @@
-//! The advice that an I/O error receives.
+//! The advice that an error receives.
 
 use std::io::{self, ErrorKind};
 
-use quorate_log::{SnapshotError, remedy};
+use quorate_log::{Identity, OpenError, SnapshotError, remedy};
 
 /// The error codes of Unix for too many open files, in the system and in the process.
 const ENFILE: i32 = 23;
@@ -30,4 +30,18 @@ fn other_errors_point_to_the_disk() {
     let other = io::Error::from(ErrorKind::Other);
     assert_eq!(remedy(&other), "check the disk");
     assert!(!snapshot_error(other).is_out_of_descriptors());
+}
+
+#[test]
+fn a_foreign_file_is_described_by_the_part_of_its_identity_that_differs() {
+    let expected = Identity { cluster: 1, member: 2, directory: 3 };
+
+    for (found, text) in [
+        (Identity { cluster: 9, ..expected }, "of cluster 9, not to member 2 of cluster 1"),
+        (Identity { member: 9, ..expected }, "member 9 of cluster 1, not to member 2"),
+        (Identity { directory: 9, ..expected }, "another data directory of member 2"),
+    ] {
+        let error = OpenError::Foreign { file: "file".to_owned(), found, expected };
+        assert!(error.to_string().contains(text), "{error}");
+    }
 }
