@@ -373,6 +373,7 @@ impl NodeBuilder {
             cluster,
             member: self.id,
             urls: self.own_urls(),
+            url_aliases: Vec::new(),
             peers: self.peers(),
             bootstrap: Bootstrap::Founders,
             contacts: self.contacts.iter().map(|address| peer_url(address, has_tls)).collect(),

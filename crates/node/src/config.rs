@@ -28,6 +28,9 @@ pub struct NodeConfig {
     pub member: NodeId,
     /// The peer URLs of this member, with the scheme `http`, `https`, `unix` or `unixs`.
     pub urls: Vec<String>,
+    /// Another spelling of `urls`, such as addresses instead of names. If a cluster has added this
+    /// member with that spelling, the member joins it, and then uses these URLs.
+    pub url_aliases: Vec<String>,
     /// The other initial members. Once the log has data, the log determines the membership.
     pub peers: Vec<Peer>,
     /// The source of the membership before the first entry.
@@ -197,6 +200,7 @@ mod tests {
             cluster: 1,
             member: NodeId::new(member),
             urls: vec!["http://h:9".into()],
+            url_aliases: Vec::new(),
             peers,
             bootstrap: Bootstrap::Founders,
             contacts: Vec::new(),

@@ -14,6 +14,8 @@ pub(super) struct Identity {
     pub(super) cluster: Cluster,
     /// The advertised peer URLs.
     pub(super) peer_urls: Vec<String>,
+    /// The URLs in `--initial-advertise-peer-urls`, if `--initial-cluster` spells them differently.
+    pub(super) peer_url_aliases: Vec<String>,
 }
 
 impl Identity {
@@ -38,6 +40,8 @@ impl Identity {
         let cluster = Cluster::parse(&members, token)
             .map_err(|error| Problem::from_error(error).of("initial-cluster"))?;
 
+        let advertised = peer_urls.clone();
+
         // The server rejects a name that is not listed, if the start needs the list.
         if let Some(listed) = cluster.member(name) {
             // With etcd's defaults, the list replaces an omitted flag. Otherwise the two must
@@ -55,7 +59,9 @@ impl Identity {
             }
         }
 
-        Ok(Self { name: name.to_owned(), cluster, peer_urls })
+        let is_respelled = given_urls.is_some() && advertised != peer_urls;
+        let peer_url_aliases = if is_respelled { advertised } else { Vec::new() };
+        Ok(Self { name: name.to_owned(), cluster, peer_urls, peer_url_aliases })
     }
 
     fn has_other_members(&self) -> bool {

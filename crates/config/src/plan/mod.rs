@@ -240,6 +240,7 @@ fn server_config(
         peer_local_address,
         listens_without_peers: expects_peers(settings),
         advertise_peer_urls: identity.peer_urls,
+        peer_url_aliases: identity.peer_url_aliases,
         advertise_client_urls: urls.advertised_client.clone(),
         joins: settings.join.is_some()
             || settings.initial_cluster_state == Some(ClusterState::Existing),

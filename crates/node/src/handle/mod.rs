@@ -45,6 +45,7 @@ use crate::settings::{COMMAND_BYTES_MAX, peer_url};
 use crate::status::{Leadership, NodeDetail, NodeStatus, SharedStatus};
 use crate::storage::Storage;
 use crate::transport::calls::{self, CallError, PeerCall};
+use crate::transport::members_page;
 use crate::transport::{LocalIdentity, Peers, SharedPeers, members};
 
 /// The retry interval of a membership change while no leader can start it.
@@ -700,6 +701,12 @@ where
     #[must_use]
     pub fn accept_calls(&self) -> mpsc::Receiver<PeerCall> {
         calls::accept(&self.inner.peers)
+    }
+
+    /// Starts accepting etcd's `GET /members` at the peer URL. Each request awaits a JSON body.
+    #[must_use]
+    pub fn accept_member_requests(&self) -> mpsc::Receiver<oneshot::Sender<Bytes>> {
+        members_page::accept(&self.inner.peers)
     }
 
     /// Returns the time from the previous leader's last heartbeat until this member knew the leader

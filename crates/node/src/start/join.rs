@@ -36,13 +36,16 @@ const SEARCH_TIMEOUT: Duration = Duration::from_secs(3);
 pub struct Contacts {
     dialer: Dialer,
     pub(super) urls: BTreeSet<String>,
+    /// The URLs by which a cluster may know this member, in all spellings.
+    own_urls: Vec<String>,
 }
 
 impl Contacts {
     /// Returns the peers and the contacts in `config`.
     #[must_use]
     pub fn of(config: &NodeConfig) -> Self {
-        Self { dialer: config.dialer(), urls: config.contact_urls() }
+        let own_urls = [&config.urls[..], &config.url_aliases[..]].concat();
+        Self { dialer: config.dialer(), urls: config.contact_urls(), own_urls }
     }
 
     /// Returns whether a cluster with a quorum lists this member. It asks once, and logs nothing.
@@ -79,7 +82,7 @@ impl Contacts {
     }
 
     async fn find_once(&self) -> Result<Joined, JoinError> {
-        let own_urls = &self.dialer.own_urls;
+        let own_urls = &self.own_urls;
         let mut has_answer = false;
         let mut reason = "no other peer URL is configured".to_owned();
 
@@ -118,7 +121,7 @@ impl Contacts {
         for url in &self.urls {
             calls.push(async move {
                 match members::survey(&self.dialer, url).await {
-                    Ok(peer) if is_replaced_at(stored, &peer, &self.dialer.own_urls) => Err(url),
+                    Ok(peer) if is_replaced_at(stored, &peer, &self.own_urls) => Err(url),
                     Ok(_) | Err(_) => Ok(()),
                 }
             });
@@ -158,6 +161,8 @@ pub(super) struct Joined {
     pub(super) cluster: u64,
     /// This member's id.
     pub(super) member: NodeId,
+    /// This member's peer URLs, as the cluster lists them.
+    pub(super) urls: Vec<String>,
     /// The other members at the time of joining.
     pub(super) members: Members,
 }
@@ -166,6 +171,7 @@ impl Joined {
     /// Returns the initial state of `member`, which `members` lists.
     fn begin(cluster: u64, member: NodeId, mut members: Members) -> Self {
         let number = member.value();
+        let urls = members.contexts.get(&member).map(urls).unwrap_or_default();
 
         // Exclude this member. Otherwise, when it replays a membership entry from before its
         // addition, it would conclude that it was removed.
@@ -175,7 +181,7 @@ impl Joined {
         }
         members.contexts.retain(|id, _| id.value() != number);
 
-        Self { cluster, member: NodeId::new(number), members }
+        Self { cluster, member: NodeId::new(number), urls, members }
     }
 
     /// Returns whether the cluster has removed the member that `owner` identifies.

@@ -253,7 +253,8 @@ impl<S: Steps> Start<S> {
     /// Empties the directory, and adopts the ids and the members that the cluster has sent.
     fn join(&mut self, found: &Inspection<S::Error>) -> Result<(), S::Error> {
         let joined = self.replies.cluster.take().and_then(Result::ok);
-        let Joined { cluster, member, members } = joined.expect("a cluster lists this member");
+        let Joined { cluster, member, urls: listed_urls, members } =
+            joined.expect("a cluster lists this member");
         if self.ids == Ids::Assigned && member != self.config.member {
             let error = ConfigError::OtherMember { id: self.config.member, found: member };
             return Err(StartError::from(error).into());
@@ -268,6 +269,11 @@ impl<S: Steps> Start<S> {
         let urls = peer_urls(&members).into_values().flat_map(|urls| dialer.select(&urls));
         let is_trusted = self.trusts_contacts || found.knows_cluster();
         self.reset_directory(if is_trusted { urls.collect() } else { Vec::new() })?;
+
+        // Use the cluster's spelling of this member's URLs, or the member would seem to have moved.
+        if listed_urls.iter().all(|url| self.config.url_aliases.contains(url)) {
+            self.config.urls = listed_urls;
+        }
 
         self.adopt(cluster, member);
         self.config.bootstrap = Bootstrap::Joined(Box::new(members));

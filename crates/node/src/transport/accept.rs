@@ -524,7 +524,9 @@ impl Rejections {
 
         // Turn a count of 0 into `None`, so that the field does not appear in the line.
         let omitted = (omitted != 0).then_some(omitted);
-        let caller = caller.map(|address| address.to_string());
-        tracing::error!(caller, reason, omitted, "rejected a connection to the peer URL");
+
+        // The JSON log uses the key `caller` for the line of the source, as etcd's does.
+        let remote = caller.map(|address| address.to_string());
+        tracing::error!(remote, reason, omitted, "rejected a connection to the peer URL");
     }
 }

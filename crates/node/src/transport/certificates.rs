@@ -70,9 +70,7 @@ pub(super) fn check_hosts(
     urls: &[String],
     config: &TlsConfig,
 ) -> Result<(), String> {
-    let has_allowed_names = !config.allowed_cns.is_empty() || !config.allowed_hostnames.is_empty();
-    let is_exempt = has_allowed_names || config.client_cert_file.is_some();
-    if is_exempt || covers(certificate, urls) {
+    if !requires_host(config) || covers(certificate, urls) {
         return Ok(());
     }
 
@@ -81,6 +79,22 @@ pub(super) fn check_hosts(
          that host, or add its common name to the allowed ones",
         urls.join(",")
     ))
+}
+
+/// Works like [`check_hosts`] for a caller that states no peer URL. Any host suffices, because a
+/// caller that requests the member list may also state any URL.
+pub(super) fn check_any_host(certificate: &Certificate, config: &TlsConfig) -> Result<(), String> {
+    if requires_host(config) && certificate.hosts().is_empty() {
+        return Err("the certificate has no host; use a peer certificate, or add its common name \
+                    to the allowed ones"
+            .to_owned());
+    }
+    Ok(())
+}
+
+fn requires_host(config: &TlsConfig) -> bool {
+    let has_allowed_names = !config.allowed_cns.is_empty() || !config.allowed_hostnames.is_empty();
+    !has_allowed_names && config.client_cert_file.is_none()
 }
 
 /// Checks that one of the certificate's hosts has the caller's address. A wildcard stands for the

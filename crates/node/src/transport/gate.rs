@@ -2,7 +2,8 @@
 //!
 //! A caller must be a member of this cluster, and its certificate must fit that member. Only the
 //! member list and the survey are open to other peers, because a member needs them to join, to
-//! confirm its removal, or to force a new cluster.
+//! confirm its removal, or to force a new cluster. etcd's `GET /members` is open to the same
+//! certificates.
 //!
 //! The local log may lack the entry that added the caller. Before the gate rejects a caller, it
 //! therefore requests the current member list from all members that it knows. If no list is
@@ -24,21 +25,23 @@ use quorate_log::EARLIER_RELEASE;
 use quorate_net::RemoteAddress;
 use quorate_raft::NodeId;
 use quorate_replica::HistoryId;
+use quorate_tls::Certificate;
 use quorate_wire::Route;
 use tokio::sync::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 use tonic::Status;
 use tonic::body::Body;
+use tonic::codegen::http::request::Parts;
 use tonic::codegen::http::{HeaderMap, Request, Response, StatusCode, Version};
 use tonic::codegen::{BoxFuture, Service};
 use tonic::metadata::MetadataMap;
 use tonic::service::Routes;
 
 use super::accept::{Caller, Rejections};
-use super::certificates::{check_address, check_hosts, check_name, check_owner};
+use super::certificates::{check_address, check_any_host, check_hosts, check_name, check_owner};
 use super::event::{PeerEvent, SharedSink};
-use super::{LocalIdentity, SharedPeers, Timeouts, identity, members};
+use super::{LocalIdentity, SharedPeers, Timeouts, identity, members, members_page};
 use crate::ids::member_number;
 use crate::membership::{PeerUrls, peer_urls};
 
@@ -264,6 +267,16 @@ impl Gate {
         })
     }
 
+    /// Answers a request for etcd's list of the members, if the caller's certificate suits a peer.
+    async fn on_members_page(&self, request: &Parts, caller: &Caller) -> Response<Body> {
+        if let Err(reason) = self.check_any_peer(caller).await {
+            self.rejections.log(Some(caller.address), &reason);
+            return empty_response(StatusCode::FORBIDDEN);
+        }
+
+        members_page::respond(&self.states, self.local.cluster, request).await
+    }
+
     /// Handles a request that is not a gRPC call. If it comes from a member of etcd with this
     /// cluster's id, reports it, because that proves that the cluster already exists.
     async fn on_foreign_request(&self, headers: &HeaderMap, caller: &Caller) {
@@ -386,7 +399,23 @@ impl Gate {
         let Some(certificate) = &caller.certificate else { return Ok(()) };
         let Some(tls) = &self.local.dialer.tls else { return Ok(()) };
         check_hosts(certificate, urls, tls.config())?;
+        self.maybe_check_address(certificate, caller, urls).await
+    }
 
+    /// Works like [`Self::check_peer`] for a caller that states no peer URLs.
+    async fn check_any_peer(&self, caller: &Caller) -> Result<(), String> {
+        let Some(certificate) = &caller.certificate else { return Ok(()) };
+        let Some(tls) = &self.local.dialer.tls else { return Ok(()) };
+        check_any_host(certificate, tls.config())?;
+        self.maybe_check_address(certificate, caller, &[]).await
+    }
+
+    async fn maybe_check_address(
+        &self,
+        certificate: &Certificate,
+        caller: &Caller,
+        urls: &[String],
+    ) -> Result<(), String> {
         if self.checks_address
             && let RemoteAddress::Tcp(address) = caller.address
         {
@@ -478,14 +507,15 @@ impl Gated {
         let Self { gate, mut routes } = self;
         let (mut head, body) = request.into_parts();
 
-        // Answer a request that is not a gRPC call with 404. If it comes from a member of etcd,
-        // also report it.
+        if head.uri.path() == members_page::PATH {
+            return Ok(gate.on_members_page(&head, &caller).await);
+        }
+
+        // Answer any other request that is not a gRPC call with 404. If it comes from a member of
+        // etcd, also report it.
         if head.version != Version::HTTP_2 || head.uri.path().starts_with(ETCD_PREFIX) {
             gate.on_foreign_request(&head.headers, &caller).await;
-
-            let mut response = Response::new(Body::empty());
-            *response.status_mut() = StatusCode::NOT_FOUND;
-            return Ok(response);
+            return Ok(empty_response(StatusCode::NOT_FOUND));
         }
 
         if head.uri.path().starts_with(EARLIER_PACKAGE) {
@@ -542,6 +572,12 @@ impl Service<Request<Body>> for Gated {
 
         Box::pin(self.clone().respond(request, caller))
     }
+}
+
+fn empty_response(status: StatusCode) -> Response<Body> {
+    let mut response = Response::new(Body::empty());
+    *response.status_mut() = status;
+    response
 }
 
 fn too_many_calls() -> BoxFuture<Response<Body>, Infallible> {

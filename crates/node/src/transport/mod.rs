@@ -34,6 +34,7 @@ mod gate;
 mod identity;
 mod inbound;
 pub(crate) mod members;
+pub(crate) mod members_page;
 #[cfg(feature = "testing")]
 pub(crate) mod memory;
 mod outbound;
@@ -356,6 +357,8 @@ pub(crate) struct Peers {
     removed: RwLock<Removed>,
     /// The application's queue of calls, if it accepts them.
     calls: Mutex<Option<mpsc::Sender<calls::PeerCall>>>,
+    /// The server's queue of the requests for `GET /members`.
+    page_requests: Mutex<Option<mpsc::Sender<members_page::PageRequest>>>,
     /// The queue of the connections that peers open through this member's tunnels.
     tunnelled: OnceLock<mpsc::Sender<Socket>>,
     /// The network that carries the application's calls in a test cluster.

@@ -6,5 +6,6 @@ mod crashes;
 mod dev;
 mod escapes;
 mod forced_cluster;
+mod peer_urls;
 mod runtimes;
 mod signals;

@@ -14,5 +14,6 @@ pub(crate) mod handler;
 mod http;
 pub(crate) mod listing;
 pub(crate) mod peer_calls;
+pub(crate) mod peer_members;
 
 pub(crate) use self::dispatch::Router;

@@ -50,7 +50,7 @@ use crate::member::parts::DevUrls;
 use crate::member::{LocalMember, availability};
 use crate::router::cors::WebAccess;
 use crate::router::handler::ClientHandler;
-use crate::router::{Router, peer_calls};
+use crate::router::{Router, peer_calls, peer_members};
 use crate::status::recorder;
 use crate::{AuthConfig, tasks};
 
@@ -65,6 +65,8 @@ pub struct ServerConfig {
     pub cluster: Cluster,
     /// The URLs that other members use to reach this member.
     pub advertise_peer_urls: Vec<String>,
+    /// See [`quorate_node::internal::NodeConfig::url_aliases`].
+    pub peer_url_aliases: Vec<String>,
     /// True if this member was added to a running cluster, and must request its id from the other
     /// members. Ignored once the member has data.
     pub joins: bool,
@@ -311,6 +313,7 @@ impl Server {
 
         self.spawn(marker::maintain(member.clone(), directory.clone()));
         self.spawn(peer_calls::run(member.clone()));
+        self.spawn(peer_members::run(member.clone()));
         self.spawn(tasks::runner::run_all(member.clone(), config.auto_compaction));
         self.spawn(tasks::quota::run(member.clone()));
         self.spawn(tasks::root_reset::run(member.clone(), directory.clone()));

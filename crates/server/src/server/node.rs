@@ -25,6 +25,7 @@ pub(super) fn node_config(config: &ServerConfig, platform: Platform) -> NodeConf
         token: config.cluster.token,
         member: id,
         urls: config.advertise_peer_urls.clone(),
+        url_aliases: config.peer_url_aliases.clone(),
         peers,
         bootstrap: Bootstrap::Founders,
         contacts: config.rejoin_urls.clone(),

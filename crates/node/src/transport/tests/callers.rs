@@ -7,11 +7,13 @@ use std::path::PathBuf;
 
 use futures_util::stream;
 use hyper_util::client::legacy::connect::HttpConnector;
+use quorate_harness::pki::{Pki, Port};
 use quorate_log::{Identity, Options, RealDisk};
 use quorate_net::Url;
 use quorate_raft::Membership;
 use quorate_replica::start::FirstStart;
 use quorate_replica::{Members, OpenError, RawStateMachine, bootstrap};
+use quorate_tls::pki::{LIFETIME, Subject, Validity};
 use tempfile::TempDir;
 use tokio::io::AsyncWriteExt;
 use tokio::time::timeout;
@@ -212,6 +214,35 @@ async fn an_only_voter_rejects_an_unknown_caller_even_before_its_election() {
     node.stop().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn the_members_page_is_open_to_the_same_certificates_as_the_member_list() {
+    let pki = Pki::new(2);
+    let mut host = Host::new(Certificate::NotRequired);
+    host.own_tls = Some(Tls::load(pki.peer("n1")).unwrap());
+    let node = serve(host.builder()).await;
+
+    let mut requests = node.accept_member_requests();
+    tokio::spawn(async move {
+        while let Some(request) = requests.recv().await {
+            request.send("[]".into()).ok();
+        }
+    });
+
+    let issue = |subject| pki.issue(Port::Peer, &subject, Validity::from_now(LIFETIME));
+    let mut refused = pki.refused(Port::Peer).to_vec();
+    refused.push(("no host", issue(Subject::client("app"))));
+    let hosts = vec!["192.0.2.1".to_owned()];
+    refused.push(("other address", issue(Subject { hosts, ..Subject::client("app") })));
+
+    host.caller_tls = Some(Tls::load(pki.peer("n2")).unwrap());
+    assert!(host.shows_members().await);
+    for (label, config) in refused {
+        host.caller_tls = Some(Tls::load(config).unwrap());
+        assert!(!host.shows_members().await, "{label}");
+    }
+    node.stop().await;
+}
+
 /// Starts a member, and waits until it serves reads.
 async fn serve(builder: NodeBuilder) -> RawNode<EmptyMachine> {
     let node = builder.start_machine(EmptyMachine).await.unwrap();
@@ -320,6 +351,12 @@ impl Host {
         // The member may reset the connection.
         stream.shutdown().await.ok();
         stream.read_to_end(&mut Vec::new()).await.ok();
+    }
+
+    async fn shows_members(&self) -> bool {
+        let Ok(channel) = self.connect().await else { return false };
+        let request = http::Request::get("/members").body(tonic::body::Body::empty()).unwrap();
+        channel.oneshot(request).await.is_ok_and(|response| response.status().is_success())
     }
 
     async fn call_as_etcd(&self, cluster: u64) {
