@@ -224,8 +224,8 @@ impl NodeBuilder {
     /// Makes this member the only member, after the others were permanently lost. The others are
     /// removed, and are rejected if they return. Add new members in the usual way.
     ///
-    /// Remove this option before the next start. If it is still set at a later start, it has no
-    /// further effect.
+    /// Remove this option before the next start. If it is still set at a later start, it is
+    /// ignored, unless the member is one of exactly two voters and the other does not answer.
     ///
     /// Committed entries that this member never received are lost. The start therefore fails if a
     /// reachable member has a newer log.

@@ -38,7 +38,7 @@ pub struct NodeConfig {
     /// Further peer URLs of the cluster, for a member that joins it or has joined it.
     pub contacts: Vec<String>,
     /// If true, this member continues as the only member, with the data it has (see
-    /// docs/recovering/lost-majority.md). Repeated starts with this option have no further effect.
+    /// docs/recovering/lost-majority.md). For repeated starts, see docs/reference/start.md.
     pub force_new_cluster: bool,
     /// If true, `force_new_cluster` also applies if a reachable member has a newer log.
     pub accept_data_loss: bool,

@@ -278,7 +278,8 @@ impl fmt::Display for Notice {
             }
             Self::NewClusterAlreadyForced => f.write_str(
                 "a new cluster was already forced at an earlier start: the setting is ignored, and \
-                 members added since then are kept",
+                 members added since then are kept. To force another cluster, start this member \
+                 once without the setting, stop it, and start it with the setting again",
             ),
             Self::Replaced { member } => write!(
                 f,

@@ -1,7 +1,7 @@
 //! The facts that a start obtains from other members, and from the target of its backups.
 
 use quorate_log::Identity;
-use quorate_replica::start::{Answers, Founders, Listing, Mode, Question};
+use quorate_replica::start::{Answers, Founders, Listing, Mode, OtherVoter, Question};
 
 use super::damage::{Quorum, find_quorum};
 use super::founders::{self, Outcome};
@@ -21,6 +21,7 @@ pub(super) struct Replies<E> {
     pub(super) founders: Option<Outcome>,
     pub(super) replacement: Option<Result<(), JoinError>>,
     pub(super) survivors: Option<Result<(), ForceError>>,
+    other_voter: Option<OtherVoter>,
     pub(super) quorum: Option<Quorum>,
 }
 
@@ -33,6 +34,7 @@ impl<E> Replies<E> {
             founders: None,
             replacement: None,
             survivors: None,
+            other_voter: None,
             quorum: None,
         }
     }
@@ -52,6 +54,7 @@ impl<E> Replies<E> {
             founders,
             is_replaced: self.replacement.as_ref().map(Result::is_err),
             has_better_survivor: self.survivors.as_ref().map(Result::is_err),
+            other_voter: self.other_voter,
             has_quorum_of_others: self.quorum.as_ref().map(Quorum::is_serving),
         }
     }
@@ -94,6 +97,11 @@ impl<S: Steps> Start<S> {
             Question::Survivors => {
                 let error = survivors::compare(&self.config, &self.disk()?, found.owner()).await?;
                 self.replies.survivors = Some(error.map_or(Ok(()), Err));
+            }
+            Question::OtherVoter => {
+                let disk = self.disk()?;
+                let voter = survivors::find_other_voter(&self.config, &disk, found.owner()).await?;
+                self.replies.other_voter = Some(voter);
             }
             Question::Quorum => {
                 let damage = self.damage.as_ref().expect("only damage leads to this question");

@@ -22,7 +22,7 @@ use quorate_raft::NodeId;
 use quorate_replica::marker::{self, SUPERSEDED};
 use quorate_replica::start::{
     Action, Begun, Delay, Directory, Facts, FirstStart, Force, Listing, Mode, Refusal, Rule,
-    Settings, check_markers, discard, select_rule,
+    Settings, allow_force, check_markers, discard, select_rule,
 };
 use quorate_replica::{Members, OpenError, RawStateMachine};
 use tokio::time::sleep;
@@ -199,7 +199,7 @@ impl<S: Steps> Start<S> {
     ) -> Result<Progress, S::Error> {
         // Create the directories only for a member that is about to open its log. Scripts would
         // mistake the directories of a refused founder for data.
-        if matches!(action, Action::Found | Action::Rejoin | Action::Join | Action::Resume) {
+        if matches!(action, Action::Found | Action::Rejoin | Action::Join) || action.is_resume() {
             self.steps.create_layout()?;
         }
 
@@ -208,6 +208,7 @@ impl<S: Steps> Start<S> {
             Action::Rejoin => self.rejoin(found.directory)?,
             Action::Join => self.join(&found)?,
             Action::Resume => self.resume(found.owner()),
+            Action::ForceAgain => self.force_again(found.owner())?,
             // The replica performs these two, because it is already opening the log.
             Action::Quarantine | Action::Keep => {}
             Action::Restore => self.steps.restore().await?,
@@ -221,6 +222,7 @@ impl<S: Steps> Start<S> {
             | Action::Rejoin
             | Action::Join
             | Action::Resume
+            | Action::ForceAgain
             | Action::Quarantine
             | Action::Keep => Progress::Ready,
             Action::Restore | Action::Import | Action::Wait(_) | Action::Refuse(_) => {
@@ -298,6 +300,13 @@ impl<S: Steps> Start<S> {
             self.adopt(stored.cluster, NodeId::new(stored.member));
             self.config.bootstrap = Bootstrap::Log;
         }
+    }
+
+    /// Resumes, and lets the opening of the log force another cluster.
+    fn force_again(&mut self, stored: Identity) -> Result<(), StartError> {
+        allow_force(&self.disk()?)?;
+        self.resume(stored);
+        Ok(())
     }
 
     /// Replaces the configured ids with the member's real ones.

@@ -2,12 +2,17 @@
 //!
 //! The member asks every other member for its last entry, which needs no quorum. Meanwhile it
 //! answers the same question, because several survivors may have been started with the flag.
+//!
+//! If the flag has already taken effect, the member only checks whether its other voter runs.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
-use futures_util::future::try_join_all;
+use futures_util::future::{select_all, try_join_all};
 use quorate_log::Identity;
+use quorate_raft::NodeId;
 use quorate_replica::Survivor;
+use quorate_replica::start::OtherVoter;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::listen::{RETRY_INTERVAL, while_answering};
@@ -29,29 +34,62 @@ pub(super) async fn compare(
     disk: &Storage,
     stored: Identity,
 ) -> Result<Option<ForceError>, StartError> {
-    // The read may have repaired the log before it failed, so log the notices in any case.
-    let mut notices = Vec::new();
-    let own = Survivor::read(disk, stored, log_options(config), &mut notices);
-    for notice in &notices {
-        logging::notice(notice, &Peers::new(config.names.clone()));
-    }
-    let Some(own) = own? else { return Ok(None) };
+    let Some(own) = read(config, disk, stored)? else { return Ok(None) };
 
-    let duration = ELECTION_TIMEOUTS_MAX * config.timing.election_timeout_max;
+    let duration = duration(config);
     tracing::info!("asking the other members for their last log entries, for up to {duration:?}");
 
-    let survey = Survey {
-        config: config.clone(),
-        dialer: config.dialer(),
-        own: own.clone(),
-        ends_at: Instant::now() + duration,
-    };
+    let survey = Survey::begin(config, own.clone());
     let comparison = async move {
         let urls = survey.urls();
         let calls = Vec::from_iter(urls.iter().map(|url| survey.ask(url)));
         try_join_all(calls).await.err()
     };
     while_answering(config, own, comparison, |_| None).await
+}
+
+/// Returns the state of the other voter, if the member on `disk` is one of exactly two.
+pub(super) async fn find_other_voter(
+    config: &NodeConfig,
+    disk: &Storage,
+    stored: Identity,
+) -> Result<OtherVoter, StartError> {
+    let Some(own) = read(config, disk, stored)? else { return Ok(OtherVoter::NoPair) };
+    let Some(voter) = own.other_voter() else { return Ok(OtherVoter::NoPair) };
+
+    let name = config.names.of(voter);
+    let duration = duration(config);
+    tracing::info!("waiting for up to {duration:?} for the only other voter, {name}");
+
+    // Ask at all known URLs, because the voter may have moved.
+    let survey = Survey::begin(config, own);
+    let urls = survey.urls();
+    let calls = Vec::from_iter(urls.iter().map(|url| Box::pin(survey.wait_for(voter, url))));
+    if !calls.is_empty() && timeout_at(survey.ends_at, select_all(calls)).await.is_ok() {
+        return Ok(OtherVoter::Running);
+    }
+
+    tracing::warn!("the only other voter, {name}, does not answer; it must stay down");
+    Ok(OtherVoter::Silent)
+}
+
+/// Reads the end of this member's log.
+fn read(
+    config: &NodeConfig,
+    disk: &Storage,
+    stored: Identity,
+) -> Result<Option<Survivor>, StartError> {
+    // The read may have repaired the log before it failed, so log the notices in any case.
+    let mut notices = Vec::new();
+    let own = Survivor::read(disk, stored, log_options(config), &mut notices);
+    for notice in &notices {
+        logging::notice(notice, &Peers::new(config.names.clone()));
+    }
+    Ok(own?)
+}
+
+fn duration(config: &NodeConfig) -> Duration {
+    ELECTION_TIMEOUTS_MAX * config.timing.election_timeout_max
 }
 
 /// A running survey of the other members.
@@ -63,6 +101,11 @@ struct Survey {
 }
 
 impl Survey {
+    fn begin(config: &NodeConfig, own: Survivor) -> Self {
+        let ends_at = Instant::now() + duration(config);
+        Self { config: config.clone(), dialer: config.dialer(), own, ends_at }
+    }
+
     /// Returns the URLs of the other members. The settings may list members that an old log lacks.
     fn urls(&self) -> BTreeSet<String> {
         let in_log = peer_urls(&self.own.members).into_iter();
@@ -73,6 +116,17 @@ impl Survey {
             .filter(|(id, _)| *id != member_number(self.own.member))
             .flat_map(|(_, urls)| self.dialer.select(&urls))
             .collect()
+    }
+
+    /// Waits until `member` answers at `url`, with any data directory.
+    async fn wait_for(&self, member: NodeId, url: &str) {
+        loop {
+            let answer = members::survey(&self.dialer, url).await;
+            if answer.is_ok_and(|other| other.member == member_number(member)) {
+                return;
+            }
+            sleep(RETRY_INTERVAL).await;
+        }
     }
 
     /// Asks one member until it takes precedence, or until the survey ends.

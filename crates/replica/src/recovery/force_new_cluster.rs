@@ -16,7 +16,7 @@
 //! - The former members are recorded as removed.
 //! - A marker file prevents the operation from being repeated while the flag stays set. Otherwise
 //!   each restart would remove the members added since. A start without the flag deletes the
-//!   marker.
+//!   marker, and so does [`Action::ForceAgain`](crate::start::Action::ForceAgain).
 
 use std::collections::BTreeMap;
 

@@ -8,7 +8,6 @@ use quorate_raft::{EntryId, NodeId};
 
 use crate::checkpoint::meta::Meta;
 use crate::error::OpenError;
-use crate::marker;
 use crate::membership::Members;
 use crate::notice::Notice;
 
@@ -46,9 +45,8 @@ impl Survivor {
     /// Reads a data directory that is about to force a new cluster. Adds the notices from recovery
     /// to `notices`.
     ///
-    /// Returns `None` if the flag was already applied, or no membership is readable. Also returns
-    /// `None` if the log cannot be opened, because [`Replica::open`](crate::Replica::open) then
-    /// reports the cause.
+    /// Returns `None` if no membership is readable. Also returns `None` if the log cannot be
+    /// opened, because [`Replica::open`](crate::Replica::open) then reports the cause.
     ///
     /// # Errors
     /// Fails if the disk fails.
@@ -58,10 +56,6 @@ impl Survivor {
         options: Options,
         notices: &mut Vec<Notice>,
     ) -> Result<Option<Self>, OpenError> {
-        if marker::exists(disk, marker::FORCED)? {
-            return Ok(None);
-        }
-
         let Ok((log, recovered)) = Log::open(disk.clone(), identity, options) else {
             return Ok(None);
         };
@@ -114,6 +108,18 @@ impl Survivor {
         }
     }
 
+    /// Returns the other voter, if this member is one of exactly two and no change is in progress.
+    #[must_use]
+    pub fn other_voter(&self) -> Option<NodeId> {
+        let membership = &self.members.membership;
+        let voters = &membership.incoming;
+        if membership.is_joint() || voters.len() != 2 || !voters.contains(&self.member) {
+            return None;
+        }
+
+        voters.iter().copied().find(|voter| *voter != self.member)
+    }
+
     /// Returns whether both logs began with the same founding or restore.
     fn shares_founding(&self, other: &Self) -> bool {
         let own_members = &self.members;
@@ -139,7 +145,7 @@ fn newest_meta<D: Disk>(
 mod tests {
     use std::num::NonZeroU64;
 
-    use quorate_raft::{Index, Term};
+    use quorate_raft::{Index, Membership, Term};
 
     use super::*;
     use crate::Fork;
@@ -158,6 +164,31 @@ mod tests {
     /// Returns a member that is about to force a new cluster.
     fn forcing(member: u64, last: EntryId) -> Survivor {
         Survivor { is_forcing: true, ..waiting(member, last) }
+    }
+
+    #[test]
+    fn only_one_of_exactly_two_voters_has_an_other_voter() {
+        let ids = |numbers: &[u64]| numbers.iter().copied().map(NodeId::new).collect();
+
+        for (incoming, outgoing, learners, expected) in [
+            (&[1, 2][..], &[][..], &[][..], Some(2)),
+            (&[1, 2], &[], &[3], Some(2)),
+            (&[1], &[], &[2], None),
+            (&[1, 2, 3], &[], &[], None),
+            (&[1, 2], &[1], &[], None),
+            (&[1, 2], &[1, 2, 3], &[], None),
+            (&[2, 3], &[], &[1], None),
+        ] {
+            let membership = Membership {
+                incoming: ids(incoming),
+                outgoing: ids(outgoing),
+                learners: ids(learners),
+                ..Membership::default()
+            };
+            let own = Survivor { members: membership.into(), ..forcing(1, entry(3, 10)) };
+
+            assert_eq!(own.other_voter(), expected.map(NodeId::new), "{own:?}");
+        }
     }
 
     #[test]

@@ -191,6 +191,16 @@ pub fn check_markers<D: Disk>(disk: &D, has_force_flag: bool) -> Result<(), Open
     Err(OpenError::Superseded { path: disk.path_of(SUPERSEDED), reason: reason.to_owned() })
 }
 
+/// Lets `--force-new-cluster` take effect again, as a start without that flag does. After a crash,
+/// the next forced start is therefore treated as a first one.
+///
+/// # Errors
+/// Fails if another process uses the directory, or if the disk fails.
+pub fn allow_force<D: Disk>(disk: &D) -> Result<(), OpenError> {
+    let _lock = lock(disk)?;
+    marker::remove(disk, FORCED)
+}
+
 /// A file with the details of a directory's first start. They are not in the log, and the settings
 /// of a later start may differ.
 ///

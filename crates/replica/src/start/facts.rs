@@ -164,6 +164,8 @@ pub enum Question {
     Replacement,
     /// See [`Answers::has_better_survivor`].
     Survivors,
+    /// See [`Answers::other_voter`].
+    OtherVoter,
     /// See [`Answers::has_quorum_of_others`].
     Quorum,
 }
@@ -184,6 +186,8 @@ pub struct Answers {
     pub is_replaced: Option<bool>,
     /// True if a reachable member should continue the cluster instead of this one.
     pub has_better_survivor: Option<bool>,
+    /// The state of the other voter, if the last membership in the log has exactly two.
+    pub other_voter: Option<OtherVoter>,
     /// True if this member's cluster has a quorum without it, and still lists its id.
     pub has_quorum_of_others: Option<bool>,
 }
@@ -210,4 +214,15 @@ pub enum Founders {
     AllBlank,
     /// Some founders have not answered, and they may have the data.
     Unknown,
+}
+
+/// The state of the voter that [`Survivor::other_voter`](crate::Survivor::other_voter) returns.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OtherVoter {
+    /// The member is not one of exactly two voters, or its membership is joint or unreadable.
+    NoPair,
+    /// The other voter has answered.
+    Running,
+    /// The other voter has not answered.
+    Silent,
 }

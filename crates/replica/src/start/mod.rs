@@ -20,12 +20,12 @@ mod facts;
 mod tests;
 
 pub use self::directory::{
-    FirstStart, check_markers, contents, discard, has_restore, is_empty, is_restoring,
+    FirstStart, allow_force, check_markers, contents, discard, has_restore, is_empty, is_restoring,
     prepare_restore, restore, unused_restore,
 };
 pub use self::facts::{
-    Answers, Begun, Directory, Facts, Force, Founders, Listing, Markers, Mode, Question, Restore,
-    Settings,
+    Answers, Begun, Directory, Facts, Force, Founders, Listing, Markers, Mode, OtherVoter,
+    Question, Restore, Settings,
 };
 
 /// The next step of a start.
@@ -35,6 +35,8 @@ pub enum Action {
     Found,
     /// Open the existing log, with the identity that is stored in the directory.
     Resume,
+    /// Resume, and apply `--force-new-cluster` although the previous start has had it too.
+    ForceAgain,
     /// Empty the directory, and adopt the id that the running cluster lists for this member.
     Join,
     /// Open a blank log as a founder, but wait for the leader of the existing cluster.
@@ -52,6 +54,14 @@ pub enum Action {
     Wait(Delay),
     /// Fail, and keep all data.
     Refuse(Refusal),
+}
+
+impl Action {
+    /// Returns whether the member opens its existing log.
+    #[must_use]
+    pub const fn is_resume(self) -> bool {
+        matches!(self, Self::Resume | Self::ForceAgain)
+    }
 }
 
 /// The reason for a wait.
@@ -155,6 +165,14 @@ fn with_data(facts: &Facts, markers: Markers, restore: Restore) -> Result<Rule, 
     let expects_cluster = settings.mode != Mode::New && !has_force_flag;
     if expects_cluster && answers.is_replaced.ok_or(Question::Replacement)? {
         return refuse(10, Refusal::Replaced);
+    }
+
+    // A flag that has already taken effect may have been forgotten, so it is normally ignored. But
+    // one of two voters has every committed entry, and the other cannot commit without it. Cluster
+    // managers rely on that, and force a new cluster after each failure of the other node.
+    let repeats_flag = has_force_flag && markers.is_forced;
+    if repeats_flag && answers.other_voter.ok_or(Question::OtherVoter)? == OtherVoter::Silent {
+        return rule(26, Action::ForceAgain);
     }
 
     rule(11, Action::Resume)

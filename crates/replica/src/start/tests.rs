@@ -61,6 +61,10 @@ fn any_world(choices: &mut Choices) -> Facts {
     let directory = any_directory(choices);
     let has_quorum_of_others = (directory == Directory::Damaged).then(|| flag(choices));
 
+    // Likewise, only a forced directory leads to `Question::OtherVoter`.
+    let voters = [OtherVoter::NoPair, OtherVoter::Running, OtherVoter::Silent];
+    let other_voter = is_forced(directory).then(|| pick(choices, voters));
+
     let listings = [Listing::Silent, Listing::Unlisted, Listing::Listed, Listing::AddedAgain];
     let answers = Answers {
         is_added: true,
@@ -69,10 +73,15 @@ fn any_world(choices: &mut Choices) -> Facts {
         founders: Some(pick(choices, [Founders::HaveData, Founders::AllBlank, Founders::Unknown])),
         is_replaced: Some(flag(choices)),
         has_better_survivor: Some(flag(choices)),
+        other_voter,
         has_quorum_of_others,
     };
 
     Facts { directory, settings, answers }
+}
+
+fn is_forced(directory: Directory) -> bool {
+    matches!(directory, Directory::Data { markers, .. } if markers.is_forced)
 }
 
 /// Answers each question from `world`, until a rule applies. No question may be asked twice.
@@ -96,6 +105,10 @@ fn run(world: Facts) -> Case {
             Question::Founders => known.founders = world.answers.founders,
             Question::Replacement => known.is_replaced = world.answers.is_replaced,
             Question::Survivors => known.has_better_survivor = world.answers.has_better_survivor,
+            Question::OtherVoter => {
+                assert!(is_forced(world.directory));
+                known.other_voter = world.answers.other_voter;
+            }
             Question::Quorum => {
                 assert_eq!(world.directory, Directory::Damaged);
                 known.has_quorum_of_others = world.answers.has_quorum_of_others;
@@ -152,7 +165,7 @@ fn only_data_that_a_running_cluster_does_not_need_is_replaced() {
             // These actions replace no data.
             (Action::Found | Action::Rejoin | Action::Restore, Directory::Empty { .. })
             | (Action::Import, Directory::Etcd)
-            | (Action::Resume, Directory::Data { .. })
+            | (Action::Resume | Action::ForceAgain, Directory::Data { .. })
             | (Action::Keep, Directory::Damaged)
             | (Action::Wait(_) | Action::Refuse(_), _) => true,
             (_, _) => false,
@@ -214,7 +227,7 @@ fn a_member_with_sound_data_resumes_whatever_its_settings_and_even_if_nobody_ans
 fn marked_data_never_returns_to_its_cluster() {
     for_each_case(|Case { world, rule, .. }| {
         let Directory::Data { markers, .. } = world.directory else { return };
-        if rule.action != Action::Resume {
+        if !rule.action.is_resume() {
             return;
         }
 
@@ -225,6 +238,26 @@ fn marked_data_never_returns_to_its_cluster() {
             assert_ne!(world.settings.force, Force::No, "{world:?}");
             assert!(!markers.is_forced, "{world:?}");
         }
+    });
+}
+
+#[test]
+fn a_repeated_force_flag_is_obeyed_only_if_the_other_of_two_voters_is_silent() {
+    for_each_case(|Case { world, rule, .. }| {
+        let Directory::Data { markers, restore } = world.directory else { return };
+        let repeats_flag = markers.is_forced && world.settings.force != Force::No;
+        let is_usable =
+            !markers.is_diverged && !markers.is_superseded && restore != Restore::Mismatched;
+        if !repeats_flag || !is_usable {
+            return assert_ne!(rule.action, Action::ForceAgain, "{world:?}");
+        }
+
+        // Neither `--accept-data-loss` nor any other answer matters.
+        let expected = match world.answers.other_voter.unwrap() {
+            OtherVoter::Silent => Action::ForceAgain,
+            OtherVoter::Running | OtherVoter::NoPair => Action::Resume,
+        };
+        assert_eq!(rule.action, expected, "{world:?}");
     });
 }
 
@@ -283,7 +316,7 @@ fn documented_rules() -> Vec<(u8, String)> {
         let Ok(number) = number.parse() else { continue };
 
         // The page uses etcd's word for `Action::Found`.
-        let action = action.replace("bootstrap", "found");
+        let action = action.replace("bootstrap", "found").replace("force again", "forceagain");
         rows.push((number, first_word(&action)));
     }
     rows

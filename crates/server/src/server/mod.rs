@@ -30,7 +30,6 @@ use quorate_node::{
 };
 use quorate_proto::entry::Publish;
 use quorate_raft::{NodeId, TransferError};
-use quorate_replica::start::Action;
 use quorate_state::tasks::AutoCompaction;
 use quorate_tls::Tls;
 use tokio::runtime::Handle;
@@ -264,14 +263,11 @@ impl Server {
         }
 
         let audit_log = open_audit_log(&config)?;
-        let Prepared { node, first_start, provisional_restore, rule } =
+        let Prepared { node, first_start, provisional_restore, rule, forces_new_cluster } =
             start::prepare(&mut config, host.platform()).await?;
-        let is_empty = rule.action != Action::Resume;
-        let start = recorder::Start {
-            is_empty,
-            is_restored: first_start.is_some(),
-            forces_new_cluster: config.force_new_cluster,
-        };
+        let is_empty = !rule.action.is_resume();
+        let start =
+            recorder::Start { is_empty, is_restored: first_start.is_some(), forces_new_cluster };
 
         let mut tasks = JoinSet::new();
         let member =

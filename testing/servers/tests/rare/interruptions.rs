@@ -169,6 +169,25 @@ async fn forcing_a_new_cluster() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn forcing_a_second_cluster_on_one_of_two_voters() {
+    let mut cluster = filled(2).await;
+    halt_all(&mut cluster).await;
+    let [first, second] = &mut cluster.members[..] else { unreachable!() };
+    first.configure = |config| config.force_new_cluster = true;
+    serve(first).await.unwrap();
+
+    second.lose_disk().await;
+    second.flags.push("--initial-cluster-state=existing".to_owned());
+    let urls = second.config().advertise_peer_urls;
+    first.client(WAIT_MAX).member_add(&urls, false).await.unwrap();
+    serve(second).await.unwrap();
+
+    halt_all(&mut cluster).await;
+    cluster.members.truncate(1);
+    sweep(cluster, Command::Force).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_removal_and_the_return() {
     let cluster = restored(3).await.with_flags(&["--wait-if-removed"]);
     sweep(cluster, Command::RemoveAndAdd).await;

@@ -55,6 +55,8 @@ pub(super) struct Prepared {
     pub(super) provisional_restore: Option<ProvisionalRestore>,
     /// The last rule that has applied.
     pub(super) rule: Rule,
+    /// True if `--force-new-cluster` is set, and is not ignored.
+    pub(super) forces_new_cluster: bool,
 }
 
 /// Follows the rules of a start until the member's log can be opened.
@@ -73,7 +75,7 @@ pub(super) async fn prepare(
     let Decision { rule, directory } = start.run().await?;
     let node = start.into_config();
 
-    let is_provisional = rule.action == Action::Resume
+    let is_provisional = rule.action.is_resume()
         && matches!(directory, Directory::Data { restore: Restore::Provisional, .. });
     if settings.restores && !is_provisional {
         tracing::info!("--initial-restore is ignored, because the cluster already exists");
@@ -87,12 +89,16 @@ pub(super) async fn prepare(
     let may_be_obsolete = is_provisional && settings.restores && settings.force == Force::No;
     let provisional_restore = may_be_obsolete.then(|| ProvisionalRestore::of(&node));
 
-    Ok(Prepared { node, first_start, provisional_restore, rule })
+    let was_forced = matches!(directory, Directory::Data { markers, .. } if markers.is_forced);
+    let forces_new_cluster =
+        config.force_new_cluster && (!was_forced || rule.action == Action::ForceAgain);
+
+    Ok(Prepared { node, first_start, provisional_restore, rule, forces_new_cluster })
 }
 
 /// Logs how a member has started, and warns if its `--join` has had no effect.
 pub(super) async fn log_outcome(config: &ServerConfig, rule: Rule, member: &LocalMember) {
-    let outcome = if rule.action == Action::Resume {
+    let outcome = if rule.action.is_resume() {
         "resuming with the identity and the members in the data directory"
     } else if rule.action == Action::Found {
         "the data directory is empty; starting as an initial member"
