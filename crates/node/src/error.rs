@@ -255,8 +255,8 @@ pub enum Halted {
     /// A newer data directory of this member replaced this one.
     #[error(
         "this data directory was replaced: the member has since rejoined with another \
-         data directory. This directory was left unchanged. Start the member with the \
-         other directory, or with an empty one"
+         data directory. This directory was left unchanged. Check the mounts, and start the member \
+         with the other directory. While the other members serve, an empty one works too"
     )]
     Replaced,
     /// The node started with an empty data directory, but is not a member of the running cluster.

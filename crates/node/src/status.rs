@@ -278,6 +278,10 @@ pub struct NodeDetail {
     pub election_timer: Option<TimerDetail>,
     /// The replication progress of each peer. The list is empty unless this member is the leader.
     pub peers: Vec<PeerDetail>,
+    /// The peers that last connected with a data directory that a newer one has replaced.
+    pub replaced_peers: Vec<NodeId>,
+    /// True if the cluster has known this member with another data directory.
+    pub has_other_directory: bool,
     /// The last entries of the log, oldest first.
     pub entries: Vec<EntryDetail>,
 }
@@ -385,6 +389,8 @@ impl PendingDetail {
             member_kind: status.member_kind,
             election_timer: raft.election_timer().map(|timer| TimerDetail::of(&timer, now)),
             peers: peers.iter().map(|peer| PeerDetail::of(peer, now)).collect(),
+            replaced_peers: replica.replaced_peers(),
+            has_other_directory: replica.has_other_directory(),
             entries: Vec::new(),
         };
 

@@ -17,6 +17,7 @@ use std::time::Duration;
 use quorate_raft::{Membership, MembershipChange, NodeId, Term};
 
 use crate::context::Context;
+use crate::membership::Members;
 use crate::notice::Notice;
 use crate::retry::Retry;
 
@@ -54,6 +55,15 @@ impl PeerDirectories {
     /// Records a message of the current term, which proves that its sender existed in that term.
     pub(crate) fn on_message(&mut self, from: NodeId, term: Term) {
         self.terms.insert(from, term);
+    }
+
+    /// Returns the peers that last connected with a directory that `members` has replaced.
+    pub(crate) fn replaced(&self, members: &Members) -> Vec<NodeId> {
+        let is_replaced = |id: &NodeId| {
+            members.removed.contains(id)
+                && former_directories(&members.membership, *id).next().is_some()
+        };
+        self.directories.values().copied().filter(is_replaced).collect()
     }
 
     /// Returns the steps that this leader should try, in order, until the core accepts one.
@@ -108,6 +118,13 @@ impl PeerDirectories {
             directories.filter(replaces_another).partition(|next| membership.is_member(*next));
         [begun, new].concat()
     }
+}
+
+/// Returns whether `members` lists or has removed another data directory of the member `own`.
+pub(crate) fn has_other_directory(members: &Members, own: NodeId) -> bool {
+    // The directory id 0 is only a placeholder for a member that has never connected.
+    let mut known = members.membership.members().chain(members.removed.iter().copied());
+    known.any(|id| id.value() == own.value() && id != own && id.directory() != 0)
 }
 
 /// Returns the other data directories in `membership` that have the member number of `next`.
@@ -274,6 +291,35 @@ mod tests {
         assert!(directories.has_responded(other_member, last_term));
         for member in [FORMER, NEXT, other_member] {
             assert!(!directories.has_responded(member, last_term.next()));
+        }
+    }
+
+    #[test]
+    fn only_a_removed_directory_of_a_present_member_is_replaced() {
+        let removed_member = id(3, 1);
+        let lost_disk = id(4, 2);
+        let membership = members(&[LEADER, NEXT, id(4, 1)], &[]);
+        let members = Members { removed: vec![FORMER, removed_member], ..membership.into() };
+        let mut directories = PeerDirectories::new(Duration::ZERO);
+        for peer in [FORMER, removed_member, lost_disk] {
+            directories.on_connected(peer);
+        }
+
+        assert_eq!(directories.replaced(&members), [FORMER]);
+
+        directories.on_connected(NEXT);
+        assert_eq!(directories.replaced(&members), []);
+    }
+
+    #[test]
+    fn the_placeholder_of_a_new_member_is_no_other_directory() {
+        for (voter, removed, expected) in [
+            (FORMER, vec![], true),
+            (NEXT, vec![FORMER], true),
+            (NEXT, vec![id(2, 0), id(3, 1)], false),
+        ] {
+            let members = Members { removed, ..members(&[LEADER, voter], &[]).into() };
+            assert_eq!(has_other_directory(&members, NEXT), expected, "{members:?}");
         }
     }
 

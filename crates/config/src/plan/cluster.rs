@@ -82,8 +82,9 @@ pub(super) fn check_first_start(
         let cause = format!(
             "--force-new-cluster needs the data of a surviving member, but {data_dir} has no data"
         );
-        let remedy = "check --data-dir. If the cluster still runs, remove this flag; otherwise \
-                      restore a backup ('quorate snapshot restore')";
+        let remedy = "check --data-dir and its mount. To rejoin a running cluster, or to bootstrap \
+                      an empty one, remove this flag; otherwise restore a backup ('quorate \
+                      snapshot restore')";
         return Err(Problem::new("force-new-cluster", cause, remedy));
     }
 

@@ -165,7 +165,8 @@ impl<M: Machine> Driver<M> {
         } else {
             tracing::warn!(
                 "waiting for a leader, or for {names}: a new cluster starts once all initial \
-                 members are running"
+                 members are running. If this cluster has never served, you can continue without a \
+                 member: omit it from the initial members of the others, and restart them"
             );
         }
     }
@@ -185,6 +186,18 @@ impl<M: Machine> Driver<M> {
         let membership = self.replica.raft().membership();
         if membership.incoming.is_empty() {
             tracing::warn!("no leader for {outage}: this member has no data yet");
+            return;
+        }
+
+        let mut replaced = self.replica.replaced_peers();
+        replaced.retain(|id| self.can_reach(*id));
+        if !replaced.is_empty() {
+            let names = logging::names(&replaced, &self.shared.peers);
+            tracing::warn!(
+                "no leader for {outage}: a replaced data directory is in use at {names}, and has \
+                 no vote. Check the mounts of all members, and start each with the directory that \
+                 has its newest data. Forcing a new cluster would lose that data"
+            );
             return;
         }
 

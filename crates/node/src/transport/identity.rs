@@ -306,7 +306,10 @@ pub(super) fn admit(
         )));
     }
     if is_removed(from) {
-        let text = format!("member {from_number:x} was removed from the cluster");
+        let text = format!(
+            "member {from_number:x} was removed from the cluster, or runs on a data directory that \
+             was replaced"
+        );
         return Err(flagged(REMOVED, text));
     }
 

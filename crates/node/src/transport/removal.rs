@@ -39,7 +39,8 @@ pub(crate) async fn check(local: LocalIdentity, known: Members, sink: SharedSink
         tracing::error!(
             "a peer reports that this member was removed from the cluster, but no quorum confirms \
              it, so the member keeps running. Check the member list at another member, and stop \
-             this member if it is not listed"
+             this member if it is not listed. If it is listed, its data directory was replaced; \
+             check its mounts"
         );
         return;
     }

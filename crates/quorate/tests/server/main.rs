@@ -13,6 +13,7 @@ mod limits;
 mod metrics;
 mod priorities;
 mod queue;
+mod recovery;
 mod rest;
 mod sessions;
 mod snapshots;

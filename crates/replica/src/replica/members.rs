@@ -11,7 +11,7 @@ use crate::error::Fatal;
 use crate::history::HistoryId;
 use crate::membership::Members;
 use crate::membership::changes::{ChangeOutcome, ChangeRejected};
-use crate::replacement::Replacement;
+use crate::replacement::{Replacement, has_other_directory};
 use crate::replica::{Replica, context};
 use crate::state_machine::RawStateMachine;
 use crate::upgrade::{Greeting, Upgrade};
@@ -46,6 +46,19 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         let is_committed_voter =
             incoming.contains(&own_id) && (outgoing.is_empty() || outgoing.contains(&own_id));
         is_listed && !(is_committed_voter && current.incoming.contains(&own_id))
+    }
+
+    /// Returns the peers that last connected with a data directory that a newer one has replaced.
+    /// Such a peer has no vote, and may not know that.
+    #[must_use]
+    pub fn replaced_peers(&self) -> Vec<NodeId> {
+        self.peer_directories.replaced(self.members())
+    }
+
+    /// Returns whether the cluster has known this member with another data directory.
+    #[must_use]
+    pub fn has_other_directory(&self) -> bool {
+        has_other_directory(self.members(), self.raft().id())
     }
 
     /// Returns whether this member is a quorum by itself.

@@ -190,6 +190,13 @@ impl EventLog {
         self.state.lock().events.iter().cloned().collect()
     }
 
+    /// Returns the time of the member's last start without data, if the record still has it.
+    pub(crate) fn last_empty_start_ms(&self) -> Option<u64> {
+        let is_empty_start =
+            |event: &&Observation| event.circumstance == Some(Circumstance::EmptyDirectory);
+        self.state.lock().events.iter().rfind(is_empty_start).map(|event| event.at_ms)
+    }
+
     /// Moves the events with this host's time to the cluster's time, which is `offset_ms` later.
     pub(crate) fn correct_times(&self, offset_ms: i64) {
         let mut state = self.state.lock();

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::PoisonError;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use quorate_node::internal::{
     Availability, Impairment, NodeDetail, NodeId, PeerDetail, ReplicationState, TimerDetail,
@@ -31,6 +31,9 @@ const ENTRIES_MAX: u64 = 10;
 /// The timeout for querying the node's driver thread, which normally responds within one iteration
 /// of its loop.
 const DRIVER_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The time for which a status reports that the member has lost its data.
+const LOSS_AGE_MAX: Duration = Duration::from_hours(24);
 
 /// The extent of a status.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -67,6 +70,8 @@ pub(super) async fn status(member: &LocalMember, extent: Extent) -> Result<Statu
         peers: peers(member, &detail.peers),
         disconnected: disconnected(member),
         founders_missing: founders_missing(member),
+        replaced_peers: detail.replaced_peers.iter().map(|id| hex_id(id.value())).collect(),
+        lost_data_at: lost_data_at(member, &detail),
         log: visible_log(member, &detail),
 
         topic_warnings: survey.warnings().into_iter().map(Warning::into).collect(),
@@ -202,6 +207,17 @@ fn disconnected(member: &LocalMember) -> Vec<String> {
 
 fn founders_missing(member: &LocalMember) -> Vec<String> {
     member.node.founders_missing().into_iter().map(|id| member.data.names.of(id)).collect()
+}
+
+/// Returns the time of a recent start on an empty directory, unless the member was new then.
+fn lost_data_at(member: &LocalMember, detail: &NodeDetail) -> Option<String> {
+    if !detail.has_other_directory {
+        return None;
+    }
+
+    let started_at = Duration::from_millis(member.telemetry.events.last_empty_start_ms()?);
+    let is_recent = member.clock.best_time().abs_diff(started_at) < LOSS_AGE_MAX;
+    is_recent.then(|| humantime::format_rfc3339_seconds(UNIX_EPOCH + started_at).to_string())
 }
 
 fn topic_lengths(survey: Survey) -> Vec<Topic> {

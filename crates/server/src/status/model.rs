@@ -98,6 +98,10 @@ pub struct Status {
     pub disconnected: Vec<String>,
     /// The names of the initial members that must start before the cluster can be founded.
     pub founders_missing: Vec<String>,
+    /// The ids of the peers that last connected with a data directory that was replaced.
+    pub replaced_peers: Vec<String>,
+    /// The time at which the member returned on an empty data directory, for a day afterwards.
+    pub lost_data_at: Option<String>,
     /// The last entries of the log, oldest first.
     pub log: Vec<Entry>,
 

@@ -30,7 +30,7 @@ const STATUS: Shape = Shape::Object {
         "auth_revision", "version", "cluster_version", "upgrade", "etcd_version",
         "rejects_writes", "topics_fill_quota", "has_full_topic", "shortage",
         "history", "uptime_ms", "election_timeout_ms", "impairment", "lost_values",
-        "leader_lease_ms",
+        "leader_lease_ms", "lost_data_at",
     ],
     nested: &[
         ("election_timer", Shape::Object { scalars: &["elapsed_ms", "limit_ms"], nested: &[] }),
@@ -41,6 +41,7 @@ const STATUS: Shape = Shape::Object {
         ("backup", BACKUP),
         ("disconnected", TEXTS),
         ("founders_missing", TEXTS),
+        ("replaced_peers", TEXTS),
         ("alarms", Shape::List(&Shape::Object { scalars: &["member", "cause"], nested: &[] })),
         ("quotas", Shape::Object { scalars: &[], nested: &[("memory", QUOTA), ("disk", QUOTA)] }),
         ("capacity", CAPACITY),

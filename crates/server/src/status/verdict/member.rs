@@ -34,6 +34,7 @@ pub(in crate::status) fn findings_of(status: &Status) -> Vec<Finding> {
     let mut own = Vec::new();
     own.extend(check_impairment(status));
     own.extend(check_lost_values(status));
+    own.extend(check_lost_data(status));
     own.extend(check_syncs(status));
     own.extend(check_quotas(status));
     own.extend(check_capacity(status));
@@ -97,6 +98,16 @@ fn check_lost_values(status: &Status) -> Option<Finding> {
     let cause = format!("{name} reports that a damaged file has lost {lost_values} {noun}.");
     let remedy = "Its log names the keys; see docs/recovering/damaged-files.md.";
     (*lost_values > 0).then(|| Finding::new(Check::Disk, Severity::Failure, cause, remedy))
+}
+
+/// Reports a member that has returned on an empty directory. The cluster repairs that by itself,
+/// which would otherwise hide a missing volume.
+fn check_lost_data(status: &Status) -> Option<Finding> {
+    let time = status.lost_data_at.as_ref()?;
+    let cause = format!("{} lost its data, and started empty at {time}.", status.name);
+    let remedy = "If its disk was not replaced, check its mounts and its --data-dir; see \
+                  docs/recovering/lost-disk.md.";
+    Some(Finding::new(Check::Disk, Severity::Advice, cause, remedy))
 }
 
 /// Reports if more than one percent of the recent syncs were slow. This is only advice, because a

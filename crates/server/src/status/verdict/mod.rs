@@ -199,6 +199,8 @@ struct Quorum {
     has_leader: bool,
     /// The initial members for which a new cluster waits.
     founders_missing: Vec<String>,
+    /// The responding members that another member knows to run on a replaced data directory.
+    replaced: Vec<String>,
 }
 
 impl Quorum {
@@ -215,12 +217,20 @@ impl Quorum {
         let is_new = cluster.statuses().all(|status| !status.founders_missing.is_empty());
         let founder = cluster.statuses().next().filter(|_| is_new);
 
+        // Only a member with a newer log knows of a replacement, so one report is enough.
+        let is_replaced = |member: &&Member| {
+            member.status.is_some()
+                && cluster.statuses().any(|status| status.replaced_peers.contains(&member.id))
+        };
+        let replaced = cluster.members.iter().filter(is_replaced);
+
         Self {
             voters: voters().count(),
             available: voters().filter(is_available).count(),
             responding: voters().filter(responds).count(),
             has_leader: leader.is_some(),
             founders_missing: founder.map(|own| own.founders_missing.clone()).unwrap_or_default(),
+            replaced: replaced.map(|member| member.name().to_owned()).collect(),
         }
     }
 
@@ -239,7 +249,18 @@ impl Quorum {
 
         if !self.founders_missing.is_empty() {
             let cause = format!("The cluster is waiting for {}.", self.founders_missing.join(", "));
-            let remedy = "Start all initial members; a new cluster needs each of them once.";
+            let remedy = "Start all initial members; a new or restored cluster needs each of them \
+                          once. To continue without one, see docs/recovering/no-leader.md.";
+            return Some(finding(Severity::Failure, cause, remedy));
+        }
+
+        // This comes before the advice on a lost majority, which would discard the newer data.
+        if !self.has_leader && !self.replaced.is_empty() {
+            let names = self.replaced.join(", ");
+            let cause = format!("A replaced data directory is in use at {names}, and has no vote.");
+            let remedy = "Newer data is in other directories, so delete nothing and force no new \
+                          cluster. Check the mounts of all members; see \
+                          docs/recovering/no-leader.md.";
             return Some(finding(Severity::Failure, cause, remedy));
         }
 
@@ -509,6 +530,9 @@ fn summarize(cluster: &ClusterStatus, leader: Option<Leader<'_>>, quorum: &Quoru
             format!("{} leads in term {}. {members}", subject(&[member.name()]), status.term)
         }
         None if !quorum.founders_missing.is_empty() => format!("{members} The cluster is new."),
+        None if !quorum.replaced.is_empty() => {
+            format!("{members} Not all run on their newest data directory.")
+        }
         None if quorum.available < quorum.majority() => {
             format!("{members} Start a majority of the voters.")
         }

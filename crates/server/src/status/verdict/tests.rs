@@ -92,13 +92,14 @@ fn each_check_names_the_member_and_only_advice_leaves_the_cluster_healthy() {
     use Severity::{Advice, Failure, Warning};
     type Change = fn(&mut Status);
 
-    let changes: [(Change, Check, Severity); 11] = [
+    let changes: [(Change, Check, Severity); 12] = [
         (|status| status.set_impairment(Some(Impairment::Stalled)), Check::Members, Warning),
         (|status| status.impairment = Some("of_a_later_release".into()), Check::Members, Warning),
         (|status| status.disconnected.push("1".into()), Check::Network, Warning),
         (|status| status.applied_index = 3999, Check::Lag, Advice),
         (|status| status.syncs = Syncs { all: 2000, slow: 21 }, Check::Disk, Advice),
         (|status| status.lost_values = 1, Check::Disk, Failure),
+        (|status| status.lost_data_at = Some("2027-01-15T10:15:00Z".into()), Check::Disk, Advice),
         (
             |status| status.warnings.push("a.crt expires; renew it".into()),
             Check::Certificates,
@@ -175,6 +176,23 @@ fn the_quorum_follows_the_lost_members() {
     assert!(Verdict::of(&cluster).findings[0].remedy.contains("lost-majority.md"));
     assert_eq!(Verdict::of(&cluster).health, Health::NoLeader);
     assert_eq!(causes(&cluster)[0], "1 of 3 voters are reachable. That is not a majority.");
+}
+
+#[test]
+fn a_replaced_directory_is_named_instead_of_a_lost_majority() {
+    let mut cluster = healthy();
+    status(&mut cluster, 2).replaced_peers.push("1".into());
+    assert_eq!(causes(&cluster), [""; 0], "with a leader, the member stops by itself");
+
+    cluster.members[2].status = None;
+    status(&mut cluster, 1).is_learner = true;
+    let verdict = Verdict::of(&cluster);
+    assert!(verdict.findings[0].cause.contains("directory is in use at n1,"), "{verdict:?}");
+    assert!(!format!("{verdict:?}").contains("lost-majority.md"), "{verdict:?}");
+
+    // The report outlasts the connection, so it proves nothing about a member that has stopped.
+    cluster.members[0].status = None;
+    assert!(Verdict::of(&cluster).findings[0].remedy.contains("lost-majority.md"));
 }
 
 #[test]
