@@ -112,7 +112,7 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
             }
 
             notes.push(format!("{}; it may be in use, so it is verified too", other.describe()));
-            let advice = "if that archive is obsolete, delete it";
+            let advice = "if that archive is obsolete, move it away";
             for error in self.verify_branch(other)?.errors {
                 result.errors.push(format!("{}: {error}; {advice}", other.url));
             }
