@@ -296,6 +296,11 @@ pub struct NackRequest {
     /// True if a retry cannot help, so that the messages are dead at once. It excludes a delay.
     #[prost(bool, tag = "6")]
     pub is_permanent: bool,
+    /// True if the worker has stopped the job through no fault of the job, as in a deploy. This
+    /// delivery does not count, and without a delay each message keeps its place. If `max_deliveries`
+    /// is 1, the messages are dead instead. It excludes all options but the delay.
+    #[prost(bool, tag = "7")]
+    pub is_interrupted: bool,
 }
 /// The result of a nack.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -421,6 +426,10 @@ pub struct PeekRequest {
     /// A state other than WAITING, to list its messages by their ids. It excludes `all_states`.
     #[prost(enumeration = "MessageState", tag = "6")]
     pub state: i32,
+    /// The id of the only message to return, in any state. If it is gone, the response is empty. It
+    /// excludes `all_states`, `after_id` and `state`.
+    #[prost(uint64, optional, tag = "7")]
+    pub id: ::core::option::Option<u64>,
 }
 /// The front of a topic.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -489,7 +498,7 @@ impl MessageState {
 pub enum DeadReason {
     /// The message is in another state.
     NotDead = 0,
-    /// Its last allowed delivery has failed or expired.
+    /// Its last allowed delivery has failed or expired, or its only one was interrupted.
     MaxDeliveries = 1,
     /// It has exceeded the topic's maximum age.
     MaxAge = 2,

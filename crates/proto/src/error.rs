@@ -123,7 +123,7 @@ error_kinds! {
         "quorate: the maximum age is out of range; use 1 second to 365 days, or 0 for no limit";
     InvalidNack: InvalidArgument,
         "quorate: the options of the nack contradict each other; a permanent failure has no \
-         delay, and an unprocessed message has neither a delay nor a failure";
+         delay, an unprocessed message has no other option, and an interrupted one only a delay";
     InvalidPurge: InvalidArgument,
         "quorate: the purge has no valid selection, so nothing was removed; either ask for all \
          messages, or name a state or ids";

@@ -107,8 +107,15 @@ pub fn nack(request: &NackRequest) -> Result<(), Error> {
     deliveries(&request.topic, &request.deliveries)?;
 
     let has_delay = request.delay_ms > 0;
-    let is_failure = has_delay || request.is_permanent || !request.error.is_empty();
-    if (request.is_unprocessed && is_failure) || (request.is_permanent && has_delay) {
+    let is_failure = request.is_permanent || !request.error.is_empty();
+    let is_contradictory = if request.is_unprocessed {
+        has_delay || is_failure || request.is_interrupted
+    } else if request.is_interrupted {
+        is_failure
+    } else {
+        request.is_permanent && has_delay
+    };
+    if is_contradictory {
         return Err(Error::InvalidNack);
     }
 

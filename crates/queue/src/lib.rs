@@ -61,7 +61,7 @@ pub use commands::Proposal;
 pub use commands::appends::FREE_SPACE_FACTOR;
 pub use commands::settings::Caller;
 pub use error::Error;
-pub use progress::{EXPIRED_TEXT, OMITTED_TEXT};
+pub use progress::{EXPIRED_TEXT, INTERRUPTED_TEXT, OMITTED_TEXT};
 pub use quorate_codec::ReplyMode;
 pub use reader::Reader;
 pub use snapshot::{

@@ -10,6 +10,10 @@ use crate::superseded::Superseded;
 pub const EXPIRED_TEXT: &str =
     "the delivery has expired, because its worker crashed, was blocked or lost its connection";
 
+/// The `last_error` of a message whose only delivery was interrupted.
+pub const INTERRUPTED_TEXT: &str =
+    "its worker has interrupted the job, and the topic allows no second delivery";
+
 /// The `last_error` of a message whose topic had no space for the real text.
 pub const OMITTED_TEXT: &str = "the job has failed, but the full topic had no space for the reason";
 
@@ -63,6 +67,8 @@ pub(crate) enum Failure {
     Reported(Arc<str>),
     /// The topic had no space for the consumer's text.
     Omitted,
+    /// The consumer has interrupted the only delivery that the topic allows.
+    Interrupted,
 }
 
 impl Progress {
@@ -89,6 +95,7 @@ impl Progress {
             None => "",
             Some(Failure::Expired) => EXPIRED_TEXT,
             Some(Failure::Omitted) => OMITTED_TEXT,
+            Some(Failure::Interrupted) => INTERRUPTED_TEXT,
             Some(Failure::Reported(text)) => text,
         }
     }
@@ -167,6 +174,7 @@ impl Attempts {
             Some(Failure::Expired) => 1,
             Some(Failure::Omitted) => 2,
             Some(Failure::Reported(_)) => 3,
+            Some(Failure::Interrupted) => 4,
         };
         [failure, self.redriven_ms.map_or(0, |ms| ms + 1), self.superseded.is_some().into()]
     }
@@ -182,6 +190,7 @@ impl Attempts {
             1 => Some(Failure::Expired),
             2 => Some(Failure::Omitted),
             3 => Some(Failure::Reported(reported_error.into())),
+            4 => Some(Failure::Interrupted),
             _ => return None,
         };
         Some(Self { failure, redriven_ms: redriven.checked_sub(1), superseded })

@@ -81,6 +81,16 @@ impl Reader {
         Ok(shown.map(with_state).collect())
     }
 
+    /// Returns the message with this ID in any state, unless it is gone.
+    ///
+    /// # Errors
+    /// Fails if the topic does not exist, or if the messages were discarded.
+    pub fn message(&self, topic: &str, id: u64) -> Result<Option<v1::Message>, Error> {
+        let state = self.shared.read();
+        let topic = readable_topic(&state, topic)?;
+        Ok(topic.data.messages.get(id).map(with_state))
+    }
+
     /// Returns the number of a topic's messages in all states, or 0 if it does not exist.
     #[must_use]
     pub fn message_count(&self, topic: &str) -> usize {

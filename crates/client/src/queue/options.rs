@@ -97,7 +97,7 @@ impl NackOptions {
     pub(super) fn into_request(self, topic: String, deliveries: Vec<u64>) -> NackRequest {
         let Self { delay, error, is_permanent } = self;
         let delay_ms = millis(delay);
-        NackRequest { topic, deliveries, delay_ms, is_unprocessed: false, error, is_permanent }
+        NackRequest { topic, deliveries, delay_ms, error, is_permanent, ..NackRequest::default() }
     }
 }
 

@@ -213,6 +213,8 @@ impl State {
             if request.is_unprocessed {
                 progress.delivery_count = progress.delivery_count.saturating_sub(1);
                 self.requeue(key, progress, proposal);
+            } else if request.is_interrupted {
+                self.on_interruption(key, progress, request.delay_ms, proposal);
             } else {
                 progress.attempts_mut().failure.clone_from(&failure);
                 self.on_failure(key, progress, request, proposal);
@@ -244,6 +246,27 @@ impl State {
         } else {
             Some(Failure::Omitted)
         }
+    }
+
+    /// Retries an interrupted job without counting its delivery, unless it must not start twice.
+    fn on_interruption(
+        &mut self,
+        key: Key,
+        mut progress: Progress,
+        delay_ms: u64,
+        proposal: Proposal,
+    ) {
+        if self.topic(key.topic).data.settings.max_deliveries == 1 {
+            progress.attempts_mut().failure = Some(Failure::Interrupted);
+            return self.make_dead(key, progress, DeadReason::MaxDeliveries);
+        }
+
+        progress.delivery_count = progress.delivery_count.saturating_sub(1);
+        if delay_ms > 0 {
+            progress.stage = Stage::Delayed { due_ms: proposal.now_ms() + delay_ms };
+            progress.position = 0;
+        }
+        self.requeue(key, progress, proposal);
     }
 
     /// Retries a failed job, or makes it dead.

@@ -6,7 +6,7 @@ use quorate_proto::v1::{
     TransactRequest, UpdateTopicRequest,
 };
 use quorate_queue::check::{ERROR_BYTES_MAX, MESSAGES_MAX};
-use quorate_queue::{Caller, EXPIRED_TEXT, Error, ReplyMode, Topics};
+use quorate_queue::{Caller, EXPIRED_TEXT, Error, INTERRUPTED_TEXT, ReplyMode, Topics};
 
 use crate::command::{
     at, batch, bytes_of, deliver, expire, load_whole, nack_of, send, take_of, with_deliveries,
@@ -450,4 +450,41 @@ fn a_job_that_expires_repeatedly_loses_its_position_even_if_it_becomes_dead() {
         topics.nack(&request, at(0)).unwrap();
         assert_eq!(ids_in(&topics, Some(MessageState::Waiting)), [2, 1], "{max_deliveries}");
     }
+}
+
+#[test]
+fn an_interruption_is_no_failure_unless_the_job_must_not_start_twice() {
+    let unprocessed = NackRequest { is_unprocessed: true, ..nack_of(1, "") };
+    let interrupted = NackRequest { is_interrupted: true, ..nack_of(1, "") };
+    let delayed = NackRequest { delay_ms: 5, ..interrupted.clone() };
+
+    for (max_deliveries, request, expected, waiting) in [
+        (0, &interrupted, (MessageState::Waiting, 0, ""), &[1, 2][..]),
+        (2, &interrupted, (MessageState::Waiting, 0, ""), &[1, 2]),
+        (2, &delayed, (MessageState::Delayed, 0, ""), &[2]),
+        (1, &interrupted, (MessageState::Dead, 1, INTERRUPTED_TEXT), &[2]),
+        (1, &delayed, (MessageState::Dead, 1, INTERRUPTED_TEXT), &[2]),
+        (1, &unprocessed, (MessageState::Waiting, 0, ""), &[1, 2]),
+    ] {
+        let mut topics = with_topic(with_deliveries(max_deliveries));
+        send(&mut topics, 2, 0);
+        deliver(&mut topics, 1);
+        topics.nack(request, at(0)).unwrap();
+
+        let restored = load_whole(&bytes_of(&topics)).unwrap();
+        let job = restored.reader().message("t", 1).unwrap().unwrap();
+        let found = (job.state(), job.delivery_count, &*job.last_error);
+        assert_eq!(found, expected, "{max_deliveries}, {request:?}");
+        assert_eq!(ids_in(&restored, Some(MessageState::Waiting)), waiting, "{request:?}");
+    }
+}
+
+#[test]
+fn an_interruption_does_not_use_up_the_last_of_several_deliveries() {
+    let (mut topics, deliveries) = play("take nack take nack take");
+    let request = NackRequest { is_interrupted: true, ..nack_of(deliveries[2], "") };
+    topics.nack(&request, at(0)).unwrap();
+
+    let again = deliver(&mut topics, 1).remove(0);
+    assert_eq!((again.delivery_count, &*again.last_error), (3, "failed"));
 }

@@ -117,6 +117,9 @@ fn rejected_requests_change_nothing() {
         NackRequest { is_unprocessed: true, delay_ms: 1, ..nack_of(1, "") },
         NackRequest { is_unprocessed: true, is_permanent: true, ..nack_of(1, "") },
         NackRequest { is_unprocessed: true, ..nack_of(1, "failed") },
+        NackRequest { is_interrupted: true, is_unprocessed: true, ..nack_of(1, "") },
+        NackRequest { is_interrupted: true, is_permanent: true, ..nack_of(1, "") },
+        NackRequest { is_interrupted: true, ..nack_of(1, "failed") },
         NackRequest { is_permanent: true, delay_ms: 1, ..nack_of(1, "") },
     ] {
         assert_eq!(topics.nack(&nack, SHARED), Err(Error::InvalidNack));

@@ -244,14 +244,17 @@ fn nack() -> impl Strategy<Value = NackRequest> {
     let rarely = || prop::bool::weighted(0.25);
     let fields = (ack(), delay_ms(), rarely(), select(vec![0, 0, 3, 200]), rarely());
 
-    fields.prop_map(|(ack, delay_ms, is_unprocessed, length, is_permanent)| NackRequest {
-        topic: ack.topic,
-        deliveries: ack.deliveries,
-        delay_ms,
-        is_unprocessed,
-        error: "€".repeat(length),
-        is_permanent,
-    })
+    let base =
+        fields.prop_map(|(ack, delay_ms, is_unprocessed, length, is_permanent)| NackRequest {
+            topic: ack.topic,
+            deliveries: ack.deliveries,
+            delay_ms,
+            is_unprocessed,
+            error: "€".repeat(length),
+            is_permanent,
+            is_interrupted: false,
+        });
+    (base, rarely()).prop_map(|(nack, is_interrupted)| NackRequest { is_interrupted, ..nack })
 }
 
 /// Returns a command without settings and delays.

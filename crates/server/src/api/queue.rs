@@ -59,6 +59,10 @@ const AFTER_ID_NEEDS_IDS: &str = "quorate: the waiting messages are not listed b
 const INVALID_STATE: &str =
     "quorate: the state is unknown, or contradicts all_states; ask for one state or for all";
 
+/// The error for a peek that has an `id` and another selection.
+const ID_EXCLUDES_OTHERS: &str =
+    "quorate: an id selects its message in any state; omit state, all_states and after_id";
+
 /// One topic, and the time from which the ages of its messages follow.
 #[derive(Debug)]
 pub(crate) struct ShownTopic {
@@ -395,7 +399,7 @@ pub(crate) async fn list_topics(
     Ok(list)
 }
 
-/// Returns the next messages of a topic, or those in other states, without removing them.
+/// Returns a topic's next messages, those in other states or one by its id, without removing them.
 pub(crate) async fn peek(call: &Call, request: PeekRequest) -> Result<PeekResponse, Error> {
     check::name(&request.topic)?;
     let state = peeked_state(&request)?;
@@ -403,7 +407,10 @@ pub(crate) async fn peek(call: &Call, request: PeekRequest) -> Result<PeekRespon
 
     let read = || {
         let topics = &call.member.data.topics;
-        let messages = topics.list(&request.topic, state, request.after_id, request.max);
+        let messages = match request.id {
+            Some(id) => topics.message(&request.topic, id).map(Vec::from_iter),
+            None => topics.list(&request.topic, state, request.after_id, request.max),
+        };
         ready(messages.map(|messages| PeekResponse { messages }))
     };
     let bytes = |peeked: &PeekResponse| bytes_of_copies(peeked, peeked.messages.len());
@@ -414,6 +421,11 @@ pub(crate) async fn peek(call: &Call, request: PeekRequest) -> Result<PeekRespon
 
 /// Returns the state whose messages a peek lists, or `None` for all states.
 fn peeked_state(request: &PeekRequest) -> Result<Option<MessageState>, Error> {
+    let has_state = request.all_states || request.state != i32::from(MessageState::Waiting);
+    if request.id.is_some() && (has_state || request.after_id > 0) {
+        return Err(Error::Invalid(ID_EXCLUDES_OTHERS.into()));
+    }
+
     match MessageState::try_from(request.state) {
         Ok(MessageState::Waiting) if request.all_states => Ok(None),
         Ok(MessageState::Waiting) if request.after_id > 0 => {

@@ -231,12 +231,12 @@ impl Survey {
                     .then(|| format!("is {:.0}% full. {}", 100.0 * ratio, fill.remedy))
             }
             Kind::NoProgress => {
+                let id = topic.longest_running_id;
                 let seconds = self.longest_running(topic);
                 (seconds > RUNNING_SECONDS_MAX).then(|| {
                     format!(
-                        "has been running job {} for {} min. Unless you expect such long jobs, its \
-                         worker makes no progress; restart that worker.",
-                        topic.longest_running_id,
+                        "has been running job {id} for {} min. Unless you expect such long jobs, \
+                         look for \"job {id} of\" in the workers' logs, and restart that worker.",
                         seconds / 60
                     )
                 })
@@ -330,6 +330,7 @@ mod tests {
             Topic { longest_running_id: 7, longest_running_since: NOW - 1200, ..topic("jobs", 1) };
         let warnings = Survey::new(vec![stuck], u64::MAX, NOW).warnings();
         assert!(warnings[0].text.contains("running job 7 for 20 min"), "{warnings:?}");
+        assert!(warnings[0].text.contains(r#""job 7 of" in the workers' logs"#), "{warnings:?}");
     }
 
     #[test]

@@ -147,6 +147,7 @@ fn job_entries() -> Vec<(Entry, &'static str)> {
         is_unprocessed: true,
         error: "e".into(),
         is_permanent: true,
+        is_interrupted: true,
     };
     let transact = v1::TransactRequest {
         txn: Some(etcd::TxnRequest::default()),
@@ -161,7 +162,7 @@ fn job_entries() -> Vec<(Entry, &'static str)> {
         (delayed, "6809 7807 800108 b20108 0a0174 12016d 1805"),
         (Entry::new(update), "9a030d 0a0174 1208 0803 1805 2007 2801"),
         (Entry::new(extend), "a2030a 0a0174 120107 1809 2001"),
-        (Entry::new(nack), "aa030f 0a0174 120107 1805 2001 2a0165 3001"),
+        (Entry::new(nack), "aa0311 0a0174 120107 1805 2001 2a0165 3001 3801"),
         (Entry::new(redrive), "b2030a 0a0174 1007 1a0105 2003"),
         (Entry::new(transact), "ba0312 0a00 1206 0a0174 120107 1a06 0a0174 12016d"),
         (Entry::new(v1::Tick {}), "c20300"),

@@ -188,6 +188,9 @@ async fn a_peek_lists_the_messages_in_all_states() {
     let error = jobs.client().peek(request.clone()).await.unwrap_err();
     assert_eq!(error.code(), Code::InvalidArgument);
 
+    let by_id = PeekRequest { id: Some(1), all_states: true, ..request.clone() };
+    assert_eq!(jobs.client().peek(by_id).await.unwrap_err().code(), Code::InvalidArgument);
+
     let listed = jobs.client().peek(PeekRequest { all_states: true, ..request }).await.unwrap();
     let states = Vec::from_iter(listed.get_ref().messages.iter().map(|message| message.state()));
     assert_eq!(states, [MessageState::Running, MessageState::Delayed, MessageState::Waiting]);

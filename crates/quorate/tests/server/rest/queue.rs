@@ -174,6 +174,8 @@ async fn a_job_is_extended_given_back_and_acknowledged() {
     assert_eq!(listed, expected);
     let rest = messages_of(member, "GET /messages/t?max=9&all_states=true&after_id=2").await;
     assert_eq!(rest, json!([expected[2]]));
+    assert_eq!(messages_of(member, "GET /messages/t?max=9&id=2").await, json!([expected[1]]));
+    assert_eq!(messages_of(member, "GET /messages/t?id=0").await, json!([]));
 
     let listed = fields_of(member, "GET /topic?details=true").await;
     assert!(listed["usage_max"].as_u64().unwrap() > 0);

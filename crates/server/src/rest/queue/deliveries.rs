@@ -105,6 +105,8 @@ struct Nack<'a> {
     error: String,
     #[serde(default, rename = "permanent")]
     is_permanent: bool,
+    #[serde(default, rename = "interrupted")]
+    is_interrupted: bool,
 }
 
 /// Handles `POST /nack`.
@@ -118,18 +120,18 @@ pub(crate) async fn nack(call: Call, request: Request) -> Reply {
 }
 
 fn parse_nack(body: &[u8]) -> Result<Named<NackRequest>, ApiError> {
-    let Nack { topic, delivery, deliveries, delay_ms, is_unprocessed, error, is_permanent } =
-        request::json(body, NACK_EXAMPLE)?;
+    let nack: Nack<'_> = request::json(body, NACK_EXAMPLE)?;
 
     let build = |deliveries| NackRequest {
-        topic,
+        topic: nack.topic,
         deliveries,
-        delay_ms,
-        is_unprocessed,
-        error,
-        is_permanent,
+        delay_ms: nack.delay_ms,
+        is_unprocessed: nack.is_unprocessed,
+        error: nack.error,
+        is_permanent: nack.is_permanent,
+        is_interrupted: nack.is_interrupted,
     };
-    Named::new(delivery, deliveries, NACK_EXAMPLE, build)
+    Named::new(nack.delivery, nack.deliveries, NACK_EXAMPLE, build)
 }
 
 /// A request, and the way in which its body has named the deliveries.

@@ -238,12 +238,18 @@ struct PeekParams {
     all_states: bool,
     state: Option<State>,
     after_id: u64,
+    id: Option<u64>,
 }
 
 /// Handles `GET /messages/T`, which removes nothing.
 pub(crate) async fn peek(call: Call, PathTail(topic): PathTail, uri: Uri) -> Reply {
     let encoding = Encoding::of(&uri)?;
-    let PeekParams { max, all_states, state, after_id } = query(&uri)?;
+    let PeekParams { max, all_states, state, after_id, id } = query(&uri)?;
+    if id.is_some() && (all_states || state.is_some() || after_id > 0) {
+        return Err(ApiError::bad_request(
+            "id: it selects its message in any state; omit state, all_states and after_id",
+        ));
+    }
     if all_states && state.is_some() {
         return Err(ApiError::bad_request("state and all_states: send one of the two"));
     }
@@ -257,7 +263,7 @@ pub(crate) async fn peek(call: Call, PathTail(topic): PathTail, uri: Uri) -> Rep
     }
 
     let state = state.into();
-    let request = PeekRequest { topic, max, serializable: false, all_states, after_id, state };
+    let request = PeekRequest { topic, max, serializable: false, all_states, after_id, state, id };
     let peeked = queue::peek(&call, request).await?;
 
     Ok(listed(&call, peeked.messages, move |json, message| write_peeked(json, message, encoding)))

@@ -103,7 +103,7 @@ fn expected_form(name: &str) -> &'static str {
         "fence_token" => "the integer token of the lock's holder",
         "lease" => "the hexadecimal id from POST /lease",
         "state" => "state=waiting, delayed, running or dead",
-        "after_id" => "the id of a message",
+        "after_id" | "id" => "the id of a message",
         "all_states" | "count_only" | "details" | "first_attempt" | "keys" | "keys_only"
         | "previous" => "true or false",
         "encoding" => "encoding=json, text or base64",

@@ -100,10 +100,11 @@ fn random_nack(cluster: &mut Cluster) -> NackRequest {
     // Each character has three bytes, so the limit on the length falls inside one.
     let random = &mut cluster.random;
     let error = "€".repeat([0, 1, 9, ERROR_BYTES_MAX / 3 + 1][random.index(4)]);
-    match random.below(5) {
+    match random.below(6) {
         0 => NackRequest { is_unprocessed: true, ..nack },
         1 => NackRequest { error, is_permanent: true, ..nack },
         2 => NackRequest { error, ..nack },
+        3 => NackRequest { is_interrupted: true, delay_ms: random.below(2) * WAIT_MS_MAX, ..nack },
         _ => NackRequest { error, delay_ms: random.magnitude(1, WAIT_MS_MAX), ..nack },
     }
 }

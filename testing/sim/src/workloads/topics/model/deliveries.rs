@@ -5,7 +5,7 @@ use quorate_proto::v1::{
     NackResponse, TakeRequest, TakeResponse,
 };
 use quorate_queue::check::{ERROR_BYTES_MAX, REPLY_BYTES_MAX};
-use quorate_queue::{EXPIRED_TEXT, Error, OMITTED_TEXT, check};
+use quorate_queue::{EXPIRED_TEXT, Error, INTERRUPTED_TEXT, OMITTED_TEXT, check};
 
 use super::DeliveryState::{self, Newest, Returned, Superseded};
 use super::{Item, Key, Model, Stage, Wait, WaitKind, number};
@@ -81,21 +81,27 @@ impl Model {
         let text = if self.has_space_for_error(&keys, text) { text } else { OMITTED_TEXT };
         let stage = self.stage_after(request.delay_ms);
 
+        let text = if request.is_interrupted { INTERRUPTED_TEXT } else { text };
         for key in keys {
+            let may_restart = request.is_interrupted && self.max_deliveries(key) > 1;
+            let has_failed = !request.is_unprocessed && !may_restart;
+
             let item = self.item_mut(key);
             item.stage = stage;
             item.end_newest(Returned);
-            if request.is_unprocessed {
-                item.delivery_count -= 1;
-            } else {
+            if has_failed {
                 text.clone_into(&mut item.last_error);
+            } else {
+                item.delivery_count -= 1;
+            }
+            if has_failed || request.delay_ms > 0 {
                 self.move_to_back(key);
             }
 
             if request.is_permanent {
                 self.make_dead(key, DeadReason::PermanentFailure);
             } else {
-                self.enforce_limits(key, !request.is_unprocessed);
+                self.enforce_limits(key, has_failed);
             }
         }
         Ok(NackResponse { unknown })

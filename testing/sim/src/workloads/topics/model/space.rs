@@ -2,7 +2,7 @@
 
 use quorate_proto::v1::AppendRequest;
 use quorate_queue::check::MESSAGE_OVERHEAD;
-use quorate_queue::{EXPIRED_TEXT, Error, OMITTED_TEXT};
+use quorate_queue::{EXPIRED_TEXT, Error, INTERRUPTED_TEXT, OMITTED_TEXT};
 
 use super::{Item, Key, Model, number};
 
@@ -54,7 +54,7 @@ impl Item {
     /// Returns the space for the last error. The server's own texts need none.
     fn error_bytes(&self) -> usize {
         match self.last_error.as_str() {
-            EXPIRED_TEXT | OMITTED_TEXT => 0,
+            EXPIRED_TEXT | INTERRUPTED_TEXT | OMITTED_TEXT => 0,
             text => text.len(),
         }
     }
