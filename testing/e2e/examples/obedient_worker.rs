@@ -1,9 +1,9 @@
 //! The Rust worker of `python/tests/test_misbehaving_jobs.py`, which describes its protocol.
 
+use std::env;
 use std::future::pending;
 use std::io::Read;
 use std::time::Duration;
-use std::{env, process};
 
 use clap::Parser;
 use quorate_client::{Client, Job, JobError, Options, PermanentFailure, QueueTxn, Txn, Worker};
@@ -28,14 +28,21 @@ async fn main() -> Result<(), JobError> {
     let arguments = Arguments::parse();
     let client = Client::connect(env::var("QUORATE_ENDPOINTS")?.split(','), Options::new())?;
 
+    let (stop, interrupt) = two_signals()?;
+    let mut is_interrupted = false;
+    let interrupt = async {
+        interrupt.await.ok();
+        is_interrupted = true;
+    };
+
     Worker::new(&client, arguments.topic)
         .concurrency(arguments.concurrency)
         .ack_within(Duration::from_secs(arguments.ack_within_seconds))
         .job_timeout(Duration::from_secs(arguments.job_timeout_seconds))
         .backoff(Duration::from_millis(1), Duration::from_millis(1))
-        .run_until(|job| obey(job, arguments.port), first_signal()?)
+        .run_interruptible(|job| obey(job, arguments.port), stop, interrupt)
         .await?;
-    Ok(())
+    if is_interrupted { Err("interrupted".into()) } else { Ok(()) }
 }
 
 async fn obey(job: Job, port: u16) -> Result<(), JobError> {
@@ -65,12 +72,13 @@ async fn obey(job: Job, port: u16) -> Result<(), JobError> {
     Ok(())
 }
 
-/// Returns a future that completes at the first signal. The second one ends the process.
+/// Returns a future that completes at the first signal, and a channel that closes at the second.
 #[expect(clippy::print_stderr, reason = "the test waits for this line")]
-fn first_signal() -> Result<impl Future<Output = ()>, JobError> {
+fn two_signals() -> Result<(impl Future<Output = ()>, oneshot::Receiver<()>), JobError> {
     let mut interrupts = signal(SignalKind::interrupt())?;
     let mut terminations = signal(SignalKind::terminate())?;
     let (stop, stopped) = oneshot::channel::<()>();
+    let (interrupt, interrupted) = oneshot::channel();
 
     tokio::spawn(async move {
         tokio::select! { _ = interrupts.recv() => {}, _ = terminations.recv() => {} }
@@ -78,7 +86,7 @@ fn first_signal() -> Result<impl Future<Output = ()>, JobError> {
         eprintln!("finishing the running jobs");
 
         tokio::select! { _ = interrupts.recv() => {}, _ = terminations.recv() => {} }
-        process::exit(1);
+        drop(interrupt);
     });
-    Ok(async { stopped.await.unwrap_or_default() })
+    Ok((async { stopped.await.unwrap_or_default() }, interrupted))
 }

@@ -66,6 +66,8 @@ pub(super) enum Outcome {
     Failed(String),
     FailedPermanently(String),
     Unprocessed,
+    /// The worker has cancelled the handler through no fault of the job.
+    Interrupted,
 }
 
 impl Job {
@@ -167,7 +169,7 @@ impl Outcome {
     pub(super) fn error(&self) -> Option<&str> {
         match self {
             Self::Failed(error) | Self::FailedPermanently(error) => Some(error),
-            Self::Succeeded | Self::Acknowledged | Self::Unprocessed => None,
+            Self::Succeeded | Self::Acknowledged | Self::Unprocessed | Self::Interrupted => None,
         }
     }
 }

@@ -452,6 +452,20 @@ impl Client {
         self.send_peek(PeekRequest { topic, max, after_id, state, ..PeekRequest::default() }).await
     }
 
+    /// Returns the message with this id and its state, or `None` if it has finished or was removed.
+    ///
+    /// # Errors
+    ///
+    /// See [`Error`].
+    pub async fn peek_id(
+        &self,
+        topic: impl Into<String>,
+        id: u64,
+    ) -> Result<Option<Message>, Error> {
+        let request = PeekRequest { topic: topic.into(), id: Some(id), ..PeekRequest::default() };
+        Ok(self.send_peek(request).await?.pop())
+    }
+
     async fn send_peek(&self, request: PeekRequest) -> Result<Vec<Message>, Error> {
         let call = |channel| async { queue(channel).peek(request.clone()).await };
         Ok(self.pool.read(call).await?.messages)

@@ -13,8 +13,8 @@ use std::task::Poll;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use quorate_proto::v1::{ExtendRequest, TakeRequest};
-use tokio::sync::RwLock;
+use quorate_proto::v1::{ExtendRequest, NackRequest, TakeRequest};
+use tokio::sync::{RwLock, watch};
 use tokio::task::coop::unconstrained;
 use tokio::task::{JoinSet, yield_now};
 use tokio::time::{Instant, sleep, sleep_until};
@@ -23,7 +23,7 @@ use tonic::Code;
 use super::job::{Job, JobError, Outcome, Record};
 use super::millis;
 use super::options::NackOptions;
-use super::worker::Worker;
+use super::worker::{Worker, describe_process};
 use crate::error::Error;
 use crate::message::Message;
 use crate::retry::BACKOFF_MAX;
@@ -35,6 +35,13 @@ const TIMEOUT_STEPS: u32 = 20;
 /// The number of extensions within the visibility timeout. One of them may fail.
 const EXTENSIONS_PER_PERIOD: u32 = 3;
 
+/// The time after which the log names a running job.
+const LONG_JOB: Duration = Duration::from_mins(1);
+
+/// The time in which an interrupted worker reports its jobs, and ends. They are delayed for as
+/// long, so that the process can end any threads of theirs before another worker begins.
+const INTERRUPTION_MAX: Duration = Duration::from_secs(3);
+
 /// The status codes of requests that fail again until a person intervenes.
 const PERMANENT: [Code; 3] = [Code::NotFound, Code::InvalidArgument, Code::Unimplemented];
 
@@ -42,6 +49,7 @@ const PERMANENT: [Code; 3] = [Code::NotFound, Code::InvalidArgument, Code::Unimp
 pub(super) struct Run<'a> {
     worker: &'a Worker,
     is_stopping: AtomicBool,
+    is_interrupted: watch::Sender<bool>,
     /// The lock that each job holds until the cluster has its outcome. A job that must run alone
     /// holds it exclusively.
     turn: RwLock<()>,
@@ -63,6 +71,7 @@ impl<'a> Run<'a> {
         Self {
             worker,
             is_stopping: AtomicBool::new(false),
+            is_interrupted: watch::Sender::new(false),
             turn: RwLock::new(()),
             active_at: Arc::new(Mutex::new(Instant::now())),
         }
@@ -74,6 +83,13 @@ impl<'a> Run<'a> {
 
     pub(super) fn stop(&self) {
         self.is_stopping.store(true, Ordering::Relaxed);
+    }
+
+    /// Cancels the handlers. Returns once the time for the reports is over.
+    pub(super) async fn interrupt(&self) {
+        self.stop();
+        self.is_interrupted.send_replace(true);
+        sleep(INTERRUPTION_MAX).await;
     }
 
     /// Takes up to `max` messages. During an outage, it retries until the worker stops.
@@ -109,13 +125,19 @@ impl<'a> Run<'a> {
         self.record_activity();
         let renewed_at = Arc::new(Mutex::new(Instant::now()));
 
-        let mut extensions = JoinSet::new();
-        extensions.spawn(keep_extending(
+        let extend = keep_extending(
             Worker::clone(self.worker),
             message.delivery,
             Arc::clone(&renewed_at),
             Arc::clone(&self.active_at),
-        ));
+        );
+
+        // The log must also name a job that blocks the task of the handlers.
+        let log = log_long_job(self.worker.topic.clone(), message.id);
+        let mut extensions = JoinSet::new();
+        extensions.spawn(async {
+            tokio::join!(extend, log);
+        });
         Held { message, extensions, renewed_at }
     }
 
@@ -199,6 +221,7 @@ impl<'a> Run<'a> {
                 result = handler(job) => Outcome::of(result),
                 // A busy handler can use up the task's whole budget, which must not stop the timer.
                 outcome = unconstrained(self.time_out()) => outcome,
+                outcome = unconstrained(self.interruption()) => outcome,
             }
         };
         let returned = catch_panic(attempt).await;
@@ -226,6 +249,13 @@ impl<'a> Run<'a> {
         ))
     }
 
+    /// Waits until the worker is interrupted, and returns that outcome.
+    async fn interruption(&self) -> Outcome {
+        let mut receiver = self.is_interrupted.subscribe();
+        receiver.wait_for(|is_interrupted| *is_interrupted).await.expect("the run has the sender");
+        Outcome::Interrupted
+    }
+
     fn record_activity(&self) {
         *self.active_at.lock() = Instant::now();
     }
@@ -248,6 +278,16 @@ impl<'a> Run<'a> {
                 nack(NackOptions::new().error(error).permanent()).await
             }
             Outcome::Unprocessed => client.release(topic.clone(), [delivery]).await,
+            Outcome::Interrupted => {
+                let request = NackRequest {
+                    topic: topic.clone(),
+                    deliveries: vec![delivery],
+                    delay_ms: millis(INTERRUPTION_MAX),
+                    is_interrupted: true,
+                    ..NackRequest::default()
+                };
+                client.send_nack(request).await
+            }
         };
 
         if let Err(error) = result {
@@ -301,6 +341,12 @@ async fn keep_extending(
             Err(error) => tracing::warn!(%error, "cannot extend a job of '{topic}'; retrying"),
         }
     }
+}
+
+/// Names a job in the log once it is long. The cluster does not know which worker has it.
+async fn log_long_job(topic: String, id: u64) {
+    sleep(LONG_JOB).await;
+    tracing::warn!("job {id} of '{topic}' has run for a minute in {}", describe_process());
 }
 
 /// Runs an attempt, and converts its panic to a failure.

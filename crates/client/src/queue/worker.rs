@@ -21,14 +21,15 @@ const TAKE_WAIT: Duration = Duration::from_secs(1);
 /// A loop that runs a handler for each message of a topic.
 ///
 /// The worker extends a delivery while its handler runs. It acknowledges a success, and nacks a
-/// failure with a growing delay. It survives outages, and logs through `tracing`.
+/// failure with a growing delay. It survives outages. Through `tracing`, it logs its start, its
+/// failures, and each job that has run for a minute.
 ///
 /// A job fails if its handler returns an error, panics, or exceeds its
 /// [time limit](Self::job_timeout). The message keeps the text of that failure. After a
 /// [`PermanentFailure`](crate::PermanentFailure), the message becomes a dead letter at once.
 ///
 /// The worker installs no signal handlers. To finish the running jobs before an exit, pass the
-/// signal to [`Self::run_until`].
+/// signal to [`Self::run_until`]. To end them early, use [`Self::run_interruptible`].
 ///
 /// ```no_run
 /// use quorate_client::{Client, Job, JobError, Options, Worker};
@@ -155,8 +156,8 @@ impl Worker {
     /// Runs jobs until `stop` completes. It then finishes the running jobs, and releases any that
     /// it has not begun.
     ///
-    /// Dropping the future cancels the handlers. No message is lost: each returns to the topic
-    /// after [`Self::ack_within`].
+    /// Dropping the future cancels the handlers, and counts as a crash: each message returns to the
+    /// topic after [`Self::ack_within`], and has used up a delivery.
     ///
     /// # Errors
     ///
@@ -171,8 +172,37 @@ impl Worker {
         H: Fn(Job) -> F,
         F: Future<Output = Result<(), JobError>>,
     {
+        self.run_interruptible(handler, stop, pending()).await
+    }
+
+    /// Like [`Self::run_until`], but cancels the handlers once `interrupt` completes, and returns
+    /// within three seconds.
+    ///
+    /// Their jobs have not failed, and wait again three seconds later. If the topic allows only one
+    /// delivery, they become dead letters instead. A cancellation does not stop the work of
+    /// `spawn_blocking`, so end the process if a handler uses that.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Self::run_until`].
+    pub async fn run_interruptible<H, F>(
+        &self,
+        handler: H,
+        stop: impl Future<Output = ()>,
+        interrupt: impl Future<Output = ()>,
+    ) -> Result<Tally, Error>
+    where
+        H: Fn(Job) -> F,
+        F: Future<Output = Result<(), JobError>>,
+    {
+        tracing::info!("taking the jobs of '{}' in {}", self.topic, describe_process());
+
         let run = Run::new(self);
         let mut stop = pin!(stop);
+        let mut interruption = pin!(async {
+            interrupt.await;
+            run.interrupt().await;
+        });
         let mut jobs = FuturesUnordered::new();
         // At most one take is pending, and asks for all free slots.
         let mut takes = FuturesUnordered::new();
@@ -192,12 +222,13 @@ impl Worker {
                 takes.push(run.take(free_slots, wait));
             }
             if takes.is_empty() && jobs.is_empty() {
-                return failure.map_or(Ok(tally), Err);
+                break;
             }
 
             tokio::select! {
                 // The stop comes first, so that no job begins after it.
                 biased;
+                () = &mut interruption => break,
                 () = &mut stop, if !run.is_stopping() => run.stop(),
                 Some(taken) = takes.next() => match taken {
                     Ok(mut messages) => {
@@ -220,6 +251,8 @@ impl Worker {
                 Some(outcome) = jobs.next() => tally.add(&outcome),
             }
         }
+
+        failure.map_or(Ok(tally), Err)
     }
 }
 
@@ -228,7 +261,14 @@ impl Tally {
         match outcome {
             Outcome::Succeeded | Outcome::Acknowledged => self.succeeded += 1,
             Outcome::Failed(_) | Outcome::FailedPermanently(_) => self.failed += 1,
-            Outcome::Unprocessed => {}
+            Outcome::Unprocessed | Outcome::Interrupted => {}
         }
     }
+}
+
+/// Returns the id and the host of this process, by which an operator finds the worker.
+pub(super) fn describe_process() -> String {
+    let system = rustix::system::uname();
+    let host = system.nodename().to_string_lossy();
+    format!("process {} on {host}", std::process::id())
 }

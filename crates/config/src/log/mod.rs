@@ -93,7 +93,9 @@ impl Logging {
     /// # Errors
     /// Fails if the level is invalid.
     pub fn start_for_client(&self) -> Result<(), Problem> {
-        self.install("warn", BoxMakeWriter::new(io::stderr), true)
+        // A worker names its topic and its process when it starts.
+        let level = "warn,quorate_client::queue::worker=info";
+        self.install(level, BoxMakeWriter::new(io::stderr), true)
     }
 
     fn install(&self, level: &str, writer: BoxMakeWriter, is_stderr: bool) -> Result<(), Problem> {

@@ -337,6 +337,7 @@ mod tests {
             ("nack t 1 --delay 1s --permanent", ErrorKind::ArgumentConflict),
             ("nack t 1 --error e --unprocessed", ErrorKind::ArgumentConflict),
             ("peek t --all --state dead", ErrorKind::ArgumentConflict),
+            ("peek t --id 3 --state dead", ErrorKind::ArgumentConflict),
             ("peek t --after 3", ErrorKind::MissingRequiredArgument),
             ("take t --job-timeout 1s", ErrorKind::MissingRequiredArgument),
             ("topic purge t --id", ErrorKind::InvalidValue),

@@ -165,6 +165,7 @@ fn the_exit_status_of_the_program_decides_about_its_job() {
 
     assert_eq!(code, Some(0), "{stderr}");
     assert_eq!(stdout, "t 1 1\nt 2 1\nt 3 1\nt 1 2\n{\"succeeded\":1,\"failed\":3}\n");
+    assert!(stderr.contains("taking the jobs of 't' in process "), "{stderr}");
     assert!(stderr.contains("job 1 of 't' failed in delivery 2"), "{stderr}");
     assert_eq!(stderr.matches("first\n").count(), 4, "{stderr}");
     assert_eq!(shell.fields("last_error"), ["exit status: 7; last", "exit status: 65; last"]);
@@ -263,6 +264,8 @@ fn a_purge_and_a_deletion_ask_only_on_a_terminal() {
 
     assert_eq!(shell.succeeds("topic purge t --state waiting --id 1 --id 3"), "1\n");
     assert_eq!(shell.fields("id"), [1, 2, 4, 5, 6]);
+    assert_eq!(shell.succeeds("peek t --id 6 --id 3 --id 1"), "delayed\ndead\n");
+    shell.fails("peek t --id 3", 3, "has such an id");
 
     for (line, question) in [
         ("topic purge t --state waiting", "Remove all waiting messages from 't'?"),

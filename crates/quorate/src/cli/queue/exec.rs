@@ -89,13 +89,11 @@ impl Exec {
             failure: OnceCell::new(),
         };
         let worker = self.worker(session, topic, ack_within);
-        let result = tokio::select! {
-            // A signal comes first, so that no program starts after it.
-            biased;
-            // Dropping the worker kills its programs.
-            failure = runner.obey(signals) => return Err(failure),
-            result = worker.run_until(|job| runner.handle(job), runner.stop.notified()) => result,
-        };
+
+        // An interruption drops the handlers, which kills their programs.
+        let handle = |job| runner.handle(job);
+        let stop = runner.stop.notified();
+        let result = worker.run_interruptible(handle, stop, runner.obey(signals)).await;
 
         if let Some(failure) = runner.failure.into_inner() {
             return Err(failure);
@@ -126,13 +124,13 @@ struct Runner<'a> {
     command_line: &'a [OsString],
     /// The request to take no further job.
     stop: Notify,
-    /// The first reason why the program could not start.
+    /// The command's failure: the program could not start, or a second signal has arrived.
     failure: OnceCell<Failure>,
 }
 
 impl Runner<'_> {
-    /// Stops the worker at the first signal. At the second, it returns the command's failure.
-    async fn obey(&self, mut signals: Signals) -> Failure {
+    /// Stops the worker at the first signal. At the second, it fails the command, and returns.
+    async fn obey(&self, mut signals: Signals) {
         let first = signals.next().await;
         let first_at = Instant::now();
         self.stop.notify_one();
@@ -147,7 +145,9 @@ impl Runner<'_> {
         }
 
         let code = signals::exit_code(second.as_raw());
-        Failure::new("interrupted; any unfinished job is delivered again").with_code(code)
+        let text = "interrupted; any unfinished job is delivered again, unless its topic has \
+                    --max-deliveries 1";
+        self.failure.get_or_init(|| Failure::new(text).with_code(code));
     }
 
     async fn handle(&self, job: Job) -> Result<(), JobError> {

@@ -33,7 +33,8 @@ With --exec, the program reads the message from standard input. Its environment 
 QUORATE_MESSAGE_ID, QUORATE_DELIVERY and QUORATE_DELIVERY_COUNT. The delivery is extended while the
 program runs, up to --job-timeout. Exit status 0 acknowledges the message, and 65 makes it dead at
 once. Any other nacks it with a delay. A failed message keeps the last line of standard error.
-After SIGTERM or Ctrl-C, the running programs finish. A second signal kills them.
+After SIGTERM or Ctrl-C, the running programs finish. A second signal kills them, and returns their
+jobs without a failure. In a topic with --max-deliveries 1, those jobs are dead instead.
 
 Exit status: 0 on success, 3 if the topic has no waiting message, and 1 after an error.
 With --exec: 0 even if jobs have failed, 126 or 127 if the program cannot start, 128+N after a
@@ -46,6 +47,7 @@ Examples:
   quorate peek jobs --max 10 --all -w table     those in any state, in order of id
   quorate peek jobs --max 10 --all --after 10   the next page
   quorate peek jobs --state dead --details      a dead letter, with its last error
+  quorate peek jobs --id 7 -w table             this message and its state, unless it is gone
 
 Exit status: 0 on success, 3 if there is no message, and 1 after an error.";
 
@@ -98,6 +100,10 @@ pub(crate) struct Peek {
     #[arg(long, value_name = "ID", requires = "selection")]
     after: Option<u64>,
 
+    /// Print the message with this id, in any state; may be repeated
+    #[arg(long = "id", value_name = "ID", conflicts_with_all = ["selection", "after", "max"])]
+    ids: Vec<u64>,
+
     #[command(flatten)]
     output: Output,
 }
@@ -149,8 +155,13 @@ impl Take {
 
 impl Peek {
     pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
-        let Self { topic, all, state, after, output } = self;
+        let Self { topic, all, state, after, ids, output } = self;
         output.check(session)?;
+        if !ids.is_empty() {
+            let messages = find(session, &topic, &ids).await?;
+            return output.print(session, messages, Detail::WithState);
+        }
+
         if state == Some(State::Waiting) && after.is_some() {
             return Err(Failure::usage(
                 "waiting messages are not in order of id; use --all --after",
@@ -214,6 +225,22 @@ impl Output {
         }
         Ok(())
     }
+}
+
+/// Returns the messages with these ids, without those that are gone. Fails if all are gone.
+async fn find(session: &Session, topic: &str, ids: &[u64]) -> Result<Vec<Message>, Failure> {
+    let mut messages = Vec::new();
+    for id in ids {
+        messages.extend(session.client.peek_id(topic, *id).await?);
+    }
+
+    if messages.is_empty() {
+        let text = format!(
+            "no message in '{topic}' has such an id; it has finished, was removed or was never sent"
+        );
+        return Err(Failure::new(text).with_code(EMPTY));
+    }
+    Ok(messages)
 }
 
 /// Returns the failure for a topic without a message. Its exit code differs from that of an error.

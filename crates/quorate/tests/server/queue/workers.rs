@@ -14,7 +14,7 @@ use quorate_client::{
 };
 use quorate_harness::process::WAIT_MAX;
 use quorate_harness::{in_time, wait_for};
-use quorate_servers::Cluster;
+use quorate_servers::{Cluster, logs};
 use tokio::sync::{Barrier, Notify};
 use tokio::time::{Instant, advance, sleep};
 
@@ -72,6 +72,25 @@ async fn each_operation_moves_a_message_to_its_state() {
     ];
     assert_eq!(states, expected);
     assert_eq!(bodies(&client.list_messages("t", 3, 9).await.unwrap()), ["d"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_id_finds_its_own_message_or_none() {
+    let cluster = Cluster::start(1).await;
+    let client = fill(&cluster, &["finished", "running", "waiting"]).await;
+    client.take("t", 1).await.unwrap();
+    client.take_with_ack("t", 1, HOUR, None).await.unwrap();
+
+    for (id, state) in [
+        (0, None),
+        (1, None),
+        (2, Some(MessageState::Running)),
+        (3, Some(MessageState::Waiting)),
+        (u64::MAX, None),
+    ] {
+        let found = client.peek_id("t", id).await.unwrap();
+        assert_eq!(found.map(|job| (job.id, job.state())), state.map(|state| (id, state)));
+    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -354,6 +373,25 @@ async fn a_slow_job_runs_once_although_another_slot_is_free() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_log_names_the_worker_and_each_long_job_once() {
+    let cluster = Cluster::start(1).await;
+    let client = fill(&cluster, &["59", "130"]).await;
+
+    let worker = Worker::new(&client, "t").concurrency(2).until_empty();
+    let wait = |job: Job| async move {
+        sleep(Duration::from_secs(str::from_utf8(job.body())?.parse()?)).await;
+        Ok::<(), JobError>(())
+    };
+    worker.run(wait).await.unwrap();
+
+    let log = logs::text();
+    let process = format!("in process {} on ", std::process::id());
+    assert!(log.contains(&format!("taking the jobs of 't' {process}")), "{log}");
+    assert!(log.contains(&format!("job 2 of 't' has run for a minute {process}")), "{log}");
+    assert_eq!(log.matches("has run for a minute").count(), 1, "{log}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_failing_job_backs_off_and_becomes_dead() {
     let cluster = Cluster::start(1).await;
     let client = fill(&cluster, &["bad"]).await;
@@ -415,6 +453,46 @@ async fn a_message_that_arrives_during_a_stop_is_released() {
     // The worker had delivery 1, which does not count.
     let taken = client.take_with_ack("t", 1, HOUR, Some(Duration::ZERO)).await.unwrap();
     assert_eq!((taken[0].delivery, taken[0].delivery_count), (2, 1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_interruption_fails_no_job_and_starts_none_twice_against_the_limit() {
+    let cluster = Cluster::start(1).await;
+    let client = fill(&cluster, &[]).await;
+
+    for (limit, begun) in [(2, (MessageState::Delayed, 0)), (1, (MessageState::Dead, 1))] {
+        client.update_topic("t", TopicOptions::new().max_deliveries(limit)).await.unwrap();
+        client.append("t", ["hangs"]).await.unwrap();
+
+        // The second job arrives after the interruption, for the take that is still open.
+        let worker = Worker::new(&client, "t").concurrency(2);
+        let run = worker.run_interruptible(misbehave, pending(), sleep(ARRIVAL));
+        let send_late = async {
+            sleep(2 * ARRIVAL).await;
+            client.append("t", ["hangs"]).await.unwrap();
+        };
+        let (tally, ()) = tokio::join!(in_time(run), send_late);
+        assert_eq!(tally, Ok(Tally::default()));
+
+        let jobs = client.list_messages("t", 0, 9).await.unwrap();
+        let states = Vec::from_iter(jobs.iter().map(|job| (job.state(), job.delivery_count)));
+        assert_eq!(states, [begun, (MessageState::Waiting, 0)], "{limit}");
+        client.purge("t", PurgeOptions::all()).await.unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_interrupted_worker_ends_during_an_outage() {
+    let mut cluster = Cluster::start(1).await;
+    fill(&cluster, &["hangs"]).await;
+
+    let worker = Worker::new(&cluster.members[0].client(HOUR), "t");
+    let outage = async {
+        sleep(SECOND).await;
+        cluster.members[0].stop().await;
+    };
+    let tally = in_time(worker.run_interruptible(misbehave, pending(), outage)).await;
+    assert_eq!(tally, Ok(Tally::default()));
 }
 
 #[tokio::test(start_paused = true)]
