@@ -236,14 +236,18 @@ def signal_once(number: int, cell: Cell) -> None:
 
 
 def signal_twice(cell: Cell) -> None:
+    # The job receives no action. If it were killed before it read one, its connection would reset.
     run = next(cell.runs())
-    cell.reply(run, "hang")
     cell.send_first_signal(signal.SIGINT)
     cell.process.terminate()
 
     assert cell.process.wait(TIMEOUT) != 0
     assert run.connection.recv(1) == b"", "the job has outlived its worker"
-    cell.good.append(run.id)
+
+    (job,) = cell.q.peek(ids=[run.id])
+    if cell.row.max_deliveries != 1:
+        assert (job.count, job.last_error) == (0, None)
+        cell.good.append(run.id)
     cell.start()
 
 
@@ -282,7 +286,10 @@ TABLE = {
     ),
     "meets_sigint": Row(partial(signal_once, signal.SIGINT), concurrency=2),
     "meets_sigterm": Row(partial(signal_once, signal.SIGTERM), concurrency=2),
-    "meets_two_signals": Row(signal_twice, ack_within=1),
+    "meets_two_signals": Row(signal_twice, max_deliveries=2),
+    "meets_two_signals_in_its_only_delivery": Row(
+        signal_twice, "interrupted", dead_reason="max_deliveries", max_deliveries=1,
+    ),
     "is_purged": Row(purge),
 }
 

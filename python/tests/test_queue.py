@@ -192,6 +192,20 @@ def test_batches_have_ids(cluster: Cluster, q: Queue[Any]) -> None:
     assert Queue(cluster, q.topic).put("new") > a + 4
 
 
+def test_ids_find_their_own_messages_or_none(q: Queue[Any]) -> None:
+    # One reply has no space for both large messages.
+    finished, running = q.put_many(["finished", "r" * 600_000])
+    delayed = q.put("d" * 600_000, delay=3600)
+    q.get()
+    q.take(ack_within=3600)
+
+    found = q.peek(ids=[delayed, finished, running, 0])
+    assert [(job.id, job.state) for job in found] == [(delayed, "delayed"), (running, "running")]
+    assert q.peek(ids=[finished]) == q.peek(ids=[]) == []
+    with pytest.raises(ValueError, match="omit the other arguments"):
+        q.peek(state="dead", ids=[running])
+
+
 def test_delays_and_returns(q: Queue[Any]) -> None:
     q.put("late", delay=3600)
     q.put_many(["a", "b"])

@@ -8,6 +8,7 @@ import contextvars
 import functools
 import os
 import signal
+import socket
 import subprocess
 import sys
 import threading
@@ -16,10 +17,13 @@ from typing import Any, Iterator, List
 
 import pytest
 from loops import cancel, in_loop, until
-from members import TIMEOUT
+from members import TIMEOUT, wait_for
 from model import Model
 
 from quorate import Delivery, DistDict, Queue, QuorateError, aio
+from quorate._queue.handlers import Attempt, Tasks
+from quorate._queue.signals import INTERRUPTION_SECONDS
+from quorate.aio._runtime import persist
 
 
 @pytest.fixture
@@ -243,19 +247,107 @@ async def test_a_handler_may_close_its_queue(model: Model) -> None:
 
 def test_the_end_of_the_loop_gives_the_jobs_back(model: Model) -> None:
     begun = []
+    running_during_cleanup = []
+    q = aio.Queue(model.endpoint, "t")
 
     async def handle(job: Delivery[Any]) -> None:
         begun.append(job)
-        await asyncio.Event().wait()
+        try:
+            await asyncio.Event().wait()
+        finally:
+            # A worker that did not wait would give the job back during this request.
+            await persist(lambda: q.extend(job, 30))
+            running_during_cleanup.append(job.number in model.running)
 
     async def main() -> object:
-        worker = asyncio.ensure_future(aio.Queue(model.endpoint, "t").work(handle, concurrency=3))
+        worker = asyncio.ensure_future(q.work(handle, concurrency=3))
         await until(lambda: len(begun) == 3)
         return worker
 
     model.add(b"1", b"2", b"3")
     asyncio.run(main())
-    assert len(model.waiting) == 3
+    assert len(model.waiting) == 3 and running_during_cleanup == [True] * 3
+    assert all(nack["interrupted"] and not nack["error"] for nack in model.bodies("POST /nack"))
+
+
+@in_loop
+async def test_a_job_that_is_cancelled_before_its_first_step_is_unprocessed(
+    model: Model, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    real_start = Tasks.start
+
+    def start(tasks: Tasks, attempt: Attempt) -> None:
+        real_start(tasks, attempt)
+        slot = asyncio.current_task()
+        assert slot is not None and slot.cancel() and attempt.cancel()
+
+    monkeypatch.setattr(Tasks, "start", start)
+    model.add(b"1")
+    async with aio.Queue(model.endpoint, "jobs") as q:
+        with pytest.raises(asyncio.CancelledError):
+            await q.work(q.ack)
+    assert [nack["unprocessed"] for nack in model.bodies("POST /nack")] == [True]
+
+
+@pytest.mark.parametrize("is_asyncio", [False, True])
+def test_the_log_names_the_worker_and_each_long_job_once(
+    model: Model,
+    q: Queue[Any],
+    is_asyncio: bool,
+    caplog: pytest.LogCaptureFixture,
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    stop = threading.Event()
+    caplog.set_level("INFO", "quorate")
+
+    def handle(job: Delivery[Any]) -> None:
+        if job.message == "long":
+            monkeypatch.setattr("quorate._queue.worker._LONG_JOB_SECONDS", 0)
+            wait_for(lambda: "a minute" in caplog.text)
+            extensions = len(model.bodies("POST /extend"))
+            wait_for(lambda: len(model.bodies("POST /extend")) > extensions + 5)
+            stop.set()
+
+    q.put_many(["short", "long"])
+    if is_asyncio:
+        work = aio.Queue(model.endpoint, "jobs").work
+        asyncio.run(work(lambda job: asyncio.to_thread(handle, job), ack_within=0.06, stop=stop))
+    else:
+        q.work(handle, ack_within=0.06, stop=stop)
+
+    process = f"process {os.getpid()} on {socket.gethostname()}"
+    assert [(record.levelname, record.message) for record in caplog.records] == [
+        ("INFO", f"taking the jobs of 'jobs' in {process}"),
+        ("WARNING", f"job 2 of 'jobs' has run for a minute in {process}"),
+    ]
+
+
+@pytest.mark.parametrize("is_answered", [False, True])
+def test_a_second_signal_ends_the_process_before_its_job_waits_again(
+    model: Model, is_answered: bool
+) -> None:
+    script = """if True:
+        import sys, threading, quorate
+        from quorate._queue import signals
+
+        signals._COPY_SECONDS = 0
+        queue = quorate.Queue(sys.argv[1], "jobs", timeout=3600)
+        queue.work(lambda job: print(flush=True) or threading.Event().wait())
+    """
+    model.add(b"1")
+    if not is_answered:
+        model.held.add("POST /nack")
+
+    command = [sys.executable, "-c", script, model.endpoint]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT) as worker:
+        assert worker.stdout is not None and worker.stdout.readline() == b"\n"
+        worker.terminate()
+        assert b"finishing the running jobs" in worker.stdout.readline()
+        worker.terminate()
+        assert worker.wait(TIMEOUT) == 128 + signal.SIGTERM
+
+    nack = model.bodies("POST /nack")[0]
+    assert nack["interrupted"] and nack["delay_ms"] == 1000 * INTERRUPTION_SECONDS
 
 
 def test_an_invalid_transaction_grants_no_lease(model: Model, q: Queue[Any]) -> None:

@@ -247,8 +247,8 @@ class Queue(Generic[V]):
 
         If the handler returns, the job is acknowledged. If it raises, the job is nacked with a
         delay, or is dead after :class:`PermanentFailure`. The handler may also end the delivery
-        itself, for example in a transaction. The worker survives outages, and reports failures to
-        the logger ``quorate``.
+        itself, for example in a transaction. The worker survives outages. It reports its start, its
+        failures and each job that has run for a minute to the logger ``quorate``.
 
         - ``ack_within``: the visibility timeout in seconds. A crashed worker's job reruns after it.
         - ``concurrency``: the number of jobs that run at once. None runs on the calling thread.
@@ -257,7 +257,7 @@ class Queue(Generic[V]):
         - ``stop``: an event. Once it is set, the running jobs finish, and the call returns.
 
         On the main thread, SIGINT and SIGTERM act like ``stop``, unless the program handles them
-        itself. A second signal ends the process at once.
+        itself. A second signal gives the running jobs back without a failure, and ends the process.
 
         Python cannot stop a thread. So after a job's timeout, the worker takes no more jobs, lets
         the others finish, and raises :class:`JobTimeout`. If the worker handles SIGTERM, it logs
@@ -276,13 +276,17 @@ class Queue(Generic[V]):
         state: Optional[State] = None,
         all_states: bool = False,
         after_id: int = 0,
+        ids: Optional[Iterable[int]] = None,
     ) -> List[Message[V]]:
         """Returns up to ``count`` messages that a take would return, without removing them.
 
         With ``all_states``, or a ``state`` other than ``"waiting"``, it lists those messages by
         their ids, beginning after ``after_id``.
+
+        With ``ids``, it returns those messages in any state, and omits the ones that are gone. Each
+        id needs a request.
         """
-        return run(self._topic.peek(count, state, all_states, after_id))
+        return run(self._topic.peek(count, state, all_states, after_id, ids))
 
     def qsize(self) -> int:
         """Returns the number of waiting messages."""

@@ -8,6 +8,7 @@ import functools
 import inspect
 import queue
 import threading
+import time
 from typing import Any, Callable, List, Optional, Protocol
 
 from .._runtime import Signal
@@ -23,7 +24,14 @@ class Attempt:
 
     def __init__(self, delivery: Delivery[Any], ended: Signal) -> None:
         self.delivery = delivery
+        self.created_at = time.monotonic()
+        #: False until the handler is called. A task can be cancelled before that.
+        self.has_begun = False
         self.has_ended = False
+        #: True if the process is about to end, so that nobody waits for the handler.
+        self.is_abandoned = False
+        #: True once the log has named the job as a long one.
+        self.is_logged = False
         #: The exception of the handler.
         self.error: Optional[BaseException] = None
         #: The function that cancels the handler. For a thread, it only returns ``False``.
@@ -35,9 +43,13 @@ class Attempt:
         self.has_ended = True
         self._ended.notify()
 
+    def abandon(self) -> None:
+        self.is_abandoned = True
+        self._ended.notify()
+
     async def wait(self, seconds: float) -> bool:
-        """Waits for the end of the handler. Returns ``False`` after ``seconds``."""
-        return await self._ended.wait(lambda: self.has_ended, seconds)
+        """Waits until the handler ends or is abandoned. Returns ``False`` after ``seconds``."""
+        return await self._ended.wait(lambda: self.has_ended or self.is_abandoned, seconds)
 
 
 class Runner(Protocol):
@@ -76,6 +88,7 @@ class Threads:
 
     def _serve(self) -> None:
         while attempt := self._attempts.get():
+            attempt.has_begun = True
             error = self._call(attempt.delivery)
             self._idle.release()
             attempt.end(error)
@@ -105,13 +118,14 @@ class Tasks:
         def end(task: asyncio.Task[Optional[BaseException]]) -> None:
             attempt.end(asyncio.CancelledError() if task.cancelled() else task.result())
 
-        task = asyncio.create_task(self._call(attempt.delivery), name="quorate-job")
+        task = asyncio.create_task(self._call(attempt), name="quorate-job")
         task.add_done_callback(end)
         attempt.cancel = task.cancel
 
-    async def _call(self, delivery: Delivery[Any]) -> Optional[BaseException]:
+    async def _call(self, attempt: Attempt) -> Optional[BaseException]:
+        attempt.has_begun = True
         try:
-            result = self._handler(delivery)
+            result = self._handler(attempt.delivery)
             _reject_generator(result)
             if inspect.isawaitable(result):
                 await result

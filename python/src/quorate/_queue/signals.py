@@ -5,6 +5,7 @@ An event loop can run several workers, which end in any order. They therefore sh
 
 from __future__ import annotations
 
+import _thread
 import contextlib
 import logging
 import math
@@ -16,6 +17,7 @@ import time
 from dataclasses import dataclass
 from typing import Any, Dict, Iterator, List, Optional
 
+from .log import write_within
 from .topic import LOG
 
 
@@ -26,7 +28,15 @@ class Listener:
     has_signal: bool = False
     #: The error with which the process ends once its last worker has stopped.
     exit_reason: Optional[str] = None
+    #: The exit status after a second signal. The worker must then give its jobs back, and leave.
+    interrupt_status: Optional[int] = None
 
+    def is_process_ending(self) -> bool:
+        return self.exit_reason is not None or self.interrupt_status is not None
+
+
+#: The longest time from a second signal to the end of the process.
+INTERRUPTION_SECONDS = 3.0
 
 #: The time in which another SIGTERM is a copy of the first. The program ``timeout`` sends one to
 #: its child, and one to the process group.
@@ -42,16 +52,18 @@ _replaced: Dict[int, Any] = {}
 
 @contextlib.contextmanager
 def listening(listener: Listener) -> Iterator[None]:
-    """Reports the first signal to ``listener``, and ends the process at the second.
+    """Reports signals to ``listener``.
 
-    After :func:`maybe_request_exit`, the last listener to leave also ends the process.
+    After a second one, or :func:`maybe_request_exit`, the last listener to leave ends the process.
     """
     if threading.current_thread() is not threading.main_thread():
         yield
         return
 
-    listener.has_signal = _has_signal()
-    listener.exit_reason = _listeners[0].exit_reason if _listeners else None
+    if _listeners:
+        listener.has_signal = _has_signal()
+        listener.exit_reason = _listeners[0].exit_reason
+        listener.interrupt_status = _listeners[0].interrupt_status
     _listeners.append(listener)
     try:
         for number in signal.SIGINT, signal.SIGTERM:
@@ -61,6 +73,9 @@ def listening(listener: Listener) -> Iterator[None]:
     finally:
         _listeners[:] = [other for other in _listeners if other is not listener]
         if not _listeners:
+            # An orderly exit would wait for the threads of the jobs.
+            if listener.interrupt_status is not None:
+                os._exit(listener.interrupt_status)
             if listener.exit_reason is not None:
                 _exit(listener.exit_reason)
             _restore()
@@ -81,9 +96,7 @@ def _exit(reason: str) -> None:
     """Ends the process. An orderly exit would wait for a hung thread of ``asyncio.to_thread``."""
     try:
         # The hung job may hold the lock of a stream, so the wait for the output needs a limit.
-        writer = threading.Thread(target=_write_output, args=(reason,), daemon=True)
-        writer.start()
-        writer.join(_FLUSH_SECONDS)
+        write_within(_FLUSH_SECONDS, lambda: _write_output(reason))
     finally:
         os._exit(1)
 
@@ -111,14 +124,27 @@ def _has_signal() -> bool:
 def _on_signal(number: int, _frame: object) -> None:
     global _terminated_at
     if _has_signal():
-        if number == signal.SIGTERM and time.monotonic() < _terminated_at + _COPY_SECONDS:
-            return
-        # A job could catch an exception, and an orderly exit would wait for the job's threads.
-        os._exit(128 + number)
+        is_copy = number == signal.SIGTERM and time.monotonic() < _terminated_at + _COPY_SECONDS
+        if not is_copy:
+            _interrupt(128 + number)
+        return
 
     _terminated_at = time.monotonic() if number == signal.SIGTERM else -math.inf
     for listener in _listeners:
         listener.has_signal = True
+
+
+def _interrupt(status: int) -> None:
+    """Asks the workers to give their jobs back, and ends the process even if they cannot."""
+
+    def exit_later() -> None:
+        time.sleep(INTERRUPTION_SECONDS)
+        os._exit(status)
+
+    # Unlike `threading`, this function takes no lock, which the main thread might hold now.
+    _thread.start_new_thread(exit_later, ())
+    for listener in _listeners:
+        listener.interrupt_status = status
 
 
 def _restore() -> None:

@@ -89,6 +89,7 @@ class Nack:
     error: str = ""
     is_permanent: bool = False
     is_unprocessed: bool = False
+    is_interrupted: bool = False
 
 
 class Topic(Generic[V]):
@@ -184,8 +185,18 @@ class Topic(Generic[V]):
         return int((await self._write("DELETE", path("topic", self.name)))["deleted"])
 
     async def peek(
-        self, count: int, state: Optional[State], is_all_states: bool, after_id: int
+        self,
+        count: int,
+        state: Optional[State],
+        is_all_states: bool,
+        after_id: int,
+        ids: Optional[Iterable[int]],
     ) -> List[Message[V]]:
+        if ids is not None:
+            if count != 1 or state is not None or is_all_states or after_id:
+                raise ValueError("'ids' selects messages in any state; omit the other arguments")
+            return await self._find(_check_ids(ids))
+
         _check_count(count)
         query = {**_BASE64, "max": str(count)}
         if state is not None:
@@ -199,6 +210,15 @@ class Topic(Generic[V]):
 
         body = await self._request("GET", path("messages", self.name), query=query)
         return self.messages(body["messages"])
+
+    async def _find(self, ids: List[int]) -> List[Message[V]]:
+        # One reply could not hold several large messages, and an omitted one would seem finished.
+        found: Received = []
+        for message_id in ids:
+            query = {**_BASE64, "id": str(message_id)}
+            body = await self._request("GET", path("messages", self.name), query=query)
+            found += body["messages"]
+        return self.messages(found)
 
     # Producers.
 
@@ -303,6 +323,7 @@ class Topic(Generic[V]):
             "error": nack.error[:_ERROR_LENGTH_MAX].encode(errors="backslashreplace").decode(),
             "permanent": nack.is_permanent,
             "unprocessed": nack.is_unprocessed,
+            "interrupted": nack.is_interrupted,
         }
         return await self._change("/nack", taken, fields, changes=True)
 

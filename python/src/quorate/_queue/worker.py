@@ -8,6 +8,7 @@ Invariants:
 - While a job waits to run alone, no take begins. While it runs, no other slot is busy.
 - After a job has timed out, no other job begins. Python cannot stop a thread, so that job may keep
   its locks and connections, and later jobs would fail because of it.
+- An interrupted job waits again only once its handler or the process has ended.
 """
 
 from __future__ import annotations
@@ -16,8 +17,10 @@ import asyncio
 import contextlib
 import math
 import random
+import time
 from dataclasses import dataclass
-from typing import Generic, Iterator, List, Optional, Protocol, Set, Tuple, TypeVar
+from logging import ERROR, INFO, WARNING
+from typing import Dict, Generic, Iterator, List, Optional, Protocol, Set, Tuple, TypeVar
 
 from .._runtime import Deadline, Job, check_seconds
 from ..errors import (
@@ -29,9 +32,10 @@ from ..errors import (
     Unavailable,
 )
 from .handlers import Attempt, Runner
+from .log import describe_process, log
 from .messages import Delivery, describe
-from .signals import Listener, listening, maybe_request_exit
-from .topic import LOG, Nack, Take, Topic
+from .signals import INTERRUPTION_SECONDS, Listener, listening, maybe_request_exit
+from .topic import Nack, Take, Topic
 
 V = TypeVar("V")
 
@@ -40,6 +44,10 @@ JOB_SECONDS = 30 * 60.0
 
 #: The longest wait for a job, after which a slot checks whether it must stop.
 _POLL_SECONDS = 1.0
+#: The interval at which a stopping worker checks for a second signal.
+_SIGNAL_POLL_SECONDS = 0.05
+#: The time after which the log names a running job.
+_LONG_JOB_SECONDS = 60.0
 #: The pause after a failed take.
 _PAUSE_SECONDS = 0.5
 #: The interval between extensions, as a fraction of the time for the acknowledgement.
@@ -114,11 +122,14 @@ class Worker(Generic[V]):
         #: The slots whose jobs run alone, or wait for that.
         self._exclusive: Set[int] = set()
         self._turn_ended = self._runtime.signal()
+        #: The running jobs by their slots.
+        self._attempts: Dict[int, Attempt] = {}
 
     async def run(self) -> None:
         """Runs jobs until it is stopped, a job times out, or a slot fails."""
         slots: List[Job[None]] = []
         with listening(self._listener):
+            log(INFO, f"taking the jobs of {self._topic.name!r} in {describe_process()}")
             try:
                 for number in range(self._options.concurrency):
                     slots.append(self._start_slot(number))
@@ -134,7 +145,7 @@ class Worker(Generic[V]):
 
             errors = await _join(slots)
 
-        if self._listener.exit_reason is not None:
+        if self._listener.is_process_ending():
             # The last worker of this event loop will end the process. If this call ended first,
             # its caller could cancel that worker's jobs.
             await self._runtime.signal().wait(lambda: False, math.inf)
@@ -146,14 +157,22 @@ class Worker(Generic[V]):
 
     async def _wait_for_slots(self) -> None:
         # The wait is short, because a signal that reaches another thread does not interrupt it.
+        seconds = _POLL_SECONDS
         is_announced = False
-        while not await self._slot_ended.wait(lambda: not self._live, _POLL_SECONDS):
+        while not await self._slot_ended.wait(lambda: not self._live, seconds):
+            for attempt in self._attempts.copy().values():
+                if self._listener.interrupt_status is None:
+                    _maybe_log_long_job(attempt)
+                else:
+                    attempt.abandon()
+
             if self._listener.has_signal and not is_announced:
-                LOG.warning("finishing the running jobs; a second signal ends them at once")
+                log(WARNING, "finishing the running jobs; a second signal interrupts them")
+                seconds = _SIGNAL_POLL_SECONDS
                 is_announced = True
 
     def _is_stopped(self) -> bool:
-        if self._has_ended or self._listener.has_signal or self._listener.exit_reason is not None:
+        if self._has_ended or self._listener.has_signal or self._listener.is_process_ending():
             return True
         stop = self._options.stop
         return stop is not None and stop.is_set()
@@ -179,8 +198,9 @@ class Worker(Generic[V]):
                 with self._extending(delivery):
                     if delivery._must_run_exclusively and not await self._isolate(slot, delivery):
                         return
-                    await self._run_job(delivery)
+                    await self._run_job(slot, delivery)
         finally:
+            self._attempts.pop(slot, None)
             self._busy.discard(slot)
             self._exclusive.discard(slot)
             self._turn_ended.notify()
@@ -206,7 +226,7 @@ class Worker(Generic[V]):
             await self._topic.open()
             return self._topic.deliveries(await self._topic.poll(take, _POLL_SECONDS))
         except _OUTAGES as error:
-            LOG.warning("cannot take a job from %r, and will retry: %s", self._topic.name, error)
+            log(WARNING, f"cannot take a job from {self._topic.name!r}, and will retry: {error}")
 
         await self._runtime.sleep(_PAUSE_SECONDS)
         return []
@@ -233,13 +253,14 @@ class Worker(Generic[V]):
 
     # Jobs.
 
-    async def _run_job(self, delivery: Delivery[V]) -> None:
+    async def _run_job(self, slot: int, delivery: Delivery[V]) -> None:
         if self._is_stopped():
             await self._report(delivery, Nack(is_unprocessed=True)).result()
             return
 
         attempt = Attempt(delivery, self._runtime.signal())
         limit = Deadline(self._options.job_timeout)
+        self._attempts[slot] = attempt
         self._runner.start(attempt)
         try:
             # A job that blocks the worker prolongs one step, so its neighbours lose only that one.
@@ -253,6 +274,11 @@ class Worker(Generic[V]):
 
         if attempt.has_ended:
             await self._report(delivery, self._failure(attempt)).result()
+            return
+
+        if attempt.is_abandoned:
+            # The handler runs until the process ends, so no other worker may begin before that.
+            await self._report(delivery, Nack(INTERRUPTION_SECONDS, is_interrupted=True)).result()
             return
 
         is_cancelled = attempt.cancel()
@@ -274,7 +300,7 @@ class Worker(Generic[V]):
             maybe_request_exit(self._listener, str(self._timeout))
 
         failure = self._fail(job, f"the job {exceeded}")
-        LOG.warning("the worker takes no more jobs, and ends once its other jobs have finished")
+        log(WARNING, "the worker takes no more jobs, and ends once its other jobs have finished")
         return failure
 
     async def _interrupt(self, attempt: Attempt, limit: Deadline) -> None:
@@ -285,11 +311,20 @@ class Worker(Generic[V]):
             return
 
         attempt.cancel()
-        try:
-            await attempt.wait(limit.left())
-        finally:
-            # The job was interrupted through no fault of its own, so it needs no delay.
-            self._report(attempt.delivery, Nack(error="the worker was cancelled"))
+        is_waiting = True
+        while is_waiting:
+            # The end of `asyncio.run` cancels a slot again, while the job may still clean up.
+            with contextlib.suppress(asyncio.CancelledError):
+                await attempt.wait(limit.left())
+                is_waiting = False
+
+        if not attempt.has_begun:
+            nack = Nack(is_unprocessed=True)
+        elif attempt.has_ended:
+            nack = Nack(is_interrupted=True)
+        else:
+            nack = self._fail(attempt.delivery, "the job kept running after its cancellation")
+        self._report(attempt.delivery, nack)
 
     def _failure(self, attempt: Attempt) -> Optional[Nack]:
         """Logs and returns the failure of an ended attempt. Returns ``None`` after a success."""
@@ -303,8 +338,7 @@ class Worker(Generic[V]):
 
     def _fail(self, job: Delivery[V], text: str, error: Optional[BaseException] = None) -> Nack:
         """Logs a failure, and returns its report."""
-        line = "job %d of %r failed in delivery %d: %s"
-        LOG.error(line, job.id, job.topic, job.count, text, exc_info=error)
+        log(ERROR, f"job {job.id} of {job.topic!r} failed in delivery {job.count}: {text}", error)
         if isinstance(error, PermanentFailure):
             return Nack(error=text, is_permanent=True)
         return Nack(backoff_seconds(job.count, *self._options.backoff), text)
@@ -342,7 +376,7 @@ class Worker(Generic[V]):
         try:
             return not await self._topic.extend([delivery], ack_within, attempt_seconds)
         except QuorateError as error:
-            LOG.warning("cannot extend job %d of %r: %s", delivery.id, delivery.topic, error)
+            log(WARNING, f"cannot extend job {delivery.id} of {delivery.topic!r}: {error}")
             return isinstance(error, _OUTAGES)
 
     def _report(self, delivery: Delivery[V], nack: Optional[Nack]) -> Job[None]:
@@ -358,13 +392,23 @@ class Worker(Generic[V]):
             while not delivery._progress.is_settled:
                 try:
                     if await request():
-                        LOG.warning("the delivery of %s had already ended", job)
+                        log(WARNING, f"the delivery of {job} had already ended")
                 except QuorateError as error:
-                    LOG.warning("cannot report the result of %s: %s", job, error)
+                    log(WARNING, f"cannot report the result of {job}: {error}")
                     if self._is_stopped() or not isinstance(error, _OUTAGES):
                         return
 
         return self._runtime.clean_up(report)
+
+
+def _maybe_log_long_job(attempt: Attempt) -> None:
+    """Names a job in the log once it is long. The cluster does not know which worker has it."""
+    if attempt.is_logged or time.monotonic() < attempt.created_at + _LONG_JOB_SECONDS:
+        return
+
+    attempt.is_logged = True
+    job = attempt.delivery
+    log(WARNING, f"job {job.id} of {job.topic!r} has run for a minute in {describe_process()}")
 
 
 async def _join(slots: List[Job[None]]) -> List[BaseException]:

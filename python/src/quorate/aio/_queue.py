@@ -153,7 +153,7 @@ class Queue(ClusterUser, Generic[V]):
         """Awaits ``handler`` for each job, in ``concurrency`` tasks.
 
         ``stop`` or a signal lets the running jobs finish. A cancellation cancels them, and gives
-        them back.
+        them back without a failure.
 
         A job is also cancelled after ``job_timeout`` seconds, but that cannot stop a thread of
         ``asyncio.to_thread``. So the worker then raises :class:`quorate.JobTimeout` or ends the
@@ -176,8 +176,9 @@ class Queue(ClusterUser, Generic[V]):
         state: State | None = None,
         all_states: bool = False,
         after_id: int = 0,
+        ids: Iterable[int] | None = None,
     ) -> list[Message[V]]:
-        return await self._topic.peek(count, state, all_states, after_id)
+        return await self._topic.peek(count, state, all_states, after_id, ids)
 
     async def qsize(self) -> int:
         return await self._topic.length()
