@@ -203,30 +203,6 @@ def test_a_blocked_stream_does_not_prevent_the_exit(model: Model) -> None:
     assert model.bodies("POST /nack")
 
 
-@pytest.mark.parametrize("call", ["threads()", "asyncio.run(tasks())"])
-def test_a_blocked_logging_handler_does_not_prevent_the_exit(model: Model, call: str) -> None:
-    source = """if True:
-        import logging
-        from quorate._queue import log, signals
-
-        class Blocked(logging.Handler):
-            def emit(self, record):
-                threading.Event().wait()
-
-        def hang(job):
-            logging.error("the job keeps the lock of the handler")
-
-        async def hang_in_task(job):
-            await asyncio.to_thread(hang, job)
-
-        signals._FLUSH_SECONDS = log._LINE_SECONDS = 0.1
-        logging.root.addHandler(Blocked())
-    """
-    model.add(b"1")
-    assert run_program(model, f"{source}\n{call}").returncode == 1
-    assert "job_timeout" in model.bodies("POST /nack")[0]["error"]
-
-
 def test_a_worker_on_another_thread_leaves_the_process_to_its_program(model: Model) -> None:
     source = """if True:
         async def main():

@@ -17,7 +17,6 @@ import time
 from dataclasses import dataclass
 from typing import Any, Dict, Iterator, List, Optional
 
-from .log import write_within
 from .topic import LOG
 
 
@@ -96,7 +95,9 @@ def _exit(reason: str) -> None:
     """Ends the process. An orderly exit would wait for a hung thread of ``asyncio.to_thread``."""
     try:
         # The hung job may hold the lock of a stream, so the wait for the output needs a limit.
-        write_within(_FLUSH_SECONDS, lambda: _write_output(reason))
+        writer = threading.Thread(target=_write_output, args=(reason,), daemon=True)
+        writer.start()
+        writer.join(_FLUSH_SECONDS)
     finally:
         os._exit(1)
 

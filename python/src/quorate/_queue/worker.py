@@ -16,10 +16,11 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import math
+import os
 import random
+import socket
 import time
 from dataclasses import dataclass
-from logging import ERROR, INFO, WARNING
 from typing import Dict, Generic, Iterator, List, Optional, Protocol, Set, Tuple, TypeVar
 
 from .._runtime import Deadline, Job, check_seconds
@@ -32,10 +33,9 @@ from ..errors import (
     Unavailable,
 )
 from .handlers import Attempt, Runner
-from .log import describe_process, log
 from .messages import Delivery, describe
 from .signals import INTERRUPTION_SECONDS, Listener, listening, maybe_request_exit
-from .topic import Nack, Take, Topic
+from .topic import LOG, Nack, Take, Topic
 
 V = TypeVar("V")
 
@@ -129,7 +129,7 @@ class Worker(Generic[V]):
         """Runs jobs until it is stopped, a job times out, or a slot fails."""
         slots: List[Job[None]] = []
         with listening(self._listener):
-            log(INFO, f"taking the jobs of {self._topic.name!r} in {describe_process()}")
+            LOG.info("taking the jobs of %r in %s", self._topic.name, _describe_process())
             try:
                 for number in range(self._options.concurrency):
                     slots.append(self._start_slot(number))
@@ -167,7 +167,7 @@ class Worker(Generic[V]):
                     attempt.abandon()
 
             if self._listener.has_signal and not is_announced:
-                log(WARNING, "finishing the running jobs; a second signal interrupts them")
+                LOG.warning("finishing the running jobs; a second signal interrupts them")
                 seconds = _SIGNAL_POLL_SECONDS
                 is_announced = True
 
@@ -226,7 +226,7 @@ class Worker(Generic[V]):
             await self._topic.open()
             return self._topic.deliveries(await self._topic.poll(take, _POLL_SECONDS))
         except _OUTAGES as error:
-            log(WARNING, f"cannot take a job from {self._topic.name!r}, and will retry: {error}")
+            LOG.warning("cannot take a job from %r, and will retry: %s", self._topic.name, error)
 
         await self._runtime.sleep(_PAUSE_SECONDS)
         return []
@@ -300,7 +300,7 @@ class Worker(Generic[V]):
             maybe_request_exit(self._listener, str(self._timeout))
 
         failure = self._fail(job, f"the job {exceeded}")
-        log(WARNING, "the worker takes no more jobs, and ends once its other jobs have finished")
+        LOG.warning("the worker takes no more jobs, and ends once its other jobs have finished")
         return failure
 
     async def _interrupt(self, attempt: Attempt, limit: Deadline) -> None:
@@ -338,7 +338,8 @@ class Worker(Generic[V]):
 
     def _fail(self, job: Delivery[V], text: str, error: Optional[BaseException] = None) -> Nack:
         """Logs a failure, and returns its report."""
-        log(ERROR, f"job {job.id} of {job.topic!r} failed in delivery {job.count}: {text}", error)
+        line = "job %d of %r failed in delivery %d: %s"
+        LOG.error(line, job.id, job.topic, job.count, text, exc_info=error)
         if isinstance(error, PermanentFailure):
             return Nack(error=text, is_permanent=True)
         return Nack(backoff_seconds(job.count, *self._options.backoff), text)
@@ -376,7 +377,7 @@ class Worker(Generic[V]):
         try:
             return not await self._topic.extend([delivery], ack_within, attempt_seconds)
         except QuorateError as error:
-            log(WARNING, f"cannot extend job {delivery.id} of {delivery.topic!r}: {error}")
+            LOG.warning("cannot extend job %d of %r: %s", delivery.id, delivery.topic, error)
             return isinstance(error, _OUTAGES)
 
     def _report(self, delivery: Delivery[V], nack: Optional[Nack]) -> Job[None]:
@@ -392,9 +393,9 @@ class Worker(Generic[V]):
             while not delivery._progress.is_settled:
                 try:
                     if await request():
-                        log(WARNING, f"the delivery of {job} had already ended")
+                        LOG.warning("the delivery of %s had already ended", job)
                 except QuorateError as error:
-                    log(WARNING, f"cannot report the result of {job}: {error}")
+                    LOG.warning("cannot report the result of %s: %s", job, error)
                     if self._is_stopped() or not isinstance(error, _OUTAGES):
                         return
 
@@ -408,7 +409,12 @@ def _maybe_log_long_job(attempt: Attempt) -> None:
 
     attempt.is_logged = True
     job = attempt.delivery
-    log(WARNING, f"job {job.id} of {job.topic!r} has run for a minute in {describe_process()}")
+    LOG.warning("job %d of %r has run for a minute in %s", job.id, job.topic, _describe_process())
+
+
+def _describe_process() -> str:
+    """Returns the id and the host of this process, by which an operator finds the worker."""
+    return f"process {os.getpid()} on {socket.gethostname()}"
 
 
 async def _join(slots: List[Job[None]]) -> List[BaseException]:
