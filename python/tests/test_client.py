@@ -40,6 +40,8 @@ class Fake:
         self.script: List[Response] = []
         self.heard: List[Tuple[str, str, Dict[str, str]]] = []
         self.status: Response = (200, {"quorate-index": "5"}, {"role": role, "term": term})
+        self.is_silent = False
+        self._stopped = threading.Event()
         fake = self
 
         class Handler(BaseHTTPRequestHandler):
@@ -48,6 +50,10 @@ class Fake:
             def answer(self) -> None:
                 body = self.rfile.read(int(self.headers.get("content-length", 0)))
                 del body
+                if fake.is_silent:
+                    fake._stopped.wait()
+                    self.close_connection = True
+                    return
                 said = fake.status if self.path == "/status" else fake.next(self)
                 status, headers, content = said
                 if said is HANG_UP:
@@ -81,6 +87,7 @@ class Fake:
         return [tuple(heard["quorate-request"].split("-")) for _, _, heard in self.heard]
 
     def stop(self) -> None:
+        self._stopped.set()
         self._server.shutdown()
         self._server.server_close()
         self._thread.join()
@@ -222,6 +229,26 @@ def test_clocks_that_disagree_end_a_call_unless_an_earlier_attempt_is_open() -> 
         with pytest.raises(Unavailable, match="the clocks differ"):
             d.transact(set={"a": "1"})
         assert d.transact(set={"a": "1"}) == 7
+
+
+@pytest.mark.parametrize(("is_leader_known", "timeout"), [(False, 1), (True, 3)])
+def test_a_silent_member_leaves_time_for_the_others(is_leader_known: bool, timeout: int) -> None:
+    with fakes([DONE], [DONE], [DONE], timeout=timeout) as (members, d):
+        if is_leader_known:
+            d["a"] = "1"
+        members[0].is_silent = True
+        d["a"] = "2"
+
+        async def write() -> None:
+            members[0].is_silent = False
+            endpoints = [member.endpoint for member in members]
+            async with aio.DistDict(endpoints, timeout=timeout) as other:
+                if is_leader_known:
+                    await other.set("a", "1")
+                members[0].is_silent = True
+                await other.set("a", "2")
+
+        asyncio.run(write())
 
 
 def test_time_runs_out_with_a_reason() -> None:

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Dict
 
 import pytest
-from members import Members, wait_for
+from members import TIMEOUT, Members, wait_for
 
 from quorate import DistDict, Timeout, Unavailable
 
@@ -63,6 +63,20 @@ def test_a_paused_leader_is_left_for_another(members: Members, d: DistDict[str])
     finally:
         leader.resume()
     assert d["a"] == "2"
+
+
+def test_a_watch_leaves_a_member_whose_silence_outlasts_the_timeout(
+    members: Members, d: DistDict[str], prefix: str
+) -> None:
+    leader = members.leader()
+    with DistDict(members.endpoints, prefix=prefix, timeout=4.0) as other, other.watch() as watch:
+        leader.pause()
+        try:
+            d["a"] = "1"
+            change = watch.poll(TIMEOUT)
+        finally:
+            leader.resume()
+    assert change is not None and change.value == "1"
 
 
 def test_without_a_majority_there_is_a_clear_error(program: Path, tmp_path: Path) -> None:

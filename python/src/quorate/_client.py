@@ -29,6 +29,8 @@ from .errors import (
 _ATTEMPT_SECONDS = 5.0
 #: The timeout of a status request.
 _STATUS_SECONDS = 1.0
+#: The shortest timeout of a request.
+_REQUEST_SECONDS_MIN = 0.01
 #: The minimum interval between leader lookups.
 _LOOKUP_SECONDS = 0.5
 #: The initial and maximum backoff after all members have failed.
@@ -108,7 +110,7 @@ class Client:
 
     async def leader(self) -> Optional[str]:
         """Returns the configured endpoint that reports being the leader, or ``None``."""
-        await self._find_leader()
+        await self._find_leader(self.timeout)
         preferred = self._preferred
         return preferred.text if preferred is not None else None
 
@@ -143,7 +145,8 @@ class Client:
             body=body,
             headers=dict(headers or {}),
             ticket=self._sessions.ticket() if changes else None,
-            seconds=waits + min(attempt_timeout or _ATTEMPT_SECONDS, _ATTEMPT_SECONDS),
+            waits=waits,
+            seconds=min(attempt_timeout or _ATTEMPT_SECONDS, _ATTEMPT_SECONDS),
             is_urgent=attempt_timeout is not None,
             deadline=Deadline(timeout + waits),
         )
@@ -158,10 +161,10 @@ class Client:
                 raise OutcomeUnknown(text) from error
             raise
 
-    async def order(self, is_urgent: bool = False) -> List[Endpoint]:
-        """Returns the members in the order in which to try them."""
+    async def order(self, seconds: float, is_urgent: bool = False) -> List[Endpoint]:
+        """Returns the members in the order in which to try them, for a call with that much time."""
         if not is_urgent and self._is_lookup_due():
-            await self._find_leader()
+            await self._find_leader(seconds / 2)
         preferred = self._preferred
 
         def rank(endpoint: Endpoint) -> int:
@@ -183,21 +186,22 @@ class Client:
         pause = _PAUSE_SECONDS[0]
         while True:
             call.refusals = 0
-            for endpoint in await self.order(call.is_urgent):
+            endpoints = await self.order(call.spare_seconds(), call.is_urgent)
+            for endpoint in endpoints:
                 if call.deadline.left() <= 0:
                     raise call.timeout_error()
-                answer = await self._attempt(call, endpoint)
+                answer = await self._attempt(call, endpoint, is_last=endpoint is endpoints[-1])
                 if answer is not None:
                     return answer
             # All members failed, perhaps because of an election. Back off and retry.
             await self.runtime.sleep(min(pause * random.uniform(0.5, 1.0), call.deadline.left()))
             pause = min(2 * pause, _PAUSE_SECONDS[1])
 
-    async def _attempt(self, call: Call, endpoint: Endpoint) -> Optional[Answer]:
+    async def _attempt(self, call: Call, endpoint: Endpoint, is_last: bool) -> Optional[Answer]:
         """Makes one attempt. Returns ``None`` if the call should be retried."""
         sent_at = time.monotonic()
         try:
-            response = await endpoint.send(call.next_request())
+            response = await endpoint.send(call.next_request(is_last))
         except (OSError, TlsError) as error:
             call.sent -= isinstance(error, (Unsent, TlsError))
             call.problem = f"{endpoint.text}: {error}"
@@ -242,13 +246,16 @@ class Client:
         is_late = last_lookup is None or time.monotonic() - last_lookup > _LOOKUP_SECONDS
         return self._preferred is None and is_late
 
-    async def _find_leader(self) -> None:
-        """Finds the leader. If two members claim leadership, the higher term wins."""
+    async def _find_leader(self, seconds: float) -> None:
+        """Finds the leader within ``seconds``. Of two leaders, the higher term wins."""
         self._last_lookup = time.monotonic()
+        share = max(_REQUEST_SECONDS_MIN, seconds / len(self._endpoints))
+        request = Request("GET", "/status", min(share, _STATUS_SECONDS), {})
+
         best, leader = -1, None
         for endpoint in sorted(self._endpoints, key=Endpoint.is_suspect):
             try:
-                response = await endpoint.send(Request("GET", "/status", _STATUS_SECONDS, {}))
+                response = await endpoint.send(request)
                 if response.status != 200:
                     continue
                 status = _body(response, endpoint)
@@ -285,6 +292,9 @@ class Call:
     body: Any
     headers: Dict[str, str]
     ticket: Optional[Ticket]
+    #: The time for which a member may hold the request.
+    waits: float
+    #: The timeout of one attempt, without that time.
     seconds: float
     is_urgent: bool
     deadline: Deadline
@@ -307,8 +317,12 @@ class Call:
         if self.ticket is not None:
             self.ticket.end()
 
-    def next_request(self) -> Request:
-        """Counts an attempt, and returns its request."""
+    def spare_seconds(self) -> float:
+        """Returns the remaining time, but no more than the call has beside a member's wait."""
+        return min(self.deadline.left(), self.deadline.seconds - self.waits)
+
+    def next_request(self, is_last: bool) -> Request:
+        """Counts an attempt, and returns its request. ``is_last`` ends a pass over the members."""
         body = self.body
         if self.is_waiting_take and self.sent == 0:
             # No other attempt can be waiting, so the member need not log an empty result.
@@ -323,7 +337,10 @@ class Call:
             headers[REQUEST] = self.ticket.header()
 
         self.sent += 1
-        seconds = max(0.01, min(self.seconds, self.deadline.left()))
+
+        # A silent member must leave half of the time to the others.
+        share = self.seconds if is_last else min(self.seconds, self.spare_seconds() / 2)
+        seconds = max(_REQUEST_SECONDS_MIN, min(self.waits + share, self.deadline.left()))
         return Request(self.method, self.target, seconds, headers, data)
 
     def timeout_error(self) -> QuorateError:

@@ -7,7 +7,7 @@ import json
 import threading
 import time
 from dataclasses import dataclass
-from typing import Any, Deque, Dict, Generic, Iterator, Optional, TypeVar
+from typing import Any, Deque, Dict, Generic, Iterator, Optional, Set, TypeVar
 
 from . import _pairs
 from ._client import Answer, Client, target
@@ -226,12 +226,15 @@ class _Reader:
 
     async def _read(self) -> None:
         problem = "no member was contacted"
+        # The members that have failed since the last line of a stream.
+        failed: Set[Endpoint] = set()
         while not self.is_stopped:
-            endpoints = await self._client.order()
+            endpoints = await self._client.order(self._client.timeout)
             refusals = 0
             for endpoint in endpoints:
                 if self.is_stopped:
                     return
+                heard_at = self._heard_at
                 try:
                     problem = await self._read_from(endpoint)
                 except TlsError as error:
@@ -243,7 +246,13 @@ class _Reader:
                     problem = f"{endpoint.text}: {error}"
                 if not self.is_stopped:
                     self._client.fail(endpoint)
-                if self._client.timeout < time.monotonic() - self._heard_at:
+
+                # One member's silence may outlast the timeout, so each of the others gets a turn.
+                if heard_at != self._heard_at:
+                    failed.clear()
+                failed.add(endpoint)
+                is_late = self._client.timeout < time.monotonic() - self._heard_at
+                if is_late and len(failed) == len(endpoints):
                     raise Unavailable(
                         f"no member has served the watch for {self._client.timeout:g} s; {problem}"
                     )
