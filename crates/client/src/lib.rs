@@ -22,6 +22,7 @@
 //! - If a member is unavailable or slow, a read is retried at the next endpoint, until the
 //!   deadline.
 //! - If the client cannot connect, a write is sent to the next endpoint.
+//! - A silent endpoint gets at most half of the time that is left, unless it is the last one.
 //! - If the response to a write is lost, the write is retried like a read. Sessions make this safe:
 //!   the client assigns a sequence number to each write. The server applies the write once, and
 //!   answers every retry with the saved response. The client checks once per connection whether the

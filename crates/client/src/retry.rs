@@ -324,7 +324,8 @@ impl<'a> RetryState<'a> {
         request: &impl Fn(Channel) -> C,
     ) -> Option<Result<T, Error>> {
         let started_at = Instant::now();
-        let connected = timeout_at(self.deadline, slot.channel(self.pool.options.connect_timeout));
+        let connect = slot.channel(self.pool.options.connect_timeout);
+        let connected = timeout_at(self.preparation_deadline(is_last), connect);
         let (mut channel, support) = match connected.await {
             Ok(Ok(connected)) => connected,
             Ok(Err(status)) => return self.not_connected(slot, started_at, text(&status)),
@@ -391,7 +392,7 @@ impl<'a> RetryState<'a> {
     ) -> Result<bool, Status> {
         if let Some(login) = &self.pool.login {
             let attach = login.attach(channel, &slot.login_lock);
-            timeout_at(self.attempt_deadline(is_last), attach).await.map_err(|_| {
+            timeout_at(self.preparation_deadline(is_last), attach).await.map_err(|_| {
                 slot.forget();
                 Status::unavailable(format!("the login failed: {}", self.out_of_time()))
             })??;
@@ -402,8 +403,11 @@ impl<'a> RetryState<'a> {
             self.ticket.is_some() || (self.kind == Kind::Write && slot.endpoint.is_tls());
         if needs_probe && support == SessionSupport::Unknown {
             let probe = slot.probe(channel.clone(), self.pool.options.connect_timeout);
-            let probe = timeout_at(self.deadline, probe).await;
-            support = probe.map_err(|_| unconnected(&self.out_of_time()))??;
+            let Ok(probed) = timeout_at(self.preparation_deadline(is_last), probe).await else {
+                slot.forget();
+                return Err(unconnected(&self.out_of_time()));
+            };
+            support = probed?;
         }
 
         let SessionSupport::Present(index) = support else { return Ok(false) };
@@ -434,6 +438,14 @@ impl<'a> RetryState<'a> {
                 message: text(status),
             });
         }
+    }
+
+    /// Returns the deadline of a step before the request, which no member holds. Unless this is the
+    /// last endpoint, half of the time is reserved for the other endpoints.
+    fn preparation_deadline(&self, is_last: bool) -> Instant {
+        let now = Instant::now();
+        let left = self.deadline.saturating_duration_since(now);
+        if is_last { self.deadline } else { now + left.min(self.pool.options.request_timeout) / 2 }
     }
 
     /// Returns the deadline of one attempt. Unless this is the last endpoint, half of the time left

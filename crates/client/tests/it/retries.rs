@@ -1,7 +1,7 @@
 //! Tests of the retry rules against scripted servers.
 
 use std::collections::VecDeque;
-use std::net::SocketAddr;
+use std::net::{SocketAddr, TcpStream};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -14,6 +14,7 @@ use quorate_proto::etcdserverpb::{
     PutResponse, RangeRequest, RangeResponse, RangeStreamResponse, TxnRequest, TxnResponse,
 };
 use quorate_proto::mvccpb::KeyValue;
+use tokio::net::TcpSocket;
 use tokio::task::JoinHandle;
 use tonic::codegen::BoxStream;
 use tonic::transport::Server;
@@ -214,6 +215,32 @@ async fn a_write_fails_over_if_it_cannot_connect() {
     let client = client(&[&ports::free_address(), &member.address]);
     client.put("k", "v", PutOptions::new()).await.unwrap();
     assert_eq!(member.count(), 1);
+}
+
+#[tokio::test]
+async fn a_silent_endpoint_leaves_time_for_the_next_one() {
+    let member = Member::start([]).await;
+    let options = Options::new()
+        .request_timeout(Duration::from_secs(2))
+        .connect_timeout(Duration::from_hours(1));
+
+    // The listener accepts nothing. Once its queue is full, it does not even complete a connection.
+    let call = async |is_queue_full: bool, is_write: bool| {
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.bind(SocketAddr::from(([127, 0, 0, 1], 0))).unwrap();
+        let listener = socket.listen(0).unwrap();
+        let silent = listener.local_addr().unwrap().to_string();
+        let _queued = is_queue_full.then(|| TcpStream::connect(&silent).unwrap());
+
+        let client = Client::connect([&silent, &member.address], options.clone()).unwrap();
+        if is_write {
+            client.put("k", "v", PutOptions::new()).await.unwrap();
+        } else {
+            client.get("k", RangeOptions::new()).await.unwrap();
+        }
+    };
+
+    tokio::join!(call(false, false), call(false, true), call(true, false), call(true, true));
 }
 
 #[tokio::test]
