@@ -147,7 +147,10 @@ impl Compaction {
 /// usage shows the real effect.
 pub(super) fn early_target(usage: Usage, live_peak: u64, store: &Status) -> Option<i64> {
     let Usage { limit, history, freed, .. } = usage;
-    let space = limit.saturating_sub(usage.live());
+
+    // If the live data alone exceeds the limit, no compaction lets the writes resume. The shortage
+    // may also pass, but the history would be lost for good.
+    let space = limit.checked_sub(usage.live())?;
     let space_at_peak = limit.saturating_sub(live_peak);
 
     let history_max = space / 4 * 3;

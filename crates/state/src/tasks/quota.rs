@@ -4,9 +4,10 @@
 //! It has at most one alarm. Any voter clears that alarm once the data fits, because its owner may
 //! be slow, down or removed.
 //!
-//! A member that exceeds its quota raises the alarm only if it can free nothing. Until then, it
+//! A member that exceeds its quota raises the alarm only if it cannot free enough. Until then, it
 //! compacts the history if the retention allows that, and delays its large writes (`throttle.rs`).
-//! If a reader retains that history, it asks all members to delay theirs.
+//! If a reader retains that history, it asks all members to delay theirs. If the live data alone
+//! exceeds the quota, the history stays.
 //!
 //! A learner proposes nothing, so adding one is harmless.
 //!
@@ -665,15 +666,13 @@ mod tests {
     }
 
     #[test]
-    fn live_data_raises_the_alarm_once_no_history_remains_and_a_delete_clears_it() {
+    fn live_data_raises_the_alarm_without_a_compaction_and_a_delete_clears_it() {
         let mut follower = Follower::new(AutoCompaction::default());
         follower.fill(|number| number);
         // A compaction frees a few bytes for each put, even if that created its key.
         (1000..1010).chain([0]).for_each(|key| follower.put(key));
 
-        let proposals = follower.check();
-        assert!(matches!(proposals[..], [Operation::Compact(_), Operation::RaiseAlarm(_)]));
-
+        assert_eq!(follower.check(), [raise(1)]);
         assert_eq!(follower.check(), []);
 
         let delete =
@@ -682,6 +681,25 @@ mod tests {
 
         follower.check();
         assert!(follower.member.state.alarms().is_empty());
+    }
+
+    #[test]
+    fn a_quota_that_falls_below_the_live_data_for_a_while_erases_no_history() {
+        let mut follower = Follower::new(AutoCompaction::default());
+        (0..40).chain(0..10).for_each(|key| follower.put(key));
+        assert_eq!(follower.check(), []);
+
+        // The last quota holds the live data, but is too low to end the alarm.
+        let live = follower.member.usage.live();
+        follower.member.usage.limit = live - 1;
+        assert_eq!(follower.check(), [raise_at(1, live - 1)]);
+        for limit in [live / 2, live + live / 20] {
+            follower.member.usage.limit = limit;
+            assert_eq!(follower.check(), []);
+        }
+
+        follower.member.usage.limit = QUOTA;
+        assert_eq!(follower.check(), [Operation::ClearAlarm(ClearAlarm { member: 1 })]);
     }
 
     #[test]
