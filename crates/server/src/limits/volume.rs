@@ -3,8 +3,10 @@
 //! Beside the stored data, a volume holds the log, and the files that a checkpoint is about to
 //! replace. Up to a third of the value files is garbage. `docs/reference/quota.md` has examples.
 
+use std::fs::{self, File};
+use std::io::{self, Read, Seek, Write};
 use std::path::Path;
-use std::{fs, io};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use quorate_log::RealDisk;
 
@@ -28,6 +30,9 @@ const QUOTA_MIN_DIVISOR: u64 = 16;
 
 /// The divisor of a small volume's size that yields the margin of the warning about free space.
 const WARNING_DIVISOR: u64 = 16;
+
+/// The size of all [`TemporaryFile`]s of this process.
+static TEMPORARY_BYTES: AtomicU64 = AtomicU64::new(0);
 
 /// The data that a member keeps on its volume.
 #[derive(Clone, Copy, Debug)]
@@ -178,6 +183,58 @@ pub(crate) fn directory_bytes(directory: &Path) -> io::Result<u64> {
 
     let files = entries.filter_map(|entry| entry.ok()?.metadata().ok());
     Ok(files.map(|file| file.len()).sum())
+}
+
+/// A file without a name. No directory lists it, so it would look like another program's file.
+pub(crate) struct TemporaryFile {
+    file: File,
+    /// The last field, so that the total includes the file until its space is free.
+    counted: CountedBytes,
+}
+
+/// One file's part of [`TEMPORARY_BYTES`].
+struct CountedBytes(u64);
+
+impl TemporaryFile {
+    pub(crate) fn create_in(directory: &Path) -> io::Result<Self> {
+        Ok(Self { file: tempfile::tempfile_in(directory)?, counted: CountedBytes(0) })
+    }
+
+    /// Returns the size of all such files of this process.
+    pub(crate) fn total_bytes() -> u64 {
+        TEMPORARY_BYTES.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn rewind(&mut self) -> io::Result<()> {
+        self.file.rewind()
+    }
+}
+
+impl Write for TemporaryFile {
+    fn write(&mut self, buffer: &[u8]) -> io::Result<usize> {
+        let bytes = buffer.len() as u64;
+        self.counted.0 += bytes;
+        TEMPORARY_BYTES.fetch_add(bytes, Ordering::Relaxed);
+
+        self.file.write_all(buffer)?;
+        Ok(buffer.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.file.flush()
+    }
+}
+
+impl Read for TemporaryFile {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.file.read(buffer)
+    }
+}
+
+impl Drop for CountedBytes {
+    fn drop(&mut self) {
+        TEMPORARY_BYTES.fetch_sub(self.0, Ordering::Relaxed);
+    }
 }
 
 #[cfg(test)]

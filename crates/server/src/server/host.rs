@@ -15,7 +15,7 @@ use rustix::process::{Resource, getrlimit};
 use super::ServerError;
 use super::probes::ProbeThread;
 use crate::limits::memory::Memory;
-use crate::limits::volume::{Volume, directory_bytes};
+use crate::limits::volume::{TemporaryFile, Volume, directory_bytes};
 use crate::member::clock::HostClock;
 use crate::member::quota::HostResources;
 
@@ -92,6 +92,9 @@ impl Host {
                 let memory = Memory::detect_change().map(|memory| memory.divided_by(*members));
                 let memory = memory.unwrap_or(last.memory);
 
+                // A temporary file may end during the measurement, after it has taken free space.
+                let temporary_bytes = TemporaryFile::total_bytes();
+
                 // At a first start, the directory of the files may not exist yet.
                 let directory = files(data_dir);
                 let volume = Volume::of(&directory).or_else(|_| Volume::of(data_dir));
@@ -101,7 +104,8 @@ impl Host {
                 let own_bytes = if AMPLE_FREE_BYTES + memory.limit() < volume.free_bytes {
                     0
                 } else {
-                    directory_bytes(&directory).unwrap_or(last.own_bytes)
+                    let unlisted = temporary_bytes.max(TemporaryFile::total_bytes()) / members;
+                    directory_bytes(&directory).map_or(last.own_bytes, |listed| listed + unlisted)
                 };
                 HostResources { memory, volume, own_bytes }
             }
@@ -156,5 +160,28 @@ impl Host {
             #[cfg(feature = "testing")]
             Kind::InMemory { host, .. } => Platform::Memory(host.clone()),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write;
+
+    use super::*;
+
+    #[test]
+    fn a_temporary_file_counts_as_the_members_own_while_it_exists() {
+        // A member measures its files only if its share of the volume is small.
+        const MEMBERS: usize = 1 << 20;
+        let host = Host::detect(MEMBERS).unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        let last = HostResources { memory: host.memory, volume: Volume::UNLIMITED, own_bytes: 0 };
+
+        let mut file = TemporaryFile::create_in(directory.path()).unwrap();
+        file.write_all(&vec![0; 3 * MEMBERS]).unwrap();
+        assert_eq!(host.measure(directory.path(), last).own_bytes, 3);
+
+        drop(file);
+        assert_eq!(host.measure(directory.path(), last).own_bytes, 0);
     }
 }

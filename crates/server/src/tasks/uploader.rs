@@ -5,9 +5,8 @@
 //! the store.
 
 use std::convert::Infallible;
-use std::fs::File;
 use std::future::pending;
-use std::io::{self, BufWriter, Read, Seek};
+use std::io::{self, BufWriter, Read};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::pin::pin;
@@ -30,6 +29,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
 use crate::common::diagnostics::{contain, contain_thread};
+use crate::limits::volume::TemporaryFile;
 use crate::member::LocalMember;
 use crate::member::machine::MeasuredState;
 
@@ -320,7 +320,7 @@ impl Leader<'_> {
     }
 
     /// Writes a part of the state to a file in the data directory, and returns that file.
-    async fn spill(&self, content: WriteSnapshot) -> Result<File, Error> {
+    async fn spill(&self, content: WriteSnapshot) -> Result<TemporaryFile, Error> {
         let scratch = self.runner.scratch.to_owned();
         let spilled = spawn_blocking(move || spill(content, &scratch)).await;
         spilled.map_err(io::Error::from).flatten().map_err(|error| {
@@ -498,8 +498,8 @@ fn is_failing(progress: &Progress) -> bool {
 }
 
 /// Writes a snapshot to a file without a name, and rewinds it.
-fn spill(snapshot: WriteSnapshot, directory: &Path) -> io::Result<File> {
-    let mut out = BufWriter::new(tempfile::tempfile_in(directory)?);
+fn spill(snapshot: WriteSnapshot, directory: &Path) -> io::Result<TemporaryFile> {
+    let mut out = BufWriter::new(TemporaryFile::create_in(directory)?);
     snapshot(&mut out)?;
 
     let mut file = out.into_inner()?;
