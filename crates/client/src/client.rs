@@ -300,8 +300,29 @@ impl Client {
         peer_urls: &[String],
         is_learner: bool,
     ) -> Result<MemberAddResponse, Error> {
-        let request = MemberAddRequest { peer_ur_ls: peer_urls.to_vec(), is_learner };
-        let call = |channel| async { cluster(channel).member_add(request.clone()).await };
+        self.member_add_named("", peer_urls, is_learner).await
+    }
+
+    /// Works like [`Self::member_add`], but the cluster's events call the member `name` until it
+    /// starts with a name of its own. A name that is empty or not ASCII is ignored.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Self::member_add`].
+    pub async fn member_add_named(
+        &self,
+        name: &str,
+        peer_urls: &[String],
+        is_learner: bool,
+    ) -> Result<MemberAddResponse, Error> {
+        let call = |channel| async move {
+            let message = MemberAddRequest { peer_ur_ls: peer_urls.to_vec(), is_learner };
+            let mut request = tonic::Request::new(message);
+            if let Ok(name) = name.parse() {
+                request.metadata_mut().insert("quorate-member-name", name);
+            }
+            cluster(channel).member_add(request).await
+        };
         self.pool.write_once(call).await
     }
 

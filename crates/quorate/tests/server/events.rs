@@ -145,11 +145,11 @@ async fn a_change_of_the_members_appears_once() {
     wait_for("the figures of a leader", knows_voters).await;
 
     let urls = ["http://127.0.0.1:4".to_owned()];
-    member.client(WAIT_MAX).member_add(&urls, true).await.unwrap();
+    member.client(WAIT_MAX).member_add_named("n4", &urls, true).await.unwrap();
 
     let added = async || {
         let mut found = events(member).await.events;
-        found.retain(|event| event.text.ends_with("was added as a learner at http://127.0.0.1:4."));
+        found.retain(|event| event.text == "n4 was added as a learner at http://127.0.0.1:4.");
         found.iter().any(|event| event.observers.len() > 1).then_some(found)
     };
     assert_eq!(wait_for("several observers", added).await.len(), 1);

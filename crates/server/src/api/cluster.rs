@@ -28,14 +28,19 @@ use tokio::time::{Instant, sleep};
 use crate::common::{Error, hex_id};
 use crate::member::auth::audit;
 use crate::member::{Call, LocalMember};
+use crate::metrics::events::{Circumstance, EventKind, Observation};
 use crate::metrics::slow::Part;
 
 /// The pause before a change is checked again.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
-/// Adds a member with a new id, and returns it together with all members.
+/// The length of the longest name that the events record for an added member.
+const NAME_BYTES_MAX: usize = 255;
+
+/// Adds a member with a new id, and returns it together with all members. `name` may be empty.
 pub(crate) async fn add(
     call: &Call,
+    name: &str,
     request: MemberAddRequest,
 ) -> Result<MemberAddResponse, Error> {
     let urls = peer_urls(request.peer_ur_ls)?;
@@ -44,6 +49,12 @@ pub(crate) async fn add(
     let promote = !request.is_learner;
 
     let members = change(call, id, Change::Add { id, urls, promote }).await?;
+
+    // Only the events get the name, because etcd's clients take a listed name as proof of a start.
+    if (1..=NAME_BYTES_MAX).contains(&name.len()) {
+        let event = Observation::new(EventKind::Member, Some(&hex_id(id.value())), name);
+        call.member.record(event.with(Circumstance::Naming));
+    }
 
     let added = members.iter().find(|listed| listed.id == id.value()).cloned();
     Ok(MemberAddResponse { header: Some(call.member.header(0)), member: added, members })

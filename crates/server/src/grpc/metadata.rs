@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use quorate_backup::etcd::STORAGE_VERSION;
 use quorate_proto::etcdserverpb::{
-    MoveLeaderRequest, MoveLeaderResponse, RangeRequest, RangeResponse, RangeStreamResponse,
-    SnapshotRequest, SnapshotResponse, StatusRequest, StatusResponse, TxnRequest, TxnResponse,
+    MemberAddRequest, MemberAddResponse, MoveLeaderRequest, MoveLeaderResponse, RangeRequest,
+    RangeResponse, RangeStreamResponse, SnapshotRequest, SnapshotResponse, StatusRequest,
+    StatusResponse, TxnRequest, TxnResponse,
 };
 use quorate_proto::v3electionpb::{
     CampaignRequest, CampaignResponse, LeaderRequest, LeaderResponse,
@@ -16,7 +17,7 @@ use tonic::{Request, Response};
 
 use crate::api::maintenance::leader::{self, Move};
 use crate::api::maintenance::snapshot::{self, Format};
-use crate::api::{Responses, elections, kv, maintenance};
+use crate::api::{Responses, cluster, elections, kv, maintenance};
 use crate::common::{CLUSTER_VERSION, Error, session};
 use crate::member::Call;
 
@@ -36,6 +37,9 @@ const FORMAT: &str = "quorate-snapshot-format";
 /// The decimal id of the present leader in a request, and of the new one in a response. A member
 /// forwards a transfer to the leader that the request names.
 const LEADER: &str = "quorate-leader";
+
+/// The name by which the events call an added member until it starts.
+const MEMBER_NAME: &str = "quorate-member-name";
 
 /// The suspension of the leader priorities, in milliseconds. A response has it only if any member
 /// has a priority.
@@ -92,6 +96,15 @@ pub(super) async fn observe(
 ) -> Result<Responses<LeaderResponse>, Error> {
     let interruption = call.member.interruption(request.metadata().as_ref());
     elections::observe(call, request.into_inner(), interruption).await
+}
+
+pub(super) async fn member_add(
+    call: &Call,
+    request: Request<MemberAddRequest>,
+) -> Result<Response<MemberAddResponse>, Error> {
+    let (metadata, _, request) = request.into_parts();
+    let name = metadata.get(MEMBER_NAME).and_then(|name| name.to_str().ok());
+    cluster::add(call, name.unwrap_or_default(), request).await.map(Response::new)
 }
 
 pub(super) async fn status(

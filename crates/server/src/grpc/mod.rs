@@ -71,7 +71,7 @@ const ADAPTERS: &[(&str, Adapter)] = &[
     ("/v3electionpb.Election/Resign", |raw| raw.without_code().unary(elections::resign)),
     ("/v3electionpb.Election/Leader", |raw| raw.without_code().unary(elections::leader)),
     ("/v3electionpb.Election/Observe", |raw| raw.without_code().streaming(metadata::observe)),
-    ("/etcdserverpb.Cluster/MemberAdd", |raw| raw.unary(cluster::add)),
+    ("/etcdserverpb.Cluster/MemberAdd", |raw| raw.with_metadata(metadata::member_add)),
     ("/etcdserverpb.Cluster/MemberRemove", |raw| raw.unary(cluster::remove)),
     ("/etcdserverpb.Cluster/MemberUpdate", |raw| raw.unary(cluster::update)),
     ("/etcdserverpb.Cluster/MemberPromote", |raw| raw.unary(cluster::promote)),

@@ -54,6 +54,8 @@ pub(crate) enum Circumstance {
     EmptyDirectory,
     /// A change of the membership has removed the member.
     Removal,
+    /// The subject is the name that an operator has given to the added member with this id.
+    Naming,
     /// A circumstance of a later release.
     #[serde(other)]
     Other,

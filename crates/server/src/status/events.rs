@@ -152,6 +152,12 @@ struct Group<'a> {
 fn merge(mut observations: Vec<(&str, &Observation)>) -> Vec<Event> {
     observations.sort_by_key(|(_, observation)| observation.at_ms);
 
+    let is_naming = |(_, observation): &mut (&str, &Observation)| {
+        observation.circumstance == Some(Circumstance::Naming)
+    };
+    let namings: Vec<_> =
+        observations.extract_if(.., is_naming).map(|(_, naming)| naming).collect();
+
     let mut groups: Vec<Group<'_>> = Vec::new();
     let mut elections = BTreeSet::new();
     for (observer, observation) in observations {
@@ -188,9 +194,19 @@ fn merge(mut observations: Vec<(&str, &Observation)>) -> Vec<Event> {
             event.text +=
                 " It was a member before, so it has lost its data and its earlier events.";
         }
+        insert_name(&mut event, &namings);
         events.push(event);
     }
     events
+}
+
+/// Replaces the id of a member that has not started by the name with which it was added.
+fn insert_name(event: &mut Event, namings: &[&Observation]) {
+    let Some(naming) = namings.iter().find(|naming| naming.member == event.member) else { return };
+
+    if let Some(id) = event.member.replace(naming.subject.clone()) {
+        event.text = event.text.replace(&id, &naming.subject);
+    }
 }
 
 /// Returns whether an event only shows that a member is silent after a requested stop.
@@ -363,6 +379,20 @@ mod tests {
         assert!(!reports_loss(&[election.clone(), start(4000)]), "a new member");
         assert!(!reports_loss(&[lost(100), start(500), election.clone()]), "a late founder");
         assert!(!reports_loss(&[election, lost(2000), removal, start(4000)]), "a reused name");
+    }
+
+    #[test]
+    fn an_added_member_has_its_name_before_its_start_and_has_lost_no_data() {
+        let started = at(4000, EventKind::Started, "n4", "has started", 0);
+        let records = [
+            ("n1", at(1000, EventKind::Leader, "n1", "term 1", 0)),
+            ("n1", at(2000, EventKind::Member, "9f", "was added", 0)),
+            ("n2", at(2100, EventKind::Member, "9f", "n4", 0).with(Circumstance::Naming)),
+            ("n2", at(2200, EventKind::Member, "9f", "was added", 0)),
+            ("n4", started.with(Circumstance::EmptyDirectory)),
+        ];
+
+        assert_eq!(texts(&records), ["n1 leads in term 1.", "n4 was added.", "n4 has started."]);
     }
 
     #[test]

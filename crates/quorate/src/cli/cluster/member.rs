@@ -141,7 +141,7 @@ impl Member {
                 return session.print(&list);
             }
             Self::Add { name, peer_urls, learner } => {
-                let response = client.member_add(&peer_urls, learner).await?;
+                let response = client.member_add_named(&name, &peer_urls, learner).await?;
                 warn_of_clear_text(&peer_urls, &response.members);
                 added(&name, response, style)
             }
