@@ -98,7 +98,12 @@ impl SharedClock {
 
         let seconds = difference.as_secs();
         let direction = if deviation_ms < 0 { "behind" } else { "ahead of" };
-        Some(format!("the clock is {seconds} s {direction} the cluster's time; synchronize it"))
+        let reference = if self.now().is_some() {
+            "the cluster's time; synchronize it"
+        } else {
+            "another member's, and they have no agreed time; synchronize the wrong one"
+        };
+        Some(format!("the clock is {seconds} s {direction} {reference}"))
     }
 
     /// Answers [`CLOCK_CALL`] with the wall clock and the cluster's time or 0, in milliseconds.

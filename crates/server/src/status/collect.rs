@@ -131,6 +131,7 @@ pub(super) fn health(member: &LocalMember) -> Status {
         lost_values: member.data.reader.lost_values().len() as u64,
         backup: member.backup.status(name, node.role == RoleName::Leader),
         clock_offset_ms: member.clock.deviation_ms(),
+        lacks_agreed_time: member.clock.now().is_none(),
         exposures: member.security.exposures.clone(),
         warnings: member.security.warnings(),
         ..Status::default()

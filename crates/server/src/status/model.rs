@@ -158,8 +158,10 @@ pub struct Status {
     /// The continuous backup, if the member or its cluster has one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backup: Option<BackupStatus>,
-    /// The time by which this host's clock is ahead of the cluster's time.
+    /// The time by which this host's clock is ahead of the cluster's time, or else of a voter's.
     pub clock_offset_ms: i64,
+    /// True while the member knows no time on which the voters agree.
+    pub lacks_agreed_time: bool,
     /// The URL at which the dashboard controls the members of `quorate dev`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub controls_url: Option<String>,

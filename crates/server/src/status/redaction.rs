@@ -30,7 +30,7 @@ const STATUS: Shape = Shape::Object {
         "auth_revision", "version", "cluster_version", "upgrade", "etcd_version",
         "rejects_writes", "topics_fill_quota", "has_full_topic", "shortage",
         "history", "uptime_ms", "election_timeout_ms", "impairment", "lost_values",
-        "leader_lease_ms", "lost_data_at",
+        "leader_lease_ms", "lost_data_at", "lacks_agreed_time",
     ],
     nested: &[
         ("election_timer", Shape::Object { scalars: &["elapsed_ms", "limit_ms"], nested: &[] }),

@@ -279,7 +279,15 @@ fn check_clock(status: &Status) -> Option<Finding> {
     let name = &status.name;
     let seconds = offset.as_secs_f64();
     let direction = if status.clock_offset_ms < 0 { "behind" } else { "ahead of" };
-    let cause = format!("The clock of {name} is {seconds:.0} s {direction} the cluster's time.");
+    let difference = format!("The clock of {name} is {seconds:.0} s {direction}");
+
+    if status.lacks_agreed_time {
+        let cause = format!("{difference} another member's, and they have no agreed time.");
+        let remedy = "Find out which of the two clocks is wrong, and synchronize it.";
+        return Some(Finding::new(Check::Clocks, Severity::Warning, cause, remedy));
+    }
+
+    let cause = format!("{difference} the cluster's time.");
     Some(Finding::new(Check::Clocks, Severity::Warning, cause, "Synchronize it."))
 }
 

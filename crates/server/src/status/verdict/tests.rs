@@ -127,6 +127,17 @@ fn each_check_names_the_member_and_only_advice_leaves_the_cluster_healthy() {
 }
 
 #[test]
+fn no_clock_is_compared_with_a_time_that_the_voters_have_not_agreed_on() {
+    let mut cluster = healthy();
+    status(&mut cluster, 2).lacks_agreed_time = true;
+    assert_eq!(causes(&cluster), [""; 0], "the member has not compared its clock yet");
+
+    status(&mut cluster, 2).clock_offset_ms = -30_000;
+    let expected = "The clock of n2 is 30 s behind another member's, and they have no agreed time.";
+    assert_eq!(causes(&cluster), [expected]);
+}
+
+#[test]
 fn a_few_slow_syncs_and_a_member_that_still_connects_are_no_findings() {
     let mut cluster = healthy();
     status(&mut cluster, 1).syncs = Syncs { all: 10, slow: 10 };
