@@ -152,8 +152,10 @@ fn log_changes(local: &LocalMember, before: &Alarms, now: &Alarms) {
                 used = used(Resource::Disk),
                 quota,
                 "alarm NOSPACE: a member exceeds its quota of disk space, so the cluster rejects \
-                 new data; delete data and compact the history, enlarge the volume, or raise \
-                 --quota-backend-bytes; 'quorate du' shows the keys and topics that use the quota"
+                 new data; if other files crowd the volumes, remove them, because a checkpoint \
+                 needs free space; otherwise, delete data and compact the history, enlarge the \
+                 volumes, or raise --quota-backend-bytes; 'quorate du' shows the keys and topics \
+                 that use the quota"
             ),
             Cause::Explicit(quota) => tracing::warn!(
                 %member,

@@ -24,8 +24,9 @@ const TOPICS_REMEDY: &str = "Empty or delete the largest topics, which 'quorate 
     raise --quota-backend-bytes.";
 const MEMORY_REMEDY: &str = "Delete keys and run 'quorate compact --all', or give the members \
     more memory; 'quorate du' shows the largest prefixes.";
-const DISK_REMEDY: &str = "Delete keys and run 'quorate compact --all'; 'quorate du' shows the \
-    largest prefixes. To keep all data, raise --quota-backend-bytes if it is set; otherwise, \
+const DISK_REMEDY: &str = "If other files crowd the volumes, remove them, because a checkpoint \
+    needs free space. Otherwise, delete keys and run 'quorate compact --all'; 'quorate du' shows \
+    the largest prefixes. To keep all data, raise --quota-backend-bytes if it is set, or else \
     enlarge the volumes.";
 const VOLUME_REMEDY: &str = "Remove other files from its volume, or enlarge the volume.";
 
