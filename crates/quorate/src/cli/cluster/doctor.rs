@@ -114,7 +114,7 @@ impl Doctor {
             |level: &str, check, text: &str| format!("{level:<8} {:<13} {text}", name_of(check));
 
         let mut lines = Vec::new();
-        for finding in merge_advice(findings) {
+        for finding in merge_repetitions(findings) {
             lines.push(line(label(finding.severity), finding.check, &finding.to_string()));
         }
         if self.quiet {
@@ -136,16 +136,16 @@ impl Doctor {
     }
 }
 
-/// Merges the advice that several members share into one finding, which names them all.
-fn merge_advice(findings: &[&Finding]) -> Vec<Finding> {
+/// Merges the advice or the alarm that several members share into one finding that names them all.
+pub(super) fn merge_repetitions(findings: &[&Finding]) -> Vec<Finding> {
     let mut merged = Vec::new();
 
     for (position, &first) in findings.iter().enumerate() {
-        if findings[..position].iter().any(|earlier| is_same_advice(earlier, first)) {
+        if findings[..position].iter().any(|earlier| is_repetition(earlier, first)) {
             continue;
         }
 
-        let same = findings.iter().filter(|other| is_same_advice(first, other));
+        let same = findings.iter().filter(|other| is_repetition(first, other));
         let elsewhere = same.filter(|other| other.member != first.member);
         let mut names: Vec<_> = elsewhere.filter_map(|other| other.member.as_deref()).collect();
         names.dedup();
@@ -160,15 +160,16 @@ fn merge_advice(findings: &[&Finding]) -> Vec<Finding> {
     merged
 }
 
-/// Returns whether two findings give members the same advice. Addresses and numbers may differ.
-fn is_same_advice(one: &Finding, other: &Finding) -> bool {
+/// Returns whether two members have the same advice or alarm. Addresses and numbers may differ.
+fn is_repetition(one: &Finding, other: &Finding) -> bool {
     // The advice about a topic or a client's certificate names it, and no name may get lost.
-    let is_about_member = |finding: &Finding| {
-        finding.severity == Severity::Advice
-            && !matches!(finding.check, Check::Topics | Check::Certificates)
+    let is_shared = |finding: &Finding| match finding.severity {
+        Severity::Advice => !matches!(finding.check, Check::Topics | Check::Certificates),
+        Severity::Warning => false,
+        Severity::Failure => finding.check == Check::Quota,
     };
 
-    is_about_member(one) && is_about_member(other) && one.remedy == other.remedy
+    is_shared(one) && is_shared(other) && one.remedy == other.remedy
 }
 
 /// Returns whether a finding contradicts the statement that a check has passed.
@@ -294,6 +295,19 @@ mod tests {
 
         assert_eq!(text.matches("advice ").count(), 2, "{text}");
         assert_eq!(text.matches("is open. This also applies to n2, n3.").count(), 2, "{text}");
+    }
+
+    #[test]
+    fn the_alarms_of_several_members_have_one_line_for_each_cause() {
+        let alarms = serde_json::json!([
+            {"member": "n1", "cause": "disk"},
+            {"member": "n2", "cause": "memory"},
+            {"member": "n3", "cause": "disk"},
+        ]);
+        let text = output(|status| status.alarms = serde_json::from_value(alarms.clone()).unwrap());
+
+        assert_eq!(text.matches("Alarm NOSPACE").count(), 2, "{text}");
+        assert!(text.contains("quota of disk space. This also applies to n3."), "{text}");
     }
 
     #[test]

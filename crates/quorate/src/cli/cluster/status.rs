@@ -127,7 +127,7 @@ fn print_verdict(cluster: &ClusterStatus, is_table: bool) {
         note(&verdict.to_string());
     }
 
-    for finding in &verdict.findings {
+    for finding in doctor::merge_repetitions(&Vec::from_iter(&verdict.findings)) {
         // Advice would repeat at each call, so it is left to `doctor`. The progress of an upgrade
         // is part of the status.
         if finding.severity > Severity::Advice || finding.check == Check::Versions {
@@ -184,11 +184,12 @@ pub(in crate::cli) fn cause(error: &Error) -> String {
     }
 }
 
-/// Returns the client addresses of all members that have started. The read is serializable, because
-/// `status` must also work without a quorum.
+/// Returns the client addresses of all members that have started, in the order of their names. The
+/// read is serializable, because `status` must also work without a quorum.
 async fn cluster_endpoints(session: &Session) -> Result<Vec<Endpoint>, Failure> {
     let options = MemberListOptions::new().serializable();
-    let list = session.client.member_list(options).await?;
+    let mut list = session.client.member_list(options).await?;
+    list.members.sort_by(|one, other| one.name.cmp(&other.name));
     let mut endpoints = endpoints_of(&list.members)?;
 
     // Client URLs are replicated state. A restarted member may not even have applied its own.
@@ -250,6 +251,9 @@ impl Statuses {
                 None => self.errors.push(error),
             }
         }
+
+        // The relayed statuses were appended, so the order must be restored.
+        self.states.sort_by_key(|state| requested.iter().position(|own| *own == state.endpoint));
     }
 }
 
