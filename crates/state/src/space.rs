@@ -45,6 +45,14 @@ pub fn majority_capacity(voters: &[VoterCapacity]) -> u64 {
     capacities.get(position).copied().unwrap_or(u64::MAX)
 }
 
+/// Returns the stored data at which the memory reaches `memory_quota`, if the `stored_bytes` keep
+/// their share of `memory_bytes`.
+#[must_use]
+pub fn stored_bytes_max(stored_bytes: u64, memory_bytes: u64, memory_quota: u64) -> u64 {
+    let product = u128::from(stored_bytes) * u128::from(memory_quota);
+    u64::try_from(product / u128::from(memory_bytes.max(1))).unwrap_or(u64::MAX)
+}
+
 /// One member's figures for one resource, in bytes.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
-use quorate_state::space::Limits;
+use quorate_state::space::{Limits, stored_bytes_max};
 use quorate_state::tasks::{PAUSE, Resource, Usage};
 use quorate_state::throttle::{self, WriteSize};
 use quorate_state::{Alarms, Entry, ServerState};
@@ -235,13 +235,17 @@ impl Quota {
         self.meter(resource).limit.load(Ordering::Relaxed)
     }
 
-    /// Returns the usage and the quota that etcd's API reports as the size of its database.
-    pub(crate) fn database(&self) -> Usage {
-        let Limits { capacity, majority, configured } = self.limits(Resource::Disk);
-
+    /// Returns the one quota that etcd's API reports: the stored data at which writes would fail.
+    /// etcd's alert divides the stored data by it, so it must also follow the quota of memory.
+    pub(crate) fn database_limit(&self) -> u64 {
         // The capacity of the majority is unknown until the voters have published theirs.
-        let default = if majority == u64::MAX { capacity } else { majority };
-        Usage { limit: configured.unwrap_or(default), ..self.usage_of(Resource::Disk) }
+        let [memory_quota, disk_quota] = RESOURCES.map(|resource| {
+            let limits = self.limits(resource);
+            if limits.majority == u64::MAX { limits.capacity } else { limits.quota() }
+        });
+
+        let [memory_bytes, stored_bytes] = self.usages().map(Usage::used);
+        disk_quota.min(stored_bytes_max(stored_bytes, memory_bytes, memory_quota))
     }
 
     /// Returns whether either quota is exceeded.

@@ -257,7 +257,8 @@ fn add_alarms(page: &mut Page, member: &LocalMember) {
     }
 
     let quota = &member.data.quota;
-    page.gauge("etcd_server_quota_backend_bytes", "The quota.", quota.database().limit);
+    let help = "The stored data at which the fuller of the two quotas is reached.";
+    page.gauge("etcd_server_quota_backend_bytes", help, quota.database_limit());
 
     let memory = quota.usage_of(Resource::Memory);
     page.gauge("quorate_memory_used_bytes", "The estimated memory of the state.", memory.used());
@@ -324,7 +325,7 @@ fn add_values(page: &mut Page, member: &LocalMember) {
 fn add_store(page: &mut Page, member: &LocalMember) {
     let store = member.data.reader.status();
 
-    let used = member.data.quota.database().used();
+    let used = member.data.quota.usage_of(Resource::Disk).used();
     page.gauge("etcd_mvcc_db_total_size_in_bytes", "The size that the quota counts.", used);
     page.gauge("etcd_mvcc_db_total_size_in_use_in_bytes", "The same as the total size.", used);
 

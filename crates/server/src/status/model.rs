@@ -5,6 +5,7 @@
 //! `redaction.rs` does not list. Ids are hexadecimal, and sizes are in bytes.
 
 use quorate_node::internal::Impairment;
+use quorate_state::space::stored_bytes_max;
 use serde::{Deserialize, Serialize};
 
 pub use crate::member::backup_status::BackupStatus;
@@ -406,6 +407,14 @@ impl Quotas {
     #[must_use]
     pub fn fullest(self) -> Quota {
         if self.memory.percent() <= self.disk.percent() { self.disk } else { self.memory }
+    }
+
+    /// Returns the one quota that etcd's API reports: the stored data at which writes would fail.
+    #[must_use]
+    pub fn database_limit(self) -> u64 {
+        let Self { memory, disk } = self;
+        let of_memory = memory.limit.map(|limit| stored_bytes_max(disk.used, memory.used, limit));
+        of_memory.into_iter().chain(disk.limit).min().unwrap_or(u64::MAX)
     }
 }
 

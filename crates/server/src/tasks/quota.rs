@@ -174,7 +174,7 @@ fn log_changes(local: &LocalMember, before: &Alarms, now: &Alarms) {
     }
 
     if now.is_empty() && !before.is_empty() {
-        let used = local.data.quota.database().used();
+        let used = used(Resource::Disk);
         tracing::info!(used, "the alarm NOSPACE is cleared; the cluster accepts new data again");
     }
 }

@@ -125,7 +125,7 @@ async fn the_quota_of_memory_follows_the_memory_limit() {
         member.process = Some(process);
         member.wait_until_ready();
         assert_eq!(Page::of(member).value("quorate_memory_quota_bytes"), f64::from(expected));
-        assert!(quota == 0 || member.status().await.unwrap().db_size_quota == quota);
+        assert_eq!(member.status().await.unwrap().db_size_quota, i64::from(expected));
         member.kill();
     }
 }

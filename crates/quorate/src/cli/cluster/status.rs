@@ -399,8 +399,7 @@ impl State {
             revision: status.revision.unwrap_or(0),
             raft_term: status.term,
         };
-        let database = status.quotas.map(|quotas| quotas.disk);
-        let used = database.map_or(0, |quota| signed(quota.used));
+        let used = status.quotas.map_or(0, |quotas| signed(quotas.disk.used));
 
         let status = StatusResponse {
             header: Some(header),
@@ -413,7 +412,7 @@ impl State {
             raft_applied_index: status.applied_index,
             db_size: used,
             db_size_in_use: used,
-            db_size_quota: database.map_or(0, |quota| signed(quota.limit.unwrap_or(u64::MAX))),
+            db_size_quota: status.quotas.map_or(0, |quotas| signed(quotas.database_limit())),
             quorate_version: status.version.clone(),
             quorate_cluster_version: status.cluster_version.clone(),
             quorate_upgrade: status.upgrade.clone().unwrap_or_default(),

@@ -53,6 +53,38 @@ async fn a_full_volume_frees_itself_after_a_delete_and_after_its_growth() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_quota_that_etcd_reports_is_used_up_whenever_writes_fail() {
+    const LARGE_QUOTA: &[&str] = &["--quota-backend-bytes=8GiB"];
+
+    for (memory_limit, volume, flags) in [
+        (128 << 20, Volume::UNLIMITED, &[][..]),
+        (128 << 20, Volume::UNLIMITED, LARGE_QUOTA),
+        (8 << 30, SMALL, LARGE_QUOTA),
+    ] {
+        let mut cluster = Cluster::new(1).with_flags(flags);
+        cluster.members[0].memory_limit = memory_limit;
+        cluster.members[0].volume = volume;
+        cluster.start_all().await;
+        let member = &cluster.members[0];
+        let client = member.client(WAIT_MAX);
+
+        // The keys stay in memory, and the values do not.
+        let key = |number| format!("k{number:0>60000}");
+        fill(async |number| client.put(key(number), value(0), PutOptions::new()).await).await;
+
+        let page = member.metrics().await;
+        let ratio = page.value("etcd_mvcc_db_total_size_in_bytes")
+            / page.value("etcd_server_quota_backend_bytes");
+        assert!((1.0..1.1).contains(&ratio), "{ratio} with {volume:?} and {flags:?}");
+
+        let direct = member.status().await.unwrap();
+        assert!(direct.db_size_quota <= direct.db_size, "{direct:?}");
+        let relayed = status(member).await.quotas.unwrap();
+        assert_eq!(relayed.database_limit(), direct.db_size_quota.unsigned_abs());
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_history_gives_way_before_the_volume_is_full() {
     let (cluster, client) = start_on(&[SMALL]).await;
     for _ in 0..100 {

@@ -17,6 +17,7 @@ use quorate_proto::etcdserverpb::{
 };
 use quorate_raft::MemberKind;
 use quorate_state::ALARMS_MAX;
+use quorate_state::tasks::Resource;
 use tokio::task::spawn_blocking;
 
 use super::cluster::describe_upgrade;
@@ -36,8 +37,8 @@ pub(crate) async fn status(call: &Call, allows_stale: bool) -> Result<StatusResp
     let is_stale = !member.lifecycle.has_caught_up();
     let node = member.node.status();
     let revision = if is_stale { 0 } else { member.data.reader.revision() };
-    let database = member.data.quota.database();
-    let used_bytes = if is_stale { 0 } else { database.used().cast_signed() };
+    let stored = member.data.quota.usage_of(Resource::Disk);
+    let used_bytes = if is_stale { 0 } else { stored.used().cast_signed() };
     let raft_index = if is_stale { 0 } else { node.commit_index };
     let errors = status_errors(member, node.leader.is_some(), is_stale);
 
@@ -59,7 +60,7 @@ pub(crate) async fn status(call: &Call, allows_stale: bool) -> Result<StatusResp
         // Both sizes are equal, because tools would answer a difference with a defragmentation.
         db_size: used_bytes,
         db_size_in_use: used_bytes,
-        db_size_quota: database.limit.try_into().unwrap_or(i64::MAX),
+        db_size_quota: member.data.quota.database_limit().try_into().unwrap_or(i64::MAX),
 
         quorate_warnings: member.security.warnings(),
         quorate_exposures: member.security.exposures.clone(),

@@ -118,7 +118,7 @@ fn compose_file(site: Site) {
     }
     site.assert_one_store(&hosts);
     let page = Request::new("GET", "/metrics").send(site.port("etcd1", 2379)).unwrap().body;
-    let has_quota = page.contains("etcd_server_quota_backend_bytes 4294967296\n");
+    let has_quota = page.contains("etcd_server_quota_backend_bytes 67108864\n");
     assert!(has_quota || !site.is_quorate, "{page}");
 }
 
