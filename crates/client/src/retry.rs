@@ -329,7 +329,7 @@ impl<'a> RetryState<'a> {
         let (mut channel, support) = match connected.await {
             Ok(Ok(connected)) => connected,
             Ok(Err(status)) => return self.not_connected(slot, started_at, text(&status)),
-            Err(_) => return self.not_connected(slot, started_at, self.out_of_time()),
+            Err(_) => return self.not_connected(slot, started_at, self.out_of_share(is_last)),
         };
 
         for _ in 0..RENEWALS_MAX {
@@ -394,18 +394,18 @@ impl<'a> RetryState<'a> {
             let attach = login.attach(channel, &slot.login_lock);
             timeout_at(self.preparation_deadline(is_last), attach).await.map_err(|_| {
                 slot.forget();
-                Status::unavailable(format!("the login failed: {}", self.out_of_time()))
+                Status::unavailable(format!("the login failed: {}", self.out_of_share(is_last)))
             })??;
         }
 
-        // The probe also reveals a refused certificate, before the write is sent.
-        let needs_probe =
-            self.ticket.is_some() || (self.kind == Kind::Write && slot.endpoint.is_tls());
+        // The probe also reveals a silent member or a refused certificate. Once a write without a
+        // session is sent, no other endpoint may be tried.
+        let needs_probe = self.ticket.is_some() || self.kind == Kind::Write;
         if needs_probe && support == SessionSupport::Unknown {
             let probe = slot.probe(channel.clone(), self.pool.options.connect_timeout);
             let Ok(probed) = timeout_at(self.preparation_deadline(is_last), probe).await else {
                 slot.forget();
-                return Err(unconnected(&self.out_of_time()));
+                return Err(unconnected(&self.out_of_share(is_last)));
             };
             support = probed?;
         }
@@ -524,6 +524,14 @@ impl<'a> RetryState<'a> {
 
     fn out_of_time(&self) -> String {
         format!("no answer within {:?}", self.hold + self.pool.options.request_timeout)
+    }
+
+    /// Describes a step that has reached its [`Self::preparation_deadline`].
+    fn out_of_share(&self, is_last: bool) -> String {
+        if is_last {
+            return self.out_of_time();
+        }
+        format!("no answer within its share of {:?}", self.pool.options.request_timeout)
     }
 
     fn into_error(self) -> Error {

@@ -225,14 +225,15 @@ async fn a_silent_endpoint_leaves_time_for_the_next_one() {
         .connect_timeout(Duration::from_hours(1));
 
     // The listener accepts nothing. Once its queue is full, it does not even complete a connection.
-    let call = async |is_queue_full: bool, is_write: bool| {
+    let call = async |is_queue_full: bool, is_write: bool, has_sessions: bool| {
         let socket = TcpSocket::new_v4().unwrap();
         socket.bind(SocketAddr::from(([127, 0, 0, 1], 0))).unwrap();
         let listener = socket.listen(0).unwrap();
         let silent = listener.local_addr().unwrap().to_string();
         let _queued = is_queue_full.then(|| TcpStream::connect(&silent).unwrap());
 
-        let client = Client::connect([&silent, &member.address], options.clone()).unwrap();
+        let options = options.clone().sessions(has_sessions);
+        let client = Client::connect([&silent, &member.address], options).unwrap();
         if is_write {
             client.put("k", "v", PutOptions::new()).await.unwrap();
         } else {
@@ -240,7 +241,13 @@ async fn a_silent_endpoint_leaves_time_for_the_next_one() {
         }
     };
 
-    tokio::join!(call(false, false), call(false, true), call(true, false), call(true, true));
+    let calls = async |is_queue_full| {
+        let read = call(is_queue_full, false, true);
+        let write = call(is_queue_full, true, true);
+        let write_without_session = call(is_queue_full, true, false);
+        tokio::join!(read, write, write_without_session);
+    };
+    tokio::join!(calls(false), calls(true));
 }
 
 #[tokio::test]
