@@ -118,11 +118,15 @@ impl Survey {
             .collect()
     }
 
-    /// Waits until `member` answers at `url`, with any data directory.
+    /// Waits until `member` answers at `url`, with any data directory. An unknown member may be the
+    /// same host after a restore, so its answer ends the wait too.
     async fn wait_for(&self, member: NodeId, url: &str) {
+        let known = peer_urls(&self.own.members);
+        let is_awaited = |id| id == member_number(member) || !known.contains_key(&id);
+
         loop {
             let answer = members::survey(&self.dialer, url).await;
-            if answer.is_ok_and(|other| other.member == member_number(member)) {
+            if answer.is_ok_and(|other| is_awaited(other.member)) {
                 return;
             }
             sleep(RETRY_INTERVAL).await;
