@@ -407,7 +407,10 @@ impl Gate {
         let Some(certificate) = &caller.certificate else { return Ok(()) };
         let Some(tls) = &self.local.dialer.tls else { return Ok(()) };
         check_any_host(certificate, tls.config())?;
-        self.maybe_check_address(certificate, caller, &[]).await
+
+        // A wildcard in the certificate stands for the hosts of the members.
+        let urls = Vec::from_iter(self.states.members.lock().values().flatten().cloned());
+        self.maybe_check_address(certificate, caller, &urls).await
     }
 
     async fn maybe_check_address(
