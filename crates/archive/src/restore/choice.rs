@@ -1,7 +1,8 @@
 //! The choice of the branch that a restore uses.
 //!
 //! **Invariant:** the reader never guesses. It chooses one of several branches only if it can read
-//! all of them, and no other one has the requested point.
+//! all of them, and no other one has the requested point. Two archives that were written at the same
+//! time may belong to different clusters, so the user must choose between those.
 
 use super::branch::{Branch, Found};
 use super::{Executor, Moment, Reader, Source};
@@ -39,6 +40,9 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
         let has_point = |position: &usize| may_have(&found.branches[*position], moment);
         let candidates = Vec::from_iter((0..found.branches.len()).filter(has_point));
         match candidates[..] {
+            [only] if found.has_concurrent_archive(&found.branches[only]) => {
+                Err(found.list_choices(url, ", which different clusters may have written"))
+            }
             [only] => Ok(found.branches.remove(only)),
             [] => Err(found.list_choices(url, ", but none has that point")),
             [..] => Err(found.list_choices(url, ", and more than one may have that point")),
@@ -52,6 +56,18 @@ impl<T: Target> Found<'_, T> {
         let has_known_range =
             |branch: &Branch<'_, T>| !branch.checkpoints.is_empty() && branch.has_intact_end();
         self.notes.is_empty() && self.branches.iter().all(has_known_range)
+    }
+
+    /// Returns true if another archive was written at the same time as `branch`. An idle cluster's
+    /// archive ends some minutes ago, so a recent point would select another cluster's data.
+    fn has_concurrent_archive(&self, branch: &Branch<'_, T>) -> bool {
+        let begins_before_end = |first: &Branch<'_, T>, second: &Branch<'_, T>| {
+            first.checkpoints.first().is_some_and(|start| start.point().time < second.end.time)
+        };
+
+        let mut others =
+            self.branches.iter().filter(|other| other.archive.name() != branch.archive.name());
+        others.any(|other| begins_before_end(branch, other) && begins_before_end(other, branch))
     }
 
     /// Returns the error that asks the user to choose. It has a line for each choice.

@@ -150,6 +150,24 @@ fn a_replaced_key_file_is_a_failure_until_a_restart_begins_a_new_archive() {
 }
 
 #[test]
+fn a_point_does_not_select_between_clusters_that_share_a_url() {
+    let first = Site::start("");
+    let mut second = Site::new(1, "");
+    let shared = first.path("backups");
+    second.set_flags(0, &format!("--backup-url {} --backup-new-archive", shared.display()));
+    let second = second.started();
+
+    for (site, puts) in [(&second, 1), (&first, 1), (&second, 3)] {
+        site.put(puts, "v");
+        site.wait_for_upload();
+    }
+
+    // Only the second cluster has this revision.
+    let restore = "snapshot restore --data-dir @/new @/backups --at 5";
+    first.expect(restore, 1, "different clusters may have written");
+}
+
+#[test]
 fn an_empty_member_warns_of_another_archive_until_it_runs_with_the_flag() {
     let mut site = Site::start("");
     site.cluster.members[0].stop();
