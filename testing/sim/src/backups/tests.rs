@@ -127,19 +127,31 @@ fn a_checkpoint_counts_despite_an_unreadable_log_folder_but_only_if_it_is_intact
 
 #[test]
 fn an_intact_archive_passes_its_verification_while_a_checkpoint_is_ahead_of_the_log() {
-    with_site(1, |site| {
-        run_until(site, 5 * SECOND);
-
-        let mut was_ahead = false;
-        while site.world.now.get() < FAULT_TIME / 2 {
-            step(site);
-            let verified = site.read(|reader| reader.verify(&Source::default(), u64::MAX)).unwrap();
-            assert!(verified.errors.is_empty(), "{verified:?}");
-            was_ahead |= 1 < verified.periods.len();
+    // Only some seeds let a checkpoint overtake the log.
+    let mut was_ahead = false;
+    for seed in 1..=20 {
+        with_site(seed, |site| {
+            run_until(site, 5 * SECOND);
+            while site.world.now.get() < FAULT_TIME / 2 {
+                step(site);
+                let verified =
+                    site.read(|reader| reader.verify(&Source::default(), u64::MAX)).unwrap();
+                assert!(verified.errors.is_empty(), "{verified:?}");
+                was_ahead |= 1 < verified.periods.len();
+            }
+        });
+        if was_ahead {
+            return;
         }
-        assert!(was_ahead, "no checkpoint has overtaken the log");
+    }
+    panic!("no checkpoint has overtaken the log");
+}
 
-        // Several checkpoints without any log prove a loss.
+#[test]
+fn several_checkpoints_without_any_log_fail_the_verification() {
+    with_site(1, |site| {
+        run_until(site, FAULT_TIME / 2);
+
         let is_segment = |path: &str| Name::of(path).kind == Kind::Segment;
         site.world.storage.borrow_mut().objects.retain(|path, _| !is_segment(path));
         let verified = site.read(|reader| reader.verify(&Source::default(), u64::MAX)).unwrap();

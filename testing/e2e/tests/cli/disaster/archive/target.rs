@@ -76,6 +76,9 @@ fn a_log_that_was_compacted_during_an_outage_leaves_a_reported_gap() {
     fs::rename(site.path("hidden"), site.path("backups")).unwrap();
 
     site.wait_for_problem("gap");
+
+    // Until a log follows the new checkpoint, the missing entries may still be on their way.
+    site.put(1, "v");
     site.wait_for_upload();
     site.expect("snapshot status @/backups", 0, "Warning: the log has a gap");
 }
