@@ -1,8 +1,8 @@
 //! The choice of the branch that a restore uses.
 //!
 //! **Invariant:** the reader never guesses. It chooses one of several branches only if it can read
-//! all of them, and no other one has the requested point. Two archives that were written at the same
-//! time may belong to different clusters, so the user must choose between those.
+//! all of them, and no other one has the requested point. Two archives that were written at the
+//! same time may belong to different clusters, so the user must choose between those.
 
 use super::branch::{Branch, Found};
 use super::{Executor, Moment, Reader, Source};

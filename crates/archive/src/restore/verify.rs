@@ -121,8 +121,8 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
         // A script that restores the end with the same URL would fail, although this check passes.
         if !notes.is_empty() {
             notes.push(format!(
-                "to restore the newest archive, pass the URL {} (if `quorate doctor` warns of newer \
-                 data, use the archive that the leader's log names instead)",
+                "to restore the newest archive, pass the URL {} (if `quorate doctor` warns of \
+                 newer data, use the archive that the leader's log names instead)",
                 latest.url
             ));
         }
