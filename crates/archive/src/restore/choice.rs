@@ -1,8 +1,8 @@
 //! The choice of the branch that a restore uses.
 //!
 //! **Invariant:** the reader never guesses. It chooses one of several branches only if it can read
-//! all of them, and no other one has the requested point. Two archives that were written at the
-//! same time may belong to different clusters, so the user must choose between those.
+//! all of them, and no other one has the requested point. Two archives of which neither follows the
+//! other may belong to different clusters, so the user must choose between those.
 
 use super::branch::{Branch, Found};
 use super::{Executor, Moment, Reader, Source};
@@ -40,7 +40,7 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
         let has_point = |position: &usize| may_have(&found.branches[*position], moment);
         let candidates = Vec::from_iter((0..found.branches.len()).filter(has_point));
         match candidates[..] {
-            [only] if found.has_concurrent_archive(&found.branches[only]) => {
+            [only] if found.has_unrelated_archive(&found.branches[only]) => {
                 Err(found.list_choices(url, ", which different clusters may have written"))
             }
             [only] => Ok(found.branches.remove(only)),
@@ -58,16 +58,12 @@ impl<T: Target> Found<'_, T> {
         self.notes.is_empty() && self.branches.iter().all(has_known_range)
     }
 
-    /// Returns true if another archive was written at the same time as `branch`. An idle cluster's
-    /// archive ends some minutes ago, so a recent point would select another cluster's data.
-    fn has_concurrent_archive(&self, branch: &Branch<'_, T>) -> bool {
-        let begins_before_end = |first: &Branch<'_, T>, second: &Branch<'_, T>| {
-            first.checkpoints.first().is_some_and(|start| start.point().time < second.end.time)
-        };
-
+    /// Returns true if another archive neither precedes nor follows `branch`. An idle cluster's
+    /// archive ends some minutes ago, so a recent point could select another cluster's data.
+    fn has_unrelated_archive(&self, branch: &Branch<'_, T>) -> bool {
         let mut others =
             self.branches.iter().filter(|other| other.archive.name() != branch.archive.name());
-        others.any(|other| begins_before_end(branch, other) && begins_before_end(other, branch))
+        others.any(|other| !follows(branch, other) && !follows(other, branch))
     }
 
     /// Returns the error that asks the user to choose. It has a line for each choice.
@@ -89,6 +85,14 @@ impl<T: Target> Found<'_, T> {
         }
         Error::new(lines.join("\n"))
     }
+}
+
+/// Returns true if `later` begins after the end of `earlier`, and at a higher revision. That is so
+/// after a restore or a forced start, because both raise the revision.
+fn follows<T>(later: &Branch<'_, T>, earlier: &Branch<'_, T>) -> bool {
+    let Some(checkpoint) = later.checkpoints.first() else { return false };
+    let first = checkpoint.point();
+    earlier.end.time <= first.time && earlier.end.revision < first.revision
 }
 
 /// Returns false if a moment is known to lie outside of a branch.

@@ -157,10 +157,9 @@ fn a_point_does_not_select_between_clusters_that_share_a_url() {
     second.set_flags(0, &format!("--backup-url {} --backup-new-archive", shared.display()));
     let second = second.started();
 
-    for (site, puts) in [(&second, 1), (&first, 1), (&second, 3)] {
-        site.put(puts, "v");
-        site.wait_for_upload();
-    }
+    // The first cluster is idle, so its archive ends before the second one begins.
+    second.put(4, "v");
+    second.wait_for_upload();
 
     // Only the second cluster has this revision.
     let restore = "snapshot restore --data-dir @/new @/backups --at 5";
