@@ -173,7 +173,7 @@ impl Scale {
         topics: 100,
     };
 
-    /// Returns a scale with [`GROWTH`] times as much of everything.
+    /// Returns a scale with `GROWTH` times as much of everything.
     pub fn grown(self) -> Self {
         Self {
             keys: self.keys * usize::from(GROWTH),
