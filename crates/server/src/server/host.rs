@@ -92,21 +92,26 @@ impl Host {
                 let memory = Memory::detect_change().map(|memory| memory.divided_by(*members));
                 let memory = memory.unwrap_or(last.memory);
 
-                // A temporary file may end during the measurement, after it has taken free space.
-                let temporary_bytes = TemporaryFile::total_bytes();
-
                 // At a first start, the directory of the files may not exist yet.
                 let directory = files(data_dir);
-                let volume = Volume::of(&directory).or_else(|_| Volume::of(data_dir));
-                let volume = volume.map_or(last.volume, |volume| volume.divided_by(*members));
+                let measure_volume = || {
+                    let volume = Volume::of(&directory).or_else(|_| Volume::of(data_dir));
+                    volume.map_or(last.volume, |volume| volume.divided_by(*members))
+                };
 
                 // A large directory is costly to list.
-                let own_bytes = if AMPLE_FREE_BYTES + memory.limit() < volume.free_bytes {
-                    0
-                } else {
-                    let unlisted = temporary_bytes.max(TemporaryFile::total_bytes()) / members;
-                    directory_bytes(&directory).map_or(last.own_bytes, |listed| listed + unlisted)
-                };
+                let mut volume = measure_volume();
+                if AMPLE_FREE_BYTES + memory.limit() < volume.free_bytes {
+                    return HostResources { memory, volume, own_bytes: 0 };
+                }
+
+                let listed = directory_bytes(&directory);
+                let unlisted = TemporaryFile::total_bytes() / members;
+                let own_bytes = listed.map_or(last.own_bytes, |listed| listed + unlisted);
+
+                // An own file that was removed during the listing is neither listed nor free yet in
+                // the first measurement. It would look like another program's, and lower the quota.
+                volume.free_bytes = volume.free_bytes.max(measure_volume().free_bytes);
                 HostResources { memory, volume, own_bytes }
             }
             #[cfg(feature = "testing")]
