@@ -18,8 +18,8 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
+use crate::support::jobs::{ACK_WITHIN_MS, WAIT_MS};
 use crate::support::{Outcome, random, temporary_directory};
-use crate::workers::{ACK_WITHIN_MS, WAIT_MS};
 
 const NAMES: [&str; 3] = ["n1", "n2", "n3"];
 

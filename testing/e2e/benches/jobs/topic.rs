@@ -3,9 +3,8 @@
 use quorate_proto::v1::queue_client::QueueClient;
 use quorate_proto::v1::{AppendRequest, CreateTopicRequest};
 
+use crate::support::jobs::TOPIC;
 use crate::support::{Cluster, Outcome, Server, noise};
-
-pub(crate) const TOPIC: &str = "jobs";
 
 /// Topics may use only about half of the quota, so the backlogs need more than the default.
 const QUOTA: &str = "--quota-backend-bytes=4GiB";

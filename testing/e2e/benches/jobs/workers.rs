@@ -6,21 +6,14 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use quorate_harness::process::Process;
 use quorate_proto::v1::queue_client::QueueClient;
-use quorate_proto::v1::{AckRequest, AppendRequest, TakeWaitRequest};
 use tokio::task::JoinSet;
 use tokio::time::{sleep_until, timeout_at};
 use tonic::transport::Channel;
 
 use crate::nats::{self, Nats};
+use crate::support::jobs::{Job, quorate_job};
 use crate::support::statistics::latency_ms;
 use crate::support::{Cluster, Outcome, cpu_seconds, noise, number, open_channel};
-use crate::topic::TOPIC;
-
-/// The time for an acknowledgement. No job needs that long.
-pub(crate) const ACK_WITHIN_MS: u64 = 60_000;
-
-/// The longest wait for a job. Each take follows a send, so the topic is never empty for long.
-pub(crate) const WAIT_MS: u64 = 20_000;
 
 const WARM_UP: Duration = Duration::from_secs(1);
 
@@ -46,14 +39,6 @@ pub(crate) struct Figure {
     pub(crate) ack_ms: f64,
     /// The processor time of all servers for one job, in microseconds.
     pub(crate) cpu: f64,
-}
-
-/// The durations of one job's steps.
-#[derive(Clone, Copy)]
-struct Job {
-    send: Duration,
-    take: Duration,
-    ack: Duration,
 }
 
 enum Worker {
@@ -147,32 +132,6 @@ impl Worker {
             }
         }
     }
-}
-
-async fn quorate_job(client: &mut QueueClient<Channel>, body: Bytes) -> Outcome<Job> {
-    let begun = Instant::now();
-    client.append(AppendRequest { topic: TOPIC.into(), messages: vec![body], delay_ms: 0 }).await?;
-    let sent = Instant::now();
-
-    let request = TakeWaitRequest {
-        topic: TOPIC.into(),
-        max: 1,
-        wait_ms: WAIT_MS,
-        ack_within_ms: ACK_WITHIN_MS,
-        is_shared: false,
-        is_first_attempt: false,
-    };
-    let message = client.take_wait(request).await?.into_inner().messages.pop();
-    let delivery = message.ok_or("quorate has delivered no job")?.delivery;
-    let taken = Instant::now();
-
-    let request = AckRequest { topic: TOPIC.into(), deliveries: vec![delivery] };
-    let unknown = client.ack(request).await?.into_inner().unknown;
-    if !unknown.is_empty() {
-        return Err("quorate has rejected an acknowledgement".into());
-    }
-
-    Ok(Job { send: sent - begun, take: taken - sent, ack: taken.elapsed() })
 }
 
 async fn nats_job(connection: &mut nats::Connection, body: Bytes) -> Outcome<Job> {

@@ -5,8 +5,10 @@
 )]
 #![allow(dead_code, reason = "each benchmark uses a different subset")]
 
+pub(crate) mod control_plane;
 pub(crate) mod failover;
 pub(crate) mod fill;
+pub(crate) mod jobs;
 pub(crate) mod leases;
 pub(crate) mod load;
 pub(crate) mod metrics;
