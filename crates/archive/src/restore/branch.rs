@@ -36,6 +36,8 @@ pub(super) struct Branch<'a, T> {
     pub(super) incomplete: Vec<Folder>,
     /// The log objects, in the order of their first entries.
     pub(super) logs: Vec<LogObject>,
+    /// The last command that the branch has of each earlier term.
+    ancestors: BTreeMap<u64, u64>,
     /// The latest state that an intact object describes.
     pub(super) end: Summary,
     pub(super) doubts: Vec<Doubt>,
@@ -113,6 +115,14 @@ impl<T> Branch<'_, T> {
     /// Returns the log objects that have an entry after `start`, up to `end`.
     pub(super) fn logs_between(&self, start: u64, end: u64) -> Vec<LogObject> {
         self.logs.iter().filter(|log| start < log.last && log.first <= end).copied().collect()
+    }
+
+    /// Returns true if the state that a log object describes is one of this branch.
+    ///
+    /// A leader that catches up describes a later state than the object's last entry. A copy of the
+    /// cluster may have forked between the two, and then has another state at that index.
+    pub(super) fn has_state(&self, object: LogObject, state: &Summary) -> bool {
+        self.ancestors.get(&object.segment.term).is_none_or(|last| state.index <= *last)
     }
 
     /// Returns the first checkpoint that is too late for a replay to `goal`.
@@ -364,24 +374,26 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
             let mut logs = tree.logs.objects.clone();
             logs.retain(|log| is_on_branch(log.segment.term, log.last));
 
-            let end = self.read_end(archive, &checkpoints, &logs)?;
             let url = if is_whole_archive {
                 archive.url()
             } else {
                 format!("{}/{tip:016x}", archive.url())
             };
             let unknown = tree.listing.unknown.clone();
-            branches.push(Branch {
+            let mut branch = Branch {
                 archive: archive.clone(),
                 url,
                 checkpoints,
                 incomplete,
                 logs,
-                end,
+                ancestors: info.ancestors.clone(),
+                end: Summary::default(),
                 doubts: tree.doubts(info),
                 empty_end: tree.logs.empty_end.clone(),
                 unknown,
-            });
+            };
+            branch.end = self.read_end(&branch)?;
+            branches.push(branch);
         }
         Ok(branches)
     }
@@ -471,18 +483,16 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
     }
 
     /// Returns the latest state that an intact object describes.
-    fn read_end(
-        &self,
-        archive: &Archive<'a, T>,
-        checkpoints: &[StoredCheckpoint],
-        logs: &[LogObject],
-    ) -> Result<Summary, Error> {
+    fn read_end(&self, branch: &Branch<'a, T>) -> Result<Summary, Error> {
+        let Branch { archive, checkpoints, logs, .. } = branch;
         let manifest = checkpoints.iter().rev().find_map(|checkpoint| checkpoint.manifest.as_ref());
         let checkpoint = manifest.map(|manifest| manifest.state.clone()).unwrap_or_default();
 
         // If the tail is damaged, the checkpoint alone could hide that the time went back after it.
         for &object in logs.iter().rev() {
-            if let Some(log) = self.executor.block_on(self.get_log(archive, object))? {
+            if let Some(log) = self.executor.block_on(self.get_log(archive, object))?
+                && branch.has_state(object, &log.state)
+            {
                 let time = log.state.time.or(checkpoint.time);
                 let is_later = checkpoint.index < log.state.index;
                 return Ok(if is_later { Summary { time, ..log.state } } else { checkpoint });

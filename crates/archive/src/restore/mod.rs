@@ -303,6 +303,11 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
         let point = replay.point();
         let mut warnings = std::mem::take(&mut replay.warnings);
         let Some(index) = replay.unconfirmed_until() else {
+            if !replay.is_confirmed() {
+                let cause = "the next one belongs to another copy of the cluster";
+                warnings.push(format!("no digest confirms this state: {cause}"));
+            }
+
             let state = replay.into_state();
             return Ok(Restored { url, state, point, warnings, missing: Vec::new() });
         };

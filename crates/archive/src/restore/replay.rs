@@ -10,7 +10,7 @@ use quorate_store::Spool;
 use super::branch::{Branch, StoredCheckpoint};
 use super::download::{Downloaded, Logs, Parts};
 use super::{Executor, Point, Reader};
-use crate::objects::content::{Checkpoint, Content, Log};
+use crate::objects::content::{Checkpoint, Content, Summary};
 use crate::objects::names::{Folder, LogObject};
 use crate::{Error, Target};
 
@@ -217,7 +217,8 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
                 damaged.push(object);
                 continue;
             };
-            replay.apply(&log, &branch.archive.log_path(object), goal)?;
+            let state = Some(&log.state).filter(|state| branch.has_state(object, state));
+            replay.apply(&log.blocks, state, &branch.archive.log_path(object), goal)?;
 
             // A replay takes no checkpoints, so its large values would otherwise fill the memory.
             replay.state.spill().map_err(Error::new)?;
@@ -259,7 +260,12 @@ impl Replay {
         self.state.digest()
     }
 
-    /// Returns the index of the next digest, if no digest has confirmed the current state.
+    /// Returns true if a digest has confirmed the current state.
+    pub(super) fn is_confirmed(&self) -> bool {
+        self.confirmed.index == self.index
+    }
+
+    /// Returns the index of the next digest, if it is known and the current state awaits it.
     pub(super) fn unconfirmed_until(&self) -> Option<u64> {
         self.expected.as_ref().map(|digest| digest.index)
     }
@@ -284,9 +290,16 @@ impl Replay {
         }
     }
 
-    /// Applies the new entries of the object at `path`, up to `goal`.
-    fn apply(&mut self, log: &Log, path: &str, goal: Goal) -> Result<(), Fault> {
-        for entry in log.blocks.iter().flat_map(Block::entries) {
+    /// Applies the new entries of the object at `path`, up to `goal`. `state` has the digest that
+    /// confirms them, unless it is the digest of another branch.
+    fn apply(
+        &mut self,
+        blocks: &[Block],
+        state: Option<&Summary>,
+        path: &str,
+        goal: Goal,
+    ) -> Result<(), Fault> {
+        for entry in blocks.iter().flat_map(Block::entries) {
             if self.has_reached(goal) {
                 break;
             }
@@ -301,10 +314,10 @@ impl Replay {
             self.index = index;
 
             // Of two digests ahead, the nearer one confirms this entry sooner.
-            if self.unconfirmed_until().is_none_or(|known| log.state.index < known) {
-                let value = log.state.digest;
-                self.expected =
-                    Some(Digest { index: log.state.index, value, path: path.to_owned() });
+            if let Some(&Summary { index, digest, .. }) = state
+                && self.unconfirmed_until().is_none_or(|known| index < known)
+            {
+                self.expected = Some(Digest { index, value: digest, path: path.to_owned() });
             }
             self.compare_digest()?;
         }

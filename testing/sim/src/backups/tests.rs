@@ -148,6 +148,12 @@ fn an_intact_archive_passes_its_verification_while_a_checkpoint_is_ahead_of_the_
 }
 
 #[test]
+fn a_copy_that_forks_before_the_digest_of_a_shared_log_object_can_be_restored() {
+    // In this run, a leader that catches up uploads a later digest, and a copy forks before it.
+    super::run(208_220_215, &mut Marks::default(), &mut Trace::new(None, 1));
+}
+
+#[test]
 fn several_checkpoints_without_any_log_fail_the_verification() {
     with_site(1, |site| {
         run_until(site, FAULT_TIME / 2);
