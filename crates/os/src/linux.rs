@@ -5,10 +5,11 @@ use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::sync::Mutex;
 use std::{fs, io};
 
 use procfs::process::{FDTarget, MountInfo, Process as Folder, all_processes};
-use procfs::{Current, Meminfo, ProcessCGroup, WithCurrentSystemInfo};
+use procfs::{Current, Meminfo, ProcResult, ProcessCGroup, WithCurrentSystemInfo};
 use rustix::process::{Pid, Signal, getpid, set_child_subreaper, set_parent_process_death_signal};
 
 use crate::{Launch, Process, Usage};
@@ -40,32 +41,86 @@ pub fn anonymous_memory() -> Option<u64> {
 /// Returns the host's memory, or the limit of a process's cgroups if that is lower. `None` selects
 /// this process.
 pub fn memory_limit(pid: Option<i32>) -> Option<u64> {
-    let of_cgroups = || {
-        let groups = pid.map_or_else(Folder::myself, Folder::new).ok()?.cgroups().ok()?;
-        let mounts = Folder::myself().ok()?.mountinfo().ok()?;
-        mounts.iter().filter_map(|mount| cgroup_limit(&groups.0, mount)).min()
+    let of_cgroups = match pid {
+        Some(pid) => {
+            cgroups_of(Folder::new(pid)).and_then(LimitFiles::find).and_then(|it| it.read())
+        }
+        None => own_cgroup_limit(),
     };
 
-    Meminfo::current().ok().map(|host| host.mem_total).into_iter().chain(of_cgroups()).min()
+    Meminfo::current().ok().map(|host| host.mem_total).into_iter().chain(of_cgroups).min()
 }
 
-/// Returns the lowest limit of the process's cgroup and its ancestors in one mount.
-fn cgroup_limit(groups: &[ProcessCGroup], mount: &MountInfo) -> Option<u64> {
+/// Returns the limit of this process's cgroups. A member reads it every few seconds, so the files
+/// are searched again only if the process has been moved to other cgroups.
+fn own_cgroup_limit() -> Option<u64> {
+    static KNOWN: Mutex<Option<LimitFiles>> = Mutex::new(None);
+
+    let groups = cgroups_of(Folder::myself())?;
+    let mut known = KNOWN.lock().ok()?;
+    if known.as_ref().is_none_or(|files| !files.are_for(&groups)) {
+        *known = LimitFiles::find(groups);
+    }
+    known.as_ref()?.read()
+}
+
+fn cgroups_of(process: ProcResult<Folder>) -> Option<Vec<ProcessCGroup>> {
+    Some(process.ok()?.cgroups().ok()?.0)
+}
+
+/// The files that can have a memory limit for a process.
+struct LimitFiles {
+    /// The cgroups of the process.
+    groups: Vec<ProcessCGroup>,
+    paths: Vec<PathBuf>,
+}
+
+impl LimitFiles {
+    fn find(groups: Vec<ProcessCGroup>) -> Option<Self> {
+        let mounts = Folder::myself().ok()?.mountinfo().ok()?;
+        let paths =
+            mounts.iter().filter_map(|mount| limit_paths(&groups, mount)).flatten().collect();
+        Some(Self { groups, paths })
+    }
+
+    fn are_for(&self, groups: &[ProcessCGroup]) -> bool {
+        let known = self.groups.iter().map(|group| &group.pathname);
+        known.eq(groups.iter().map(|group| &group.pathname))
+    }
+
+    /// Returns the lowest limit that the files have now.
+    fn read(&self) -> Option<u64> {
+        let parse = |line: &str| line.trim_start_matches("hierarchical_memory_limit ").parse().ok();
+        let read = |path| fs::read_to_string(path).ok()?.lines().find_map(parse);
+        self.paths.iter().filter_map(read).min()
+    }
+}
+
+/// Returns the files of a mount that can have a limit. The memory controller belongs to one version
+/// of cgroups, so the other mounts have none.
+fn limit_paths(groups: &[ProcessCGroup], mount: &MountInfo) -> Option<Vec<PathBuf>> {
     let has_memory = |group: &&ProcessCGroup| group.controllers.iter().any(|name| name == "memory");
-    let (group, files) = match mount.fs_type.as_str() {
-        "cgroup2" => {
-            (groups.iter().find(|group| group.hierarchy == 0)?, ["memory.max", "memory.high"])
-        }
-        "cgroup" => (groups.iter().find(has_memory)?, ["memory.limit_in_bytes", "memory.stat"]),
-        _ => return None,
+    let below_mount = |group: &ProcessCGroup| {
+        Path::new(&group.pathname).strip_prefix(&mount.root).ok().map(Path::to_owned)
     };
 
-    let below = Path::new(&group.pathname).strip_prefix(&mount.root).ok()?;
-    let paths =
-        below.ancestors().flat_map(|at| files.map(|file| mount.mount_point.join(at).join(file)));
-    // In version 1, this statistic includes the ancestors that a container cannot see.
-    let parse = |line: &str| line.trim_start_matches("hierarchical_memory_limit ").parse().ok();
-    paths.filter_map(|path| fs::read_to_string(path).ok()?.lines().find_map(parse)).min()
+    match (mount.fs_type.as_str(), groups.iter().find(has_memory)) {
+        ("cgroup", Some(group)) if mount.super_options.contains_key("memory") => {
+            // The statistics include the limits of the ancestors, which a container cannot see.
+            let folder = mount.mount_point.join(below_mount(group)?);
+            Some(vec![folder.join("memory.limit_in_bytes"), folder.join("memory.stat")])
+        }
+        ("cgroup2", None) => {
+            let below = below_mount(groups.iter().find(|group| group.hierarchy == 0)?)?;
+            let folders = below.ancestors().map(|ancestor| mount.mount_point.join(ancestor));
+
+            // Only the host's root lacks this file, and it never has a limit. Any other cgroup
+            // stays in the list, because it gains its files when systemd sets a first limit.
+            let folders = folders.filter(|folder| folder.join("cgroup.events").exists());
+            Some(folders.flat_map(|it| [it.join("memory.max"), it.join("memory.high")]).collect())
+        }
+        _ => None,
+    }
 }
 
 /// Returns the visible processes.
@@ -133,20 +188,42 @@ pub fn socket_address(name: &OsStr) -> io::Result<SocketAddr> {
 mod tests {
     use super::*;
 
-    /// Returns the limit of the cgroup `/a/b`, if `root` is mounted and has these files.
-    fn limit(kind: &str, root: &str, files: &[(&str, &str)]) -> Option<u64> {
-        let directory = tempfile::tempdir().unwrap();
-        fs::create_dir_all(directory.path().join("a/b")).unwrap();
-        for (name, text) in files {
-            fs::write(directory.path().join(name), format!("{text}\n")).unwrap();
+    /// A directory that stands for a mount of cgroups. The process is in the cgroup `/a/b`.
+    struct Mount(tempfile::TempDir);
+
+    impl Mount {
+        fn with(files: &[(&str, &str)]) -> Self {
+            let mount = Self(tempfile::tempdir().unwrap());
+            fs::create_dir_all(mount.0.path().join("a/b")).unwrap();
+            files.iter().for_each(|(name, text)| mount.write(name, text));
+            mount
         }
 
-        let line = format!("40 36 0:36 {root} {} rw - {kind} x rw", directory.path().display());
-        let groups = [(4, vec!["memory".into()]), (0, vec![])].map(|(hierarchy, controllers)| {
-            ProcessCGroup { hierarchy, controllers, pathname: "/a/b".into() }
-        });
-        cgroup_limit(&groups, &MountInfo::from_line(&line).unwrap())
+        fn write(&self, name: &str, text: &str) {
+            fs::write(self.0.path().join(name), format!("{text}\n")).unwrap();
+        }
+
+        /// Finds the files. `kind` is the end of the mount's line, and `root` the mounted cgroup.
+        /// The memory controller belongs to this `version`.
+        fn files(&self, kind: &str, root: &str, version: u8) -> LimitFiles {
+            let line = format!("40 36 0:36 {root} {} rw - {kind}", self.0.path().display());
+            let group = |hierarchy, controllers| ProcessCGroup {
+                hierarchy,
+                controllers,
+                pathname: "/a/b".into(),
+            };
+
+            let mut groups = vec![group(0, vec![])];
+            groups.extend((version == 1).then(|| group(4, vec!["memory".into()])));
+
+            let paths = limit_paths(&groups, &MountInfo::from_line(&line).unwrap());
+            LimitFiles { groups, paths: paths.unwrap_or_default() }
+        }
     }
+
+    const VERSION_1: &str = "cgroup x rw,memory";
+    const VERSION_2: &str = "cgroup2 x rw";
+    const BELOW_ROOT: [(&str, &str); 2] = [("a/cgroup.events", ""), ("a/b/cgroup.events", "")];
 
     #[test]
     fn a_name_with_an_at_sign_is_abstract() {
@@ -156,19 +233,41 @@ mod tests {
     }
 
     #[test]
-    fn the_lowest_limit_of_all_ancestors_applies() {
-        let files = [("a/b/memory.max", "max"), ("a/memory.max", "500"), ("memory.max", "900")];
-        assert_eq!(limit("cgroup2", "/", &files), Some(500));
-        assert_eq!(limit("cgroup2", "/", &files[..1]), None);
-        assert_eq!(limit("cgroup2", "/other", &files), None);
-        assert_eq!(limit("tmpfs", "/", &files), None);
+    fn the_lowest_limit_of_all_ancestors_applies_and_may_appear_later() {
+        let mount = Mount::with(&BELOW_ROOT);
+        let files = mount.files(VERSION_2, "/", 2);
+        assert_eq!(files.read(), None);
+
+        mount.write("a/b/memory.max", "max");
+        mount.write("a/memory.max", "500");
+        assert_eq!(files.read(), Some(500));
+
+        mount.write("a/b/memory.high", "400");
+        assert_eq!(files.read(), Some(400));
+    }
+
+    #[test]
+    fn no_file_is_read_that_cannot_have_a_limit() {
+        let mount = Mount::with(&BELOW_ROOT);
+        let count = |kind, root, version| mount.files(kind, root, version).paths.len();
+        assert_eq!(count(VERSION_2, "/", 2), 4, "the host's root has no limit");
+        assert_eq!(count(VERSION_2, "/", 1), 0);
+        assert_eq!(count(VERSION_2, "/other", 2), 0);
+        assert_eq!(count(VERSION_1, "/", 1), 2);
+        assert_eq!(count("cgroup x rw,cpu", "/", 1), 0);
+        assert_eq!(count("tmpfs x rw", "/", 2), 0);
     }
 
     #[test]
     fn a_container_sees_its_cgroup_at_the_mount_point() {
-        let statistics = ("memory.stat", "rss 1\nhierarchical_memory_limit 600");
-        let files = [("memory.limit_in_bytes", "700"), statistics];
-        assert_eq!(limit("cgroup", "/a/b", &files[..1]), Some(700));
-        assert_eq!(limit("cgroup", "/a/b", &files), Some(600));
+        let mount = Mount::with(&[("cgroup.events", ""), ("memory.max", "900")]);
+        assert_eq!(mount.files(VERSION_2, "/a/b", 2).read(), Some(900));
+
+        let mount = Mount::with(&[("memory.limit_in_bytes", "700")]);
+        let files = mount.files(VERSION_1, "/a/b", 1);
+        assert_eq!(files.read(), Some(700));
+
+        mount.write("memory.stat", "rss 1\nhierarchical_memory_limit 600");
+        assert_eq!(files.read(), Some(600));
     }
 }
