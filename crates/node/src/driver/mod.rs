@@ -634,7 +634,12 @@ impl<M: Machine> Driver<M> {
         let applied_index = self.replica.applied().index.value();
         self.shared.status.publish(status, applied_index, self.awaits_vote());
 
-        publish(&self.shared.applied_index, applied_index);
+        // The handle's own receiver never waits. Nearly every round changes the index, and each
+        // notification takes several locks, even if it wakes nobody. A new receiver misses nothing,
+        // because its first query runs after this round.
+        if 1 < self.shared.applied_index.receiver_count() {
+            publish(&self.shared.applied_index, applied_index);
+        }
         publish(&self.shared.leadership, crate::Leadership::of(status));
         publish(&self.shared.availability, self.replica.availability());
 
