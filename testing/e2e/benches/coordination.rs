@@ -6,7 +6,7 @@
 //! The servers run alternately, each time with empty data directories.
 //!
 //! - `QUORATE_TEST_ETCD`: the etcd binary. Without it, only quorate is measured.
-//! - `QUORATE_BENCH_BINARY`: the binary under test. The default is the binary of this tree.
+//! - `QUORATE_BINARY`: the binary under test. The default is the binary of this tree.
 //! - `BENCH_ROUNDS` (3): the runs of each part except `failover`.
 //! - `BENCH_SECONDS` (4): the duration of each load.
 //! - `BENCH_RATE` (1,000): the puts per second in `watch`.

@@ -11,7 +11,7 @@
 //! - `BENCH_RATE` (1,000): the puts per second in `stalls`.
 //! - `BENCH_BACKUP_URL`: the `--backup-url` in `upload`. The default is a temporary directory.
 //! - `BENCH_PAIRS` (5): the pairs of runs for each workload in `speed`.
-//! - `QUORATE_BENCH_BINARY`: the binary under test. The default is the binary of this tree.
+//! - `QUORATE_BINARY`: the binary under test. The default is the binary of this tree.
 //! - `QUORATE_TEST_ETCD`: the etcd binary for `stalls`. Without it, only quorate is measured.
 //! - `QUORATE_BENCH_BASELINE`: an older binary. Without it, `speed` is skipped.
 //! - `QUORATE_BENCH_BASELINE_REV`: an older git revision. Without it, `build` is skipped.

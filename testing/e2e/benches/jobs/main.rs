@@ -7,7 +7,7 @@
 //! - `BENCH_ONLY`: a comma-separated list of `speed`, `backlog` and `bytes`. The default is all.
 //! - `BENCH_ROUNDS` (3): the rounds of each comparison in `speed` and `backlog`.
 //! - `BENCH_SECONDS` (10): the measured time of each run in those parts.
-//! - `QUORATE_BENCH_BINARY`: the binary under test. The default is the binary of this tree.
+//! - `QUORATE_BINARY`: the binary under test. The default is the binary of this tree.
 //! - `QUORATE_TEST_NATS`: the binary `nats-server`. Without it, `speed` measures only quorate.
 
 mod backlog;

@@ -101,6 +101,11 @@ impl ControlPlane {
         Ok(Self { cluster, channels, tasks, watchers, load })
     }
 
+    /// Ends the watchers and the compaction.
+    pub(crate) fn into_cluster(self) -> Cluster {
+        self.cluster
+    }
+
     /// Sends `count` requests on schedule. Returns their sorted times from that schedule.
     pub(crate) async fn send(&mut self, rate: u64, count: u64) -> Outcome<Vec<Duration>> {
         let mut calls = JoinSet::new();

@@ -17,10 +17,12 @@ use quorate_proto::etcdserverpb::response_op::Response;
 use quorate_proto::etcdserverpb::{
     Compare, PutRequest, RangeRequest, RequestOp, StatusRequest, TxnRequest, WatchCreateRequest,
 };
+use quorate_proto::v1::queue_client::QueueClient;
 use tokio::task::JoinSet;
 use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::transport::{Channel, Endpoint};
 
+use super::jobs::quorate_job;
 use super::leases::{KeepAlive, grant};
 use super::statistics::{self, latency_ms};
 use super::watches::watch;
@@ -54,6 +56,8 @@ pub(crate) enum Work {
     LeaseGrant,
     /// Renewals with one lease and one stream per client.
     KeepAlive,
+    /// A send, a take and an acknowledgement. The topic [`super::jobs::TOPIC`] must exist.
+    Job,
 }
 
 impl Work {
@@ -68,6 +72,7 @@ impl Work {
             Self::LargeTxn => "large txn",
             Self::LeaseGrant => "lease grant",
             Self::KeepAlive => "lease keep-alive",
+            Self::Job => "job",
         }
     }
 }
@@ -224,6 +229,7 @@ async fn closed_loop(
 ) -> Outcome<Vec<Duration>> {
     let mut leases = LeaseClient::new(channel.clone());
     let mut keep_alive: Option<KeepAlive> = None;
+    let mut queue = QueueClient::new(channel.clone());
     let mut client = KvClient::new(channel);
     let mut latencies = Vec::new();
     let mut revision = 0;
@@ -248,6 +254,7 @@ async fn closed_loop(
                 let value = noise(if work == Work::Txn { VALUE_BYTES } else { LARGE_BYTES });
                 revision = compare_and_swap(&mut client, number, revision, value).await?;
             }
+            Work::Job => drop(quorate_job(&mut queue, noise(VALUE_BYTES)).await?),
             Work::LeaseGrant => drop(grant(&mut leases).await?),
             Work::KeepAlive => match &mut keep_alive {
                 Some(stream) => stream.renew().await?,

@@ -86,7 +86,7 @@ pub(crate) fn servers() -> Outcome<Vec<Server>> {
 }
 
 pub(crate) enum Server {
-    /// The binary under test: `QUORATE_BENCH_BINARY`, or else the binary of this tree.
+    /// The binary under test: `QUORATE_BINARY`, or else the binary of this tree.
     Quorate,
     /// An older binary of quorate.
     Baseline(PathBuf),
@@ -108,12 +108,7 @@ impl Server {
         member.timing = None;
         member.flags = vec!["--log-level=error".into()];
         match self {
-            Self::Quorate => {
-                let path = std::env::var_os("QUORATE_BENCH_BINARY");
-                member.server = Quorate(
-                    path.unwrap_or_else(|| quorate_harness::programs::program().into()).into(),
-                );
-            }
+            Self::Quorate => member.server = Quorate(quorate_harness::programs::program().into()),
             Self::Baseline(path) => member.server = Quorate(path.clone()),
             Self::Etcd(path) => {
                 member.server = Etcd(path.clone());
