@@ -2,6 +2,9 @@
 """Builds the packages of a release into target/packages.
 
 On Linux, it builds all of them except the archives for macOS. On macOS, it builds only those.
+
+The binary for the processor of a Linux host gets profile-guided optimisation (PGO): an instrumented
+binary runs a training load, and the compiler then builds it again with the recorded profile.
 """
 
 import argparse
@@ -25,6 +28,9 @@ ROOT = HERE.parent.parent
 TARGET = ROOT / os.environ.get("CARGO_TARGET_DIR", "target")
 OUTPUT = TARGET / "packages"
 TOOLS = TARGET / "packages-tools"
+# The binary of this host's packages, for the long checks and the benchmarks.
+SHIPPED = TARGET / "shipped/quorate"
+TRAINING = TARGET / "training"
 
 IS_LINUX = sys.platform == "linux"
 # The name of each processor in Rust, and in Debian and images.
@@ -47,6 +53,10 @@ COMPLETIONS = {
     "fish": "fish/vendor_completions.d/quorate.fish",
     "zsh": "zsh/site-functions/_quorate",
 }
+# A trained profile has a function of Raft that ran at least this often.
+TRAINED_COUNT_MIN = 1000
+# The share of the binary's own functions that a matching profile names, at least.
+NAMED_SHARE_MIN = 0.9
 NOTICE_NAME = re.compile(r"(licen[cs]e|copying|copyright|notice)(?!.*\.(rs|go|py|sh)$)", re.I)
 
 
@@ -108,14 +118,103 @@ def install_zig():
     os.environ["PATH"] = f"{TOOLS / 'bin'}:{os.environ['PATH']}"
 
 
-def compile_binary(target, profile):
-    say(f"the binary for {target}")
-    run("rustup", "--quiet", "target", "add", target)
+def run_cargo_build(target, profile, rustflags=(), options=()):
+    """Builds the program, and returns the output of cargo."""
+    flags = [*os.environ.get("RUSTFLAGS", "").split(), *rustflags]
+    environment = {
+        **os.environ,
+        # Unlike RUSTFLAGS, this variable allows spaces in a path.
+        "CARGO_ENCODED_RUSTFLAGS": "\x1f".join(flags),
+        # With this variable, even a debug build names its commit in --version.
+        "PACKAGING_QUORATE": "1",
+    }
     command = "zigbuild" if IS_LINUX else "build"
-    # With this variable, even a debug build names its commit in --version.
-    os.environ["PACKAGING_QUORATE"] = "1"
-    run("cargo", command, "--locked", "--package=quorate", "--profile", profile, "--target", target)
-    return TARGET / target / ("debug" if profile == "dev" else profile) / "quorate"
+    selection = ["--locked", "--package=quorate", "--profile", profile, "--target", target]
+    return run("cargo", command, *selection, *options, env=environment)
+
+
+def compile_binary(target, profile):
+    run("rustup", "--quiet", "target", "add", target)
+    binary = TARGET / target / ("debug" if profile == "dev" else profile) / "quorate"
+
+    if profile == "dev":
+        obstacle = "it is not optimised"
+    elif not IS_LINUX:
+        obstacle = "the training needs Linux"
+    elif not target.startswith(HOST):
+        obstacle = "this host cannot run it"
+    else:
+        compile_with_pgo(target, profile, binary)
+        install(binary, SHIPPED, 0o755)
+        return binary
+
+    say(f"the binary for {target}, without PGO, because {obstacle}")
+    run_cargo_build(target, profile)
+    return binary
+
+
+def compile_with_pgo(target, profile, binary):
+    run("rustup", "--quiet", "component", "add", "llvm-tools")
+
+    say(f"the instrumented binary for {target}")
+    # Zig rejects the option that links the profiler. The linker does not affect the profile.
+    run_cargo_build(target, profile, ["-Cprofile-generate", "-Clinker=cc"])
+
+    say("the training")
+    recorded = train(binary)
+
+    say(f"the binary for {target}, with PGO")
+    messages = run_cargo_build(
+        target, profile, [f"-Cprofile-use={recorded}"], ["--message-format=json"]
+    )
+    check_match(recorded, binary, messages)
+
+
+def run_llvm(tool, *arguments):
+    """Runs a program of rustup's llvm-tools. Another LLVM may not read the compiler's profiles."""
+    libraries = Path(run("rustc", "--print=target-libdir").strip())
+    return run(libraries.parent / "bin" / f"llvm-{tool}", *arguments)
+
+
+def train(binary):
+    """Runs the training load with an instrumented binary, and returns the path of the profile."""
+    shutil.rmtree(TRAINING, ignore_errors=True)
+    variables = {"QUORATE_BINARY": str(binary), "LLVM_PROFILE_FILE": f"{TRAINING}/%p.profraw"}
+    # The clients are not optimised, so they reuse the build of the tests.
+    load = ["cargo", "test", "--locked", "--workspace", "--bench=training"]
+    run(*load, env={**os.environ, **variables}, stdout=None)
+
+    parts = list(TRAINING.glob("*.profraw"))
+    if not parts:
+        sys.exit(f"Error: the training has written no profile; check that {binary} is instrumented")
+
+    recorded = TRAINING / "quorate.profdata"
+    run_llvm("profdata", "merge", "--output", recorded, *parts)
+
+    cutoff = f"--value-cutoff={TRAINED_COUNT_MIN}"
+    if "quorate_raft" not in run_llvm("profdata", "show", "--all-functions", cutoff, recorded):
+        sys.exit("Error: the profile has no work of a member; check that the members stop cleanly")
+    return recorded
+
+
+def check_match(recorded, binary, messages):
+    """Fails unless the compiler could use the profile. The compiler itself would continue."""
+    advice = "do not change the sources or the toolchain during the build"
+
+    # The compiler warns about a function whose code has changed since the training.
+    if "hash mismatch" in messages:
+        sys.exit(f"Error: some functions differ from those in the profile; {advice}")
+
+    # It is silent about a function with another name, and other settings change all names.
+    name = re.compile(r"_(?:ZN|R)[\w$.]*?quorate[\w$.]*?(?=\.llvm\.|:|$)", re.M)
+    named = set(name.findall(run_llvm("profdata", "show", "--all-functions", recorded)))
+    symbols = run_llvm("nm", "--defined-only", binary).splitlines()
+    functions = set(name.findall("\n".join(it for it in symbols if " t " in it.lower())))
+
+    share = len(functions & named) / max(len(functions), 1)
+    if share < NAMED_SHARE_MIN:
+        sys.exit(f"Error: the profile names only {share:.0%} of the binary's functions; {advice}")
+    say(f"the profile names {share:.0%} of the binary's {len(functions)} own functions")
 
 
 def notices(target):
@@ -297,17 +396,34 @@ def portable_packages(work):
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--profile", default="release", help="cargo's profile; dev is for a trial")
-    profile = parser.parse_args().profile
+    parser.add_argument(
+        "--binary-only",
+        action="store_true",
+        help="build only the binary of this host's packages, as target/shipped/quorate",
+    )
+    arguments = parser.parse_args()
+    profile = arguments.profile
+
+    if arguments.binary_only:
+        if not IS_LINUX or profile == "dev":
+            parser.error("--binary-only needs Linux and an optimised profile")
+        require("cc", "rustup")
+        install_zig()
+        compile_binary(f"{HOST}-{LINUX}", profile)
+        say(f"the binary is {SHIPPED}")
+        return
+
     require("git", "rustup", *(["apt-get", "buildah", "dpkg-deb", "helm"] if IS_LINUX else []))
     if profile == "release" and run("git", "status", "--porcelain", "--untracked-files=no"):
         sys.exit("Error: the packages would differ from the commit that they name; commit first")
     os.umask(0o022)
-    os.environ["SOURCE_DATE_EPOCH"] = run("git", "log", "-1", "--format=%ct").strip()
     if IS_LINUX:
         install_zig()
     targets = {it: f"{it}-{LINUX if IS_LINUX else MACOS}" for it in PROCESSORS}
     binaries = {it: compile_binary(target, profile) for it, target in targets.items()}
 
+    # This follows the builds, because a new value would make cargo compile the C libraries again.
+    os.environ["SOURCE_DATE_EPOCH"] = run("git", "log", "-1", "--format=%ct").strip()
     shutil.rmtree(OUTPUT, ignore_errors=True)
     OUTPUT.mkdir(parents=True)
     with tempfile.TemporaryDirectory() as directory:
