@@ -28,6 +28,40 @@ jobs:
           name: linux
           path: target/packages
 
+  # The long checks run the binary of the archive, and not a build of their own.
+  shipped:
+    needs: linux
+    strategy:
+      fail-fast: false
+      matrix:
+        steps: [faults transfers, tests memory costs, clients, suites]
+    runs-on: ubuntu-24.04
+    container:
+      image: rust:1.95-bookworm
+      options: --init --privileged
+    steps:
+      - uses: actions/checkout@11d5960a326750d5838078e36cf38b85af677262 # v4.4.0
+        with:
+          persist-credentials: false
+      - uses: ./.github/actions/setup
+      - uses: actions/download-artifact@d3f86a106a0bac45b974a628896c90dbdf5c8093 # v4.3.0
+        with:
+          name: linux
+          path: target/packages
+      - name: Install PostgreSQL for the test of Patroni
+        if: contains(matrix.steps, 'clients')
+        run: apt-get install -y -qq --no-install-recommends postgresql
+      - run: tar -xf target/packages/quorate-*-x86_64-*.tar.gz -C /usr/local --strip-components=1
+      - run: echo "$STEPS" | xargs .ci/nightly
+        env:
+          STEPS: ${{ matrix.steps }}
+          QUORATE_BINARY: /usr/local/bin/quorate
+      - name: Print the comparison with etcd
+        if: contains(matrix.steps, 'costs')
+        run: QUORATE_TEST_ETCD=$PWD/target/etcd/etcd cargo bench -p quorate-e2e --bench beside_etcd
+        env:
+          QUORATE_BINARY: /usr/local/bin/quorate
+
   macos:
     runs-on: macos-15
     steps:
@@ -44,7 +78,7 @@ jobs:
 
   # This job runs no code of the build, so the build never holds the right to sign.
   attest:
-    needs: [linux, macos]
+    needs: [shipped, macos]
     runs-on: ubuntu-24.04
     permissions:
       id-token: write
