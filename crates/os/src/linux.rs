@@ -100,24 +100,31 @@ impl LimitFiles {
 /// of cgroups, so the other mounts have none.
 fn limit_paths(groups: &[ProcessCGroup], mount: &MountInfo) -> Option<Vec<PathBuf>> {
     let has_memory = |group: &&ProcessCGroup| group.controllers.iter().any(|name| name == "memory");
-    let below_mount = |group: &ProcessCGroup| {
-        Path::new(&group.pathname).strip_prefix(&mount.root).ok().map(Path::to_owned)
+    let folders_of = |group: &ProcessCGroup| {
+        let below = Path::new(&group.pathname).strip_prefix(&mount.root).ok()?;
+        Some(Vec::from_iter(below.ancestors().map(|ancestor| mount.mount_point.join(ancestor))))
     };
 
     match (mount.fs_type.as_str(), groups.iter().find(has_memory)) {
         ("cgroup", Some(group)) if mount.super_options.contains_key("memory") => {
-            // The statistics include the limits of the ancestors, which a container cannot see.
-            let folder = mount.mount_point.join(below_mount(group)?);
-            Some(vec![folder.join("memory.limit_in_bytes"), folder.join("memory.stat")])
+            let folders = folders_of(group)?;
+            let existing = |name| {
+                folders.iter().map(move |folder| folder.join(name)).filter(|path| path.exists())
+            };
+
+            // The statistics include the limits of the ancestors that a container cannot see.
+            let statistics = existing("memory.stat").next();
+            Some(existing("memory.limit_in_bytes").chain(statistics).collect())
         }
         ("cgroup2", None) => {
-            let below = below_mount(groups.iter().find(|group| group.hierarchy == 0)?)?;
-            let folders = below.ancestors().map(|ancestor| mount.mount_point.join(ancestor));
+            let mut folders = folders_of(groups.iter().find(|group| group.hierarchy == 0)?)?;
 
-            // Only the host's root lacks this file, and it never has a limit. Any other cgroup
-            // stays in the list, because it gains its files when systemd sets a first limit.
-            let folders = folders.filter(|folder| folder.join("cgroup.events").exists());
-            Some(folders.flat_map(|it| [it.join("memory.max"), it.join("memory.high")]).collect())
+            // The host's root has neither file, and never has a limit. Any other cgroup stays in
+            // the list, because it may gain `memory.max` only when systemd sets a first limit.
+            folders
+                .retain(|it| it.join("cgroup.events").exists() || it.join("memory.max").exists());
+            let files = |folder: &PathBuf| [folder.join("memory.max"), folder.join("memory.high")];
+            Some(folders.iter().flat_map(files).collect())
         }
         _ => None,
     }
@@ -253,17 +260,20 @@ mod tests {
         assert_eq!(count(VERSION_2, "/", 2), 4, "the host's root has no limit");
         assert_eq!(count(VERSION_2, "/", 1), 0);
         assert_eq!(count(VERSION_2, "/other", 2), 0);
-        assert_eq!(count(VERSION_1, "/", 1), 2);
+        assert_eq!(count(VERSION_1, "/", 1), 0);
+
+        mount.write("a/memory.limit_in_bytes", "700");
+        assert_eq!(count(VERSION_1, "/", 1), 1, "only a parent has a file");
         assert_eq!(count("cgroup x rw,cpu", "/", 1), 0);
         assert_eq!(count("tmpfs x rw", "/", 2), 0);
     }
 
     #[test]
     fn a_container_sees_its_cgroup_at_the_mount_point() {
-        let mount = Mount::with(&[("cgroup.events", ""), ("memory.max", "900")]);
+        let mount = Mount::with(&[("memory.max", "900")]);
         assert_eq!(mount.files(VERSION_2, "/a/b", 2).read(), Some(900));
 
-        let mount = Mount::with(&[("memory.limit_in_bytes", "700")]);
+        let mount = Mount::with(&[("memory.limit_in_bytes", "700"), ("memory.stat", "rss 1")]);
         let files = mount.files(VERSION_1, "/a/b", 1);
         assert_eq!(files.read(), Some(700));
 
