@@ -28,7 +28,7 @@ ROOT = HERE.parent.parent
 TARGET = ROOT / os.environ.get("CARGO_TARGET_DIR", "target")
 OUTPUT = TARGET / "packages"
 TOOLS = TARGET / "packages-tools"
-# The binary of this host's packages, for the long checks and the benchmarks.
+# The result of --binary-only, for the long checks and the benchmarks.
 SHIPPED = TARGET / "shipped/quorate"
 TRAINING = TARGET / "training"
 
@@ -120,14 +120,14 @@ def install_zig():
 
 def run_cargo_build(target, profile, rustflags=(), options=()):
     """Builds the program, and returns the output of cargo."""
-    flags = [*os.environ.get("RUSTFLAGS", "").split(), *rustflags]
-    environment = {
-        **os.environ,
+    # With this variable, even a debug build names its commit in --version.
+    environment = {**os.environ, "PACKAGING_QUORATE": "1"}
+    if rustflags:
         # Unlike RUSTFLAGS, this variable allows spaces in a path.
-        "CARGO_ENCODED_RUSTFLAGS": "\x1f".join(flags),
-        # With this variable, even a debug build names its commit in --version.
-        "PACKAGING_QUORATE": "1",
-    }
+        encoded = os.environ.get("CARGO_ENCODED_RUSTFLAGS")
+        inherited = encoded.split("\x1f") if encoded else os.environ.get("RUSTFLAGS", "").split()
+        environment["CARGO_ENCODED_RUSTFLAGS"] = "\x1f".join([*inherited, *rustflags])
+
     command = "zigbuild" if IS_LINUX else "build"
     selection = ["--locked", "--package=quorate", "--profile", profile, "--target", target]
     return run("cargo", command, *selection, *options, env=environment)
@@ -145,7 +145,6 @@ def compile_binary(target, profile):
         obstacle = "this host cannot run it"
     else:
         compile_with_pgo(target, profile, binary)
-        install(binary, SHIPPED, 0o755)
         return binary
 
     say(f"the binary for {target}, without PGO, because {obstacle}")
@@ -409,7 +408,10 @@ def main():
             parser.error("--binary-only needs Linux and an optimised profile")
         require("cc", "rustup")
         install_zig()
-        compile_binary(f"{HOST}-{LINUX}", profile)
+
+        # After a failed build, the checks must not find an older binary.
+        SHIPPED.unlink(missing_ok=True)
+        install(compile_binary(f"{HOST}-{LINUX}", profile), SHIPPED, 0o755)
         say(f"the binary is {SHIPPED}")
         return
 
