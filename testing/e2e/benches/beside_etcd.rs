@@ -8,6 +8,9 @@
 //! empty data directories. Compare only the quorate-to-etcd ratios within one run. `BENCH_SECONDS`
 //! (default 4) and `BENCH_ROUNDS` (default 5) set the duration. `BENCH_ONLY` filters the workloads
 //! by name. The data is stored in Cargo's target directory, which must be on a real disk.
+//!
+//! `QUORATE_BINARY` selects another binary than the `release` build of this tree.
+//! `QUORATE_BENCH_BASELINE` names a second binary of quorate, which then takes turns too.
 
 mod support;
 
@@ -36,7 +39,11 @@ fn main() -> Outcome<()> {
 async fn run() -> Outcome<()> {
     let duration = Duration::from_secs(number("BENCH_SECONDS", 4)?);
     let rounds = number("BENCH_ROUNDS", 5)?;
-    let servers = servers()?;
+    let mut servers = servers()?;
+    if let Some(path) = std::env::var_os("QUORATE_BENCH_BASELINE") {
+        servers.insert(servers.len() - 1, Server::Baseline(path.into()));
+    }
+
     let only = std::env::var("BENCH_ONLY").unwrap_or_default();
     let mut workloads = WORKLOADS.to_vec();
     workloads.retain(|(work, _)| work.name().contains(&only));
@@ -67,7 +74,10 @@ async fn run() -> Outcome<()> {
     let rows: Vec<Row> = names.zip(figures.iter().map(medians)).collect();
     print_figures(&servers, &rows)?;
     print_threads(&rows)?;
-    print_chart(&rows)
+    if matches!(servers[0], Server::Etcd(_)) {
+        print_chart(&rows)?;
+    }
+    Ok(())
 }
 
 /// The name of a workload, and the medians of each server. quorate is the last one.
@@ -93,11 +103,11 @@ fn print_threads(rows: &[Row]) -> Outcome<()> {
     Ok(())
 }
 
-/// Prints the ratios of the throughputs as a bar chart, if etcd was measured.
+/// Prints the ratios of the throughputs as a bar chart. Each row begins with etcd's figure.
 fn print_chart(rows: &[Row]) -> Outcome<()> {
     let mut chart = "\n```text\noperations per second, as a multiple of etcd's\n\n".to_owned();
     for (name, figures) in rows {
-        let [etcd, quorate] = &figures[..] else { return Ok(()) };
+        let [etcd, .., quorate] = &figures[..] else { return Ok(()) };
         let ratio = quorate.ops / etcd.ops;
         let tenths = (1..=100).take_while(|&n| f64::from(n) <= (ratio * 10.0).round());
         chart += &format!("{name:<24} {ratio:.1} {}\n", "█".repeat(tenths.count()));

@@ -88,7 +88,7 @@ pub(crate) fn servers() -> Outcome<Vec<Server>> {
 pub(crate) enum Server {
     /// The binary under test: `QUORATE_BINARY`, or else the binary of this tree.
     Quorate,
-    /// An older binary of quorate.
+    /// Another binary of quorate, such as an older one.
     Baseline(PathBuf),
     Etcd(PathBuf),
 }
