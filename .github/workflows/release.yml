@@ -34,7 +34,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        steps: [faults transfers, tests memory costs, clients, suites]
+        steps: [faults, transfers tests, memory costs, clients, suites]
     runs-on: ubuntu-24.04
     container:
       image: rust:1.95-bookworm
@@ -56,6 +56,12 @@ jobs:
         env:
           STEPS: ${{ matrix.steps }}
           QUORATE_BINARY: /usr/local/bin/quorate
+          QUORATE_NIGHTLY_FULL: "1"
+      - if: failure()
+        uses: actions/upload-artifact@ea165f8d65b6e75b540449e92b4886f43607fa02 # v4.6.2
+        with:
+          name: ${{ matrix.steps }}
+          path: target/nightly
       - name: Print the comparison with etcd
         if: contains(matrix.steps, 'costs')
         run: QUORATE_TEST_ETCD=$PWD/target/etcd/etcd cargo bench -p quorate-e2e --bench beside_etcd
