@@ -55,7 +55,7 @@ COMPLETIONS = {
 }
 # A trained profile has a function of Raft that ran at least this often.
 TRAINED_COUNT_MIN = 1000
-# The share of the binary's own functions that a matching profile names, at least.
+# The share of the product's functions that a matching profile names, at least.
 NAMED_SHARE_MIN = 0.9
 NOTICE_NAME = re.compile(r"(licen[cs]e|copying|copyright|notice)(?!.*\.(rs|go|py|sh)$)", re.I)
 
@@ -166,13 +166,13 @@ def compile_with_pgo(target, profile, binary):
     messages = run_cargo_build(
         target, profile, [f"-Cprofile-use={recorded}"], ["--message-format=json"]
     )
-    check_match(recorded, binary, messages)
+    check_match(recorded, messages)
 
 
-def run_llvm(tool, *arguments):
+def run_llvm(tool, *arguments, **options):
     """Runs a program of rustup's llvm-tools. Another LLVM may not read the compiler's profiles."""
     libraries = Path(run("rustc", "--print=target-libdir").strip())
-    return run(libraries.parent / "bin" / f"llvm-{tool}", *arguments)
+    return run(libraries.parent / "bin" / f"llvm-{tool}", *arguments, **options)
 
 
 def train(binary):
@@ -196,24 +196,28 @@ def train(binary):
     return recorded
 
 
-def check_match(recorded, binary, messages):
-    """Fails unless the compiler could use the profile. The compiler itself would continue."""
+def check_match(recorded, messages):
+    """Fails unless a build could use the profile. `messages` is cargo's output in JSON."""
     advice = "do not change the sources or the toolchain during the build"
 
-    # The compiler warns about a function whose code has changed since the training.
+    # The compiler only warns about a function whose code has changed since the training.
     if "hash mismatch" in messages:
         sys.exit(f"Error: some functions differ from those in the profile; {advice}")
 
-    # It is silent about a function with another name, and other settings change all names.
-    name = re.compile(r"_(?:ZN|R)[\w$.]*?quorate[\w$.]*?(?=\.llvm\.|:|$)", re.M)
-    named = set(name.findall(run_llvm("profdata", "show", "--all-functions", recorded)))
-    symbols = run_llvm("nm", "--defined-only", binary).splitlines()
-    functions = set(name.findall("\n".join(it for it in symbols if " t " in it.lower())))
+    # It is silent about a function with another name, and other settings change all names. The
+    # names are read from the libraries, because Zig strips the binary.
+    files = [file for it in messages.splitlines() for file in json.loads(it).get("filenames", [])]
+    libraries = [file for file in files if Path(file).match("libquorate_*.rlib")]
+    symbols = run_llvm("nm", "--defined-only", *libraries, stderr=subprocess.STDOUT)
+    functions = set(re.findall(r" [tT] (\S*quorate\S*)$", symbols, re.M))
+
+    listing = run_llvm("profdata", "show", "--all-functions", recorded)
+    named = set(re.findall(r"([^\s;]+):$", listing, re.M))
 
     share = len(functions & named) / max(len(functions), 1)
     if share < NAMED_SHARE_MIN:
-        sys.exit(f"Error: the profile names only {share:.0%} of the binary's functions; {advice}")
-    say(f"the profile names {share:.0%} of the binary's {len(functions)} own functions")
+        sys.exit(f"Error: the profile names only {share:.0%} of the functions; {advice}")
+    say(f"the profile names {share:.0%} of the product's {len(functions)} functions")
 
 
 def notices(target):
