@@ -35,7 +35,7 @@ const USAGE_ERROR: u8 = 2;
 /// The longest wait for blocking work at the exit of a server, such as an interrupted import.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A replicated store that speaks etcd's API.
+/// Raft in Rust: a replicated store that speaks etcd's API.
 #[derive(Debug, Parser)]
 #[command(
     name = "quorate",

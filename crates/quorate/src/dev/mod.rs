@@ -54,7 +54,7 @@ To reach these URLs from outside the container, run it with --network host.
 Publishing ports with -p does not work, because the members listen only on 127.0.0.1.
 ";
 
-/// Run a durable cluster in this process.
+/// Run a durable Raft cluster in this process.
 #[derive(Args, Debug)]
 #[command(
     args_conflicts_with_subcommands = true,

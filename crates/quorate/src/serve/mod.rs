@@ -22,7 +22,7 @@ use crate::supervisor::{self, ShutdownSignals};
 /// ends with the process, so a forged URL affects no later start.
 const REJOIN_VARIABLE: &str = "_QUORATE_REJOIN_URLS";
 
-/// Run one member of a cluster.
+/// Run one member of a Raft cluster.
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Examples:
