@@ -91,12 +91,21 @@ jobs:
       attestations: write
     steps:
       - uses: actions/download-artifact@d3f86a106a0bac45b974a628896c90dbdf5c8093 # v4.3.0
+      - name: Merge the packages and their checksums
+        run: |
+          mkdir release
+          cat linux/SHA256SUMS macos/SHA256SUMS >release/SHA256SUMS
+          rm linux/SHA256SUMS macos/SHA256SUMS
+          mv linux/* macos/* release
+          cd release
+          sha256sum --check --strict SHA256SUMS
       - uses: actions/attest@59d89421af93a897026c735860bf21b6eb4f7b26 # v4.1.0
         with:
-          subject-path: |
-            linux/quorate*
-            linux/python/*
-            macos/quorate*
+          subject-path: release/**
+      - uses: actions/upload-artifact@ea165f8d65b6e75b540449e92b4886f43607fa02 # v4.6.2
+        with:
+          name: release
+          path: release
 
   draft:
     needs: attest
@@ -105,10 +114,9 @@ jobs:
       contents: write
     steps:
       - uses: actions/download-artifact@d3f86a106a0bac45b974a628896c90dbdf5c8093 # v4.3.0
-      - run: |
-          cat linux/SHA256SUMS macos/SHA256SUMS >SHA256SUMS
-          gh release create "$GITHUB_REF_NAME" --draft --verify-tag --notes "See CHANGELOG.md." \
-            SHA256SUMS linux/quorate* macos/quorate*
+        with:
+          name: release
+      - run: gh release create "$GITHUB_REF_NAME" --draft --verify-tag --notes "See CHANGELOG.md." ./*
         env:
           GH_REPO: ${{ github.repository }}
           GH_TOKEN: ${{ github.token }}

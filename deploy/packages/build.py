@@ -38,8 +38,6 @@ PROCESSORS = {"x86_64": "amd64", "aarch64": "arm64"}
 HOST = platform.machine().replace("arm64", "aarch64")
 LINUX, MACOS = "unknown-linux-musl", "apple-darwin"
 
-# Zig is the C compiler and the linker for both processors.
-PYTHON_TOOLS = ["build==1.3.0", "cargo-zigbuild==0.24.1", "ziglang==0.17.1"]
 DEBIAN_SUITE = "bookworm"
 DEBIAN_MIRROR = "http://deb.debian.org/debian"
 DEBIAN_KEYRING = "/usr/share/keyrings/debian-archive-keyring.gpg"
@@ -91,6 +89,10 @@ def install(source, path, mode=0o644):
     path.chmod(mode)
 
 
+def sha256(path):
+    return hashlib.sha256(path.read_bytes()).hexdigest()
+
+
 @functools.cache
 def crates():
     """Returns all crates of the dependency graph by name and version."""
@@ -111,10 +113,13 @@ def pages():
     return run("git", "ls-files", "docs/*.md", "docs/*.svg").splitlines()
 
 
-def install_zig():
+def install_python_tools():
     if not (TOOLS / "bin/pip").exists():
         run(sys.executable, "-m", "venv", TOOLS)
-    run(TOOLS / "bin/pip", "install", "--quiet", "--disable-pip-version-check", *PYTHON_TOOLS)
+
+    # For a package of sources, pip would fetch the build tools without a hash.
+    pinned = ["--require-hashes", "--only-binary=:all:", "--requirement", HERE / "requirements.txt"]
+    run(TOOLS / "bin/pip", "install", "--quiet", "--disable-pip-version-check", *pinned)
     os.environ["PATH"] = f"{TOOLS / 'bin'}:{os.environ['PATH']}"
 
 
@@ -385,12 +390,13 @@ def image(prefixes, work):
 
 def portable_packages(work):
     say("the wheel, the crates and the chart")
-    run(TOOLS / "bin/python", "-m", "build", "--outdir", OUTPUT / "python", "python")
+    # An isolated build would fetch the newest backend, without a hash.
+    run(TOOLS / "bin/python", "-m", "build", "--no-isolation", "--outdir", OUTPUT, "python")
     selection = [f"--package={name}" for name in published_crates()]
     # `cargo publish` compiles each crate again, so this command does not.
     run("cargo", "package", "--quiet", "--locked", "--no-verify", "--allow-dirty", *selection)
     for file in (f"{name}-{version()}.crate" for name in published_crates()):
-        install(TARGET / "package" / file, OUTPUT / "crates" / file)
+        install(TARGET / "package" / file, OUTPUT / file)
     shutil.copytree(ROOT / "deploy/helm/quorate", work / "chart")
     install(ROOT / "LICENSE", work / "chart/LICENSE")
     run("helm", "package", work / "chart", "--destination", OUTPUT)
@@ -411,7 +417,7 @@ def main():
         if not IS_LINUX or profile == "dev":
             parser.error("--binary-only needs Linux and an optimised profile")
         require("cc", "rustup")
-        install_zig()
+        install_python_tools()
 
         # After a failed build, the checks must not find an older binary.
         SHIPPED.unlink(missing_ok=True)
@@ -424,7 +430,7 @@ def main():
         sys.exit("Error: the packages would differ from the commit that they name; commit first")
     os.umask(0o022)
     if IS_LINUX:
-        install_zig()
+        install_python_tools()
     targets = {it: f"{it}-{LINUX if IS_LINUX else MACOS}" for it in PROCESSORS}
     binaries = {it: compile_binary(target, profile) for it, target in targets.items()}
 
@@ -444,8 +450,9 @@ def main():
                 debian_package(prefix, architecture, work, profile == "release")
             image(prefixes, work)
             portable_packages(work)
-    files = sorted(file for file in OUTPUT.iterdir() if file.is_file())
-    sums = "".join(f"{hashlib.sha256(it.read_bytes()).hexdigest()}  {it.name}\n" for it in files)
+
+    # The output has no folders, because a release on GitHub has none.
+    sums = "".join(f"{sha256(file)}  {file.name}\n" for file in sorted(OUTPUT.iterdir()))
     write(OUTPUT / "SHA256SUMS", sums)
     say(f"the packages are in {OUTPUT}")
 

@@ -145,6 +145,8 @@ def expect_private(file):
 def check_archive(work):
     """The checksums match, and the archive holds a complete installation of this commit."""
     run("shasum", "--algorithm=256", "--check", "SHA256SUMS", cwd=OUTPUT)
+    listed = {"SHA256SUMS", *(OUTPUT / "SHA256SUMS").read_text().split()[1::2]}
+    expect(listed == set(os.listdir(OUTPUT)), "a checksum of each package")
     prefix = unpack(work, HOST, LINUX if IS_LINUX else MACOS)
     expect_files(prefix / "share", ["man/man1/quorate-serve.1", *build.COMPLETIONS.values()])
     expect_documents(prefix / "share/doc/quorate", "LICENSE")
@@ -159,11 +161,11 @@ def check_archive(work):
 def check_sources(_work):
     """The wheel, the crates and the chart have the version and the licence."""
     licence = (build.ROOT / "LICENSE").read_bytes()
-    with zipfile.ZipFile(OUTPUT / f"python/quorate-{version()}-py3-none-any.whl") as wheel:
+    with zipfile.ZipFile(OUTPUT / f"quorate-{version()}-py3-none-any.whl") as wheel:
         found = wheel.read(f"quorate-{version()}.dist-info/licenses/LICENSE")
         expect(found == licence, "the licence in the wheel")
     folders = [f"{name}-{version()}" for name in build.published_crates()]
-    files = {f"crates/{folder}.crate": folder for folder in folders}
+    files = {f"{folder}.crate": folder for folder in folders}
     for file, folder in {**files, f"quorate-{version()}.tgz": "quorate"}.items():
         with tarfile.open(OUTPUT / file) as tar:
             expect(tar.extractfile(f"{folder}/LICENSE").read() == licence, f"the licence in {file}")
@@ -378,7 +380,7 @@ def check_arm64(work):
 
 def check_macos(_work):
     """The product compiles for macOS. Linking would need Apple's SDK."""
-    build.install_zig()
+    build.install_python_tools()
     for target in (f"{processor}-{MACOS}" for processor in build.PROCESSORS):
         run("rustup", "--quiet", "target", "add", target)
         options = ["--locked", "--package=quorate", "--target", target]
