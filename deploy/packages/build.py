@@ -38,6 +38,9 @@ PROCESSORS = {"x86_64": "amd64", "aarch64": "arm64"}
 HOST = platform.machine().replace("arm64", "aarch64")
 LINUX, MACOS = "unknown-linux-musl", "apple-darwin"
 
+# cargo-auditable embeds the list of a binary's crates. The hash is that of its file on crates.io.
+AUDITABLE_VERSION = "0.7.8"
+AUDITABLE_SHA256 = "fb53604bb3adb21bf08e2ba8277a9b6aa33e3d67345adf53f9889a71b3978cf2"
 DEBIAN_SUITE = "bookworm"
 DEBIAN_MIRROR = "http://deb.debian.org/debian"
 DEBIAN_KEYRING = "/usr/share/keyrings/debian-archive-keyring.gpg"
@@ -123,6 +126,29 @@ def install_python_tools():
     os.environ["PATH"] = f"{TOOLS / 'bin'}:{os.environ['PATH']}"
 
 
+def install_auditable():
+    """Compiles cargo-auditable from a verified crate, whose lock file has the other hashes."""
+    name = f"cargo-auditable-{AUDITABLE_VERSION}"
+    root = TARGET / name
+    os.environ["PATH"] = f"{root / 'bin'}:{os.environ['PATH']}"
+    if (root / "bin/cargo-auditable").exists():
+        return
+
+    # This command downloads the crate into cargo's cache, and runs none of its code.
+    say(name)
+    run("cargo", "info", "--quiet", f"cargo-auditable@{AUDITABLE_VERSION}")
+    home = Path(os.environ.get("CARGO_HOME") or Path.home() / ".cargo")
+    files = home.glob(f"registry/cache/*/{name}.crate")
+    verified = next((file for file in files if sha256(file) == AUDITABLE_SHA256), None)
+    if not verified:
+        sys.exit(f"Error: no {name}.crate in {home} has the recorded hash; check cargo's registry")
+
+    with tempfile.TemporaryDirectory() as work:
+        run("tar", "-C", work, "-xf", verified)
+        paths = [f"--path={work}/{name}", f"--target-dir={work}/target", f"--root={root}"]
+        run("cargo", "install", "--quiet", "--locked", "--debug", *paths)
+
+
 def run_cargo_build(target, profile, rustflags=(), options=()):
     """Builds the program, and returns the output of cargo."""
     # With this variable, even a debug build names its commit in --version.
@@ -133,12 +159,14 @@ def run_cargo_build(target, profile, rustflags=(), options=()):
         inherited = encoded.split("\x1f") if encoded else os.environ.get("RUSTFLAGS", "").split()
         environment["CARGO_ENCODED_RUSTFLAGS"] = "\x1f".join([*inherited, *rustflags])
 
+    # The wrapper changes the names of the symbols, so both builds of PGO need it.
     command = "zigbuild" if IS_LINUX else "build"
     selection = ["--locked", "--package=quorate", "--profile", profile, "--target", target]
-    return run("cargo", command, *selection, *options, env=environment)
+    return run("cargo", "auditable", command, *selection, *options, env=environment)
 
 
 def compile_binary(target, profile):
+    install_auditable()
     run("rustup", "--quiet", "target", "add", target)
     binary = TARGET / target / ("debug" if profile == "dev" else profile) / "quorate"
 
@@ -225,12 +253,17 @@ def check_match(recorded, messages):
     say(f"the profile names {share:.0%} of the product's {len(functions)} functions")
 
 
-def notices(target):
-    """Returns the licences of the crates and of the C libraries in a binary."""
+def linked_crates(target):
+    """Returns the name and the version of each crate in a binary."""
     options = ["--package=quorate", "--edges=normal,no-proc-macro", "--prefix=none"]
     tree = run("cargo", "tree", "--locked", "--target", target, *options)
+    return set(re.findall(r"^(\S+) v(\S+)", tree, re.M))
+
+
+def notices(target):
+    """Returns the licences of the crates and of the C libraries in a binary."""
     owners = {}
-    for key in sorted(set(re.findall(r"^(\S+) v(\S+)", tree, re.M))):
+    for key in sorted(linked_crates(target)):
         crate = crates()[key]
         if not crate["source"]:
             continue

@@ -17,6 +17,7 @@ import tempfile
 import time
 import urllib.request
 import zipfile
+import zlib
 from pathlib import Path
 
 sys.dont_write_bytecode = True
@@ -156,6 +157,20 @@ def check_archive(work):
     line = f"quorate {version()} ({run('git', 'rev-parse', 'HEAD')[:12]})\n"
     expect(run(prefix / "bin/quorate", "--version").startswith(line), f"the version {line}")
     serve([prefix / "bin/quorate", "serve", f"--data-dir={work}/data"], {})
+
+
+def check_crates(work):
+    """The binary of each processor lists its crates, in the section that scanners read."""
+    run("rustup", "--quiet", "component", "add", "llvm-tools")
+    system, section = (LINUX, ".dep-v0") if IS_LINUX else (MACOS, "__DATA,.dep-v0")
+    for processor in build.PROCESSORS:
+        binary, dump = unpack(work, processor, system) / "bin/quorate", work / processor
+        build.run_llvm("objcopy", f"--dump-section={section}={dump}", binary, work / "copy")
+
+        packages = json.loads(zlib.decompress(dump.read_bytes()))["packages"]
+        listed = {(it["name"], it["version"]) for it in packages}
+        missing = build.linked_crates(f"{processor}-{system}") - listed
+        expect(not missing, f"these crates in the list for {processor}: {sorted(missing)}")
 
 
 def check_sources(_work):
@@ -393,7 +408,7 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__, epilog=f"checks:\n{listing}")
     parser.formatter_class = argparse.RawTextHelpFormatter
     parser.add_argument("check", nargs="*", help="the checks to run [default: all]")
-    names = parser.parse_args().check or (list(checks) if IS_LINUX else ["archive"])
+    names = parser.parse_args().check or (list(checks) if IS_LINUX else ["archive", "crates"])
     for name in set(names) - set(checks):
         parser.error(f"'{name}' is not a check; use one of: {', '.join(checks)}")
     if {"static", "debian", "image", "dropin"} & set(names) and os.geteuid() != 0:
