@@ -11,7 +11,8 @@
 # second form, on a base with only BusyBox and the documentation (deploy/packages/build.py). See
 # docs/deploying/install.md.
 
-# The build image and the runtime image must have matching C library versions.
+# The build image and the runtime image must have matching C library versions. `.ci/pin-images`
+# records their digests.
 ARG BUILD_BASE=rust:1-bookworm
 ARG RUNTIME_BASE=debian:bookworm-slim
 # Only this base runs a command for a prebuilt binary. It may be that of the building processor.

@@ -1,4 +1,5 @@
 # Builds and checks the packages of a tag, attests them, and attaches them to a draft release.
+# See docs/publishing.md.
 name: Release
 on:
   push:
@@ -7,7 +8,26 @@ permissions:
   contents: read
 
 jobs:
+  # Only a release needs the digests and the advisories. A local build works without them.
+  inputs:
+    runs-on: ubuntu-24.04
+    steps:
+      - uses: actions/checkout@11d5960a326750d5838078e36cf38b85af677262 # v4.4.0
+        with:
+          persist-credentials: false
+      - run: .ci/pin-images --check
+      - uses: mamba-org/setup-micromamba@add3a49764cedee8ee24e82dfde87f5bc2914462 # v2.0.7
+        with:
+          init-shell: none
+      - run: rustup default 1.95
+      - name: Check the advisories, and fail if they cannot be fetched
+        run: |
+          source .ci/tools
+          fetch_deny
+          cargo-deny --locked check advisories
+
   linux:
+    needs: inputs
     runs-on: ubuntu-24.04
     container:
       image: rust:1.95-bookworm
@@ -69,6 +89,7 @@ jobs:
           QUORATE_BINARY: /usr/local/bin/quorate
 
   macos:
+    needs: inputs
     runs-on: macos-15
     steps:
       - uses: actions/checkout@11d5960a326750d5838078e36cf38b85af677262 # v4.4.0
