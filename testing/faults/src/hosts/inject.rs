@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::io::Write;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::{Context, Result, ensure};
 use rustix::process::{Resource, Rlimit, Signal, getrlimit, prlimit};
@@ -124,11 +124,12 @@ impl Run<'_> {
         self.hosts[member].set_clock(24 * 3600)?;
         self.pass(self.duration() / 2).await?;
 
-        // The header `Date` shows the member's clock. It begins with the day of the week.
+        // The header `Date` shows the member's clock. A peer cannot serve for the comparison: hyper
+        // never turns that header back, so a peer may still show the day of its own fault.
         let differs = async |_: &mut Self| {
-            let wrong = weekday(member).await?;
-            let right = weekday((member + 1) % MEMBERS).await?;
-            ensure!(wrong != right, "the fault had no effect: both members answered on {right}");
+            let shown = weekday(member).await?;
+            let tomorrow = weekday_of_tomorrow()?;
+            ensure!(shown == tomorrow, "the fault had no effect: the member answered on {shown}");
             Ok(())
         };
         if !self.is_etcd() {
@@ -244,4 +245,12 @@ async fn weekday(member: usize) -> Result<String> {
     let date = response.lines().find_map(|line| line.strip_prefix("date: "));
     let (weekday, _) = date.and_then(|date| date.split_once(',')).context("a probe had no date")?;
     Ok(weekday.to_owned())
+}
+
+/// Returns the day of the week in 24 hours, by the clock of this test.
+fn weekday_of_tomorrow() -> Result<&'static str> {
+    const FROM_EPOCH: [&str; 7] = ["thu", "fri", "sat", "sun", "mon", "tue", "wed"];
+
+    let today = UNIX_EPOCH.elapsed()?.as_secs() / (24 * 3600);
+    Ok(FROM_EPOCH[usize::try_from((today + 1) % 7)?])
 }
