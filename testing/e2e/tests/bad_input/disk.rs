@@ -286,9 +286,8 @@ fn that_fails_to_sync() {
     assert_eq!(status.code(), Some(1), "{output}");
     let last = output.lines().last().unwrap_or_default();
     let segment = member.files().join("log-0000000000000001.seg").display().to_string();
-    for text in
-        ["Error: ", &segment, "could not be made durable", "Input/output error", "check the disk"]
-    {
+    // Each C library has its own words for EIO, so the test looks for its number.
+    for text in ["Error: ", &segment, "could not be made durable", "os error 5", "check the disk"] {
         assert!(last.contains(text), "'{text}' is missing: {last}");
     }
     member.wrapper.clear();

@@ -71,7 +71,7 @@ fn stopped_leaders() {
         let status = scenario.cluster.members[leader].stop();
         let output = stderr.text();
         assert!(status.success(), "unclean shutdown: {output}");
-        assert!(output.contains("transferred the leadership to"), "{output}");
+        assert!(output.contains("transferring the leadership to"), "{output}");
         scenario.clients.wait_for_failover(leader);
         restart(&mut scenario, leader);
     }
