@@ -338,7 +338,8 @@ async def test_elections(client: aio.Cluster, prefix: str) -> None:
         assert await election.campaign("a")
         leader = await leaders.__anext__()
         assert leader is not None and (leader.value, leader.token) == ("a", election.token)
-        calls = leaders.__anext__(), election.wait_lost(), election.campaign("b")
+        # The campaign is cancelled first. It could end while the loop cancels the other calls.
+        calls = election.campaign("b"), leaders.__anext__(), election.wait_lost()
         tasks = [asyncio.ensure_future(call) for call in calls]
         await asyncio.sleep(0)
         for task in tasks:
