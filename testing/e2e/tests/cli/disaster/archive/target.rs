@@ -77,8 +77,8 @@ fn a_log_that_was_compacted_during_an_outage_leaves_a_reported_gap() {
 
     site.wait_for_problem("gap");
 
-    // Until a log follows the new checkpoint, the missing entries may still be on their way. A write
-    // before the upload could become a part of the checkpoint, and no log would follow.
+    // Until a log follows the new checkpoint, the missing entries may still be on their way.
+    // A write before the upload could become a part of the checkpoint, and no log would follow.
     site.wait_for_upload();
     site.put(1, "v");
     site.wait_for_upload();
