@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use quorate_http::budget::{Budget, Charge, Owner};
 
-/// The maximum number of concurrent full scans of the store, for snapshots and hashes.
+/// The maximum number of concurrent full scans of the store: snapshots, hashes and the
+/// defragmentations that clients request.
 const SCANS_MAX: usize = 4;
 
 /// The limiter for a member's full scans. Only administrators can scan, so they share one queue.

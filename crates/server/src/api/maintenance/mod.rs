@@ -238,6 +238,10 @@ pub(crate) async fn defragment(
     call: &Call,
     _: DefragmentRequest,
 ) -> Result<DefragmentResponse, Error> {
+    // Each call copies the whole store. With hundreds of them at once, the allocator would keep so
+    // many old copies that the member exceeds its memory limit.
+    let _permit = call.member.resources.scans.permit().await;
+
     call.member.defragment().await;
     Ok(DefragmentResponse { header: None })
 }
