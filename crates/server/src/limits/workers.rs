@@ -14,9 +14,8 @@ use futures_util::future::{BoxFuture, FutureExt};
 use parking_lot::Mutex;
 use quorate_http::budget::{Budget, Charge, Owner};
 use quorate_store::{Interrupt, Reader};
-use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::{Notify, oneshot};
-use tokio::task::JoinSet;
+use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::sleep;
 
 use super::inline::{INLINE_BYTES_MAX, ThreadWork};
@@ -108,19 +107,11 @@ async fn work_in<T: Send + 'static>(
 pub(crate) async fn on_blocking_thread<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, Error> {
-    on_thread_of(&Handle::current(), work).await
-}
-
-/// Runs `work` on a blocking thread of `runtime`. Fails only during a shutdown.
-async fn on_thread_of<T: Send + 'static>(
-    runtime: &Handle,
-    work: impl FnOnce() -> T + Send + 'static,
-) -> Result<T, Error> {
     // The box and the channel give all work one type. Tokio compiles its task code for each type,
     // which would lengthen the build by a quarter.
     let (sender, result) = oneshot::channel();
     let task: Box<dyn FnOnce() + Send> = Box::new(move || drop(sender.send(work())));
-    runtime.spawn_blocking(task);
+    spawn_blocking(task);
 
     result.await.map_err(|_| Error::Stopped)
 }
@@ -180,7 +171,6 @@ impl Wake for Wakeup {
 #[derive(Clone, Debug)]
 pub(crate) struct Readers {
     threads: Budget,
-    pool: Arc<ReadPool>,
     /// The owners of the running reads, from the oldest to the youngest. The address of each one
     /// identifies its read.
     running: Arc<Mutex<Vec<Arc<Owner>>>>,
@@ -188,11 +178,7 @@ pub(crate) struct Readers {
 
 impl Default for Readers {
     fn default() -> Self {
-        Self {
-            threads: Budget::displaceable(READERS_MAX),
-            pool: Arc::new(ReadPool::new()),
-            running: Arc::default(),
-        }
+        Self { threads: Budget::displaceable(READERS_MAX), running: Arc::default() }
     }
 }
 
@@ -249,43 +235,13 @@ async fn attempt<T: Send + 'static>(
     let interrupt = Interrupt::default();
     let _guard = RaiseOnDrop(interrupt.clone());
 
-    let pool = turn.readers.pool.clone();
-    let reading = on_thread_of(&pool.handle, move || {
+    let reading = on_blocking_thread(move || {
         let _turn = turn;
         reader.until(&interrupt, &*read)
     });
 
     // The guard is still alive, so the answer is missing only if the runtime shuts down.
     reading.await?.ok_or(Error::Stopped)
-}
-
-/// A runtime that only provides the blocking threads of the long reads.
-///
-/// The allocator keeps about one response's memory for each thread that has built one. A burst of
-/// writes can leave hundreds of blocking threads in the member's runtime, and tokio uses them in
-/// rotation. Reads on those threads would thus keep hundreds of megabytes that no budget covers.
-#[derive(Debug)]
-struct ReadPool {
-    handle: Handle,
-    /// `None` only while the pool is dropped.
-    runtime: Option<Runtime>,
-}
-
-impl ReadPool {
-    fn new() -> Self {
-        let built = Builder::new_current_thread().max_blocking_threads(READERS_MAX).build();
-        let runtime = built.expect("a runtime without drivers needs nothing from the system");
-        Self { handle: runtime.handle().clone(), runtime: Some(runtime) }
-    }
-}
-
-impl Drop for ReadPool {
-    fn drop(&mut self) {
-        // A plain drop would wait for the threads, which tokio forbids inside a task.
-        if let Some(runtime) = self.runtime.take() {
-            runtime.shutdown_background();
-        }
-    }
 }
 
 /// The turn of a running read.
@@ -346,9 +302,7 @@ async fn in_own_task<T: Send + 'static>(
 
 #[cfg(test)]
 mod tests {
-    use std::collections::HashSet;
     use std::future::{pending, poll_fn};
-    use std::sync::Barrier;
     use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
     use std::thread;
 
@@ -470,30 +424,6 @@ mod tests {
         }
 
         assert_eq!(decoders.run(GREEDY, || 1).await, Ok(1));
-    }
-
-    #[tokio::test]
-    async fn reads_stay_on_few_threads_after_a_burst_of_other_work() {
-        // The barrier makes the runtime start a thread for each piece of work.
-        let burst_size = 8 * READERS_MAX;
-        let barrier = Arc::new(Barrier::new(burst_size));
-        let mut burst = JoinSet::new();
-        for _ in 0..burst_size {
-            let barrier = barrier.clone();
-            burst.spawn_blocking(move || barrier.wait());
-        }
-        burst.join_all().await;
-
-        let readers = Readers::default();
-        let reader = Store::new().reader();
-        let mut threads = HashSet::new();
-        for _ in 0..burst_size {
-            let read = |_: &Reader| thread::current().id();
-            let used = readers.read(GREEDY, reader.clone(), |_| pending(), read).await;
-            threads.insert(used.unwrap());
-        }
-
-        assert!(threads.len() <= READERS_MAX, "the reads have used {} threads", threads.len());
     }
 
     #[tokio::test]
