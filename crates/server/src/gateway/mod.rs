@@ -243,7 +243,7 @@ mod tests {
 
     #[tokio::test]
     async fn only_large_requests_are_converted_on_another_thread() {
-        let gateway = Gateway::new(Workers::decoders(), 0);
+        let gateway = Gateway::new(Workers::single(), 0);
         let bytes_max = INLINE_BYTES_MAX / CONVERSION_FACTOR;
 
         for (bytes, is_inline) in [(bytes_max, true), (bytes_max + 1, false)] {

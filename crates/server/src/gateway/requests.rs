@@ -263,7 +263,7 @@ mod tests {
     async fn open(text: String) -> Result<Body, Status> {
         let body = stream::iter([Ok::<_, Status>(text)]).chain(stream::pending());
         let input = Route::find("/v3/lease/keepalive").unwrap().descriptor.input();
-        let gateway = Gateway::new(Workers::decoders(), 20_000);
+        let gateway = Gateway::new(Workers::single(), 20_000);
 
         let account = Accounts::for_test(0).open_only(Owner::User(1));
         stream(gateway, account, HttpBody::from_stream(body), input).await

@@ -4,6 +4,7 @@ pub(crate) mod inline;
 pub(crate) mod lists;
 pub(crate) mod memory;
 pub(crate) mod metered_body;
+pub(crate) mod pool;
 pub(crate) mod responses;
 pub(crate) mod scans;
 pub(crate) mod sizes;

@@ -15,10 +15,11 @@ use parking_lot::Mutex;
 use quorate_http::budget::{Budget, Charge, Owner};
 use quorate_store::{Interrupt, Reader};
 use tokio::sync::{Notify, oneshot};
-use tokio::task::{JoinSet, spawn_blocking};
+use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::inline::{INLINE_BYTES_MAX, ThreadWork};
+use super::pool::ThreadPool;
 use crate::common::Error;
 
 /// The maximum number of large requests that are decoded at a time. Their buffers are not charged.
@@ -30,6 +31,9 @@ const LOADERS_MAX: usize = 64;
 /// The maximum number of concurrent long reads of the store.
 const READERS_MAX: usize = 5;
 
+/// The number of threads for two sets of [`Workers::decoders`] and the [`Readers`].
+pub(crate) const POOL_THREADS_MAX: usize = 2 * DECODERS_MAX + READERS_MAX;
+
 /// The interval at which a read checks whether it must give way. Another owner waits as long.
 const CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -37,23 +41,24 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(10);
 #[derive(Clone, Debug)]
 pub(crate) struct Workers {
     threads: Budget,
+    pool: ThreadPool,
 }
 
 impl Workers {
     /// Returns the threads for large requests. An anonymous caller gets only one of them.
-    pub(crate) fn decoders() -> Self {
+    pub(crate) fn decoders(pool: ThreadPool) -> Self {
         // The owners leave one thread of the capacity free, and the exemption adds one.
-        Self { threads: Budget::new(DECODERS_MAX) }
+        Self { threads: Budget::new(DECODERS_MAX), pool }
     }
 
     /// Returns the threads that read values from files.
     pub(crate) fn loaders() -> Self {
-        Self { threads: Budget::new(LOADERS_MAX) }
+        Self { threads: Budget::new(LOADERS_MAX), pool: ThreadPool::shared() }
     }
 
     /// Returns a single thread.
     pub(crate) fn single() -> Self {
-        Self { threads: Budget::displaceable(1) }
+        Self { threads: Budget::displaceable(1), pool: ThreadPool::shared() }
     }
 
     /// Decodes a request of `bytes`: at once if it is small, and else in the owner's turn. Fails
@@ -83,37 +88,29 @@ impl Workers {
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Error> {
         if let Some(turn) = self.threads.try_reserve(owner, 1) {
-            return work_in(turn, work).await;
+            return work_in(&self.pool, turn, work).await;
         }
 
-        let threads = self.threads.clone();
-        in_own_task(async move { work_in(threads.reserve(owner, 1).await, work).await }).await
+        let Self { threads, pool } = self.clone();
+        in_own_task(async move {
+            let turn = threads.reserve(owner, 1).await;
+            work_in(&pool, turn, work).await
+        })
+        .await
     }
 }
 
-/// Runs `work` on a blocking thread, which holds the `turn` until it ends.
+/// Runs `work` on a thread of `pool`, which holds the `turn` until it ends.
 async fn work_in<T: Send + 'static>(
+    pool: &ThreadPool,
     turn: Charge,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, Error> {
-    let working = on_blocking_thread(move || {
+    let working = pool.run(move || {
         let _turn = turn;
         work()
     });
     working.await
-}
-
-/// Runs `work` on a blocking thread, without a turn. Fails only during a shutdown.
-pub(crate) async fn on_blocking_thread<T: Send + 'static>(
-    work: impl FnOnce() -> T + Send + 'static,
-) -> Result<T, Error> {
-    // The box and the channel give all work one type. Tokio compiles its task code for each type,
-    // which would lengthen the build by a quarter.
-    let (sender, result) = oneshot::channel();
-    let task: Box<dyn FnOnce() + Send> = Box::new(move || drop(sender.send(work())));
-    spawn_blocking(task);
-
-    result.await.map_err(|_| Error::Stopped)
 }
 
 /// The workers that poll the handler of one large request. Clones refer to the same handler.
@@ -171,18 +168,17 @@ impl Wake for Wakeup {
 #[derive(Clone, Debug)]
 pub(crate) struct Readers {
     threads: Budget,
+    pool: ThreadPool,
     /// The owners of the running reads, from the oldest to the youngest. The address of each one
     /// identifies its read.
     running: Arc<Mutex<Vec<Arc<Owner>>>>,
 }
 
-impl Default for Readers {
-    fn default() -> Self {
-        Self { threads: Budget::displaceable(READERS_MAX), running: Arc::default() }
-    }
-}
-
 impl Readers {
+    pub(crate) fn new(pool: ThreadPool) -> Self {
+        Self { threads: Budget::displaceable(READERS_MAX), pool, running: Arc::default() }
+    }
+
     /// Waits for a turn, for short work on another thread.
     pub(crate) async fn reserve(&self, owner: Owner) -> Charge {
         self.threads.reserve(owner, 1).await
@@ -235,7 +231,8 @@ async fn attempt<T: Send + 'static>(
     let interrupt = Interrupt::default();
     let _guard = RaiseOnDrop(interrupt.clone());
 
-    let reading = on_blocking_thread(move || {
+    let pool = turn.readers.pool.clone();
+    let reading = pool.run(move || {
         let _turn = turn;
         reader.until(&interrupt, &*read)
     });
@@ -364,6 +361,10 @@ mod tests {
         }
     }
 
+    fn pool() -> ThreadPool {
+        ThreadPool::bounded(POOL_THREADS_MAX)
+    }
+
     async fn until_idle(readers: &Readers) {
         drop(readers.threads.reserve(OTHER, READERS_MAX).await);
     }
@@ -371,7 +372,8 @@ mod tests {
     #[tokio::test]
     async fn only_large_requests_are_decoded_on_another_thread() {
         for (bytes, is_inline) in [(INLINE_BYTES_MAX, true), (INLINE_BYTES_MAX + 1, false)] {
-            let used = Workers::decoders().decode(GREEDY, bytes, || thread::current().id()).await;
+            let used =
+                Workers::decoders(pool()).decode(GREEDY, bytes, || thread::current().id()).await;
             assert_eq!(used.unwrap() == thread::current().id(), is_inline);
         }
     }
@@ -389,7 +391,7 @@ mod tests {
         });
 
         let threads =
-            Offload::new(&Workers::decoders()).drive(GREEDY, handler.boxed()).await.unwrap();
+            Offload::new(&Workers::decoders(pool())).drive(GREEDY, handler.boxed()).await.unwrap();
         assert!(!threads.contains(&thread::current().id()));
     }
 
@@ -413,7 +415,7 @@ mod tests {
 
     #[tokio::test]
     async fn neither_a_waiting_handler_nor_an_unpolled_caller_holds_a_turn() {
-        let decoders = Workers::decoders();
+        let decoders = Workers::decoders(pool());
 
         let offload = Offload::new(&decoders);
         let mut callers = Vec::new();
@@ -428,7 +430,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_read_ends_with_its_caller() {
-        let readers = Readers::default();
+        let readers = Readers::new(pool());
         let endless = Endless::new();
 
         let caller = tokio::spawn(endless.clone().read(readers.clone(), |_| pending()));
@@ -442,7 +444,7 @@ mod tests {
 
     #[tokio::test]
     async fn an_overdue_read_fails_and_frees_its_view() {
-        let readers = Readers::default();
+        let readers = Readers::new(pool());
         let endless = Endless::new();
 
         let observed = endless.clone();
@@ -461,7 +463,7 @@ mod tests {
 
     #[tokio::test]
     async fn one_read_of_the_largest_owner_gives_way_and_begins_again() {
-        let readers = Readers::default();
+        let readers = Readers::new(pool());
         let endless = Endless::new();
 
         let mut callers = JoinSet::new();

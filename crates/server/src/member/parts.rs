@@ -20,6 +20,7 @@ use super::hashes::RecentHashes;
 use super::quota::Quota;
 use super::waiters::Waiters;
 use crate::limits::memory::Memory;
+use crate::limits::pool::ThreadPool;
 use crate::limits::scans::Scans;
 use crate::limits::workers::{Readers, Workers};
 use crate::metrics::ServerMetrics;
@@ -109,16 +110,16 @@ pub(crate) struct Resources {
 }
 
 impl Resources {
-    /// Divides the member's memory.
-    pub(crate) fn new(memory: Memory) -> Self {
+    /// Divides the member's memory. Large requests and long reads run on `pool`.
+    pub(crate) fn new(memory: Memory, pool: ThreadPool) -> Self {
         let budgets = memory.budgets();
         Self {
             admission: Admission::new(memory),
             deliveries: Deliveries::new(budgets.responses.clone()),
             budgets,
-            decoders: Workers::decoders(),
-            proposers: Workers::decoders(),
-            readers: Readers::default(),
+            decoders: Workers::decoders(pool.clone()),
+            proposers: Workers::decoders(pool.clone()),
+            readers: Readers::new(pool),
             loaders: Workers::loaders(),
             scans: Scans::default(),
             pairs_max: memory.pairs_max(),

@@ -98,7 +98,7 @@ pub(super) async fn start_member(
         data,
         access,
         security,
-        resources: Resources::new(memory),
+        resources: Resources::new(memory, host.request_pool()),
         telemetry: Telemetry::new(compaction_metrics, config.slow_request_threshold, &directory),
         lifecycle: Lifecycle::default(),
         lease_timers,

@@ -15,7 +15,9 @@ use rustix::process::{Resource, getrlimit};
 use super::ServerError;
 use super::probes::ProbeThread;
 use crate::limits::memory::Memory;
+use crate::limits::pool::ThreadPool;
 use crate::limits::volume::{TemporaryFile, Volume, directory_bytes};
+use crate::limits::workers::POOL_THREADS_MAX;
 use crate::member::clock::HostClock;
 use crate::member::quota::HostResources;
 
@@ -146,6 +148,16 @@ impl Host {
             // Another runtime would not follow the paused clock of a test.
             #[cfg(feature = "testing")]
             Kind::InMemory { .. } => Ok(None),
+        }
+    }
+
+    /// Returns the threads for the large requests and the long reads of one member.
+    pub(super) fn request_pool(&self) -> ThreadPool {
+        match &self.kind {
+            Kind::Process { .. } => ThreadPool::bounded(POOL_THREADS_MAX),
+            // The paused clock of a test waits only for the blocking threads of its own runtime.
+            #[cfg(feature = "testing")]
+            Kind::InMemory { .. } => ThreadPool::shared(),
         }
     }
 

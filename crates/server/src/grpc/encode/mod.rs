@@ -23,7 +23,7 @@ use tonic::Status;
 use tonic::body::Body;
 
 use self::parts::{Division, Parts, ResponseMessage};
-use crate::limits::workers::on_blocking_thread;
+use crate::limits::pool::ThreadPool;
 
 /// The size of a response's lists above which another thread measures it.
 const LONG_BYTES: usize = 1 << 20;
@@ -43,7 +43,7 @@ pub(super) async fn unary<M: ResponseMessage>(
     // Measuring a message visits each element of its lists, which must not block the runtime.
     let is_long = delivery.held() > LONG_BYTES;
     let begin = move || Encoder::with_message(delivery, message);
-    let encoder = if is_long { on_blocking_thread(begin).await?? } else { begin()? };
+    let encoder = if is_long { ThreadPool::shared().run(begin).await?? } else { begin()? };
 
     // The encoder already has the only message, so the body never polls its stream.
     let messages = stream::empty::<Result<M, Status>>();
