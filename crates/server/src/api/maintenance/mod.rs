@@ -238,8 +238,7 @@ pub(crate) async fn defragment(
     call: &Call,
     _: DefragmentRequest,
 ) -> Result<DefragmentResponse, Error> {
-    // Each call copies the whole store. With hundreds of them at once, the allocator would keep so
-    // many old copies that the member exceeds its memory limit.
+    // Each call copies the whole store, so it takes turns with the hashes and the snapshots.
     let _permit = call.member.resources.scans.permit().await;
 
     call.member.defragment().await;
