@@ -7,7 +7,7 @@ use quorate_state::space::{Limits, stored_bytes_max};
 use quorate_state::tasks::{PAUSE, Resource, Usage};
 use quorate_state::throttle::{self, WriteSize};
 use quorate_state::{Alarms, Entry, ServerState};
-use quorate_store::{FlushBacklog, ValueLimits};
+use quorate_store::{FlushBacklog, Status, ValueLimits};
 use tokio::sync::{Mutex, Notify, watch};
 use tokio::time::{Instant, sleep};
 
@@ -59,6 +59,8 @@ pub(crate) struct Quota {
 #[derive(Debug, Default)]
 struct Delays {
     backlog: FlushBacklog,
+    /// The memory of the tombstones in bytes, which the usage omits.
+    tombstones: u64,
     /// The compacted revision.
     compacted: i64,
     /// The recent pauses. Several members may ask for one at the same time.
@@ -73,6 +75,24 @@ struct Pause {
 }
 
 impl Delays {
+    /// Adds the tombstones to the usage of the `memory`, which yields the room for the backlog.
+    ///
+    /// After a huge delete, the tombstones fill the memory that the usage has left, and they also
+    /// slow down the eviction. Without them, the backlog could grow beyond the memory limit.
+    fn with_tombstones(&self, memory: Usage) -> Usage {
+        Usage { data: memory.data + self.tombstones, ..memory }
+    }
+
+    /// Returns whether a compaction or the backlog has used up the margin of the `memory`.
+    fn is_memory_full(&self, memory: Usage) -> bool {
+        // The tombstones count only against the backlog. A compaction may have to wait for a long
+        // read, and a member within its quota must keep applying meanwhile.
+        let crowded = self.with_tombstones(memory);
+        let is_backlog_too_large = throttle::is_memory_full(self.backlog, crowded, memory.freed);
+
+        is_backlog_too_large || throttle::is_memory_full(self.backlog, memory, self.compacted)
+    }
+
     /// Forgets the pauses that have ended, and returns the limit of the strictest other one.
     fn growth_max(&mut self) -> u64 {
         self.pauses.retain(|pause| Instant::now() < pause.until);
@@ -281,9 +301,10 @@ impl Quota {
         self.freed.store(memory.freed, Ordering::Release);
 
         let backlog = state.store().flush_backlog();
-        let compacted = state.store().status().compacted;
+        let Status { compacted, usage, .. } = state.store().status();
         let mut delays = self.delays.lock();
         delays.backlog = backlog;
+        delays.tombstones = usage.tombstones;
         delays.compacted = compacted;
         drop(delays);
 
@@ -307,14 +328,14 @@ impl Quota {
 
     /// Returns whether this member must stop applying until its background work has freed memory.
     pub(super) fn is_memory_full(&self) -> bool {
-        let Delays { backlog, compacted, .. } = *self.delays.lock();
-
         // The ceiling is left out, because it also falls for memory that no wait would free.
         let limit = self.limit_of(Resource::Memory);
         let memory = Usage { limit, ..self.usage_of(Resource::Memory) };
 
+        let is_full = self.delays.lock().is_memory_full(memory);
+
         // During an alarm, no entry adds data, so the reads would wait for nothing.
-        throttle::is_memory_full(backlog, memory, compacted) && !self.has_alarm()
+        is_full && !self.has_alarm()
     }
 
     /// Returns the size of the largest write that the quotas and the checkpoints allow now.
@@ -323,11 +344,12 @@ impl Quota {
         let own_memory = self.own_usage(Resource::Memory);
         let mut delays = self.delays.lock();
 
+        let crowded = delays.with_tombstones(own_memory);
         let of_memory = throttle::growth_max(memory, delays.compacted);
         let of_disk = throttle::growth_max(disk, delays.compacted);
         WriteSize {
             growth: delays.growth_max().min(of_memory).min(of_disk),
-            large_values: throttle::large_values_max(delays.backlog, own_memory),
+            large_values: throttle::large_values_max(delays.backlog, crowded),
         }
     }
 }
@@ -488,5 +510,26 @@ impl Countdown {
 
         // At second 0, the reader has had no time to show its pace.
         self.seconds > 0 && bytes_left > bytes_left_max
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: u64 = 1 << 20;
+
+    #[test]
+    fn tombstones_leave_no_room_for_a_backlog_but_never_stop_a_member_alone() {
+        let memory = Usage { limit: 160 * MIB, ..Usage::of(&ServerState::default(), 0) };
+        let is_full = |tombstones, bytes| {
+            let backlog = FlushBacklog { bytes, flush_bytes: 16 * MIB };
+            let compacted = memory.freed + 1;
+            Delays { backlog, tombstones, compacted, pauses: Vec::new() }.is_memory_full(memory)
+        };
+
+        assert!(!is_full(0, 48 * MIB));
+        assert!(is_full(220 * MIB, 48 * MIB));
+        assert!(!is_full(220 * MIB, 16 * MIB));
     }
 }
