@@ -1,8 +1,8 @@
 //! Three members with 512 MB each survive clients that write without end.
 //!
 //! The members learn their limit from `QUORATE_MEMORY_LIMIT`, so the test needs no privileges. It
-//! compares the limit with the peak resident memory that the kernel records for each process.
-//! `QUORATE_BINARY` selects another build.
+//! compares the limit with the peak resident memory that the kernel records for each process,
+//! without the program's code. `QUORATE_BINARY` selects another build.
 
 use std::fs;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -76,7 +76,7 @@ impl Load {
                 let kind = result.as_ref().err().and_then(Error::kind);
                 rejections +=
                     u32::from(is_no_space(&result) || kind == Some(ErrorKind::TopicsFull));
-                checked_peak(member);
+                checked_anonymous_peak(member);
                 if result.is_err() {
                     sleep(Duration::from_millis(200)).await;
                 }
@@ -96,13 +96,26 @@ fn spawn(member: &mut Member) {
     member.process = Some(Process::spawn(&mut command));
 }
 
-/// Returns the member's peak memory in MB, which must be within the limit.
-pub(crate) fn checked_peak(member: &Member) -> u64 {
+/// Returns a field of the kernel's status of the member's process, in bytes.
+fn status_bytes(member: &Member, field: &str) -> u64 {
     let id = member.process.as_ref().unwrap().id();
     let status = fs::read_to_string(format!("/proc/{id}/status")).unwrap();
-    let (_, rest) = status.split_once("VmHWM:").expect("the member runs");
-    let peak = 1024 * rest.split_whitespace().next().unwrap().parse::<u64>().unwrap();
+    let (_, rest) = status.split_once(field).expect("the member runs");
+    1024 * rest.split_whitespace().next().unwrap().parse::<u64>().unwrap()
+}
+
+/// Returns the member's peak memory in MB, which must be within the limit.
+pub(crate) fn checked_peak(member: &Member) -> u64 {
+    let peak = status_bytes(member, "VmHWM:");
     assert!(peak < LIMIT, "{} has used {peak} bytes", member.name);
+    peak / 1_000_000
+}
+
+/// Like [`checked_peak`], but without the program's code. At a real limit, the kernel drops those
+/// pages instead of killing the process, so a member does not count them either.
+fn checked_anonymous_peak(member: &Member) -> u64 {
+    let peak = status_bytes(member, "VmHWM:") - status_bytes(member, "RssFile:");
+    assert!(peak < LIMIT, "{} has used {peak} bytes beside its code", member.name);
     peak / 1_000_000
 }
 
@@ -117,7 +130,7 @@ async fn settle(members: &[Member], is_full: bool, step: &str) {
     }
     assert_eq!(counts, [counts[0]; 3]);
     let used = members[0].status().await.unwrap().db_size / 1_000_000;
-    let peaks: Vec<_> = members.iter().map(checked_peak).collect();
+    let peaks: Vec<_> = members.iter().map(checked_anonymous_peak).collect();
     eprintln!("{step}: {} keys, {used} MB used, peaks {peaks:?} MB", counts[0]);
 }
 
