@@ -520,7 +520,7 @@ mod tests {
     const MIB: u64 = 1 << 20;
 
     #[test]
-    fn tombstones_leave_no_room_for_a_backlog_but_never_stop_a_member_alone() {
+    fn tombstones_stop_a_member_only_together_with_a_backlog() {
         let memory = Usage { limit: 160 * MIB, ..Usage::of(&ServerState::default(), 0) };
         let is_full = |tombstones, bytes| {
             let backlog = FlushBacklog { bytes, flush_bytes: 16 * MIB };
