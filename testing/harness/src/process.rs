@@ -6,7 +6,7 @@ use std::sync::{Arc, Condvar, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 
 use crate::programs::program;
 pub use crate::programs::{WORKERS_VARIABLE, without_settings};
@@ -100,6 +100,18 @@ impl Process {
             // The process has not been reaped, so its id cannot have been reused.
             kill_process(self.pid(), signal).unwrap();
         }
+    }
+
+    /// Stops the process with SIGSTOP, and waits until all its threads have stopped.
+    ///
+    /// The signal reaches one thread, which then stops the others. On a busy machine, they can
+    /// answer further requests until that thread runs.
+    pub fn pause(&mut self) {
+        self.signal(Signal::STOP);
+
+        // NOWAIT leaves an exit status for `has_ended`.
+        let events = WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
+        waitid(WaitId::Pid(self.pid()), events).expect("the process ended before its pause");
     }
 
     /// Kills the process with SIGKILL.

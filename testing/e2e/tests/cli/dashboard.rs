@@ -82,7 +82,7 @@ fn a_member_collects_the_status_of_all_members() {
 
     // One member is killed and one hangs. The third must report both promptly.
     cluster.members[1].kill();
-    cluster.members[2].process().signal(Signal::STOP);
+    cluster.members[2].process().pause();
     let mut seen = cluster_at(&cluster.members[0]);
     // The previous result is cached briefly, and the first cause is the lost connection.
     let begun = Instant::now();
@@ -167,7 +167,7 @@ fn the_page_follows_the_death_of_a_leader() {
     screenshots.settle(90);
 
     // Pause the leader first. After a kill, the failover would be too fast to observe.
-    cluster.members[leader].process().signal(Signal::STOP);
+    cluster.members[leader].process().pause();
     browser.wait_for(&format!("{ROLES}[{leader}] === 'down'"));
     browser.wait_for(&format!("{} === 'No leader'", text_of("health-word")));
     assert_banner_repeats_nothing(&mut browser);

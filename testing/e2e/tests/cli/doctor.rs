@@ -225,7 +225,7 @@ fn the_events_show_a_frozen_leader_and_a_killed_follower() {
 
     // A frozen process keeps its connections, so only its silence reveals it.
     let frozen = &mut cluster.members[leader];
-    frozen.process().signal(Signal::STOP);
+    frozen.process().pause();
     wait_for_event(format!("! {} does not respond to", frozen.name));
     frozen.process().signal(Signal::CONT);
     wait_for_event(format!("{} responds to", frozen.name));

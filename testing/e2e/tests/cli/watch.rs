@@ -5,7 +5,6 @@ use quorate_harness::clients::screen::{Palette, Screen};
 use quorate_harness::clients::writer::Writer;
 use quorate_harness::process::run;
 use quorate_harness::{Cluster, Member, ports};
-use rustix::process::Signal;
 use tokio::runtime::Runtime;
 
 /// Returns a member's row of the table.
@@ -54,7 +53,7 @@ fn the_screen_follows_the_death_of_a_leader() {
     keep(&screenshots, &screen);
 
     // Pause the leader first. After a kill, the failover would be too fast to observe.
-    cluster.members[leader].process().signal(Signal::STOP);
+    cluster.members[leader].process().pause();
     screen.wait_for("the dead leader", |text| {
         is(text, &cluster.members[leader], "Down") && text.contains("No leader:")
     });

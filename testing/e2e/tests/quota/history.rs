@@ -104,7 +104,7 @@ impl Load {
         let log = lagging.process().stderr.clone();
         let installs = || log.text().matches("installed a peer's checkpoint").count();
         let before = installs();
-        lagging.process().signal(Signal::STOP);
+        lagging.process().pause();
         self.until_eighths(6).await;
         lagging.process().signal(Signal::CONT);
         let install = until(|| {

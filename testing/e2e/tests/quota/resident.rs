@@ -62,7 +62,7 @@ async fn an_install_holds_one_state_even_if_a_backup_uses_the_old_one() {
     let before = memory(follower, "VmHWM");
 
     // The leader's log loses the entries that the paused follower needs.
-    follower.process().signal(Signal::STOP);
+    follower.process().pause();
     let snapshots =
         |it: &mut Member| it.process().stderr.text().matches("wrote a checkpoint").count();
     let paused_at = Instant::now();

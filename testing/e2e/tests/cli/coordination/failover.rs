@@ -81,7 +81,7 @@ async fn clients_leave_a_frozen_leader_or_stop_in_time() {
         fixture.spawn(&format!("lock l --ttl {TTL} --endpoints {only} -- sh -c '{script}'"));
     isolated.stdout.wait_for("started");
 
-    fixture.cluster.members[0].process().signal(Signal::STOP);
+    fixture.cluster.members[0].process().pause();
     let put = fixture.client.put("k", "v", PutOptions::new()).await.unwrap();
     assert_exit(&mut isolated, 125);
     assert_eq!(fixture.count("l/").await, 1, "the command must end before its lease");

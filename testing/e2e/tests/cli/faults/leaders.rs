@@ -32,7 +32,7 @@ fn paused_leaders_with_leases() {
     for _ in 0..rounds(2) {
         scenario.work();
         let old = scenario.leader();
-        scenario.cluster.members[old].process().signal(Signal::STOP);
+        scenario.cluster.members[old].process().pause();
         scenario.clients.wait_for_failover(old);
         scenario.clients.begin_reads(old, 8);
         // Let the reads reach the socket of the paused leader.

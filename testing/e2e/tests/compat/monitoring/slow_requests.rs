@@ -7,7 +7,6 @@ use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::{PutRequest, RangeRequest};
 use quorate_proto::v3lockpb::LockRequest;
 use quorate_proto::v3lockpb::lock_client::LockClient;
-use rustix::process::Signal;
 use serde_json::Value;
 
 const FLAGS: [&str; 2] = ["--warning-unary-request-duration=1us", "--log-format=json"];
@@ -72,7 +71,7 @@ async fn requests_that_never_finish_show_the_stage_in_which_they_waited() {
     let mut cluster = super::start(2, &flags);
     // Unlike status calls, scrapes do not use up the rate limit.
     let leader = usize::from(Page::of(&cluster.members[1]).value("etcd_server_is_leader") == 1.0);
-    cluster.members[1 - leader].process().signal(Signal::STOP);
+    cluster.members[1 - leader].process().pause();
     let member = &mut cluster.members[leader];
     let mut kv = KvClient::new(member.channel());
     kv.put(put("uncommitted")).await.unwrap_err();

@@ -4,7 +4,6 @@ use quorate_harness::clients::caller::{Caller, PASSWORD};
 use quorate_harness::clients::http::Request;
 use quorate_harness::process::run;
 use quorate_harness::{Cluster, wait_for};
-use rustix::process::Signal;
 use serde_json::json;
 
 use super::World;
@@ -12,7 +11,7 @@ use super::World;
 #[tokio::test]
 async fn the_command_line_saves_a_backup_with_a_password_and_without_a_quorum() {
     let World { mut cluster, nobody, .. } = World::start_with(Cluster::new(2), &[]).await;
-    cluster.members[1].process().signal(Signal::STOP);
+    cluster.members[1].process().pause();
     // A login returns once the member has noticed the outage.
     nobody.login("alice").await;
 
