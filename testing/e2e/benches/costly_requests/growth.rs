@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use quorate_harness::Member;
 use quorate_harness::costly::{
@@ -29,9 +29,14 @@ const EXCEPTIONS: &[&str] = &[
     "leased pairs",
     // A member keeps a bounded number of events.
     "GET /events",
-    // These check each lease or topic against each of the caller's roles, which only root can add.
+    // These check each key, lease or topic against each of the caller's roles, which only root can
+    // add.
     "GET /lease: many leases",
+    "GET /lease/{id}: large lease",
     "GET /status",
+    "LeaseLeases",
+    "LeaseTimeToLive: large lease",
+    "Txn: rewritten values, retried",
     // A watch that catches up reuses one reservation for all its pieces. The scheduler lets other
     // clients run between them, which the floods measure.
     "GET /watch: whole history",
@@ -44,6 +49,9 @@ const UNIT_PUTS: u64 = 51;
 const NOISE_PUTS: f64 = 3.0;
 /// The factor by which a reserved byte may buy more time on the client thread than that of a put.
 const BYTES_FACTOR: f64 = 8.0;
+
+/// An upper bound on the share of a processor that the timers of an idle driver use.
+const TIMERS_SHARE: f64 = 0.001;
 
 /// The pause after which a member must have been nearly idle, for a measurement to end.
 const QUIET_TIME: Duration = Duration::from_millis(3);
@@ -148,8 +156,15 @@ struct Use {
 impl Meter for Threads {
     async fn measure(&self, work: impl Future<Output = ()>) -> Vec<f64> {
         let before = self.once_quiet().await;
+        let started = Instant::now();
         work.await;
-        used_between(&before, &self.once_quiet().await)
+        let elapsed_micros = started.elapsed().as_secs_f64() * 1e6;
+        let mut costs = used_between(&before, &self.once_quiet().await);
+
+        // The driver's timers keep running while another thread reads for seconds. Without this
+        // deduction, such a read would seem to need time in apply.
+        costs[APPLY] = (costs[APPLY] - TIMERS_SHARE * elapsed_micros).max(0.0);
+        costs
     }
 }
 
