@@ -241,8 +241,11 @@ fn a_revert_restores_the_largest_value_that_a_put_accepts() {
 #[test]
 fn a_revert_saves_the_history_that_its_writes_compact() {
     let store = Store::start(&["--quota-backend-bytes=8000000"]);
+
+    // The keys stay below three quarters of the quota. More history could be compacted right after
+    // the deletes, if the member has not checked its usage while the keys existed.
     let mut good = 0;
-    for number in 0..32 {
+    for number in 0..29 {
         let value = vec![b'v'; 100_000];
         good = store.put(&[(format!("a/{number}"), &value), (format!("b/{number}"), &value)], 0);
     }
@@ -260,6 +263,10 @@ fn a_revert_saves_the_history_that_its_writes_compact() {
     assert_eq!(outcome.code, Some(0), "{outcome:?}");
 
     // The quota cannot hold both the history and the restored keys.
+    let old_read = format!("get b/0 --rev {good} --keys-only");
+    let is_compacted = async || store.run(&old_read).stderr.contains("compacted").then_some(());
+    store.runtime.block_on(quorate_harness::wait_for("the compaction", is_compacted));
+
     store.fails(&format!("{revert} b/"), 1, "has been compacted");
     let backup = directory.path().join(format!("before-revert-{}.snap", good + 2));
     store.succeeds(&format!("{revert} b/ --from {}", backup.display()));
