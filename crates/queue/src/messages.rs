@@ -118,7 +118,13 @@ impl Messages {
         messages.skip_while(move |message| message.id < id)
     }
 
-    /// Returns the lowest ID among the messages that arrived after a revision.
+    /// Returns whether a message arrived after a revision. It looks only at the last one.
+    pub(crate) fn has_any_after(&self, revision: u64) -> bool {
+        self.iter().next_back().is_some_and(|message| revision < message.content.revision)
+    }
+
+    /// Returns the lowest ID among the messages that arrived after a revision. It visits all of
+    /// them, so a call for each page of a checkpoint would need quadratic time.
     pub(crate) fn first_id_after(&self, revision: u64) -> Option<u64> {
         let later = self.iter().rev().take_while(|message| revision < message.content.revision);
         later.last().map(|message| message.id)
@@ -178,5 +184,6 @@ mod tests {
         assert_eq!(messages.iter_from(130).next().unwrap().id, 131);
         assert_eq!(messages.first_id_after(129), Some(131));
         assert_eq!(messages.first_id_after(200), None);
+        assert!(messages.has_any_after(199) && !messages.has_any_after(200));
     }
 }

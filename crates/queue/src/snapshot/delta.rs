@@ -34,7 +34,7 @@ impl Snapshot {
 
         let topics_end = end.map_or(self.topics.len(), |end| end.topics + 1);
         for topic in &self.topics[start.topics..topics_end] {
-            if topic.messages.first_id_after(after).is_some() {
+            if topic.messages.has_any_after(after) {
                 out.varints(&[topic.created])?;
                 write_name(&mut out, &topic.name)?;
             }
