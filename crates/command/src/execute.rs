@@ -107,8 +107,7 @@ pub async fn execute<T: Target + Sync>(command: &Command, target: &T) -> Result<
             done_if(target.create(topic).await?, || Failure::TopicExists { topic: topic.clone() })
         }
         Command::Append { topic, message } => {
-            let message = json::message_of_text(message);
-            let is_added = target.append(topic, message).await?;
+            let is_added = target.append(topic, message.clone()).await?;
             done_if(is_added, || Failure::NoTopic { topic: topic.clone() })
         }
         Command::Pop { topic } => match target.pop(topic).await? {

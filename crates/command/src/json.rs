@@ -105,6 +105,16 @@ pub fn message_of_text(text: &str) -> Bytes {
     json.into()
 }
 
+/// Returns the text of a command's argument if it is valid JSON: the content of a string, or else
+/// the JSON text itself.
+pub(crate) fn text_of_argument(argument: &str) -> Option<String> {
+    if argument.starts_with('"') {
+        return serde_json::from_str(argument).ok();
+    }
+
+    parse(argument).map(|_| argument.to_owned())
+}
+
 /// Returns a message as text: the content of a JSON string, or else the raw bytes. Invalid UTF-8
 /// becomes U+FFFD. The message was already removed from its topic, so returning an error would lose
 /// it.

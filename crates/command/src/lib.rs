@@ -16,7 +16,9 @@ mod execute;
 pub mod json;
 mod parse;
 mod verb;
+mod words;
 
 pub use execute::{Failure, Outcome, Target, execute};
-pub use parse::{Command, ParseError, words};
+pub use parse::{Command, ParseError};
 pub use verb::{Verb, help};
+pub use words::{Token, quoted, words};

@@ -1,13 +1,15 @@
 //! The parser of the command language.
 //!
-//! Whitespace separates words. Single quotes preserve their content literally. Double quotes also
-//! recognize the escapes `\"`, `\\`, `\n`, `\r` and `\t`. As in a shell, quotes may begin in the
-//! middle of a word, and an empty pair of quotes is an empty word.
+//! A line consists of [words](crate::words()). `SET` and `APPEND` take the rest of their line as one
+//! argument if it is valid JSON, so that JSON needs no quotes.
 
-use std::iter::{Peekable, from_fn};
-use std::str::{Chars, FromStr};
+use std::str::FromStr;
 
+use bytes::Bytes;
+
+use crate::json;
 use crate::verb::Verb;
+use crate::words::Words;
 
 /// The largest number of arguments that a command takes.
 const ARGUMENTS_MAX: usize = 2;
@@ -41,8 +43,8 @@ pub enum Command {
     Append {
         /// The topic to append to.
         topic: String,
-        /// The message to append.
-        message: String,
+        /// The JSON text of the message to append.
+        message: Bytes,
     },
     /// `POP TOPIC`
     Pop {
@@ -94,6 +96,14 @@ pub enum ParseError {
         /// The missing quote character.
         quote: char,
     },
+    /// A quoted word continues after its closing quote.
+    #[error(
+        "{found:?} follows a closing quote; put a space before it, or quote the whole argument"
+    )]
+    AfterQuote {
+        /// The character after the quote.
+        found: char,
+    },
     /// A double-quoted string contains an unknown escape sequence.
     #[error(
         "\\{found} is not a valid escape; in double quotes use \\\" \\\\ \\n \\r or \\t, or use \
@@ -109,13 +119,12 @@ impl FromStr for Command {
     type Err = ParseError;
 
     fn from_str(line: &str) -> Result<Self, ParseError> {
-        let mut words = split(line);
+        let mut words = Words::new(line);
         let word = words.next().ok_or(ParseError::Empty)??;
-        // Short words need many times their size, so surplus ones are only counted.
-        let arguments: Vec<_> = words.by_ref().take(ARGUMENTS_MAX + 1).collect::<Result<_, _>>()?;
-        let given = words.try_fold(arguments.len(), |count, word| word.map(|_| count + 1))?;
-
         let verb = Verb::named(&word).ok_or(ParseError::Unknown { word })?;
+        let Arguments { words: arguments, given, ends_with_document } =
+            Arguments::read(verb, words)?;
+
         let wrong = ParseError::Arguments { verb, given };
         let name = |what, name: String| match name.is_empty() {
             true => Err(ParseError::EmptyName { verb, what }),
@@ -131,7 +140,9 @@ impl FromStr for Command {
             Verb::Del => Self::Del { key: name("key", one(arguments, wrong)?)? },
             Verb::Create => Self::Create { topic: name("topic", one(arguments, wrong)?)? },
             Verb::Append => {
-                let [topic, message] = arguments.try_into().map_err(|_| wrong)?;
+                let [topic, text] = arguments.try_into().map_err(|_| wrong)?;
+                let message =
+                    if ends_with_document { text.into() } else { json::message_of_text(&text) };
                 Self::Append { topic: name("topic", topic)?, message }
             }
             Verb::Pop => Self::Pop { topic: name("topic", one(arguments, wrong)?)? },
@@ -150,66 +161,36 @@ fn one(arguments: Vec<String>, wrong: ParseError) -> Result<String, ParseError> 
     Ok(word)
 }
 
-/// Splits a line into words.
-///
-/// # Errors
-///
-/// [`ParseError::Unclosed`] or [`ParseError::Escape`] if a quoted string is invalid.
-pub fn words(line: &str) -> Result<Vec<String>, ParseError> {
-    split(line).collect()
+/// The arguments of a command.
+struct Arguments {
+    /// The first arguments. They include a surplus one, if there is any.
+    words: Vec<String>,
+    /// The number of all arguments.
+    given: usize,
+    /// True if the last argument is a JSON object or array without quotes around it.
+    ends_with_document: bool,
 }
 
-fn split(line: &str) -> impl Iterator<Item = Result<String, ParseError>> {
-    let mut left = line.chars().peekable();
-    from_fn(move || {
-        while left.next_if(|c| c.is_whitespace()).is_some() {}
-        left.peek().is_some().then(|| word(&mut left))
-    })
-}
+impl Arguments {
+    fn read(verb: Verb, mut line: Words<'_>) -> Result<Self, ParseError> {
+        let mut words = Vec::from_iter(line.next().transpose()?);
 
-/// Reads the next word.
-fn word(left: &mut Peekable<Chars<'_>>) -> Result<String, ParseError> {
-    let mut word = String::new();
-    while let Some(c) = left.next_if(|c| !c.is_whitespace()) {
-        match c {
-            '\'' => literal(left, &mut word)?,
-            '"' => quoted(left, &mut word)?,
-            _ => word.push(c),
+        let rest = line.rest();
+        let takes_value = matches!(verb, Verb::Set | Verb::Append);
+        if takes_value && let Some(value) = json::text_of_argument(rest) {
+            words.push(value);
+            let ends_with_document = rest.starts_with(['{', '[']);
+            return Ok(Self { given: words.len(), words, ends_with_document });
         }
-    }
 
-    Ok(word)
-}
-
-fn literal(left: &mut Peekable<Chars<'_>>, word: &mut String) -> Result<(), ParseError> {
-    for c in left.by_ref() {
-        if c == '\'' {
-            return Ok(());
+        // Short words need many times their size, so surplus ones are only counted.
+        for word in line.by_ref().take(ARGUMENTS_MAX) {
+            words.push(word?);
         }
-        word.push(c);
+        let given = line.try_fold(words.len(), |count, word| word.map(|_| count + 1))?;
+
+        Ok(Self { words, given, ends_with_document: false })
     }
-
-    Err(ParseError::Unclosed { quote: '\'' })
-}
-
-fn quoted(left: &mut Peekable<Chars<'_>>, word: &mut String) -> Result<(), ParseError> {
-    let unclosed = ParseError::Unclosed { quote: '"' };
-    while let Some(c) = left.next() {
-        match c {
-            '"' => return Ok(()),
-            '\\' => word.push(match left.next() {
-                Some(c @ ('"' | '\\')) => c,
-                Some('n') => '\n',
-                Some('r') => '\r',
-                Some('t') => '\t',
-                Some(found) => return Err(ParseError::Escape { found }),
-                None => return Err(unclosed),
-            }),
-            _ => word.push(c),
-        }
-    }
-
-    Err(unclosed)
 }
 
 #[cfg(test)]
@@ -230,7 +211,7 @@ mod tests {
         assert_eq!("DEL x".parse(), Ok(Command::Del { key: "x".into() }));
         assert_eq!("create jobs".parse(), Ok(Command::Create { topic: "jobs".into() }));
         assert_eq!("pop jobs".parse(), Ok(Command::Pop { topic: "jobs".into() }));
-        let append = Command::Append { topic: "jobs".into(), message: "first one".into() };
+        let append = Command::Append { topic: "jobs".into(), message: "\"first one\"".into() };
         assert_eq!("APPEND jobs 'first one'".parse(), Ok(append));
         assert_eq!("put x 1".parse(), set("x", "1"));
         assert_eq!("help".parse(), Ok(Command::Help { about: None }));
@@ -243,8 +224,43 @@ mod tests {
         assert_eq!(r#"SET o '{"a": "b\n"}'"#.parse(), set("o", r#"{"a": "b\n"}"#));
         assert_eq!(r#"SET o "it's \"so\"\\\n\t\r""#.parse(), set("o", "it's \"so\"\\\n\t\r"));
         assert_eq!("SET e ''".parse(), set("e", ""));
-        assert_eq!(r#"SET a' 'b"c d"e \x"#.parse(), set("a bc de", r"\x"));
         assert_eq!("SET ключ 'значение'".parse(), set("ключ", "значение"));
+    }
+
+    #[test]
+    fn text_without_a_leading_quote_is_stored_as_it_was_typed() {
+        for value in [
+            "O'Brien",
+            r#"5"x3""#,
+            r"\x",
+            r#"{"a":"b"}"#,
+            r#"{"y": 7,  "it's": [1, "a b"]}"#,
+            "[1, 2]",
+            "1.10",
+            "山田\u{3000}太郎\u{a0}",
+        ] {
+            assert_eq!(format!("SET k'  {value} \r").parse(), set("k'", value));
+        }
+    }
+
+    #[test]
+    fn a_json_string_is_stored_without_its_quotes() {
+        assert_eq!(r#"SET k "two words""#.parse(), set("k", "two words"));
+        assert_eq!(r#"SET k "caf\u00e9""#.parse(), set("k", "café"));
+    }
+
+    #[test]
+    fn only_an_unquoted_object_or_array_is_sent_as_json() {
+        for (typed, message) in [
+            (r#"{"y": 7}"#, r#"{"y": 7}"#),
+            ("[1, 2]", "[1, 2]"),
+            ("'[1, 2]'", r#""[1, 2]""#),
+            ("[1,", r#""[1,""#),
+            ("7", r#""7""#),
+        ] {
+            let expected = Command::Append { topic: "t".into(), message: message.into() };
+            assert_eq!(format!("APPEND t {typed}").parse(), Ok(expected));
+        }
     }
 
     #[test]
@@ -257,6 +273,10 @@ mod tests {
             ("help fly", "unknown command \"fly\""),
             ("SET x", "SET takes 2 arguments, got 1. Usage: SET KEY VALUE"),
             ("SET x hello world", "got 3. Usage: SET KEY VALUE (quote arguments"),
+            ("SET x {\"y\": 7} z", "got 4"),
+            ("GET [1, 2]", "got 2"),
+            ("SET x 'a'b", "'b' follows a closing quote"),
+            ("SET x \"a\"\"b\"", "follows a closing quote"),
             ("GET", "takes 1 argument, got 0. Usage: GET KEY"),
             ("POP a b", "got 2. Usage: POP TOPIC"),
             ("HELP set get", "got 2. Usage: HELP [COMMAND]"),
@@ -276,6 +296,12 @@ mod tests {
         #[test]
         fn quoted_arguments_round_trip(key in "[^']+", value in "[^']*") {
             prop_assert_eq!(format!("set '{key}' '{value}'").parse(), set(&key, &value));
+        }
+
+        #[test]
+        fn unquoted_text_is_stored_exactly_or_refused(value in r#"[a{\[]([a'"\\{}:, ]*[a'"}\]])?"#) {
+            let parsed = format!("SET k {value}").parse();
+            prop_assert!(parsed.is_err() || parsed == set("k", &value), "{parsed:?}");
         }
 
         #[test]
