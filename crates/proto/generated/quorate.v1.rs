@@ -420,7 +420,8 @@ pub struct PeekRequest {
     /// True to list the messages in all states by their ids, instead of those that a take returns.
     #[prost(bool, tag = "4")]
     pub all_states: bool,
-    /// The id after which a list by ids begins.
+    /// The id after which the list begins. The waiting messages are listed from the front, unless one
+    /// of them has this id.
     #[prost(uint64, tag = "5")]
     pub after_id: u64,
     /// A state other than WAITING, to list its messages by their ids. It excludes `all_states`.
@@ -437,6 +438,9 @@ pub struct PeekResponse {
     /// The messages in order; empty if the topic is empty.
     #[prost(message, repeated, tag = "1")]
     pub messages: ::prost::alloc::vec::Vec<Message>,
+    /// True if further messages follow. To list them, pass the last id as `after_id`.
+    #[prost(bool, tag = "2")]
+    pub more: bool,
 }
 /// A request for the length of a topic.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -55,12 +55,12 @@ impl Reader {
     /// # Errors
     /// Fails if the topic does not exist, or if the messages were discarded.
     pub fn peek(&self, topic: &str, max: u32) -> Result<Vec<v1::Message>, Error> {
-        self.list(topic, Some(MessageState::Waiting), 0, max)
+        Ok(self.list(topic, Some(MessageState::Waiting), 0, max)?.messages)
     }
 
     /// Returns the messages in one state, or in all states, as many as a take with this `max` could
-    /// return. Their IDs ascend, and follow `after_id`. For the state `Waiting`, this call equals
-    /// [`Self::peek`] instead.
+    /// return. Their IDs ascend, and follow `after_id`. Waiting messages are in the order of their
+    /// delivery instead, and begin at the front unless `after_id` is one of them.
     ///
     /// # Errors
     /// Fails if the topic does not exist, or if the messages were discarded.
@@ -70,15 +70,23 @@ impl Reader {
         message_state: Option<MessageState>,
         after_id: u64,
         max: u32,
-    ) -> Result<Vec<v1::Message>, Error> {
+    ) -> Result<v1::PeekResponse, Error> {
         let state = self.shared.read();
         let topic = readable_topic(&state, topic)?;
-        let ids = topic.ids_in(message_state, after_id.saturating_add(1));
+        let ids = topic.ids_after(message_state, after_id);
 
         let mut budget = ReplyBudget::new(max);
-        let fits = |message: &&Message| budget.try_reserve(message.reply_bytes());
-        let shown = ids.map(|id| topic.message(id)).take_while(fits);
-        Ok(shown.map(with_state).collect())
+        let mut page = v1::PeekResponse::default();
+        for message in ids.map(|id| topic.message(id)) {
+            let fits = budget.try_reserve(message.reply_bytes());
+            if !fits {
+                page.more = true;
+                break;
+            }
+            page.messages.push(with_state(message));
+        }
+
+        Ok(page)
     }
 
     /// Returns the message with this ID in any state, unless it is gone.

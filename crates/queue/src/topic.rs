@@ -1,6 +1,7 @@
 //! One topic: its replicated data, and the indexes that follow from it.
 
 use std::collections::BTreeSet;
+use std::ops::Bound;
 use std::sync::Arc;
 
 use quorate_proto::v1::{MessageState, TopicSettings};
@@ -145,6 +146,21 @@ impl Topic {
             Some(MessageState::Running) => Box::new(self.running.range(first..).copied()),
             Some(MessageState::Dead) => Box::new(self.dead.range(first..).copied()),
         }
+    }
+
+    /// Works like [`Self::ids_in`], but continues a list that has ended with `last_id`.
+    pub(crate) fn ids_after(&self, state: Option<MessageState>, last_id: u64) -> Ids<'_> {
+        // Waiting messages leave at the front, so that is where the list continues without its last.
+        if state == Some(MessageState::Waiting)
+            && let Some(last) = self.data.messages.get(last_id)
+            && last.progress.stage.state() == MessageState::Waiting
+        {
+            let position = Position { position: last.progress.position, id: last_id };
+            let later = self.waiting.range((Bound::Excluded(position), Bound::Unbounded));
+            return Box::new(later.map(|waiting| waiting.id));
+        }
+
+        self.ids_in(state, last_id.saturating_add(1))
     }
 
     /// Returns the IDs of the messages that have this state and one of these IDs. An absent state

@@ -56,7 +56,11 @@ impl Data {
             revision: store.status().revision,
             keys: pairs.into_iter().map(|pair| (pair.key.clone(), pair)).collect(),
             leases: store.reader().leases(),
-            messages: messages.into_iter().map(|message| (message.body, message.id)).collect(),
+            messages: messages
+                .messages
+                .into_iter()
+                .map(|message| (message.body, message.id))
+                .collect(),
             users: users.state_hash(),
             hashes: [store.state_hash(), history.into(), topics.state_hash()],
         }

@@ -46,11 +46,11 @@ fn redrive(topics: &mut Topics, ids: Vec<u64>, time_ms: u64) -> u64 {
 }
 
 fn messages(topics: &Topics) -> Vec<Message> {
-    topics.reader().list("t", None, 0, u32::MAX).unwrap()
+    topics.reader().list("t", None, 0, u32::MAX).unwrap().messages
 }
 
 fn ids_in(topics: &Topics, state: Option<MessageState>) -> Vec<u64> {
-    let listed = topics.reader().list("t", state, 0, u32::MAX).unwrap();
+    let listed = topics.reader().list("t", state, 0, u32::MAX).unwrap().messages;
     listed.iter().map(|message| message.id).collect()
 }
 

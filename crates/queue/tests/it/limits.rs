@@ -235,7 +235,7 @@ fn dead_messages_and_their_errors_stop_only_the_producers_of_their_topic() {
     }
 
     let mut topics = load_whole(&bytes_of(&topics)).unwrap();
-    let dead = topics.reader().list("t", None, 0, u32::MAX).unwrap();
+    let dead = topics.reader().list("t", None, 0, u32::MAX).unwrap().messages;
     assert_eq!(dead.len(), taken.len());
     assert_eq!(dead[0].last_error, error);
     assert_eq!(dead.last().unwrap().last_error, OMITTED_TEXT);

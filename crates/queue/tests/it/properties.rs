@@ -80,7 +80,7 @@ impl Cluster {
             }
             Command::Redrive(RedriveRequest { topic, ids, .. })
             | Command::Purge(PurgeRequest { topic, ids, .. }) => {
-                let messages = reader.list(topic, None, 0, 4).unwrap_or_default();
+                let messages = reader.list(topic, None, 0, 4).unwrap_or_default().messages;
                 count_back(ids, &Vec::from_iter(messages.iter().map(|message| message.id)));
             }
             Command::CreateTopic(_)

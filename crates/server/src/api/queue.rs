@@ -52,9 +52,6 @@ const WAIT_MAX: Duration = Duration::from_hours(1);
 const TAKE_GRACE: Duration = Duration::from_millis(250);
 
 /// The error for a peek that would ignore its `after_id`.
-const AFTER_ID_NEEDS_IDS: &str = "quorate: the waiting messages are not listed by id; set \
-                                  all_states or another state, or omit after_id";
-
 /// The error for a peek that would ignore its `state`.
 const INVALID_STATE: &str =
     "quorate: the state is unknown, or contradicts all_states; ask for one state or for all";
@@ -407,11 +404,11 @@ pub(crate) async fn peek(call: &Call, request: PeekRequest) -> Result<PeekRespon
 
     let read = || {
         let topics = &call.member.data.topics;
-        let messages = match request.id {
-            Some(id) => topics.message(&request.topic, id).map(Vec::from_iter),
+        let only = |message| PeekResponse { messages: Vec::from_iter(message), more: false };
+        ready(match request.id {
+            Some(id) => topics.message(&request.topic, id).map(only),
             None => topics.list(&request.topic, state, request.after_id, request.max),
-        };
-        ready(messages.map(|messages| PeekResponse { messages }))
+        })
     };
     let bytes = |peeked: &PeekResponse| bytes_of_copies(peeked, peeked.messages.len());
     let delivery = call.delivery();
@@ -428,9 +425,6 @@ fn peeked_state(request: &PeekRequest) -> Result<Option<MessageState>, Error> {
 
     match MessageState::try_from(request.state) {
         Ok(MessageState::Waiting) if request.all_states => Ok(None),
-        Ok(MessageState::Waiting) if request.after_id > 0 => {
-            Err(Error::Invalid(AFTER_ID_NEEDS_IDS.into()))
-        }
         Ok(state) if !request.all_states => Ok(Some(state)),
         Ok(_) | Err(_) => Err(Error::Invalid(INVALID_STATE.into())),
     }

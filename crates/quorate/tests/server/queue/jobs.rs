@@ -185,9 +185,6 @@ async fn a_peek_lists_the_messages_in_all_states() {
     jobs.take(NEVER_MS).await;
 
     let request = PeekRequest { topic: "t".into(), max: 9, after_id: 1, ..PeekRequest::default() };
-    let error = jobs.client().peek(request.clone()).await.unwrap_err();
-    assert_eq!(error.code(), Code::InvalidArgument);
-
     let by_id = PeekRequest { id: Some(1), all_states: true, ..request.clone() };
     assert_eq!(jobs.client().peek(by_id).await.unwrap_err().code(), Code::InvalidArgument);
 

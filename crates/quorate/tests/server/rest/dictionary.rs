@@ -58,7 +58,8 @@ async fn all_pages_of_a_listing_have_the_same_revision() {
     assert_eq!(removed.parts(), (200, r#"{"success":true,"deleted":4}"#));
     assert_eq!(ask(&members[1], "GET", "/kv", None).await.json()["count"], 2);
     assert_eq!(ask(&members[1], "DELETE", "/kv", None).await.status, 400, "a prefix is required");
-    assert_eq!(ask(&members[1], "DELETE", "/kv?prefix=", None).await.json()["deleted"], 2);
+    let emptied = ask(&members[1], "DELETE", "/kv?prefix=&all=true", None).await;
+    assert_eq!(emptied.json()["deleted"], 2);
 
     for bad in ["limit=0", "limit=x", "page=%25", "after=a&page=AAAAAAAAAAE", "keys_only=7"] {
         assert_eq!(ask(&members[0], "GET", &format!("/kv?{bad}"), None).await.status, 400, "{bad}");

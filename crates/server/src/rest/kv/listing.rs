@@ -127,10 +127,12 @@ pub(super) fn write_listed_pair(
     });
 }
 
-/// The query parameter of `DELETE /kv`.
+/// The query parameters of `DELETE /kv`.
 #[derive(Debug, Deserialize)]
 struct DeleteParams {
     prefix: Option<String>,
+    #[serde(default)]
+    all: bool,
 }
 
 /// The response to `DELETE /kv`.
@@ -139,15 +141,22 @@ struct Removed {
     deleted: i64,
 }
 
-/// Handles `DELETE /kv`, which deletes atomically. The prefix is required, but may be empty.
+/// Handles `DELETE /kv`, which deletes atomically. An empty prefix needs `all`, because an unset
+/// variable in a script gives one too.
 pub(crate) async fn remove(call: Call, request: Request) -> Reply {
     let session = idempotency::session(request.headers())?;
     let fence = FencingToken::of(request.uri())?;
 
-    let DeleteParams { prefix: Some(prefix) } = query(request.uri())? else {
-        let hint = "a prefix is required: use ?prefix=P, or ?prefix= for all keys";
+    let DeleteParams { prefix: Some(prefix), all } = query(request.uri())? else {
+        let hint = "a prefix is required: use ?prefix=P, or ?prefix=&all=true for all keys";
         return Err(ApiError::bad_request(hint));
     };
+    if prefix.is_empty() && !all {
+        return Err(ApiError::bad_request(
+            "the prefix is empty, which selects all keys, so nothing was deleted; add all=true to \
+             delete everything",
+        ));
+    }
 
     let KeyRange { start, end } = prefix_range(prefix.as_bytes());
     let delete = DeleteRangeRequest { key: start, range_end: end, prev_kv: false };

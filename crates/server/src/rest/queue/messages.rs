@@ -172,7 +172,7 @@ pub(crate) async fn take(call: Call, request: Request) -> Reply {
     let take = parse(&call, body, |body| request::json(body, TAKE_EXAMPLE)).await?;
 
     let messages = execute(&call, session, take).await?;
-    Ok(listed(&call, messages, move |json, message| write_message(json, message, encoding)))
+    Ok(listed(&call, messages, None, move |json, message| write_message(json, message, encoding)))
 }
 
 /// Takes messages, and waits for the first one if the request has a wait time.
@@ -254,31 +254,27 @@ pub(crate) async fn peek(call: Call, PathTail(topic): PathTail, uri: Uri) -> Rep
         return Err(ApiError::bad_request("state and all_states: send one of the two"));
     }
 
-    let state = state.map_or(MessageState::Waiting, MessageState::from);
-    if after_id > 0 && !all_states && state == MessageState::Waiting {
-        return Err(ApiError::bad_request(
-            "after_id: the waiting messages are not ordered by id; use all_states=true or another \
-             state",
-        ));
-    }
-
-    let state = state.into();
+    let state = state.map_or(MessageState::Waiting, MessageState::from).into();
     let request = PeekRequest { topic, max, serializable: false, all_states, after_id, state, id };
     let peeked = queue::peek(&call, request).await?;
 
-    Ok(listed(&call, peeked.messages, move |json, message| write_peeked(json, message, encoding)))
+    let write = move |json: &mut Json, message| write_peeked(json, message, encoding);
+    Ok(listed(&call, peeked.messages, Some(peeked.more), write))
 }
 
-/// Returns a response with a list of messages. `write` writes the fields of each.
+/// Returns a response with a list of messages. `write` writes the fields of each. Only a peek
+/// says whether `more` follow.
 fn listed(
     call: &Call,
     messages: Vec<Message>,
+    more: Option<bool>,
     write: impl Fn(&mut Json, Message) + Send + 'static,
 ) -> Response {
     let body = response::fields(StatusCode::OK, |json| {
         json.name("messages").array(messages, move |json, message| {
             json.object(|json| write(json, message));
         });
+        json.optional("more", more);
     });
     body.line(call)
 }

@@ -104,8 +104,8 @@ fn expected_form(name: &str) -> &'static str {
         "lease" => "the hexadecimal id from POST /lease",
         "state" => "state=waiting, delayed, running or dead",
         "after_id" | "id" => "the id of a message",
-        "all_states" | "count_only" | "details" | "first_attempt" | "keys" | "keys_only"
-        | "previous" => "true or false",
+        "all" | "all_states" | "count_only" | "details" | "first_attempt" | "keys"
+        | "keys_only" | "previous" => "true or false",
         "encoding" => "encoding=json, text or base64",
         _ => "the form that /openapi.json describes",
     }

@@ -191,12 +191,12 @@ fn parse_operation(raw: &RawValue, encoding: Encoding) -> Result<Request, ApiErr
     match (put, delete, get) {
         (Some(put), None, None) => Ok(Request::RequestPut(parse_put(put, encoding)?)),
         (None, Some(delete), None) => {
-            let KeyRange { start, end } = parse_keys(delete)?;
+            let KeyRange { start, end } = parse_keys(delete, Purpose::Delete)?;
             let delete = DeleteRangeRequest { key: start, range_end: end, prev_kv: false };
             Ok(Request::RequestDeleteRange(delete))
         }
         (None, None, Some(get)) => {
-            let KeyRange { start, end } = parse_keys(get)?;
+            let KeyRange { start, end } = parse_keys(get, Purpose::Get)?;
             let range = RangeRequest { key: start, range_end: end, ..RangeRequest::default() };
             Ok(Request::RequestRange(range))
         }
@@ -238,16 +238,32 @@ struct Keys {
     key_base64: Option<String>,
     prefix: Option<String>,
     prefix_base64: Option<String>,
+    /// The consent to delete all keys with an empty prefix.
+    #[serde(default)]
+    all: bool,
+}
+
+/// The operation for which keys are selected.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Purpose {
+    Delete,
+    Get,
 }
 
 /// Parses a key or a prefix. As in etcd, the range of a single key has an empty end.
-fn parse_keys(raw: &RawValue) -> Result<KeyRange, ApiError> {
-    let Keys { key, key_base64, prefix, prefix_base64 } = object(raw, OPERATION_EXAMPLE)?;
+fn parse_keys(raw: &RawValue, purpose: Purpose) -> Result<KeyRange, ApiError> {
+    let Keys { key, key_base64, prefix, prefix_base64, all } = object(raw, OPERATION_EXAMPLE)?;
     let key = either("key", key.map(Bytes::from), key_base64)?;
     let prefix = either("prefix", prefix.map(Bytes::from), prefix_base64)?;
 
     match (key, prefix) {
         (Some(key), None) => Ok(KeyRange { start: key, end: Bytes::new() }),
+        (None, Some(prefix)) if prefix.is_empty() && purpose == Purpose::Delete && !all => {
+            Err(ApiError::bad_request(
+                "the prefix of a delete is empty, which selects all keys, so nothing has changed; \
+                 add \"all\":true beside it to delete everything",
+            ))
+        }
         (None, Some(prefix)) => Ok(prefix_range(&prefix)),
         (None, None) | (Some(_), Some(_)) => {
             Err(bad_json(&"expected exactly one of key and prefix", OPERATION_EXAMPLE))

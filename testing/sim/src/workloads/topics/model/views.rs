@@ -145,7 +145,8 @@ pub(crate) fn all_messages(reader: &Reader) -> Vec<(String, Message)> {
     for v1::Topic { name, .. } in reader.topics() {
         let mut after_id = 0;
         loop {
-            let page = reader.list(&name, None, after_id, u32::MAX).expect("the topic is readable");
+            let listed = reader.list(&name, None, after_id, u32::MAX);
+            let page = listed.expect("the topic is readable").messages;
             let Some(last) = page.last() else { break };
 
             after_id = last.id;
