@@ -1,10 +1,13 @@
 //! The choice of the data directory. A member must not start empty where its user expects data.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use quorate_backup::data_dir::{WAL, files, is_empty};
 
 use crate::{Problem, Settings};
+
+/// The folder of `/var/lib/quorate` that the package and the image use as the data directory.
+const PACKAGED_FOLDER: &str = "data";
 
 /// The configured or default directories of a member.
 pub(super) struct Directories {
@@ -13,6 +16,8 @@ pub(super) struct Directories {
     pub(super) etcd_wal: PathBuf,
     /// The default for the other way to start, with or without `serve`, if `data` is a default.
     other_default: Option<PathBuf>,
+    /// The directory that differs from `data` by [`PACKAGED_FOLDER`]. etcd would ignore it.
+    near_miss: Option<PathBuf>,
 }
 
 impl Directories {
@@ -27,7 +32,8 @@ impl Directories {
         };
 
         let etcd_wal = settings.etcd_wal_dir.clone().unwrap_or_else(|| data.join(WAL));
-        Self { data, etcd_wal, other_default }
+        let near_miss = (!settings.has_etcd_defaults).then(|| near_miss(&data));
+        Self { data, etcd_wal, other_default, near_miss }
     }
 
     /// Checks that the data directory can be created, and that no data would be overlooked.
@@ -58,6 +64,27 @@ impl Directories {
             return Err(Problem::new("data-dir", cause, "select one with --data-dir"));
         }
 
+        // A restore into one of these two, followed by a start with the other, would serve nothing.
+        if let Some(other) = &self.near_miss
+            && is_empty(&self.data)
+            && files(other).is_dir()
+            && !is_empty(other)
+        {
+            let cause =
+                format!("the data directory {path} has no data, but {} does", other.display());
+            let from = other.join("member");
+            let remedy = format!("correct --data-dir, or move {} into {path}", from.display());
+            return Err(Problem::new("data-dir", cause, remedy));
+        }
+
         Ok(())
+    }
+}
+
+/// Returns the path with [`PACKAGED_FOLDER`] if it lacks that folder, and otherwise without it.
+fn near_miss(data: &Path) -> PathBuf {
+    match data.parent() {
+        Some(parent) if data.ends_with(PACKAGED_FOLDER) => parent.to_owned(),
+        Some(_) | None => data.join(PACKAGED_FOLDER),
     }
 }

@@ -33,12 +33,12 @@ Examples:
     quorate serve --name n1 --certs certs/n1
 
   The first of three members (run the same with n2 and n3, each on its own host):
-    quorate serve --name n1 --data-dir /var/lib/quorate \\
+    quorate serve --name n1 --data-dir /var/lib/quorate/data \\
       --listen-client-urls http://10.0.0.1:2379 --listen-peer-urls http://10.0.0.1:2380 \\
       --initial-cluster n1=http://10.0.0.1:2380,n2=http://10.0.0.2:2380,n3=http://10.0.0.3:2380
 
   A fourth member, which adds itself:
-    quorate serve --name n4 --data-dir /var/lib/quorate \\
+    quorate serve --name n4 --data-dir /var/lib/quorate/data \\
       --listen-client-urls http://10.0.0.4:2379 --listen-peer-urls http://10.0.0.4:2380 \\
       --join http://10.0.0.1:2379,http://10.0.0.2:2379
 
@@ -46,7 +46,7 @@ Examples:
     QUORATE_CLIENT_CERTS=certs/root quorate serve --name n4 --certs certs/n4 … --join https://…
 
   After the permanent loss of all other members; keeps this member's data:
-    quorate serve --name n1 --data-dir /var/lib/quorate --initial-cluster … --force-new-cluster
+    quorate serve --name n1 --data-dir /var/lib/quorate/data … --force-new-cluster
 
   With a cluster file that all hosts share (docs/operating/configuration.md):
     quorate serve --config cluster.toml --member n1

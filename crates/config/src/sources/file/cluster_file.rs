@@ -7,7 +7,7 @@
 //! name = "n1"
 //! peer = "10.0.0.1:2380"              # the address for other members
 //! client = "10.0.0.1:2379"            # the address for clients
-//! data-dir = "/var/lib/quorate"       # optional
+//! data-dir = "/var/lib/quorate/data"  # optional
 //! certs = "/etc/quorate/n1"           # optional; makes the addresses https
 //! leader-priority = 1                 # optional
 //!

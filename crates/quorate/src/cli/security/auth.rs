@@ -17,7 +17,7 @@ Examples:
   quorate user add root && quorate auth enable
   quorate auth status --json
   quorate auth disable --user root
-  quorate auth reset-root --data-dir /var/lib/quorate";
+  quorate auth reset-root --data-dir /var/lib/quorate/data";
 
 #[derive(Debug, Subcommand)]
 #[command(after_help = format!("{EXAMPLES}\n\n{EXIT_CODES}"))]
