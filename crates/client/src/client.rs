@@ -34,6 +34,7 @@ use crate::message::{
     PutResponse, RangeResponse, StatusResponse, TxnResponse,
 };
 use crate::pool::Pool;
+use crate::queue::record::Records;
 use crate::request::txn::{Txn, is_read_only};
 use crate::request::{
     CompactOptions, DeleteOptions, MAX_STALENESS, MemberListOptions, PutOptions, RangeOptions, ZERO,
@@ -61,6 +62,7 @@ const DOCUMENT_BYTES_MAX: usize = 16 << 20;
 #[derive(Clone, Debug)]
 pub struct Client {
     pub(crate) pool: Arc<Pool>,
+    pub(crate) records: Records,
 }
 
 impl Client {
@@ -76,7 +78,7 @@ impl Client {
     {
         let endpoints =
             endpoints.into_iter().map(|text| text.as_ref().parse()).collect::<Result<_, _>>()?;
-        Ok(Self { pool: Arc::new(Pool::new(endpoints, options)?) })
+        Ok(Self { pool: Arc::new(Pool::new(endpoints, options)?), records: Records::default() })
     }
 
     /// Returns the client's endpoints, without duplicates.

@@ -1,5 +1,6 @@
 //! Request errors, grouped by how the caller can react.
 
+use bytes::Bytes;
 use quorate_proto::ErrorKind;
 use tonic::Code;
 
@@ -65,6 +66,16 @@ pub enum Error {
     /// A lease, a lock or a leadership is lost.
     #[error(transparent)]
     Lost(#[from] Loss),
+    /// A key without a lease is in the queue of a lock or an election. It would hold that forever.
+    #[error(
+        "the key '{}' blocks the lock or election, because it is below that name and has no \
+         lease; choose a name that is not a prefix of your keys, or delete that key",
+        .key.escape_ascii()
+    )]
+    Blocked {
+        /// The key without a lease.
+        key: Bytes,
+    },
 }
 
 fn explanation(cause: Option<&str>) -> String {
@@ -124,7 +135,9 @@ impl Error {
     /// Returns the gRPC status code, if any.
     pub fn code(&self) -> Option<Code> {
         match self {
-            Self::Endpoint(_) | Self::Compacted { .. } | Self::Lost(_) => None,
+            Self::Endpoint(_) | Self::Compacted { .. } | Self::Lost(_) | Self::Blocked { .. } => {
+                None
+            }
             Self::NotConnected { .. } => Some(Code::Unavailable),
             Self::Rejected { code, .. }
             | Self::NoAnswer { code, .. }
@@ -138,6 +151,7 @@ impl Error {
             Self::Endpoint(_)
             | Self::Compacted { .. }
             | Self::Lost(_)
+            | Self::Blocked { .. }
             | Self::NotConnected { .. } => None,
             Self::Rejected { message, .. }
             | Self::NoAnswer { message, .. }
@@ -148,7 +162,9 @@ impl Error {
     /// Returns the endpoint that the error refers to, if any.
     pub fn endpoint(&self) -> Option<&Endpoint> {
         match self {
-            Self::Endpoint(_) | Self::Compacted { .. } | Self::Lost(_) => None,
+            Self::Endpoint(_) | Self::Compacted { .. } | Self::Lost(_) | Self::Blocked { .. } => {
+                None
+            }
             Self::NotConnected { attempts } => attempts.last().map(|attempt| &attempt.endpoint),
             Self::Rejected { endpoint, .. }
             | Self::NoAnswer { endpoint, .. }
@@ -167,6 +183,7 @@ impl Error {
             Self::Lost(loss) => *loss == Loss::AccessDenied,
             Self::Endpoint(_)
             | Self::Compacted { .. }
+            | Self::Blocked { .. }
             | Self::NoAnswer { .. }
             | Self::OutcomeUnknown { .. } => false,
         }

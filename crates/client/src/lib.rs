@@ -101,6 +101,7 @@ pub use error::{Attempt, Error, Loss};
 pub use leader::{LeaderMove, LeaderMoved};
 pub use queue::job::{Job, JobError, PermanentFailure};
 pub use queue::options::{NackOptions, PurgeOptions, TopicOptions};
+pub use queue::record::TxnFailure;
 pub use queue::txn::{QueueTxn, QueueTxnResponse};
 pub use queue::worker::{Tally, Worker};
 pub use quorate_proto::ErrorKind;

@@ -19,7 +19,7 @@ compile_error!("quorate's server runs only on Linux and macOS");
 use std::fs::File;
 use std::{io, mem, ptr};
 
-use rustix::process::{Pid, Resource, Rlimit, Signal, getpgrp, getpid, getrlimit, setrlimit};
+use rustix::process::{Pid, Resource, Rlimit, Signal, getpid, getrlimit, setrlimit};
 use rustix::termios::tcgetpgrp;
 
 #[cfg(target_os = "linux")]
@@ -78,9 +78,9 @@ pub fn raise_open_files_limit() -> io::Result<()> {
     Ok(setrlimit(Resource::Nofile, Rlimit { current, ..limit })?)
 }
 
-/// Returns true if this process is in the foreground of its terminal.
-pub fn is_in_foreground() -> bool {
-    File::open("/dev/tty").is_ok_and(|terminal| tcgetpgrp(terminal) == Ok(getpgrp()))
+/// Returns true if a process group is in the foreground of this process's terminal.
+pub fn is_in_foreground(group: Pid) -> bool {
+    File::open("/dev/tty").is_ok_and(|terminal| tcgetpgrp(terminal) == Ok(group))
 }
 
 /// Returns true if this process ignores the signal.

@@ -178,9 +178,9 @@ pub fn adopt_orphans() -> io::Result<()> {
     Ok(set_child_subreaper(Some(getpid()))?)
 }
 
-/// Requests SIGKILL at the end of the thread that started this process.
-pub fn die_with_parent() -> io::Result<()> {
-    Ok(set_parent_process_death_signal(Some(Signal::KILL))?)
+/// Requests a signal at the end of the thread that started this process.
+pub fn signal_at_parent_death(signal: Signal) -> io::Result<()> {
+    Ok(set_parent_process_death_signal(Some(signal))?)
 }
 
 /// Returns the address of a Unix socket. A name that begins with `@` is in the abstract namespace.

@@ -6,7 +6,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::SocketAddr;
 use std::path::Path;
 
-use rustix::process::Pid;
+use rustix::process::{Pid, Signal};
 use sysinfo::{ProcessRefreshKind as Details, ProcessStatus, ProcessesToUpdate, System};
 
 use crate::{Launch, Process, Usage};
@@ -105,7 +105,7 @@ pub fn adopt_orphans() -> io::Result<()> {
 }
 
 /// Fails, because macOS sends no signal at the end of a parent.
-pub fn die_with_parent() -> io::Result<()> {
+pub fn signal_at_parent_death(_: Signal) -> io::Result<()> {
     Err(ErrorKind::Unsupported.into())
 }
 

@@ -190,6 +190,10 @@ fn run() -> Result<ExitCode> {
         Invocation::Other(line) => line,
     };
 
+    // A job's script may ignore a usage error, so its worker must learn of that in another way.
+    cli::presume_invalid_txn();
+
+    let program = line.first().cloned().unwrap_or_default();
     let mut parser = help::lay_out(without_empty_variables(Arguments::command()));
     let matches = parser.try_get_matches_from_mut(line).map_err(help::suggest)?;
     check_locations(&parser, &matches).map_err(Problems::from)?;
@@ -210,7 +214,7 @@ fn run() -> Result<ExitCode> {
         Command::Client(command) => {
             logging.start_for_client()?;
             let runtime = Builder::new_current_thread().enable_all().build()?;
-            Ok(runtime.block_on(cli::run(client, command)))
+            Ok(runtime.block_on(cli::run(client.with_program(&program), command)))
         }
         Command::Config(config) => config.run().map(|()| ExitCode::SUCCESS),
         Command::Options => print_options(),

@@ -41,6 +41,12 @@ impl Election {
         Self { lock: self.lock.ttl(seconds) }
     }
 
+    /// Treats a key without a lease as a candidate, as [`Lock::accept_any_key`] describes.
+    #[must_use]
+    pub fn accept_any_key(self) -> Self {
+        Self { lock: self.lock.accept_any_key() }
+    }
+
     /// Waits until this candidate leads with `value`. Cancelling the call withdraws the candidate.
     ///
     /// # Errors
@@ -68,7 +74,7 @@ impl Election {
     ///
     /// # Errors
     ///
-    /// See [`Error`].
+    /// As for [`Lock::holder`].
     pub async fn leader(&self) -> Result<Option<KeyValue>, Error> {
         self.lock.holder().await
     }
@@ -148,12 +154,14 @@ impl Observer {
     ///
     /// # Errors
     ///
-    /// See [`Error`]. Only the read after a compaction or a denial can fail. The next call retries.
+    /// See [`Error`]. The read after a compaction or a denial can fail, and the next call retries.
+    /// [`Error::Blocked`] if the oldest key has no lease. The next call then waits for a change.
     pub async fn next(&mut self) -> Result<Option<KeyValue>, Error> {
         loop {
             let leader = self.candidates.values().min_by_key(|pair| pair.create_revision);
             if leader != self.reported.as_ref() {
                 self.reported = leader.cloned();
+                self.election.lock.check_contender(leader)?;
                 return Ok(leader.cloned());
             }
 

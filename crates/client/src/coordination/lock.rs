@@ -44,6 +44,7 @@ pub struct Lock {
     pub(super) prefix: Bytes,
     ttl: i64,
     value: Bytes,
+    accepts_any_key: bool,
 }
 
 impl Lock {
@@ -53,7 +54,13 @@ impl Lock {
     /// Returns the lock that consists of all keys below `name/`.
     pub fn new(client: &Client, name: impl AsRef<[u8]>) -> Self {
         let prefix = [name.as_ref(), b"/"].concat().into();
-        Self { client: client.clone(), prefix, ttl: Self::TTL_DEFAULT, value: Bytes::new() }
+        Self {
+            client: client.clone(),
+            prefix,
+            ttl: Self::TTL_DEFAULT,
+            value: Bytes::new(),
+            accepts_any_key: false,
+        }
     }
 
     /// Sets the time after which an unreachable holder loses the lock.
@@ -70,11 +77,20 @@ impl Lock {
         self
     }
 
+    /// Treats a key without a lease as a contender, as etcd's clients do. By default, such a key
+    /// causes [`Error::Blocked`], because it is usually data that would hold the lock forever.
+    #[must_use]
+    pub fn accept_any_key(mut self) -> Self {
+        self.accepts_any_key = true;
+        self
+    }
+
     /// Waits for the lock. If the call is cancelled, a background task removes its key.
     ///
     /// # Errors
     ///
-    /// See [`Error`]. [`Error::Lost`] if the lease or the key is lost during the wait.
+    /// See [`Error`]. [`Error::Lost`] if the lease or the key is lost during the wait, and
+    /// [`Error::Blocked`] if the wait is for a key without a lease.
     pub async fn acquire(&self) -> Result<LockGuard, Error> {
         Ok(self.acquire_until(pending()).await?.expect("the wait has no limit"))
     }
@@ -111,21 +127,39 @@ impl Lock {
         let is_held = tokio::select! {
             biased;
             loss = guard.lost() => return Err(loss.into()),
-            result = self.wait(&guard, predecessor) => result.map(|()| true)?,
-            () = stop => false,
+            result = self.wait(&guard, predecessor) => result.map(|()| true),
+            () = stop => Ok(false),
         };
 
-        if is_held { Ok(Some(guard)) } else { guard.release().await.map(|()| None) }
+        match is_held {
+            Ok(true) => Ok(Some(guard)),
+            Ok(false) => guard.release().await.map(|()| None),
+            Err(error @ Error::Blocked { .. }) => Err(guard.give_up(error).await),
+            Err(error) => Err(error),
+        }
     }
 
     /// Returns the key-value pair of the holder, if there is one.
     ///
     /// # Errors
     ///
-    /// See [`Error`].
+    /// See [`Error`]. [`Error::Blocked`] if the oldest key has no lease.
     pub async fn holder(&self) -> Result<Option<KeyValue>, Error> {
         let oldest = first_by_creation(SortOrder::Ascending);
-        Ok(self.client.get(self.prefix.clone(), oldest).await?.kvs.pop())
+        let holder = self.client.get(self.prefix.clone(), oldest).await?.kvs.pop();
+
+        self.check_contender(holder.as_ref())?;
+        Ok(holder)
+    }
+
+    /// Fails if a key below the lock's name cannot be a contender's, because it never expires.
+    pub(super) fn check_contender(&self, pair: Option<&KeyValue>) -> Result<(), Error> {
+        match pair {
+            Some(pair) if pair.lease == 0 && !self.accepts_any_key => {
+                Err(Error::Blocked { key: pair.key.clone() })
+            }
+            Some(_) | None => Ok(()),
+        }
     }
 
     /// Creates a key. Returns its guard, which may not hold the lock yet, and its predecessor.
@@ -136,36 +170,50 @@ impl Lock {
         let mut lease = client.keep_alive(id).await?;
 
         let key = Bytes::from([&self.prefix, format!("{id:x}").as_bytes()].concat());
-        let newest = first_by_creation(SortOrder::Descending).keys_only();
         let txn = Txn::new().and_then([
-            Operation::get(self.prefix.clone(), newest),
+            Operation::get(self.prefix.clone(), first_by_creation(SortOrder::Descending)),
+            Operation::get(self.prefix.clone(), first_by_creation(SortOrder::Ascending)),
             Operation::put(key.clone(), self.value.clone(), PutOptions::new().lease(id)),
         ]);
         let response = client.txn(txn).await?;
 
         let token = response.header.unwrap_or_default().revision;
         lease.end_after(deleted(client.clone(), key.clone(), token));
-        Ok((LockGuard { key, token, lease, revoker }, first_pair(response)))
+        let guard = LockGuard { key, token, lease, revoker };
+
+        // The contenders between us and the oldest key may be etcd's clients, which wait forever.
+        let predecessor = pair_at(&response, 0);
+        let oldest = pair_at(&response, 1);
+        if let Err(error) = self.check_contender(oldest.as_ref()) {
+            return Err(guard.give_up(error).await);
+        }
+
+        Ok((guard, predecessor))
     }
 
     /// Waits until the guard's key is the oldest. Failed requests are retried without a limit.
-    async fn wait(&self, guard: &LockGuard, mut predecessor: Option<KeyValue>) -> Result<(), Loss> {
-        let older =
-            first_by_creation(SortOrder::Descending).keys_only().created_before(guard.token);
+    async fn wait(
+        &self,
+        guard: &LockGuard,
+        mut predecessor: Option<KeyValue>,
+    ) -> Result<(), Error> {
+        let older = first_by_creation(SortOrder::Descending).created_before(guard.token);
         let read = Operation::get(self.prefix.clone(), older);
         let txn = Txn::new().when([guard.condition()]).and_then([read]);
 
         while let Some(pair) = &predecessor {
+            self.check_contender(Some(pair))?;
             deleted(self.client.clone(), pair.key.clone(), pair.create_revision).await?;
             match self.client.txn(txn.clone()).await {
-                Ok(response) if response.succeeded => predecessor = first_pair(response),
-                Ok(_) => return Err(Loss::KeyDeleted),
-                Err(error) if error.is_access_denied() => return Err(Loss::AccessDenied),
+                Ok(response) if response.succeeded => predecessor = pair_at(&response, 0),
+                Ok(_) => return Err(Loss::KeyDeleted.into()),
+                Err(error) if error.is_access_denied() => return Err(Loss::AccessDenied.into()),
                 Err(_) => sleep(BACKOFF_MAX).await,
             }
         }
 
-        guard.lease.remaining().map(drop)
+        guard.lease.remaining()?;
+        Ok(())
     }
 }
 
@@ -220,6 +268,13 @@ impl LockGuard {
         Ok(())
     }
 
+    /// Leaves the queue before the caller learns of `error`, because its process may then exit.
+    async fn give_up(self, error: Error) -> Error {
+        // If the release fails, the lease expires.
+        drop(self.release().await);
+        error
+    }
+
     pub(super) fn client(&self) -> &Client {
         &self.revoker.client
     }
@@ -266,13 +321,15 @@ async fn deleted(client: Client, key: Bytes, create_revision: i64) -> Result<(),
     Ok(())
 }
 
+/// Selects the oldest or the newest key. It includes the value, because etcd omits the lease too if
+/// it is asked for keys only.
 fn first_by_creation(order: SortOrder) -> RangeOptions {
     RangeOptions::new().prefix().sort(SortBy::Create, order).limit(1)
 }
 
-/// Returns the pair that the first operation of a transaction has read.
-fn first_pair(response: TxnResponse) -> Option<KeyValue> {
-    let first = response.responses.into_iter().next()?.response?;
-    let response_op::Response::ResponseRange(mut range) = first else { return None };
-    range.kvs.pop()
+/// Returns the pair that the operation at this position of a transaction has read.
+fn pair_at(response: &TxnResponse, position: usize) -> Option<KeyValue> {
+    let result = response.responses.get(position)?.response.as_ref()?;
+    let response_op::Response::ResponseRange(range) = result else { return None };
+    range.kvs.first().cloned()
 }

@@ -1,11 +1,10 @@
 //! The job that a worker passes to its handler.
 
 use std::iter::successors;
-use std::sync::Arc;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
 
+use super::record::{Record, TxnFailure};
 use super::txn::{QueueTxn, QueueTxnResponse};
 use crate::client::Client;
 use crate::error::Error;
@@ -44,23 +43,13 @@ pub struct Job {
     pub(super) client: Client,
     pub(super) topic: String,
     pub(super) message: Message,
-    pub(super) record: Arc<Mutex<Record>>,
-}
-
-/// The effects of the handler's calls on its job. The worker reads them afterwards.
-#[derive(Debug, Default)]
-pub(super) struct Record {
-    /// The outcome that overrides the handler's result.
-    declared: Option<Outcome>,
-    /// The reason why the last transaction has no result.
-    txn_error: Option<String>,
 }
 
 /// The end of a job, which determines the worker's reply to the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Outcome {
     Succeeded,
-    /// A transaction has already acknowledged the job.
+    /// The handler has already acknowledged the job, alone or in a transaction.
     Acknowledged,
     /// The job may be retried. The text describes its failure.
     Failed(String),
@@ -89,8 +78,9 @@ impl Job {
     /// Runs a transaction that also acknowledges this job. For each message, at most one such
     /// transaction succeeds, however often the message is delivered.
     ///
-    /// If a condition is false, the job is not acknowledged yet. The handler may then try again, or
-    /// fail. If it returns `Ok`, the worker acknowledges the job as usual.
+    /// If a condition is false, the job is not acknowledged. The handler may then try again, or
+    /// call [`Self::ack`] if the work is already done. Otherwise the attempt fails, even if the
+    /// handler returns `Ok`. From its fifth delivery on, such a job becomes a dead letter.
     ///
     /// ```no_run
     /// use quorate_client::{Job, JobError, Operation, PutOptions, QueueTxn, Txn};
@@ -110,18 +100,41 @@ impl Job {
     /// the last transaction has failed or was cancelled, the job fails even if it returns `Ok`.
     pub async fn transact(&self, txn: impl Into<QueueTxn>) -> Result<QueueTxnResponse, Error> {
         let txn: QueueTxn = txn.into();
-        let txn = txn.ack(self.topic.clone(), [self.message.delivery]);
+        self.client.transact(txn.ack(self.topic.clone(), [self.message.delivery])).await
+    }
 
-        // This text remains if the handler cancels the call.
-        self.record.lock().txn_error = Some("its outcome is unknown".to_owned());
-        let result = self.client.transact(txn).await;
+    /// Acknowledges this job at once, whatever the handler returns.
+    ///
+    /// A handler needs this only if its transaction has failed because the work is already done:
+    ///
+    /// ```no_run
+    /// use quorate_client::{Condition, Job, JobError, Operation, PutOptions, Txn};
+    ///
+    /// async fn sign_up(job: Job) -> Result<(), JobError> {
+    ///     let key = [b"users/", &job.body()[..]].concat();
+    ///     let put = Operation::put(key.clone(), "new", PutOptions::new());
+    ///
+    ///     let create = Txn::new().when([Condition::is_missing(key)]).and_then([put]);
+    ///     if !job.transact(create).await?.txn.succeeded {
+    ///         job.ack().await?;
+    ///     }
+    ///     Ok(())
+    /// }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// As for [`Client::ack`]. It is always safe to return the error from the handler.
+    pub async fn ack(&self) -> Result<(), Error> {
+        self.client.ack(self.topic.clone(), [self.message.delivery]).await?;
+        Ok(())
+    }
 
-        let mut record = self.record.lock();
-        record.txn_error = result.as_ref().err().map(Error::to_string);
-        if result.as_ref().is_ok_and(|response| response.txn.succeeded) {
-            record.declared = Some(Outcome::Acknowledged);
-        }
-        result
+    /// Reports the failure of this job's last transaction, if another client or process has sent
+    /// it. The worker then treats the job as if [`Self::transact`] had failed.
+    pub fn report(&self, failure: &TxnFailure) {
+        let failed = || Record::TxnFailed(failure.clone());
+        self.client.records.advance(&[self.message.delivery], failed);
     }
 
     /// Declares that the work has not begun. Once the handler returns, the message regains its
@@ -129,25 +142,7 @@ impl Job {
     ///
     /// Also stop the worker, because it would take the message again at once.
     pub fn release(self) {
-        self.record.lock().declared.get_or_insert(Outcome::Unprocessed);
-    }
-}
-
-impl Record {
-    /// Returns the outcome of a job whose handler has ended with `returned`.
-    pub(super) fn outcome(&self, returned: Outcome) -> Outcome {
-        if let Some(declared) = &self.declared {
-            return declared.clone();
-        }
-
-        // An acknowledgement would remove the message, although its result may not be stored.
-        if returned == Outcome::Succeeded
-            && let Some(error) = &self.txn_error
-        {
-            return Outcome::Failed(format!("the job ignored a failed transaction: {error}"));
-        }
-
-        returned
+        self.client.records.advance(&[self.message.delivery], || Record::Released);
     }
 }
 

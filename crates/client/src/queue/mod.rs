@@ -2,10 +2,12 @@
 
 pub(crate) mod job;
 pub(crate) mod options;
+pub(crate) mod record;
 mod run;
 pub(crate) mod txn;
 pub(crate) mod worker;
 
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -19,6 +21,7 @@ use quorate_proto::v1::{
 use tokio::time::Instant;
 
 use self::options::{NackOptions, PurgeOptions, TopicOptions};
+use self::record::Record;
 use crate::auth::login::Channel;
 use crate::client::{Client, RESPONSE_BYTES_MAX};
 use crate::error::Error;
@@ -142,7 +145,7 @@ impl Client {
     }
 
     /// Removes and returns up to `max` messages from the front of a topic. No other worker
-    /// receives them.
+    /// receives them. To keep each until its work is done, use [`Self::take_with_ack`].
     ///
     /// # Errors
     ///
@@ -208,7 +211,10 @@ impl Client {
     ) -> Result<Vec<u64>, Error> {
         let request = AckRequest { topic: topic.into(), deliveries: Vec::from_iter(deliveries) };
         let call = |channel| async { queue(channel).ack(request.clone()).await };
-        Ok(self.pool.write(call).await?.unknown)
+        let unknown = self.pool.write(call).await?.unknown;
+
+        self.records.advance(&request.deliveries, || Record::Acknowledged);
+        Ok(unknown)
     }
 
     /// Extends the visibility timeout of deliveries to `ack_within` from now. Returns those that
@@ -407,7 +413,8 @@ impl Client {
         Ok(self.pool.write_held(hold, call).await?.messages)
     }
 
-    /// Returns up to `max` messages from the front of a topic, without removing them.
+    /// Returns up to `max` messages from the front of a topic, without removing them. Many or
+    /// large messages need several requests, between which the topic can change.
     ///
     /// # Errors
     ///
@@ -417,7 +424,6 @@ impl Client {
     }
 
     /// Returns up to `max` messages in any state whose ids follow `after_id`, with their states.
-    /// It returns fewer if they are large, so only an empty list marks the end.
     ///
     /// # Errors
     ///
@@ -434,8 +440,8 @@ impl Client {
         self.send_peek(request).await
     }
 
-    /// Like [`Self::list_messages`], for the messages in one state. Waiting messages are listed as
-    /// by [`Self::peek`], so their `after_id` must be 0.
+    /// Like [`Self::list_messages`], for the messages in one state. Waiting messages are in the
+    /// order of [`Self::peek`]. Their list begins at the front, unless `after_id` is one of them.
     ///
     /// # Errors
     ///
@@ -466,9 +472,25 @@ impl Client {
         Ok(self.send_peek(request).await?.pop())
     }
 
-    async fn send_peek(&self, request: PeekRequest) -> Result<Vec<Message>, Error> {
-        let call = |channel| async { queue(channel).peek(request.clone()).await };
-        Ok(self.pool.read(call).await?.messages)
+    /// Requests pages until it has `max` messages, or no more follow.
+    async fn send_peek(&self, mut request: PeekRequest) -> Result<Vec<Message>, Error> {
+        let wanted = usize::try_from(request.max.max(1)).unwrap_or(usize::MAX);
+        let mut messages = Vec::new();
+        let mut seen = BTreeSet::new();
+
+        loop {
+            let call = |channel| async { queue(channel).peek(request.clone()).await };
+            let page = self.pool.read(call).await?;
+            let Some(last) = page.messages.last() else { return Ok(messages) };
+            request.after_id = last.id;
+
+            // If the last waiting message of a page has left, the next page begins at the front.
+            messages.extend(page.messages.into_iter().filter(|message| seen.insert(message.id)));
+            if !page.more || messages.len() >= wanted {
+                messages.truncate(wanted);
+                return Ok(messages);
+            }
+        }
     }
 
     /// Returns the number of waiting messages in a topic.

@@ -20,7 +20,7 @@ use tokio::task::{JoinSet, yield_now};
 use tokio::time::{Instant, sleep, sleep_until};
 use tonic::Code;
 
-use super::job::{Job, JobError, Outcome, Record};
+use super::job::{Job, JobError, Outcome};
 use super::millis;
 use super::options::NackOptions;
 use super::worker::{Worker, describe_process};
@@ -203,15 +203,10 @@ impl<'a> Run<'a> {
         F: Future<Output = Result<(), JobError>>,
     {
         let Worker { client, topic, .. } = self.worker;
-        let Message { id, delivery_count, .. } = message;
+        let Message { id, delivery, delivery_count, .. } = message;
 
-        let record = Arc::new(Mutex::new(Record::default()));
-        let job = Job {
-            client: client.clone(),
-            topic: topic.clone(),
-            message,
-            record: Arc::clone(&record),
-        };
+        let record = client.records.open(delivery);
+        let job = Job { client: client.clone(), topic: topic.clone(), message };
 
         self.record_activity();
         let attempt = async {
@@ -225,7 +220,7 @@ impl<'a> Run<'a> {
             }
         };
         let returned = catch_panic(attempt).await;
-        let outcome = record.lock().outcome(returned.clone());
+        let outcome = record.close().outcome(returned.clone(), delivery_count);
 
         // An error after a successful transaction changes nothing, but still belongs in the log.
         if let Some(error) = outcome.error().or(returned.error()) {

@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_proto::v1::{AckRequest, TransactRequest};
 
+use super::record::{Record, TxnFailure};
 use super::{append_request, queue};
 use crate::client::Client;
 use crate::error::Error;
@@ -96,7 +97,19 @@ impl Client {
     /// [outcome is unknown](Error::is_outcome_unknown), the transaction was applied either
     /// completely or not at all.
     pub async fn transact(&self, txn: QueueTxn) -> Result<QueueTxnResponse, Error> {
-        let request = txn.request;
+        let acks = txn.request.acks.iter();
+        let deliveries: Vec<u64> = acks.flat_map(|ack| &ack.deliveries).copied().collect();
+
+        // This failure remains if a job's handler cancels the call.
+        self.records.advance(&deliveries, || Record::TxnFailed(TxnFailure::pending()));
+        let result = self.send_transact(txn.request).await;
+
+        let record = || TxnFailure::of(&result).map_or(Record::Acknowledged, Record::TxnFailed);
+        self.records.advance(&deliveries, record);
+        result
+    }
+
+    async fn send_transact(&self, request: TransactRequest) -> Result<QueueTxnResponse, Error> {
         let call = |channel| async { queue(channel).transact(request.clone()).await };
         let response = self.pool.write(call).await?;
 

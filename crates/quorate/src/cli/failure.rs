@@ -221,7 +221,9 @@ impl From<Error> for Failure {
 /// Returns a suggested fix for an error whose message does not include one.
 fn hint(error: &Error) -> Option<&'static str> {
     match error {
-        Error::Endpoint(_) | Error::Lost(Loss::LeaseEnded | Loss::KeyDeleted) => None,
+        Error::Endpoint(_)
+        | Error::Blocked { .. }
+        | Error::Lost(Loss::LeaseEnded | Loss::KeyDeleted) => None,
         Error::Lost(Loss::NotRenewed) => {
             Some("check the members with 'quorate status --cluster', or use a longer TTL")
         }

@@ -34,6 +34,7 @@ use kv::{compact, delete, get, put};
 pub(crate) use options::ClientOptions;
 use options::{WithOptions, WithSubcommand};
 use output::{Printer, Report};
+pub(crate) use queue::txn_error::presume_invalid as presume_invalid_txn;
 
 /// The commands that talk to running members.
 #[derive(Debug, Subcommand)]
@@ -204,6 +205,8 @@ async fn try_run(
 struct Session {
     client: Client,
     printer: Printer,
+    /// True under the name `etcdctl`, where no guard may stop a script that was written for etcd.
+    is_etcdctl: bool,
 }
 
 impl Session {
@@ -269,6 +272,7 @@ mod tests {
             "get k --consistency=l",
             "get k --consistency s -w json",
             "del a b --prev-kv",
+            "del a b --range",
             "compact 7 --physical",
             "compact --all",
             "move-leader 8e9e05c52164694d",

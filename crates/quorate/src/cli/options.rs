@@ -3,6 +3,8 @@
 //! An option may precede or follow the command name, and the later one wins. Every field is
 //! therefore optional, and [`ClientOptions::connect`] applies the defaults.
 
+use std::ffi::OsStr;
+use std::path::Path;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
@@ -51,6 +53,9 @@ pub(crate) struct ClientOptions {
 
     #[command(flatten)]
     credentials: Box<Credentials>,
+
+    #[arg(skip)]
+    is_etcdctl: bool,
 }
 
 /// The arguments of a command, followed by the client options.
@@ -85,7 +90,13 @@ impl ClientOptions {
             dial_timeout: self.dial_timeout.or(other.dial_timeout),
             command_timeout: self.command_timeout.or(other.command_timeout),
             credentials: Box::new(self.credentials.or(*other.credentials)),
+            is_etcdctl: self.is_etcdctl || other.is_etcdctl,
         }
+    }
+
+    /// Records the name under which the program was started.
+    pub(crate) fn with_program(self, program: &OsStr) -> Self {
+        Self { is_etcdctl: Path::new(program).ends_with("etcdctl"), ..self }
     }
 
     pub(crate) fn has_certs(&self) -> bool {
@@ -128,7 +139,7 @@ impl ClientOptions {
 
         let options = self.credentials.apply(timeouts)?;
         let client = Client::connect(endpoints, options)?;
-        Ok(Session { client, printer })
+        Ok(Session { client, printer, is_etcdctl: self.is_etcdctl })
     }
 
     /// Returns the endpoints of the flag, or else those of `variable`, or else the default one.

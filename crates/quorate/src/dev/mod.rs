@@ -89,6 +89,7 @@ pub(crate) struct Dev {
 
     /// Client ports, one per member; each member's peer port is its client port plus one
     #[arg(long, value_name = "PORTS", value_delimiter = ',')]
+    #[arg(value_parser = clap::value_parser!(u16).range(1..))]
     client_ports: Vec<u16>,
 
     /// Time between the leader's heartbeats [default: 100ms]

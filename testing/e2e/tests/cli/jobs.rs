@@ -1,76 +1,15 @@
 //! Jobs on the command line: their life, their removal, and `take --exec`.
 
 use std::fs::{self, File};
-use std::io::{self, Write};
+use std::io::{self, Read, Write};
 use std::process::Command;
 
-use quorate_harness::Cluster;
 use quorate_harness::clients::screen::Screen;
-use quorate_harness::process::{Outcome, quorate, run_command};
+use quorate_harness::process::{Outcome, run_command};
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
-use tempfile::TempDir;
 
-/// A single member with the topic `t`, and the working directory of its commands.
-struct Shell {
-    cluster: Cluster,
-    directory: TempDir,
-}
-
-impl Shell {
-    fn start() -> Self {
-        let shell = Self { cluster: Cluster::start(1), directory: TempDir::new().unwrap() };
-        shell.succeeds("topic create t --max-deliveries 2");
-        shell
-    }
-
-    fn line(&self, line: &str) -> String {
-        format!("--endpoints {} --command-timeout 1m {line}", self.cluster.members[0].client_url())
-    }
-
-    fn command(&self, line: &str) -> Command {
-        let mut command = quorate(&Vec::from_iter(self.line(line).split(' ')));
-        command.current_dir(self.directory.path());
-        command
-    }
-
-    /// Returns a worker with these flags, which runs a shell script. There, `$CLIENT` is quorate.
-    fn worker(&self, flags: &str, script: &str) -> Command {
-        let mut command = self.command(&format!("take t --exec {flags} -- sh -c"));
-        let own_command = format!("{} {}", command.get_program().display(), self.line(""));
-        command.arg(script).env("CLIENT", own_command);
-        command
-    }
-
-    #[track_caller]
-    fn succeeds(&self, line: &str) -> String {
-        let outcome = run_command(&mut self.command(line));
-        assert_eq!(outcome.code, Some(0), "{line}: {outcome:?}");
-        outcome.stdout
-    }
-
-    #[track_caller]
-    fn fails(&self, line: &str, code: i32, reason: &str) {
-        let outcome = run_command(&mut self.command(line));
-        assert!(outcome.code == Some(code) && outcome.stderr.contains(reason), "{outcome:?}");
-    }
-
-    #[track_caller]
-    fn json(&self, line: &str) -> Value {
-        serde_json::from_str(&self.succeeds(&format!("{line} --json"))).unwrap()
-    }
-
-    /// Takes a message of `t`, and returns its delivery number.
-    fn take(&self) -> Value {
-        self.json("take t --ack-within 1h")["messages"][0]["delivery"].clone()
-    }
-
-    /// Returns a field of each message of `t`, in any state.
-    fn fields(&self, name: &str) -> Vec<Value> {
-        let listed = self.json("peek t --all --max 99");
-        let messages = listed["messages"].as_array().unwrap();
-        messages.iter().map(|message| message[name].clone()).collect()
-    }
-}
+use crate::shell::Shell;
 
 #[test]
 fn a_job_is_extended_returned_and_redriven() {
@@ -93,7 +32,6 @@ fn a_job_is_extended_returned_and_redriven() {
     let table = shell.succeeds("peek t --state dead --details");
     assert!(table.contains("dead (max_deliveries)") && table.contains("broken"), "{table}");
     shell.fails("peek t --state dead --after 1", 3, "use a lower id");
-    shell.fails("peek t --state waiting --after 1", 2, "use --all");
     assert_eq!(shell.json("topic list --details")["topics"][0]["dead"], 1);
 
     assert_eq!(shell.json("topic redrive t --id 2"), json!({"moved": 0, "remaining": 1}));
@@ -125,7 +63,7 @@ fn a_redrive_continues_past_one_batch() {
         run_command(shell.command("send t").stdin(File::open(&path).unwrap()));
     }
     run_command(&mut shell.worker("--until-empty", "exit 65"));
-    assert_eq!(shell.fields("state"), ["dead"]);
+    assert_eq!(shell.fields("state"), ["dead"; 4]);
 
     assert_eq!(shell.json("topic redrive t --max 2"), json!({"moved": 2, "remaining": 2}));
     assert_eq!(shell.json("topic redrive t"), json!({"moved": 2, "remaining": 0}));
@@ -173,25 +111,86 @@ fn the_exit_status_of_the_program_decides_about_its_job() {
 }
 
 #[test]
-fn only_an_error_of_its_own_last_transaction_fails_a_successful_program() {
+fn a_job_leaves_its_topic_only_if_its_last_transaction_has_acknowledged_it() {
     let shell = Shell::start();
+    shell.succeeds("topic update t --max-deliveries 0");
     let own = "$CLIENT txn --ack t $QUORATE_DELIVERY";
-    let refused = format!("{own} --send missing m");
+    let untrue = format!("{own} --if 'create(missing) > 0'");
 
-    for (script, is_kept) in [
-        (refused.clone(), true),
-        (format!("{refused}; $CLIENT txn --then 'put k v'"), true),
-        (format!("{refused}; {own} --if 'create(missing) > 0'"), false),
-        ("$CLIENT txn --send missing m".to_owned(), false),
+    for (script, cause) in [
+        (untrue.clone(), Some("a condition was false")),
+        (format!("{own} --send missing m"), Some("topic not found")),
+        (format!("{own} --then 'put k two words'"), Some("is invalid")),
+        (format!("{own} --no-such-flag"), Some("is invalid")),
+        (format!("{own} --put k v --cacert missing"), Some("is invalid")),
+        (own.to_owned(), Some("is invalid")),
+        ("$CLIENT txn --put k v --ack t $UNSET".to_owned(), Some("is invalid")),
+        ("$CLIENT txn --put k v --akc t $QUORATE_DELIVERY".to_owned(), Some("is invalid")),
+        ("$CLIENT txn --put k v --ack t 99999".to_owned(), Some("no longer valid")),
+        (format!("{untrue}; $CLIENT txn --put k v"), Some("a condition was false")),
+        (format!("{untrue}; {own} --put k v"), None),
+        (format!("{untrue}; $CLIENT ack t $QUORATE_DELIVERY"), None),
+        ("$CLIENT txn --send missing m".to_owned(), None),
     ] {
         shell.succeeds("send t job");
-        let mut worker = shell.worker("--until-empty --backoff 1h", &format!("{script}; true"));
-        let stderr = run_command(&mut worker).stderr;
+        let flags = "--until-empty --backoff 0s --json";
+        let outcome = run_command(&mut shell.worker(flags, &format!("({script}) >&2; true")));
 
-        assert!(stderr.contains("topic not found"), "{script}: {stderr}");
-        assert_eq!(stderr.contains("ignored a failed transaction"), is_kept, "{script}: {stderr}");
-        assert_eq!(shell.json("topic purge t")["purged"], u64::from(is_kept), "{script}");
+        let Some(cause) = cause else {
+            assert_eq!(outcome.stdout, "{\"succeeded\":1,\"failed\":0}\n", "{script}");
+            shell.fails("peek t --all", 3, "there is no message");
+            continue;
+        };
+
+        let job = &shell.json("peek t --state dead")["messages"][0];
+        let error = job["last_error"].as_str().unwrap();
+        assert!(error.contains(cause) && error.contains("quorate ack"), "{script}: {error}");
+        assert_eq!(job["delivery_count"], 5, "{script}");
+        shell.succeeds("topic purge t");
     }
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn a_take_keeps_the_messages_that_it_cannot_print() {
+    let shell = Shell::start();
+    shell.succeeds("send t a b");
+
+    for format in ["--max 2", "--raw", "--max 2 --json", "--max 2 -w table"] {
+        let take = || shell.command(&format!("take t {format}"));
+
+        let full_disk = File::options().write(true).open("/dev/full").unwrap();
+        assert_eq!(take().stdout(full_disk).output().unwrap().status.code(), Some(1), "{format}");
+
+        let (_, closed_pipe) = io::pipe().unwrap();
+        assert!(take().stdout(closed_pipe).status().unwrap().success(), "{format}");
+
+        assert_eq!(shell.fields("state"), ["waiting", "waiting"], "{format}");
+        assert!(shell.fields("delivery_count").iter().all(Value::is_null), "{format}");
+    }
+
+    assert_eq!(shell.succeeds("take t --max 2"), "a\nb\n");
+    shell.fails("peek t --all", 3, "there is no message");
+}
+
+#[test]
+fn an_interrupted_take_removes_only_the_messages_that_it_has_printed() {
+    let shell = Shell::start();
+    let path = shell.directory.path().join("large");
+    fs::write(&path, vec![b'x'; 500_000]).unwrap();
+    shell.succeeds("send t small");
+    run_command(shell.command("send t").stdin(File::open(&path).unwrap()));
+
+    // The second message does not fit into the pipe, so the command blocks inside it.
+    let (mut reader, writer) = io::pipe().unwrap();
+    let mut take = shell.command("take t --max 2").stdout(writer).spawn().unwrap();
+    reader.read_exact(&mut [0; "small\nx".len()]).unwrap();
+    assert_eq!(shell.fields("state"), ["running", "running"]);
+
+    kill_process(Pid::from_child(&take), Signal::TERM).unwrap();
+    assert_eq!(take.wait().unwrap().code(), Some(143));
+    assert_eq!(shell.fields("id"), [2]);
+    assert_eq!(shell.fields("state"), ["waiting"]);
 }
 
 #[test]

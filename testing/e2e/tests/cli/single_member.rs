@@ -49,9 +49,10 @@ async fn a_compacted_deletion_keeps_its_revision_and_a_later_put_after_a_restart
     let member = &mut cluster.members[0];
     let url = member.client_url();
     client(&url, "put k old", b"");
-    for (revision, txn, value) in
-        [(3, "\ndel k \0\nput k new\n\n\n", Some(b"new".to_vec())), (4, "\ndel k\n\n\n", None)]
-    {
+    for (revision, txn, value) in [
+        (3, "\ndel k \0 --range\nput k new\n\n\n", Some(b"new".to_vec())),
+        (4, "\ndel k\n\n\n", None),
+    ] {
         client(&url, "txn", txn.as_bytes());
         client(&url, &format!("compact {revision}"), b"");
         member.kill();

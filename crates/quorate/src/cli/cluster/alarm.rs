@@ -30,7 +30,7 @@ pub(crate) enum Alarm {
 
 impl Alarm {
     pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
-        let Session { client, printer } = session;
+        let Session { client, printer, .. } = session;
         let members = client.member_list(MemberListOptions::new().serializable()).await?.members;
         let mut response = client.alarm_list().await?;
 

@@ -179,6 +179,7 @@ pub(in crate::cli) fn cause(error: &Error) -> String {
         | Error::Endpoint(_)
         | Error::Compacted { .. }
         | Error::Lost(_)
+        | Error::Blocked { .. }
         | Error::NoAnswer { .. }
         | Error::OutcomeUnknown { .. } => error.to_string(),
     }

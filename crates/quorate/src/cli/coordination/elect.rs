@@ -45,7 +45,11 @@ pub(crate) struct Elect {
 
 impl Elect {
     pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
-        let election = Election::new(&session.client, self.name).ttl(self.ttl);
+        let mut election = Election::new(&session.client, self.name).ttl(self.ttl);
+        if session.is_etcdctl {
+            election = election.accept_any_key();
+        }
+
         if let Some(value) = self.value {
             return campaign(session, &election, kv::bytes(value)).await;
         }

@@ -11,6 +11,7 @@ use quorate_config::duration;
 use rustix::process::Signal;
 use tokio::time::sleep;
 
+use super::launcher::Launch;
 use super::process::ProcessTree;
 use super::signals::{self, Signals};
 use super::{Holder, LOST, hold, launcher, lease, lost, pair_of};
@@ -30,8 +31,7 @@ The token is a fencing token: each holder has a greater one than all earlier hol
 Signals are forwarded to the command and its descendants. If renewals fail, these processes
 receive SIGTERM after 80% of the TTL and SIGKILL after 90%. If the key is deleted, they receive
 SIGKILL at once. After a signal, the lock is held until all of them have exited. Ctrl-Z does not
-suspend them. If quorate itself is killed, the descendants keep running. On Linux, the command
-then receives SIGKILL.
+suspend them. If quorate itself is killed on Linux, they all receive SIGKILL.
 
 Exit status: that of the command, 124 if the lock was not free in time, 125 if it was lost,
 126 or 127 if the command cannot start, 128+N after signal N, 1 for other errors.";
@@ -110,9 +110,13 @@ impl Lock {
             }
         };
 
-        let lock = quorate_client::Lock::new(&session.client, &self.name)
+        let mut lock = quorate_client::Lock::new(&session.client, &self.name)
             .ttl(self.ttl)
             .value(holder_description());
+        if session.is_etcdctl {
+            lock = lock.accept_any_key();
+        }
+
         let acquired = lock.acquire_until(stop).await?;
         if let Some(guard) = acquired {
             return Ok(guard);
@@ -137,11 +141,11 @@ impl Lock {
     }
 
     /// Describes the oldest key below the lock's name, unless that is a claim of this lock. As in
-    /// etcd, a lock waits for every older key there.
+    /// etcd, a lock waits for every older key there that has a lease.
     async fn describe_foreign_key(&self, session: &Session) -> Option<String> {
         let prefix = format!("{}/", self.name);
         let by_age = RangeOptions::new().sort(SortBy::Create, SortOrder::Ascending);
-        let found = session.client.get(prefix.clone(), by_age.prefix().keys_only().limit(1)).await;
+        let found = session.client.get(prefix.clone(), by_age.prefix().limit(1)).await;
         let oldest = found.ok()?.kvs.pop()?;
 
         let claim = format!("{prefix}{:x}", oldest.lease);
@@ -167,13 +171,13 @@ impl Lock {
             return hold(guard, signals).await.map_err(|loss| lost("lock", loss));
         };
 
-        let mut command = launcher::command(program);
+        let Launch { mut command, root } = launcher::prepare(program);
         command.args(arguments);
         command.env("QUORATE_LOCK_KEY", OsStr::from_bytes(guard.key()));
         command.env("QUORATE_LOCK_LEASE", lease::format_id(guard.lease().id()));
         command.env("QUORATE_LOCK_TOKEN", guard.token().to_string());
 
-        let processes = ProcessTree::spawn(&mut command)?;
+        let processes = ProcessTree::spawn(&mut command, root)?;
         match supervise(processes, guard, signals).await? {
             0 => Ok(()),
             code => Err(Failure::silent(code)),
@@ -240,7 +244,7 @@ async fn stop_after_loss(processes: &mut ProcessTree, guard: &LockGuard, loss: L
     // SIGKILL needs the last grace period, so SIGTERM is sent only if there is time before that.
     if remaining > grace_period {
         let timeout = sleep(grace_period.min(remaining - grace_period));
-        processes.signal(Signal::TERM);
+        processes.forward(Signal::TERM);
         tokio::select! {
             _ = processes.wait(true) => {}
             () = timeout => {}

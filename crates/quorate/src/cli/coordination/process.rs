@@ -20,10 +20,21 @@ const KILL_INTERVAL: Duration = Duration::from_millis(10);
 /// The interval of the checks for descendants, because only the exit of a child sends a signal.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
+/// The kind of the process that a tree begins with.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Root {
+    Command,
+    /// The [`launcher`], which has the command in a tree of its own, and forwards signals to it.
+    Launcher,
+}
+
 /// A running command and its descendants.
 pub(super) struct ProcessTree {
-    /// The process of the command itself.
+    /// The process of the command itself, or of its launcher.
     root: Pid,
+    root_kind: Root,
+    /// The process group in which the command has started.
+    group: Pid,
     /// The exit code of the command, once it has ended.
     exit_code: Option<u8>,
     /// True if a signal ended the command, which then could not wait for its children.
@@ -36,7 +47,7 @@ pub(super) struct ProcessTree {
 }
 
 impl ProcessTree {
-    pub(super) fn spawn(command: &mut Command) -> Result<Self, Failure> {
+    pub(super) fn spawn(command: &mut Command, root_kind: Root) -> Result<Self, Failure> {
         // All of this precedes the start, so that no signal and no descendant is overlooked.
         let child_exits = signals::catch(Signal::CHILD)?;
         let suspensions = signals::catch(Signal::TSTP)?;
@@ -49,7 +60,16 @@ impl ProcessTree {
             command.spawn().map_err(|error| launcher::cannot_run(command.get_program(), &error))?;
         let root = Pid::from_child(&child);
 
-        Ok(Self { root, exit_code: None, was_killed: false, descendants, child_exits, suspensions })
+        Ok(Self {
+            root,
+            root_kind,
+            group: getpgrp(),
+            exit_code: None,
+            was_killed: false,
+            descendants,
+            child_exits,
+            suspensions,
+        })
     }
 
     /// Waits for the command and returns its exit code. If `with_descendants` is true or a signal
@@ -93,7 +113,7 @@ impl ProcessTree {
     }
 
     /// Sends a signal to all processes. Returns false if no process could receive it.
-    pub(super) fn signal(&mut self, signal: Signal) -> bool {
+    fn signal(&mut self, signal: Signal) -> bool {
         self.signal_if(signal, |_| true)
     }
 
@@ -118,11 +138,19 @@ impl ProcessTree {
 
     /// Forwards a signal, except to the process group that has received it from a terminal.
     pub(super) fn forward(&mut self, signal: Signal) {
+        // A process that received the signal from us and from the launcher would see it twice.
+        if self.root_kind == Root::Launcher && self.exit_code.is_none() {
+            let root = self.root;
+            self.signal_if(signal, |pid| *pid == root);
+            return;
+        }
+
+        let group = self.group;
         let has_shortcut = [Signal::INT, Signal::QUIT].contains(&signal);
-        let is_from_terminal = has_shortcut && quorate_os::is_in_foreground();
+        let is_from_terminal = has_shortcut && quorate_os::is_in_foreground(group);
 
         if is_from_terminal {
-            self.signal_if(signal, |pid| getpgid(Some(*pid)) != Ok(getpgrp()));
+            self.signal_if(signal, |pid| getpgid(Some(*pid)) != Ok(group));
         } else {
             self.signal(signal);
         }

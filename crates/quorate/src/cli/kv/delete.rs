@@ -1,11 +1,13 @@
 //! `del`: deletes a key or a range of keys.
 
 use std::ffi::OsString;
+use std::time::Duration;
 
 use clap::Args;
 use quorate_client::message::DeleteRangeResponse;
 use quorate_client::{DeleteOptions, RangeOptions};
 use serde::Serialize;
+use tokio::time::sleep;
 
 use crate::cli::failure::Failure;
 use crate::cli::output::json::{self, Object};
@@ -13,17 +15,30 @@ use crate::cli::output::{
     Outcome, Report, Style, Table, cell, confirm, is_interactive, pair, pairs_table, text,
 };
 use crate::cli::{Session, kv};
+use crate::output::note;
 
 const EXAMPLES: &str = "\
 Examples:
   quorate del colour                prints 1, or 0 if there was no such key
   quorate del --prefix fruit/       all keys that begin with fruit/
-  quorate del a c                   all keys from a up to, but not including, c
+  quorate del a c --range           all keys from a up to, but not including, c
   quorate del colour --prev-kv      also prints the deleted pair
   quorate del --prefix a --dry-run  prints the number and the keys, but deletes nothing
 
-On a terminal, the command asks before it deletes all keys. 'quorate revert' undoes a deletion.
-Deleting a key that does not exist is not an error: the exit status is 0.";
+An empty prefix selects all keys, so the command asks first. Without a terminal, it needs --yes.
+'quorate revert' undoes a deletion. Deleting a key that does not exist is not an error: the exit
+status is 0.";
+
+/// The time in which the user of etcdctl can cancel the deletion of a range.
+const ETCDCTL_RANGE_DELAY: Duration = Duration::from_secs(2);
+
+/// The error for two keys without `--range`.
+pub(super) const RANGE_NEEDS_FLAG: &str = "two keys select all keys between them, so nothing was \
+    deleted; add --range if you mean that, or delete each key on its own";
+
+/// The error for an empty prefix without `--yes`.
+pub(super) const EVERYTHING_NEEDS_FLAG: &str = "the key is empty, which selects all keys, so \
+    nothing was deleted; check your variables, or add --yes to delete everything";
 
 /// Delete a key or a range of keys
 #[derive(Args, Debug)]
@@ -33,9 +48,13 @@ pub(crate) struct Delete {
     #[arg(allow_negative_numbers = true)]
     key: OsString,
 
-    /// The end of the range (exclusive)
+    /// With --range, the end of the range (exclusive)
     #[arg(conflicts_with_all = ["prefix", "from_key"], allow_negative_numbers = true)]
     end: Option<OsString>,
+
+    /// Delete all keys from KEY up to END
+    #[arg(long)]
+    range: bool,
 
     /// Delete all keys that begin with KEY; an empty KEY matches every key
     #[arg(long, conflicts_with = "from_key")]
@@ -64,17 +83,45 @@ impl Delete {
             return self.list_keys(session).await;
         }
 
-        let key = kv::bytes(self.key.clone());
-        let is_everything = key.is_empty() && (self.prefix || self.from_key);
-        let needs_confirmation = is_everything && !self.yes && is_interactive();
-        if needs_confirmation {
-            let options = self.range_options().count_only();
-            let count = session.client.get(key.clone(), options).await?.count;
-            confirm(&format!("Delete everything, which is {}?", kv::bulk::keys(count)))?;
-        }
+        self.check_range(session).await?;
+        self.check_everything(session).await?;
 
+        let key = kv::bytes(self.key.clone());
         let response = session.client.delete(key, self.delete_options()).await?;
         session.print(&response)
+    }
+
+    /// Refuses two keys without `--range`, because their author may mean only those two.
+    async fn check_range(&self, session: &Session) -> Result<(), Failure> {
+        if self.end.is_none() || self.range {
+            return Ok(());
+        }
+        if !session.is_etcdctl {
+            return Err(Failure::usage(RANGE_NEEDS_FLAG));
+        }
+
+        note(
+            "Warning: this deletes all keys between the two. Press Ctrl-C within 2 seconds to \
+             cancel, or add --range to skip this wait.",
+        );
+        sleep(ETCDCTL_RANGE_DELAY).await;
+        Ok(())
+    }
+
+    /// Requires consent to delete all keys, because an unset variable also gives an empty key.
+    async fn check_everything(&self, session: &Session) -> Result<(), Failure> {
+        let is_everything = self.key.is_empty() && (self.prefix || self.from_key);
+        if !is_everything || self.yes {
+            return Ok(());
+        }
+
+        if is_interactive() {
+            let options = self.range_options().count_only();
+            let count = session.client.get("", options).await?.count;
+            return confirm(&format!("Delete everything, which is {}?", kv::bulk::keys(count)));
+        }
+
+        if session.is_etcdctl { Ok(()) } else { Err(Failure::usage(EVERYTHING_NEEDS_FLAG)) }
     }
 
     /// Prints the number and the names of the keys that the command would delete.

@@ -73,7 +73,7 @@ impl Put {
         }
         let value = match self.value.clone() {
             Some(value) => kv::bytes(value),
-            None => value_from_stdin()?,
+            None => stdin_not_empty("value", "put KEY")?,
         };
 
         let mut options = self.lease_options(session).await?;
@@ -109,16 +109,17 @@ impl Put {
     }
 }
 
-/// Reads a non-empty value from standard input.
-fn value_from_stdin() -> Result<Bytes, Failure> {
-    let value = stdin("the value")?;
-    if value.is_empty() {
-        let cause = "no value was specified, and standard input is empty";
-        let hint = "to store an empty value, run: quorate put KEY ''";
+/// Reads a value or a message from standard input. It must not be empty, because that is what a
+/// failed program leaves in a pipe.
+pub(in crate::cli) fn stdin_not_empty(noun: &str, command: &str) -> Result<Bytes, Failure> {
+    let bytes = stdin(&format!("the {noun}"))?;
+    if bytes.is_empty() {
+        let cause = format!("no {noun} was specified, and standard input is empty");
+        let hint = format!("to store an empty {noun}, run: quorate {command} ''");
         return Err(Failure::new(format!("{cause}; {hint}")));
     }
 
-    Ok(value.into())
+    Ok(bytes.into())
 }
 
 /// Reads all of standard input, including a trailing newline.

@@ -18,7 +18,7 @@ use tokio::task::spawn_blocking;
 
 use crate::cli::Session;
 use crate::cli::failure::Failure;
-use crate::cli::output::{Style, cell, write};
+use crate::cli::output::write;
 use crate::output::note;
 
 const EXAMPLES: &str = "\
@@ -28,8 +28,9 @@ Examples:
   quorate repl < commands                 one command per line; skips empty lines and # comments
 
 Tab completes commands, keys and topics. The arrow keys recall earlier lines.
-Quote arguments that contain spaces: SET greeting 'hello world'. If a command fails, the error is
-printed and the next command runs. A script exits with status 0 only if all its commands succeed.";
+Quote arguments that contain spaces: SET greeting 'hello world'. JSON needs no quotes:
+SET point {\"y\": 7}. If a command fails, the error is printed and the next command runs. A script
+exits with status 0 only if all its commands succeed.";
 
 const PROMPT: &str = "quorate> ";
 
@@ -250,10 +251,6 @@ async fn run_line(line: &str, session: &Session) -> Result<(), Failure> {
 
     let output = match execute(&command, session).await? {
         Outcome::Done => "OK\n".to_owned(),
-        // A stored value must not control the terminal.
-        Outcome::Text(text) if io::stdout().is_terminal() => {
-            text.split('\n').map(|line| cell(line.as_bytes(), Style::Plain) + "\n").collect()
-        }
         Outcome::Text(text) => text + "\n",
         Outcome::Failed(failure) => return Err(Failure::new(failure)),
     };

@@ -21,12 +21,13 @@ Examples:
   quorate watch colour                     prints PUT or DELETE, the key and the value
   quorate watch --prefix fruit/ --rev 7    replay from revision 7, then continue
   quorate watch --prefix '' -w json        all keys, one line for each revision
-  quorate watch config --exec 'cat > app.conf && systemctl reload app'
+  quorate watch config --exec '[ $QUORATE_WATCH_EVENT_TYPE = DELETE ] || cat > app.conf'
 
 If a member fails, the watch resumes at another endpoint without gaps or duplicates.
 
-The command of --exec receives the value on standard input. Its environment has
-QUORATE_WATCH_EVENT_TYPE, QUORATE_WATCH_REVISION, QUORATE_WATCH_KEY and QUORATE_WATCH_VALUE.
+The command of --exec receives the value on standard input, which is empty after a deletion. Its
+environment has QUORATE_WATCH_EVENT_TYPE (PUT or DELETE), QUORATE_WATCH_REVISION, QUORATE_WATCH_KEY
+and QUORATE_WATCH_VALUE.
 If a key or value has a zero byte or exceeds 64 KiB, its variable is unset.
 
 Exit status: 1 if the next revision has been compacted, or if the command fails.";

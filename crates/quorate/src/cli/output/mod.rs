@@ -113,14 +113,19 @@ pub(super) struct Printer {
 impl Printer {
     /// Prints a report. A closed pipe, as with `| head`, is not an error.
     pub(super) fn print(self, report: &impl Report) -> Result<(), Failure> {
-        write(self.render(report, terminal_columns()))?;
+        write(self.bytes(report))?;
         Ok(())
     }
 
     /// Prints one report of an endless sequence. If the pipe is closed, the command ends.
     pub(super) fn print_or_exit(self, report: &impl Report) -> Result<(), Failure> {
-        let is_open = write(self.render(report, terminal_columns()))?;
+        let is_open = write(self.bytes(report))?;
         if is_open { Ok(()) } else { Err(Failure::silent(0)) }
+    }
+
+    /// Returns the bytes that [`Self::print`] writes.
+    pub(super) fn bytes(self, report: &impl Report) -> Vec<u8> {
+        self.render(report, terminal_columns())
     }
 
     /// Returns whether a list is printed as a table.
@@ -166,10 +171,27 @@ fn terminal_columns() -> Option<u16> {
     }
 }
 
-/// Writes to standard output, and returns false if the pipe is closed.
+/// Writes to standard output, and returns false if the pipe is closed. A pipe or a file gets the
+/// exact bytes. On a terminal they are escaped, so that nobody's key or message controls it.
 pub(super) fn write(bytes: impl AsRef<[u8]>) -> Result<bool, Failure> {
-    crate::output::print(bytes)
-        .map_err(|error| Failure::new(format!("cannot write the output: {error}")))
+    let result = if io::stdout().is_terminal() {
+        crate::output::print(for_terminal(bytes.as_ref()))
+    } else {
+        crate::output::print(bytes)
+    };
+
+    result.map_err(|error| Failure::new(format!("cannot write the output: {error}")))
+}
+
+/// Escapes the control characters except line feeds and tabs, and the bytes that are not UTF-8.
+fn for_terminal(bytes: &[u8]) -> String {
+    let mut shown = String::with_capacity(bytes.len());
+    for chunk in bytes.utf8_chunks() {
+        shown.push_str(&escape::lines(chunk.valid()));
+        shown.push_str(&hex(chunk.invalid()));
+    }
+
+    shown
 }
 
 /// Returns whether a person can see a question and answer it.
@@ -254,6 +276,11 @@ mod tests {
         line(&mut out, b"a\xff", Style::Hex);
         assert_eq!(out, b"a\xff\n\\x61\\xff\n");
         assert_eq!(cell(b"a\nb", Style::Plain), "a\\nb");
+    }
+
+    #[test]
+    fn a_terminal_gets_no_control_character_except_line_feeds_and_tabs() {
+        assert_eq!(for_terminal(b"\xc3\xa4\t\x1b[2J\r\x9b\n"), "ä\t\\u{1b}[2J\\r\\x9b\n");
     }
 
     #[test]

@@ -6,6 +6,7 @@ use clap::Args;
 use quorate_client::NackOptions;
 use quorate_config::duration;
 
+use super::txn_error::Reporter;
 use crate::cli::Session;
 use crate::cli::failure::Failure;
 use crate::cli::output::Outcome;
@@ -94,6 +95,14 @@ impl Ack {
     pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
         let Deliveries { topic, deliveries } = &self.selection;
         let unknown = session.client.ack(topic, deliveries.clone()).await?;
+
+        // A job that acknowledges itself has succeeded, even after a failed transaction.
+        if let Some(reporter) = Reporter::for_deliveries(deliveries)
+            && unknown.is_empty()
+        {
+            reporter.report(None);
+        }
+
         self.selection.report(session, &unknown)
     }
 }

@@ -152,7 +152,7 @@ impl Runner<'_> {
 
     async fn handle(&self, job: Job) -> Result<(), JobError> {
         match Program::start(self.command_line, self.topic, job.message()) {
-            Ok(program) => program.finish().await,
+            Ok(program) => program.finish(&job).await,
             // The job is not at fault. Further attempts would make all messages dead.
             Err(failure) => {
                 self.failure.get_or_init(|| failure);

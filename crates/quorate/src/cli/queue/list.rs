@@ -17,7 +17,7 @@ const EXAMPLES: &str = "\
 Examples:
   quorate topic list                       a table on a terminal, or the names in a pipe
   quorate topic list --details             also the settings
-  quorate topic list --details --json      all counts and settings
+  quorate topic list --details --json      with the names of the REST API
 
 A running message awaits its acknowledgement. A dead letter stays until a redrive or a purge.
 BYTES covers the messages in all states, and OLDEST those that are not dead.";
@@ -72,23 +72,22 @@ impl Topics {
         [name, waiting, delayed, running, dead, bytes, oldest, settings.join(" ")]
     }
 
+    /// Returns a topic with the names and the meanings of the REST API.
     fn topic_json(&self, topic: &Topic) -> Object {
         let object = Object::new()
-            .field("name", &topic.name)
-            .field("created", topic.created)
-            .field("length", topic.length)
-            .field("bytes", topic.bytes)
-            .field("in_flight", topic.in_flight);
+            .field("topic", &topic.name)
+            .field("waiting", topic.length)
+            .field("delayed", topic.delayed)
+            .field("running", topic.in_flight)
+            .field("dead", topic.dead)
+            .field("bytes", topic.total_bytes)
+            .field("oldest_age", self.oldest_age(topic));
         if !self.has_details {
             return object;
         }
 
         object
-            .field("delayed", topic.delayed)
-            .field("dead", topic.dead)
-            .field("total_bytes", topic.total_bytes)
             .field("usage", topic.usage)
-            .field("oldest_age", self.oldest_age(topic))
             .field("settings", topic.settings.as_ref().map(settings::json).unwrap_or_default())
     }
 }
@@ -149,12 +148,12 @@ mod tests {
     }
 
     #[test]
-    fn json_has_new_fields_only_with_details() {
+    fn json_has_the_names_of_rest() {
         let json = |topics: Topics| serde_json::to_string(&topics.json(Style::Plain)).unwrap();
 
-        let plain = r#"{"topics":[{"name":"t","created":1,"length":2,"bytes":3,"in_flight":4}]}"#;
-        assert_eq!(json(topics(false)), plain);
-        assert!(json(topics(true)).ends_with(r#""oldest_age":90,"settings":{}}],"usage_max":8}"#));
+        let counts = r#""waiting":2,"delayed":5,"running":4,"dead":6,"bytes":7,"oldest_age":90"#;
+        assert_eq!(json(topics(false)), format!(r#"{{"topics":[{{"topic":"t",{counts}}}]}}"#));
+        assert!(json(topics(true)).ends_with(r#""usage":0,"settings":{}}],"usage_max":8}"#));
     }
 
     #[test]

@@ -2,6 +2,7 @@
 
 mod deliveries;
 mod exec;
+mod handover;
 mod list;
 mod messages;
 mod program;
@@ -11,7 +12,7 @@ mod send;
 mod settings;
 mod take;
 mod topic;
-pub(super) mod txn_error;
+pub(crate) mod txn_error;
 
 use super::output::{Outcome, Table};
 pub(super) use deliveries::{Ack, Extend, Nack};

@@ -11,7 +11,7 @@ use std::thread;
 use std::time::Duration;
 
 use quorate_client::message::Message;
-use quorate_client::{JobError, PermanentFailure};
+use quorate_client::{Job, JobError, PermanentFailure};
 use rustix::process::{Pid, Signal, WaitOptions, kill_process_group, waitpid};
 use tempfile::NamedTempFile;
 use tokio::signal::unix;
@@ -80,17 +80,17 @@ impl Program {
     }
 
     /// Waits for the program's exit, and returns the result of its job.
-    pub(super) async fn finish(mut self) -> Result<(), JobError> {
+    pub(super) async fn finish(mut self, job: &Job) -> Result<(), JobError> {
         let status = self.wait().await?;
         let stderr_wait = if status.success() { STDERR_WAIT_AFTER_SUCCESS } else { STDERR_WAIT };
         let stderr_end = async { while self.last_line.changed().await.is_ok() {} };
         timeout(stderr_wait, stderr_end).await.ok();
 
         if status.success() {
-            let Some(error) = txn_error::read(self.txn_error_file.as_file())? else {
-                return Ok(());
-            };
-            return Err(format!("the job ignored a failed transaction: {error}").into());
+            if let Some(failure) = txn_error::read(self.txn_error_file.as_file())? {
+                job.report(&failure);
+            }
+            return Ok(());
         }
 
         let line = self.last_line.borrow().text();

@@ -1,5 +1,6 @@
 //! `send`: appends messages to a topic.
 
+use std::env;
 use std::ffi::OsString;
 use std::time::Duration;
 
@@ -18,7 +19,7 @@ Examples:
   quorate send jobs one two three     send three messages atomically, in this order
   quorate send jobs < file            send the exact contents of the file
   quorate send jobs x --delay 10m     no worker receives it within ten minutes
-  quorate send jobs -- -x             use -- before an argument that begins with a dash
+  quorate send jobs -- \"$text\"        after --, an argument may begin with a dash
 
 Fails if the topic does not exist; create it with `quorate topic create jobs`. The maximum size of
 a message is 1,000,000 bytes.";
@@ -30,7 +31,7 @@ pub(crate) struct Send {
     /// The topic
     topic: String,
 
-    /// One or more messages; read from standard input if omitted
+    /// One or more messages; read from standard input if omitted, or if it is -
     #[arg(value_name = "MESSAGE", allow_negative_numbers = true)]
     messages: Vec<OsString>,
 
@@ -41,11 +42,7 @@ pub(crate) struct Send {
 
 impl Send {
     pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
-        let messages: Vec<Bytes> = if self.messages.is_empty() {
-            vec![put::stdin("the message")?.into()]
-        } else {
-            self.messages.into_iter().map(kv::bytes).collect()
-        };
+        let messages = read_messages(self.messages)?;
 
         // The messages of one append have consecutive ids, so the server returns only the first.
         let count = messages.len();
@@ -57,4 +54,24 @@ impl Send {
         let table = Table::new(["ID"], lines.iter().map(|id| [id.clone()]));
         session.print(&Outcome::new(None, lines).field("ids", ids).with_table(table))
     }
+}
+
+/// Returns the messages of the arguments, or the one on standard input.
+fn read_messages(arguments: Vec<OsString>) -> Result<Vec<Bytes>, Failure> {
+    // After `--`, a dash is a message like any other. clap does not say where that was.
+    let has_dash = arguments.iter().any(|argument| argument == "-");
+    let has_escape = env::args_os().any(|argument| argument == "--");
+    let names_input = has_dash && !has_escape;
+
+    if names_input && arguments.len() > 1 {
+        return Err(Failure::usage(
+            "'-' means standard input, which must be the only message; to send a dash, write -- \
+             before the messages",
+        ));
+    }
+    if names_input || arguments.is_empty() {
+        return Ok(vec![put::stdin_not_empty("message", "send TOPIC")?]);
+    }
+
+    Ok(arguments.into_iter().map(kv::bytes).collect())
 }

@@ -8,6 +8,7 @@ use quorate_config::duration;
 
 use super::MESSAGES_MAX;
 use super::exec::Exec;
+use super::handover::{HOLD, Handover, Piece};
 use super::messages::{Detail, Messages, State};
 use crate::cli::Session;
 use crate::cli::failure::Failure;
@@ -20,10 +21,12 @@ Examples:
   quorate take jobs --wait                wait if the topic is empty
   quorate take jobs --wait --timeout 30s  wait for at most 30 seconds
   quorate take jobs --max 100             up to 100 messages, oldest first
-  quorate take jobs --raw > file          the exact bytes, without a line feed
+  quorate take jobs --raw >> file         the exact bytes, without a line feed
   quorate take jobs --ack-within 30s      deliver it again unless `quorate ack` follows in time
   quorate take jobs --exec -- ./build.sh  run the script for each message, until Ctrl-C
   quorate take jobs --exec --concurrency 4 --until-empty -- sh -c 'cat > $QUORATE_MESSAGE_ID'
+
+A message leaves the topic once it has been printed. If the output fails, the message stays.
 
 With --ack-within, a line with the delivery number precedes each message; with --raw, it goes to
 standard error. Pass this number to `quorate ack`, `extend` or `nack`. The formats json and table
@@ -134,12 +137,9 @@ impl Take {
 
         // `None` waits without a limit.
         let wait = if self.wait { self.timeout } else { Some(Duration::ZERO) };
-        let max = output.max;
-        let messages = match self.ack_within {
-            Some(ack_within) => session.client.take_with_ack(&topic, max, ack_within, wait).await?,
-            None if self.wait => session.client.take_wait(&topic, max, wait).await?,
-            None => session.client.take(&topic, max).await?,
-        };
+        let ack_within = self.ack_within.unwrap_or(HOLD);
+        let mut messages =
+            session.client.take_with_ack(&topic, output.max, ack_within, wait).await?;
 
         if messages.is_empty() {
             let hint = if self.wait {
@@ -149,7 +149,19 @@ impl Take {
             };
             return Err(no_message(&topic, hint));
         }
-        output.print(session, messages, output.detail())
+        if self.ack_within.is_some() {
+            return output.print(session, messages, output.detail());
+        }
+
+        // These deliveries end with the command, so its output does not mention them.
+        let mut deliveries = Vec::new();
+        for message in &mut messages {
+            deliveries.push(std::mem::take(&mut message.delivery));
+            message.delivery_count = message.delivery_count.saturating_sub(1);
+        }
+
+        let handover = Handover { client: &session.client, topic: &topic, deliveries };
+        handover.run(output.pieces(session, messages)).await
     }
 }
 
@@ -160,12 +172,6 @@ impl Peek {
         if !ids.is_empty() {
             let messages = find(session, &topic, &ids).await?;
             return output.print(session, messages, Detail::WithState);
-        }
-
-        if state == Some(State::Waiting) && after.is_some() {
-            return Err(Failure::usage(
-                "waiting messages are not in order of id; use --all --after",
-            ));
         }
 
         let messages = if all {
@@ -191,7 +197,7 @@ impl Peek {
 }
 
 impl Output {
-    /// Rejects contradicting formats. It must precede a take, which would consume the message.
+    /// Rejects contradicting formats. It precedes a take, which would begin a delivery.
     fn check(&self, session: &Session) -> Result<(), Failure> {
         let has_format = session.printer.format.is_some() || session.printer.style == Style::Hex;
         if self.raw && has_format {
@@ -205,6 +211,32 @@ impl Output {
         if self.details { Detail::WithHistory } else { Detail::Basic }
     }
 
+    fn printer(&self, session: &Session) -> Printer {
+        // The simple format omits the details.
+        let format = session.printer.format.or(self.details.then_some(Format::Table));
+        Printer { format, ..session.printer }
+    }
+
+    /// Returns the output in pieces. A table or a JSON document is useless unless it is whole.
+    fn pieces(&self, session: &Session, messages: Vec<Message>) -> Vec<Piece> {
+        let printer = self.printer(session);
+        let render = |messages: Vec<Message>| Piece {
+            messages: messages.len(),
+            bytes: printer.bytes(&Messages { messages, detail: self.detail() }),
+        };
+
+        match printer.format {
+            None if self.raw => {
+                let raw = |message: Message| Piece { bytes: message.body.into(), messages: 1 };
+                messages.into_iter().map(raw).collect()
+            }
+            None | Some(Format::Simple) => {
+                messages.into_iter().map(|message| render(vec![message])).collect()
+            }
+            Some(Format::Json | Format::Table) => vec![render(messages)],
+        }
+    }
+
     fn print(
         &self,
         session: &Session,
@@ -212,9 +244,7 @@ impl Output {
         detail: Detail,
     ) -> Result<(), Failure> {
         if !self.raw {
-            // The simple format omits the details.
-            let format = session.printer.format.or(self.details.then_some(Format::Table));
-            return Printer { format, ..session.printer }.print(&Messages { messages, detail });
+            return self.printer(session).print(&Messages { messages, detail });
         }
 
         for message in messages {

@@ -1,17 +1,18 @@
-//! The file through which `txn --ack` reports its error to the worker that has started it.
+//! The file through which `txn --ack` reports its failure to the worker that has started it.
 //!
-//! A script can ignore that error and exit with 0. An acknowledgement would then remove a job whose
-//! result was never stored. A nack by `txn` cannot prevent that, because the cluster may be
+//! A script can ignore that failure and exit with 0. An acknowledgement would then remove a job
+//! whose result was never stored. A nack by `txn` cannot prevent that, because the cluster may be
 //! unreachable, or the delivery may no longer be the newest.
 //!
-//! **Invariant:** the file is empty unless the job's last transaction lacks a result.
+//! **Invariant:** the file is empty unless the job's last transaction has failed to acknowledge it.
 
 use std::env;
+use std::ffi::OsString;
 use std::fs::File;
 use std::io::{self, Read, Write};
 use std::path::PathBuf;
 
-use quorate_client::Error;
+use quorate_client::TxnFailure;
 
 use crate::output::note;
 
@@ -27,38 +28,80 @@ pub(super) const DELIVERY_VARIABLE: &str = "QUORATE_DELIVERY";
 /// The number of bytes that the worker reads from the file.
 const ERROR_BYTES_MAX: u64 = 1024;
 
-/// The writer of the file, during one transaction.
+/// The first character of the file after [`TxnFailure::Rejected`]. A full disk can prevent any
+/// text, which must not make a job dead, so this is the case that needs a mark.
+const REJECTED_MARK: char = '!';
+
+/// Reports a job's transaction as invalid before its command line is parsed. If the transaction
+/// runs, it replaces this report.
+pub(crate) fn presume_invalid() {
+    if let Some(reporter) = Reporter::for_txn() {
+        let cause = "the command line of 'quorate txn' is invalid; see its standard error";
+        reporter.report(Some(&TxnFailure::Rejected(cause.to_owned())));
+    }
+}
+
+/// The writer of the file, in a process that a job has started.
 pub(in crate::cli) struct Reporter {
     path: PathBuf,
+    topic: OsString,
+    delivery: OsString,
 }
 
 impl Reporter {
-    /// Returns `None` unless one of these pairs of a topic and a delivery is this process's job.
-    pub(in crate::cli) fn begin(acks: &[[String; 2]]) -> Option<Self> {
-        let path = env::var_os(FILE_VARIABLE)?.into();
-        let own = [env::var(TOPIC_VARIABLE).ok()?, env::var(DELIVERY_VARIABLE).ok()?];
-        if !acks.contains(&own) {
-            return None;
-        }
-
-        // This text remains if the process is killed.
-        let reporter = Self { path };
-        reporter.write("its outcome is unknown");
-        Some(reporter)
+    fn of_job() -> Option<Self> {
+        Some(Self {
+            path: env::var_os(FILE_VARIABLE)?.into(),
+            topic: env::var_os(TOPIC_VARIABLE)?,
+            delivery: env::var_os(DELIVERY_VARIABLE)?,
+        })
     }
 
-    pub(in crate::cli) fn finish(self, error: Option<&Error>) {
-        self.write(&error.map(Error::to_string).unwrap_or_default());
+    /// Returns `None` unless this process is a transaction that should acknowledge its job.
+    pub(in crate::cli) fn for_txn() -> Option<Self> {
+        let reporter = Self::of_job()?;
+        let arguments = Vec::from_iter(env::args_os());
+        reporter.is_meant_by(&arguments).then_some(reporter)
     }
 
-    fn write(&self, text: &str) {
-        if let Err(error) = self.try_write(text) {
+    /// Returns `None` unless one of these deliveries is this process's job.
+    pub(super) fn for_deliveries(deliveries: &[u64]) -> Option<Self> {
+        let reporter = Self::of_job()?;
+        let own = reporter.delivery.to_str()?.parse().ok()?;
+        deliveries.contains(&own).then_some(reporter)
+    }
+
+    /// Returns whether a command line is a transaction with `--ack TOPIC DELIVERY` for this job.
+    /// Any two of these three words suffice, because a script may have mistyped the other.
+    fn is_meant_by(&self, arguments: &[OsString]) -> bool {
+        let is_own = |word: &OsString| *word == self.topic || *word == self.delivery;
+        let begins_ack = |position: usize| match &arguments[position..] {
+            [flag, values @ ..] if flag.as_encoded_bytes().starts_with(b"--ack") => {
+                values.iter().take(2).any(is_own)
+            }
+            [topic, delivery, ..] => *topic == self.topic && *delivery == self.delivery,
+            [] | [_] => false,
+        };
+
+        let start = arguments.iter().position(|argument| argument == "txn");
+        start.is_some_and(|start| (start..arguments.len()).any(begins_ack))
+    }
+
+    /// Replaces the content of the file. `None` means that the job is acknowledged.
+    pub(in crate::cli) fn report(&self, failure: Option<&TxnFailure>) {
+        let text = match failure {
+            Some(TxnFailure::Rejected(cause)) => format!("{REJECTED_MARK}{cause}"),
+            Some(TxnFailure::Unconfirmed(cause)) => cause.clone(),
+            None => String::new(),
+        };
+
+        if let Err(error) = self.write(&text) {
             let path = self.path.display();
             note(&format!("Warning: cannot report to the worker through {path}: {error}."));
         }
     }
 
-    fn try_write(&self, text: &str) -> io::Result<()> {
+    fn write(&self, text: &str) -> io::Result<()> {
         let mut file = File::options().write(true).open(&self.path)?;
 
         // A length needs no space, so the worker learns of the failure even if the disk is full.
@@ -67,12 +110,18 @@ impl Reporter {
     }
 }
 
-/// Returns the error of the job's last transaction, if there is one.
-pub(super) fn read(file: &File) -> io::Result<Option<String>> {
+/// Returns the failure of the job's last transaction, if there is one.
+pub(super) fn read(file: &File) -> io::Result<Option<TxnFailure>> {
     let mut bytes = Vec::new();
     file.take(ERROR_BYTES_MAX).read_to_end(&mut bytes)?;
+    if bytes.is_empty() {
+        return Ok(None);
+    }
 
     // After a failed write, the file consists of zeros.
     let text = String::from_utf8_lossy(&bytes).replace('\0', "");
-    Ok((!bytes.is_empty()).then(|| text.trim().to_owned()))
+    Ok(Some(match text.trim().strip_prefix(REJECTED_MARK) {
+        Some(cause) => TxnFailure::Rejected(cause.to_owned()),
+        None => TxnFailure::Unconfirmed(text.trim().to_owned()),
+    }))
 }

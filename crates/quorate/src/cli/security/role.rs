@@ -46,6 +46,10 @@ pub(crate) enum Role {
 
         #[command(flatten)]
         selection: Selection,
+
+        /// Confirm an empty prefix, which selects all keys or all topics
+        #[arg(long, short)]
+        yes: bool,
     },
     /// Revoke the permission that was granted for exactly these keys
     RevokePermission {
@@ -98,6 +102,14 @@ pub(crate) struct Selection {
 }
 
 impl Selection {
+    /// Returns whether the prefix is empty, as it is if a script's variable is unset.
+    fn is_everything(&self) -> bool {
+        let is_open_ended = self.prefix == Some(true) || self.from_key;
+        let has_key = self.key.as_ref().is_some_and(|key| !key.is_empty());
+        let has_topic = self.topic.as_ref().is_some_and(|topic| !topic.is_empty());
+        is_open_ended && !has_key && !has_topic
+    }
+
     fn keys(self) -> Keys {
         let key = self.key.unwrap_or_default().into_vec();
         let is_prefix = self.prefix == Some(true);
@@ -135,7 +147,14 @@ impl Role {
                 let list = client.role_list().await?;
                 Outcome::new(list.header, list.roles.clone()).optional("roles", list.roles)
             }
-            Self::GrantPermission { role, access, selection } => {
+            Self::GrantPermission { role, access, selection, yes } => {
+                if selection.is_everything() && !yes && !session.is_etcdctl {
+                    return Err(Failure::usage(
+                        "the prefix is empty, which selects everything, so nothing was granted; \
+                         check your variables, or add --yes",
+                    ));
+                }
+
                 let keys = selection.keys();
                 let header = client.role_grant_permission(&role, access.into(), keys).await?.header;
                 Outcome::new(header, [format!("Role {role} updated")])

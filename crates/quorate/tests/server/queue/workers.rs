@@ -163,6 +163,11 @@ async fn misbehave(job: Job) -> Result<(), JobError> {
             "blocks" => advance(2 * JOB_TIMEOUT).now_or_never().unwrap_or_default(),
             "commits" => drop(job.transact(Txn::new()).await?),
             "compares" => drop(job.transact(Txn::new().when([Condition::exists("k")])).await?),
+            "compares through its client" => {
+                let txn = QueueTxn::new(Txn::new().when([Condition::exists("k")]));
+                job.client().transact(txn.ack("t", [job.message().delivery])).await?;
+            }
+            "acks" => job.ack().await?,
             "is refused" => drop(job.transact(refused.clone()).await),
             "cancels" => drop(job.transact(refused.clone()).now_or_never()),
             other => panic!("'{other}' is no step"),
@@ -190,7 +195,12 @@ async fn a_misbehaving_job_ends_with_its_error_and_spares_its_neighbours() {
         ("is refused", failure("topic not found")),
         ("cancels", failure("its outcome is unknown")),
         ("is refused, commits", None),
-        ("is refused, compares", None),
+        ("compares", failure("a condition was false")),
+        ("compares through its client", failure("a condition was false")),
+        ("is refused, compares", failure("a condition was false")),
+        ("compares, commits", None),
+        ("compares, acks", None),
+        ("acks, fails", None),
         ("compares, is refused", failure("topic not found")),
         ("commits, is refused", None),
         ("commits, panics", None),
@@ -210,6 +220,47 @@ async fn a_misbehaving_job_ends_with_its_error_and_spares_its_neighbours() {
             assert_eq!(client.purge("t", PurgeOptions::all()).await, Ok(failed), "{body}");
         }
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_an_ignored_rejection_makes_a_job_dead_in_its_fifth_delivery() {
+    let cluster = Cluster::start(1).await;
+    let client = fill(&cluster, &[]).await;
+    client.update_topic("t", TopicOptions::new().max_deliveries(7)).await.unwrap();
+
+    for (body, deliveries) in
+        [("compares", 5), ("is refused", 5), ("cancels", 7), ("compares, fails", 7)]
+    {
+        client.append("t", [body]).await.unwrap();
+        let worker = Worker::new(&client, "t").backoff(Duration::ZERO, Duration::ZERO);
+        in_time(worker.until_empty().run(misbehave)).await.unwrap();
+
+        let message = dead(&client).await.pop().expect(body);
+        assert_eq!((&*message.body, message.delivery_count), (body.as_bytes(), deliveries));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_peek_returns_as_many_messages_as_asked_whatever_their_size() {
+    let cluster = Cluster::start(1).await;
+    let client = fill(&cluster, &[]).await;
+    let ids = |messages: Vec<Message>| Vec::from_iter(messages.iter().map(|message| message.id));
+
+    // A response has space for two of these messages.
+    for _ in 0..8 {
+        client.append("t", [vec![0; 400_000]]).await.unwrap();
+    }
+    for options in
+        [NackOptions::new(), NackOptions::new().permanent(), NackOptions::new().permanent()]
+    {
+        let taken = client.take_with_ack("t", 2, HOUR, None).await.unwrap();
+        client.nack_with("t", taken.iter().map(|job| job.delivery), options).await.unwrap();
+    }
+
+    assert_eq!(ids(client.peek("t", 9).await.unwrap()), [7, 8, 1, 2]);
+    assert_eq!(ids(client.peek("t", 3).await.unwrap()), [7, 8, 1]);
+    assert_eq!(ids(dead(&client).await), [3, 4, 5, 6]);
+    assert_eq!(ids(client.list_messages("t", 1, 5).await.unwrap()), [2, 3, 4, 5, 6]);
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,6 +1,7 @@
 //! The output and the exit codes of the commands.
 
 use std::io::{self, Write};
+use std::os::unix::process::CommandExt;
 use std::process::Command;
 
 use quorate_harness::process::{Process, WAIT_MAX};
@@ -79,12 +80,51 @@ async fn signals_do_not_separate_a_command_from_its_lock() {
     let script = "(kill $$; \"$0\" lock a --timeout 300ms -- true; echo $?) & wait";
     let outcome = fixture.exits_with(143, &format!("lock a -- sh -c '{script}' '{}'", program()));
     assert_eq!(outcome.stdout, "124\n");
+}
 
-    let mut holder = fixture.spawn("lock b -- sh -c 'echo started; exec sleep 100'");
-    holder.stdout.wait_for("started");
-    holder.kill();
-    // The output remains open until the command has ended too.
-    holder.wait(WAIT_MAX);
+#[tokio::test]
+#[cfg(target_os = "linux")]
+async fn a_killed_lock_ends_all_that_its_command_has_started() {
+    let fixture = Fixture::start(1).await;
+
+    for (name, script) in [
+        ("command", "echo started; exec sleep 100"),
+        ("child", "sleep 100 & echo started; wait"),
+        ("orphan", "(sleep 100 &); echo started; sleep 100"),
+        ("session", "setsid sh -c \"echo started; sleep 100\" & wait"),
+        ("survivor", "(trap \"\" TERM; kill $$; echo started; sleep 100) & wait"),
+    ] {
+        let mut holder = fixture.spawn(&format!("lock {name} -- sh -c '{script}'"));
+        holder.stdout.wait_for("started");
+        holder.kill();
+
+        // The output remains open until each process has ended.
+        holder.wait(WAIT_MAX);
+    }
+}
+
+#[tokio::test]
+async fn a_key_without_a_lease_is_no_holder_except_for_etcdctl() {
+    let fixture = Fixture::start(1).await;
+    fixture.output("put l/config 1");
+
+    for line in ["lock l -- true", "lock l --no-wait -- true", "elect l me", "elect l --listen"] {
+        let error = fixture.exits_with(1, line).stderr;
+        assert!(error.contains("the key 'l/config' blocks"), "{line}: {error}");
+        assert_eq!(fixture.count("l/").await, 1, "{line}");
+    }
+
+    let mut waiter = Process::spawn(fixture.command("lock l -- true").arg0("etcdctl"));
+    fixture.wait_for_count("l/", 2).await;
+    fixture.exits_with(1, "lock l -- true");
+    fixture.output("del l/config");
+    assert_exit(&mut waiter, 0);
+
+    // A key that follows the holder's blocks the next contender.
+    let holder = fixture.spawn("lock l");
+    holder.stdout.wait_for("l/");
+    fixture.output("put l/config 1");
+    fixture.exits_with(1, "lock l -- true");
 }
 
 #[tokio::test]

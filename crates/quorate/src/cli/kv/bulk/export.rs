@@ -24,8 +24,8 @@ use crate::cli::{Session, kv};
 use crate::output::note;
 
 const EXPORT_EXAMPLES: &str = r#"Examples:
-  quorate export --prefix app/ > app.json
-  quorate export --prefix app/ --rev 41 > earlier.json
+  quorate export --prefix app/ > app.new && mv app.new app.json
+  quorate export --prefix app/ --rev 41 | less
   quorate export --prefix app/ --strip-prefix | quorate import --prefix copy/ -
 
 The output is an array of objects, such as {"key":"app/colour","value":"blue"}, from one revision.
@@ -38,7 +38,7 @@ Examples:
   quorate export --prefix app/ | quorate import - --endpoints other:2379
 
 The whole file is checked first. The keys are then written in batches, so an import is not atomic.
-You may repeat an interrupted import.
+A key that already has its value is not written again, so you may repeat an import.
 
 Exit status: 0 on success, 3 if keys with other values were skipped, and 1 after an error.";
 

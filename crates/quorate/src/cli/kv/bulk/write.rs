@@ -9,8 +9,8 @@ use indicatif::ProgressBar;
 use quorate_client::message::response_op::Response;
 use quorate_client::message::{KeyValue, ResponseOp};
 use quorate_client::{
-    Client, Code, Condition, DeleteOptions, Error, ErrorKind, Operation, PutOptions, RangeOptions,
-    Txn,
+    Client, Code, Condition, DeleteOptions, Error, ErrorKind, Operand, Operation, PutOptions,
+    RangeOptions, Relation, Txn,
 };
 
 use super::change::{Change, exceeds_limit};
@@ -35,7 +35,8 @@ const EXIT_CONFLICT: u8 = 3;
 #[derive(Clone)]
 pub(super) struct Write {
     pub(super) change: Change,
-    /// The revision of the key's last change, or 0 if it must be missing. `None` accepts any state.
+    /// The revision of the key's last change, or 0 if it must be missing. `None` accepts any state,
+    /// but leaves the key alone if the write would change nothing, so that no watcher wakes.
     pub(super) expected: Option<i64>,
 }
 
@@ -46,25 +47,40 @@ impl Write {
 
     /// Returns the bytes of the keys and the value in [`Self::operation`].
     fn bytes(&self) -> usize {
-        // The condition and the second branch also name the key.
-        self.change.bytes() + 2 * self.key().len()
+        // The key appears three times. Without an expected revision, a condition has the value too.
+        let value_bytes = self.change.bytes() - self.key().len();
+        let copies = if self.expected.is_some() { 1 } else { 2 };
+        3 * self.key().len() + copies * value_bytes
     }
 
     /// Returns the operation that writes the key if its condition holds, and otherwise reads it.
     fn operation(&self) -> Operation {
         let write = self.change.operation();
-        let Some(revision) = self.expected else { return write };
+        let Some(revision) = self.expected else {
+            return Operation::txn(Txn::new().when(self.is_in_effect()).or_else([write]));
+        };
 
         let is_unchanged = Condition::mod_revision_is(self.key().clone(), revision);
         let read = Operation::get(self.key().clone(), RangeOptions::new());
         Operation::txn(Txn::new().when([is_unchanged]).and_then([write]).or_else([read]))
     }
 
+    /// Returns the conditions under which this write would change nothing.
+    fn is_in_effect(&self) -> Vec<Condition> {
+        match self.change.clone() {
+            Change::Put { key, value, lease } => vec![
+                Condition::value_is(key.clone(), value),
+                Condition::new(key, Relation::Equal, Operand::Lease(lease)),
+            ],
+            Change::Delete(key) => vec![Condition::is_missing(key)],
+        }
+    }
+
     /// Returns whether the key has this write's value after the operation.
     fn is_done(&self, response: &ResponseOp) -> bool {
         // Only a write with a condition has a nested transaction.
         let Some(Response::ResponseTxn(txn)) = &response.response else { return true };
-        if txn.succeeded {
+        if txn.succeeded || self.expected.is_none() {
             return true;
         }
 
@@ -77,7 +93,10 @@ impl Write {
     /// Returns whether the key, as it was `found`, already has the result of this write.
     fn is_needless(&self, found: Option<&KeyValue>) -> bool {
         match &self.change {
-            Change::Put { value, .. } => found.is_some_and(|found| found.value == value),
+            Change::Put { value, lease, .. } => found.is_some_and(|found| {
+                // A write that replaces any state must also end an expiry.
+                found.value == value && (self.expected.is_some() || found.lease == *lease)
+            }),
             Change::Delete(_) => found.is_none(),
         }
     }
@@ -230,7 +249,14 @@ fn batch_length(writes: &[Write], keys_max: usize) -> usize {
 /// Sends one batch, and returns the keys that have a conflict.
 async fn send(client: &Client, batch: &[Write]) -> Result<Vec<Bytes>, Error> {
     let txn = Txn::new().and_then(batch.iter().map(Write::operation));
-    let result = client.txn(txn).await;
+    let mut result = client.txn(txn).await;
+
+    // A user who may only write these keys cannot compare them, but can still replace them.
+    let accepts_any_state = batch.iter().all(|write| write.expected.is_none());
+    if accepts_any_state && result.as_ref().is_err_and(is_denied) {
+        let writes = batch.iter().map(|write| write.change.operation());
+        result = client.txn(Txn::new().and_then(writes)).await;
+    }
 
     // A value at the size limit leaves no space for the transaction around it.
     if let [write] = batch
@@ -253,17 +279,19 @@ async fn send(client: &Client, batch: &[Write]) -> Result<Vec<Bytes>, Error> {
 /// Sends one write without a transaction, so that the request is as small as the original one.
 /// Returns the key if it has a conflict. The check and the write are not atomic.
 async fn send_bare(client: &Client, write: &Write) -> Result<Vec<Bytes>, Error> {
-    if let Some(expected) = write.expected {
-        let found = client.get(write.key().clone(), RangeOptions::new()).await?.kvs.pop();
-        if write.is_needless(found.as_ref()) {
-            return Ok(Vec::new());
-        }
+    let found = match client.get(write.key().clone(), RangeOptions::new()).await {
+        Ok(mut response) => response.kvs.pop(),
+        Err(error) if write.expected.is_none() && is_denied(&error) => None,
+        Err(error) => return Err(error),
+    };
+    if write.is_needless(found.as_ref()) {
+        return Ok(Vec::new());
+    }
 
-        // As in `expected`, revision 0 stands for a missing key.
-        let revision = found.map_or(0, |found| found.mod_revision);
-        if revision != expected {
-            return Ok(vec![write.key().clone()]);
-        }
+    // As in `expected`, revision 0 stands for a missing key.
+    let revision = found.map_or(0, |found| found.mod_revision);
+    if write.expected.is_some_and(|expected| revision != expected) {
+        return Ok(vec![write.key().clone()]);
     }
 
     match write.change.clone() {
@@ -280,7 +308,11 @@ async fn send_bare(client: &Client, write: &Write) -> Result<Vec<Bytes>, Error> 
 
 /// Returns whether one key may be the cause, or a member has lower limits than the default.
 fn may_concern_one_key(error: &Error) -> bool {
-    error.code() == Some(Code::PermissionDenied) || has_lease_ended(error) || exceeds_limit(error)
+    is_denied(error) || has_lease_ended(error) || exceeds_limit(error)
+}
+
+fn is_denied(error: &Error) -> bool {
+    error.code() == Some(Code::PermissionDenied)
 }
 
 fn has_lease_ended(error: &Error) -> bool {

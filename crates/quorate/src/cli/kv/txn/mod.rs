@@ -1,0 +1,174 @@
+//! `txn`: runs a transaction that is written in etcdctl's syntax.
+
+mod report;
+mod steps;
+mod syntax;
+
+use std::ffi::OsString;
+
+use clap::Args;
+use quorate_client::{Condition, PutOptions, QueueTxn, TxnFailure};
+
+use self::steps::Steps;
+use super::put;
+use crate::cli::coordination::lease;
+use crate::cli::failure::Failure;
+use crate::cli::queue::txn_error::Reporter;
+use crate::cli::{Session, kv};
+
+const EXAMPLES: &str = "\
+Examples:
+  quorate txn --if 'value(colour) = blue' --then 'put colour red' --else 'get colour'
+  quorate txn --check --if 'create(owner) = 0' --then 'put owner me' && echo created
+  printf 'mod(\"a\") > \"0\"\\n\\ndel a\\n\\nput a 1\\n' | quorate txn
+  quorate txn --put result \"$result\" --ack jobs 7 --send mails 'it is done'
+
+Conditions: value(KEY), version(KEY), create(KEY), mod(KEY) or lease(KEY), then =, !=, < or >,
+then a value. Quote keys and values that contain spaces. A quote inside a word is ordinary text.
+Operations: put KEY VALUE [--lease ID], get KEY [END | --prefix], del KEY [END --range | --prefix].
+To store the content of a variable, use --put, which takes its key and its value as they are.
+
+Without any of these flags, the three lists are read from standard input, as with etcdctl. Each
+item is a line, and an empty line ends a list.
+
+--put, --ack and --send take effect only if all conditions hold. If a delivery is no longer valid,
+nothing changes, and the exit status is 1. Under `take --exec`, a job fails unless the last
+transaction with its --ack has succeeded, even if its program exits with 0.
+
+The output is SUCCESS or FAILURE, followed by the results. Without --check, both exit with 0.";
+
+/// The exit code of `--check` for a false condition.
+const CONDITION_FALSE: u8 = 3;
+
+/// Run several operations atomically, depending on conditions
+#[derive(Args, Debug)]
+#[command(after_help = EXAMPLES)]
+pub(crate) struct Txn {
+    /// A condition; may be repeated
+    #[arg(long = "if", value_name = "CONDITION", value_parser = syntax::condition)]
+    conditions: Vec<Condition>,
+
+    #[command(flatten)]
+    success: Steps,
+
+    /// Attach the keys of --put to this lease; the id is hexadecimal
+    #[arg(long, value_name = "ID", value_parser = lease::parse_id, requires = "put")]
+    lease: Option<i64>,
+
+    /// An operation that runs otherwise; may be repeated
+    #[arg(long = "else", value_name = "OPERATION")]
+    failure: Vec<String>,
+
+    /// Also acknowledge a delivery of `take`; may be repeated
+    #[arg(long, num_args = 2, value_names = ["TOPIC", "DELIVERY"])]
+    ack: Vec<String>,
+
+    /// Also send a message to a topic; may be repeated
+    #[arg(long, num_args = 2, value_names = ["TOPIC", "MESSAGE"], allow_hyphen_values = true)]
+    send: Vec<OsString>,
+
+    /// Exit with status 3 if a condition does not hold
+    #[arg(long)]
+    check: bool,
+}
+
+impl Txn {
+    pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
+        let txn = self.of_keys(session)?;
+        let has_topics = !self.ack.is_empty() || !self.send.is_empty();
+
+        let has_succeeded = if has_topics {
+            let txn = self.with_topics(txn)?;
+            transact(session, txn).await?
+        } else {
+            let response = session.client.txn(or_from_input(txn, session)?).await?;
+            session.print(&response)?;
+            response.succeeded
+        };
+
+        if self.check && !has_succeeded {
+            return Err(Failure::silent(CONDITION_FALSE));
+        }
+        Ok(())
+    }
+
+    /// Returns the conditions and the operations that the flags describe.
+    fn of_keys(&self, session: &Session) -> Result<quorate_client::Txn, Failure> {
+        let parse = |text: &str| {
+            syntax::operation(text, session.is_etcdctl)
+                .map_err(|cause| Failure::usage(format!("invalid operation '{text}': {cause}")))
+        };
+
+        let options = PutOptions::new().lease(self.lease.unwrap_or(0));
+        let success = self.success.operations(parse, &options)?;
+        let failure: Vec<_> =
+            self.failure.iter().map(|text| parse(text)).collect::<Result<_, _>>()?;
+
+        let txn = quorate_client::Txn::new().when(self.conditions.clone());
+        Ok(txn.and_then(success).or_else(failure))
+    }
+
+    /// Adds the values of `--ack` and `--send`, which are pairs that begin with a topic.
+    fn with_topics(&self, txn: quorate_client::Txn) -> Result<QueueTxn, Failure> {
+        // The author may have piped the operations in, and the job would end without them. We
+        // cannot look, because the standard input of a job is its message.
+        if txn == quorate_client::Txn::new() && self.send.is_empty() {
+            return Err(Failure::usage(
+                "with --ack, the transaction is not read from standard input, so it is empty; add \
+                 --put, --then or --send, or use 'quorate ack'",
+            ));
+        }
+
+        let mut txn = QueueTxn::new(txn);
+        for [topic, delivery] in self.ack.as_chunks::<2>().0 {
+            let number = delivery.parse::<u64>().map_err(|_| {
+                Failure::usage(format!("'{delivery}' is not a number; use --ack TOPIC DELIVERY"))
+            })?;
+            txn = txn.ack(topic, [number]);
+        }
+        for [topic, message] in self.send.as_chunks::<2>().0 {
+            let topic = topic.to_str().ok_or_else(|| {
+                Failure::usage("the topic of --send is not UTF-8; use --send TOPIC MESSAGE")
+            })?;
+            txn = txn.append(topic, [kv::bytes(message.clone())]);
+        }
+
+        Ok(txn)
+    }
+}
+
+/// Runs and prints a transaction with topics, and returns whether its conditions held. If it
+/// should acknowledge this process's job, the worker learns the result too.
+async fn transact(session: &Session, txn: QueueTxn) -> Result<bool, Failure> {
+    let reporter = Reporter::for_txn();
+
+    // This report remains if the process is killed.
+    if let Some(reporter) = &reporter {
+        reporter.report(Some(&TxnFailure::pending()));
+    }
+    let result = session.client.transact(txn).await;
+    if let Some(reporter) = &reporter {
+        reporter.report(TxnFailure::of(&result).as_ref());
+    }
+
+    let response = result?;
+    session.print(&response)?;
+    Ok(response.txn.succeeded)
+}
+
+/// Returns the transaction of the flags. Without flags, it reads standard input, as etcdctl does.
+fn or_from_input(
+    txn: quorate_client::Txn,
+    session: &Session,
+) -> Result<quorate_client::Txn, Failure> {
+    let empty = quorate_client::Txn::new();
+    if txn != empty {
+        return Ok(txn);
+    }
+
+    let txn = syntax::parse(&put::stdin("the transaction")?, session.is_etcdctl)?;
+    if txn == empty {
+        return Err(Failure::new("the transaction is empty; see 'quorate txn --help'"));
+    }
+    Ok(txn)
+}

@@ -1,0 +1,110 @@
+//! A command destroys only what it names, and a mistake fails.
+
+use std::fs;
+use std::os::unix::process::CommandExt;
+
+use quorate_harness::process::run_command;
+use serde_json::json;
+
+use crate::shell::Shell;
+
+/// Sets the keys `a`, `b` and `c`.
+const FILL: &str = "txn --put a 1 --put b 1 --put c 1";
+
+#[test]
+fn a_deletion_of_unnamed_keys_needs_its_flag_except_in_etcdctl() {
+    let shell = Shell::start();
+    let count = || shell.succeeds("get a --from-key --count-only");
+
+    for (words, flag, left) in [
+        (&["del", "a", "c"][..], "--range", "1\n"),
+        (&["del", "", "--prefix"], "--yes", "0\n"),
+        (&["del", "", "--from-key"], "--yes", "0\n"),
+        (&["txn", "--then", "del a c"], "--range", "1\n"),
+        (&["txn", "--then", "del '' --prefix"], "--yes", "0\n"),
+        (&["txn", "--if", "create(a) = 0", "--else", "del a c"], "--range", "1\n"),
+    ] {
+        let command = |words: &[&str]| {
+            let mut command = shell.command(words[0]);
+            command.args(&words[1..]);
+            command
+        };
+
+        shell.succeeds(FILL);
+        let refused = run_command(&mut command(words));
+        assert!(refused.code == Some(2) && refused.stderr.contains(flag), "{refused:?}");
+        assert_eq!(count(), "3\n", "{words:?}");
+
+        assert_eq!(run_command(command(words).arg0("/bin/etcdctl")).code, Some(0), "{words:?}");
+        assert_eq!(count(), left, "{words:?}");
+
+        // In a transaction, the flag is a part of the operation.
+        let (last, others) = words.split_last().unwrap();
+        let operation = format!("{last} {flag}");
+        let ending = if words[0] == "txn" { vec![&*operation] } else { vec![*last, flag] };
+        shell.succeeds(FILL);
+        assert_eq!(run_command(command(others).args(ending)).code, Some(0), "{words:?}");
+        assert_eq!(count(), left, "{words:?}");
+    }
+}
+
+#[test]
+fn a_mistake_fails_and_changes_nothing() {
+    let shell = Shell::start();
+    shell.succeeds("role add app");
+    shell.succeeds("send t job");
+    let bare_ack = format!("txn --ack t {}", shell.take());
+
+    // Two spaces stand for an unset variable in quotes.
+    for (line, code, reason) in [
+        ("send t", 1, "standard input is empty"),
+        ("send t -", 1, "standard input is empty"),
+        ("send t a -", 2, "must be the only message"),
+        (&bare_ack, 2, "not read from standard input"),
+        ("role grant-permission app read  --prefix", 2, "add --yes"),
+        ("role grant-permission app read --topic  --prefix", 2, "add --yes"),
+        ("dev --members 1 --client-ports 0", 2, "--client-ports"),
+    ] {
+        shell.fails(line, code, reason);
+    }
+
+    assert_eq!(shell.fields("id"), [1]);
+    assert_eq!(shell.json("role get app").get("perm"), None);
+}
+
+#[test]
+fn an_overwrite_changes_only_the_keys_that_differ() {
+    let shell = Shell::start();
+    shell.succeeds("txn --put a/equal 1 --put a/other 2");
+    shell.succeeds("put a/expiring 1 --ttl 1h");
+
+    // The large value leaves no space for a condition that repeats it.
+    let pair = |key: &str, value: &str| json!({"key": format!("a/{key}"), "value": value});
+    let large = "x".repeat(1_000_000);
+    let values =
+        [("empty", ""), ("equal", "1"), ("expiring", "1"), ("large", &large), ("other", "1")];
+    let pairs = values.map(|(key, value)| pair(key, value));
+    fs::write(shell.directory.path().join("file"), json!(pairs).to_string()).unwrap();
+
+    let versions = |user: &str| {
+        shell.succeeds(&format!("import file --overwrite --user {user}:secret"));
+        let found = shell.json("get a/ --prefix --keys-only --user root:secret");
+        Vec::from_iter(found["kvs"].as_array().unwrap().iter().map(|kv| kv["version"].clone()))
+    };
+    for line in [
+        "user add root:secret",
+        "user add writer:secret",
+        "role add writer",
+        "role grant-permission writer write a/ --prefix",
+        "user grant-role writer writer",
+        "auth enable",
+    ] {
+        shell.succeeds(line);
+    }
+
+    assert_eq!(versions("root"), [1, 1, 2, 1, 2]);
+    assert_eq!(versions("root"), [1, 1, 2, 1, 2]);
+
+    // This user cannot compare the keys, but may still replace them.
+    assert_eq!(versions("writer"), [2, 2, 3, 2, 3]);
+}
