@@ -12,6 +12,7 @@
 //! - A cluster leaves an archive in which another log has written, and deletes nothing more there.
 //! - A name is used only if its tag is authentic, and the size of each download is known before.
 //! - Absence is no proof: no error, missing object or foreign name causes a deletion.
+//! - A temporary error of the target is retried, and is never reported as damage.
 //! - An upload deletes only its own parts. `upload/retention.rs` has all other deletions.
 //! - No wall clock alone makes an object expire.
 
@@ -23,7 +24,7 @@ mod restore;
 mod target;
 mod upload;
 
-pub use bypass::Bypass;
+pub use bypass::{Bypass, Clock, RETRY_TIME};
 pub use catalog::archive_names;
 pub use health::{Observations, Problem, probe};
 pub use objects::names::is_archive_name;

@@ -7,13 +7,27 @@ pub const LISTING_MAX: usize = 200_000;
 
 /// An error of the target, of the member or of an archive. Its text names the remedy.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0}")]
-pub struct Error(String);
+#[error("{text}")]
+pub struct Error {
+    text: String,
+    is_temporary: bool,
+}
 
 impl Error {
     /// Creates an error. The text must contain no secret.
     pub fn new(text: impl ToString) -> Self {
-        Self(text.to_string())
+        Self { text: text.to_string(), is_temporary: false }
+    }
+
+    /// Creates the error of a target that is overloaded or slow. It says nothing about the object.
+    pub fn temporary(text: impl ToString) -> Self {
+        Self { text: text.to_string(), is_temporary: true }
+    }
+
+    /// Returns whether the same request is likely to succeed later.
+    #[must_use]
+    pub const fn is_temporary(&self) -> bool {
+        self.is_temporary
     }
 }
 

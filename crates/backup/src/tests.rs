@@ -3,6 +3,7 @@
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 use std::{fs, io};
 
 use quorate_log::{Identity, SnapshotSource};
@@ -32,6 +33,21 @@ use crate::initial_cluster::Cluster;
 const CLUSTER: u64 = 0xc1;
 const LEASE: i64 = 9;
 const PARTIAL: &str = "member/snap/db.part";
+
+/// The clock of a reader whose target has no temporary errors.
+pub(super) struct NoWait;
+
+impl quorate_archive::Clock for NoWait {
+    fn now(&self) -> Duration {
+        Duration::ZERO
+    }
+
+    async fn sleep(&self, _: Duration) {}
+
+    fn on_retry(&self, cause: &quorate_archive::Error) {
+        panic!("the error is not temporary: {cause}");
+    }
+}
 
 pub(super) fn store(puts: usize) -> Store {
     let mut store = Store::new();

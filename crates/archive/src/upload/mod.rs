@@ -51,7 +51,7 @@ pub async fn lead(
 ) -> Infallible {
     let mut state = State::default();
     state.progress.started_at = member.now();
-    let target = &LimitedAttempts::new(target);
+    let target = &LimitedAttempts::new(member, target);
     let uploader = Uploader { member, target, key, settings, state: RefCell::new(state) };
     uploader.publish();
 

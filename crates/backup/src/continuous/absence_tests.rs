@@ -6,6 +6,7 @@ use std::os::unix::fs::symlink;
 use self::Outcome::{Absent, Failed, Found};
 use self::Request::{Delete, Get, List};
 use super::*;
+use crate::tests::NoWait;
 
 #[derive(Clone, Copy, Debug)]
 enum Request {
@@ -99,14 +100,18 @@ async fn a_reader_bypasses_an_unreadable_object_but_no_outage() {
     fs::write(root.path().join("archive/object"), "1").unwrap();
     let unreadable = format!("archive/{}", "x".repeat(300));
     let location = directory(root.path());
-    let target = Bypass::new(&location);
 
+    let target = Bypass::new(&location, &NoWait);
     assert_eq!(send(&target, Get, "unmounted/object").await, Failed);
+    assert!(target.conclude(Ok(())).is_err(), "the reader may have ignored the outage");
+
+    let target = Bypass::new(&location, &NoWait);
     assert_eq!(send(&target, Get, &unreadable).await, Absent);
     assert!(target.conclude(Ok(())).is_err(), "nothing was readable");
 
     assert_eq!(send(&target, Get, "archive/object").await, Found);
     assert_eq!(target.conclude(Ok(())), Ok(()));
+    assert!(target.warnings()[0].contains(&unreadable));
     let error = target.conclude::<()>(Err(Error::new("a gap"))).unwrap_err();
     assert!(error.to_string().contains(&unreadable), "{error}");
 }

@@ -46,7 +46,14 @@ impl Directory {
 
         // Collecting the components drops the final slash that an empty `path` leaves.
         let shown: PathBuf = self.path.join(path).iter().collect();
-        let failed = |error| Error::new(format!("{}: {error}", shown.display()));
+        let failed = |error: io::Error| {
+            let text = format!("{}: {error}", shown.display());
+            if error.kind() == ErrorKind::TimedOut {
+                Error::temporary(text)
+            } else {
+                Error::new(text)
+            }
+        };
         result.map_err(io::Error::from).flatten().map_err(failed)
     }
 

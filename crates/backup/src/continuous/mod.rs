@@ -14,10 +14,12 @@ mod s3;
 
 use std::path::{self, Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use bytes::Bytes;
-use quorate_archive::{Bypass, Entry, Error, Executor, Reader, Source, Target, is_archive_name};
+use quorate_archive::{
+    Bypass, Clock, Entry, Error, Executor, RETRY_TIME, Reader, Source, Target, is_archive_name,
+};
 pub use quorate_archive::{End, Moment, Point, Verified, format_time};
 use tokio::runtime::{Builder, Runtime};
 
@@ -198,8 +200,22 @@ pub struct Restored {
     pub point: Point,
 }
 
-/// A function that receives the bytes that have been read, and the most that will be.
-pub type Progress<'a> = &'a dyn Fn(u64, u64);
+/// A step of a reader that its user should see.
+#[derive(Clone, Copy, Debug)]
+pub enum Event<'a> {
+    /// A download has ended.
+    Downloaded {
+        /// The bytes that have been read.
+        bytes: u64,
+        /// The most bytes that will be read.
+        total: u64,
+    },
+    /// The reader waits for its target. The text has the reason.
+    Waiting(&'a str),
+}
+
+/// A function that receives the events of a reader.
+pub type Progress<'a> = &'a dyn Fn(Event<'_>);
 
 /// Reproduces the state at a moment, or at the end of an archive. `url` is that of the members, of
 /// one archive, or of one branch. The function blocks, so call it outside of an asynchronous task.
@@ -213,13 +229,16 @@ pub fn restore(
     scratch: &Scratch,
     progress: Progress<'_>,
 ) -> Result<Restored, ArchiveError> {
-    read(url, key, scratch, progress, |reader, source| {
-        let quorate_archive::Restored { url, state, point, mut warnings, missing } =
-            match request.consent {
-                Consent::CompleteOnly => reader.restore(source, request.at)?,
-                Consent::AllowPartial => reader.salvage(source, request.at)?,
-            };
+    let Request { at, consent } = request;
+    let options = ReadOptions { scratch, consent, progress };
+
+    read(url, key, options, |Reading { reader, source, target }| {
+        let quorate_archive::Restored { url, state, point, mut warnings, missing } = match consent {
+            Consent::CompleteOnly => reader.restore(source, at)?,
+            Consent::AllowPartial => reader.salvage(source, at)?,
+        };
         let revision_max = reader.revision_max(&mut warnings);
+        warnings.extend(target.warnings());
 
         let version = state.cluster_version();
         let (store, topics, auth) = state.into_data();
@@ -242,7 +261,7 @@ pub fn restore(
 /// # Errors
 /// Fails if no archive can be read, or if the user must choose one.
 pub fn chosen_url(url: &str, key: &Key, at: Option<Moment>) -> Result<String, ArchiveError> {
-    read(url, key, &Scratch::default(), &|_, _| {}, |reader, source| reader.chosen_url(source, at))
+    inspect(url, key, &log_wait, |reading| reading.reader.chosen_url(reading.source, at))
 }
 
 /// Reads every object of the newest archive at `url`, replays the log, and compares the digests.
@@ -252,16 +271,53 @@ pub fn chosen_url(url: &str, key: &Key, at: Option<Moment>) -> Result<String, Ar
 /// Fails if the archive cannot be found or read. Its faults are part of the result.
 pub fn verify(url: &str, key: &Key, progress: Progress<'_>) -> Result<Verified, ArchiveError> {
     let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
-    read(url, key, &Scratch::default(), progress, |reader, source| reader.verify(source, now))
+    inspect(url, key, progress, |Reading { reader, source, target }| {
+        let mut verified = reader.verify(source, now)?;
+        verified.warnings.extend(target.warnings());
+        Ok(verified)
+    })
+}
+
+/// The settings of [`read`].
+#[derive(Clone, Copy)]
+struct ReadOptions<'a> {
+    scratch: &'a Scratch,
+    consent: Consent,
+    progress: Progress<'a>,
+}
+
+/// An open archive.
+#[derive(Clone, Copy)]
+struct Reading<'a> {
+    reader: &'a Reader<'a, Bypass<'a, Location, Blocking<'a>>, Blocking<'a>>,
+    source: &'a Source,
+    target: &'a Bypass<'a, Location, Blocking<'a>>,
+}
+
+/// Works like [`read`], for a command that restores nothing.
+fn inspect<T>(
+    url: &str,
+    key: &Key,
+    progress: Progress<'_>,
+    work: impl FnOnce(Reading<'_>) -> Result<T, Error>,
+) -> Result<T, Error> {
+    let scratch = &Scratch::default();
+    read(url, key, ReadOptions { scratch, consent: Consent::CompleteOnly, progress }, work)
+}
+
+/// Logs the reason for a wait, for a member that shows no other progress.
+fn log_wait(event: Event<'_>) {
+    if let Event::Waiting(reason) = event {
+        tracing::warn!("{reason}");
+    }
 }
 
 /// Opens the archive at `url`, and passes its reader to `work`.
 fn read<T>(
     url: &str,
     key: &Key,
-    scratch: &Scratch,
-    progress: Progress<'_>,
-    work: impl FnOnce(&Reader<'_, Bypass<'_, Location>, Blocking>, &Source) -> Result<T, Error>,
+    ReadOptions { scratch, consent, progress }: ReadOptions<'_>,
+    work: impl FnOnce(Reading<'_>) -> Result<T, Error>,
 ) -> Result<T, Error> {
     if let Some(path) = url.strip_prefix("file://")
         && Path::new(path).is_file()
@@ -273,14 +329,18 @@ fn read<T>(
 
     let SplitUrl { parent, source } = split_source(url);
     let location = Location::parse(parent)?;
-    let target = Bypass::new(&location);
 
     let runtime = Builder::new_current_thread().enable_all().build().map_err(Error::new)?;
-    let executor = Blocking { runtime };
+    let executor = Blocking { runtime, started_at: Instant::now(), progress };
+    let target = match consent {
+        Consent::CompleteOnly => Bypass::new(&location, &executor),
+        Consent::AllowPartial => Bypass::new(&location, &executor).allow_partial(),
+    };
 
     let new_state = || scratch.state();
-    let reader = Reader::new(&target, &executor, key, &new_state).with_progress(progress);
-    target.conclude(work(&reader, &source))
+    let on_download = |bytes, total| progress(Event::Downloaded { bytes, total });
+    let reader = Reader::new(&target, &executor, key, &new_state).with_progress(&on_download);
+    target.conclude(work(Reading { reader: &reader, source: &source, target: &target }))
 }
 
 /// Returns whether a path or a URL names an archive, and not a backup file.
@@ -300,7 +360,7 @@ pub fn is_archive(location: &str) -> bool {
 /// # Errors
 /// Fails if no archive there can be read.
 pub fn end(url: &str, key: &Key) -> Result<End, ArchiveError> {
-    read(url, key, &Scratch::default(), &|_, _| {}, |reader, source| reader.end(source))
+    inspect(url, key, &log_wait, |reading| reading.reader.end(reading.source))
 }
 
 /// The parts of a URL that may end with the names of an archive and of a branch.
@@ -337,11 +397,28 @@ fn split_last(url: &str) -> (&str, &str) {
 }
 
 /// The executor with which a reader blocks its own thread.
-struct Blocking {
+struct Blocking<'a> {
     runtime: Runtime,
+    started_at: Instant,
+    progress: Progress<'a>,
 }
 
-impl Executor for Blocking {
+impl Clock for Blocking<'_> {
+    fn now(&self) -> Duration {
+        self.started_at.elapsed()
+    }
+
+    async fn sleep(&self, duration: Duration) {
+        tokio::time::sleep(duration).await;
+    }
+
+    fn on_retry(&self, cause: &Error) {
+        let limit = humantime::format_duration(RETRY_TIME);
+        (self.progress)(Event::Waiting(&format!("retrying for up to {limit}: {cause}")));
+    }
+}
+
+impl Executor for Blocking<'_> {
     fn block_on<F: Future>(&self, future: F) -> F::Output {
         self.runtime.block_on(future)
     }

@@ -31,6 +31,7 @@ use super::fixture::{
 use super::forgery::{self, FORGED_KEY, FRAME_MAGIC, RECORD_MAGIC, SEGMENT};
 use super::workload::Step;
 use crate::continuous::Key;
+use crate::tests::NoWait;
 use crate::{Backup, BackupError, HashCheck, Scratch};
 
 const BLOCK_BYTES: u64 = 4096;
@@ -472,7 +473,7 @@ fn a_frame_inside_a_value_never_replaces_the_users() {
 /// Verifies an archive. If that finds no error, checks that a restore of its end needs no consent.
 fn verify(bucket: &Bucket) -> Verified {
     let key = Key::load(None).unwrap();
-    let target = Bypass::new(bucket);
+    let target = Bypass::new(bucket, &NoWait);
     let reader = Reader::new(&target, bucket, &key, &ServerState::default);
 
     let verified = reader.verify(&Source::default(), 0).unwrap();
@@ -489,7 +490,7 @@ fn restore(archive: &MemDisk, case: &Case, at: Option<Moment>) -> quorate_archiv
     let key = Key::load(None).unwrap();
     verify(&bucket);
 
-    let target = Bypass::new(&bucket);
+    let target = Bypass::new(&bucket, &NoWait);
     let reader = Reader::new(&target, &bucket, &key, &ServerState::default);
     reader.salvage(&Source::default(), at).unwrap_or_else(|error| panic!("{case:?}: {error}"))
 }

@@ -119,10 +119,10 @@ impl Site<'_> {
 
     pub(super) fn read<T>(
         &self,
-        work: impl FnOnce(&Reader<'_, Bypass<'_, Remote>, Immediate>) -> T,
+        work: impl FnOnce(&Reader<'_, Bypass<'_, Remote, Immediate>, Immediate>) -> T,
     ) -> T {
         let target = Remote::new(&self.world, None);
-        work(&Reader::new(&Bypass::new(&target), &Immediate, &Checksum, &empty_state))
+        work(&Reader::new(&Bypass::new(&target, &Immediate), &Immediate, &Checksum, &empty_state))
     }
 
     /// Restores a point, and checks the result if there is one.

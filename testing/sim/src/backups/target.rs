@@ -5,9 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
+use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_archive::{Entry, Error, Executor, Key, Target};
+use quorate_archive::{Clock, Entry, Error, Executor, Key, Target};
 
 use super::ledger::Author;
 use super::names::{Kind, Name};
@@ -191,7 +192,7 @@ impl Remote {
 
         let failures = self.world.storage.borrow().failures;
         if self.world.below(200) < failures {
-            Err(Error::new("the request failed"))
+            Err(Error::temporary("the request failed"))
         } else {
             Ok(())
         }
@@ -287,6 +288,18 @@ impl Executor for Immediate {
             Poll::Ready(output) => output,
             Poll::Pending => unreachable!("the requests of a restore take no time"),
         }
+    }
+}
+
+impl Clock for Immediate {
+    fn now(&self) -> Duration {
+        Duration::ZERO
+    }
+
+    async fn sleep(&self, _: Duration) {}
+
+    fn on_retry(&self, cause: &Error) {
+        unreachable!("the requests of a restore have no temporary errors, but: {cause}");
     }
 }
 

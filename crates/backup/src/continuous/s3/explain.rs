@@ -19,6 +19,7 @@ const INVALID: &str =
 pub(super) fn explain(error: &object_store::Error, attempt: Option<Attempt>) -> String {
     match attempt {
         Some(Attempt::TlsFailed(error)) => tls_failure(&error),
+        Some(Attempt::TimedOut) => unanswered("the request timed out"),
         Some(Attempt::Unanswered(cause)) => unanswered(&cause),
         Some(Attempt::Answered { status, .. }) if status.is_success() => INVALID.to_owned(),
         Some(Attempt::Answered { status, code }) => {
@@ -73,6 +74,7 @@ fn remedy(status: StatusCode, code: &str) -> &'static str {
         (301 | 307, _) | (_, "AuthorizationHeaderMalformed") => "check AWS_REGION",
         (_, "AccessDenied") => "allow these credentials to list, get, put and delete objects",
         (401 | 403, _) | (_, "ExpiredToken" | "InvalidToken") => "check the credentials",
+        (429, _) | (_, "SlowDown") => "reduce its load, or raise its limits",
         _ => "read the server's log",
     }
 }

@@ -45,6 +45,8 @@ pub(super) struct Bucket {
     checked: AmazonS3,
     /// True if the next upload tries the client with checksums first.
     sends_checksums: AtomicBool,
+    /// True once a listing or a download has succeeded, which proves the settings right.
+    has_answered: AtomicBool,
     root: Path,
     /// The advice for a failure, if no variable or file has credentials.
     advice: &'static str,
@@ -84,6 +86,7 @@ impl Bucket {
             plain: settings.client(None)?,
             checked: settings.client(Some(Checksum::SHA256))?,
             sends_checksums: AtomicBool::new(true),
+            has_answered: AtomicBool::new(false),
             root,
             advice,
         })
@@ -138,7 +141,10 @@ impl Bucket {
         options.extensions.insert(last.clone());
 
         let page = self.plain.list_paginated(Some(prefix), options).await;
-        page.map_err(|error| self.failed("list", folder, &error, &last))
+        let page = page.map_err(|error| self.failed("list", folder, &error, &last))?;
+
+        self.has_answered.store(true, Ordering::Relaxed);
+        Ok(page)
     }
 
     /// Returns an object, or `None` if it is missing or larger than `bytes_max`.
@@ -154,6 +160,8 @@ impl Bucket {
             Err(_) if is_missing(&last) => return Ok(None),
             Err(error) => return Err(self.failed("get", &path, &error, &last)),
         };
+
+        self.has_answered.store(true, Ordering::Relaxed);
         if bytes_max < object.meta.size {
             return Ok(None);
         }
@@ -226,8 +234,25 @@ impl Bucket {
         // A request that was never sent may have lacked credentials.
         let attempt = last.get();
         let advice = if attempt.is_none() { self.advice } else { "" };
+        let is_temporary = self.is_temporary(attempt.as_ref());
 
-        Error::new(format!("cannot {action} '{path}' in S3: {}{advice}", explain(error, attempt)))
+        let text = format!("cannot {action} '{path}' in S3: {}{advice}", explain(error, attempt));
+        if is_temporary { Error::temporary(text) } else { Error::new(text) }
+    }
+
+    /// Returns whether a request with this outcome is likely to succeed later.
+    fn is_temporary(&self, attempt: Option<&Attempt>) -> bool {
+        match attempt {
+            Some(Attempt::TimedOut) => true,
+            // Amazon reports its own timeout with the status 400.
+            Some(Attempt::Answered { status, code }) => {
+                matches!(status.as_u16(), 408 | 429 | 500 | 502..=504) || code == "RequestTimeout"
+            }
+            // At first, a wrong endpoint or missing credentials are the likely cause, and the user
+            // should learn that at once. Later, it is a restart of a server, or a broken link.
+            Some(Attempt::Unanswered(_)) | None => self.has_answered.load(Ordering::Relaxed),
+            Some(Attempt::TlsFailed(_)) => false,
+        }
     }
 }
 

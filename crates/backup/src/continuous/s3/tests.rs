@@ -5,6 +5,7 @@ use std::net::{TcpListener, TcpStream};
 use std::sync::Arc;
 use std::{fs, io, thread};
 
+use futures_util::future::join_all;
 use parking_lot::Mutex;
 
 use super::*;
@@ -112,6 +113,40 @@ async fn an_error_has_the_code_of_the_answer_but_no_secret() {
     assert!(shown.contains("AccessDenied"), "{shown}");
     for secret in ["KEY-ID", "SECRET-KEY", "SESSION-TOKEN", "URL-PASSWORD"] {
         assert!(!shown.contains(secret), "{shown}");
+    }
+}
+
+#[tokio::test]
+async fn only_an_overloaded_or_slow_server_has_a_temporary_error() {
+    let temporary = [408, 429, 500, 502, 503, 504].map(|status| (status, "", true));
+    let lasting = [400, 403, 404, 501].map(|status| (status, "", false));
+    let timeout = (400, "<Code>RequestTimeout</Code>", true);
+
+    // The library pauses between its own attempts, so all requests run at once.
+    let check = async |(status, body, expected)| {
+        let bucket = answering(status, body);
+        let (listed, content) = tokio::join!(bucket.list("a"), bucket.get("a/b", 1));
+        for error in [listed.unwrap_err(), content.unwrap_err()] {
+            assert_eq!(error.is_temporary(), expected, "{error}");
+        }
+    };
+    join_all(temporary.into_iter().chain(lasting).chain([timeout]).map(check)).await;
+
+    assert!(answering(200, "").is_temporary(Some(&Attempt::TimedOut)));
+}
+
+#[tokio::test]
+async fn a_broken_connection_is_temporary_once_the_server_has_answered() {
+    let server = Server::start(|head, stream| {
+        if head.contains("/cut ") {
+            write!(stream, "HTTP/1.1 200 X\r\ncontent-length: 9\r\n\r\n1").ok();
+        }
+    });
+    let bucket = server.bucket(&KEYS);
+
+    for (path, expected) in [("closed", false), ("cut", true), ("closed", true)] {
+        let error = bucket.get(path, 9).await.unwrap_err();
+        assert_eq!(error.is_temporary(), expected, "{error}");
     }
 }
 

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::{Method, Response, StatusCode};
-use http_body_util::{BodyExt, Limited};
+use http_body_util::{BodyExt, LengthLimitError, Limited};
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse,
     HttpResponseBody, HttpService,
@@ -62,7 +62,9 @@ tokio::task_local! {
 pub(super) enum Attempt {
     /// No response has arrived, because TLS has failed.
     TlsFailed(rustls::Error),
-    /// No response has arrived, for another reason. The text is the cause.
+    /// No response has arrived in time.
+    TimedOut,
+    /// No whole response has arrived, for another reason. The text is the cause.
     Unanswered(String),
     /// The server has answered. `code` names its error, or is empty.
     Answered { status: StatusCode, code: String },
@@ -73,9 +75,7 @@ impl Attempt {
     fn of_failure(error: &HttpError) -> Self {
         match find_tls_error(error) {
             Some(tls_error) => Self::TlsFailed(tls_error.clone()),
-            None if error.kind() == HttpErrorKind::Timeout => {
-                Self::Unanswered("the request timed out".to_owned())
-            }
+            None if error.kind() == HttpErrorKind::Timeout => Self::TimedOut,
             None => Self::Unanswered(innermost_cause(error)),
         }
     }
@@ -227,8 +227,14 @@ async fn restrict(response: Response<Body>, bytes_max: u64, last: &LastAttempt) 
 
     if status.is_success() {
         last.set(Attempt::Answered { status, code: String::new() });
-        let body = body
-            .map_err(|error| HttpError::new(HttpErrorKind::Interrupted, io::Error::other(error)));
+        let last = last.clone();
+        let body = body.map_err(move |error| {
+            // A broken transfer says nothing about the object, unlike one that is too long.
+            if !error.is::<LengthLimitError>() {
+                last.set(Attempt::Unanswered(innermost_cause(&*error)));
+            }
+            HttpError::new(HttpErrorKind::Interrupted, io::Error::other(error))
+        });
         return Response::from_parts(head, HttpResponseBody::new(body));
     }
 

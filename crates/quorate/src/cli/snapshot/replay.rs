@@ -5,7 +5,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use clap::Args;
 use quorate_backup::continuous::{
-    self, ArchiveError, Key, Point, Progress, Request, Restored, Verified,
+    self, ArchiveError, Event, Key, Point, Progress, Request, Restored, Verified,
 };
 use quorate_backup::{Consent, Scratch};
 use tokio::task::spawn_blocking;
@@ -15,6 +15,7 @@ use crate::cli::failure::Failure;
 use crate::cli::kv::moment::{DatedRevision, Moment};
 use crate::cli::output::json::Object;
 use crate::cli::output::{Outcome, Printer};
+use crate::output::note;
 
 #[derive(Args, Debug)]
 pub(in crate::cli) struct KeyFile {
@@ -62,9 +63,12 @@ impl KeyFile {
         // The readers of an archive block, so they must not run in an asynchronous task.
         let reader = spawn_blocking(move || {
             let bar = progress_bar();
-            let result = read(&url, &key, &|done, total| {
-                bar.set_length(total);
-                bar.set_position(done);
+            let result = read(&url, &key, &|event| match event {
+                Event::Downloaded { bytes, total } => {
+                    bar.set_length(total);
+                    bar.set_position(bytes);
+                }
+                Event::Waiting(reason) => bar.suspend(|| note(&format!("Warning: {reason}"))),
             });
             bar.finish_and_clear();
             result

@@ -5,7 +5,7 @@ use std::error::Error;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use quorate_backup::continuous::{self, Key, Moment, Request, is_archive};
+use quorate_backup::continuous::{self, Event, Key, Moment, Request, is_archive};
 use quorate_backup::data_dir::reject_member_directory;
 use quorate_backup::{Backup, Consent, HashCheck, Restore, RestoreOptions, Scratch};
 use quorate_node::internal::start::Contacts;
@@ -96,11 +96,14 @@ impl InitialRestore {
 
     fn replay(&self, scratch: &Scratch) -> Result<Backup, Box<dyn Error>> {
         let reported_at = Cell::new(Instant::now());
-        let report = |bytes: u64, total: u64| {
-            if PROGRESS_INTERVAL <= reported_at.get().elapsed() {
-                reported_at.set(Instant::now());
-                tracing::info!(bytes, total, "reading the continuous backup");
+        let report = |event: Event<'_>| match event {
+            Event::Downloaded { bytes, total } => {
+                if PROGRESS_INTERVAL <= reported_at.get().elapsed() {
+                    reported_at.set(Instant::now());
+                    tracing::info!(bytes, total, "reading the continuous backup");
+                }
             }
+            Event::Waiting(reason) => tracing::warn!("{reason}"),
         };
 
         let key = Key::load(self.key_file.as_deref())?;
