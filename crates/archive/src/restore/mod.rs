@@ -46,7 +46,8 @@ pub struct Source {
 /// A point in the past.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Moment {
-    /// The state directly after the write that created this revision.
+    /// The state directly after the entry that created this revision. If several leases expire in
+    /// one entry, that state has the revision of the last one.
     Revision(i64),
     /// The state at the start of this second since 1970.
     Time(u64),
@@ -188,11 +189,11 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
         Ok(restored.without_lost_values())
     }
 
-    /// Reproduces the state directly after the write that created `revision`.
+    /// Reproduces the state directly after the entry that created `revision`.
     fn replay_revision(&self, branch: &Branch<'a, T>, revision: i64) -> Result<Replay, Error> {
         // Topics and users change without a revision, so a checkpoint with it can be too late.
         // It is used only if the log does not lead there.
-        let replay = match self.replay(branch, Goal::Revision(revision)) {
+        let mut replay = match self.replay(branch, Goal::Revision(revision)) {
             Ok(replay) => replay,
             Err(error) => self.replay_checkpoint_of(branch, revision)?.ok_or(error)?,
         };
@@ -201,8 +202,11 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
         if point.revision < revision {
             return Err(unreachable_point(&format!("it ends before revision {revision}"), point));
         }
-        if revision < point.revision {
-            return Err(Error::new(format!("a restore has skipped revision {revision}")));
+        if let Some(warning) = describe_shared_entry(replay.state(), revision) {
+            replay.warnings.push(warning);
+        } else if revision < point.revision {
+            let text = format!("a restore or a forced start has skipped revision {revision}");
+            return Err(Error::new(text));
         }
         Ok(replay)
     }
@@ -342,6 +346,21 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
         self.done.set(done);
         (self.on_progress)(done, self.total.get().max(done));
     }
+}
+
+/// Returns a warning if the entry that created `revision` has created later ones too. `state` is
+/// the first one of a replay that has reached that revision.
+fn describe_shared_entry(state: &ServerState, revision: i64) -> Option<String> {
+    let status = state.store().status();
+    let last = status.revision;
+
+    // A bump also passes several revisions, but it compacts them, and they have never existed.
+    (status.compacted < revision && revision < last).then(|| {
+        format!(
+            "revision {revision} is the expiry of one of several leases that expired together, so \
+             the state is that after the last one, at revision {last}"
+        )
+    })
 }
 
 fn unreachable_point(cause: &str, last: Point) -> Error {

@@ -279,6 +279,10 @@ impl Replay {
         Ok(Saved { version: self.state.cluster_version(), values, bytes })
     }
 
+    pub(super) const fn state(&self) -> &ServerState {
+        &self.state
+    }
+
     pub(super) fn into_state(self) -> ServerState {
         self.state
     }

@@ -14,7 +14,7 @@ use quorate_store::{Spool, identify_value_file};
 
 use super::branch::{Branch, Doubt, StoredCheckpoint};
 use super::replay::{Fault, Goal, Replay, ReplayError};
-use super::{Executor, Moment, Point, Reader, Restored, Source, too_early};
+use super::{Executor, Moment, Point, Reader, Restored, Source, describe_shared_entry, too_early};
 use crate::objects::Archive;
 use crate::objects::content::Content;
 use crate::objects::names::Folder;
@@ -72,7 +72,12 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
         let mut salvage = Salvage { state, index: Index::new(point.index), missing };
         let is_at_goal = match goal {
             Goal::Index(index) => point.index == index,
-            Goal::Revision(revision) => point.revision == revision,
+            Goal::Revision(revision) => {
+                let warning = describe_shared_entry(&salvage.state, revision);
+                let is_in_last_entry = warning.is_some();
+                warnings.extend(warning);
+                point.revision == revision || is_in_last_entry
+            }
         };
         if !is_at_goal || !is_certain {
             salvage.report_later_entries();

@@ -18,7 +18,7 @@ use quorate_proto::mvccpb::KeyValue;
 use quorate_queue::Topics;
 use quorate_raft::{Config, Index, Instant, Membership, NodeId};
 use quorate_replica::{Replica, Setup, SnapshotPolicy};
-use quorate_state::{Entry, Operation, Principal, ServerState};
+use quorate_state::{Entry, Operation, Principal, ServerState, forced_bump_at};
 use quorate_store::{Store, ValueLimits};
 use tokio::time;
 
@@ -204,6 +204,22 @@ pub(super) async fn write_to_unwritable_segment(directory: &MemDisk, bucket: &Bu
     let revision = leader.state().store().status().revision;
     leader.stop();
     revision
+}
+
+/// Restarts the member of a [`Fixture`], lets three leases expire in one entry, and then raises the
+/// revision. Returns the data after the expiry.
+#[tokio::main(flavor = "current_thread", start_paused = true)]
+pub(super) async fn expire_together_and_bump(directory: &MemDisk, bucket: &Bucket) -> Data {
+    let leader = Leader::start(directory, setup(3));
+    let mut workload = Workload::new(2);
+
+    workload.expire_leases(&leader, 3);
+    let data = Data::of_state(&leader.state());
+    leader.commit(Operation::BumpRevision(forced_bump_at(Duration::ZERO)));
+
+    leader.upload_during(bucket, time::sleep(Duration::from_secs(5))).await;
+    leader.stop();
+    data
 }
 
 /// A single member, which completes all its work within each call.

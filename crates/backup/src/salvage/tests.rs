@@ -25,8 +25,8 @@ use quorate_store::{MemorySpool, Spool};
 
 use super::Salvage;
 use super::fixture::{
-    Bucket, Data, Fixture, UNLISTABLE, add_checkpoint, diverge, index_of_checkpoint, upload,
-    write_to_unwritable_segment,
+    Bucket, Data, Fixture, UNLISTABLE, add_checkpoint, diverge, expire_together_and_bump,
+    index_of_checkpoint, upload, write_to_unwritable_segment,
 };
 use super::forgery::{self, FORGED_KEY, FRAME_MAGIC, RECORD_MAGIC, SEGMENT};
 use super::workload::Step;
@@ -558,6 +558,30 @@ fn a_gap_never_moves_a_point_past_its_revision() {
         assert!(expected.revision == reached && reached <= revision, "{case:?}: {reached}");
         assert_eq!(restored.missing.is_empty(), reached == revision, "{case:?}");
     }
+}
+
+#[test]
+fn each_revision_of_an_expiry_restores_but_none_that_a_bump_has_skipped() {
+    let Fixture { directory, archive, .. } = Fixture::new();
+    let bucket = Bucket(archive);
+    let expired = expire_together_and_bump(&directory, &bucket);
+    let last = expired.revision;
+
+    let key = Key::load(None).unwrap();
+    let reader = Reader::new(&bucket, &bucket, &key, &ServerState::default);
+    let restore = |revision| reader.restore(&Source::default(), Some(Moment::Revision(revision)));
+
+    for revision in last - 2..=last {
+        let restored = restore(revision).unwrap();
+        assert_eq!(restored.point.revision, last);
+        assert!(Data::of_state(&restored.state) == expired);
+
+        let names_last = |warning: &String| warning.ends_with(&format!("at revision {last}"));
+        assert_eq!(restored.warnings.iter().any(names_last), revision < last);
+    }
+
+    let error = restore(last + 1).unwrap_err();
+    assert!(error.to_string().contains("has skipped revision"), "{error}");
 }
 
 #[test]

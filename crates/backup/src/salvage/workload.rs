@@ -143,20 +143,38 @@ impl Workload {
 
     /// Lets a lease with one key expire, and then uses it again.
     fn write_with_expired_lease(&mut self, leader: &Leader) {
+        let id = self.put_with_short_lease(leader, "leased".into());
+        self.expire_short_leases(leader);
+
+        let too_late = PutRequest { lease: id, ..self.put("leased", 500) };
+        self.commit_refused(leader, Operation::Put(too_late));
+    }
+
+    /// Lets several leases with one key each expire in one entry.
+    pub(super) fn expire_leases(&mut self, leader: &Leader, count: usize) {
+        for number in 0..count {
+            self.put_with_short_lease(leader, format!("leased-{number}").into());
+        }
+        self.expire_short_leases(leader);
+    }
+
+    /// Puts a key with a new lease, and returns the id of that lease.
+    fn put_with_short_lease(&mut self, leader: &Leader, key: Bytes) -> i64 {
         let id = leader.applied().value().cast_signed();
         self.commit(leader, Operation::LeaseGrant(LeaseGrantRequest { id, ttl: 10 }));
-        let in_time = PutRequest { lease: id, ..self.put("leased", 500) };
-        self.commit(leader, Operation::Put(in_time));
 
-        // The timers start at zero. Only this lease is shorter than half a minute.
+        let put = PutRequest { lease: id, ..self.put(key, 500) };
+        self.commit(leader, Operation::Put(put));
+        id
+    }
+
+    fn expire_short_leases(&mut self, leader: &Leader) {
+        // The timers start at zero. Only these leases are shorter than half a minute.
         let lessor = leader.state().store().lessor(Duration::ZERO);
         lessor.answer(leader.term(), || Duration::ZERO, &[]);
         lessor.tick(|| Duration::ZERO);
         let expiry = lessor.expire(Duration::from_secs(30)).expect("the lease is due");
         self.commit(leader, Operation::Expire(expiry));
-
-        let too_late = PutRequest { lease: id, ..self.put("leased", 500) };
-        self.commit_refused(leader, Operation::Put(too_late));
     }
 
     /// Writes while the member is over its quota.
