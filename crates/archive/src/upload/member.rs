@@ -77,8 +77,8 @@ pub struct Settings {
     pub target: u64,
     /// This member's retention, if it has that setting.
     pub retention: Option<Duration>,
-    /// True if the cluster began with neither a restore nor an import.
-    pub is_founded_empty: bool,
+    /// True if the cluster began with a restore or an import, and was not forced since.
+    pub continues_restore: bool,
     /// True if the operator wants this cluster's data, even if another archive has newer data.
     pub accepts_new_archive: bool,
     /// The longest time between two checks of the archive. Each check makes up to seven requests.

@@ -4,7 +4,7 @@
 //! beside it shows the loss. It is *newer* in two cases:
 //!
 //! - It was this cluster's own, and has entries that the log lacks.
-//! - This cluster was founded empty, and finds it when it first uploads to the URL.
+//! - This cluster was founded empty or forced, and finds it when it first uploads to the URL.
 //!
 //! The record names that archive, so the warning outlives restarts and elections. It ends once the
 //! operator accepts the new archive, or the other one is gone. Nothing else depends on it.
@@ -33,8 +33,8 @@ impl<M: Member, T: Target> Uploader<'_, M, T> {
             id: self.member.random(),
             retention: previous.map_or(RETENTION_DEFAULT.as_secs(), |record| record.retention),
             newer: unanswered.or(forked.map(|record| record.id)),
-            // The operator has chosen the data of a restore or an import.
-            is_compared: forked.is_some() || !self.settings.is_founded_empty,
+            // The operator has chosen restored or imported data, but not what a survivor lacks.
+            is_compared: forked.is_some() || self.settings.continues_restore,
             ..ArchiveRecord::default()
         })
     }

@@ -310,7 +310,7 @@ impl Leader {
             term: self.term(),
             target: self.target,
             retention: None,
-            is_founded_empty: true,
+            continues_restore: false,
             accepts_new_archive: true,
             check_interval,
             limits,

@@ -469,12 +469,12 @@ where
         Ok(by_number.into_values().collect())
     }
 
-    /// Returns true if the cluster began with neither a restore nor an import.
+    /// Returns true if the cluster began with a restore or an import, and was not forced since.
     ///
     /// # Errors
     /// Fails if the node stops.
-    pub async fn is_founded_empty(&self) -> Result<bool, Error> {
-        Ok(self.current_members().await?.backup.is_none())
+    pub async fn continues_restore(&self) -> Result<bool, Error> {
+        Ok(self.current_members().await?.continues_restore())
     }
 
     async fn current_members(&self) -> Result<Members, Error> {

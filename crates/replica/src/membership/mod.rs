@@ -126,6 +126,14 @@ impl Members {
         self.backup.is_some() && self.history.is_none() && self.fork.is_none()
     }
 
+    /// Returns whether the cluster began with a restore, and was not forced from a survivor since.
+    #[must_use]
+    pub fn continues_restore(&self) -> bool {
+        // A restore is entry 1. A fork directly after it is the founding, which can lose nothing.
+        let founding = Index::new(2);
+        self.backup.is_some() && self.fork.is_none_or(|fork| fork.index <= founding)
+    }
+
     /// Returns whether `member` founded a cluster alone and never added a member, or continues a
     /// single member. The result is false after a restore or a fork, because such a cluster is
     /// meant to replace the old one, and must not stop for it.
@@ -283,6 +291,20 @@ mod tests {
     }
 
     const FORK: Fork = Fork { index: Index::new(8), cluster: 0xabc };
+
+    #[test]
+    fn a_restored_cluster_continues_its_restore_until_it_is_forced_from_a_survivor() {
+        let restored = Members::default().restored([1]);
+        let forced_at = |index| {
+            let fork = Some(Fork { index: Index::new(index), ..FORK });
+            Members { fork, ..restored.clone() }
+        };
+
+        assert!(!Members::default().continues_restore());
+        assert!(restored.continues_restore());
+        assert!(forced_at(2).continues_restore());
+        assert!(!forced_at(3).continues_restore());
+    }
 
     #[test]
     fn members_decode_only_from_their_exact_encoding() {

@@ -276,7 +276,7 @@ impl Leader<'_> {
         member.backup.probe_error.send_replace(None);
 
         // An error means that the node has stopped, so this future is about to be dropped.
-        let Ok(is_founded_empty) = member.node.is_founded_empty().await else {
+        let Ok(continues_restore) = member.node.continues_restore().await else {
             return pending().await;
         };
 
@@ -284,7 +284,7 @@ impl Leader<'_> {
             term: self.term,
             target: config.target_hash(),
             retention: config.retention,
-            is_founded_empty,
+            continues_restore,
             accepts_new_archive: member.backup.accepts_new_archive,
             check_interval: config.location.check_interval(),
             limits: Limits::STANDARD,

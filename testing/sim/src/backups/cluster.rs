@@ -69,7 +69,7 @@ pub(super) struct Cluster {
     pub(super) is_idle: bool,
     /// True if the only member has had a wrong clock, so that recorded times may be wrong.
     pub(super) has_wrong_times: bool,
-    pub(super) is_founded_empty: bool,
+    pub(super) continues_restore: bool,
     /// True if the members run with `--backup-new-archive`.
     pub(super) accepts_new_archive: bool,
 }
@@ -103,7 +103,7 @@ impl Cluster {
         let hosts = self.hosts.iter().map(|host| Host::boot(world, host.retention, 0));
         Self {
             has_wrong_times: self.has_wrong_times,
-            is_founded_empty: self.is_founded_empty,
+            continues_restore: self.continues_restore,
             ..Self::with(self.log[..index].to_vec(), hosts.collect())
         }
     }
@@ -118,7 +118,7 @@ impl Cluster {
             elects_at: 0,
             is_idle: false,
             has_wrong_times: false,
-            is_founded_empty: true,
+            continues_restore: false,
             accepts_new_archive: false,
         }
     }

@@ -59,7 +59,7 @@ impl Process {
             term: leader.term,
             target: TARGET,
             retention: cluster.borrow().hosts[leader.host].retention,
-            is_founded_empty: cluster.borrow().is_founded_empty,
+            continues_restore: cluster.borrow().continues_restore,
             accepts_new_archive: cluster.borrow().accepts_new_archive,
             check_interval: CHECK_INTERVAL,
             limits,

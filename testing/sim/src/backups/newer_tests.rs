@@ -160,7 +160,7 @@ impl Site<'_> {
             }
             (Start::Restored | Start::Imported, _) => {
                 writes = source.map_or(0, |stage| usize::try_from(stage.revision - 1).unwrap());
-                Cluster { is_founded_empty: false, ..self.found() }
+                Cluster { continues_restore: true, ..self.found() }
             }
         };
 
