@@ -194,25 +194,33 @@ pub enum JoinError {
 /// The refusal to force a new cluster, because another member should continue instead.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot force a new cluster: {}", self.explanation())]
-pub struct ForceError {
-    pub(crate) precedence: Precedence,
-    /// The name and URL of the other member.
-    pub(crate) other: String,
-    pub(crate) other_last: EntryId,
-    pub(crate) own_last: EntryId,
+pub enum ForceError {
+    /// A reachable member takes precedence.
+    Outranked {
+        /// The reason.
+        precedence: Precedence,
+        /// The name and URL of the other member.
+        other: String,
+        /// The last entry of its log.
+        other_last: EntryId,
+        /// The last entry of this member's log.
+        own_last: EntryId,
+    },
+    /// The setting remains from an earlier start, and the only other voter has continued alone.
+    LeftBehind,
 }
 
 impl ForceError {
-    /// Returns the reason why the other member takes precedence.
-    #[doc(hidden)]
-    #[must_use]
-    pub const fn precedence(&self) -> Precedence {
-        self.precedence
-    }
-
-    /// Returns the reason why the other member takes precedence, and the fix for the operator.
+    /// Returns the reason for the refusal, and the fix for the operator.
     fn explanation(&self) -> String {
-        let Self { precedence, other, other_last, own_last } = self;
+        let Self::Outranked { precedence, other, other_last, own_last } = self else {
+            return "the setting remains from an earlier start, and the only other voter has \
+                    since continued in another cluster, whose writes this member lacks. Remove \
+                    the setting, and add this host to that cluster with an empty data directory. \
+                    To continue with this member's data anyway, start it once without the \
+                    setting, and then with it"
+                .to_owned();
+        };
         let entry = |id: &EntryId| format!("term {}, index {}", id.term.value(), id.index.value());
         let rejoin = "Add this host to that cluster with an empty data directory";
 

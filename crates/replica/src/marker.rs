@@ -25,6 +25,9 @@ pub(crate) const DIVERGED_CLEARED: &str = "diverged-cleared";
 /// `--force-new-cluster` was applied, and the member has not started without it since.
 pub(crate) const FORCED: &str = "forced";
 
+/// The only other voter belongs to another cluster, so a [`FORCED`] member must not force again.
+pub const LEFT_BEHIND: &str = "left-behind";
+
 /// The id of the forced cluster. See `recovery/fork.rs`.
 pub(crate) const FORK: &str = "fork";
 
@@ -42,8 +45,8 @@ pub(crate) const RESTORING: &str = "restoring";
 pub(crate) const DISCARDING: &str = "discarding";
 
 /// The markers that describe a log, and must not outlive it.
-pub(crate) const OF_LOG: [&str; 7] =
-    [SUPERSEDED, DIVERGED, DIVERGED_CLEARED, FORCED, FORK, REMOVED, RESTORED];
+pub(crate) const OF_LOG: [&str; 8] =
+    [SUPERSEDED, DIVERGED, DIVERGED_CLEARED, FORCED, FORK, LEFT_BEHIND, REMOVED, RESTORED];
 
 /// The most bytes that are read from a marker.
 const TEXT_BYTES_MAX: usize = 64 << 10;

@@ -319,6 +319,7 @@ impl<M: Machine> Driver<M> {
 
             // Signs that this member's settings or log contradict the cluster.
             PeerEvent::Rejected => self.on_rejected(),
+            PeerEvent::OtherCluster(peer) => self.replica.rejected_by_other_cluster(peer),
             PeerEvent::Removed(reason) => self.on_removed(now, reason),
             PeerEvent::Contacted(peer, history) => _ = self.replica.contacted(now, peer, history),
             PeerEvent::Expected(peer, history, urls) => self.on_expected(now, peer, history, urls),

@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use quorate_log::Identity;
 use quorate_raft::NodeId;
-use quorate_replica::marker::{self, SUPERSEDED};
+use quorate_replica::marker::{self, LEFT_BEHIND, SUPERSEDED};
 use quorate_replica::start::{
     Action, Begun, Delay, Directory, Facts, FirstStart, Force, Listing, Mode, Refusal, Rule,
     Settings, allow_force, check_markers, discard, select_rule,
@@ -38,7 +38,7 @@ use self::steps::Library;
 pub use self::steps::Steps;
 use crate::config::{Bootstrap, NodeConfig};
 use crate::driver::Damage;
-use crate::error::StartError;
+use crate::error::{ForceError, StartError};
 use crate::handle::RawNode;
 use crate::membership::peer_urls;
 use crate::settings::ConfigError;
@@ -304,6 +304,7 @@ impl<S: Steps> Start<S> {
 
     /// Resumes, and lets the opening of the log force another cluster.
     fn force_again(&mut self, stored: Identity) -> Result<(), StartError> {
+        tracing::warn!("forcing another cluster; the other voter must stay down");
         allow_force(&self.disk()?)?;
         self.resume(stored);
         Ok(())
@@ -393,6 +394,13 @@ impl<S: Steps> Start<S> {
             Refusal::Archive => self.replies.archive.take().and_then(Result::err),
             Refusal::NotAdded => take_error(&mut self.replies.cluster).map(Into::into),
             Refusal::BetterSurvivor => take_error(&mut self.replies.survivors).map(Into::into),
+            Refusal::LeftBehind => {
+                // Store the finding, because the other voter may be down at the next start.
+                let disk = self.disk()?;
+                let written = marker::write(&disk, LEFT_BEHIND, "");
+                written.map_err(marker::failed(&disk, LEFT_BEHIND)).map_err(StartError::from)?;
+                Some(StartError::from(ForceError::LeftBehind).into())
+            }
             Refusal::Replaced => {
                 let error = take_error(&mut self.replies.replacement);
                 if let Some(error) = &error {

@@ -3,7 +3,8 @@
 //! The member asks every other member for its last entry, which needs no quorum. Meanwhile it
 //! answers the same question, because several survivors may have been started with the flag.
 //!
-//! If the flag has already taken effect, the member only checks whether its other voter runs.
+//! If the flag has already taken effect, the member only checks whether its other voter runs,
+//! and whether that one was forced since.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -11,8 +12,8 @@ use std::time::Duration;
 use futures_util::future::{select_all, try_join_all};
 use quorate_log::Identity;
 use quorate_raft::NodeId;
-use quorate_replica::Survivor;
 use quorate_replica::start::OtherVoter;
+use quorate_replica::{Precedence, Survivor};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::listen::{RETRY_INTERVAL, while_answering};
@@ -65,11 +66,16 @@ pub(super) async fn find_other_voter(
     let survey = Survey::begin(config, own);
     let urls = survey.urls();
     let calls = Vec::from_iter(urls.iter().map(|url| Box::pin(survey.wait_for(voter, url))));
-    if !calls.is_empty() && timeout_at(survey.ends_at, select_all(calls)).await.is_ok() {
-        return Ok(OtherVoter::Running);
+    if !calls.is_empty()
+        && let Ok((other, ..)) = timeout_at(survey.ends_at, select_all(calls)).await
+    {
+        // An unknown member may be a removed one, whose own fork says nothing about the voter.
+        let is_voter = other.member == member_number(voter);
+        let is_forced = is_voter && survey.own.yields_to(&other) == Some(Precedence::Forced);
+        return Ok(if is_forced { OtherVoter::Forced } else { OtherVoter::Running });
     }
 
-    tracing::warn!("the only other voter, {name}, does not answer; it must stay down");
+    tracing::warn!("the only other voter, {name}, does not answer");
     Ok(OtherVoter::Silent)
 }
 
@@ -118,16 +124,18 @@ impl Survey {
             .collect()
     }
 
-    /// Waits until `member` answers at `url`, with any data directory. An unknown member may be the
-    /// same host after a restore, so its answer ends the wait too.
-    async fn wait_for(&self, member: NodeId, url: &str) {
+    /// Waits for the answer of `member` at `url`, with any data directory. An unknown member may be
+    /// the same host after a restore, so its answer ends the wait too.
+    async fn wait_for(&self, member: NodeId, url: &str) -> Survivor {
         let known = peer_urls(&self.own.members);
         let is_awaited = |id| id == member_number(member) || !known.contains_key(&id);
 
         loop {
             let answer = members::survey(&self.dialer, url).await;
-            if answer.is_ok_and(|other| is_awaited(other.member)) {
-                return;
+            if let Ok(other) = answer
+                && is_awaited(other.member)
+            {
+                return other;
             }
             sleep(RETRY_INTERVAL).await;
         }
@@ -170,7 +178,7 @@ impl Survey {
         let Some(precedence) = self.own.yields_to(other) else { return Ok(()) };
 
         let name = self.config.names.of(other.member);
-        Err(ForceError {
+        Err(ForceError::Outranked {
             precedence,
             other: format!("{name} at {url}"),
             other_last: other.last,

@@ -29,6 +29,8 @@ pub(crate) enum PeerEvent {
 
     /// One peer has rejected a connection, and claims that this member was removed.
     Rejected,
+    /// A peer has rejected a connection, because it has the data of another cluster.
+    OtherCluster(NodeId),
     /// A quorum has confirmed that this member was removed or replaced.
     Removed(Halted),
     /// A peer has called, and its history differs from this member's.

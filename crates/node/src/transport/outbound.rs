@@ -301,8 +301,8 @@ impl Link {
         }
     }
 
-    /// Logs a new rejection. If the peer claims that this member was removed, reports that to the
-    /// driver, and pauses.
+    /// Logs a new rejection, and reports another cluster to the driver. If the peer claims that
+    /// this member was removed, reports that too, and pauses.
     async fn on_rejected(&self, url: &str, status: &Status) {
         let reason = status.message();
         let is_other_cluster = identity::is_other_cluster(status);
@@ -317,6 +317,9 @@ impl Link {
             tracing::error!(%peer, url, reason, error, "a peer rejected this member");
         }
 
+        if is_other_cluster {
+            self.sink.push(PeerEvent::OtherCluster(self.state.id));
+        }
         if identity::is_removal(status) {
             self.sink.push(PeerEvent::Rejected);
             sleep(BACKOFF_REMOVED).await;

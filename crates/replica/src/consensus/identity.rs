@@ -15,7 +15,7 @@ use crate::consensus::Consensus;
 use crate::context::Outbox;
 use crate::error::Fatal;
 use crate::history::HistoryId;
-use crate::marker::{self, SUPERSEDED};
+use crate::marker::{self, LEFT_BEHIND, SUPERSEDED};
 use crate::membership::Members;
 use crate::notice::Notice;
 use crate::retry::Retry;
@@ -35,6 +35,8 @@ pub(crate) struct HistoryState {
     witness: Option<(NodeId, HistoryId)>,
     /// The URLs of a member of etcd that has called with this cluster's id.
     etcd_peer: Option<String>,
+    /// Whether the marker [`LEFT_BEHIND`] exists, once this run has written or removed it.
+    is_left_behind: Option<bool>,
     notice: Retry,
 }
 
@@ -42,7 +44,7 @@ impl HistoryState {
     pub(crate) fn new(fork: Option<u64>, timeout: Duration) -> Self {
         let fork = fork.and_then(NonZeroU64::new);
         let notice = Retry::new(timeout * NOTICE_TIMEOUTS);
-        Self { fork, followed: None, witness: None, etcd_peer: None, notice }
+        Self { fork, followed: None, witness: None, etcd_peer: None, is_left_behind: None, notice }
     }
 }
 
@@ -96,6 +98,29 @@ impl<D: Disk> Consensus<D> {
         if !self.members().removed.contains(&peer) {
             self.history.etcd_peer = Some(urls);
         }
+    }
+
+    /// Stores whether `peer` belongs to another cluster, if it is the only other voter of a member
+    /// that still has `--force-new-cluster`. The next start may find that voter silent, and would
+    /// otherwise force a second cluster beside the one that has continued.
+    pub(crate) fn record_cluster_of(&mut self, peer: NodeId, is_other_cluster: bool) {
+        if !self.setup.has_force_flag || self.history.is_left_behind == Some(is_other_cluster) {
+            return;
+        }
+        let other_voter = self.members().other_voter(self.raft.id());
+        if other_voter.is_none_or(|voter| voter.value() != peer.value()) {
+            return;
+        }
+
+        let disk = &self.setup.disk;
+        let is_stored = if is_other_cluster {
+            marker::write(disk, LEFT_BEHIND, "").is_ok()
+        } else {
+            marker::remove(disk, LEFT_BEHIND).is_ok()
+        };
+
+        // After a failure, the next rejection or connection tries again.
+        self.history.is_left_behind = is_stored.then_some(is_other_cluster);
     }
 
     /// Binds an empty member to the history of its first leader, before that leader sends any data.

@@ -60,6 +60,8 @@ pub(crate) struct ConsensusSetup<D> {
     pub(crate) election_timeout: Duration,
     /// See [`crate::Setup::authenticates_peers`].
     pub(crate) authenticates_peers: bool,
+    /// See [`crate::Setup::force_new_cluster`].
+    pub(crate) has_force_flag: bool,
 }
 
 /// The payloads of the entries that are being passed to the core.

@@ -134,6 +134,16 @@ impl Members {
         self.backup.is_some() && self.fork.is_none_or(|fork| fork.index <= founding)
     }
 
+    /// Returns the other voter, if `member` is one of exactly two and no change is in progress.
+    pub(crate) fn other_voter(&self, member: NodeId) -> Option<NodeId> {
+        let voters = &self.membership.incoming;
+        if self.membership.is_joint() || voters.len() != 2 || !voters.contains(&member) {
+            return None;
+        }
+
+        voters.iter().copied().find(|voter| *voter != member)
+    }
+
     /// Returns whether `member` founded a cluster alone and never added a member, or continues a
     /// single member. The result is false after a restore or a fork, because such a cluster is
     /// meant to replace the old one, and must not stop for it.

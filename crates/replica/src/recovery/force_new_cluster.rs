@@ -27,7 +27,7 @@ use quorate_raft::{HardState, Index, Membership, Run};
 use crate::config::Setup;
 use crate::error::OpenError;
 use crate::history::derive_id;
-use crate::marker::{self, FORCED, SUPERSEDED};
+use crate::marker::{self, FORCED, LEFT_BEHIND, SUPERSEDED};
 use crate::membership::{Fork, Members};
 use crate::notice::Notice;
 use crate::recovery::{OpenLog, sync};
@@ -95,6 +95,7 @@ fn force_new_cluster<D: Disk>(
     // Remove the `SUPERSEDED` marker only now that the fork is durable. Until then, the marker must
     // keep the member from starting in its old cluster.
     marker::remove(disk, SUPERSEDED)?;
+    marker::remove(disk, LEFT_BEHIND)?;
     marker::write(disk, FORCED, TEXT).map_err(marker::failed(disk, FORCED))?;
     Ok(Notice::NewClusterForced { removed, last: open.log.last(), cluster: fork.cluster })
 }

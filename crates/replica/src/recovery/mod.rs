@@ -309,6 +309,7 @@ impl<D: Disk> OpenLog<D> {
             incarnation: setup.incarnation,
             election_timeout: setup.raft.election_timeout_min,
             authenticates_peers: setup.authenticates_peers,
+            has_force_flag: setup.force_new_cluster,
         })
     }
 

@@ -111,13 +111,7 @@ impl Survivor {
     /// Returns the other voter, if this member is one of exactly two and no change is in progress.
     #[must_use]
     pub fn other_voter(&self) -> Option<NodeId> {
-        let membership = &self.members.membership;
-        let voters = &membership.incoming;
-        if membership.is_joint() || voters.len() != 2 || !voters.contains(&self.member) {
-            return None;
-        }
-
-        voters.iter().copied().find(|voter| *voter != self.member)
+        self.members.other_voter(self.member)
     }
 
     /// Returns whether both logs began with the same founding or restore.

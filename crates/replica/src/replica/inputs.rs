@@ -65,6 +65,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
     /// Handles a new connection to `peer`.
     pub fn connected(&mut self, now: Instant, peer: NodeId) {
         self.peer_directories.on_connected(peer);
+        self.consensus.record_cluster_of(peer, false);
         self.step(now, Input::Connected(peer));
 
         // Resend the proposals that were forwarded to the leader, because the old connection may

@@ -114,6 +114,11 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         self.consensus.contacted(now, peer, history, &mut self.outbox)
     }
 
+    /// Handles a rejection by `peer`, which has the data of another cluster.
+    pub fn rejected_by_other_cluster(&mut self, peer: NodeId) {
+        self.consensus.record_cluster_of(peer, true);
+    }
+
     /// Handles a call from `peer`, an etcd member that has this cluster's id and the given `urls`.
     /// If this member founds or has founded its cluster alone, [`Self::poll`] fails.
     pub fn contacted_by_etcd(&mut self, peer: NodeId, urls: String) {

@@ -11,7 +11,9 @@ use quorate_log::{
 use super::Markers;
 use crate::checkpoint::meta::Meta;
 use crate::error::OpenError;
-use crate::marker::{self, DISCARDING, DIVERGED, FORCED, REMOVED, RESTORING, SUPERSEDED};
+use crate::marker::{
+    self, DISCARDING, DIVERGED, FORCED, LEFT_BEHIND, REMOVED, RESTORING, SUPERSEDED,
+};
 use crate::membership::Members;
 
 /// Returns the state of the log in a directory, and changes nothing.
@@ -157,6 +159,7 @@ impl Markers {
             is_diverged: marker::exists(disk, DIVERGED)?,
             is_superseded: marker::exists(disk, SUPERSEDED)?,
             is_forced: marker::exists(disk, FORCED)?,
+            is_left_behind: marker::exists(disk, LEFT_BEHIND)?,
         })
     }
 }

@@ -71,6 +71,8 @@ pub struct Markers {
     pub is_superseded: bool,
     /// The last start had `--force-new-cluster`, and that has taken effect.
     pub is_forced: bool,
+    /// The only other voter belonged to another cluster when it last answered.
+    pub is_left_behind: bool,
 }
 
 impl Markers {
@@ -223,6 +225,8 @@ pub enum OtherVoter {
     NoPair,
     /// The other voter has answered.
     Running,
+    /// The other voter has answered, and belongs to a cluster that was forced from this one.
+    Forced,
     /// The other voter has not answered.
     Silent,
 }

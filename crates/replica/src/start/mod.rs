@@ -12,6 +12,7 @@
 //!   belong to a removed member, or be the unused result of `--initial-restore`.
 //! - A damaged log is quarantined only if the other members have a quorum without it.
 //! - No member founds a cluster while any fact shows that its cluster already exists.
+//! - A forgotten `--force-new-cluster` never forks a cluster that the member has seen continue.
 //! - All progress is stored on disk, so a start can be interrupted at any point and repeated.
 
 mod directory;
@@ -90,6 +91,8 @@ pub enum Refusal {
     BetterSurvivor,
     /// See [`Answers::is_replaced`].
     Replaced,
+    /// See [`Markers::is_left_behind`] and [`OtherVoter::Forced`].
+    LeftBehind,
     /// `--force-new-cluster` is set, but the directory has no data.
     NothingToForce,
     /// See [`Settings::is_listed`].
@@ -167,15 +170,25 @@ fn with_data(facts: &Facts, markers: Markers, restore: Restore) -> Result<Rule, 
         return refuse(10, Refusal::Replaced);
     }
 
-    // A flag that has already taken effect may have been forgotten, so it is normally ignored. But
-    // one of two voters has every committed entry, and the other cannot commit without it. Cluster
-    // managers rely on that, and force a new cluster after each failure of the other node.
-    let repeats_flag = has_force_flag && markers.is_forced;
-    if repeats_flag && answers.other_voter.ok_or(Question::OtherVoter)? == OtherVoter::Silent {
-        return rule(26, Action::ForceAgain);
+    if has_force_flag && markers.is_forced {
+        return with_repeated_flag(markers, answers.other_voter.ok_or(Question::OtherVoter)?);
     }
 
     rule(11, Action::Resume)
+}
+
+/// Selects the rule for a `--force-new-cluster` that has already taken effect.
+///
+/// The flag may have been forgotten, so it is normally ignored. But one of two voters has every
+/// committed entry, and the other cannot commit without it. Cluster managers rely on that, and
+/// force a new cluster after each failure of the other node.
+const fn with_repeated_flag(markers: Markers, other_voter: OtherVoter) -> Result<Rule, Question> {
+    match other_voter {
+        OtherVoter::NoPair | OtherVoter::Running => rule(11, Action::Resume),
+        OtherVoter::Silent if !markers.is_left_behind => rule(26, Action::ForceAgain),
+        // The other voter has committed without this member, and may only be slow to start.
+        OtherVoter::Silent | OtherVoter::Forced => refuse(27, Refusal::LeftBehind),
+    }
 }
 
 /// Selects the rule for an empty directory.

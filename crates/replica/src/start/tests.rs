@@ -23,6 +23,18 @@ fn flag(choices: &mut Choices) -> bool {
     pick(choices, [false, true])
 }
 
+fn any_markers(choices: &mut Choices) -> Markers {
+    let is_forced = flag(choices);
+    Markers {
+        is_removed: flag(choices),
+        is_diverged: flag(choices),
+        is_superseded: flag(choices),
+        is_forced,
+        // Only a forced member writes or reads this marker.
+        is_left_behind: is_forced && flag(choices),
+    }
+}
+
 fn any_directory(choices: &mut Choices) -> Directory {
     let without_fields =
         [Directory::Etcd, Directory::Unidentified, Directory::Foreign, Directory::Damaged];
@@ -34,12 +46,7 @@ fn any_directory(choices: &mut Choices) -> Directory {
             has_remains: flag(choices),
         },
         _ => Directory::Data {
-            markers: Markers {
-                is_removed: flag(choices),
-                is_diverged: flag(choices),
-                is_superseded: flag(choices),
-                is_forced: flag(choices),
-            },
+            markers: any_markers(choices),
             restore: pick(choices, [Restore::Settled, Restore::Provisional, Restore::Mismatched]),
         },
     }
@@ -62,7 +69,7 @@ fn any_world(choices: &mut Choices) -> Facts {
     let has_quorum_of_others = (directory == Directory::Damaged).then(|| flag(choices));
 
     // Likewise, only a forced directory leads to `Question::OtherVoter`.
-    let voters = [OtherVoter::NoPair, OtherVoter::Running, OtherVoter::Silent];
+    let voters = [OtherVoter::NoPair, OtherVoter::Running, OtherVoter::Forced, OtherVoter::Silent];
     let other_voter = is_forced(directory).then(|| pick(choices, voters));
 
     let listings = [Listing::Silent, Listing::Unlisted, Listing::Listed, Listing::AddedAgain];
@@ -242,7 +249,7 @@ fn marked_data_never_returns_to_its_cluster() {
 }
 
 #[test]
-fn a_repeated_force_flag_is_obeyed_only_if_the_other_of_two_voters_is_silent() {
+fn a_repeated_force_flag_is_obeyed_only_if_the_other_of_two_voters_is_silent_and_has_not_left() {
     for_each_case(|Case { world, rule, .. }| {
         let Directory::Data { markers, restore } = world.directory else { return };
         let repeats_flag = markers.is_forced && world.settings.force != Force::No;
@@ -254,7 +261,8 @@ fn a_repeated_force_flag_is_obeyed_only_if_the_other_of_two_voters_is_silent() {
 
         // Neither `--accept-data-loss` nor any other answer matters.
         let expected = match world.answers.other_voter.unwrap() {
-            OtherVoter::Silent => Action::ForceAgain,
+            OtherVoter::Silent if !markers.is_left_behind => Action::ForceAgain,
+            OtherVoter::Silent | OtherVoter::Forced => Action::Refuse(Refusal::LeftBehind),
             OtherVoter::Running | OtherVoter::NoPair => Action::Resume,
         };
         assert_eq!(rule.action, expected, "{world:?}");

@@ -7,7 +7,7 @@ use std::fmt::Display;
 
 use quorate_archive::EARLIER_RELEASE_ADVICE;
 use quorate_log::OpenError as LogError;
-use quorate_node::internal::JoinError;
+use quorate_node::internal::{ForceError, JoinError};
 use quorate_node::{Halted, StartError};
 use quorate_replica::{Fatal, OpenError, Precedence};
 
@@ -33,7 +33,10 @@ pub fn explain_halt(halted: &Halted) -> String {
 pub(crate) fn explain_start(error: &StartError) -> String {
     let advice = match error {
         StartError::Join(JoinError::Unknown { .. }) => Some("Run 'quorate member add'"),
-        StartError::Force(refusal) => Some(for_force(refusal.precedence())),
+        StartError::Force(ForceError::Outranked { precedence, .. }) => Some(for_force(*precedence)),
+        StartError::Force(ForceError::LeftBehind) => {
+            Some("The setting is --force-new-cluster. See docs/recovering/lost-majority.md")
+        }
         StartError::Open(error) => for_replica(error),
         StartError::NoIdentity { .. } => Some(SALVAGE),
         StartError::Join(JoinError::Unreachable { .. } | JoinError::Superseded { .. })

@@ -5,7 +5,7 @@ use std::time::Duration;
 use quorate_harness::clients::http::Request;
 use quorate_harness::clients::metrics::Page;
 use quorate_harness::process::{run, run_command};
-use quorate_harness::{Cluster, Member, READY};
+use quorate_harness::{Cluster, Member, READY, Timing, wait_for};
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_proto::etcdserverpb::{SnapshotRequest, StatusRequest};
 use serde_json::Value;
@@ -14,6 +14,7 @@ use tonic::Code;
 use super::{runtime, succeeds};
 
 const FORCE: &str = "--force-new-cluster";
+const ACCEPT: &str = "--accept-data-loss";
 const REFUSAL: &str = "cannot force a new cluster";
 
 /// Returns three stopped members. The first lacks the key `late`, which the second has.
@@ -144,6 +145,77 @@ fn a_new_member_of_a_forced_cluster_does_not_revive_the_old_one() {
         assert_eq!(keys(old), ["early", "late"]);
         old.kill();
     }
+}
+
+/// Returns two running voters. The first was forced, and still has the flag.
+fn with_a_forgotten_flag() -> Cluster {
+    let mut cluster = Cluster::new(2).with_timing(Timing::FAST);
+    cluster.start_all();
+    cluster.members.iter_mut().for_each(Member::kill);
+
+    let [first, second] = &mut cluster.members[..] else { unreachable!() };
+    start(first, &[FORCE, ACCEPT]);
+    first.wait_until_ready();
+    let client = first.client(Duration::from_mins(1));
+    runtime().block_on(client.member_add(&[second.peer_url()], false)).unwrap();
+
+    std::fs::remove_dir_all(&second.data_dir).unwrap();
+    start(second, &["--initial-cluster-state=existing"]);
+    second.wait_until_ready();
+    cluster
+}
+
+fn wait_until_left_behind_is(member: &Member, expected: bool) {
+    let marker = member.files().join("left-behind");
+    let is_reached = async || (marker.exists() == expected).then_some(());
+    runtime().block_on(wait_for("the marker changes", is_reached));
+}
+
+#[test]
+fn a_forgotten_flag_forks_no_cluster_that_the_member_has_seen_continue() {
+    for is_running in [false, true] {
+        let mut cluster = with_a_forgotten_flag();
+        let [first, second] = &mut cluster.members[..] else { unreachable!() };
+        let assert_is_refused = |member: &Member| {
+            let refused = run_command(&mut member.command());
+            assert!(refused.stderr.contains("continued in another cluster"), "{refused:?}");
+        };
+
+        // The first member learns of the other cluster while it runs, or else at its next start.
+        if !is_running {
+            first.kill();
+        }
+        second.kill();
+        start(second, &[FORCE, ACCEPT]);
+        second.wait_until_ready();
+        if is_running {
+            wait_until_left_behind_is(first, true);
+            first.kill();
+        } else {
+            assert_is_refused(first);
+        }
+
+        second.kill();
+        assert_is_refused(first);
+
+        start(first, &[]);
+        first.kill();
+        start(first, &[FORCE, ACCEPT]);
+        first.wait_until_ready();
+        wait_until_left_behind_is(first, false);
+    }
+}
+
+/// The other voter may have run on a wrong volume for a while.
+#[test]
+fn a_member_is_no_longer_left_behind_once_the_other_voter_returns() {
+    let mut cluster = with_a_forgotten_flag();
+    let first = &mut cluster.members[0];
+    first.kill();
+    std::fs::write(first.files().join("left-behind"), "").unwrap();
+
+    first.start();
+    wait_until_left_behind_is(first, false);
 }
 
 #[test]
