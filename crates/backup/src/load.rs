@@ -33,6 +33,32 @@ const MAGIC: &[u8] = b"quorsn\r\n";
 /// The number of bytes needed to recognize either format.
 const HEAD_BYTES: u64 = 20;
 
+/// The format of a backup file.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Format {
+    Native,
+    Etcd,
+}
+
+impl Format {
+    /// Recognizes the format by the first bytes of the file.
+    pub(super) fn of(file: &mut (impl Read + Seek)) -> Result<Self, Problem> {
+        let mut head = Vec::new();
+        file.rewind()?;
+        let head_read = file.by_ref().take(HEAD_BYTES).read_to_end(&mut head);
+        if etcd::is_database(&head) {
+            return Ok(Self::Etcd);
+        }
+
+        // If the start of a native backup is damaged, its trailer still identifies it.
+        if !head.starts_with(MAGIC) && Lengths::read(file).is_err() {
+            head_read?;
+            return Err(Problem::NotABackup);
+        }
+        Ok(Self::Native)
+    }
+}
+
 impl Backup {
     /// Reads a backup in the native format or in etcd's.
     ///
@@ -94,23 +120,14 @@ impl Backup {
         Ok((backup, estimate))
     }
 
-    /// Recognizes the format by the first bytes of the file, and reads it.
+    /// Reads a backup in either format.
     fn read_any(
         mut file: impl Read + Seek,
         check: HashCheck,
         scratch: &Scratch,
     ) -> Result<Self, Problem> {
-        let mut head = Vec::new();
-        file.rewind()?;
-        let head_read = file.by_ref().take(HEAD_BYTES).read_to_end(&mut head);
-        if etcd::is_database(&head) {
+        if Format::of(&mut file)? == Format::Etcd {
             return etcd::read(file, check, Keys::Load(scratch));
-        }
-
-        // If the start of a native backup is damaged, its trailer still identifies it.
-        if !head.starts_with(MAGIC) && Lengths::read(&mut file).is_err() {
-            head_read?;
-            return Err(Problem::NotABackup);
         }
 
         let intact = Self::read_native(&mut file, scratch);

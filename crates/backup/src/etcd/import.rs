@@ -18,7 +18,8 @@ use crate::checksum::Hashing;
 use crate::error::Problem;
 use crate::scratch::LIMITS;
 use crate::{
-    BUFFER_BYTES, Backup, BackupInfo, HashCheck, SECTOR_BYTES, SHA_BYTES, SUPPORTED, Scratch,
+    BUFFER_BYTES, Backup, BackupInfo, HashCheck, LogPosition, Position, SECTOR_BYTES, SHA_BYTES,
+    SUPPORTED, Scratch,
 };
 
 /// The supported storage versions. Before 3.6, etcd stores none.
@@ -69,6 +70,24 @@ pub(crate) fn read(
         topics,
         auth,
     })
+}
+
+/// Reads the position of a snapshot from a few of its pages.
+pub(crate) fn read_position(mut file: impl Read + Seek) -> Result<Position, Problem> {
+    let bytes = file.seek(SeekFrom::End(0))?;
+    let mut database = Database::open(file, bytes, HashCheck::Skip)?;
+
+    // An empty store has revision 1, and a compaction may have removed the last record.
+    let mut revision = compacted_revision(&database.read_meta()?)?.max(1);
+    if let Some(key) = database.reader.last_key(bucket::KEY)? {
+        let last = RecordKey::decode(&key).ok_or_else(|| invalid("a revision"))?;
+        revision = revision.max(last.revision);
+    }
+
+    let info = database.read_author()?.info;
+    let log = info
+        .map(|BackupInfo { cluster, last_included, .. }| LogPosition { cluster, last_included });
+    Ok(Position { revision, log })
 }
 
 /// The writer of a file.

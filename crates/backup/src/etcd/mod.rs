@@ -19,7 +19,7 @@ use quorate_store::{Record, View};
 pub(super) use self::bolt::is_database;
 pub use self::directory::{ImportError, import_directory};
 pub use self::export::Export;
-pub(super) use self::import::{Keys, read};
+pub(super) use self::import::{Keys, read, read_position};
 
 /// The storage version that all releases accept. etcd 3.7 has the same schema, but 3.6 rejects
 /// "3.7.0".

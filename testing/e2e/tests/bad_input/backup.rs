@@ -32,6 +32,49 @@ fn names(directory: &Path) -> Vec<String> {
     names
 }
 
+#[test]
+fn a_scheduled_save_keeps_each_snapshot_of_a_cluster_that_comes_back_empty() {
+    let mut cluster = Cluster::start(1);
+    let member = &mut cluster.members[0];
+    let url = member.client_url();
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("00.snap");
+    let succeeds = |words: &[&str]| {
+        let outcome = run(&[words, &["--endpoints", &url]].concat());
+        assert_eq!(outcome.code, Some(0), "{outcome:?}");
+        outcome.stderr
+    };
+    let save = |format| {
+        succeeds(&["snapshot", "save", "--force", "--format", format, file.to_str().unwrap()])
+    };
+
+    // The first two losses have the same revision. The messages of the last one raise none.
+    let put = &["put", "order", "17"][..];
+    let send = &["send", "jobs", "17"][..];
+    let mut kept_files = Vec::new();
+    for (format, write) in [("native", put), ("etcd", put), ("native", send)] {
+        succeeds(&["topic", "create", "jobs"]);
+        for _ in 0..10 {
+            succeeds(write);
+        }
+        assert_eq!(save(format), "");
+        let name = format!("00.snap.kept-{}", kept_files.len() + 1);
+        kept_files.push((name.clone(), fs::read(&file).unwrap()));
+
+        member.kill();
+        fs::remove_dir_all(&member.data_dir).unwrap();
+        member.start();
+        member.wait_until_ready();
+        assert!(save(format).contains(&name));
+        assert_eq!(save(format), "");
+    }
+
+    assert_eq!(names(directory.path()).len(), 1 + kept_files.len());
+    for (name, bytes) in kept_files {
+        assert_eq!(fs::read(directory.path().join(name)).unwrap(), bytes);
+    }
+}
+
 #[tokio::test]
 async fn backups_are_verified_and_not_overwritten() {
     let cluster = tokio::task::spawn_blocking(|| Cluster::start(1)).await.unwrap();

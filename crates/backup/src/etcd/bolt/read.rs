@@ -72,18 +72,41 @@ impl<R: Read + Seek> Reader<R> {
         name: &str,
         visit: impl FnMut(Bytes, Bytes) -> Result<(), Problem>,
     ) -> Result<(), Problem> {
-        let Some(mut bucket) = self.buckets.remove(name.as_bytes()) else { return Ok(()) };
+        let Some(root) = self.read_root(name)? else { return Ok(()) };
+        self.walk(&root, PLAIN, visit)
+    }
+
+    /// Returns the highest key of a bucket, and reads only the pages that lead to it.
+    pub(crate) fn last_key(&mut self, name: &str) -> Result<Option<Bytes>, Problem> {
+        let Some(root) = self.read_root(name)? else { return Ok(None) };
+
+        // The stack has the highest key on top. An empty leaf leads on to the page before it.
+        let mut stack = self.elements(&root, PLAIN)?;
+        while let Some(element) = stack.pop() {
+            match element {
+                Element::Child(id) => {
+                    let page = self.read_page(id)?;
+                    stack.extend(self.elements(&page, PLAIN)?);
+                }
+                Element::Pair { key, .. } => return Ok(Some(key)),
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns the root page of a bucket, unless that bucket is missing or was read before.
+    fn read_root(&mut self, name: &str) -> Result<Option<Bytes>, Problem> {
+        let Some(mut bucket) = self.buckets.remove(name.as_bytes()) else { return Ok(None) };
         if bucket.len() < BUCKET_BYTES {
             return Err(self.damaged("a bucket is too short"));
         }
 
         // A small bucket has no page of its own. Its only leaf follows the header inline.
         let mut header = bucket.split_to(BUCKET_BYTES);
-        let root = match header.get_u64_le() {
-            0 => bucket,
-            id => self.read_page(id)?,
-        };
-        self.walk(&root, PLAIN, visit)
+        match header.get_u64_le() {
+            0 => Ok(Some(bucket)),
+            id => self.read_page(id).map(Some),
+        }
     }
 
     /// Returns all pairs of a bucket.
@@ -134,10 +157,12 @@ impl<R: Read + Seek> Reader<R> {
         page: &Bytes,
         flags: u32,
     ) -> Result<(), Problem> {
-        let elements = decode_elements(page, flags)
-            .ok_or_else(|| self.damaged("a page has invalid elements"))?;
-        stack.extend(elements.into_iter().rev());
+        stack.extend(self.elements(page, flags)?.into_iter().rev());
         Ok(())
+    }
+
+    fn elements(&self, page: &Bytes, flags: u32) -> Result<Vec<Element>, Problem> {
+        decode_elements(page, flags).ok_or_else(|| self.damaged("a page has invalid elements"))
     }
 
     /// Reads and verifies the meta page at `offset`.

@@ -1,5 +1,6 @@
 //! `snapshot`: backup and restore.
 
+mod keep;
 mod part;
 pub(super) mod replay;
 mod restore;

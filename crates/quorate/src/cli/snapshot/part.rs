@@ -11,6 +11,7 @@ use std::io;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
+use super::keep::maybe_keep;
 use crate::cli::failure::Failure;
 
 /// The permissions of a backup. It is not encrypted, so only its owner may read it.
@@ -57,26 +58,30 @@ impl PartFile {
         failure(&self.part, error)
     }
 
-    /// Makes the backup durable under its final name.
-    pub(super) fn finish(self) -> Result<(), Failure> {
+    /// Makes the backup durable under its final name. If the file with that name is kept instead
+    /// of being replaced, returns its new name.
+    pub(super) fn finish(self) -> Result<Option<String>, Failure> {
         self.file.sync_all().map_err(|error| self.failure(&error))?;
 
         // The target may have appeared during the download.
         check_target(&self.target, self.overwrites)?;
-        self.rename().map_err(|error| self.failure(&error))
+        let kept = self.rename().map_err(|error| self.failure(&error))?;
+        Ok(kept.map(|path| path.display().to_string()))
     }
 
-    fn rename(&self) -> io::Result<()> {
+    fn rename(&self) -> io::Result<Option<PathBuf>> {
         // Other programs ignore the lock, and some file systems have none.
         if !is_at(&self.file, &self.part) {
             return Err(io::Error::other("another program has removed or replaced it"));
         }
+        let kept = maybe_keep(&self.target, &self.part)?;
         fs::rename(&self.part, &self.target)?;
 
         // The new name is durable only once its folder is synced. The parent of a bare file name
         // is the empty path, which cannot be opened.
         let folder = self.target.parent().filter(|folder| !folder.as_os_str().is_empty());
-        File::open(folder.unwrap_or(Path::new(".")))?.sync_all()
+        File::open(folder.unwrap_or(Path::new(".")))?.sync_all()?;
+        Ok(kept)
     }
 }
 

@@ -40,7 +40,8 @@ pub(crate) struct Salvage {
     #[arg(long, value_name = "DIR")]
     data_dir: PathBuf,
 
-    /// Overwrite the file if it exists
+    /// Overwrite the file if it exists. A snapshot that is ahead of the new one is kept as
+    /// FILE.kept-NUMBER
     #[arg(long)]
     force: bool,
 }
@@ -54,9 +55,9 @@ impl Salvage {
 
         let written = salvage.write(BufWriter::new(part.file())).and_then(|mut out| out.flush());
         written.map_err(|error| part.failure(&error))?;
-        part.finish()?;
+        let kept = part.finish()?;
 
-        printer.print(&outcome(&self.file, &salvage))?;
+        printer.print(&outcome(&self.file, &salvage).optional("kept", kept))?;
         if salvage.missing().is_empty() { Ok(()) } else { Err(Failure::silent(INCOMPLETE)) }
     }
 

@@ -36,7 +36,8 @@ pub(crate) struct Save {
     #[arg(value_name = "FILE")]
     file: PathBuf,
 
-    /// Overwrite the file if it exists
+    /// Overwrite the file if it exists. A snapshot that is ahead of the new one is kept as
+    /// FILE.kept-NUMBER
     #[arg(long)]
     force: bool,
 
@@ -127,8 +128,8 @@ impl Request<'_> {
         let write_failure = |error| part.failure(&error);
         let saved = download(snapshot, &mut part.file(), write_failure, &name).await?;
 
-        part.finish()?;
-        Ok(saved)
+        let kept = part.finish()?;
+        Ok(saved.optional("kept", kept))
     }
 
     /// Chooses a member, and requests the backup from it.
