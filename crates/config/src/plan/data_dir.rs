@@ -88,3 +88,30 @@ fn near_miss(data: &Path) -> PathBuf {
         Some(_) | None => data.join(PACKAGED_FOLDER),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    #[test]
+    fn a_member_does_not_start_empty_one_folder_away_from_its_data() {
+        for (filled, given, has_etcd_defaults, starts) in [
+            ("a", "a/data", false, false),
+            ("a/data", "a", false, false),
+            ("a", "a/events", false, true),
+            ("a", "a/data", true, true),
+        ] {
+            let root = tempfile::tempdir().unwrap();
+            let folder = files(&root.path().join(filled));
+            fs::create_dir_all(&folder).unwrap();
+            fs::write(folder.join("identity"), "a member").unwrap();
+
+            let data_dir = Some(root.path().join(given));
+            let settings = Settings { data_dir, has_etcd_defaults, ..Settings::default() };
+            let result = Directories::choose(&settings, "n1").check();
+            assert_eq!(result.is_ok(), starts, "{filled}, {given}: {result:?}");
+        }
+    }
+}

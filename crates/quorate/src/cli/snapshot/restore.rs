@@ -24,7 +24,7 @@ Examples:
     quorate serve --data-dir new
 
   The first of three members; run the same with n2 and n3, each with the same file:
-    quorate snapshot restore backup.snap --name n1 --data-dir /var/lib/quorate \\
+    quorate snapshot restore backup.snap --name n1 --data-dir /var/lib/quorate/data \\
       --initial-cluster n1=http://10.0.0.1:2380,n2=http://10.0.0.2:2380,n3=http://10.0.0.3:2380
 
   The same with the file of `quorate serve --config`:

@@ -12,7 +12,7 @@ use crate::cli::output::{Outcome, Printer};
 
 const EXAMPLES: &str = "\
 Examples:
-  quorate snapshot salvage rescued.snap --data-dir /var/lib/quorate
+  quorate snapshot salvage rescued.snap --data-dir /var/lib/quorate/data
   quorate snapshot restore rescued.snap --data-dir new
 
 Use this if a member no longer starts, and no other member or backup has its data. The command lists
