@@ -27,6 +27,8 @@ class Model:
         self.held: Set[str] = set()
         #: The routes that fail, with their status and error.
         self.failing: Dict[str, Tuple[int, str]] = {}
+        #: The count that each delivery reports.
+        self.delivery_count = 1
         self.polls = 0
         self.endpoint = ""
         self._numbers = itertools.count(1)
@@ -103,7 +105,8 @@ class Model:
 
         number = next(self._numbers)
         self.running[number] = id_, data
-        return {**fields, "delivery": number, "delivery_count": 1, "run_exclusively": data == b"suspect"}
+        fields["delivery_count"] = self.delivery_count
+        return {**fields, "delivery": number, "run_exclusively": data == b"suspect"}
 
 
 @contextlib.contextmanager

@@ -151,7 +151,7 @@ def test_any_exception_fails_only_its_job(model: Model, q: Queue[Any], is_asynci
         ("refused", ["POST /nack"]),
         ("unknown", ["POST /nack"]),
         ("false refused", ["POST /nack"]),
-        ("refused false", ["POST /ack"]),
+        ("refused false", ["POST /nack"]),
         ("applied refused", []),
     ],
 )

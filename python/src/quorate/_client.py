@@ -17,11 +17,14 @@ from ._session import INDEX, OUTCOME, REQUEST, Sessions, Ticket
 from .errors import (
     AccessDenied,
     AuthenticationFailed,
+    DeliveryLost,
+    LockLost,
     OutcomeUnknown,
     QuorateError,
     Refused,
     Timeout,
     TlsError,
+    TopicNotFound,
     Unavailable,
 )
 
@@ -64,6 +67,11 @@ class Answer:
         """Returns the generic error for this response."""
         text = str(self.body.get("error", f"status {self.status}"))
         return Refused(text, status=self.status, kind=self.kind)
+
+
+def is_refusal(error: Exception) -> bool:
+    """Returns whether the cluster has rejected a request, which has therefore changed nothing."""
+    return isinstance(error, (AccessDenied, DeliveryLost, LockLost, Refused, TopicNotFound))
 
 
 def path(*parts: str) -> str:

@@ -21,6 +21,7 @@ from typing import (
 from .._cluster import Cluster, Endpoints, connect
 from .._locks import Election, Lease, Lock
 from .._queue.messages import Delivery, Send
+from .._queue.transactions import marks_jobs
 from .._runtime.blocking import run
 from .._watch import Watch
 from ..codecs import Codec, named
@@ -268,6 +269,7 @@ class DistDict(MutableMapping[str, V]):
         source = other.items() if isinstance(other, DistDict) else other
         run(self._store.update(dict(source, **pairs)))
 
+    @marks_jobs
     def transact(
         self,
         *,

@@ -21,14 +21,15 @@ from typing import (
 )
 
 from .. import _pairs
-from .._client import Answer, Client, path
+from .._client import Answer, Client, is_refusal, path
 from .._locks.lease import LeaseCore, grant_lease
-from .._queue.messages import Delivery, Send, describe, milliseconds
+from .._queue.messages import Delivery, Send, milliseconds
 from .._queue.topic import refusal
+from .._queue.transactions import record_outcome
 from .._runtime import whole_seconds
 from .._watch import WatchCore
 from ..codecs import Codec
-from ..errors import AccessDenied, DeliveryLost, LockLost, QuorateError, Refused, TopicNotFound
+from ..errors import LockLost, QuorateError
 
 V = TypeVar("V")
 #: The lifetime of a key: whole seconds, a lease, or no limit.
@@ -74,6 +75,7 @@ class Transaction(NamedTuple):
     if_values: Mapping[str, Any]
     set: Mapping[str, Any]
     delete: Iterable[str]
+    #: A list, because ``marks_jobs`` has checked it.
     ack: Iterable[Delivery[Any]]
     send: Iterable[Send]
     ttl: Ttl
@@ -188,22 +190,7 @@ class Store(Generic[V]):
         self._expect(answer)
 
     async def transact(self, txn: Transaction) -> Optional[int]:
-        deliveries = list(txn.ack)
-
-        # A worker must learn of a failure, even if its handler catches the exception.
-        def record(error: Optional[str]) -> None:
-            for delivery in deliveries:
-                delivery._progress.transaction_error = error
-
-        record("its outcome is unknown")
-        try:
-            revision = await self._transact_with_ttl(txn._replace(ack=deliveries))
-        except Exception as error:
-            record(describe(error))
-            raise
-
-        record(None)
-        return revision
+        return await record_outcome(txn.ack, self._transact_with_ttl(txn))
 
     async def popitem(self) -> Tuple[str, V]:
         while True:
@@ -229,16 +216,17 @@ class Store(Generic[V]):
         # The body comes first, so that an invalid argument leaves no lease behind.
         body = await self._prepare(txn)
         if txn.ttl is None or not txn.set:
-            return await self._transact(body, txn.ack)
+            return await self._transact(body)
         if isinstance(txn.ttl, LeaseCore):
-            return await self._transact(_with_lease(body, txn.ttl.id), txn.ack)
+            return await self._transact(_with_lease(body, txn.ttl.id))
 
         lease = (await grant_lease(self.client, txn.ttl)).body["lease"]
         try:
-            revision = await self._transact(_with_lease(body, lease), txn.ack)
-        except (AccessDenied, DeliveryLost, LockLost, Refused, TopicNotFound):
+            revision = await self._transact(_with_lease(body, lease))
+        except QuorateError as error:
             # After any other error, the lease may have the keys, so it must stay.
-            await self._revoke(lease)
+            if is_refusal(error):
+                await self._revoke(lease)
             raise
 
         if revision is None:
@@ -268,18 +256,13 @@ class Store(Generic[V]):
                 await message._open()
         return body
 
-    async def _transact(
-        self, body: Dict[str, Any], deliveries: Iterable[Delivery[Any]]
-    ) -> Optional[int]:
+    async def _transact(self, body: Dict[str, Any]) -> Optional[int]:
         answer = await self._write("POST", "/txn", {"encoding": "base64"}, body)
         if answer.status != 200:
             is_about_topics = "send" in body or ("ack" in body and answer.status != 507)
             raise refusal(answer) if is_about_topics else answer.refusal()
         if not answer.body["succeeded"]:
             return None
-
-        for delivery in deliveries:
-            delivery._progress.is_settled = True
         return int(answer.body["revision"])
 
     def _conditions(self, txn: Transaction) -> List[Dict[str, Any]]:
@@ -381,6 +364,9 @@ def _with_lease(body: Dict[str, Any], lease: str) -> Dict[str, Any]:
 def _send(message: Send) -> Dict[str, Any]:
     if not isinstance(message, Send):
         raise TypeError("'send' must be a collection of results of Queue.message")
+    if message._error is not None:
+        raise message._error
+
     fields: Dict[str, Any] = {"topic": message.topic, "message": _base64(message.data)}
     if message.delay:
         fields["delay_ms"] = milliseconds("delay", message.delay)

@@ -138,7 +138,10 @@ class Queue(Generic[V]):
         return run(self._topic.put(items, delay, None))
 
     def message(self, item: V, *, delay: float = 0.0) -> Send:
-        """Encodes a message for the ``send`` of :meth:`DistDict.transact`. It sends nothing."""
+        """Encodes a message for the ``send`` of :meth:`DistDict.transact`. It sends nothing.
+
+        If the message cannot be encoded, that transaction raises the error.
+        """
         return self._topic.prepare(item, delay)
 
     # Consumers.
@@ -247,8 +250,12 @@ class Queue(Generic[V]):
 
         If the handler returns, the job is acknowledged. If it raises, the job is nacked with a
         delay, or is dead after :class:`PermanentFailure`. The handler may also end the delivery
-        itself, for example in a transaction. The worker survives outages. It reports its start, its
-        failures and each job that has run for a minute to the logger ``quorate``.
+        itself, with :meth:`ack` or in a transaction. If it returns although its last transaction
+        with the job has not succeeded, the attempt fails. From the fifth delivery on, the job is
+        then dead, unless that transaction has met an outage.
+
+        The worker survives outages. It reports its start, its failures and each job that has run
+        for a minute to the logger ``quorate``.
 
         - ``ack_within``: the visibility timeout in seconds. A crashed worker's job reruns after it.
         - ``concurrency``: the number of jobs that run at once. None runs on the calling thread.

@@ -54,14 +54,23 @@ class Message(Generic[V]):
         return self._decode(self)
 
 
+@dataclass(frozen=True)
+class TransactionFailure:
+    """The reason why a transaction has not acknowledged its job."""
+
+    text: str
+    #: False if the transaction has met an outage, or may have succeeded.
+    is_definite: bool
+
+
 @dataclass
 class Progress:
     """The client's knowledge of a delivery."""
 
     #: True once the delivery was acknowledged, given back or found to be invalid.
     is_settled: bool = False
-    #: The error of the last transaction with this delivery. A failed condition is not an error.
-    transaction_error: Optional[str] = None
+    #: The failure of the last transaction with this delivery. It is void once that is settled.
+    transaction_failure: Optional[TransactionFailure] = None
 
 
 @dataclass(frozen=True)
@@ -84,6 +93,8 @@ class Send:
     delay: float = 0.0
     #: Creates the topic if its queue has not been used yet.
     _open: Optional[Callable[[], Awaitable[None]]] = field(default=None, repr=False, compare=False)
+    #: The error that the transaction raises, because the message or its delay is invalid.
+    _error: Optional[Exception] = field(default=None, repr=False, compare=False)
 
 
 @dataclass(frozen=True)

@@ -223,8 +223,12 @@ class Topic(Generic[V]):
     # Producers.
 
     def prepare(self, item: V, delay: float) -> Send:
-        milliseconds("delay", delay)
-        return Send(self.name, self._format.dump(item), delay, self.open)
+        try:
+            milliseconds("delay", delay)
+            return Send(self.name, self._format.dump(item), delay, self.open)
+        except Exception as error:
+            # Only the transaction knows which jobs must fail if a handler catches this error.
+            return Send(self.name, b"", _error=error)
 
     async def put(self, items: Iterable[V], delay: float, timeout: Optional[float]) -> List[int]:
         if isinstance(items, (str, bytes)):

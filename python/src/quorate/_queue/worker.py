@@ -58,6 +58,9 @@ _ATTEMPT_SECONDS_MIN = 0.5
 _TIMEOUT_STEPS = 20
 #: The time in which a task that has timed out may clean up.
 _CLEANUP_SECONDS = 5.0
+#: The delivery from which a job that ignores a failed transaction is dead, so that it cannot
+#: repeat for ever.
+_IGNORED_DELIVERIES_MAX = 5
 #: The errors of an outage.
 _OUTAGES = Unavailable, Timeout, OutcomeUnknown
 
@@ -329,18 +332,34 @@ class Worker(Generic[V]):
     def _failure(self, attempt: Attempt) -> Optional[Nack]:
         """Logs and returns the failure of an ended attempt. Returns ``None`` after a success."""
         job = attempt.delivery
-        if attempt.error is not None:
-            return self._fail(job, describe(attempt.error), attempt.error)
-        if job._progress.transaction_error and not job._progress.is_settled:
-            text = f"the job ignored a failed transaction: {job._progress.transaction_error}"
-            return self._fail(job, text)
-        return None
+        error = attempt.error
+        if error is not None:
+            is_permanent = isinstance(error, PermanentFailure)
+            return self._fail(job, describe(error), error, is_permanent)
 
-    def _fail(self, job: Delivery[V], text: str, error: Optional[BaseException] = None) -> Nack:
+        failure = job._progress.transaction_failure
+        if failure is None or job._progress.is_settled:
+            return None
+
+        # The fix comes first, because the cluster keeps only the beginning of a long text.
+        text = (
+            "the job ignored a failed transaction; check its result and try again, or acknowledge "
+            f"the job yourself if that means it is already done: {failure.text}"
+        )
+        is_permanent = failure.is_definite and job.count >= _IGNORED_DELIVERIES_MAX
+        return self._fail(job, text, is_permanent=is_permanent)
+
+    def _fail(
+        self,
+        job: Delivery[V],
+        text: str,
+        error: Optional[BaseException] = None,
+        is_permanent: bool = False,
+    ) -> Nack:
         """Logs a failure, and returns its report."""
         line = "job %d of %r failed in delivery %d: %s"
         LOG.error(line, job.id, job.topic, job.count, text, exc_info=error)
-        if isinstance(error, PermanentFailure):
+        if is_permanent:
             return Nack(error=text, is_permanent=True)
         return Nack(backoff_seconds(job.count, *self._options.backoff), text)
 

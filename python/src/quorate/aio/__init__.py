@@ -26,6 +26,7 @@ from .._dict.store import Entry, Store, Transaction, Ttl
 from .._locks.contender import Contender, Holder
 from .._locks.lease import LeaseCore
 from .._queue.messages import Delivery, Send
+from .._queue.transactions import marks_jobs
 from .._watch import Change, WatchCore
 from ..codecs import Codec, named
 from ._base import Closed, Cluster, ClusterUser, Endpoints, Opened
@@ -295,6 +296,7 @@ class DistDict(ClusterUser, Generic[V]):
             other, _ = await other.snapshot()
         await self._store.update(dict(other, **pairs))
 
+    @marks_jobs
     async def transact(
         self,
         *,

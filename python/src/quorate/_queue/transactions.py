@@ -1,0 +1,73 @@
+"""The record of each job's last transaction, from which its worker decides the job's fate.
+
+A handler may ignore the result of ``transact``, or catch its exception. Its worker must not
+acknowledge the job then, because the job's result is missing.
+
+Invariant: from the call of ``transact`` until its success, each of its jobs has a failure.
+"""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Awaitable, Iterable
+from typing import Any, Callable, TypeVar, cast
+
+from .._client import is_refusal
+from ..errors import CodecError, QuorateError
+from .messages import Delivery, TransactionFailure, describe
+
+Method = TypeVar("Method", bound=Callable[..., Any])
+
+_NOT_RUN = TransactionFailure("it has invalid arguments, or was never awaited", is_definite=True)
+_UNKNOWN = TransactionFailure("its outcome is unknown", is_definite=False)
+_FALSE_CONDITION = TransactionFailure("a condition was false", is_definite=True)
+
+
+def marks_jobs(transact: Method) -> Method:
+    """Records a failure even before Python checks the arguments of ``transact``, or awaits it."""
+
+    @functools.wraps(transact)
+    def call(*arguments: Any, ack: Any = (), **options: Any) -> Any:
+        is_single = isinstance(ack, Delivery)
+        listed = [ack] if is_single else list(ack)
+        jobs = [job for job in listed if isinstance(job, Delivery)]
+        _record(jobs, _NOT_RUN)
+
+        if is_single or len(jobs) < len(listed):
+            raise TypeError("'ack' must be a collection of deliveries, such as ack=[job]")
+        return transact(*arguments, ack=jobs, **options)
+
+    return cast(Method, call)
+
+
+async def record_outcome(
+    jobs: Iterable[Delivery[Any]], transaction: Awaitable[int | None]
+) -> int | None:
+    """Runs the transaction that acknowledges ``jobs``, and returns its result."""
+    # This record stays after a cancellation.
+    _record(jobs, _UNKNOWN)
+    try:
+        revision = await transaction
+    except Exception as error:
+        _record(jobs, TransactionFailure(describe(error), _is_definite(error)))
+        raise
+
+    if revision is None:
+        _record(jobs, _FALSE_CONDITION)
+        return None
+
+    for job in jobs:
+        job._progress.is_settled = True
+    return revision
+
+
+def _record(jobs: Iterable[Delivery[Any]], failure: TransactionFailure) -> None:
+    for job in jobs:
+        job._progress.transaction_failure = failure
+
+
+def _is_definite(error: Exception) -> bool:
+    """Returns whether the transaction was refused, or could not be encoded."""
+    # A custom codec can raise any exception.
+    is_from_argument = isinstance(error, CodecError) or not isinstance(error, QuorateError)
+    return is_from_argument or is_refusal(error)
