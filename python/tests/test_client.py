@@ -219,7 +219,7 @@ def test_final_errors_are_not_retried() -> None:
         assert error.value.status == 413 and len(member.heard) == 1
     lost: Response = (410, {"quorate-session": "reply-too-large"}, {"error": "applied, once"})
     with fakes([lost]) as ([member], d), pytest.raises(OutcomeUnknown, match="applied, once"):
-        d.pop("a")
+        d.setdefault("a", "1")
 
 
 def test_clocks_that_disagree_end_a_call_unless_an_earlier_attempt_is_open() -> None:

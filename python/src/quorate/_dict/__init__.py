@@ -207,7 +207,7 @@ class DistDict(MutableMapping[str, V]):
     @overload
     def pop(self, key: str, default: Union[V, T]) -> Union[V, T]: ...
     def pop(self, key: str, default: Any = RAISE) -> Any:
-        """Atomically removes a key and returns its value."""
+        """Atomically removes a key and returns its value. After a CodecError, the key stays."""
         return run(self._store.pop(key, default))
 
     # Many keys.

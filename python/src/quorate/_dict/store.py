@@ -146,14 +146,17 @@ class Store(Generic[V]):
         return answer.revision
 
     async def pop(self, key: str, default: Any = RAISE) -> Any:
-        query = {"previous": "true", "encoding": "text"}
-        answer = await self._write("DELETE", self._path(key), query)
-        if answer.status == 404:
-            if default is RAISE:
-                raise KeyError(key)
-            return default
-        self._expect(answer)
-        return self.codec.read(_pairs.raw(answer.body, "value"))
+        # The value is decoded first, so that a CodecError leaves the key in place.
+        while (entry := await self.entry(key, None)) is not None:
+            condition = {"if-match": f'"{entry.revision}"'}
+            answer = await self._write("DELETE", self._path(key), {}, headers=condition)
+            if answer.status not in (404, 412):
+                self._expect(answer)
+                return entry.value
+
+        if default is RAISE:
+            raise KeyError(key)
+        return default
 
     # Many keys.
 

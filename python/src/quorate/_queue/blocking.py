@@ -20,6 +20,7 @@ from typing import (
 from .._cluster import Cluster, Endpoints, connect
 from .._runtime.blocking import run
 from ..codecs import Codec
+from . import removal
 from .handlers import Threads
 from .messages import Delivery, Message, Send, State, TopicSettings, TopicStats
 from .topic import Nack, Take, Topic, endpoints_and_topic
@@ -36,9 +37,10 @@ class Queue(Generic[V]):
     >>> q.get()  # doctest: +SKIP
     {'build': 7}
 
-    Messages are delivered in FIFO order, each once and to one worker, even if members or
-    connections fail. :meth:`get` removes a message, so it is lost if its worker crashes. Use
-    :meth:`work`, or :meth:`take` and :meth:`ack`, to prevent that. There is no ``task_done``.
+    Messages are delivered in FIFO order, and to one worker at a time, even if members or
+    connections fail. Once :meth:`get` has returned a message, the topic no longer has it. To keep
+    it until its work is done, use :meth:`work`, or :meth:`take` and :meth:`ack`. There is no
+    ``task_done``.
 
     - ``endpoints``: the members or a :class:`Cluster`, as in ``Queue(members, "jobs")``. The
       default is ``QUORATE_ENDPOINTS``. A single argument is the topic.
@@ -150,8 +152,12 @@ class Queue(Generic[V]):
         """Removes and returns the oldest message, waiting for one if necessary.
 
         Raises :class:`queue.Empty` after ``timeout`` seconds, or immediately if ``block`` is false.
-        Raises :class:`TopicNotFound` if the topic is deleted during the wait. If the message cannot
-        be decoded, the :class:`CodecError` has its bytes.
+        Raises :class:`TopicNotFound` if the topic is deleted during the wait.
+
+        The call takes the message, and then acknowledges it. If it raises an exception, the message
+        stays in the topic. One that cannot be decoded becomes a dead letter, and raises
+        :class:`CodecError`. If the acknowledgement has an unknown outcome, the call returns the
+        message, which may then be delivered again.
         """
         return self.get_many(1, block, timeout)[0].message
 
@@ -163,7 +169,7 @@ class Queue(Generic[V]):
         self, count: int, block: bool = True, timeout: Optional[float] = None
     ) -> List[Message[V]]:
         """Removes and returns up to ``count`` messages. It waits for one, like :meth:`get`."""
-        return self._topic.messages(run(self._topic.next(Take(count), block, timeout)))
+        return run(removal.remove(self._topic, count, block, timeout))
 
     def take(
         self, *, ack_within: float, block: bool = True, timeout: Optional[float] = None

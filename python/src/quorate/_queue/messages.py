@@ -139,7 +139,7 @@ class Format(Generic[V]):
         try:
             return self._codec.load(message.data)
         except Exception as error:
-            # Whatever a custom codec raises, the caller needs the bytes of a removed message.
+            # Whatever a custom codec raises, the caller needs one type of error, with the bytes.
             text = (
                 f"cannot decode message {message.id} of topic {message.topic!r}: {error}; choose "
                 "the codec it was written with, or use the bytes in this error's 'data'"

@@ -68,17 +68,16 @@ _BASE64 = {"encoding": "base64"}
 
 @dataclass(frozen=True)
 class Take:
-    """The parameters of a take. Without ``ack_within``, it removes its messages."""
+    """The parameters of a take."""
 
     count: int
-    ack_within: Optional[float] = None
+    ack_within: float
     #: True if other jobs run in the same process.
     is_shared: bool = False
 
     def __post_init__(self) -> None:
         _check_count(self.count)
-        if self.ack_within is not None:
-            _ack_ms(self.ack_within)
+        _ack_ms(self.ack_within)
 
 
 @dataclass(frozen=True)
@@ -234,7 +233,12 @@ class Topic(Generic[V]):
         if isinstance(items, (str, bytes)):
             raise TypeError("'items' must be a collection of messages; use put for a single one")
         delay_ms = milliseconds("delay", delay)
-        messages = [self._format.dump(item) for item in items]
+        return await self.send([self._format.dump(item) for item in items], delay_ms, timeout)
+
+    async def send(
+        self, messages: List[bytes], delay_ms: int = 0, timeout: Optional[float] = None
+    ) -> List[int]:
+        """Sends encoded messages, and returns their ids."""
         if not messages:
             return []
 
@@ -263,8 +267,7 @@ class Topic(Generic[V]):
 
     def take_call(self, take: Take, wait: float) -> Call:
         body: Dict[str, Any] = {"topic": self.name, "max": take.count}
-        if take.ack_within is not None:
-            body["ack_within_ms"] = _ack_ms(take.ack_within)
+        body["ack_within_ms"] = _ack_ms(take.ack_within)
         if take.is_shared:
             body["shared"] = True
         if wait > 0:

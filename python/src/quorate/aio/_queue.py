@@ -6,9 +6,10 @@ import asyncio
 import itertools
 from typing import Any, Awaitable, Callable, Generic, Iterable, Literal, TypeVar, overload
 
+from .._queue import removal
 from .._queue.handlers import Tasks
 from .._queue.messages import Delivery, Message, Send, State, TopicSettings, TopicStats
-from .._queue.topic import LOG, Nack, Received, Take, Topic, endpoints_and_topic, numbers
+from .._queue.topic import Nack, Take, Topic, endpoints_and_topic
 from .._queue.worker import JOB_SECONDS, Options, Stop, Worker
 from ..codecs import Codec
 from ..errors import QuorateError
@@ -16,9 +17,6 @@ from ._base import WORKER, ClusterUser, Endpoints
 from ._polls import Polls
 
 V = TypeVar("V")
-
-#: The time after which the message of a ``get`` returns if the process dies before it acknowledges.
-_GET_ACK_SECONDS = 30.0
 
 
 class Queue(ClusterUser, Generic[V]):
@@ -86,14 +84,19 @@ class Queue(ClusterUser, Generic[V]):
     async def get_many(
         self, count: int, block: bool = True, timeout: float | None = None
     ) -> list[Message[V]]:
-        received = await self._next(Take(count, _GET_ACK_SECONDS), block, timeout)
+        taken = await self._wait(removal.take(self._topic, count, block, timeout))
+        attempts = itertools.count()
+
+        async def acknowledge() -> None:
+            try:
+                await taken.acknowledge(is_repeated=next(attempts) > 0)
+            except QuorateError as error:
+                taken.warn_of_repetition(error)
 
         # Nothing is awaited from here on. A cancellation during the acknowledgement would lose
         # the messages, because the cluster may already have removed them.
-        taken = numbers(self._topic.deliveries(received), self.topic)
-        attempts = itertools.count()
-        self._runtime.clean_up(lambda: self._acknowledge(taken, is_repeated=next(attempts) > 0))
-        return self._topic.messages(received)
+        self._runtime.clean_up(acknowledge)
+        return list(taken.messages.values())
 
     async def take(
         self, *, ack_within: float, block: bool = True, timeout: float | None = None
@@ -103,7 +106,8 @@ class Queue(ClusterUser, Generic[V]):
     async def take_many(
         self, count: int, *, ack_within: float, block: bool = True, timeout: float | None = None
     ) -> list[Delivery[V]]:
-        return self._topic.deliveries(await self._next(Take(count, ack_within), block, timeout))
+        received = await self._wait(self._topic.next(Take(count, ack_within), block, timeout))
+        return self._topic.deliveries(received)
 
     async def ack(self, delivery: Delivery[V]) -> bool:
         return not await self.ack_many([delivery])
@@ -208,14 +212,3 @@ class Queue(ClusterUser, Generic[V]):
 
     async def delete(self) -> int:
         return await self._topic.delete()
-
-    async def _next(self, take: Take, block: bool, timeout: float | None) -> Received:
-        return await self._wait(self._topic.next(take, block, timeout))
-
-    async def _acknowledge(self, taken: list[int], is_repeated: bool) -> None:
-        try:
-            # A cancelled attempt may have ended the deliveries already.
-            if await self._topic.ack(taken) and not is_repeated:
-                LOG.warning("a message of %r was acknowledged late, and may repeat", self.topic)
-        except QuorateError as error:
-            LOG.warning("a message of %r may repeat; its ack failed: %s", self.topic, error)
