@@ -48,6 +48,13 @@ def key_of(of: Mapping[str, Any]) -> str:
     return raw(of, "key").decode(errors="surrogateescape")
 
 
+def check_key(key: str) -> str:
+    """Returns a key or a name unchanged, unless its bytes would be read back as another text."""
+    if key.encode(errors="surrogateescape").decode(errors="surrogateescape") != key:
+        raise ValueError(f"{key!r} has surrogates in place of valid UTF-8; use the characters")
+    return key
+
+
 def encoded(value: bytes) -> Tuple[str, str]:
     """Returns the encoded value and the name of its encoding."""
     try:

@@ -9,8 +9,9 @@ name           values                             stored as
 :class:`Codec` whatever its two functions take    the bytes that they make
 =============  =================================  ============================================
 
-Each codec returns exactly the value that was stored. Values from other clients must be valid UTF-8
-for ``"text"`` and ``"json"``.
+Each codec returns exactly the value that was stored, except that JSON turns tuples into lists, and
+dictionary keys into strings. Values from other clients must be valid UTF-8 for ``"text"`` and
+``"json"``.
 
 ``"json"`` reads by the rule of the REST API: valid JSON is its value, and other text is a string.
 A key therefore stores a string without quotes, unless that string is valid JSON itself.

@@ -263,11 +263,12 @@ class DistDict(MutableMapping[str, V]):
         """Sets several keys atomically.
 
         The limit is the members' ``--max-txn-ops`` (default 128). A larger update raises
-        :class:`Refused` and sets nothing.
+        :class:`Refused` and sets nothing. The keyword ``ttl`` raises :class:`TypeError`; for keys
+        that expire, use :meth:`transact`.
         """
         # items() reads at a single revision, whereas dict() would read each key separately.
         source = other.items() if isinstance(other, DistDict) else other
-        run(self._store.update(dict(source, **pairs)))
+        run(self._store.update(source, pairs))
 
     @marks_jobs
     def transact(
@@ -298,9 +299,13 @@ class DistDict(MutableMapping[str, V]):
         """Removes and returns the first pair. No other client receives the same pair."""
         return run(self._store.popitem())
 
-    def clear(self) -> None:
-        """Atomically removes all keys with this dictionary's prefix."""
-        run(self._store.clear())
+    def clear(self, *, prefix: Optional[str] = None) -> None:
+        """Atomically removes all keys of this dictionary, or those with ``prefix``.
+
+        A dictionary without a prefix has all keys of the cluster. To remove those, pass
+        ``prefix=""``. Otherwise, the call raises :class:`ValueError`.
+        """
+        run(self._store.clear(prefix))
 
     def watch(self, prefix: str = "", *, since: Optional[int] = None) -> Watch[V]:
         """Returns a :class:`Watch` on ``prefix``, starting now or at revision ``since``."""

@@ -6,6 +6,7 @@ import base64
 import contextlib
 from enum import Enum
 from typing import (
+    AbstractSet,
     Any,
     Dict,
     Generic,
@@ -161,13 +162,13 @@ class Store(Generic[V]):
     # Many keys.
 
     async def count(self, prefix: str) -> int:
-        query = {"prefix": self._prefix + prefix, "count_only": "true"}
+        query = {"prefix": self._with_prefix(prefix), "count_only": "true"}
         answer = await self.client.call("GET", "/kv", query=query)
         self._expect(answer)
         return int(answer.body["count"])
 
     def listing(self, prefix: str, **options: Any) -> _pairs.Listing:
-        return _pairs.Listing(self.client, self._prefix + prefix, **options)
+        return _pairs.Listing(self.client, self._with_prefix(prefix), **options)
 
     def keys_of(self, page: _pairs.Page) -> List[str]:
         return [self._name(pair.key) for pair in page.pairs]
@@ -184,7 +185,8 @@ class Store(Generic[V]):
             if not listing.has_more:
                 return copy, page.revision
 
-    async def update(self, merged: Mapping[str, V]) -> None:
+    async def update(self, other: Any, keywords: Mapping[str, V]) -> None:
+        merged = _merge(other, keywords)
         if not merged:
             return
         values = {self._full(key): self.codec.dump(value) for key, value in merged.items()}
@@ -206,8 +208,15 @@ class Store(Generic[V]):
             if not isinstance(value, _Token):
                 return keys[0], value
 
-    async def clear(self) -> None:
-        answer = await self._write("DELETE", "/kv", {"prefix": self._prefix})
+    async def clear(self, prefix: Optional[str]) -> None:
+        if prefix is None and not self._prefix:
+            raise ValueError(
+                "this dictionary has no prefix, so clear() would delete all keys of the cluster, "
+                'including those of other programs; pass a prefix, or prefix="" to delete them all'
+            )
+
+        full = self._with_prefix("" if prefix is None else prefix)
+        answer = await self._write("DELETE", "/kv", {"prefix": full})
         self._expect(answer)
 
     async def watch(self, prefix: str, since: Optional[int]) -> WatchCore[V]:
@@ -291,7 +300,10 @@ class Store(Generic[V]):
             raise TypeError(f"a key must be a str, not {type(key).__name__}")
         if not self._prefix + key:
             raise ValueError("a key must not be empty")
-        return self._prefix + key
+        return self._with_prefix(key)
+
+    def _with_prefix(self, text: str) -> str:
+        return _pairs.check_key(self._prefix + text)
 
     def _name(self, full: str) -> str:
         return full[len(self._prefix) :]
@@ -354,6 +366,24 @@ class Store(Generic[V]):
             raise _pairs.compacted(answer)
         if answer.status != 200:
             raise answer.refusal()
+
+
+def _merge(other: Any, keywords: Mapping[str, V]) -> Dict[str, V]:
+    """Returns the pairs of an update, and rejects the mistakes that ``dict`` would accept."""
+    # The caller may mean an expiry or a key, and either guess would store the wrong data.
+    if "ttl" in keywords:
+        raise TypeError(
+            "update has no 'ttl'; for keys that expire, use transact(set={...}, ttl=30), and for "
+            "a key of that name, use update({'ttl': ...})"
+        )
+    if hasattr(other, "keys"):
+        return dict(other, **keywords)
+
+    # A string or a dictionary of length two would pass for a pair.
+    pairs = list(other)
+    if any(isinstance(pair, (str, bytes, Mapping, AbstractSet)) for pair in pairs):
+        raise TypeError("update needs a mapping or (key, value) pairs; use set for a single key")
+    return dict(pairs, **keywords)
 
 
 def _with_lease(body: Dict[str, Any], lease: str) -> Dict[str, Any]:

@@ -27,6 +27,7 @@ from typing import (
 )
 
 from .._client import Answer, Call, Client, path
+from .._pairs import check_key
 from .._runtime import Deadline, check_seconds
 from ..codecs import Codec
 from ..errors import (
@@ -61,6 +62,12 @@ LOG = logging.getLogger("quorate")
 _WAIT_SECONDS = 5.0
 #: The maximum number of messages that one request redrives.
 _REDRIVE_MAX = 10_000
+#: The maximum number of messages in one reply.
+_PEEK_MAX = 10_000
+#: The space for the messages of one reply, less the largest message with its last error.
+_PEEK_BYTES_CERTAIN = 2**20 - 1_001_000
+#: The space that a message needs in a reply, beside its bytes and its last error.
+_MESSAGE_OVERHEAD_BYTES = 56
 #: The length at which the text of a failure is cut. The cluster keeps at most as many bytes.
 _ERROR_LENGTH_MAX = 512
 _BASE64 = {"encoding": "base64"}
@@ -96,7 +103,7 @@ class Topic(Generic[V]):
 
     def __init__(self, client: Client, name: str, codec: Union[str, Codec[Any]]) -> None:
         self.client = client
-        self.name = name
+        self.name = check_key(name)
         #: The function that runs one take. For asyncio, it must survive a cancellation.
         self.poll: Callable[[Take, float], Awaitable[Received]] = self._poll
         self._format: Format[V] = Format(codec)
@@ -197,16 +204,50 @@ class Topic(Generic[V]):
             return await self._find(_check_ids(ids))
 
         _check_count(count)
-        query = {**_BASE64, "max": str(count)}
+        selection = {"all_states": "true"} if is_all_states else {}
         if state is not None:
-            query["state"] = state
-        if is_all_states:
-            query["all_states"] = "true"
-        if after_id:
-            if not is_all_states and state in (None, "waiting"):
-                raise ValueError("'after_id' needs all_states=True, or a state other than waiting")
-            query["after_id"] = str(after_id)
+            selection["state"] = _check_state(state)
+        if is_all_states or state not in (None, "waiting"):
+            return await self._list(selection, count, after_id)
 
+        if after_id:
+            raise ValueError("'after_id' needs all_states=True, or a state other than waiting")
+        return await self._list_waiting(count)
+
+    async def _list(
+        self, selection: Mapping[str, str], count: int, after_id: int
+    ) -> List[Message[V]]:
+        """Returns the selected messages in the order of their ids."""
+        found: List[Message[V]] = []
+        while True:
+            page = await self._page(selection, count - len(found), after_id)
+            found += page
+            if len(found) == count or not _may_be_cut(page):
+                return found
+            after_id = page[-1].id
+
+    async def _list_waiting(self, count: int) -> List[Message[V]]:
+        first = await self._page({}, count, 0)
+        if len(first) == count or not _may_be_cut(first):
+            return first
+
+        # A member can continue a list only by id, so the other messages come from all states.
+        found = {message.id: message for message in first}
+        goal = min(count, await self.length())
+        after_id = 0
+        while len(found) < goal:
+            page = await self._page({"all_states": "true"}, _PEEK_MAX, after_id)
+            found.update((message.id, message) for message in page if message.state == "waiting")
+            if not _may_be_cut(page):
+                break
+            after_id = page[-1].id
+        return list(found.values())[:count]
+
+    async def _page(
+        self, selection: Mapping[str, str], count: int, after_id: int
+    ) -> List[Message[V]]:
+        limits = {"max": str(min(count, _PEEK_MAX)), "after_id": str(after_id)}
+        query = {**_BASE64, **selection, **limits}
         body = await self._request("GET", path("messages", self.name), query=query)
         return self.messages(body["messages"])
 
@@ -230,8 +271,11 @@ class Topic(Generic[V]):
             return Send(self.name, b"", _error=error)
 
     async def put(self, items: Iterable[V], delay: float, timeout: Optional[float]) -> List[int]:
-        if isinstance(items, (str, bytes)):
+        # These types are iterable, but each is one message. A named tuple has `_fields`.
+        is_text = isinstance(items, (str, bytes, bytearray, memoryview))
+        if is_text or isinstance(items, Mapping) or hasattr(items, "_fields"):
             raise TypeError("'items' must be a collection of messages; use put for a single one")
+
         delay_ms = milliseconds("delay", delay)
         return await self.send([self._format.dump(item) for item in items], delay_ms, timeout)
 
@@ -442,6 +486,14 @@ def numbers(deliveries: Iterable[Delivery[Any]], topic: str) -> List[int]:
             raise ValueError(f"the delivery belongs to topic {delivery.topic!r}; use its queue")
         found.append(delivery.number)
     return found
+
+
+def _may_be_cut(page: List[Message[V]]) -> bool:
+    """Returns whether a reply may have had no space for the next message."""
+    used = _MESSAGE_OVERHEAD_BYTES * len(page)
+    for message in page:
+        used += len(message.data) + len((message.last_error or "").encode())
+    return used > _PEEK_BYTES_CERTAIN
 
 
 def _check_count(count: int) -> None:

@@ -294,7 +294,7 @@ class DistDict(ClusterUser, Generic[V]):
     async def update(self, other: Any = (), /, **pairs: V) -> None:
         if isinstance(other, DistDict):
             other, _ = await other.snapshot()
-        await self._store.update(dict(other, **pairs))
+        await self._store.update(other, pairs)
 
     @marks_jobs
     async def transact(
@@ -311,8 +311,8 @@ class DistDict(ClusterUser, Generic[V]):
         txn = Transaction(if_revisions, if_values, set, delete, ack, send, _ttl(ttl))
         return await self._store.transact(txn)
 
-    async def clear(self) -> None:
-        await self._store.clear()
+    async def clear(self, *, prefix: str | None = None) -> None:
+        await self._store.clear(prefix)
 
     def watch(self, prefix: str = "", *, since: int | None = None) -> Watch[V]:
         """Returns a watch, which begins with ``await`` or ``async with``."""

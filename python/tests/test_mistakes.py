@@ -1,0 +1,100 @@
+"""A mistake raises an error and changes nothing, and a list is complete."""
+
+import asyncio
+import collections
+
+import pytest
+from members import TIMEOUT, Members
+
+from quorate import DistDict, Queue, aio
+
+Record = collections.namedtuple("Record", "file user")
+
+#: Each function receives a dictionary without a prefix, and a queue.
+MISTAKES = {
+    "clear_without_a_prefix": (lambda d, q: d.clear(), 'prefix=""'),
+    "clear_with_an_unset_prefix": (lambda d, q: d.clear(prefix=None), 'prefix=""'),
+    "clear_with_a_positional_prefix": (lambda d, q: d.clear(""), "positional"),
+    "clear_with_a_false_prefix": (lambda d, q: d.clear(prefix=False), "str"),
+    "update_with_a_ttl": (lambda d, q: d.update({"code": 1234}, ttl=30), "transact"),
+    "update_of_keywords_with_a_ttl": (lambda d, q: d.update(code=1234, ttl=30), "transact"),
+    "update_of_one_pair": (lambda d, q: d.update(("id", "42")), "pairs"),
+    "update_of_records": (lambda d, q: d.update([{"key": "a", "value": 1}]), "pairs"),
+    "put_many_of_a_dict": (lambda d, q: q.put_many({"file": "a", "user": 7}), "use put"),
+    "put_many_of_a_named_tuple": (lambda d, q: q.put_many(Record("a", 7)), "use put"),
+    "put_many_of_a_string": (lambda d, q: q.put_many("job"), "use put"),
+    "put_many_of_bytes": (lambda d, q: q.put_many(b"job"), "use put"),
+    "put_many_of_a_bytearray": (lambda d, q: q.put_many(bytearray(b"job")), "use put"),
+    "put_many_of_a_memoryview": (lambda d, q: q.put_many(memoryview(b"job")), "use put"),
+    "deletion_of_a_string": (lambda d, q: d.transact(delete="key"), "collection"),
+    "send_of_a_plain_message": (lambda d, q: d.transact(send={"file": "a"}), "Queue.message"),
+    "peek_of_an_unknown_state": (lambda d, q: q.peek(state="failed"), "not a state"),
+}
+
+
+@pytest.mark.parametrize("mistake", MISTAKES)
+def test_a_mistake_sends_no_request(model, mistake):
+    call, fix = MISTAKES[mistake]
+    with pytest.raises((TypeError, ValueError), match=fix):
+        call(DistDict(model.endpoint, codec="json"), Queue(model.endpoint, "jobs"))
+
+    d, q = aio.DistDict(model.endpoint, codec="json"), aio.Queue(model.endpoint, "jobs")
+    with pytest.raises((TypeError, ValueError), match=fix):
+        asyncio.run(call(d, q))
+    assert not model.heard
+
+
+def test_a_key_may_be_named_ttl(d):
+    d.update({"ttl": "30"})
+    assert d["ttl"] == "30" and d.ttl("ttl") is None
+
+
+def test_clear_removes_what_it_names(program, tmp_path):
+    members = Members(program, tmp_path, count=1)
+    try:
+        members.start()
+        with DistDict(members.endpoints, timeout=TIMEOUT) as whole:
+            whole.update({"app/old/1": "", "app/new": "", "old/1": "", "other": ""})
+            app = DistDict(whole._cluster, prefix="app/")
+            app.clear(prefix="old/")
+            assert list(whole) == ["app/new", "old/1", "other"]
+            app.clear(prefix="")
+            whole.clear(prefix="old/")
+            assert list(whole) == ["other"]
+            whole.clear(prefix="")
+            assert not whole
+    finally:
+        members.stop()
+
+
+def ids_of(messages):
+    return [message.id for message in messages]
+
+
+@pytest.mark.parametrize("sizes", [[400_000] * 5, [60_000, 1_000_000, 1], [0] * 10_001], ids=len)
+def test_a_peek_returns_as_many_messages_as_asked(cluster, prefix, sizes):
+    q = Queue(cluster, prefix, codec="bytes")
+
+    def send(delay):
+        messages = [b"x" * size for size in sizes]
+        batch_max = 10_000 if len(sizes) > 100 else 1
+        ids = []
+        for start in range(0, len(messages), batch_max):
+            ids += q.put_many(messages[start : start + batch_max], delay=delay)
+        return ids
+
+    delayed = send(delay=3600)
+    waiting = send(delay=0)
+    for count in len(sizes) - 1, 2**40:
+        assert ids_of(q.peek(count)) == waiting[:count]
+        assert ids_of(q.peek(count, state="delayed")) == delayed[:count]
+        assert ids_of(q.peek(count, all_states=True, after_id=delayed[-1])) == waiting[:count]
+    q.delete()
+
+
+def test_a_long_peek_begins_in_delivery_order_and_repeats_nothing(cluster, prefix):
+    q = Queue(cluster, prefix, codec="bytes")
+    first, *others = (q.put(b"x" * 400_000) for _ in range(3))
+    q.nack(q.take(ack_within=3600))
+    assert ids_of(q.peek(10)) == [*others, first]
+    q.delete()
