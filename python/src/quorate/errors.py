@@ -86,7 +86,15 @@ class Compacted(QuorateError):
 
 
 class LockLost(QuorateError):
-    """A lock or a leadership was lost, or a lease ended while it waited for one."""
+    """A lock or a leadership was lost, or a waiter has lost its place in the queue."""
+
+
+class LockBlocked(QuorateError):
+    """A key without a lease blocks a lock or an election. ``key`` is that key."""
+
+    def __init__(self, text: str, *, key: Optional[str] = None) -> None:
+        super().__init__(text)
+        self.key = key
 
 
 class CodecError(QuorateError, ValueError):

@@ -1,6 +1,6 @@
 """Leases, and the locks and elections that are built on them."""
 
-from .contender import Holder
+from .holder import Holder
 from .lease import Lease
 from .lock import Election, Lock
 

@@ -10,34 +10,20 @@ import contextlib
 import math
 import os
 import socket
-from dataclasses import dataclass
-from typing import Dict, NamedTuple, Optional
+from typing import Dict, Optional
 
 from .. import _pairs
 from .._client import Answer, Client, path
-from .._runtime import Deadline, Job
+from .._runtime import Deadline, Job, Work
 from .._watch import WatchCore
 from ..codecs import BYTES
 from ..errors import LockLost, Timeout
+from .acquisition import Acquisition
+from .holder import Holder, holder_of
 from .lease import LeaseCore
 
 #: The maximum time that one request waits for a lock.
 _WAIT_SECONDS = 5.0
-
-
-@dataclass(frozen=True)
-class Holder:
-    """The holder of a lock, or the leader of an election."""
-
-    key: str
-    value: str
-    #: The fencing token, which increases with each holder.
-    token: int
-
-
-class _Acquisition(NamedTuple):
-    lease: LeaseCore
-    holder: Holder
 
 
 class Contender:
@@ -46,13 +32,13 @@ class Contender:
     def __init__(self, client: Client, name: str, ttl: float) -> None:
         if not name:
             raise ValueError("a name must not be empty")
-        self.name = name
+        self.name = _pairs.check_key(name)
         self._client = client
         self._ttl = ttl
         # Callers that share this object take turns, even after a lease is lost.
         self._turn: Optional[object] = None
         self._turn_ended = client.runtime.signal()
-        self._acquisition: Optional[_Acquisition] = None
+        self._acquisition: Optional[Acquisition] = None
         #: The end of the previous turn, which continues after a cancellation.
         self._leaving: Optional[Job[bool]] = None
 
@@ -74,13 +60,14 @@ class Contender:
 
     async def holder(self) -> Optional[Holder]:
         answer = await self._client.call("GET", path("lock", self.name), query={"encoding": "text"})
-        return None if answer.status == 404 else _holder(answer)
+        return None if answer.status == 404 else holder_of(answer)
 
     async def acquire(self, value: Optional[str], timeout: Optional[float]) -> bool:
         if timeout is not None and timeout < 0:
             raise ValueError("'timeout' must be a non-negative number")
         if value is None:
             value = f"{socket.gethostname()}, process {os.getpid()}"
+        body = _claim_body(value)
 
         deadline = Deadline(timeout)
         if self._leaving is not None:
@@ -91,24 +78,22 @@ class Contender:
         lease = None
         try:
             lease = await LeaseCore.grant(self._client, self._ttl)
-            holder = await self._poll(lease, value, deadline)
-            while holder is None and deadline.left() > 0:
-                holder = await self._poll(lease, value, deadline)
+            granted = await self._wait_in_queue(lease, body, deadline)
+            if granted is not None:
+                self._acquisition = Acquisition(self._client, self.name, lease, granted)
+                return True
         except Exception:
-            await self._leave(lease).result()
+            await self._withdraw(lease).result()
             raise
         except GeneratorExit:
             raise
         except BaseException:
             # A cancelled call does not wait for its cleanup.
-            self._leave(lease)
+            self._withdraw(lease)
             raise
 
-        if holder is None:
-            await self._leave(lease).result()
-            return False
-        self._acquisition = _Acquisition(lease, holder)
-        return True
+        await self._withdraw(lease).result()
+        return False
 
     async def enter(self, value: Optional[str], timeout: Optional[float]) -> None:
         if not await self.acquire(value, timeout):
@@ -116,9 +101,9 @@ class Contender:
 
     async def release(self, *, is_checked: bool = True) -> None:
         """Ends the acquisition. If ``is_checked``, a lost one raises :class:`LockLost`."""
-        lease = self._current().lease
+        acquisition = self._current()
         self._acquisition = None
-        has_lasted = await self._leave(lease).result()
+        has_lasted = await self._leave(lambda: acquisition.end(is_checked)).result()
         if is_checked and not has_lasted:
             raise LockLost(f"lock {self.name!r} was lost; another client may have acquired it")
 
@@ -135,10 +120,12 @@ class Contender:
         return await self.acquire(value, timeout)
 
     async def proclaim(self, value: str) -> None:
-        lease, holder = self._current()
+        acquisition = self._current()
+        lease = acquisition.lease
         query = {"lease": lease.id, "encoding": "text", **self.fence()}
+        target = path("kv", acquisition.holder.key)
         answer = await self._client.call(
-            "PUT", path("kv", holder.key), query=query, body={"value": value}, changes=True
+            "PUT", target, query=query, body=_claim_body(value), changes=True
         )
         if answer.status in (404, 423):
             await self._client.runtime.clean_up(lease.revoke).result()
@@ -150,7 +137,7 @@ class Contender:
         changes = WatchCore(self._client, "", f"{self.name}/", BYTES, None)
         return Observer(self, await changes.begin())
 
-    def _current(self) -> _Acquisition:
+    def _current(self) -> Acquisition:
         acquisition = self._acquisition
         if acquisition is None:
             raise RuntimeError(f"{self.name!r} is not held; call acquire or campaign first")
@@ -162,23 +149,46 @@ class Contender:
         self._turn = object()
         return True
 
-    async def _poll(self, lease: LeaseCore, value: str, deadline: Deadline) -> Optional[Holder]:
-        wait = max(0.0, min(deadline.left(), _WAIT_SECONDS))
-        query = {"lease": lease.id, "wait_ms": str(math.ceil(1000 * wait)), "encoding": "text"}
-        answer = await self._client.call(
-            "POST", path("lock", self.name), query=query, body={"value": value}, waits=wait
-        )
-        if answer.status == 404 or not lease.is_alive():
-            raise LockLost(f"the lease ended while it waited for {self.name!r}; try again")
-        return None if answer.status == 423 else _holder(answer)
+    async def _wait_in_queue(
+        self, lease: LeaseCore, body: Dict[str, str], deadline: Deadline
+    ) -> Optional[Answer]:
+        """Returns the response that grants the lock, or ``None`` at the deadline."""
+        # The first request does not wait, so that a blocked lock fails at once.
+        wait = 0.0
+        while True:
+            query = {"lease": lease.id, "wait_ms": str(math.ceil(1000 * wait)), "encoding": "text"}
+            answer = await self._client.call(
+                "POST", path("lock", self.name), query=query, body=body, waits=wait
+            )
+            if answer.status == 404 or not lease.is_alive():
+                raise LockLost(
+                    f"the lease ended or its key was deleted while it waited for {self.name!r}; "
+                    "try again"
+                )
+            if answer.status != 423:
+                return answer
 
-    def _leave(self, lease: Optional[LeaseCore]) -> Job[bool]:
-        """Revokes the lease, and ends the turn. The result is whether the lease was alive."""
+            # This read raises LockBlocked if the wait would never end.
+            await self.holder()
+            if deadline.left() <= 0:
+                return None
+            wait = max(0.0, min(deadline.left(), _WAIT_SECONDS))
+
+    def _withdraw(self, lease: Optional[LeaseCore]) -> Job[bool]:
+        """Leaves the queue, and ends the turn."""
+
+        async def revoke() -> bool:
+            return lease is not None and await lease.revoke()
+
+        return self._leave(revoke)
+
+    def _leave(self, end: Work[bool]) -> Job[bool]:
+        """Ends the turn after ``end``, and returns its result."""
         turn = self._turn
 
         async def leave() -> bool:
             try:
-                return lease is not None and await lease.revoke()
+                return await end()
             finally:
                 # A repeated cleanup must not end the next turn.
                 if self._turn is turn:
@@ -215,8 +225,10 @@ class Observer:
         return False
 
 
-def _holder(answer: Answer) -> Holder:
-    if answer.status != 200:
-        raise answer.refusal()
-    value = _pairs.raw(answer.body, "value").decode(errors="surrogateescape")
-    return Holder(_pairs.key_of(answer.body), value, answer.body["token"])
+def _claim_body(value: str) -> Dict[str, str]:
+    """Returns the body that stores a holder's value."""
+    if not isinstance(value, str):
+        raise TypeError(f"'value' must be a str, not {type(value).__name__}")
+
+    # In JSON, two surrogates would silently become one character. UTF-8 refuses them.
+    return {"value": value.encode().decode()}

@@ -6,7 +6,8 @@ from typing import Generator, Optional
 
 from .._cluster import Endpoints, connect
 from .._runtime.blocking import run
-from .contender import Contender, Holder
+from .contender import Contender
+from .holder import Holder
 
 
 class _Contender:
@@ -40,6 +41,8 @@ class Lock(_Contender):
       :class:`Timeout`.
     - ``value``: a description of this client, which :meth:`holder` shows to others. By default, it
       names the host and the process.
+
+    If a key without a lease blocks the lock, acquiring it raises :class:`LockBlocked`.
     """
 
     def __init__(
@@ -73,7 +76,10 @@ class Lock(_Contender):
         run(self._core.release())
 
     def is_held(self) -> bool:
-        """Returns whether this object holds the lock, by the local clock."""
+        """Returns whether this object holds the lock. It sends no request.
+
+        A thread watches the lock's key, and the local clock decides whether its lease has ended.
+        """
         return self._core.is_held()
 
     def holder(self) -> Optional[Holder]:
@@ -114,7 +120,7 @@ class Election(_Contender):
         run(self._core.resign())
 
     def is_leader(self) -> bool:
-        """Returns whether this candidate leads, by the local clock."""
+        """Returns whether this candidate leads, like :meth:`Lock.is_held`."""
         return self._core.is_held()
 
     def leader(self) -> Optional[Holder]:

@@ -23,7 +23,8 @@ from typing import (
 )
 
 from .._dict.store import Entry, Store, Transaction, Ttl
-from .._locks.contender import Contender, Holder
+from .._locks.contender import Contender
+from .._locks.holder import Holder
 from .._locks.lease import LeaseCore
 from .._queue.messages import Delivery, Send
 from .._queue.transactions import marks_jobs
