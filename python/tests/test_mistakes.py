@@ -18,6 +18,7 @@ MISTAKES = {
     "clear_with_a_false_prefix": (lambda d, q: d.clear(prefix=False), "str"),
     "update_with_a_ttl": (lambda d, q: d.update({"code": 1234}, ttl=30), "transact"),
     "update_of_keywords_with_a_ttl": (lambda d, q: d.update(code=1234, ttl=30), "transact"),
+    "send_with_a_ttl": (lambda d, q: d.transact(send=[q.message(1)], ttl=30), "max_age"),
     "update_of_one_pair": (lambda d, q: d.update(("id", "42")), "pairs"),
     "update_of_records": (lambda d, q: d.update([{"key": "a", "value": 1}]), "pairs"),
     "put_many_of_a_dict": (lambda d, q: q.put_many({"file": "a", "user": 7}), "use put"),

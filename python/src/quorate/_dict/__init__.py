@@ -25,7 +25,7 @@ from .._queue.transactions import marks_jobs
 from .._runtime.blocking import run
 from .._watch import Watch
 from ..codecs import Codec, named
-from .store import RAISE, Entry, Store, Transaction, Ttl
+from .store import NO_PAIRS, RAISE, Entry, Store, Transaction, Ttl
 from .views import Items, Keys, Values
 
 V = TypeVar("V")
@@ -276,7 +276,7 @@ class DistDict(MutableMapping[str, V]):
         *,
         if_revisions: Mapping[str, Optional[int]] = {},
         if_values: Mapping[str, V] = {},
-        set: Mapping[str, V] = {},
+        set: Mapping[str, V] = NO_PAIRS,
         delete: Iterable[str] = (),
         ack: Iterable[Delivery[Any]] = (),
         send: Iterable[Send] = (),

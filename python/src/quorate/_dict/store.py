@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import contextlib
 from enum import Enum
+from types import MappingProxyType
 from typing import (
     AbstractSet,
     Any,
@@ -47,6 +48,8 @@ class _Token(Enum):
 
 
 RAISE = _Token.RAISE
+#: The default of a transaction's ``set``, which differs from a result that happens to be empty.
+NO_PAIRS: Mapping[str, Any] = MappingProxyType({})
 
 
 class Entry(Generic[V]):
@@ -254,6 +257,12 @@ class Store(Generic[V]):
         """Returns the body of a transaction, and creates the topics of its messages."""
         if isinstance(txn.delete, str):
             raise TypeError(f"'delete' must be a collection of keys; use [{txn.delete!r}]")
+        if txn.ttl is not None and txn.set is NO_PAIRS:
+            raise TypeError(
+                "'ttl' applies only to the keys in 'set', so nothing would expire; pass those "
+                "keys, or let messages expire with Queue.configure(max_age=...)"
+            )
+
         body = {"if": self._conditions(txn), "then": self._operations(txn)}
 
         deliveries = list(txn.ack)

@@ -22,7 +22,7 @@ from typing import (
     overload,
 )
 
-from .._dict.store import Entry, Store, Transaction, Ttl
+from .._dict.store import NO_PAIRS, Entry, Store, Transaction, Ttl
 from .._locks.contender import Contender
 from .._locks.holder import Holder
 from .._locks.lease import LeaseCore
@@ -303,7 +303,7 @@ class DistDict(ClusterUser, Generic[V]):
         *,
         if_revisions: Mapping[str, int | None] = {},
         if_values: Mapping[str, V] = {},
-        set: Mapping[str, V] = {},
+        set: Mapping[str, V] = NO_PAIRS,
         delete: Iterable[str] = (),
         ack: Iterable[Delivery[Any]] = (),
         send: Iterable[Send] = (),
