@@ -43,7 +43,7 @@ def test_each_reads_what_the_others_wrote(cluster: Cluster, writer: str) -> None
         q.put_many(values)
     else:
         DistDict(cluster, prefix=name).update(zip(pairs, TEXTS))
-        Queue(cluster, name, codec="text").put_many(TEXTS)
+        Queue(cluster, name, codec="text").put_many(list(TEXTS))
 
     listed = rest(cluster, "GET", "/kv", query={"prefix": name})["pairs"]
     peeked = rest(cluster, "GET", f"/messages/{name}", query={"max": "100"})["messages"]

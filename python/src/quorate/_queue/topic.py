@@ -274,7 +274,10 @@ class Topic(Generic[V]):
         # These types are iterable, but each is one message. A named tuple has `_fields`.
         is_text = isinstance(items, (str, bytes, bytearray, memoryview))
         if is_text or isinstance(items, Mapping) or hasattr(items, "_fields"):
-            raise TypeError("'items' must be a collection of messages; use put for a single one")
+            raise TypeError(
+                "'items' must be a collection of messages; use put for a single one, or "
+                "list(items) to send each of its parts"
+            )
 
         delay_ms = milliseconds("delay", delay)
         return await self.send([self._format.dump(item) for item in items], delay_ms, timeout)
