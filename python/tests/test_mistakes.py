@@ -93,9 +93,9 @@ def test_a_peek_returns_as_many_messages_as_asked(cluster, prefix, sizes):
     q.delete()
 
 
-def test_a_long_peek_begins_in_delivery_order_and_repeats_nothing(cluster, prefix):
+def test_a_long_peek_is_in_delivery_order_and_repeats_nothing(cluster, prefix):
     q = Queue(cluster, prefix, codec="bytes")
-    first, *others = (q.put(b"x" * 400_000) for _ in range(3))
+    first, *others = (q.put(b"x" * 400_000) for _ in range(6))
     q.nack(q.take(ack_within=3600))
     assert ids_of(q.peek(10)) == [*others, first]
     q.delete()

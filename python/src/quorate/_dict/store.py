@@ -219,7 +219,8 @@ class Store(Generic[V]):
             )
 
         full = self._with_prefix("" if prefix is None else prefix)
-        answer = await self._write("DELETE", "/kv", {"prefix": full})
+        query = {"prefix": full} if full else {"prefix": "", "all": "true"}
+        answer = await self._write("DELETE", "/kv", query)
         self._expect(answer)
 
     async def watch(self, prefix: str, since: Optional[int]) -> WatchCore[V]:

@@ -297,7 +297,7 @@ class Queue(Generic[V]):
         their ids, beginning after ``after_id``.
 
         It returns fewer only if there are no more. A long list needs several requests, so it is not
-        atomic. The waiting messages after the first request follow in the order of their ids.
+        atomic.
 
         With ``ids``, it returns those messages in any state, and omits the ones that are gone. Each
         id needs a request.

@@ -64,10 +64,6 @@ _WAIT_SECONDS = 5.0
 _REDRIVE_MAX = 10_000
 #: The maximum number of messages in one reply.
 _PEEK_MAX = 10_000
-#: The space for the messages of one reply, less the largest message with its last error.
-_PEEK_BYTES_CERTAIN = 2**20 - 1_001_000
-#: The space that a message needs in a reply, beside its bytes and its last error.
-_MESSAGE_OVERHEAD_BYTES = 56
 #: The length at which the text of a failure is cut. The cluster keeps at most as many bytes.
 _ERROR_LENGTH_MAX = 512
 _BASE64 = {"encoding": "base64"}
@@ -207,49 +203,24 @@ class Topic(Generic[V]):
         selection = {"all_states": "true"} if is_all_states else {}
         if state is not None:
             selection["state"] = _check_state(state)
-        if is_all_states or state not in (None, "waiting"):
-            return await self._list(selection, count, after_id)
-
-        if after_id:
-            raise ValueError("'after_id' needs all_states=True, or a state other than waiting")
-        return await self._list_waiting(count)
+        return await self._list(selection, count, after_id)
 
     async def _list(
         self, selection: Mapping[str, str], count: int, after_id: int
     ) -> List[Message[V]]:
-        """Returns the selected messages in the order of their ids."""
-        found: List[Message[V]] = []
+        """Requests pages until it has ``count`` messages, or no more follow."""
+        found: Dict[int, Message[V]] = {}
         while True:
-            page = await self._page(selection, count - len(found), after_id)
-            found += page
-            if len(found) == count or not _may_be_cut(page):
-                return found
+            limits = {"max": str(min(count, _PEEK_MAX)), "after_id": str(after_id)}
+            query = {**_BASE64, **selection, **limits}
+            body = await self._request("GET", path("messages", self.name), query=query)
+
+            # If the last waiting message of a page has left, the next page begins at the front.
+            page = self.messages(body["messages"])
+            found.update((message.id, message) for message in page)
+            if len(found) >= count or not body.get("more"):
+                return list(found.values())[:count]
             after_id = page[-1].id
-
-    async def _list_waiting(self, count: int) -> List[Message[V]]:
-        first = await self._page({}, count, 0)
-        if len(first) == count or not _may_be_cut(first):
-            return first
-
-        # A member can continue a list only by id, so the other messages come from all states.
-        found = {message.id: message for message in first}
-        goal = min(count, await self.length())
-        after_id = 0
-        while len(found) < goal:
-            page = await self._page({"all_states": "true"}, _PEEK_MAX, after_id)
-            found.update((message.id, message) for message in page if message.state == "waiting")
-            if not _may_be_cut(page):
-                break
-            after_id = page[-1].id
-        return list(found.values())[:count]
-
-    async def _page(
-        self, selection: Mapping[str, str], count: int, after_id: int
-    ) -> List[Message[V]]:
-        limits = {"max": str(min(count, _PEEK_MAX)), "after_id": str(after_id)}
-        query = {**_BASE64, **selection, **limits}
-        body = await self._request("GET", path("messages", self.name), query=query)
-        return self.messages(body["messages"])
 
     async def _find(self, ids: List[int]) -> List[Message[V]]:
         # One reply could not hold several large messages, and an omitted one would seem finished.
@@ -489,14 +460,6 @@ def numbers(deliveries: Iterable[Delivery[Any]], topic: str) -> List[int]:
             raise ValueError(f"the delivery belongs to topic {delivery.topic!r}; use its queue")
         found.append(delivery.number)
     return found
-
-
-def _may_be_cut(page: List[Message[V]]) -> bool:
-    """Returns whether a reply may have had no space for the next message."""
-    used = _MESSAGE_OVERHEAD_BYTES * len(page)
-    for message in page:
-        used += len(message.data) + len((message.last_error or "").encode())
-    return used > _PEEK_BYTES_CERTAIN
 
 
 def _check_count(count: int) -> None:
