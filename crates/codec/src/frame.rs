@@ -1,10 +1,12 @@
 //! Frames, which a reader can find and verify after any damage (`docs/internals/snapshots.md`).
 //!
 //! A frame has one [`Page`] of a *section*. Its header names its own offset in the stream. Its
-//! content is [escaped](Magic::escape), so no header can lie inside a user's value.
+//! content is [escaped](Magic::escape), so no header can lie inside a user's value. `unescaped.rs`
+//! converts the streams of an earlier format, which lack that protection.
 //!
 //! **Invariant.** No input causes a panic, or an allocation that is unrelated to its own size.
 
+use std::borrow::Cow;
 use std::io::{self, BufReader, Read, Write};
 
 use bytes::{Buf, BufMut};
@@ -88,12 +90,39 @@ pub struct FrameReader<R> {
     /// The number of bytes that were consumed.
     offset: u64,
     has_skipped: bool,
+    form: Form,
+    /// The length of the data in the returned frames of the current section.
+    section_bytes: u64,
+    /// The first frame, if [`Self::detect_unescaped`] has read it ahead.
+    first: Option<StoredFrame>,
 }
 
 impl<R: Read> FrameReader<R> {
     /// Begins to read a stream.
     pub fn new(from: R) -> Self {
-        Self { from: BufReader::new(from), offset: 0, has_skipped: false }
+        Self::with_form(from, Form::Escaped)
+    }
+
+    pub(crate) fn with_form(from: R, form: Form) -> Self {
+        let from = BufReader::new(from);
+        Self { from, offset: 0, has_skipped: false, form, section_bytes: 0, first: None }
+    }
+
+    /// Reads the whole stream as unescaped if its first frame is intact, but is not escaped.
+    /// Returns whether that is so. Call it before any other method.
+    ///
+    /// The result is certain only if the first frame's data contains a header.
+    ///
+    /// # Errors
+    /// Fails like [`Self::next_frame`].
+    pub fn detect_unescaped(&mut self) -> io::Result<bool> {
+        self.first = self.next_stored()?;
+
+        let is_unescaped = self.first.as_ref().is_some_and(|frame| frame.escapes().is_none());
+        if is_unescaped {
+            self.form = Form::Unescaped;
+        }
+        Ok(is_unescaped)
     }
 
     /// Returns the next frame, or `None` at the end of the stream.
@@ -101,18 +130,15 @@ impl<R: Read> FrameReader<R> {
     /// # Errors
     /// Fails if the input fails, or if the frame is damaged or incomplete.
     pub fn next_frame(&mut self) -> io::Result<Option<Frame>> {
-        let offset = self.offset;
-        let bytes = self.take(HEADER_BYTES)?;
-        if bytes.is_empty() {
-            return Ok(None);
-        }
+        let Some(stored) = self.next_stored()? else { return Ok(None) };
 
-        let damaged = || {
-            let text = format!("the frame at offset {offset} is damaged or incomplete");
-            io::Error::new(io::ErrorKind::InvalidData, text)
-        };
-        let header = Header::decode(&bytes, offset).ok_or_else(damaged)?;
-        self.read_content(&header)?.map(Some).ok_or_else(damaged)
+        // Another start means that the previous frame was read in the wrong form.
+        let frame = stored.decode(self.form).filter(|frame| frame.start == self.section_bytes);
+        let frame = frame.ok_or_else(|| damaged(stored.offset))?;
+
+        let end = frame.start + frame.page.data.len() as u64;
+        self.section_bytes = if frame.is_last { 0 } else { end };
+        Ok(Some(frame))
     }
 
     /// Works like [`Self::next_frame`], but skips damage. The input must replace the bytes that it
@@ -121,8 +147,8 @@ impl<R: Read> FrameReader<R> {
     /// # Errors
     /// Fails if the input fails.
     pub fn next_intact(&mut self) -> io::Result<Option<Frame>> {
-        while let Some(header) = self.find_header()? {
-            if let Some(frame) = self.read_content(&header)? {
+        while let Some(stored) = self.find_stored()? {
+            if let Some(frame) = stored.decode(Form::Escaped) {
                 return Ok(Some(frame));
             }
             self.has_skipped = true;
@@ -138,6 +164,33 @@ impl<R: Read> FrameReader<R> {
     /// Returns whether any damage precedes the last frame that was returned.
     pub fn has_skipped(&self) -> bool {
         self.has_skipped
+    }
+
+    /// Returns the frame at the current offset, and fails if a checksum is wrong.
+    fn next_stored(&mut self) -> io::Result<Option<StoredFrame>> {
+        if let Some(first) = self.first.take() {
+            return Ok(Some(first));
+        }
+
+        let offset = self.offset;
+        let bytes = self.take(HEADER_BYTES)?;
+        if bytes.is_empty() {
+            return Ok(None);
+        }
+
+        let header = Header::decode(&bytes, offset).ok_or_else(|| damaged(offset))?;
+        self.read_content(header)?.map(Some).ok_or_else(|| damaged(offset))
+    }
+
+    /// Searches for the next frame whose checksums are right.
+    pub(crate) fn find_stored(&mut self) -> io::Result<Option<StoredFrame>> {
+        while let Some(header) = self.find_header()? {
+            if let Some(stored) = self.read_content(header)? {
+                return Ok(Some(stored));
+            }
+            self.has_skipped = true;
+        }
+        Ok(None)
     }
 
     /// Consumes the input up to the end of the next valid header.
@@ -159,7 +212,8 @@ impl<R: Read> FrameReader<R> {
     }
 
     /// Consumes the rest of a frame. Returns `None` if it is damaged or incomplete.
-    fn read_content(&mut self, header: &Header) -> io::Result<Option<Frame>> {
+    fn read_content(&mut self, header: Header) -> io::Result<Option<StoredFrame>> {
+        let offset = self.offset - HEADER_BYTES as u64;
         let label_bytes = usize::from(header.label_bytes);
         let context_bytes = header.context_bytes as usize;
         let content_bytes =
@@ -169,7 +223,7 @@ impl<R: Read> FrameReader<R> {
         if content.len() < content_bytes || crc32c::crc32c(&content) != header.checksum {
             return Ok(None);
         }
-        Ok(header.frame(&content))
+        Ok(Some(StoredFrame { offset, header, content }))
     }
 
     /// Consumes `count` bytes, or fewer at the end of the input.
@@ -181,6 +235,61 @@ impl<R: Read> FrameReader<R> {
     }
 }
 
+/// The way in which a stream stores the content of its frames.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Form {
+    Escaped,
+    Unescaped,
+}
+
+/// A frame whose checksums are right, with its content as the stream has it.
+#[derive(Debug)]
+pub(crate) struct StoredFrame {
+    /// The offset of its header.
+    pub(crate) offset: u64,
+    header: Header,
+    content: Vec<u8>,
+}
+
+impl StoredFrame {
+    /// Returns the length of the data in the earlier frames of its section.
+    pub(crate) fn start(&self) -> u64 {
+        self.header.start
+    }
+
+    /// Returns the start of the next frame if this one is unescaped, unless it ends its section.
+    pub(crate) fn next_start_if_unescaped(&self) -> Option<u64> {
+        (!self.header.is_last).then_some(self.header.start + u64::from(self.header.rest_bytes))
+    }
+
+    /// Returns the number of zeros that the escaping has inserted, or `None` if the content cannot
+    /// be escaped. With 0, both forms have the same meaning.
+    pub(crate) fn escapes(&self) -> Option<usize> {
+        MAGIC.unescape(&self.content).map(|plain| self.content.len() - plain.len())
+    }
+
+    /// Returns the bytes that the frame has in its stream.
+    pub(crate) fn into_bytes(self) -> Vec<u8> {
+        [self.header.encode(self.offset), self.content].concat()
+    }
+
+    /// Returns the frame, unless its content is invalid in this form.
+    fn decode(&self, form: Form) -> Option<Frame> {
+        let plain = match form {
+            Form::Escaped => MAGIC.unescape(&self.content)?,
+            Form::Unescaped => Cow::Borrowed(&self.content[..]),
+        };
+
+        let Header { start, is_last, label_bytes, context_bytes, .. } = self.header;
+        let (label, page) = plain.split_at_checked(label_bytes.into())?;
+        let (context, data) = page.split_at_checked(context_bytes as usize)?;
+
+        let page = Page { context: context.to_vec(), data: data.to_vec() };
+        Some(Frame { label: label.to_vec(), start, is_last, page })
+    }
+}
+
+#[derive(Debug)]
 struct Header {
     start: u64,
     is_last: bool,
@@ -227,16 +336,35 @@ impl Header {
         // A reader fills the gap before `start` with zeros, so the stream must bound that number.
         (header.start <= offset && header.encode(offset) == bytes).then_some(header)
     }
+}
 
-    /// Returns the frame with this escaped content, unless the content is invalid.
-    fn frame(&self, content: &[u8]) -> Option<Frame> {
-        let plain = MAGIC.unescape(content)?;
-        let (label, page) = plain.split_at_checked(self.label_bytes.into())?;
-        let (context, data) = page.split_at_checked(self.context_bytes as usize)?;
+fn damaged(offset: u64) -> io::Error {
+    let text = format!("the frame at offset {offset} is damaged or incomplete");
+    io::Error::new(io::ErrorKind::InvalidData, text)
+}
 
-        let page = Page { context: context.to_vec(), data: data.to_vec() };
-        Some(Frame { label: label.to_vec(), start: self.start, is_last: self.is_last, page })
+/// Returns a stream with these pages in the unescaped form. Each has its `is_last` beside it.
+#[cfg(test)]
+pub(crate) fn unescaped_stream(pages: &[(Page, bool)]) -> Vec<u8> {
+    let mut stream = Vec::new();
+    let mut start = 0;
+
+    for (page, is_last) in pages {
+        let content = [&page.context[..], &page.data].concat();
+        let header = Header {
+            start,
+            is_last: *is_last,
+            label_bytes: 0,
+            context_bytes: page.context.len().try_into().unwrap(),
+            rest_bytes: page.data.len().try_into().unwrap(),
+            checksum: crc32c::crc32c(&content),
+        };
+
+        stream.extend(header.encode(stream.len() as u64));
+        stream.extend(content);
+        start = if *is_last { 0 } else { start + page.data.len() as u64 };
     }
+    stream
 }
 
 #[cfg(test)]

@@ -12,11 +12,13 @@
 mod escape;
 mod frame;
 mod page;
+mod unescaped;
 mod value_file;
 
 pub use escape::Magic;
 pub use frame::{Frame, FrameReader, FrameWriter};
 pub use page::{PAGE_BYTES, Page, Pages};
+pub use unescaped::{Survey, escape_frames, is_decode_error};
 pub use value_file::{NewValueFile, NewValueFiles, ValueFile, ValueFileBody};
 
 /// The maximum length of a varint.

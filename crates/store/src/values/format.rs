@@ -53,6 +53,17 @@ pub(crate) struct Table {
     pub(super) value_bytes: u64,
     /// True if the disk has failed a read, so another attempt may find more blocks.
     pub(crate) has_read_error: bool,
+    origin: Origin,
+}
+
+/// The source of a table.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Origin {
+    /// The file's own table was intact, so each location is that of a real block.
+    Stored,
+    /// A search has found the blocks. In an unescaped file, one of them may lie inside a value.
+    #[default]
+    Search,
 }
 
 /// The location of one block.
@@ -144,7 +155,7 @@ impl Table {
 
         for (start, bytes) in (offset..).zip(window.windows(HEADER_BYTES)) {
             let Some(header) = BlockHeader::decode(bytes, start) else { continue };
-            match Block::read(body, start, header.compressed_bytes) {
+            match Block::read(body, start, header.compressed_bytes, self.origin) {
                 Ok(block) => self.add_found(&block, start, header),
                 Err(error) => self.has_read_error |= is_read_error(&error),
             }
@@ -183,7 +194,7 @@ impl Table {
     /// Reads, verifies and decompresses the block with this number.
     pub(crate) fn read_block(&self, body: &dyn ValueFileBody, number: usize) -> io::Result<Block> {
         let info = self.blocks[number];
-        Block::read(body, info.start, info.compressed_bytes)
+        Block::read(body, info.start, info.compressed_bytes, self.origin)
     }
 
     /// Works like [`Self::read_block`], but returns `None` instead of blocking or failing.
@@ -192,7 +203,7 @@ impl Table {
         let mut bytes = vec![0; HEADER_BYTES + info.compressed_bytes as usize];
 
         let is_read = body.try_read_at(&mut bytes, info.start);
-        if is_read { Block::decode(&bytes, info.start) } else { None }
+        if is_read { Block::decode(&bytes, info.start, self.origin) } else { None }
     }
 
     /// Returns the size of the block with this number, before its compression.
@@ -216,7 +227,8 @@ impl Table {
     }
 
     fn decode(mut bytes: &[u8]) -> Option<Self> {
-        let mut table = Self { value_bytes: take_varint(&mut bytes)?, ..Self::default() };
+        let value_bytes = take_varint(&mut bytes)?;
+        let mut table = Self { value_bytes, origin: Origin::Stored, ..Self::default() };
         let mut plain_total = 0_u64;
 
         while !bytes.is_empty() {
@@ -287,7 +299,12 @@ impl Block {
         stub.with_value(record.value)
     }
 
-    fn read(body: &dyn ValueFileBody, start: u64, compressed_bytes: u32) -> io::Result<Self> {
+    fn read(
+        body: &dyn ValueFileBody,
+        start: u64,
+        compressed_bytes: u32,
+        origin: Origin,
+    ) -> io::Result<Self> {
         if body.bytes() < end_of_block(start, compressed_bytes) {
             return Err(invalid(format!("the block at offset {start} is cut off")));
         }
@@ -295,12 +312,12 @@ impl Block {
         let mut bytes = vec![0; HEADER_BYTES + compressed_bytes as usize];
         body.read_at(&mut bytes, start)?;
 
-        let block = Self::decode(&bytes, start);
+        let block = Self::decode(&bytes, start, origin);
         block.ok_or_else(|| invalid(format!("the block at offset {start} is invalid")))
     }
 
     /// Verifies and decompresses the block at offset `start`.
-    fn decode(bytes: &[u8], start: u64) -> Option<Self> {
+    fn decode(bytes: &[u8], start: u64, origin: Origin) -> Option<Self> {
         let (header, compressed) = bytes.split_at_checked(HEADER_BYTES)?;
         let header = BlockHeader::decode(header, start)?;
 
@@ -309,12 +326,35 @@ impl Block {
             return None;
         }
 
-        let once_escaped = MAGIC.unescape(compressed)?;
-        Self::decompress(&BLOCK_MAGIC.unescape(&once_escaped)?, header.plain_bytes)
+        let once_escaped = MAGIC.unescape(compressed);
+        let restored = once_escaped.as_ref().and_then(|bytes| BLOCK_MAGIC.unescape(bytes));
+        let as_escaped =
+            restored.as_ref().and_then(|bytes| Self::decompress(bytes, header.plain_bytes));
+
+        // Nearly all blocks have no magic prefix, and so are equal in both forms.
+        if restored.is_some_and(|bytes| bytes.len() == compressed.len()) {
+            return as_escaped;
+        }
+
+        // Commit 63f0e3ba did not escape its blocks. If both forms can be decoded, the bytes are
+        // unescaped only if the compressor itself produces them.
+        let as_unescaped = Self::decompress(compressed, header.plain_bytes).filter(|block| {
+            as_escaped.is_none() || lz4_flex::block::compress(&block.plain) == compressed
+        });
+        match (as_unescaped, origin) {
+            (None, _) => as_escaped,
+            (Some(block), Origin::Stored) => Some(block),
+            (Some(_), Origin::Search) => None,
+        }
     }
 
+    /// Returns the block, if it has exactly `plain_bytes` and consists of whole records.
     fn decompress(compressed: &[u8], plain_bytes: u32) -> Option<Self> {
         let plain = lz4_flex::block::decompress(compressed, plain_bytes as usize).ok()?;
+        if plain.len() != plain_bytes as usize {
+            return None;
+        }
+
         let mut records: Vec<RecordRanges> = Vec::new();
         let mut unread = &plain[..];
 
@@ -461,7 +501,7 @@ pub(crate) fn new_file(
 /// Returns whether the disk has failed a read. Unlike wrong or missing bytes, such an error may be
 /// temporary.
 pub(crate) fn is_read_error(error: &io::Error) -> bool {
-    !matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof)
+    !quorate_codec::is_decode_error(error)
 }
 
 /// Returns whether LZ4 can produce a block with these sizes.
@@ -569,14 +609,69 @@ mod tests {
     fn a_block_with_impossible_positions_is_rejected() {
         // For each record, its revision, its sub-revision, and the lengths of its key and value.
         let is_valid = |numbers: &[u64]| {
-            let compressed = lz4_flex::block::compress(&varints(numbers));
-            Block::decompress(&compressed, 100).is_some()
+            let plain = varints(numbers);
+            let compressed = lz4_flex::block::compress(&plain);
+            Block::decompress(&compressed, plain.len().try_into().unwrap()).is_some()
         };
 
         assert!(is_valid(&[2, 0, 0, 0, 2, 1, 0, 0]));
 
         assert!(!is_valid(&[2, 0, 0, 0, 2, 0, 0, 0]), "a repeated position");
         assert!(!is_valid(&[1 << 62, 0, 0, 0]), "a revision out of range");
+    }
+
+    /// Returns the content of a block that has only this value.
+    fn plain_block(value: &[u8]) -> Vec<u8> {
+        [&varints(&[2, 0, 0, value.len() as u64]), value].concat()
+    }
+
+    /// Checks that the escaped and the unescaped form of a block both yield `plain`.
+    fn assert_exact_in_both_forms(plain: &[u8]) {
+        let read = |compressed: &[u8], origin| {
+            let header = BlockHeader {
+                compressed_bytes: compressed.len().try_into().unwrap(),
+                plain_bytes: plain.len().try_into().unwrap(),
+                checksum: crc32c::crc32c(compressed),
+            };
+            let bytes = [&header.encode(0), compressed].concat();
+            Block::decode(&bytes, 0, origin).map(|block| block.plain)
+        };
+        let unescaped = lz4_flex::block::compress(plain);
+        let escaped = MAGIC.escape(BLOCK_MAGIC.escape(unescaped.clone()));
+
+        assert_eq!(read(&escaped, Origin::Stored).as_deref(), Some(plain));
+        assert_eq!(read(&escaped, Origin::Search).as_deref(), Some(plain));
+        assert_eq!(read(&unescaped, Origin::Stored).as_deref(), Some(plain));
+
+        // After damage, only the escaped form is accepted.
+        let expected = (unescaped == escaped).then_some(plain);
+        assert_eq!(read(&unescaped, Origin::Search).as_deref(), expected);
+    }
+
+    #[test]
+    fn a_block_is_read_exactly_in_both_forms() {
+        let pieces: [&[u8]; 7] = [b"qvb", b"qvf", b"qvb\0", b"qvf\0", b"1", b"\0", b"aaaaaaaaaaaa"];
+
+        for number in 0..pieces.len().pow(5) {
+            let digits = (0..5).map(|power| number / pieces.len().pow(power) % pieces.len());
+            let value = Vec::from_iter(digits.map(|digit| pieces[digit])).concat();
+
+            assert_exact_in_both_forms(&plain_block(&value));
+        }
+    }
+
+    #[test]
+    fn an_unescaped_block_that_also_decodes_as_escaped_is_read_exactly() {
+        // Without the zero after the prefix, LZ4 takes the last nine bytes for its own commands.
+        let value = [&vec![b'a'; 40_000][..], b"qvb\0ABCDEFABCDEF\0\x01\0\x50VWXYZ"].concat();
+        let plain = plain_block(&value);
+
+        let unescaped = lz4_flex::block::compress(&plain);
+        let misread = BLOCK_MAGIC.unescape(&unescaped).unwrap();
+        let wrong = Block::decompress(&misread, plain.len().try_into().unwrap()).unwrap();
+        assert_ne!(wrong.plain, plain);
+
+        assert_exact_in_both_forms(&plain);
     }
 
     #[test]
@@ -597,7 +692,7 @@ mod tests {
     fn first_value(body: &[u8]) -> Vec<u8> {
         let header = BlockHeader::decode(&body[..HEADER_BYTES], 0).unwrap();
         let block_end = HEADER_BYTES + header.compressed_bytes as usize;
-        let block = Block::decode(&body[..block_end], 0).unwrap();
+        let block = Block::decode(&body[..block_end], 0, Origin::Stored).unwrap();
         block.records().next().unwrap().value.to_vec()
     }
 
