@@ -266,7 +266,13 @@ impl<M: RawStateMachine<Reply: SavedReply>> RawStateMachine for Sessions<M> {
         values: Vec<ValueFile>,
         from: &mut dyn Read,
     ) -> io::Result<()> {
-        let table = SessionTable::read(from, self.table.limits())?;
+        let mut table = SessionTable::read(from, self.table.limits())?;
+
+        // Commit 63f0e3ba stored the fingerprints of keyed commands, which would reject each retry.
+        if !self.compares_keyed_commands {
+            table.forget_keyed_requests();
+        }
+
         self.machine.restore_checkpoint(chains, values, from)?;
         self.table = table;
         Ok(())

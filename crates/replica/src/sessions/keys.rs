@@ -149,6 +149,14 @@ impl Keys {
         is_wanted.then_some(Ok(reply))
     }
 
+    /// Gives each record the fingerprint of an empty body.
+    pub(super) fn forget_bodies(&mut self) {
+        let empty = digest::fingerprint(&[]);
+        for block in &mut self.blocks {
+            Arc::make_mut(block).iter_mut().for_each(|record| record.fingerprint = empty);
+        }
+    }
+
     /// Adds a record, then evicts records and replies until the table is within its limits.
     fn insert(&mut self, record: Record) {
         let before = self.numbers.insert(record.key, self.next);

@@ -82,6 +82,11 @@ impl SessionTable {
         self.table.drop_replies_above(bytes_max);
     }
 
+    /// Lets each stored idempotency key match an empty request, whatever its first one was.
+    pub(super) fn forget_keyed_requests(&mut self) {
+        self.keys.forget_bodies();
+    }
+
     /// Returns whether an earlier attempt of the request is known. Such a request is not applied
     /// again. This call does not change the replicated state.
     pub fn has_request(&mut self, header: RequestHeader) -> bool {

@@ -19,11 +19,16 @@ use std::io::{self, Write};
 use rmp_serde::encode::write_named;
 use serde::de::DeserializeOwned;
 use serde::{Deserializer, Serialize};
+use serde_ignored::Path;
 
 use super::validate::{DEPTH_MAX, Invalid, validate};
 
 /// The start of a state in RON. MessagePack never uses the first byte.
 const RON_PREFIX: &[u8] = b"\xc1quorate-ron\n";
+
+/// The start of a list of field names, which commit 63f0e3ba put before each command and state
+/// during an upgrade. Those fields have their defaults, so a program that lacks them may skip them.
+const DEFAULTS_PREFIX: &[u8] = b"\xc1defaults";
 
 const TRAILING_BYTES: &str = "unknown bytes follow the value";
 
@@ -42,9 +47,10 @@ pub(super) fn encode_state<T: Serialize + DeserializeOwned>(state: T) -> Result<
 }
 
 pub(super) fn decode_state<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
-    let Some(text) = ron_text(bytes) else { return decode(bytes) };
+    let (defaults, state) = split_defaults(bytes)?;
+    let Some(text) = ron_text(state) else { return decode(bytes) };
 
-    exactly_if_possible(|check| {
+    exactly_if_possible(&defaults, |check| {
         let from = ron::Deserializer::from_bytes_with_options(text, &ron_options());
         let mut from = from.map_err(|error| error.to_string())?;
         let state = check.deserialize(&mut from)?;
@@ -88,7 +94,17 @@ pub(super) fn encoded_len(value: &impl Serialize) -> Result<usize, String> {
 
 /// Decodes a value from MessagePack.
 pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
-    exactly_if_possible(|check| check.decode(bytes))
+    let (defaults, value) = split_defaults(bytes)?;
+    exactly_if_possible(&defaults, |check| check.decode(value))
+}
+
+/// Separates the names after a [`DEFAULTS_PREFIX`], if there is one, from the value.
+fn split_defaults(bytes: &[u8]) -> Result<(Vec<String>, &[u8]), String> {
+    let Some(mut rest) = bytes.strip_prefix(DEFAULTS_PREFIX) else {
+        return Ok((Vec::new(), bytes));
+    };
+    let names = rmp_serde::from_read(&mut rest).map_err(|error| error.to_string())?;
+    Ok((names, rest))
 }
 
 /// Decodes a value from MessagePack, and skips the fields that its type lacks.
@@ -98,13 +114,14 @@ pub(super) fn decode_leniently<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, S
 
 /// The treatment of a field that the type does not have.
 #[derive(Clone, Copy)]
-enum UnknownFields {
-    Rejected,
+enum UnknownFields<'a> {
+    /// It is rejected, unless it has one of these names.
+    Rejected(&'a [String]),
     /// This is serde's default.
     Ignored,
 }
 
-impl UnknownFields {
+impl UnknownFields<'_> {
     fn decode<T: DeserializeOwned>(self, mut bytes: &[u8]) -> Result<T, String> {
         let value = self.deserialize(&mut rmp_serde::Deserializer::new(&mut bytes))?;
         if bytes.is_empty() { Ok(value) } else { Err(TRAILING_BYTES.to_owned()) }
@@ -114,12 +131,17 @@ impl UnknownFields {
         self,
         from: impl Deserializer<'de>,
     ) -> Result<T, String> {
-        if matches!(self, Self::Ignored) {
+        let Self::Rejected(defaults) = self else {
             return T::deserialize(from).map_err(|error| error.to_string());
-        }
+        };
 
         let mut unknown = None;
-        let value = serde_ignored::deserialize(from, |path| unknown = Some(path.to_string()));
+        let value = serde_ignored::deserialize(from, |path| {
+            let has_default = matches!(&path, Path::Map { key, .. } if defaults.contains(key));
+            if !has_default {
+                unknown = Some(path.to_string());
+            }
+        });
 
         if let Some(field) = unknown {
             return Err(format!("unknown field `{field}`"));
@@ -133,9 +155,10 @@ impl UnknownFields {
 /// `serde_ignored` gives up at a map whose keys are compound, such as tuples or vectors. Such a
 /// value is decoded again without it, so the fields after that key are not checked.
 fn exactly_if_possible<T>(
-    decode: impl Fn(UnknownFields) -> Result<T, String>,
+    defaults: &[String],
+    decode: impl Fn(UnknownFields<'_>) -> Result<T, String>,
 ) -> Result<T, String> {
-    match decode(UnknownFields::Rejected) {
+    match decode(UnknownFields::Rejected(defaults)) {
         // `serde_ignored` has no error type for this case, so match its text. The test
         // `the_keys_of_a_map_may_be_tuples` fails if that text changes.
         Err(reason) if reason.ends_with("non-string key") => decode(UnknownFields::Ignored),
@@ -192,6 +215,20 @@ mod tests {
 
         assert_eq!(old, b"\x81\xa3Add\x81\xa6amount\x07", "logs contain this format");
         assert_eq!(decode(&old), Ok(New::Add { times: 0, amount: 7 }));
+    }
+
+    #[test]
+    fn a_stored_list_of_default_fields_is_obeyed() {
+        let list = b"\xc1defaults\x91\xa5times";
+        let command = [&list[..], &encoded(&New::Add { times: 0, amount: 7 })[..]].concat();
+        let state = [&list[..], RON_PREFIX, b"Add(times:0,amount:7)"].concat();
+
+        assert_eq!(decode(&command), Ok(New::Add { times: 0, amount: 7 }));
+        assert_eq!(decode(&command), Ok(Old::Add { amount: 7 }));
+        for bytes in [command, state] {
+            assert_eq!(decode_state(&bytes), Ok(New::Add { times: 0, amount: 7 }));
+            assert_eq!(decode_state(&bytes), Ok(Old::Add { amount: 7 }));
+        }
     }
 
     #[test]

@@ -1,8 +1,9 @@
 //! Tests of idempotency keys.
 
-use quorate_replica::sessions::{Limits, SessionError};
+use quorate_replica::RawStateMachine;
+use quorate_replica::sessions::{Limits, SessionError, Sessions};
 
-use crate::rig::{Client, HeaderExt, Rig, SMALL, keyed, reply};
+use crate::rig::{Client, HeaderExt, Ledger, Rig, SMALL, keyed, reply};
 
 #[test]
 fn a_request_with_a_key_is_applied_once() {
@@ -22,6 +23,20 @@ fn a_request_with_a_key_is_applied_once() {
     // Keys have their own table, and create no sessions.
     assert_eq!(rig.machine.table().keys(), 2);
     assert_eq!(rig.machine.table().sessions(), 0);
+}
+
+#[test]
+fn a_stored_fingerprint_rejects_no_retry_if_only_keys_are_compared() {
+    let mut rig = Rig { machine: Sessions::new(Ledger::default()), at: 0 };
+    let mut comparing = Rig::new(rig.machine.table().limits());
+    let first = comparing.send(keyed(7), "a");
+
+    let mut snapshot = Vec::new();
+    comparing.machine.snapshot()(&mut snapshot).unwrap();
+    rig.machine.restore(&mut &snapshot[..]).unwrap();
+
+    assert_eq!(rig.send(keyed(7), "a"), first);
+    assert_eq!(rig.entries(), ["a"]);
 }
 
 /// If each key were a session, many keys would evict both the sessions and the other keys.
