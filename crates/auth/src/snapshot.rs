@@ -107,7 +107,10 @@ impl View {
     /// # Errors
     /// Fails if the bytes are malformed, or violate an invariant.
     pub fn decode(bytes: &[u8]) -> Result<Self, RestoreError> {
-        Self::load(Stored::decode(bytes).map_err(|_| RestoreError("the encoding is malformed"))?)
+        // Protobuf skips unknown fields, which would hide that a frame was read in the wrong form.
+        let stored =
+            Stored::decode(bytes).ok().filter(|stored| stored.encoded_len() == bytes.len());
+        Self::load(stored.ok_or(RestoreError("the encoding is malformed"))?)
     }
 
     fn load(stored: Stored) -> Result<Self, RestoreError> {

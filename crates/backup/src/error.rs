@@ -89,6 +89,14 @@ impl Problem {
         Self::Content(what.to_string())
     }
 
+    /// Returns whether the content could not be decoded, although no chunk was damaged.
+    pub(super) fn is_decode_error(&self) -> bool {
+        if let Self::Read(error) = self {
+            return quorate_codec::is_decode_error(error);
+        }
+        matches!(self, Self::Content(_) | Self::Incompatible { .. })
+    }
+
     /// Converts an error from the snapshot file format.
     pub(super) fn of_snapshot(error: SnapshotError) -> Self {
         match error {

@@ -9,6 +9,7 @@ use std::io::{BufReader, Read, Seek};
 use std::path::Path;
 
 use prost::Message;
+use quorate_codec::{Survey, escape_frames};
 use quorate_log::SnapshotSource;
 use quorate_proto::backup::Backup as Meta;
 use quorate_queue::Topics;
@@ -57,6 +58,13 @@ impl Format {
         }
         Ok(Self::Native)
     }
+}
+
+/// The form in which a load expects the frames of a native backup.
+#[derive(Clone, Copy)]
+enum Frames {
+    Escaped,
+    Unescaped,
 }
 
 impl Backup {
@@ -130,12 +138,20 @@ impl Backup {
             return etcd::read(file, check, Keys::Load(scratch));
         }
 
-        let intact = Self::read_native(&mut file, scratch);
+        let intact = match Self::read_native(&mut file, Frames::Escaped, scratch) {
+            Err(problem) if problem.is_decode_error() => survey(&mut file)
+                .retry(problem, || Self::read_native(&mut file, Frames::Unescaped, scratch)),
+            result => result,
+        };
         intact.or_else(|problem| salvage::file::read(file, problem, scratch))
     }
 
     /// Reads a backup in quorate's own format, and verifies its version, metadata and checksum.
-    fn read_native(mut file: impl Read + Seek, scratch: &Scratch) -> Result<Self, Problem> {
+    fn read_native(
+        mut file: impl Read + Seek,
+        frames: Frames,
+        scratch: &Scratch,
+    ) -> Result<Self, Problem> {
         let Lengths { backup_bytes, snapshot_bytes } = Lengths::read(&mut file)?;
         let hashing = Hashing::new(BufReader::with_capacity(BUFFER_BYTES, file));
         let mut source = SnapshotSource::open(hashing, "the backup", snapshot_bytes)
@@ -148,8 +164,12 @@ impl Backup {
 
         // Unlike a checkpoint, a backup contains its deltas, so it needs no other files.
         let mut store = scratch.store();
-        let loaded = snapshot::read(&mut source, Files::default(), &store, load_store)
-            .map_err(Problem::of_content)?;
+        let read = |body: &mut dyn Read| snapshot::read(body, Files::default(), &store, load_store);
+        let loaded = match frames {
+            Frames::Escaped => read(&mut source),
+            Frames::Unescaped => read(&mut escape_frames(&mut source)),
+        };
+        let loaded = loaded.map_err(Problem::of_content)?;
 
         let mut topics = Topics::new();
         store.replace(loaded.store);
@@ -189,6 +209,16 @@ impl Backup {
             auth: loaded.auth,
         })
     }
+}
+
+/// Determines the form of the frames in a native backup. One that cannot be opened is damaged, and
+/// so is never read as unescaped.
+fn survey(mut file: impl Read + Seek) -> Survey {
+    let Ok(lengths) = Lengths::read(&mut file) else { return Survey::Escaped };
+
+    let file = BufReader::with_capacity(BUFFER_BYTES, file);
+    let source = SnapshotSource::open(file, "the backup", lengths.snapshot_bytes);
+    source.map_or(Survey::Escaped, Survey::of)
 }
 
 /// Checks that the loaded state has the revisions and the counts that the metadata announces.

@@ -2,6 +2,7 @@
 
 use std::io::{self, Read};
 
+use quorate_codec::{Survey, escape_frames, is_decode_error};
 use quorate_log::{Block, Entry, EntryKind, is_full};
 use quorate_replica::{Command, Members, RawStateMachine, ReplyMode, ValueFile, Version};
 use quorate_state::{RELEASE, ServerState};
@@ -114,7 +115,21 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
 
         let content = Content { folder: checkpoint.folder, size: manifest.size };
         let mut parts = Parts::new(self, &branch.archive, content);
-        let loaded = load_state(empty, manifest.version, values, &mut parts);
+        let loaded = load_whole(empty, manifest.version, values.clone(), &mut parts);
+
+        // The parts may be intact, but unescaped. Each pass over them records its own failure.
+        let is_intact = parts.failure.is_none() && !parts.is_damaged;
+        let loaded = match loaded {
+            Err(error) if is_intact && is_decode_error(&error) => {
+                parts = Parts::new(self, &branch.archive, content);
+                Survey::of(&mut parts).retry(error, || {
+                    parts = Parts::new(self, &branch.archive, content);
+                    let from = &mut escape_frames(&mut parts);
+                    load_whole((self.new_state)(), manifest.version, values, from)
+                })
+            }
+            result => result,
+        };
 
         // An outage of the target also fails the decoder, but must not be reported as damage.
         if let Some(error) = parts.failure {
@@ -375,6 +390,21 @@ impl Replay {
         self.digests += 1;
         Ok(())
     }
+}
+
+/// Works like [`load_state`], but fails if a section with values is invalid. The store only marks
+/// such a file, and the digest does not reveal it.
+fn load_whole(
+    empty: ServerState,
+    version: Version,
+    values: Vec<ValueFile>,
+    from: &mut dyn Read,
+) -> io::Result<ServerState> {
+    let state = load_state(empty, version, values, from)?;
+    if 0 < state.store().reader().files_status().damaged_files {
+        return Err(io::Error::new(io::ErrorKind::InvalidData, "a section with values is invalid"));
+    }
+    Ok(state)
 }
 
 fn load_state(

@@ -7,6 +7,7 @@ use std::io::{self, Read};
 use std::ops::Range;
 
 use bytes::{Buf, Bytes};
+use quorate_codec::Survey;
 use quorate_raft::Index;
 use quorate_replica::{RawStateMachine, ValueFile, Version};
 use quorate_state::salvage::{Loss, Remains, Salvage};
@@ -179,7 +180,8 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
             Some(manifest) => Content { folder: *folder, size: manifest.size },
             None => self.executor.block_on(branch.archive.measure(*folder))?,
         };
-        remains.read(&mut self.parts(branch, content)).map_err(Error::new)?;
+        let survey = Survey::of(self.parts(branch, content));
+        remains.read(&mut survey.for_salvage(self.parts(branch, content))).map_err(Error::new)?;
 
         let mut salvage = remains.finish(Index::new(folder.index)).map_err(Error::new)?;
         let version = manifest.as_ref().map_or(Version::FIRST, |manifest| manifest.version);

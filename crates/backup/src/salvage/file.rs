@@ -4,6 +4,7 @@ use std::cell::RefCell;
 use std::io::{self, Read, Seek, SeekFrom};
 
 use prost::Message;
+use quorate_codec::Survey;
 use quorate_log::{RawBody, ReadAt, SnapshotSource};
 use quorate_proto::backup::Backup as Meta;
 use quorate_raft::Index;
@@ -30,8 +31,10 @@ pub(crate) fn read(
     let version = meta.as_ref().map_or(Ok(Version::FIRST), supported_version)?;
     let Meta { written_by, revision, .. } = meta.unwrap_or_default();
 
+    let survey = Survey::of(RawBody::new(Seeking(RefCell::new(&mut file)), snapshot_bytes));
+    let mut body = survey.for_salvage(RawBody::new(Seeking(file.into()), snapshot_bytes));
+
     let mut remains = Remains::new(scratch.state());
-    let mut body = RawBody::new(Seeking(file.into()), snapshot_bytes);
     if !remains.read(&mut body).map_err(Problem::of_content)? {
         return Err(problem);
     }

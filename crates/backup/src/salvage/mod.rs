@@ -14,6 +14,7 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use quorate_archive::EARLIER_RELEASE_ADVICE;
+use quorate_codec::{Survey, is_decode_error};
 use quorate_log::{Disk, EntryKind, Identity, RealDisk};
 use quorate_proto::etcdserverpb::Member;
 use quorate_raft::{EntryId, NodeId};
@@ -78,7 +79,8 @@ impl Salvage {
         let disk =
             RealDisk::read_only(&path).map_err(|error| SalvageError::Directory(path, error))?;
         // A member wrote these files, and the parts of several checkpoints may exceed its limit.
-        match Self::read(disk, Scratch::default().with_memory_limit(u64::MAX).state()) {
+        let scratch = Scratch::default().with_memory_limit(u64::MAX);
+        match Self::read(disk, || scratch.state()) {
             Err(SalvageError::Open(OpenError::Log(quorate_log::OpenError::Locked { .. }))) => {
                 Err(SalvageError::Running(data_dir.to_owned()))
             }
@@ -89,16 +91,20 @@ impl Salvage {
         }
     }
 
-    /// Loads the files on `disk` into an `empty` state.
-    pub(crate) fn read(disk: impl Disk, mut empty: ServerState) -> Result<Self, SalvageError> {
+    /// Loads the files on `disk` into an empty state, which `new_state` returns.
+    pub(crate) fn read(
+        disk: impl Disk,
+        new_state: impl Fn() -> ServerState,
+    ) -> Result<Self, SalvageError> {
         let mut member = StoppedMember::open(disk, SUPPORTED)?;
+        let mut empty = new_state();
         let intact = member.restore(&mut empty);
         let checkpoint = intact.unwrap_or_else(|| member.best_damaged_checkpoint());
         let mut salvage = match intact {
             Some(_) => {
                 salvage::Salvage { state: empty, index: checkpoint.index, missing: Vec::new() }
             }
-            None => load_remains(&member, checkpoint, empty)?,
+            None => load_remains(&member, checkpoint, new_state)?,
         };
 
         let mut members = member.members(checkpoint.index);
@@ -200,14 +206,38 @@ impl Salvage {
 fn load_remains(
     member: &StoppedMember<impl Disk>,
     checkpoint: EntryId,
+    new_state: impl Fn() -> ServerState,
+) -> Result<salvage::Salvage, SalvageError> {
+    let survey = member.head(checkpoint).map_or(Survey::Escaped, Survey::of);
+    let load = |survey| combine(member, checkpoint, survey, new_state());
+
+    // Only the decoder can tell that an ambiguous head is unescaped.
+    match load(survey) {
+        Err(SalvageError::Load(error))
+            if survey == Survey::Ambiguous && is_decode_error(&error) =>
+        {
+            survey.retry(error.into(), || load(Survey::Unescaped))
+        }
+        result => result,
+    }
+}
+
+/// Works like [`load_remains`], and reads the head in the form that `survey` names.
+fn combine(
+    member: &StoppedMember<impl Disk>,
+    checkpoint: EntryId,
+    survey: Survey,
     empty: ServerState,
 ) -> Result<salvage::Salvage, SalvageError> {
     let mut remains = Remains::new(empty);
     for file in member.value_files(checkpoint.index)? {
         remains.add_value_file(file);
     }
-    for mut body in member.bodies(checkpoint) {
-        remains.read(&mut body).map_err(io::Error::from)?;
+    if let Some(head) = member.head(checkpoint) {
+        remains.read(&mut survey.for_salvage(head)).map_err(io::Error::from)?;
+    }
+    for mut delta in member.deltas(checkpoint) {
+        remains.read(&mut delta).map_err(io::Error::from)?;
     }
 
     Ok(remains.finish(checkpoint.index).map_err(io::Error::from)?)

@@ -304,7 +304,7 @@ fn load(file: impl Read + Seek) -> Result<Backup, BackupError> {
 
 /// Salvages a directory, and loads the result as a restore does.
 fn salvage(directory: MemDisk, case: &Case) -> (Data, Vec<Loss>) {
-    let salvage = Salvage::read(directory, ServerState::default());
+    let salvage = Salvage::read(directory, ServerState::default);
     let salvage = salvage.unwrap_or_else(|error| panic!("{case:?}: {error}"));
 
     let backup = load(io::Cursor::new(salvage.write(Vec::new()).unwrap())).unwrap();

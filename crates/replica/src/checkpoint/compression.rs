@@ -1,8 +1,11 @@
 //! The compression of deltas. Each block is a frame of its own, so damage costs only that block.
 
 use std::io::{self, Read, Write};
+use std::mem;
 
-use quorate_codec::{FrameReader, FrameWriter, Page, Pages};
+use quorate_codec::{FrameReader, FrameWriter, Page, Pages, escape_frames};
+
+use crate::state_machine::DeltaReader;
 
 /// The size of a block before its compression. Only the last one may be smaller.
 const BLOCK_BYTES: usize = 64 << 10;
@@ -56,12 +59,47 @@ impl<W: Write> Write for Compressor<W> {
 
 /// Returns a reader of a delta's content. It reads `body` to the end, so that `body` can verify its
 /// final checksum.
-pub(crate) fn decompress(body: impl Read + Send + 'static) -> Pages {
-    let mut frames = FrameReader::new(body);
-    Pages::new(move || frames.next_frame()?.map(|frame| decompress_block(&frame.page)).transpose())
+pub(crate) fn decompress(body: impl Read + Send + 'static) -> DeltaReader {
+    Box::new(Decompressor { from: Box::new(body), is_open: false })
 }
 
-/// Works like [`decompress`], but returns zeros for a damaged block.
+/// Returns whether the frames of a delta are unescaped. Its content begins with a header, which the
+/// compression keeps, so the first frame always decides.
+pub(crate) fn is_unescaped(body: impl Read) -> bool {
+    FrameReader::new(body).detect_unescaped().unwrap_or(false)
+}
+
+/// A reader of a delta's content, which accesses the disk only when it is read.
+struct Decompressor {
+    /// The body before the first read, and then the content.
+    from: DeltaReader,
+    is_open: bool,
+}
+
+impl Read for Decompressor {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if !self.is_open {
+            let body = mem::replace(&mut self.from, Box::new(io::empty()));
+            self.from = open_content(body)?;
+            self.is_open = true;
+        }
+        self.from.read(buffer)
+    }
+}
+
+fn open_content(body: DeltaReader) -> io::Result<DeltaReader> {
+    let mut frames = FrameReader::new(body);
+    let is_unescaped = frames.detect_unescaped()?;
+
+    let content = Pages::new(move || {
+        frames.next_frame()?.map(|frame| decompress_block(&frame.page)).transpose()
+    });
+
+    // The same program has written the frames inside, so they have the same form.
+    if is_unescaped { Ok(Box::new(escape_frames(content))) } else { Ok(Box::new(content)) }
+}
+
+/// Works like [`decompress`], but returns zeros for a block that is damaged or unescaped.
 pub(crate) fn decompress_remains(body: impl Read + Send + 'static) -> Pages {
     let mut frames = FrameReader::new(body);
     let mut numbers = 0..u32::MAX;

@@ -6,9 +6,10 @@
 //! a delta of the same revisions.
 
 use std::collections::BTreeSet;
-use std::io;
+use std::io::{self, Read};
 use std::sync::{Arc, Weak};
 
+use quorate_codec::{Survey, escape_frames, is_decode_error};
 use quorate_log::{
     Disk, FileId, Identity, SnapshotDamage, SnapshotError, SnapshotFile, prune, prune_deltas,
     snapshots,
@@ -158,8 +159,17 @@ impl<D: Disk> StoredCheckpoint<D> {
     /// # Errors
     /// Fails if a file is unreadable or damaged.
     pub fn restore(&self, machine: &mut impl RawStateMachine) -> io::Result<()> {
-        let chains = self.chains.split().iter().map(Deltas::readers).collect();
-        machine.restore_checkpoint(chains, handles(&self.values), &mut self.file.reader())
+        let mut restore = |head: &mut dyn Read| {
+            let chains = self.chains.split().iter().map(Deltas::readers).collect();
+            machine.restore_checkpoint(chains, handles(&self.values), head)
+        };
+
+        // A failed restore leaves the state unchanged, so an unescaped head gets a second attempt.
+        match restore(&mut self.file.reader()) {
+            Err(error) if is_decode_error(&error) => Survey::of(self.file.reader())
+                .retry(error, || restore(&mut escape_frames(self.file.reader()))),
+            result => result,
+        }
     }
 }
 
@@ -257,7 +267,7 @@ impl<D: Disk> Delta<D> {
     fn reader(&self) -> DeltaReader {
         match self.file.plain_bytes() {
             0 => Box::new(self.file.reader()),
-            _ => Box::new(decompress(self.file.reader())),
+            _ => decompress(self.file.reader()),
         }
     }
 

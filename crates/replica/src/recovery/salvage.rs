@@ -12,7 +12,7 @@ use quorate_log::{
 };
 use quorate_raft::{EntryId, Index};
 
-use crate::checkpoint::compression::decompress_remains;
+use crate::checkpoint::compression::{decompress, decompress_remains, is_unescaped};
 use crate::checkpoint::meta::{DeltaInfo, Meta};
 use crate::checkpoint::stored::StoredCheckpoint;
 use crate::checkpoint::values::StoredValueFile;
@@ -87,14 +87,15 @@ impl<D: Disk> StoppedMember<D> {
         self.starting_points().into_iter().find(has_head).unwrap_or_else(|| self.newest())
     }
 
-    /// Returns the head of a checkpoint, and the deltas of this one and all earlier ones. Nothing
-    /// is verified, and unreadable parts are zeros.
-    pub fn bodies(&self, checkpoint: EntryId) -> impl Iterator<Item = DeltaReader> {
-        let head = self.raw_body(checkpoint.into()).map(|body| -> DeltaReader { Box::new(body) });
+    /// Returns the head of a checkpoint. Nothing is verified, and unreadable parts are zeros.
+    pub fn head(&self, checkpoint: EntryId) -> Option<DeltaReader> {
+        Some(Box::new(self.raw_body(checkpoint.into())?))
+    }
 
+    /// Returns the deltas of a checkpoint and of all earlier ones, with zeros for unreadable parts.
+    pub fn deltas(&self, checkpoint: EntryId) -> impl Iterator<Item = DeltaReader> {
         let ids = self.files_through(checkpoint.index).filter(|id| id.chain != FileId::VALUES);
-        let deltas = ids.filter_map(|id| self.raw_body(id)).map(decompress_remains);
-        head.into_iter().chain(deltas.map(|delta| -> DeltaReader { Box::new(delta) }))
+        ids.filter_map(|id| self.delta_remains(id))
     }
 
     /// Returns the value files that were written up to the entry `last`, newest first.
@@ -201,6 +202,17 @@ impl<D: Disk> StoppedMember<D> {
 
     fn files_through(&self, last: Index) -> impl Iterator<Item = FileId> {
         self.files.iter().copied().filter(move |id| id.last_included.index <= last)
+    }
+
+    fn delta_remains(&self, id: FileId) -> Option<DeltaReader> {
+        // The tolerant reader finds nothing in an unescaped delta, so use the strict one instead.
+        if is_unescaped(self.raw_body(id)?)
+            && let Ok(file) = SnapshotFile::open_id(&self.disk, self.identity, id)
+            && file.verify().is_ok()
+        {
+            return Some(decompress(file.reader()));
+        }
+        Some(Box::new(decompress_remains(self.raw_body(id)?)))
     }
 
     fn raw_body(&self, id: FileId) -> Option<RawBody<D::File>> {
