@@ -65,15 +65,6 @@ impl Database {
              CREATE TABLE IF NOT EXISTS raft (key INTEGER PRIMARY KEY, value BLOB)",
         )?;
 
-        // The library sees only its records, so it would take such a database for an empty one.
-        let has_own_data =
-            "SELECT count(*) > 1 AND NOT EXISTS (SELECT * FROM raft) FROM sqlite_schema";
-        if connection.query_row(has_own_data, [], |row| row.get(0))? {
-            return Err(
-                "the first start needs an empty database; import its rows as commands".into()
-            );
-        }
-
         for name in FORBIDDEN.split(' ') {
             connection.create_scalar_function(name, -1, FunctionFlags::empty(), move |_| {
                 let reason = format!("{name} is not deterministic; pass its value instead");
@@ -203,6 +194,12 @@ impl OnDiskStateMachine for Database {
         let mut statement = self.connection.prepare("SELECT value FROM raft")?;
         let values = statement.query_map([], |row| row.get(0))?;
         Ok(values.collect::<rusqlite::Result<_>>()?)
+    }
+
+    /// A new database has only the table of the records.
+    fn has_data(&self) -> Result<bool> {
+        let sql = "SELECT EXISTS (SELECT * FROM sqlite_schema WHERE name != 'raft')";
+        Ok(self.connection.query_row(sql, [], |row| row.get(0))?)
     }
 
     /// Makes one synced write, which also syncs all earlier commits.

@@ -79,6 +79,13 @@ pub enum OpenError {
         /// The index of the log's last entry.
         log: Index,
     },
+    /// A state on disk has data that no command has written.
+    #[error(
+        "the state on disk has data that no command has written, so the members would differ, or a \
+         snapshot would overwrite that data. Check its path. Otherwise move it away, start this \
+         member with an empty one, and import any data that you need with commands"
+    )]
+    StateWithOtherData,
     /// A state on disk is newer than the restored backup that would replace it.
     #[error(
         "the state on disk includes the commands up to index {state}, but the restored backup ends \

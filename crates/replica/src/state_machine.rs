@@ -240,6 +240,8 @@ pub struct OnDiskStatus {
     /// False unless the state continues the restored checkpoint. Without a checkpoint, it must
     /// continue the start of the log.
     pub is_usable: bool,
+    /// True if the files have data, but no trace of a command or a restore.
+    pub has_other_data: bool,
 }
 
 /// The bytes of a delta: the changes in a range of revisions.

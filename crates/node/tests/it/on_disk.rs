@@ -69,6 +69,10 @@ impl OnDiskStateMachine for Sum {
         Ok(self.0.lock().records.values().rev().cloned().collect())
     }
 
+    fn has_data(&self) -> io::Result<bool> {
+        Ok(self.0.lock().sum != 0)
+    }
+
     fn sync(&mut self) -> io::Result<()> {
         Ok(())
     }
@@ -351,6 +355,62 @@ async fn a_backup_fills_an_empty_state_but_never_overwrites_a_later_one() {
     let node = single.start("new", &database).await.unwrap();
     assert_eq!(node.client().propose_with_key(KEY, 1).await, Ok(1));
     assert_eq!(database.0.lock().calls.restores, 1);
+}
+
+#[tokio::test]
+async fn a_database_with_other_data_is_refused_and_left_unchanged() {
+    let dir = tempfile::tempdir().unwrap();
+    let single = Single::at(dir.path());
+    let backup = dir.path().join("backup");
+
+    let used = Sum::default();
+    let node = single.start("used", &used).await.unwrap();
+    node.client().propose(1).await.unwrap();
+    node.backup(&backup).await.unwrap();
+    node.stop().await;
+    single.builder("restored").restore(&backup).unwrap();
+
+    let other = Sum::default();
+    other.0.lock().sum = 50;
+    let before = format!("{other:?}");
+
+    // Each directory refuses the other data, also at a second attempt, and then still works.
+    for (name, own, sum) in
+        [("new", Sum::default(), 1), ("restored", Sum::default(), 2), ("used", used, 2)]
+    {
+        for _ in 0..2 {
+            let error = single.start(name, &other).await.unwrap_err();
+            assert!(matches!(error, StartError::Open(OpenError::StateWithOtherData)), "{error}");
+        }
+
+        assert_eq!(format!("{other:?}"), before);
+        assert_eq!(single.add_one(name, &own).await, sum);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_restore_that_has_left_data_without_a_record_is_repeated() {
+    let (cluster, databases) = cluster().await;
+    let (other_cluster, others) = self::cluster().await;
+    for cluster in [&cluster, &other_cluster] {
+        cluster.node(1).propose(3).await.unwrap();
+    }
+
+    // With the database of another cluster, the member needs a peer's snapshot.
+    cluster.crash(1).await;
+    sum_at(&other_cluster.node(1)).await;
+    *databases[0].0.lock() = others[0].0.lock().clone();
+    cluster.restart(1).await;
+    assert_eq!(sum_at(&cluster.node(1)).await, 3);
+    assert_eq!(databases[0].0.lock().calls.restores, 1);
+
+    // A restore that renames a file without records leaves this state if the member then crashes.
+    cluster.crash(1).await;
+    databases[0].0.lock().records.clear();
+    cluster.restart(1).await;
+
+    assert_eq!(sum_at(&cluster.node(1)).await, 3);
+    assert_eq!(databases[0].0.lock().calls.restores, 2);
 }
 
 #[tokio::test]

@@ -386,6 +386,7 @@ impl<D: Disk> LogOpener<'_, D> {
         let damage = replace_log::damage(&found, recovered.base.index);
 
         machine.open().map_err(OpenError::StateUnreadable)?;
+        check_other_data(machine.on_disk(), found.first())?;
         let mut start = self.restore_newest(found, &log, machine)?;
         if recovered.base == EntryId::ZERO {
             // A log that has all its entries needs nothing from a damaged snapshot.
@@ -515,6 +516,22 @@ fn check_versions<D: Disk>(
         }
     }
     Ok(())
+}
+
+/// Fails if a state on disk has data that does not come from the cluster.
+fn check_other_data<D: Disk>(
+    state: Option<OnDiskStatus>,
+    newest: Option<&FoundSnapshot<D>>,
+) -> Result<(), OpenError> {
+    if !state.is_some_and(|state| state.has_other_data) {
+        return Ok(());
+    }
+
+    // A crash while a peer's snapshot is restored may leave its data without a record, and the
+    // start repeats that restore. A restored backup does not count, because a first start has one.
+    let meta = newest.and_then(|found| Meta::of(found.file.as_ref().ok()?));
+    let may_be_restoring = meta.is_some_and(|meta| !meta.is_local && !meta.members().is_restored());
+    if may_be_restoring { Ok(()) } else { Err(OpenError::StateWithOtherData) }
 }
 
 /// Opens the first usable checkpoint of those that were `found` before the `newest` one.

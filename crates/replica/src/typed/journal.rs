@@ -142,6 +142,8 @@ pub(super) struct Journal {
     is_open: bool,
     /// True if the replay begins at the restored checkpoint, or else at the start of the log.
     is_usable: bool,
+    /// True if the start has found data, but no record.
+    had_other_data: bool,
 }
 
 impl Journal {
@@ -149,6 +151,7 @@ impl Journal {
     pub(super) fn open(database: &dyn Database) -> io::Result<Self> {
         let mut replay = read_records(database)?;
         let next_key = replay.back().map_or(0, |newest| newest.key + 1);
+        let had_other_data = replay.is_empty() && database.has_data()?;
 
         // Keep only the newest records that form a chain without a gap. Older ones remain if the
         // application has missed a deletion, and no replay can use them.
@@ -171,6 +174,7 @@ impl Journal {
             next_key,
             is_open: true,
             is_usable: first == Position::START,
+            had_other_data,
             replay,
             ..Self::default()
         })
@@ -183,6 +187,7 @@ impl Journal {
             last_term: Term::new(self.committed.term),
             last_incarnation: self.committed.incarnation,
             is_usable: self.is_usable,
+            has_other_data: self.had_other_data && self.stored.is_empty(),
         })
     }
 
@@ -375,6 +380,10 @@ mod tests {
             Ok(self.0.clone())
         }
 
+        fn has_data(&self) -> io::Result<bool> {
+            Ok(false)
+        }
+
         fn sync(&mut self) {}
     }
 
@@ -385,6 +394,7 @@ mod tests {
             last_term: Term::new(2),
             last_incarnation: 9,
             is_usable: true,
+            has_other_data: false,
         };
         let mut database = Records::default();
         let mut journal = Journal::open(&database).unwrap();

@@ -62,6 +62,16 @@ pub trait OnDiskStateMachine: Send + 'static {
     /// Returns the values of all stored records, in any order. A new database has none.
     fn records(&self) -> Result<Vec<Vec<u8>>, Self::Error>;
 
+    /// Returns whether the database has any data that a new one lacks. Ignore the tables and rows
+    /// that your program creates when it opens a database.
+    ///
+    /// A start calls this if there are no records, and fails if it returns true. No command has
+    /// written such data, so the members would differ, and a peer's snapshot could overwrite it.
+    /// The default is false, which disables this check.
+    fn has_data(&self) -> Result<bool, Self::Error> {
+        Ok(false)
+    }
+
     /// Makes all committed transactions durable. The library then shortens the log.
     fn sync(&mut self) -> Result<(), Self::Error>;
 
@@ -165,6 +175,9 @@ pub trait Database {
     /// Returns the values of the stored records.
     fn records(&self) -> io::Result<Vec<Vec<u8>>>;
 
+    /// Returns whether the database has any data that a new one lacks.
+    fn has_data(&self) -> io::Result<bool>;
+
     /// Makes the commits durable. Panics after a failure.
     fn sync(&mut self);
 }
@@ -177,6 +190,10 @@ impl<M: OnDiskStateMachine> Database for OnDisk<M> {
 
     fn records(&self) -> io::Result<Vec<Vec<u8>>> {
         self.machine.records().map_err(io_error)
+    }
+
+    fn has_data(&self) -> io::Result<bool> {
+        self.machine.has_data().map_err(io_error)
     }
 
     fn sync(&mut self) {

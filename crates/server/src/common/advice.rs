@@ -102,6 +102,7 @@ const fn for_replica(error: &OpenError) -> Option<&'static str> {
         | OpenError::MissingSnapshot { .. }
         | OpenError::StateUnreadable(_)
         | OpenError::StateWithoutLog { .. }
+        | OpenError::StateWithOtherData
         | OpenError::StateAfterBackup { .. }
         | OpenError::StateMismatch { .. }
         | OpenError::Unfinished { .. }

@@ -12,6 +12,7 @@ const STATUS: OnDiskStatus = OnDiskStatus {
     last_term: Term::new(1),
     last_incarnation: PEER_INCARNATION,
     is_usable: true,
+    has_other_data: false,
 };
 
 fn journal_with(status: OnDiskStatus) -> Journal {
