@@ -102,6 +102,7 @@ fn an_overwrite_changes_only_the_keys_that_differ() {
         shell.succeeds(line);
     }
 
+    shell.fails("import file --user root:secret", 3, "skipped  a/expiring\nskipped  a/other\n");
     assert_eq!(versions("root"), [1, 1, 2, 1, 2]);
     assert_eq!(versions("root"), [1, 1, 2, 1, 2]);
 

@@ -26,7 +26,8 @@ Examples:
   quorate take jobs --exec -- ./build.sh  run the script for each message, until Ctrl-C
   quorate take jobs --exec --concurrency 4 --until-empty -- sh -c 'cat > $QUORATE_MESSAGE_ID'
 
-A message leaves the topic once it has been printed. If the output fails, the message stays.
+A message leaves the topic once it has been printed. If the output fails, the message stays. Text in
+a pipe counts as printed even if its reader then fails, so run jobs with --exec instead.
 
 With --ack-within, a line with the delivery number precedes each message; with --raw, it goes to
 standard error. Pass this number to `quorate ack`, `extend` or `nack`. The formats json and table

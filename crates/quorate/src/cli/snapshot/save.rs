@@ -21,7 +21,7 @@ Examples:
   quorate snapshot save backup.snap
   quorate snapshot save --force --endpoints 10.0.0.2:2379 /var/backups/quorate.snap
   quorate snapshot save --format etcd backup.db
-  (umask 077; set -C -o pipefail; quorate snapshot save - | gzip > backup.snap.gz)
+  quorate snapshot save backup.snap && gzip backup.snap
   quorate snapshot status backup.snap
 
 The snapshot comes from the first endpoint that a quorum confirms as current. It has all writes that

@@ -38,7 +38,7 @@ Examples:
   quorate export --prefix app/ | quorate import - --endpoints other:2379
 
 The whole file is checked first. The keys are then written in batches, so an import is not atomic.
-A key that already has its value is not written again, so you may repeat an import.
+A key that already has its value and no lease is not written again, so you may repeat an import.
 
 Exit status: 0 on success, 3 if keys with other values were skipped, and 1 after an error.";
 
@@ -130,7 +130,7 @@ pub(crate) struct Import {
     #[arg(long)]
     prefix: Option<OsString>,
 
-    /// Replace the keys that exist with other values
+    /// Replace the keys that exist with other values or with a lease
     #[arg(long)]
     overwrite: bool,
 }
@@ -170,7 +170,8 @@ impl Import {
             .field("skipped", skipped.count());
         session.print(&outcome)?;
 
-        skipped.check("with another value in the store; to replace it, add --overwrite")
+        skipped
+            .check("with another value or an expiry in the store; to replace it, add --overwrite")
     }
 
     /// Returns the writes for a file in key order, or describes the file's first problem.

@@ -93,10 +93,10 @@ impl Write {
     /// Returns whether the key, as it was `found`, already has the result of this write.
     fn is_needless(&self, found: Option<&KeyValue>) -> bool {
         match &self.change {
-            Change::Put { value, lease, .. } => found.is_some_and(|found| {
-                // A write that replaces any state must also end an expiry.
-                found.value == value && (self.expected.is_some() || found.lease == *lease)
-            }),
+            // A key with the right value would still vanish with another lease.
+            Change::Put { value, lease, .. } => {
+                found.is_some_and(|found| found.value == value && found.lease == *lease)
+            }
             Change::Delete(_) => found.is_none(),
         }
     }

@@ -21,15 +21,16 @@ Examples:
   quorate txn --if 'value(colour) = blue' --then 'put colour red' --else 'get colour'
   quorate txn --check --if 'create(owner) = 0' --then 'put owner me' && echo created
   printf 'mod(\"a\") > \"0\"\\n\\ndel a\\n\\nput a 1\\n' | quorate txn
-  quorate txn --put result \"$result\" --ack jobs 7 --send mails 'it is done'
+  quorate txn --if-missing \"$key\" --put \"$key\" \"$result\" --ack jobs 7 --send mails 'it is done'
 
 Conditions: value(KEY), version(KEY), create(KEY), mod(KEY) or lease(KEY), then =, !=, < or >,
 then a value. Quote keys and values that contain spaces. A quote inside a word is ordinary text.
 Operations: put KEY VALUE [--lease ID], get KEY [END | --prefix], del KEY [END --range | --prefix].
-To store the content of a variable, use --put, which takes its key and its value as they are.
+A del of the empty prefix needs --yes inside the operation. Do not build a condition or an operation
+from a variable, whose quotes would be parsed. --if-missing, --put and --send take text as it is.
 
-Without any of these flags, the three lists are read from standard input, as with etcdctl. Each
-item is a line, and an empty line ends a list.
+If no flag names a part of the transaction, its three lists are read from standard input, as with
+etcdctl. Each item is a line, and an empty line ends a list. Flags and input cannot be combined.
 
 --put, --ack and --send take effect only if all conditions hold. If a delivery is no longer valid,
 nothing changes, and the exit status is 1. Under `take --exec`, a job fails unless the last
@@ -47,6 +48,10 @@ pub(crate) struct Txn {
     /// A condition; may be repeated
     #[arg(long = "if", value_name = "CONDITION", value_parser = syntax::condition)]
     conditions: Vec<Condition>,
+
+    /// Like --if 'version(KEY) = 0', but the key is not parsed; may be repeated
+    #[arg(long, value_name = "KEY", allow_hyphen_values = true)]
+    if_missing: Vec<OsString>,
 
     #[command(flatten)]
     success: Steps,
@@ -104,7 +109,8 @@ impl Txn {
         let failure: Vec<_> =
             self.failure.iter().map(|text| parse(text)).collect::<Result<_, _>>()?;
 
-        let txn = quorate_client::Txn::new().when(self.conditions.clone());
+        let missing = self.if_missing.iter().cloned().map(kv::bytes).map(Condition::is_missing);
+        let txn = quorate_client::Txn::new().when(self.conditions.clone()).when(missing);
         Ok(txn.and_then(success).or_else(failure))
     }
 
@@ -114,8 +120,8 @@ impl Txn {
         // cannot look, because the standard input of a job is its message.
         if txn == quorate_client::Txn::new() && self.send.is_empty() {
             return Err(Failure::usage(
-                "with --ack, the transaction is not read from standard input, so it is empty; add \
-                 --put, --then or --send, or use 'quorate ack'",
+                "with --ack, the transaction is not read from standard input, so it is empty; pass \
+                 all its conditions and operations as flags, or use 'quorate ack'",
             ));
         }
 

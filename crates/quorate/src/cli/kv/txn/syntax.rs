@@ -41,7 +41,8 @@ pub(super) fn parse(input: &[u8], is_etcdctl: bool) -> Result<Txn, Failure> {
 
 /// Parses a condition of the form `FIELD(KEY) RELATION VALUE`.
 pub(super) fn condition(text: &str) -> Result<Condition, String> {
-    let malformed = "the condition is malformed; use a form such as mod(KEY) > 0, with spaces";
+    let malformed = "the condition is malformed; use a form such as mod(KEY) > 0, with spaces \
+                     around the comparison, and quote a key or a value that contains spaces";
 
     let (field, rest) = text.trim_ascii_start().split_once('(').ok_or(malformed)?;
     let token = condition_key(rest)?.ok_or(malformed)?;
