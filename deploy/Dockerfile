@@ -20,17 +20,21 @@ ARG LAYOUT_BASE=${RUNTIME_BASE}
 
 # A new volume inherits the owner of its directory. OpenShift runs any user, but always in group 0.
 FROM ${LAYOUT_BASE} AS layout
-RUN mkdir -p /layout/usr/local/bin /layout/var/lib/quorate /layout/bitnami/etcd && cd /layout && \
-    chown 65532:0 var/lib/quorate bitnami/etcd && chmod 775 var/lib/quorate bitnami/etcd && \
+RUN mkdir -p /layout/usr/local/bin && cd /layout && \
+    volumes="var/lib/quorate var/lib/etcd bitnami/etcd" && \
+    mkdir -p $volumes && chown 65532:0 $volumes && chmod 775 $volumes && \
     ln -s quorate usr/local/bin/etcd && ln -s quorate usr/local/bin/etcdctl
 
 FROM ${RUNTIME_BASE} AS member
 COPY --from=layout /layout/ /
-# Any setting of the user overrides these defaults. The first directory is that of Bitnami's image,
-# and applies only if it has data or a volume. A single member without peer settings closes the peer
-# port.
+# Any setting of the user overrides these defaults. The first directories are those of Bitnami's and
+# etcd's images, and apply only if they have data or a volume. A new member serves the default client
+# address only with a root password, client certificates, or ALLOW_NONE_AUTHENTICATION=yes. A single
+# member without peer settings closes the peer port.
 ENV PATH=/usr/local/bin:/usr/bin:/bin \
-    QUORATE_DEFAULTS="--data-dir=/bitnami/etcd/data --data-dir=/var/lib/quorate/data \
+    QUORATE_DEFAULTS="--data-dir=/bitnami/etcd/data \
+      --data-dir=/var/lib/etcd/NAME.etcd --data-dir=/var/lib/etcd \
+      --data-dir=/var/lib/quorate/data \
       --listen-client-urls=http://0.0.0.0:2379 \
       --listen-peer-urls-default=http://0.0.0.0:2380 \
       --listen-metrics-urls=http://127.0.0.1:2381"

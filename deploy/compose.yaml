@@ -24,6 +24,8 @@ x-member: &member
 x-environment: &environment
   QUORATE_INITIAL_CLUSTER: n1=http://n1:2380,n2=http://n2:2380,n3=http://n3:2380
   QUORATE_INITIAL_CLUSTER_TOKEN: compose
+  # Only this machine reaches the published ports. Elsewhere, set QUORATE_ROOT_PASSWORD instead.
+  ALLOW_NONE_AUTHENTICATION: "yes"
   # Probes and Prometheus need no credentials at this URL.
   QUORATE_LISTEN_METRICS_URLS: http://0.0.0.0:2381
 

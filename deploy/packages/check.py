@@ -316,6 +316,91 @@ def check_dropin(work):
         expect(text in done.stderr, f"'{text}' in the error for root's volume: {done.stderr}")
 
 
+class Isolated(Container):
+    """A container with its own network, so that the image keeps its default addresses."""
+
+    def __init__(self, work: Path, suffix: str = "", volume: str | None = None) -> None:
+        super().__init__(work, suffix, volume=volume)
+        del self.variables["ETCD_LISTEN_CLIENT_URLS"], self.variables["ETCD_LISTEN_PEER_URLS"]
+        script = f'{shutil.which("ip")} link set lo up && exec "$@"'
+        self.isolate = ["unshare", "--net", "sh", "-c", script, "sh"]
+
+    def start(self, command: list[str], **variables: str) -> Member:
+        words = [*self.isolate, *self.enter, *self.entry, *command]
+        return Member(words, "the default address", {**self.variables, **variables})
+
+    def client(self, member: Member, *words: str) -> str | None:
+        """Runs a client command in the member's network. Returns its output, unless it fails."""
+        enter = ["nsenter", "--net", f"--target={member.process.pid}", "chroot", self.root]
+        command = [*enter, *self.entry, *words]
+        done = subprocess.run(command, capture_output=True, text=True, check=False)
+        return done.stdout if done.returncode == 0 else None
+
+    def expect_writers(self, member: Member, allowed: list[str], denied: list[list[str]]) -> None:
+        """Checks that a client can write with the `allowed` flags, and with none of `denied`."""
+        member.wait_for("the start", lambda: "ready to serve" in read_log(member))
+        expect(self.client(member, *allowed, "put", "k", "v"), f"a write with {allowed}")
+        for flags in denied:
+            expect(not self.client(member, *flags, "put", "k", "v"), f"no write with {flags}")
+
+
+def read_log(member: Member) -> str:
+    """Returns the log so far, without moving the position at which the member writes."""
+    return os.pread(member.log.fileno(), 2**20, 0).decode(errors="replace")
+
+
+def check_access(work: Path) -> None:
+    """At its default address, the image admits only the writers that its user has chosen."""
+    require("ip", "nsenter")
+
+    # Only a listener on all addresses is reached at this one, as it would be from the network.
+    outside = ["--endpoints=127.0.0.2:2379"]
+
+    it = Isolated(work)
+    with it.start(["serve"]) as member:
+        expect(member.process.wait(WAIT_SECONDS) == 1, "no start without settings")
+        for way in ["QUORATE_ROOT_PASSWORD", "QUORATE_CERTS", "ALLOW_NONE_AUTHENTICATION=yes"]:
+            expect(way in read_log(member), f"{way} in the error")
+
+    # Once the directory has data, the member listens as before.
+    for variables in [{"ALLOW_NONE_AUTHENTICATION": "yes"}, {}]:
+        with it.start(["serve"], **variables) as member:
+            it.expect_writers(member, outside, [])
+            member.stop()
+
+    it = Isolated(work)
+    with it.start(["serve"], QUORATE_ROOT_PASSWORD="secret") as member:
+        strangers = [outside, [*outside, "--user=root:guess"]]
+        it.expect_writers(member, [*outside, "--user=root:secret"], strangers)
+
+    it = Isolated(work)
+    run("chroot", it.root, *it.entry, "certs", "create", "default=127.0.0.2")
+    run("chown", "-R", "65532", it.root / "certs")
+    files = {"CERT_FILE": "client.crt", "KEY_FILE": "client.key", "TRUSTED_CA_FILE": "ca.crt"}
+    variables = {f"QUORATE_{name}": f"/certs/default/{file}" for name, file in files.items()}
+    with it.start(["serve"], **variables) as member:
+        strangers = [outside, [*outside, "--cacert=/certs/root/ca.crt"]]
+        it.expect_writers(member, [*outside, "--certs=/certs/root"], strangers)
+
+    it = Isolated(work, "-root", volume="var/lib/etcd")
+    fill_with_etcd(it.root / "var/lib/etcd")
+    with it.start(["etcd"]) as member:
+        it.expect_writers(member, [], [outside])
+        expect(it.client(member, "get", "old") == "old\nvalue\n", "the key of etcd")
+
+
+def fill_with_etcd(volume: Path) -> None:
+    """Lets etcd write one key, with the working directory that it has in its own image."""
+    run("compat/run", "build")
+    url = free_url()
+    flags = [f"--listen-client-urls={url}", f"--advertise-client-urls={url}"]
+    etcd = ["env", f"--chdir={volume}", Path("target/etcd/etcd").resolve(), *flags]
+    with Member([*etcd, f"--listen-peer-urls={free_url()}"], url) as member:
+        member.put("old", "value")
+        member.process.terminate()
+        member.process.wait(WAIT_SECONDS)
+
+
 def check_arm64(work):
     """Three ARM64 members survive a crash. Snapshots pass between both processors."""
     require("qemu-aarch64-static")
@@ -411,7 +496,7 @@ def main():
     names = parser.parse_args().check or (list(checks) if IS_LINUX else ["archive", "crates"])
     for name in set(names) - set(checks):
         parser.error(f"'{name}' is not a check; use one of: {', '.join(checks)}")
-    if {"static", "debian", "image", "dropin"} & set(names) and os.geteuid() != 0:
+    if {"static", "debian", "image", "dropin", "access"} & set(names) and os.geteuid() != 0:
         sys.exit("Error: chroot needs root; run this command as root, or name other checks")
     if names != ["macos"] and not (OUTPUT / "SHA256SUMS").exists():
         sys.exit(f"Error: {OUTPUT} has no packages; run deploy/packages/build.py")

@@ -415,8 +415,8 @@ pub struct Settings {
           require_equals = true, default_missing_value = "true", help_heading = BACKUP)]
     pub backup_new_archive: Option<bool>,
 
-    /// File with root's first password; enables users in a cluster that never had any.
-    /// QUORATE_ROOT_PASSWORD may hold the password instead
+    /// File with root's first password; enables users in a cluster that never had any, and at the
+    /// first start after a restore. QUORATE_ROOT_PASSWORD may hold the password instead
     #[arg(long, value_name = "FILE", env = "QUORATE_ROOT_PASSWORD_FILE", help_heading = USERS)]
     pub root_password_file: Option<PathBuf>,
 
@@ -427,6 +427,10 @@ pub struct Settings {
     /// True if the member replaces etcd, whose defaults then apply.
     #[arg(skip)]
     pub has_etcd_defaults: bool,
+
+    /// True if the user of an image accepts that its default address is open to anyone.
+    #[arg(skip)]
+    pub allows_no_authentication: bool,
 
     /// The directory of etcd's log, if it is outside the data directory.
     #[arg(skip)]

@@ -167,6 +167,12 @@ pub(super) fn routable_address(urls: &[String]) -> Option<IpAddr> {
     addresses.find(|address| !address.is_loopback() && !address.is_unspecified())
 }
 
+/// Returns whether only this host can reach a URL.
+pub(super) fn is_loopback(url: &str) -> bool {
+    let is_localhost = address_of(url).starts_with("localhost:");
+    is_localhost || url.starts_with("unix") || ip_address(url).is_some_and(|ip| ip.is_loopback())
+}
+
 /// Returns the host of a URL, if it is an IP address.
 fn ip_address(url: &str) -> Option<IpAddr> {
     let url = Url::parse(url).ok()?;

@@ -5,6 +5,7 @@
 
 mod cluster;
 mod data_dir;
+mod default_address;
 mod history;
 mod limits;
 mod listen;
@@ -25,6 +26,7 @@ use quorate_tls::TlsConfig;
 
 use self::cluster::{Identity, check_bump, check_first_start, check_restore, join_urls};
 use self::data_dir::Directories;
+use self::default_address::DefaultAddress;
 pub(crate) use self::limits::REQUEST_BYTES;
 pub use self::listen::{BindError, address_of};
 use self::listen::{Urls, bind, bind_clients, expects_peers, routable_address};
@@ -97,6 +99,15 @@ impl Plan {
         let urls = urls?;
         let security =
             Security::check(settings, &urls, identity.as_ref(), is_first_start, problems);
+        if origins.is_default("listen-client-urls")
+            && let Some(security) = &security
+        {
+            let requires_certificates = security.requires_client_certificates();
+            let address =
+                DefaultAddress { urls: &urls.client, requires_certificates, is_first_start };
+            problems.check(address.check(settings));
+        }
+
         let config = server_config(settings, &urls, identity?, directories, tuning);
 
         Some(Self {

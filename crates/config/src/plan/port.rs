@@ -165,6 +165,11 @@ impl Port {
         self.config.cert_file.is_some() || self.self_signed.is_some()
     }
 
+    /// Returns whether a CA verifies the callers, each of which then needs a certificate.
+    pub(super) fn has_authority(&self) -> bool {
+        self.config.trusted_ca_file.is_some()
+    }
+
     /// Rejects an https URL if this port has no certificate.
     pub(super) fn check_certificate(&self, urls: &[String]) -> Result<(), Problem> {
         if !self.has_certificate()

@@ -72,6 +72,11 @@ impl Security {
         Some(security)
     }
 
+    /// Returns whether the `https` URLs for clients admit only those with a certificate.
+    pub(super) fn requires_client_certificates(&self) -> bool {
+        self.client.has_authority()
+    }
+
     /// Warns of an http URL if all listeners use TLS. The opposite is usual behind a proxy.
     fn warn_of_clear_text(&mut self, flag: &str, urls: &[String], listen_urls: &[String]) {
         let has_only_tls = listen_urls.iter().all(|url| is_tls_url(url));

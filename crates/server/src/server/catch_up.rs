@@ -11,7 +11,7 @@ use tokio::time::sleep;
 use super::first_start::{self, AfterRestore};
 use crate::Password;
 use crate::common::Error;
-use crate::member::auth::login;
+use crate::member::auth::root;
 use crate::member::{Call, LocalMember};
 
 /// The pause before retrying to publish this member's attributes.
@@ -63,7 +63,7 @@ async fn open_to_clients(
 
     // Clients wait for `caught_up`, so none is served before users are enabled.
     if let Some(password) = root_password {
-        login::bootstrap(&Call::of_member(member), password).await?;
+        root::bootstrap(&Call::of_member(member), password).await?;
     }
 
     // Figures from the replay of the log are old, and could shorten the history or change an alarm.

@@ -1,14 +1,11 @@
-//! Logins, the credentials in headers, and the first password of root.
-
-use std::time::Duration;
+//! Logins, and the credentials in headers.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use http::HeaderMap;
 use http::header::AUTHORIZATION;
-use quorate_auth::{Command, Error as Denial, Identity, PasswordHash, ROOT};
+use quorate_auth::{Error as Denial, Identity, PasswordHash};
 
-use super::config::Password;
 use super::passwords::Guess;
 use super::{AccessControl, audit};
 use crate::common::Error;
@@ -21,8 +18,6 @@ pub(crate) const LOGIN_BYTES_MAX: usize = 8 * 1024;
 /// The error for a failed login at a member whose state may be old.
 const UNCONFIRMED: &str = "quorate: this member does not know the password, and has no leader or a \
                            full disk; check the password, or use another member";
-
-const BOOTSTRAP_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The credentials in a request's headers.
 pub(crate) enum Credentials<'h> {
@@ -146,32 +141,4 @@ impl StoredPassword {
             Err(error) => Err(error),
         }
     }
-}
-
-/// Creates root and enables users, unless the cluster ever had a user or a role. One log entry does
-/// both, so all members may try at once. Fails only if the member stops first.
-pub(crate) async fn bootstrap(call: &Call, password: Password) -> Result<(), Error> {
-    while call.member.access.auth.view().is_untouched() {
-        let Err(error) = propose_root(call, &password).await else { break };
-        if call.member.node.halted().is_some() {
-            return Err(Error::Stopped);
-        }
-
-        tracing::warn!(%error, "failed to create the user root; retrying");
-        tokio::time::sleep(BOOTSTRAP_RETRY_INTERVAL).await;
-    }
-
-    if !call.member.access.auth.is_enabled() {
-        tracing::warn!(
-            "users are disabled, so every client may do everything; the root password applies only \
-             to a cluster that never had users; run `quorate auth enable`"
-        );
-    }
-    Ok(())
-}
-
-/// Hashes root's password, and proposes the entry that creates root and enables users.
-async fn propose_root(call: &Call, Password(password): &Password) -> Result<(), Error> {
-    let password_hash = call.member.access.passwords.hash(ROOT, password.clone()).await?;
-    audit::propose_change(call, Command::Bootstrap { password_hash }).await
 }

@@ -17,6 +17,7 @@ pub(crate) mod config;
 pub(crate) mod login;
 pub(crate) mod marker;
 pub(crate) mod passwords;
+pub(crate) mod root;
 pub(crate) mod tokens;
 
 use std::sync::Arc;

@@ -1,6 +1,7 @@
 //! The tests of logins that need a browser or a process. `compat/etcdctl/users.rs` tests JWT.
 
 mod dashboard;
+mod restored;
 
 use quorate_harness::clients::login::{auth_call, bearer, login, read};
 use quorate_harness::process::run_command;

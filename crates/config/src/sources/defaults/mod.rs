@@ -3,19 +3,26 @@
 //! One variable holds them as flags. A variable for each setting would contradict the user's
 //! `ETCD_…` variable, and would override the user's file.
 
+mod directory;
+
 use std::ffi::OsString;
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
-use quorate_backup::data_dir::is_empty;
-
+use self::directory::{Candidates, Choice};
 use super::{CommandLine, Configuration, Environment};
-use crate::Problem;
 use crate::origin::{DEFAULTS_VARIABLE, Origin};
 use crate::sources::setting::Setting;
+use crate::{Problem, Settings};
 
-/// The default URLs for clients and peers. They follow `--certs`, as the built-in ones do.
-const LISTENERS: [&str; 2] = ["listen-client-urls", "listen-peer-urls-default"];
+const CLIENT_URLS: &str = "listen-client-urls";
+const PEER_URLS: &str = "listen-peer-urls-default";
+
+/// The variable with which the users of Bitnami's image accept a store without authentication.
+const ALLOW_NONE_VARIABLE: &str = "ALLOW_NONE_AUTHENTICATION";
+
+/// The values of that variable that mean yes, in any case.
+const YES: [&str; 3] = ["yes", "true", "1"];
 
 impl Configuration {
     /// Returns whether a setting has its value from the defaults of an image.
@@ -30,33 +37,65 @@ impl Configuration {
         let Some(mut settings) = self.problems.check(parse(&text.to_string_lossy())) else {
             return;
         };
-        settings.retain(|setting| !self.given.contains(&setting.name));
 
-        // etcd listens only on localhost. A member that replaces it must not open further ports.
-        if self.flags.settings.has_etcd_defaults {
-            settings.retain(|setting| !LISTENERS.contains(&setting.name.as_str()));
-        }
-
-        if self.flags.settings.certs.is_some() {
-            for setting in &mut settings {
-                if LISTENERS.contains(&setting.name.as_str()) {
-                    let urls = setting.value.to_string_lossy().replace("http://", "https://");
-                    setting.value = urls.into();
-                }
-            }
-        }
-
-        // Images keep their data at different paths, so the defaults may name several.
         let directories: Vec<PathBuf> = settings
             .extract_if(.., |setting| setting.name == "data-dir")
             .map(|setting| setting.value.into())
             .collect();
-        let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
-        if let Some(chosen) = self.problems.check(choose(&directories, &mounts)).flatten() {
-            settings.push(Setting::new("data-dir", chosen, Origin::Defaults));
+        self.choose_directory(&directories);
+
+        // etcd listens only on localhost. A member that replaces it must not open further ports.
+        settings.retain(|setting| !self.given.contains(&setting.name));
+        if self.flags.settings.has_etcd_defaults {
+            settings.retain(|setting| setting.name != CLIENT_URLS && setting.name != PEER_URLS);
         }
 
+        for setting in &mut settings {
+            if uses_tls(&setting.name, &self.flags.settings) {
+                let urls = setting.value.to_string_lossy().replace("http://", "https://");
+                setting.value = urls.into();
+            }
+        }
         self.apply(&settings);
+
+        let answer = environment.get(&OsString::from(ALLOW_NONE_VARIABLE));
+        self.flags.settings.allows_no_authentication =
+            answer.is_some_and(|answer| YES.iter().any(|yes| answer.eq_ignore_ascii_case(yes)));
+    }
+
+    /// Selects the data directory, because images keep their data at different paths.
+    fn choose_directory(&mut self, defaults: &[PathBuf]) {
+        let Settings { data_dir, name, .. } = &self.flags.settings;
+        let name = name.as_deref().unwrap_or("default");
+        let Some(candidates) = Candidates::new(defaults, data_dir.as_deref(), name) else { return };
+
+        let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
+        let Some(Choice { directory, warning }) = self.problems.check(candidates.choose(&mounts))
+        else {
+            return;
+        };
+
+        self.warnings.extend(warning);
+        if !self.given.contains("data-dir") {
+            self.origins.record("data-dir", &Origin::Defaults);
+        }
+        self.flags.settings.data_dir = Some(directory);
+    }
+}
+
+/// Returns whether the user's certificates turn TLS on for the default URLs of a setting.
+fn uses_tls(setting: &str, settings: &Settings) -> bool {
+    let has_folder = settings.certs.is_some();
+    let has_certificate = settings.cert_file.is_some() || settings.auto_tls == Some(true);
+
+    // Templates set the certificate whatever the URLs are, and clients follow the advertised one.
+    let mut advertised = settings.advertise_client_urls.iter().flat_map(|list| list.split(','));
+    let advertises_clear_text = advertised.any(|url| url.trim().starts_with("http://"));
+
+    match setting {
+        CLIENT_URLS => has_folder || (has_certificate && !advertises_clear_text),
+        PEER_URLS => has_folder,
+        _ => false,
     }
 }
 
@@ -77,35 +116,11 @@ fn parse(text: &str) -> Result<Vec<Setting>, Problem> {
     Ok(settings)
 }
 
-/// Returns the directory that has data, or else the first one on a volume, or else the last one.
-/// `mounts` is the text of `/proc/self/mountinfo`.
-fn choose<'a>(directories: &'a [PathBuf], mounts: &str) -> Result<Option<&'a PathBuf>, Problem> {
-    let mut used = directories.iter().filter(|directory| !is_empty(directory));
-    let first_used = used.next();
-
-    if let Some(first) = first_used
-        && let Some(second) = used.next()
-    {
-        let cause = format!("both {} and {} have data", first.display(), second.display());
-        return Err(Problem::new("data-dir", cause, "select one with --data-dir"));
-    }
-
-    let on_volume = directories.iter().find(|directory| is_on_volume(directory, mounts));
-    Ok(first_used.or(on_volume).or(directories.last()))
-}
-
-/// Returns whether a path is in another mount than the root.
-fn is_on_volume(path: &Path, mounts: &str) -> bool {
-    let mut mount_points = mounts.lines().filter_map(|line| line.split(' ').nth(4));
-    mount_points.any(|mount_point| mount_point != "/" && path.starts_with(mount_point))
-}
-
 #[cfg(test)]
 mod tests {
-    use quorate_backup::data_dir::files;
+    use std::path::Path;
 
     use super::*;
-    use crate::Settings;
     use crate::sources::tests::with_settings;
 
     const IMAGE: &str = "--data-dir=/image/data --listen-client-urls=http://0.0.0.0:2379";
@@ -152,27 +167,5 @@ mod tests {
             let error = read(&[(DEFAULTS_VARIABLE, text)], &[]).unwrap_err();
             assert!(error.starts_with("QUORATE_DEFAULTS is invalid"), "{text}: {error}");
         }
-    }
-
-    #[test]
-    fn data_decides_before_a_volume() {
-        let root = tempfile::tempdir().unwrap();
-        let directories = ["first/data", "second/data"].map(|name| root.path().join(name));
-        let [first, second] = &directories;
-        let only_root = "1 0 0:1 / / rw - overlay overlay rw\n";
-        let volume =
-            format!("{only_root}2 1 8:1 /v {}/first rw - ext4 sda rw", root.path().display());
-
-        assert_eq!(choose(&directories, only_root).unwrap(), Some(second));
-        assert_eq!(choose(&directories, &volume).unwrap(), Some(first));
-
-        let store_data = |directory: &Path| {
-            fs::create_dir_all(files(directory).parent().unwrap()).unwrap();
-            fs::write(files(directory), "etcd's database").unwrap();
-        };
-        store_data(second);
-        assert_eq!(choose(&directories, &volume).unwrap(), Some(second));
-        store_data(first);
-        assert!(choose(&directories, &volume).is_err());
     }
 }
