@@ -376,7 +376,7 @@ def check_access(work: Path) -> None:
     it = Isolated(work)
     run("chroot", it.root, *it.entry, "certs", "create", "default=127.0.0.2")
     run("chown", "-R", "65532", it.root / "certs")
-    files = {"CERT_FILE": "client.crt", "KEY_FILE": "client.key", "TRUSTED_CA_FILE": "ca.crt"}
+    files = {"CERT_FILE": "server.crt", "KEY_FILE": "server.key", "TRUSTED_CA_FILE": "ca.crt"}
     variables = {f"QUORATE_{name}": f"/certs/default/{file}" for name, file in files.items()}
     with it.start(["serve"], **variables) as member:
         strangers = [outside, [*outside, "--cacert=/certs/root/ca.crt"]]
@@ -394,7 +394,7 @@ def fill_with_etcd(volume: Path) -> None:
     run("compat/run", "build")
     url = free_url()
     flags = [f"--listen-client-urls={url}", f"--advertise-client-urls={url}"]
-    etcd = ["env", f"--chdir={volume}", Path("target/etcd/etcd").resolve(), *flags]
+    etcd = ["env", f"--chdir={volume}", build.ROOT / "target/etcd/etcd", *flags]
     with Member([*etcd, f"--listen-peer-urls={free_url()}"], url) as member:
         member.put("old", "value")
         member.process.terminate()

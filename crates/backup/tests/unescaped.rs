@@ -107,7 +107,7 @@ fn from_hex(text: &str) -> Vec<u8> {
 
 fn messages(backup: &Backup) -> Vec<Vec<u8>> {
     let messages = backup.topics.reader().list("jobs", None, 0, 1000).unwrap_or_default();
-    messages.into_iter().map(|message| message.body.to_vec()).collect()
+    messages.messages.into_iter().map(|message| message.body.to_vec()).collect()
 }
 
 fn path_of(folder: &str, name: &str) -> PathBuf {
@@ -153,8 +153,7 @@ fn an_archive_opens_exactly() {
             let url = path_of(folder, "archive").display().to_string();
             let request = Request { at: None, consent };
 
-            let restored =
-                continuous::restore(&url, &key, request, &Scratch::default(), &|_, _| {});
+            let restored = continuous::restore(&url, &key, request, &Scratch::default(), &|_| {});
 
             Written::of(folder).assert_equals(&restored.unwrap().backup);
         }

@@ -420,8 +420,7 @@ pub struct PeekRequest {
     /// True to list the messages in all states by their ids, instead of those that a take returns.
     #[prost(bool, tag = "4")]
     pub all_states: bool,
-    /// The id after which the list begins. The waiting messages are listed from the front, unless one
-    /// of them has this id.
+    /// The id after which a list by ids begins.
     #[prost(uint64, tag = "5")]
     pub after_id: u64,
     /// A state other than WAITING, to list its messages by their ids. It excludes `all_states`.
@@ -431,6 +430,9 @@ pub struct PeekRequest {
     /// excludes `all_states`, `after_id` and `state`.
     #[prost(uint64, optional, tag = "7")]
     pub id: ::core::option::Option<u64>,
+    /// The `next` of the previous response, to continue its list. It replaces `after_id`.
+    #[prost(uint64, tag = "8")]
+    pub page: u64,
 }
 /// The front of a topic.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -438,9 +440,9 @@ pub struct PeekResponse {
     /// The messages in order; empty if the topic is empty.
     #[prost(message, repeated, tag = "1")]
     pub messages: ::prost::alloc::vec::Vec<Message>,
-    /// True if further messages follow. To list them, pass the last id as `after_id`.
-    #[prost(bool, tag = "2")]
-    pub more: bool,
+    /// The `page` with which the list continues, or 0 if no further message follows.
+    #[prost(uint64, tag = "2")]
+    pub next: u64,
 }
 /// A request for the length of a topic.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -59,8 +59,8 @@ impl Reader {
     }
 
     /// Returns the messages in one state, or in all states, as many as a take with this `max` could
-    /// return. Their IDs ascend, and follow `after_id`. Waiting messages are in the order of their
-    /// delivery instead, and begin at the front unless `after_id` is one of them.
+    /// return. Their IDs ascend, and follow `after`. For waiting messages, the same holds for their
+    /// positions. The response's `next` is the value of `after` that continues the list.
     ///
     /// # Errors
     /// Fails if the topic does not exist, or if the messages were discarded.
@@ -68,21 +68,31 @@ impl Reader {
         &self,
         topic: &str,
         message_state: Option<MessageState>,
-        after_id: u64,
+        after: u64,
         max: u32,
     ) -> Result<v1::PeekResponse, Error> {
         let state = self.shared.read();
         let topic = readable_topic(&state, topic)?;
-        let ids = topic.ids_after(message_state, after_id);
+        let is_by_position = message_state == Some(MessageState::Waiting);
+        let first = after.saturating_add(1);
+        let ids = if is_by_position {
+            topic.waiting_from(first)
+        } else {
+            topic.ids_in(message_state, first)
+        };
 
         let mut budget = ReplyBudget::new(max);
         let mut page = v1::PeekResponse::default();
+        let mut last = after;
         for message in ids.map(|id| topic.message(id)) {
             let fits = budget.try_reserve(message.reply_bytes());
             if !fits {
-                page.more = true;
+                page.next = last;
                 break;
             }
+
+            // An id cannot continue the waiting messages, because a retry moves it to the back.
+            last = if is_by_position { message.progress.position } else { message.id };
             page.messages.push(with_state(message));
         }
 

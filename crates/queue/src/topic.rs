@@ -1,7 +1,6 @@
 //! One topic: its replicated data, and the indexes that follow from it.
 
 use std::collections::BTreeSet;
-use std::ops::Bound;
 use std::sync::Arc;
 
 use quorate_proto::v1::{MessageState, TopicSettings};
@@ -148,19 +147,9 @@ impl Topic {
         }
     }
 
-    /// Works like [`Self::ids_in`], but continues a list that has ended with `last_id`.
-    pub(crate) fn ids_after(&self, state: Option<MessageState>, last_id: u64) -> Ids<'_> {
-        // Waiting messages leave at the front, so that is where the list continues without its last.
-        if state == Some(MessageState::Waiting)
-            && let Some(last) = self.data.messages.get(last_id)
-            && last.progress.stage.state() == MessageState::Waiting
-        {
-            let position = Position { position: last.progress.position, id: last_id };
-            let later = self.waiting.range((Bound::Excluded(position), Bound::Unbounded));
-            return Box::new(later.map(|waiting| waiting.id));
-        }
-
-        self.ids_in(state, last_id.saturating_add(1))
+    /// Returns the IDs of the waiting messages from a position on, in the order of their delivery.
+    pub(crate) fn waiting_from(&self, position: u64) -> Ids<'_> {
+        Box::new(self.waiting.range(Position { position, id: 0 }..).map(|waiting| waiting.id))
     }
 
     /// Returns the IDs of the messages that have this state and one of these IDs. An absent state

@@ -440,8 +440,8 @@ impl Client {
         self.send_peek(request).await
     }
 
-    /// Like [`Self::list_messages`], for the messages in one state. Waiting messages are in the
-    /// order of [`Self::peek`]. Their list begins at the front, unless `after_id` is one of them.
+    /// Like [`Self::list_messages`], for the messages in one state. Waiting messages are listed as
+    /// by [`Self::peek`], so their `after_id` must be 0.
     ///
     /// # Errors
     ///
@@ -481,12 +481,13 @@ impl Client {
         loop {
             let call = |channel| async { queue(channel).peek(request.clone()).await };
             let page = self.pool.read(call).await?;
-            let Some(last) = page.messages.last() else { return Ok(messages) };
-            request.after_id = last.id;
+            request.page = page.next;
 
-            // If the last waiting message of a page has left, the next page begins at the front.
+            // A failed job returns behind all others. If a page has only jobs that we have seen,
+            // we are following their retries, which need not end.
+            let known = messages.len();
             messages.extend(page.messages.into_iter().filter(|message| seen.insert(message.id)));
-            if !page.more || messages.len() >= wanted {
+            if page.next == 0 || messages.len() == known || messages.len() >= wanted {
                 messages.truncate(wanted);
                 return Ok(messages);
             }

@@ -52,6 +52,9 @@ const WAIT_MAX: Duration = Duration::from_hours(1);
 const TAKE_GRACE: Duration = Duration::from_millis(250);
 
 /// The error for a peek that would ignore its `after_id`.
+const AFTER_ID_NEEDS_IDS: &str = "quorate: the waiting messages are not listed by id; set \
+                                  all_states or another state, or omit after_id";
+
 /// The error for a peek that would ignore its `state`.
 const INVALID_STATE: &str =
     "quorate: the state is unknown, or contradicts all_states; ask for one state or for all";
@@ -404,10 +407,11 @@ pub(crate) async fn peek(call: &Call, request: PeekRequest) -> Result<PeekRespon
 
     let read = || {
         let topics = &call.member.data.topics;
-        let only = |message| PeekResponse { messages: Vec::from_iter(message), more: false };
+        let only = |message| PeekResponse { messages: Vec::from_iter(message), next: 0 };
+        let after = if request.page > 0 { request.page } else { request.after_id };
         ready(match request.id {
             Some(id) => topics.message(&request.topic, id).map(only),
-            None => topics.list(&request.topic, state, request.after_id, request.max),
+            None => topics.list(&request.topic, state, after, request.max),
         })
     };
     let bytes = |peeked: &PeekResponse| bytes_of_copies(peeked, peeked.messages.len());
@@ -425,6 +429,9 @@ fn peeked_state(request: &PeekRequest) -> Result<Option<MessageState>, Error> {
 
     match MessageState::try_from(request.state) {
         Ok(MessageState::Waiting) if request.all_states => Ok(None),
+        Ok(MessageState::Waiting) if request.after_id > 0 => {
+            Err(Error::Invalid(AFTER_ID_NEEDS_IDS.into()))
+        }
         Ok(state) if !request.all_states => Ok(Some(state)),
         Ok(_) | Err(_) => Err(Error::Invalid(INVALID_STATE.into())),
     }

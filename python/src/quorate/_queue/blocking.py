@@ -155,9 +155,10 @@ class Queue(Generic[V]):
         Raises :class:`TopicNotFound` if the topic is deleted during the wait.
 
         The call takes the message, and then acknowledges it. If it raises an exception, the message
-        stays in the topic. One that cannot be decoded becomes a dead letter, and raises
-        :class:`CodecError`. If the acknowledgement has an unknown outcome, the call returns the
-        message, which may then be delivered again.
+        stays in the topic, although an interrupted take uses up one of its deliveries. One that
+        cannot be decoded becomes a dead letter, and raises :class:`CodecError`. If the
+        acknowledgement has an unknown outcome, the call returns the message, which may then be
+        delivered again.
         """
         return self.get_many(1, block, timeout)[0].message
 

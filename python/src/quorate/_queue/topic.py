@@ -203,6 +203,8 @@ class Topic(Generic[V]):
         selection = {"all_states": "true"} if is_all_states else {}
         if state is not None:
             selection["state"] = _check_state(state)
+        if after_id and not is_all_states and state in (None, "waiting"):
+            raise ValueError("'after_id' needs all_states=True, or a state other than waiting")
         return await self._list(selection, count, after_id)
 
     async def _list(
@@ -210,17 +212,18 @@ class Topic(Generic[V]):
     ) -> List[Message[V]]:
         """Requests pages until it has ``count`` messages, or no more follow."""
         found: Dict[int, Message[V]] = {}
+        query = {**_BASE64, **selection, "max": str(min(count, _PEEK_MAX))}
+        query["after_id"] = str(after_id)
         while True:
-            limits = {"max": str(min(count, _PEEK_MAX)), "after_id": str(after_id)}
-            query = {**_BASE64, **selection, **limits}
             body = await self._request("GET", path("messages", self.name), query=query)
 
-            # If the last waiting message of a page has left, the next page begins at the front.
-            page = self.messages(body["messages"])
-            found.update((message.id, message) for message in page)
-            if len(found) >= count or not body.get("more"):
+            # A failed job returns behind all others. If a page has only jobs that we have seen, we
+            # are following their retries, which need not end.
+            known = len(found)
+            found.update((message.id, message) for message in self.messages(body["messages"]))
+            if "next" not in body or len(found) == known or len(found) >= count:
                 return list(found.values())[:count]
-            after_id = page[-1].id
+            query["page"] = str(body["next"])
 
     async def _find(self, ids: List[int]) -> List[Message[V]]:
         # One reply could not hold several large messages, and an omitted one would seem finished.

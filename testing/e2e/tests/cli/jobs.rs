@@ -32,6 +32,7 @@ fn a_job_is_extended_returned_and_redriven() {
     let table = shell.succeeds("peek t --state dead --details");
     assert!(table.contains("dead (max_deliveries)") && table.contains("broken"), "{table}");
     shell.fails("peek t --state dead --after 1", 3, "use a lower id");
+    shell.fails("peek t --state waiting --after 1", 2, "use --all");
     assert_eq!(shell.json("topic list --details")["topics"][0]["dead"], 1);
 
     assert_eq!(shell.json("topic redrive t --id 2"), json!({"moved": 0, "remaining": 1}));

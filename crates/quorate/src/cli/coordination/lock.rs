@@ -13,7 +13,7 @@ use tokio::time::sleep;
 
 use super::launcher::Launch;
 use super::process::ProcessTree;
-use super::signals::{self, Signals};
+use super::signals::{Signals, interrupted_by};
 use super::{Holder, LOST, hold, launcher, lease, lost, pair_of};
 use crate::cli::Session;
 use crate::cli::failure::Failure;
@@ -190,11 +190,6 @@ fn holder_description() -> String {
     let system = rustix::system::uname();
     let host = system.nodename().to_string_lossy();
     format!("process {} on {host}", std::process::id())
-}
-
-/// Returns the failure that ends the command as if this signal had ended it.
-fn interrupted_by(signal: Signal) -> Failure {
-    Failure::silent(signals::exit_code(signal.as_raw()))
 }
 
 /// Returns the time between SIGTERM and SIGKILL, and between SIGKILL and the earliest expiry.

@@ -44,6 +44,8 @@ pub(super) struct ProcessTree {
     child_exits: unix::Signal,
     /// Ctrl-Z, which must not suspend the renewals while any process can still run.
     suspensions: unix::Signal,
+    /// The launcher's requests to exit while descendants of the command still run.
+    leave_requests: unix::Signal,
 }
 
 impl ProcessTree {
@@ -51,6 +53,7 @@ impl ProcessTree {
         // All of this precedes the start, so that no signal and no descendant is overlooked.
         let child_exits = signals::catch(Signal::CHILD)?;
         let suspensions = signals::catch(Signal::TSTP)?;
+        let leave_requests = signals::catch(launcher::LEAVE)?;
         if let Err(error) = quorate_os::adopt_orphans() {
             tracing::warn!(%error, "cannot adopt the command's orphans; they may outlive the lock");
         }
@@ -69,6 +72,7 @@ impl ProcessTree {
             descendants,
             child_exits,
             suspensions,
+            leave_requests,
         })
     }
 
@@ -88,12 +92,20 @@ impl ProcessTree {
             tokio::select! {
                 _ = self.child_exits.recv() => {}
                 () = sleep(CHECK_INTERVAL), if self.exit_code.is_some() => {}
+                _ = self.leave_requests.recv(), if self.has_launcher() && !with_descendants => {
+                    kill_process(self.root, launcher::LEAVE).ok();
+                }
                 // A suspended command would block the terminal, because this process still runs.
                 _ = self.suspensions.recv() => {
                     self.signal(Signal::CONT);
                 }
             }
         }
+    }
+
+    /// Returns whether the root is a launcher that still runs.
+    fn has_launcher(&self) -> bool {
+        self.root_kind == Root::Launcher && self.exit_code.is_none()
     }
 
     /// Reaps all children that have exited, including adopted ones, and records the command's end.
@@ -139,7 +151,7 @@ impl ProcessTree {
     /// Forwards a signal, except to the process group that has received it from a terminal.
     pub(super) fn forward(&mut self, signal: Signal) {
         // A process that received the signal from us and from the launcher would see it twice.
-        if self.root_kind == Root::Launcher && self.exit_code.is_none() {
+        if self.has_launcher() {
             let root = self.root;
             self.signal_if(signal, |pid| *pid == root);
             return;

@@ -60,6 +60,11 @@ pub(in crate::cli) fn catch(signal: Signal) -> Result<unix::Signal, Failure> {
         .map_err(|error| Failure::new(format!("cannot install a signal handler: {error}")))
 }
 
+/// Returns the failure that ends a command as if this signal had ended it.
+pub(in crate::cli) fn interrupted_by(signal: Signal) -> Failure {
+    Failure::silent(exit_code(signal.as_raw()))
+}
+
 /// Returns the exit code that a shell reports for a process that this signal has ended.
 pub(in crate::cli) fn exit_code(signal: i32) -> u8 {
     u8::try_from(EXIT_CODE_BASE + signal).unwrap_or(u8::MAX)

@@ -4,23 +4,28 @@
 //! return to their positions, so a full disk or a closed pipe loses none of them.
 
 use std::convert::Infallible;
+use std::pin::pin;
 use std::thread;
 use std::time::Duration;
 
+use quorate_client::message::Message;
 use quorate_client::{Client, Worker};
 use tokio::sync::mpsc;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
-use crate::cli::coordination::signals::{self, Signals};
+use crate::cli::coordination::signals::{Signals, interrupted_by};
 use crate::cli::failure::Failure;
 use crate::cli::output::write;
 use crate::output::note;
 
 /// The visibility timeout of the messages. If the command is killed, they return after this time.
-pub(super) const HOLD: Duration = Worker::ACK_WITHIN_DEFAULT;
+const HOLD: Duration = Worker::ACK_WITHIN_DEFAULT;
 
 /// The interval of the extensions. One of them may fail.
 const EXTENSION_INTERVAL: Duration = Duration::from_secs(HOLD.as_secs() / 3);
+
+/// The time for which an interrupted take waits for a response that may already be on its way.
+const RESPONSE_WAIT: Duration = Duration::from_millis(250);
 
 /// A part of the output that its reader can use without the rest.
 pub(super) struct Piece {
@@ -29,40 +34,57 @@ pub(super) struct Piece {
     pub(super) messages: usize,
 }
 
-/// The deliveries of a take, in the order of their output.
+/// One plain take from a topic. From its creation on, a signal releases what it has not printed.
 pub(super) struct Handover<'a> {
-    pub(super) client: &'a Client,
-    pub(super) topic: &'a str,
-    pub(super) deliveries: Vec<u64>,
+    client: &'a Client,
+    topic: &'a str,
+    signals: Signals,
 }
 
-impl Handover<'_> {
-    /// Prints the pieces, acknowledges the messages that were printed, and releases the rest.
-    pub(super) async fn run(self, pieces: Vec<Piece>) -> Result<(), Failure> {
-        let mut signals = Signals::catch()?;
+impl<'a> Handover<'a> {
+    pub(super) fn new(client: &'a Client, topic: &'a str) -> Result<Self, Failure> {
+        Ok(Self { client, topic, signals: Signals::catch()? })
+    }
 
+    /// Takes up to `max` messages, and holds them. `wait` is as in [`Client::take_with_ack`].
+    pub(super) async fn take(
+        &mut self,
+        max: u32,
+        wait: Option<Duration>,
+    ) -> Result<Vec<Message>, Failure> {
+        let mut take = pin!(self.client.take_with_ack(self.topic, max, HOLD, wait));
+        let signal = tokio::select! {
+            biased;
+            signal = self.signals.next() => signal,
+            taken = &mut take => return Ok(taken?),
+        };
+
+        // An expired delivery would count as a failure, and could make its message dead.
+        if let Ok(Ok(messages)) = timeout(RESPONSE_WAIT, take).await {
+            self.release(&Vec::from_iter(messages.iter().map(|message| message.delivery))).await;
+        }
+        Err(interrupted_by(signal))
+    }
+
+    /// Prints the pieces, acknowledges the messages that were printed, and releases the rest. The
+    /// deliveries are in the order of the output.
+    pub(super) async fn print(
+        mut self,
+        deliveries: &[u64],
+        pieces: Vec<Piece>,
+    ) -> Result<(), Failure> {
         let mut printed = 0;
         let result = tokio::select! {
             // Output that is complete counts, even if a signal has arrived too.
             biased;
             result = print(pieces, &mut printed) => result,
-            signal = signals.next() => Err(Failure::silent(signals::exit_code(signal.as_raw()))),
-            never = self.keep_extending() => match never {},
+            signal = self.signals.next() => Err(interrupted_by(signal)),
+            never = keep_extending(self.client, self.topic, deliveries) => match never {},
         };
 
-        let (printed, rest) = self.deliveries.split_at(printed);
+        let (printed, rest) = deliveries.split_at(printed);
         tokio::join!(self.acknowledge(printed), self.release(rest));
         result
-    }
-
-    /// Extends the deliveries for as long as a slow reader, such as a pager, blocks the output.
-    async fn keep_extending(&self) -> Infallible {
-        loop {
-            sleep(EXTENSION_INTERVAL).await;
-
-            // Without an extension, a message is at worst delivered twice.
-            drop(self.client.extend(self.topic, self.deliveries.clone(), HOLD).await);
-        }
     }
 
     async fn acknowledge(&self, deliveries: &[u64]) {
@@ -91,6 +113,16 @@ impl Handover<'_> {
                  {HOLD:?}, because their release has failed: {error}"
             ));
         }
+    }
+}
+
+/// Extends the deliveries for as long as a slow reader, such as a pager, blocks the output.
+async fn keep_extending(client: &Client, topic: &str, deliveries: &[u64]) -> Infallible {
+    loop {
+        sleep(EXTENSION_INTERVAL).await;
+
+        // Without an extension, a message is at worst delivered twice.
+        drop(client.extend(topic, deliveries.to_vec(), HOLD).await);
     }
 }
 

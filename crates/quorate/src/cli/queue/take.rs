@@ -8,7 +8,7 @@ use quorate_config::duration;
 
 use super::MESSAGES_MAX;
 use super::exec::Exec;
-use super::handover::{HOLD, Handover, Piece};
+use super::handover::{Handover, Piece};
 use super::messages::{Detail, Messages, State};
 use crate::cli::Session;
 use crate::cli::failure::Failure;
@@ -138,21 +138,22 @@ impl Take {
 
         // `None` waits without a limit.
         let wait = if self.wait { self.timeout } else { Some(Duration::ZERO) };
-        let ack_within = self.ack_within.unwrap_or(HOLD);
-        let mut messages =
-            session.client.take_with_ack(&topic, output.max, ack_within, wait).await?;
-
-        if messages.is_empty() {
+        let or_empty = |messages: Vec<Message>| {
             let hint = if self.wait {
                 "wait longer with --timeout"
             } else {
                 "wait for a message with --wait"
             };
-            return Err(no_message(&topic, hint));
+            if messages.is_empty() { Err(no_message(&topic, hint)) } else { Ok(messages) }
+        };
+
+        if let Some(ack_within) = self.ack_within {
+            let taken = session.client.take_with_ack(&topic, output.max, ack_within, wait).await?;
+            return output.print(session, or_empty(taken)?, output.detail());
         }
-        if self.ack_within.is_some() {
-            return output.print(session, messages, output.detail());
-        }
+
+        let mut handover = Handover::new(&session.client, &topic)?;
+        let mut messages = or_empty(handover.take(output.max, wait).await?)?;
 
         // These deliveries end with the command, so its output does not mention them.
         let mut deliveries = Vec::new();
@@ -161,8 +162,7 @@ impl Take {
             message.delivery_count = message.delivery_count.saturating_sub(1);
         }
 
-        let handover = Handover { client: &session.client, topic: &topic, deliveries };
-        handover.run(output.pieces(session, messages)).await
+        handover.print(&deliveries, output.pieces(session, messages)).await
     }
 }
 
@@ -173,6 +173,12 @@ impl Peek {
         if !ids.is_empty() {
             let messages = find(session, &topic, &ids).await?;
             return output.print(session, messages, Detail::WithState);
+        }
+
+        if state == Some(State::Waiting) && after.is_some() {
+            return Err(Failure::usage(
+                "waiting messages are not in order of id; use --all --after",
+            ));
         }
 
         let messages = if all {

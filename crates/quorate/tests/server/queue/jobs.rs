@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quorate_harness::wait_for;
 use quorate_proto::v1::{
-    DeadReason, Message, MessageState, PeekRequest, RedriveRequest, TopicSettings,
+    DeadReason, Message, MessageState, NackRequest, PeekRequest, RedriveRequest, TopicSettings,
 };
 use quorate_servers::Cluster;
 use tokio::task::JoinHandle;
@@ -176,6 +176,25 @@ async fn a_message_is_dead_once_it_is_too_old() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_retry_between_two_pages_hides_no_waiting_message() {
+    let (_cluster, jobs) = start(1, TopicSettings::default()).await;
+    for _ in 0..3 {
+        jobs.send("job", 0).await.unwrap();
+    }
+
+    let request = PeekRequest { topic: "t".into(), max: 1, ..PeekRequest::default() };
+    let page = jobs.client().peek(request.clone()).await.unwrap().into_inner().next;
+
+    let deliveries = vec![jobs.take(NEVER_MS).await.delivery];
+    let nack = NackRequest { topic: "t".into(), deliveries, ..NackRequest::default() };
+    jobs.client().nack(nack).await.unwrap();
+
+    let rest = jobs.client().peek(PeekRequest { max: 9, page, ..request }).await.unwrap();
+    let ids = Vec::from_iter(rest.get_ref().messages.iter().map(|message| message.id));
+    assert_eq!((ids, rest.get_ref().next), (vec![2, 3, 1], 0));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_peek_lists_the_messages_in_all_states() {
     let (_cluster, jobs) = start(1, TopicSettings::default()).await;
     for delay_ms in [0, 0, NEVER_MS, 0] {
@@ -185,6 +204,9 @@ async fn a_peek_lists_the_messages_in_all_states() {
     jobs.take(NEVER_MS).await;
 
     let request = PeekRequest { topic: "t".into(), max: 9, after_id: 1, ..PeekRequest::default() };
+    let error = jobs.client().peek(request.clone()).await.unwrap_err();
+    assert_eq!(error.code(), Code::InvalidArgument);
+
     let by_id = PeekRequest { id: Some(1), all_states: true, ..request.clone() };
     assert_eq!(jobs.client().peek(by_id).await.unwrap_err().code(), Code::InvalidArgument);
 

@@ -50,6 +50,7 @@ const CASES: &[(&str, &str, u16, &str)] = &[
     ("PUT /message", r#"{"delay":1}"#, 400, "unknown field `delay`"),
     ("PUT /messages", r#"{"topic":"t","messages":"m"}"#, 400, "expected a sequence"),
     ("PUT /messages", r#"{"topic":"t","messages":[1],"delay":1}"#, 400, "unknown field `delay`"),
+    ("GET /messages/t?after_id=1", "", 400, "use all_states=true"),
     ("GET /messages/t?id=1&state=waiting", "", 400, "omit state"),
     ("GET /messages/t?state=gone", "", 400, "use state=waiting, delayed"),
     ("GET /messages/t?state=dead&all_states=true", "", 400, "one of the two"),

@@ -239,12 +239,13 @@ struct PeekParams {
     state: Option<State>,
     after_id: u64,
     id: Option<u64>,
+    page: u64,
 }
 
 /// Handles `GET /messages/T`, which removes nothing.
 pub(crate) async fn peek(call: Call, PathTail(topic): PathTail, uri: Uri) -> Reply {
     let encoding = Encoding::of(&uri)?;
-    let PeekParams { max, all_states, state, after_id, id } = query(&uri)?;
+    let PeekParams { max, all_states, state, after_id, id, page } = query(&uri)?;
     if id.is_some() && (all_states || state.is_some() || after_id > 0) {
         return Err(ApiError::bad_request(
             "id: it selects its message in any state; omit state, all_states and after_id",
@@ -254,27 +255,37 @@ pub(crate) async fn peek(call: Call, PathTail(topic): PathTail, uri: Uri) -> Rep
         return Err(ApiError::bad_request("state and all_states: send one of the two"));
     }
 
-    let state = state.map_or(MessageState::Waiting, MessageState::from).into();
-    let request = PeekRequest { topic, max, serializable: false, all_states, after_id, state, id };
+    let state = state.map_or(MessageState::Waiting, MessageState::from);
+    if after_id > 0 && !all_states && state == MessageState::Waiting {
+        return Err(ApiError::bad_request(
+            "after_id: the waiting messages are not ordered by id; use all_states=true or another \
+             state",
+        ));
+    }
+
+    let state = state.into();
+    let request =
+        PeekRequest { topic, max, serializable: false, all_states, after_id, state, id, page };
     let peeked = queue::peek(&call, request).await?;
 
+    let next = Some(peeked.next).filter(|next| *next > 0);
     let write = move |json: &mut Json, message| write_peeked(json, message, encoding);
-    Ok(listed(&call, peeked.messages, Some(peeked.more), write))
+    Ok(listed(&call, peeked.messages, next, write))
 }
 
-/// Returns a response with a list of messages. `write` writes the fields of each. Only a peek
-/// says whether `more` follow.
+/// Returns a response with a list of messages. `write` writes the fields of each. `next` is the
+/// page that continues a partial list.
 fn listed(
     call: &Call,
     messages: Vec<Message>,
-    more: Option<bool>,
+    next: Option<u64>,
     write: impl Fn(&mut Json, Message) + Send + 'static,
 ) -> Response {
     let body = response::fields(StatusCode::OK, |json| {
         json.name("messages").array(messages, move |json, message| {
             json.object(|json| write(json, message));
         });
-        json.optional("more", more);
+        json.optional("next", next);
     });
     body.line(call)
 }

@@ -103,6 +103,7 @@ fn expected_form(name: &str) -> &'static str {
         "fence_token" => "the integer token of the lock's holder",
         "lease" => "the hexadecimal id from POST /lease",
         "state" => "state=waiting, delayed, running or dead",
+        "page" => "the field next of the previous response",
         "after_id" | "id" => "the id of a message",
         "all" | "all_states" | "count_only" | "details" | "first_attempt" | "keys"
         | "keys_only" | "previous" => "true or false",

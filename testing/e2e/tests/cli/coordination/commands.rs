@@ -6,7 +6,7 @@ use std::process::Command;
 
 use quorate_harness::process::{Process, WAIT_MAX};
 use quorate_harness::programs::{program, require_success};
-use rustix::process::Signal;
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
 use super::{Fixture, assert_exit};
@@ -101,6 +101,14 @@ async fn a_killed_lock_ends_all_that_its_command_has_started() {
         // The output remains open until each process has ended.
         holder.wait(WAIT_MAX);
     }
+
+    // Without its launcher, the command itself still ends.
+    fixture.exits_with(137, "lock launcher -- sh -c 'kill -9 $PPID; exec sleep 100'");
+
+    // A process that outlives a successful command does not keep the lock.
+    let daemon = fixture.output("lock daemon -- sh -c 'sleep 100 >/dev/null 2>&1 & echo $!'");
+    let daemon = Pid::from_raw(daemon.trim().parse().unwrap()).unwrap();
+    kill_process(daemon, Signal::KILL).unwrap();
 }
 
 #[tokio::test]
@@ -141,16 +149,22 @@ async fn signals_from_a_terminal_reach_the_command_of_a_lock() {
     let fixture = Fixture::start(1).await;
 
     // `script` provides a terminal, `set -m` enables Ctrl-Z, and `timeout` has its own group.
-    let job = r#"echo started; read line; timeout 100 sh -c "echo resumed; exec sleep 100"; :"#;
-    let line = format!("set -m; '{}' lock c -- sh -c '{job}'; exit $?", program());
-    let (input, mut keyboard) = io::pipe().unwrap();
-    let mut command = script();
-    command.args(["-qec", &line, "/dev/null"]).env("SHELL", "/bin/sh").stdin(input);
-    let mut terminal = Process::spawn(command.env("QUORATE_ENDPOINTS", &fixture.endpoints[0]));
-    terminal.stdout.wait_for("started");
-    keyboard.write_all(b"\x1a\n").unwrap();
-    terminal.stdout.wait_for("resumed");
-    keyboard.write_all(b"\x03").unwrap();
-    assert_exit(&mut terminal, 130);
-    assert_eq!(fixture.count("c/").await, 0);
+    // The second shell exits at once, and so leaves its children to the lock.
+    let child = r#"timeout 100 sh -c "echo resumed; exec sleep 100""#;
+    for (job, code) in [
+        (format!("echo started; read line; {child}; :"), 130),
+        (format!(r#"trap "exit 7" INT; echo started; read line; {child} & wait"#), 7),
+    ] {
+        let line = format!("set -m; '{}' lock c -- sh -c '{job}'; exit $?", program());
+        let (input, mut keyboard) = io::pipe().unwrap();
+        let mut command = script();
+        command.args(["-qec", &line, "/dev/null"]).env("SHELL", "/bin/sh").stdin(input);
+        let mut terminal = Process::spawn(command.env("QUORATE_ENDPOINTS", &fixture.endpoints[0]));
+        terminal.stdout.wait_for("started");
+        keyboard.write_all(b"\x1a\n").unwrap();
+        terminal.stdout.wait_for("resumed");
+        keyboard.write_all(b"\x03").unwrap();
+        assert_exit(&mut terminal, code);
+        assert_eq!(fixture.count("c/").await, 0);
+    }
 }
