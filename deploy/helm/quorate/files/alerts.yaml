@@ -10,6 +10,14 @@ groups:
         annotations:
           summary: "The member cannot be scraped."
           runbook_url: docs/recovering/member-exits.md
+      # A target that leaves service discovery has no series, so the rule above misses it.
+      - alert: QuorateMembersAbsent
+        expr: absent(up{job="quorate"})
+        for: 3m
+        labels: {severity: critical}
+        annotations:
+          summary: "Prometheus finds no member to scrape."
+          runbook_url: docs/operating/monitoring.md#if-prometheus-finds-no-member
       - alert: QuorateNoLeader
         expr: etcd_server_has_leader{job="quorate"} == 0
         for: 1m

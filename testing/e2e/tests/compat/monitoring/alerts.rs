@@ -74,7 +74,7 @@ fn each_problem_of_a_topic_raises_its_alert_without_names() {
     let promtool = Promtool::require();
     let constant = |name: &str, value: f64| {
         let series = format!(r#"quorate_queue_{name}{{job="quorate",instance="0"}}"#);
-        [json!({ "series": series, "values": format!("{value}+0x{MINUTES}") })]
+        beside_a_target(&series, value)
     };
 
     for (name, harmless, harmful, alert) in [
@@ -94,14 +94,42 @@ fn each_problem_of_a_topic_raises_its_alert_without_names() {
 fn a_newer_archive_raises_its_alert() {
     let promtool = Promtool::require();
     for (problem, value, expected) in [
-        ("newer", 0, alerts(&[])),
-        ("gap", 1, alerts(&[])),
-        ("newer", 1, alerts(&["QuorateBackupHasNewerData"])),
+        ("newer", 0.0, alerts(&[])),
+        ("gap", 1.0, alerts(&[])),
+        ("newer", 1.0, alerts(&["QuorateBackupHasNewerData"])),
     ] {
         let series = format!(r#"quorate_backup_problem{{job="quorate",problem="{problem}"}}"#);
-        let constant = [json!({ "series": series, "values": format!("{value}+0x{MINUTES}") })];
-        promtool.evaluate(OWN_ALERTS, &constant, &expected).unwrap();
+        promtool.evaluate(OWN_ALERTS, &beside_a_target(&series, value), &expected).unwrap();
     }
+}
+
+#[test]
+#[ignore = "needs promtool"]
+fn an_alert_fires_if_all_members_vanish() {
+    let promtool = Promtool::require();
+    let present = &*format!("1+0x{MINUTES}");
+    let vanished = "1+0x10 stale";
+    let returned = &*format!("1+0x{} stale _ 1", MINUTES - 3);
+
+    for (members, expected) in [
+        ([vanished, vanished, vanished], alerts(&["QuorateMembersAbsent"])),
+        ([vanished, present, present], alerts(&[])),
+        ([returned, returned, returned], alerts(&[])),
+    ] {
+        let series = [0, 1, 2].map(|instance| up(instance, members[instance]));
+        promtool.evaluate(OWN_ALERTS, &series, &expected).unwrap();
+    }
+}
+
+/// Returns the series that records the scrapes of a member.
+fn up(instance: usize, values: &str) -> Value {
+    json!({ "series": format!(r#"up{{job="quorate",instance="{instance}"}}"#), "values": values })
+}
+
+/// Returns a constant series, and that of a member whose scrapes succeed.
+fn beside_a_target(series: &str, value: f64) -> [Value; 2] {
+    let constant = json!({ "series": series, "values": format!("{value}+0x{MINUTES}") });
+    [constant, up(0, &format!("1+0x{MINUTES}"))]
 }
 
 async fn write_until_checkpoint(member: &Member) {
