@@ -34,8 +34,11 @@ async fn the_variable_sizes_the_runtime_and_the_handshake_threads() {
     for (workers, handshake_threads) in [("1", 1 + 1), ("12", 6 + 1)] {
         let mut cluster = start_with_workers(workers).await;
 
-        let process = cluster.members[0].process();
-        assert_eq!(count_threads(process, "quorate-accept"), handshake_threads, "{workers}");
+        // Only Linux lists the threads of a process in `/proc`.
+        if cfg!(target_os = "linux") {
+            let process = cluster.members[0].process();
+            assert_eq!(count_threads(process, "quorate-accept"), handshake_threads, "{workers}");
+        }
     }
 }
 
