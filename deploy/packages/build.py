@@ -21,6 +21,7 @@ import subprocess
 import sys
 import tarfile
 import tempfile
+import urllib.parse
 from pathlib import Path
 
 HERE = Path(__file__).resolve().parent
@@ -38,12 +39,20 @@ PROCESSORS = {"x86_64": "amd64", "aarch64": "arm64"}
 HOST = platform.machine().replace("arm64", "aarch64")
 LINUX, MACOS = "unknown-linux-musl", "apple-darwin"
 
+# The name of the Python distribution. On PyPI, `quorate` is an unrelated project.
+PYTHON_NAME = "quorate-client"
+
 # cargo-auditable embeds the list of a binary's crates. The hash is that of its file on crates.io.
 AUDITABLE_VERSION = "0.7.8"
 AUDITABLE_SHA256 = "fb53604bb3adb21bf08e2ba8277a9b6aa33e3d67345adf53f9889a71b3978cf2"
 DEBIAN_SUITE = "bookworm"
 DEBIAN_MIRROR = "http://deb.debian.org/debian"
+DEBIAN_SECURITY_MIRROR = "http://deb.debian.org/debian-security"
+# A suite receives its security updates only at its next point release, or never.
+DEBIAN_SOURCES = {DEBIAN_SUITE: DEBIAN_MIRROR, f"{DEBIAN_SUITE}-security": DEBIAN_SECURITY_MIRROR}
 DEBIAN_KEYRING = "/usr/share/keyrings/debian-archive-keyring.gpg"
+# Debian's packages in the image.
+IMAGE_PACKAGES = ["busybox-static", "ca-certificates"]
 # The commands of BusyBox in the image. The chart needs a shell, and `kubectl cp` needs tar.
 IMAGE_COMMANDS = "cat chmod chown cut env grep ln ls mkdir mv rm sed sh sleep tar tr".split()
 # The user of each variant of the image, by the suffix of its tag.
@@ -105,6 +114,16 @@ def crates():
 
 def version():
     return next(number for name, number in crates() if name == "quorate")
+
+
+def repository():
+    """Returns the address of the repository, which is empty until the owner sets it."""
+    return (crates()["quorate", version()]["repository"] or "").rstrip("/")
+
+
+def python_stem():
+    """Returns the start of the names of the wheel and of its source archive."""
+    return f"{PYTHON_NAME.replace('-', '_')}-{version()}"
 
 
 def published_crates():
@@ -341,11 +360,11 @@ def debian_package(prefix, architecture, work, is_optimised):
     run("dpkg-deb", "--root-owner-group", "-Zxz", level, "--build", root, OUTPUT)
 
 
-def image_base(prefix, architecture, work):
-    """Returns a root directory with Debian's static BusyBox, its CAs and the documents."""
-    root, apt = work / f"image-{architecture}", work / f"apt-{architecture}"
+def fetch_debian_index(apt, architecture, sources):
+    """Fetches the indexes of some suites into a folder, and returns apt's options for it."""
     (apt / "lists/partial").mkdir(parents=True)
-    write(apt / "list", f"deb [signed-by={DEBIAN_KEYRING}] {DEBIAN_MIRROR} {DEBIAN_SUITE} main\n")
+    lines = [f"deb [signed-by={DEBIAN_KEYRING}] {url} {it} main\n" for it, url in sources.items()]
+    write(apt / "list", "".join(lines))
     settings = {
         "APT::Architecture": architecture,
         "APT::Architectures": architecture,
@@ -357,21 +376,31 @@ def image_base(prefix, architecture, work):
         "Dir::State::Status": "/dev/null",
     }
     options = [f"-o={name}={value}" for name, value in settings.items()]
-    run("apt-get", "-qq", *options, "update")
-    run("apt-get", "-qq", *options, "download", "busybox-static", cwd=apt)
-    (package,) = apt.glob("*.deb")
-    run("dpkg-deb", "--extract", package, apt / "files")
+
+    # By default, apt only warns about an unreachable suite, and then selects older versions.
+    run("apt-get", "-qq", *options, "update", "--error-on=any")
+    return options
+
+
+def image_base(prefix, architecture, work):
+    """Returns a root directory with Debian's static BusyBox, its CAs and the documents."""
+    root, apt = work / f"image-{architecture}", work / f"apt-{architecture}"
+    options = fetch_debian_index(apt, architecture, DEBIAN_SOURCES)
+    run("apt-get", "-qq", *options, "download", *IMAGE_PACKAGES, cwd=apt)
+    for name in IMAGE_PACKAGES:
+        (package,) = apt.glob(f"{name}_*.deb")
+        run("dpkg-deb", "--extract", package, apt / "files")
+        # This file names the exact sources, and scanners for vulnerabilities read it.
+        write(root / "var/lib/dpkg/status.d" / name, run("dpkg-deb", "--field", package))
+
     install(apt / "files/bin/busybox", root / "bin/busybox", 0o755)
     for command in IMAGE_COMMANDS:
         (root / "bin" / command).symlink_to("busybox")
     notice, licence = "usr/share/doc/busybox-static/copyright", "usr/share/common-licenses/GPL-2"
     install(apt / "files" / notice, root / notice)
     install(f"/{licence}", root / licence)
-    # This file names the exact sources of BusyBox, and scanners for vulnerabilities read it.
-    write(root / "var/lib/dpkg/status.d/busybox-static", run("dpkg-deb", "--field", package))
+
     # A continuous backup verifies its S3 server with these CAs.
-    run("apt-get", "-qq", *options, "download", "ca-certificates", cwd=apt)
-    run("dpkg-deb", "--extract", *apt.glob("ca-certificates*.deb"), apt / "files")
     authorities = sorted(apt.glob("files/usr/share/ca-certificates/mozilla/*.crt"))
     bundle = "".join(file.read_text() for file in authorities)
     write(root / "etc/ssl/certs/ca-certificates.crt", bundle)
@@ -421,10 +450,30 @@ def image(prefixes, work):
         buildah("rmi", "--all", "--force")
 
 
+def link_to_repository(project):
+    """Gives a copy of the Python project full links, because PyPI resolves no relative ones."""
+    base = f"{repository()}/blob/v{version()}/python/"
+    readme = (project / "README.md").read_text(encoding="utf-8")
+    readme = re.sub(r"(?<=\]\()[^)\s]+", lambda link: urllib.parse.urljoin(base, link[0]), readme)
+    write(project / "README.md", readme)
+
+    with open(project / "pyproject.toml", "a", encoding="utf-8") as settings:
+        settings.write(f'\n[project.urls]\nRepository = "{repository()}"\n')
+
+
+def python_packages(work):
+    for file in run("git", "ls-files", "python").splitlines():
+        install(ROOT / file, work / file, (ROOT / file).stat().st_mode)
+    if repository():
+        link_to_repository(work / "python")
+
+    # An isolated build would fetch the newest backend, without a hash.
+    run(TOOLS / "bin/python", "-m", "build", "--no-isolation", "--outdir", OUTPUT, work / "python")
+
+
 def portable_packages(work):
     say("the wheel, the crates and the chart")
-    # An isolated build would fetch the newest backend, without a hash.
-    run(TOOLS / "bin/python", "-m", "build", "--no-isolation", "--outdir", OUTPUT, "python")
+    python_packages(work)
     selection = [f"--package={name}" for name in published_crates()]
     # `cargo publish` compiles each crate again, so this command does not.
     run("cargo", "package", "--quiet", "--locked", "--no-verify", "--allow-dirty", *selection)

@@ -174,16 +174,34 @@ def check_crates(work):
 
 
 def check_sources(_work):
-    """The wheel, the crates and the chart have the version and the licence."""
+    """The wheel, the crates and the chart have their names, the version and the licence."""
     licence = (build.ROOT / "LICENSE").read_bytes()
-    with zipfile.ZipFile(OUTPUT / f"quorate-{version()}-py3-none-any.whl") as wheel:
-        found = wheel.read(f"quorate-{version()}.dist-info/licenses/LICENSE")
+    stem = f"quorate_client-{version()}"
+    expect_files(OUTPUT, [f"{stem}-py3-none-any.whl", f"{stem}.tar.gz"])
+    with zipfile.ZipFile(OUTPUT / f"{stem}-py3-none-any.whl") as wheel:
+        found = wheel.read(f"{stem}.dist-info/licenses/LICENSE")
         expect(found == licence, "the licence in the wheel")
+        expect("quorate/__init__.py" in wheel.namelist(), "the module quorate in the wheel")
     folders = [f"{name}-{version()}" for name in build.published_crates()]
     files = {f"{folder}.crate": folder for folder in folders}
     for file, folder in {**files, f"quorate-{version()}.tgz": "quorate"}.items():
         with tarfile.open(OUTPUT / file) as tar:
             expect(tar.extractfile(f"{folder}/LICENSE").read() == licence, f"the licence in {file}")
+
+
+def check_updates(work):
+    """Debian has no security update for a package in the image."""
+    sources = {f"{build.DEBIAN_SUITE}-security": build.DEBIAN_SECURITY_MIRROR}
+    for architecture in build.PROCESSORS.values():
+        root, _ = unpack_image(work, architecture)
+        options = build.fetch_debian_index(work / architecture, architecture, sources)
+        for name in build.IMAGE_PACKAGES:
+            record = (root / "var/lib/dpkg/status.d" / name).read_text()
+            shipped = re.search(r"^Version: (\S+)", record, re.M)[1]
+            for line in run("apt-cache", *options, "madison", name).splitlines():
+                update = line.split("|")[1].strip()
+                comparison = subprocess.run(["dpkg", "--compare-versions", shipped, "ge", update])
+                expect(comparison.returncode == 0, f"{name} {update} instead of {shipped}")
 
 
 def check_static(work):
