@@ -29,6 +29,7 @@ type installation struct {
 	// flags are passed to each `helm upgrade`.
 	flags []string
 	// credentials are those of the first installation. They must stay valid.
+	// While the client writes, a change of them or of the scheme needs the mutex of the kubelet.
 	credentials []string
 	// size and acknowledged are protected by the mutex of the kubelet.
 	size         int
@@ -39,28 +40,47 @@ type installation struct {
 }
 
 func install(t *testing.T, variant string, size int, flags ...string) *installation {
+	i := prepare(t, variant, flags...)
+	i.check(i.deploy(size, "--install"))
+	i.trustServer()
+	i.connect(size)
+	return i
+}
+
+// prepare starts a cluster without a release.
+func prepare(t *testing.T, variant string, flags ...string) *installation {
 	i := &installation{kubelet: startKubelet(startCluster(t)), scheme: "http", flags: flags}
 	i.values = i.chart + "/ci/" + variant + "-values.yaml"
-	i.check(i.deploy(size, "--install"))
+	return i
+}
+
+// trustServer switches the client to TLS, with the CA that the notes name.
+func (i *installation) trustServer() {
+	i.Helper()
+	server, err := i.secret(release + "-server")
+	i.check(err)
+	authority := "QUORATE_CACERT=" + i.write("ca.crt", server["ca.crt"])
+	i.locked(func() { i.scheme, i.credentials = "https", append(i.credentials, authority) })
+}
+
+// connect starts the client of a new release, as root.
+func (i *installation) connect(size int) {
 	if root, err := i.secret(release + "-root"); err == nil {
-		i.scheme, i.credentials = "https", []string{
-			"QUORATE_CACERT=" + i.write("ca.crt", root["ca.crt"]),
-			"QUORATE_CERT=" + i.write("root.crt", root["tls.crt"]),
-			"QUORATE_KEY=" + i.write("root.key", root["tls.key"]),
-		}
+		i.credentials = append(i.credentials,
+			"QUORATE_CERT="+i.write("root.crt", root["tls.crt"]),
+			"QUORATE_KEY="+i.write("root.key", root["tls.key"]))
 	} else {
 		password, err := i.secret(release + "-password")
 		i.check(err)
-		i.credentials = []string{"QUORATE_USER=root:" + string(password["root-password"])}
+		i.credentials = append(i.credentials, "QUORATE_USER=root:"+string(password["root-password"]))
 	}
 	i.size = size
 	i.running.Go(i.writeKeys)
 	i.verify(fmt.Sprint("installed ", size), size)
 	status, err := i.execute(0, "auth", "status")
 	if err != nil || !strings.Contains(status, "Status: true") {
-		t.Fatalf("users are not enabled: %s %v", status, err)
+		i.Fatalf("users are not enabled: %s %v", status, err)
 	}
-	return i
 }
 
 func podName(ordinal int) string { return fmt.Sprint(release, "-", ordinal) }
@@ -89,8 +109,10 @@ func (i *installation) command(ordinal int, arguments ...string) (string, error)
 
 func (i *installation) clientCommand(ordinal int, arguments ...string) *exec.Cmd {
 	command := exec.CommandContext(i.Context(), i.quorate, arguments...)
-	command.Env = append(slices.Clone(i.credentials), fmt.Sprintf(
-		"QUORATE_ENDPOINTS=%s://%s.%s-peers.%s.svc:2379", i.scheme, podName(ordinal), release, namespace))
+	i.locked(func() {
+		command.Env = append(slices.Clone(i.credentials), fmt.Sprintf(
+			"QUORATE_ENDPOINTS=%s://%s.%s-peers.%s.svc:2379", i.scheme, podName(ordinal), release, namespace))
+	})
 	return command
 }
 

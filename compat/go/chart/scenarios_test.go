@@ -65,7 +65,7 @@ func TestScaling(t *testing.T) {
 	i.verify("installed again", 3)
 }
 
-// TestFailures begins with three members, which have users and peer TLS.
+// TestFailures begins with three members, which have users and TLS.
 func TestFailures(t *testing.T) {
 	i := install(t, "default", 3)
 	i.loseVolume(1)
@@ -203,7 +203,7 @@ func TestClearPeers(t *testing.T) {
 		t.Fatalf("the release has a peer certificate: %v", err)
 	}
 	notes, err := i.helm("get", "notes", release)
-	if !strings.Contains(notes, "connect without TLS") {
+	if !strings.Contains(notes, "members connect without TLS") {
 		t.Fatalf("the notes have no warning: %s %v", notes, err)
 	}
 	err = i.deploy(3, "--set", "auth.peer.existingSecret=own")
@@ -224,6 +224,38 @@ func TestClearPeers(t *testing.T) {
 	if restarts[podName(0)] != 0 || restarts[podName(1)] != 0 {
 		t.Fatalf("the update has continued: %v", restarts)
 	}
+}
+
+// TestClearClients upgrades a release of a chart whose default was no TLS for clients.
+func TestClearClients(t *testing.T) {
+	i := prepare(t, "default")
+	current := i.chart
+	i.chart = current + "/../../../compat/go/chart/testdata/clear-by-default.tgz"
+	i.check(i.deploy(3, "--install"))
+	i.connect(3)
+
+	i.chart = current
+	i.update("podAnnotations.update=yes")
+	if _, err := i.secret(release + "-server"); !errors.Is(err, errNotFound) {
+		t.Fatalf("the release has a server certificate: %v", err)
+	}
+
+	i.check(i.deploy(3, "--set", "auth.client.secureTransport=true"))
+	i.trustServer()
+	i.verify("TLS was turned on", 3)
+
+	// The default keeps that choice too, and the hook uses it.
+	i.scale(1)
+
+	// Only the StatefulSet records the choice. Operators delete it to change its claims.
+	set := "/apis/apps/v1/namespaces/" + namespace + "/statefulsets/" + release
+	i.check(i.call("DELETE", set, `{"propagationPolicy": "Orphan"}`, nil))
+	i.awaitDeletion(set)
+	if err := i.deploy(1); !strings.Contains(fmt.Sprint(err), "its StatefulSet is missing") {
+		t.Fatalf("the chart has guessed the scheme of the clients: %v", err)
+	}
+	i.check(i.deploy(1, "--set", "auth.client.secureTransport=true"))
+	i.verify("the StatefulSet was created again", 1)
 }
 
 // TestOldVolumes grows a new cluster of one member onto the volumes of an earlier cluster.

@@ -91,8 +91,10 @@ func (c *cluster) define(kind, group string) {
 	})
 }
 
+// render runs `helm template`, which needs a choice of TLS for clients. The values may replace it.
 func (c *cluster) render(values string) []string {
-	manifest, err := c.helm("template", release, c.chart, "--values", values)
+	choice := c.write("choice.yaml", []byte("auth: {client: {secureTransport: true}}"))
+	manifest, err := c.helm("template", release, c.chart, "--values", choice, "--values", values)
 	c.check(err)
 	return strings.Split(manifest, "\n---\n")
 }

@@ -40,8 +40,9 @@ auth:
     # The default is root-password, or etcd-root-password with bitnamiNames.
     existingSecretPasswordKey: ""
   client:
-    # Serves clients over TLS.
-    secureTransport: false
+    # Serves clients over TLS. With `auto`, an installed release keeps its choice, and a new one has
+    # TLS unless this chart has the alias `etcd`. `helm template` and Argo CD need true or false.
+    secureTransport: auto
     # Also requires a certificate from each client.
     enableAuthentication: false
     # Further DNS names for the certificate of the members.

@@ -1,1 +1,1 @@
-# The defaults: three members with users, and with TLS between them.
+# The defaults: three members with users, and with TLS for clients and peers.

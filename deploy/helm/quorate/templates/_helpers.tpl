@@ -70,8 +70,39 @@ labels:
   {{- toYaml $labels | nindent 2 }}
 {{- end }}
 
+{{/*
+Yields a text if the members serve clients over TLS. A change locks out the existing clients, so
+`auto` keeps the choice of an installed release, and never guesses it.
+*/}}
+{{- define "quorate.hasClientTLS" -}}
+{{- $choice := .Values.auth.client.secureTransport }}
+{{- if not (kindIs "bool" $choice) }}
+{{- $name := include "quorate.fullname" . }}
+{{- $namespace := .Release.Namespace }}
+{{- $installed := lookup "apps/v1" "StatefulSet" $namespace $name }}
+{{- $advice := "set auth.client.secureTransport to true for a new release, or to the current choice of an installed one" }}
+{{- $choice = false }}
+{{- if $installed }}
+{{- $listener := dict "name" "QUORATE_LISTEN_CLIENT_URLS" "value" "https://0.0.0.0:2379" }}
+{{- range $installed.spec.template.spec.containers }}
+{{- $choice = or $choice (has $listener (.env | default list)) }}
+{{- end }}
+{{- else if eq .Chart.Name "etcd" }}
+{{- /* The parent charts connect without TLS. */}}
+{{- else if not (lookup "apps/v1" "StatefulSet" $namespace "") }}
+{{- /* A cluster returns even an empty list as an object, so this run has no cluster. */}}
+{{- fail (print "the chart cannot look up whether this release has TLS for clients, as under 'helm template' or Argo CD; " $advice) }}
+{{- else if lookup "v1" "ConfigMap" $namespace $name }}
+{{- fail (print "the chart cannot look up whether this release has TLS for clients, because its StatefulSet is missing; " $advice) }}
+{{- else }}
+{{- $choice = true }}
+{{- end }}
+{{- end }}
+{{- ternary "true" "" $choice }}
+{{- end }}
+
 {{- define "quorate.clientScheme" -}}
-{{ ternary "https" "http" .Values.auth.client.secureTransport }}
+{{ ternary "http" "https" (empty (include "quorate.hasClientTLS" .)) }}
 {{- end }}
 
 {{/*
@@ -123,7 +154,7 @@ separate CAs, so that no client can act as a member.
 {{- $pods := print "*." (include "quorate.domain" .) }}
 {{- $service := print $name "." .Release.Namespace }}
 {{- with .Values.auth.client }}
-{{- if and .secureTransport (not .existingSecret) }}
+{{- if and (include "quorate.hasClientTLS" $) (not .existingSecret) }}
 client-ca:
   server:
     commonName: quorate server
@@ -154,6 +185,11 @@ peer-ca:
 {{- define "quorate.pod" -}}
 # The variables of a service with the name `quorate` would look like settings.
 enableServiceLinks: false
+# The names of the members have three dots, and need the search list. musl skips that list for a
+# name with at least `ndots` dots.
+dnsConfig:
+  options:
+    - {name: ndots, value: "5"}
 {{- if .Values.podSecurityContext.enabled }}
 securityContext: {{- omit .Values.podSecurityContext "enabled" | toYaml | nindent 2 }}
 {{- end }}

@@ -1,8 +1,9 @@
 {{- /* Rejects values that contradict each other. values.schema.json checks the single values. */}}
 {{- $hasPeerTLS := eq (include "quorate.peerScheme" .) "https" }}
+{{- $hasClientTLS := include "quorate.hasClientTLS" . }}
 {{- with .Values.auth }}
-{{- if and (not .client.secureTransport) (or .client.enableAuthentication .client.existingSecret) }}
-{{- fail "certificates for clients need TLS; set auth.client.secureTransport" }}
+{{- if and (not $hasClientTLS) (or .client.enableAuthentication .client.existingSecret) }}
+{{- fail "certificates for clients need TLS; set auth.client.secureTransport to true" }}
 {{- end }}
 {{- if and (not .peer.secureTransport) .peer.existingSecret }}
 {{- fail "certificates for peers need TLS; set auth.peer.secureTransport" }}
@@ -23,8 +24,8 @@
 {{- if and .rbac.enabled (not .rbac.create) }}
 {{- fail "auth.rbac.enabled has no effect; set auth.rbac.create" }}
 {{- end }}
-{{- if and (.tls).enabled (not .client.secureTransport) }}
-{{- fail "with auth.tls.enabled, the parent chart connects over TLS; set auth.client.secureTransport" }}
+{{- if and (.tls).enabled (not $hasClientTLS) }}
+{{- fail "with auth.tls.enabled, the parent chart connects over TLS; set auth.client.secureTransport to true" }}
 {{- end }}
 {{- if and .rbac.rootPassword (or .rbac.existingSecret (not .rbac.create)) }}
 {{- fail "auth.rbac.rootPassword has no effect with existingSecret or without create; remove it" }}

@@ -1,11 +1,12 @@
 {{- $name := include "quorate.fullname" . }}
 {{- $client := .Values.auth.client }}
+{{- $scheme := include "quorate.clientScheme" . }}
 {{- $secrets := list }}
 {{- $renewal := dig "data" "renewal" (int .Values.auth.renewal) (lookup "v1" "ConfigMap" .Release.Namespace $name) }}
 {{- $endpoints := list }}
 {{- range until (int .Values.replicaCount) }}
 {{- $host := printf "%s-%d.%s" $name . (include "quorate.domain" $) }}
-{{- $endpoints = append $endpoints (printf "%s://%s:2379" (include "quorate.clientScheme" $) $host) }}
+{{- $endpoints = append $endpoints (printf "%s://%s:2379" $scheme $host) }}
 {{- end }}
 # This hook is the only part of the chart that adds or removes members. It runs before Helm changes
 # anything, so the ConfigMap still has the old size, and new Secrets do not exist yet.
@@ -42,12 +43,12 @@ spec:
               valueFrom:
                 configMapKeyRef: {name: {{ $name }}, key: peer-scheme, optional: true}
             - name: CLIENT_SCHEME
-              value: {{ include "quorate.clientScheme" . }}
+              value: {{ $scheme }}
             - name: WANTED
               value: {{ .Values.replicaCount | quote }}
             - name: QUORATE_ENDPOINTS
               value: {{ join "," $endpoints }}
-            {{- if $client.secureTransport }}
+            {{- if eq $scheme "https" }}
             {{- $secrets = append $secrets "server" }}
             - {name: QUORATE_CACERT, value: /etc/quorate/server/ca.crt}
             {{- end }}

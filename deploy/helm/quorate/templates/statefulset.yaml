@@ -41,7 +41,7 @@
 {{- $secrets = append $secrets "backup" }}
 {{- $settings = merge $settings (dict "BACKUP_KEY_FILE" "/etc/quorate/backup/key") }}
 {{- end }}
-{{- if $auth.client.secureTransport }}
+{{- if eq $client "https" }}
 {{- $secrets = append $secrets "server" }}
 {{- $settings = merge $settings (dict
   "CACERT" "/etc/quorate/server/ca.crt"

@@ -15,8 +15,11 @@ fn helm(line: &str) -> Outcome {
     run_command(Command::new(program).args(line.split_whitespace()).current_dir(CHART))
 }
 
+/// The choice of a new installation. Without a cluster, the chart asks for it.
+const CLIENT_TLS: &str = "--set auth.client.secureTransport=true";
+
 fn render(flags: &str) -> Vec<Yaml> {
-    let outcome = helm(&format!("template quorate . --namespace test {flags}"));
+    let outcome = helm(&format!("template quorate . --namespace test {CLIENT_TLS} {flags}"));
     assert_eq!(outcome.code, Some(0), "{}", outcome.stderr);
     YamlLoader::load_from_str(&outcome.stdout).unwrap()
 }
@@ -24,6 +27,12 @@ fn render(flags: &str) -> Vec<Yaml> {
 /// Returns the `spec` of the first object of a kind.
 fn spec<'a>(objects: &'a [Yaml], kind: &str) -> &'a Yaml {
     &objects.iter().find(|object| object["kind"].as_str() == Some(kind)).expect(kind)["spec"]
+}
+
+/// Returns the value of a variable in the pods of the first object of a kind.
+fn variable<'a>(objects: &'a [Yaml], kind: &str, name: &str) -> Option<&'a str> {
+    let variables = spec(objects, kind)["template"]["spec"]["containers"][0]["env"].as_vec()?;
+    variables.iter().find(|entry| entry["name"].as_str() == Some(name))?["value"].as_str()
 }
 
 #[test]
@@ -52,7 +61,7 @@ fn the_notes_of_a_restored_release_explain_its_password() {
     for is_restored in [false, true] {
         let outcome = helm(&format!(
             "install quorate . --dry-run=client --set startFromSnapshot.enabled={is_restored} \
-             --set startFromSnapshot.url=s3://a,startFromSnapshot.at=end"
+             --set startFromSnapshot.url=s3://a,startFromSnapshot.at=end {CLIENT_TLS}"
         ));
         assert_eq!(outcome.code, Some(0), "{}", outcome.stderr);
         assert_eq!(outcome.stdout.contains("root keeps its old password"), is_restored);
@@ -68,12 +77,23 @@ fn wrong_values_are_rejected() {
         ("upgradeDelay=nevr", "upgradeDelay"),
         ("persistence.enabled=false", "persistence"),
         ("auth.client.useAutoTLS=true", "useAutoTLS"),
-        ("auth.client.enableAuthentication=true", "set auth.client.secureTransport"),
+        ("auth.client.secureTransport=yes", "secureTransport"),
+        (
+            "auth.client.secureTransport=false,auth.client.enableAuthentication=true",
+            "clients need TLS",
+        ),
         ("auth.peer.secureTransport=false,auth.peer.existingSecret=own", "peers need TLS"),
-        ("auth.peer.secureTransport=false,auth.certManager.enabled=true", "nothing to issue"),
+        (
+            "auth.client.secureTransport=false,auth.peer.secureTransport=false,\
+             auth.certManager.enabled=true",
+            "nothing to issue",
+        ),
         ("auth.rbac.create=false,auth.rbac.rootPassword=secret", "has no effect"),
         ("auth.renewal=1,auth.certManager.enabled=true", "issues no certificate"),
-        ("auth.tls.enabled=true", "the parent chart connects over TLS"),
+        (
+            "auth.client.secureTransport=false,auth.tls.enabled=true",
+            "the parent chart connects over TLS",
+        ),
         ("image.repository=bitnamilegacy/etcd", "the image is etcd's"),
         ("disasterRecovery.enabled=true", "disasterRecovery"),
         ("service.port=1234", "port"),
@@ -83,7 +103,7 @@ fn wrong_values_are_rejected() {
         ("startFromSnapshot.at=10m", "startFromSnapshot"),
         ("metrics.prometheusRule.enabled=true", "set metrics.serviceMonitor.enabled"),
     ] {
-        let outcome = helm(&format!("template . --set {value}"));
+        let outcome = helm(&format!("template . {CLIENT_TLS} --set {value}"));
         assert!(outcome.code == Some(1) && outcome.stderr.contains(reason), "{value}: {outcome:?}");
     }
 }
@@ -137,6 +157,8 @@ fn the_subchart_etcd_has_the_names_that_its_parent_expects() {
     };
 
     assert_eq!(spec(&objects, "Client").as_str(), Some("r-etcd cluster.local 2379"));
+    let listener = variable(&objects, "StatefulSet", "QUORATE_LISTEN_CLIENT_URLS");
+    assert_eq!(listener, Some("http://0.0.0.0:2379"));
     assert!(find("Secret", "r-etcd")["data"]["etcd-root-password"].as_str().is_some());
     assert_eq!(
         find("StatefulSet", "r-etcd")["spec"]["serviceName"].as_str(),
@@ -164,15 +186,61 @@ fn only_the_members_use_the_service_account() {
 #[ignore = "needs helm"]
 fn peers_need_a_certificate_by_default() {
     let objects = render("");
-    let variables = &spec(&objects, "StatefulSet")["template"]["spec"]["containers"][0]["env"];
-    let variables = variables.as_vec().unwrap();
-
     for (name, expected) in [
         ("QUORATE_LISTEN_PEER_URLS", "https://0.0.0.0:2380"),
         ("QUORATE_PEER_CLIENT_CERT_AUTH", "true"),
     ] {
-        let variable = variables.iter().find(|entry| entry["name"].as_str() == Some(name));
-        assert_eq!(variable.expect(name)["value"].as_str(), Some(expected));
+        assert_eq!(variable(&objects, "StatefulSet", name), Some(expected));
+    }
+}
+
+/// Either guess would lock out the clients of some installed release.
+#[test]
+#[ignore = "needs helm"]
+fn without_a_cluster_the_chart_asks_whether_clients_use_tls() {
+    for line in ["template .", "template . --is-upgrade", "install quorate . --dry-run=client"] {
+        let outcome = helm(line);
+        assert_eq!(outcome.code, Some(1), "{line}");
+        assert!(outcome.stderr.contains("set auth.client.secureTransport"), "{outcome:?}");
+    }
+}
+
+#[test]
+#[ignore = "needs helm"]
+fn the_members_the_hook_and_the_notes_agree_on_tls_for_clients() {
+    for (has_tls, scheme) in [(true, "https://"), (false, "http://")] {
+        let choice = format!("--set auth.client.secureTransport={has_tls}");
+        let objects = render(&choice);
+        for kind in ["StatefulSet", "Job"] {
+            assert!(variable(&objects, kind, "QUORATE_ENDPOINTS").unwrap().starts_with(scheme));
+            assert_eq!(variable(&objects, kind, "QUORATE_CACERT").is_some(), has_tls);
+        }
+
+        // The probes and Prometheus have no CA.
+        let metrics = variable(&objects, "StatefulSet", "QUORATE_LISTEN_METRICS_URLS");
+        assert_eq!(metrics, Some("http://0.0.0.0:2381"));
+
+        let notes = helm(&format!("install quorate . --dry-run=client {choice}")).stdout;
+        assert!(notes.contains(&format!("connect to {scheme}")), "{notes}");
+        assert_eq!(notes.contains("QUORATE_CACERT=ca.crt"), has_tls);
+        assert_eq!(notes.contains("Clients connect without TLS"), !has_tls);
+    }
+}
+
+/// musl skips the search list for a name with at least `ndots` dots.
+#[test]
+#[ignore = "needs helm"]
+fn each_pod_searches_for_the_names_of_the_members() {
+    let objects = render("");
+    for kind in ["StatefulSet", "Job"] {
+        // The members store their URLs, so the domain must never change.
+        let domain = variable(&objects, kind, "DOMAIN").unwrap();
+        assert_eq!(domain, "quorate-peers.test.svc");
+
+        let option = &spec(&objects, kind)["template"]["spec"]["dnsConfig"]["options"][0];
+        assert_eq!(option["name"].as_str(), Some("ndots"));
+        let ndots: usize = option["value"].as_str().unwrap().parse().unwrap();
+        assert!(format!("quorate-0.{domain}").matches('.').count() < ndots);
     }
 }
 
