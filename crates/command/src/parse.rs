@@ -1,7 +1,7 @@
 //! The parser of the command language.
 //!
-//! A line consists of [words](crate::words()). `SET` and `APPEND` take the rest of their line as one
-//! argument if it is valid JSON, so that JSON needs no quotes.
+//! A line consists of [words](crate::words()). `SET` and `APPEND` take the rest of their line as
+//! one argument if it is valid JSON, so that JSON needs no quotes.
 
 use std::str::FromStr;
 
@@ -299,7 +299,7 @@ mod tests {
         }
 
         #[test]
-        fn unquoted_text_is_stored_exactly_or_refused(value in r#"[a{\[]([a'"\\{}:, ]*[a'"}\]])?"#) {
+        fn unquoted_text_is_exact_or_refused(value in r#"[a{\[]([a'"\\{}:, ]*[a'"}\]])?"#) {
             let parsed = format!("SET k {value}").parse();
             prop_assert!(parsed.is_err() || parsed == set("k", &value), "{parsed:?}");
         }

@@ -53,13 +53,16 @@ impl Candidates {
     /// own one. `mounts` is the text of `/proc/self/mountinfo`.
     pub(super) fn choose(self, mounts: &str) -> Result<Choice, Problem> {
         let Self { others, own } = self;
-        let used: Vec<_> = others.iter().filter(|directory| !is_empty(directory)).collect();
+
+        // One volume may be mounted at several of these paths.
+        let location = |directory: &Path| files(directory).canonicalize().ok();
+        let mut used: Vec<_> = others.iter().filter(|directory| !is_empty(directory)).collect();
+        used.dedup_by_key(|directory| location(directory));
 
         // A member has already served from its own directory, so clients rely on that data.
         if !is_empty(&own) {
-            let is_own =
-                |other: &Path| files(other).canonicalize().ok() == files(&own).canonicalize().ok();
-            let warning = used.iter().find(|other| !is_own(other)).map(|other| {
+            let ignored = used.iter().find(|other| location(other) != location(&own));
+            let warning = ignored.map(|other| {
                 format!(
                     "{} has data too, which this member ignores because it uses {}; to use that \
                      data instead, name it in --data-dir",

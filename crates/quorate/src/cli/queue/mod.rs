@@ -2,9 +2,9 @@
 
 mod deliveries;
 mod exec;
-mod handover;
 mod list;
 mod messages;
+mod plain_take;
 mod program;
 mod purge;
 mod redrive;

@@ -8,8 +8,8 @@ use quorate_config::duration;
 
 use super::MESSAGES_MAX;
 use super::exec::Exec;
-use super::handover::{Handover, Piece};
 use super::messages::{Detail, Messages, State};
+use super::plain_take::{Piece, PlainTake};
 use crate::cli::Session;
 use crate::cli::failure::Failure;
 use crate::cli::output::{Format, Printer, Style, write};
@@ -152,8 +152,8 @@ impl Take {
             return output.print(session, or_empty(taken)?, output.detail());
         }
 
-        let mut handover = Handover::new(&session.client, &topic)?;
-        let mut messages = or_empty(handover.take(output.max, wait).await?)?;
+        let mut take = PlainTake::new(&session.client, &topic)?;
+        let mut messages = or_empty(take.receive(output.max, wait).await?)?;
 
         // These deliveries end with the command, so its output does not mention them.
         let mut deliveries = Vec::new();
@@ -162,7 +162,7 @@ impl Take {
             message.delivery_count = message.delivery_count.saturating_sub(1);
         }
 
-        handover.print(&deliveries, output.pieces(session, messages)).await
+        take.print(&deliveries, output.pieces(session, messages)).await
     }
 }
 

@@ -241,7 +241,7 @@ async fn only_an_ignored_rejection_makes_a_job_dead_in_its_fifth_delivery() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_peek_returns_as_many_messages_as_asked_whatever_their_size() {
+async fn a_peek_returns_all_requested_messages_whatever_their_size() {
     let cluster = Cluster::start(1).await;
     let client = fill(&cluster, &[]).await;
     let ids = |messages: Vec<Message>| Vec::from_iter(messages.iter().map(|message| message.id));

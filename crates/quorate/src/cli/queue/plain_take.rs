@@ -1,4 +1,4 @@
-//! The handover of a plain `take`, which holds its messages while it prints them.
+//! A plain `take`, which holds its messages while it prints them.
 //!
 //! **Invariant:** a message is acknowledged only after its output has been flushed. The others
 //! return to their positions, so a full disk or a closed pipe loses none of them.
@@ -35,19 +35,19 @@ pub(super) struct Piece {
 }
 
 /// One plain take from a topic. From its creation on, a signal releases what it has not printed.
-pub(super) struct Handover<'a> {
+pub(super) struct PlainTake<'a> {
     client: &'a Client,
     topic: &'a str,
     signals: Signals,
 }
 
-impl<'a> Handover<'a> {
+impl<'a> PlainTake<'a> {
     pub(super) fn new(client: &'a Client, topic: &'a str) -> Result<Self, Failure> {
         Ok(Self { client, topic, signals: Signals::catch()? })
     }
 
     /// Takes up to `max` messages, and holds them. `wait` is as in [`Client::take_with_ack`].
-    pub(super) async fn take(
+    pub(super) async fn receive(
         &mut self,
         max: u32,
         wait: Option<Duration>,
