@@ -28,7 +28,8 @@ impl DefaultAddress<'_> {
 
         if demands_certificates(settings) {
             let cause = format!(
-                "client certificates are demanded, but cannot be checked at the default address {url}"
+                "client certificates are demanded, but cannot be checked at the default address \
+                 {url}"
             );
             let remedy = format!(
                 "set --cert-file, --key-file and --trusted-ca-file, and advertise only https \

@@ -114,7 +114,15 @@ impl Interface {
                 let taken = call(shell, "POST /take?encoding=text", &json!({"topic": "t"}));
                 taken["messages"][0]["message"].clone()
             }
-            _ => {
+            Self::PutArgument
+            | Self::PutInput
+            | Self::TxnPut
+            | Self::TxnThen
+            | Self::TxnInput
+            | Self::Repl
+            | Self::ExecuteCommand
+            | Self::RestPut
+            | Self::Import => {
                 let txn = json!({"then": [{"get": {"key": "k"}}, {"delete": {"key": "k"}}]});
                 let found = call(shell, "POST /txn?encoding=text", &txn);
                 found["results"][0]["pairs"][0]["value"].clone()

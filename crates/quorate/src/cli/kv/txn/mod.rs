@@ -21,7 +21,7 @@ Examples:
   quorate txn --if 'value(colour) = blue' --then 'put colour red' --else 'get colour'
   quorate txn --check --if 'create(owner) = 0' --then 'put owner me' && echo created
   printf 'mod(\"a\") > \"0\"\\n\\ndel a\\n\\nput a 1\\n' | quorate txn
-  quorate txn --if-missing \"$key\" --put \"$key\" \"$result\" --ack jobs 7 --send mails 'it is done'
+  quorate txn --if-missing \"$key\" --put \"$key\" \"$result\" --ack jobs 7 --send mails done
 
 Conditions: value(KEY), version(KEY), create(KEY), mod(KEY) or lease(KEY), then =, !=, < or >,
 then a value. Quote keys and values that contain spaces. A quote inside a word is ordinary text.
