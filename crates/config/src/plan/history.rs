@@ -13,7 +13,7 @@ const SECONDS_PER_HOUR: u64 = 3600;
 const PROGRESS_INTERVAL_MS_MIN: u64 = 100;
 
 /// The maximum of `--watch-progress-notify-interval`: one day.
-const PROGRESS_INTERVAL_MS_MAX: u64 = 86_400_000;
+pub(crate) const PROGRESS_INTERVAL_MS_MAX: u64 = 86_400_000;
 
 /// Returns the history to retain, or `None` if automatic compaction is disabled.
 pub(super) fn auto_compaction(settings: &Settings) -> Result<Option<AutoCompaction>, Problem> {

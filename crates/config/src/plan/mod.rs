@@ -12,7 +12,7 @@ mod listen;
 mod port;
 mod security;
 mod timers;
-mod web_access;
+pub(crate) mod web_access;
 
 use std::time::Duration;
 
@@ -27,10 +27,13 @@ use quorate_tls::TlsConfig;
 use self::cluster::{Identity, check_bump, check_first_start, check_restore, join_urls};
 use self::data_dir::Directories;
 use self::default_address::DefaultAddress;
+pub(crate) use self::history::PROGRESS_INTERVAL_MS_MAX;
 pub(crate) use self::limits::REQUEST_BYTES;
 pub use self::listen::{BindError, address_of};
 use self::listen::{Urls, bind, bind_clients, expects_peers, routable_address};
+pub(crate) use self::port::SELF_SIGNED_YEARS_MAX;
 use self::security::Security;
+pub(crate) use self::timers::ELECTION_TIMEOUT_MS;
 use self::timers::{Timers, ValidTimers};
 use crate::origin::Origins;
 use crate::{ClusterState, Problems, Settings};

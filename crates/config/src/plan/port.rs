@@ -12,7 +12,7 @@ use crate::{Problem, Problems, Settings};
 
 const YEAR: Duration = Duration::from_hours(365 * 24);
 const SELF_SIGNED_YEARS_DEFAULT: u32 = 1;
-const SELF_SIGNED_YEARS_MAX: u32 = 1000;
+pub(crate) const SELF_SIGNED_YEARS_MAX: u32 = 1000;
 
 /// The callers of a port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

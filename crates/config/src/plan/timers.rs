@@ -13,7 +13,7 @@ const HEARTBEAT_INTERVAL_MS_DEFAULT: u64 = 100;
 const ELECTION_TIMEOUT_MS_DEFAULT: u64 = 1000;
 
 /// The valid range of `--election-timeout`.
-const ELECTION_TIMEOUT_MS: RangeInclusive<u64> = 10..=50_000;
+pub(crate) const ELECTION_TIMEOUT_MS: RangeInclusive<u64> = 10..=50_000;
 
 /// The highest `--election-timeout-max`, which is the default for the highest `--election-timeout`.
 const ELECTION_TIMEOUT_MAX_MS_MAX: u64 = 2 * *ELECTION_TIMEOUT_MS.end();

@@ -5,7 +5,7 @@ use quorate_server::WebAccess;
 use crate::{Problem, Problems, Settings};
 
 /// Splits a comma-separated list.
-pub(super) fn items(list: Option<&str>) -> Vec<String> {
+pub(crate) fn items(list: Option<&str>) -> Vec<String> {
     let items = list.unwrap_or_default().split(',').map(str::trim);
     items.filter(|item| !item.is_empty()).map(str::to_owned).collect()
 }
@@ -24,7 +24,8 @@ pub(super) fn check(settings: &Settings, problems: &mut Problems) -> WebAccess {
     access
 }
 
-fn checked_host(host: String) -> Result<String, Problem> {
+/// Returns a host unless it has a scheme or a port.
+pub(crate) fn checked_host(host: String) -> Result<String, Problem> {
     let is_ipv6 = host.starts_with('[');
     if is_ipv6 || !host.contains(['/', ':']) {
         return Ok(host);

@@ -38,7 +38,7 @@ impl Invoked {
                 let options: Vec<_> = text.split(',').map(|text| self.locate_key(text)).collect();
                 setting.value = options.join(",").into();
             }
-            Kind::Text | Kind::Switch | Kind::Duration => {}
+            Kind::Text | Kind::Switch | Kind::Number | Kind::Duration => {}
         }
     }
 

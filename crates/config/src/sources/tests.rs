@@ -247,8 +247,8 @@ fn a_value_with_the_wrong_syntax_is_a_usage_error() {
 #[test]
 fn a_problem_names_the_origin_of_its_value() {
     for (line, yaml, expected) in [
-        ("etcd --election-timeout 5", "", "--election-timeout is 5 ms"),
-        ("ETCD_ELECTION_TIMEOUT=5 etcd", "", "ETCD_ELECTION_TIMEOUT: election-timeout is 5 ms"),
+        ("etcd --election-timeout 4", "", "--election-timeout is 4 ms"),
+        ("ETCD_ELECTION_TIMEOUT=4 etcd", "", "ETCD_ELECTION_TIMEOUT: election-timeout is 4 ms"),
         ("ETCD_AUTO_TLS=maybe etcd", "", "ETCD_AUTO_TLS: invalid value 'maybe' for auto-tls; use"),
         ("QUORATE_LOG_LEVEL=loud etcd", "", "QUORATE_LOG_LEVEL: invalid log-level 'loud'"),
         ("etcd --config-file PATH", "max-txn-ops: a", "e.yml: invalid value 'a' for max-txn-ops"),
@@ -372,12 +372,55 @@ fn the_security_sections_become_settings() {
 }
 
 #[test]
+fn the_keys_and_values_that_etcd_accepts_have_its_meaning() {
+    for (text, expected, warnings) in [
+        ("name: a\nname: a", "--name=a", 0),
+        ("name: a\nname: b", "--name=b", 1),
+        ("name: a\nname:", "", 1),
+        ("name: a\nName: b\nexperimental-name: c", "--name=a", 2),
+        ("name: a\n---\nname: [", "--name=a", 0),
+        ("<<: [{name: a}, {name: b, data-dir: c}]", "--name=a --data-dir=c", 0),
+        (
+            "peer-transport-security: {<<: {auto-tls: on}, auto-tls: off}",
+            "--peer-auto-tls=false",
+            0,
+        ),
+        ("client-transport-security: {cert-file: a}\ncert-file: ''", "--cert-file=a", 1),
+        ("client-transport-security: {data-dir: a, skip-client-san-verification: true}", "", 2),
+        ("peer-transport-security: {peer-key-file: a}", "--peer-key-file=a", 0),
+        ("1: a\nenable-v2: {a: b}\nenable-log-rotation: true\ndiscovery-user: a", "", 4),
+        ("name: NULL\nmax-txn-ops: 1_000", "--max-txn-ops=1000", 0),
+        ("host-whitelist: c:1,d", "--host-whitelist=d", 1),
+        ("self-signed-cert-validity: 2000", "--self-signed-cert-validity=1000", 1),
+        ("election-timeout: 5", "--election-timeout=10", 1),
+        ("watch-progress-notify-interval: 48h", "--watch-progress-notify-interval=24h", 1),
+        ("watch-progress-notify-interval: -1", "--watch-progress-notify-interval=0", 1),
+        (
+            "auto-compaction-mode: revision\nauto-compaction-retention: 5m",
+            "--auto-compaction-mode=revision --auto-compaction-retention=300000000000",
+            1,
+        ),
+    ] {
+        let configuration = with_file("etcd --config-file PATH", "etcd.yml", text).unwrap();
+        assert_eq!(configuration.warnings.len(), warnings, "{text}: {:?}", configuration.warnings);
+        assert_values(configuration, &format!("--log-format=json {expected}"));
+    }
+}
+
+#[test]
 fn invalid_files_are_refused() {
     for (text, expected) in [
         ("peer-transport-security:\n  ca-file: a", "unknown TLS setting"),
         ("discovery-config:\n  token: a", "discovery is not supported"),
-        ("peer-transport-security: {trusted-ca-file: a}\npeer-trusted-ca-file: ''", "contradicts"),
-        ("<<: {data-dir: a}", "merge keys"),
+        ("peer-transport-security: {client-crl-file: a}", "unknown TLS setting"),
+        (
+            "peer-transport-security: {trusted-ca-file: ''}\npeer-trusted-ca-file: a",
+            "protect nothing",
+        ),
+        ("client-cert-auth: true\nclient-cert-auth: false", "protect nothing"),
+        ("peer-transport-security: {key-file: a}\npeer-transport-security: {}", "protect nothing"),
+        ("<<: a", "a value of << is not a YAML mapping"),
+        ("a: &a [*a]", "inside its own anchor"),
         ("data-dir: {a: b}", "use a plain value"),
         ("name = 'a'", "pass a cluster file to --config"),
         ("name: a\ncors: b: c", "line 2"),

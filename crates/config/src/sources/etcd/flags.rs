@@ -1,13 +1,12 @@
 //! The table of the flags and feature gates of etcd 3.5 to 3.7, and the rule for each.
 //!
-//! A flag is ignored only if clients get the same guarantees without it. A flag that enables TLS or
-//! authentication is never ignored.
+//! A flag is refused only if the member would form another cluster without it. A flag that enables
+//! TLS or authentication is never ignored.
 
 use Rule::{Honoured, Ignored, OnlyForImport, Refused};
 
-use crate::plan::REQUEST_BYTES;
+use super::adapters;
 use crate::sources::setting::Setting;
-use crate::units::parse_size;
 
 /// The flag that names etcd's YAML file.
 pub(in crate::sources) const CONFIG_FILE: &str = "config-file";
@@ -34,6 +33,8 @@ pub(in crate::sources) enum Kind {
     Text,
     /// A boolean, which never consumes the next argument.
     Switch,
+    /// An honoured integer, which etcd accepts in Go's syntax.
+    Number,
     /// An honoured duration, which etcd's file gives in nanoseconds.
     Duration,
     /// The path of a file that a member reads.
@@ -54,6 +55,8 @@ pub(in crate::sources) struct Flag {
     pub(super) neutral: &'static str,
     /// True if only the scripts around etcd know the setting, and etcd's file has no key for it.
     pub(super) is_for_scripts: bool,
+    /// True if the flag configures TLS or authentication.
+    pub(super) is_for_security: bool,
     /// True if the value must not appear on a command line.
     pub(super) is_secret: bool,
     /// The change to the value for a member that is started as etcd.
@@ -80,31 +83,20 @@ pub(super) fn name_of_gate(gate: &str) -> String {
     }
 }
 
-/// Restricts the level `debug`, which etcd's sample file selects, to quorate's own events. The
-/// libraries would log every HTTP/2 frame.
-fn narrow_debug_level(setting: &mut Setting) -> Option<String> {
-    if setting.value == "debug" {
-        setting.value = "info,quorate=debug".into();
-    }
-    None
-}
-
-/// Lowers a limit on requests that a member would refuse. Many deployments of etcd set a generous
-/// limit that their requests never reach.
-fn lower_request_limit(setting: &mut Setting) -> Option<String> {
-    let bytes: usize = parse_size(setting.value.to_str()?).ok()?;
-    let bytes_max = *REQUEST_BYTES.end();
-    if bytes <= bytes_max {
-        return None;
-    }
-
-    setting.value = bytes_max.to_string().into();
-    Some(format!("{} is lowered to {bytes_max}: larger requests are rejected", setting.origin))
-}
-
 const fn text(name: &'static str) -> Flag {
-    let kind = Kind::Text;
-    Flag { name, kind, neutral: "", is_for_scripts: false, is_secret: false, adapter: None }
+    Flag {
+        name,
+        kind: Kind::Text,
+        neutral: "",
+        is_for_scripts: false,
+        is_for_security: false,
+        is_secret: false,
+        adapter: None,
+    }
+}
+
+const fn number(name: &'static str) -> Flag {
+    Flag { kind: Kind::Number, ..text(name) }
 }
 
 const fn switch(name: &'static str) -> Flag {
@@ -124,6 +116,17 @@ const fn tokens(name: &'static str) -> Flag {
 }
 
 impl Flag {
+    /// Returns whether a member without this flag could admit more callers.
+    pub(super) fn is_protection(self) -> bool {
+        const HARMLESS: [&str; 3] =
+            ["peer-skip-client-san-verification", "client-cert-file", "client-key-file"];
+        self.is_for_security && !HARMLESS.contains(&self.name)
+    }
+
+    const fn for_security(self) -> Self {
+        Self { is_for_security: true, ..self }
+    }
+
     const fn unless(self, neutral: &'static str) -> Self {
         Self { neutral, ..self }
     }
@@ -160,50 +163,52 @@ const TABLE: &[(Rule, &[Flag])] = &[
             text("initial-cluster-token"),
             switch("force-new-cluster"),
             switch("strict-reconfig-check"),
-            text("heartbeat-interval"),
-            text("election-timeout"),
-            text("quota-backend-bytes"),
-            text("max-request-bytes").adapted_by(lower_request_limit),
-            text("max-txn-ops"),
-            text("max-concurrent-streams"),
+            number("heartbeat-interval"),
+            number("election-timeout").adapted_by(adapters::raise_election_timeout),
+            number("quota-backend-bytes"),
+            number("max-request-bytes").adapted_by(adapters::lower_request_limit),
+            number("max-txn-ops"),
+            number("max-concurrent-streams"),
             text("auto-compaction-mode"),
-            text("auto-compaction-retention"),
-            duration("watch-progress-notify-interval"),
-            duration("warning-unary-request-duration"),
+            text("auto-compaction-retention").adapted_by(adapters::ignore_negative_duration),
+            duration("watch-progress-notify-interval")
+                .adapted_by(adapters::adapt_progress_interval),
+            duration("warning-unary-request-duration")
+                .adapted_by(adapters::ignore_negative_duration),
             switch("enable-grpc-gateway"),
             switch("enable-lease-checkpoint"),
             text("cors"),
-            text("host-whitelist"),
-            text("log-level").adapted_by(narrow_debug_level),
+            text("host-whitelist").adapted_by(adapters::remove_invalid_hosts),
+            text("log-level").adapted_by(adapters::adapt_log_level),
             text("log-format"),
-            text("log-outputs"),
-            file("cert-file"),
-            file("key-file"),
-            switch("client-cert-auth"),
-            file("client-crl-file"),
-            text("client-cert-allowed-cn"),
-            text("client-cert-allowed-hostname"),
-            file("trusted-ca-file"),
-            switch("auto-tls"),
-            file("peer-cert-file"),
-            file("peer-key-file"),
-            file("peer-client-cert-file"),
-            file("peer-client-key-file"),
-            switch("peer-client-cert-auth"),
-            file("peer-crl-file"),
+            text("log-outputs").adapted_by(adapters::adapt_log_outputs),
+            file("cert-file").for_security(),
+            file("key-file").for_security(),
+            switch("client-cert-auth").for_security(),
+            file("client-crl-file").for_security(),
+            text("client-cert-allowed-cn").for_security(),
+            text("client-cert-allowed-hostname").for_security(),
+            file("trusted-ca-file").for_security(),
+            switch("auto-tls").for_security(),
+            file("peer-cert-file").for_security(),
+            file("peer-key-file").for_security(),
+            file("peer-client-cert-file").for_security(),
+            file("peer-client-key-file").for_security(),
+            switch("peer-client-cert-auth").for_security(),
+            file("peer-crl-file").for_security(),
             switch("set-member-localaddr"),
-            text("peer-cert-allowed-cn"),
-            text("peer-cert-allowed-hostname"),
-            file("peer-trusted-ca-file"),
-            switch("peer-auto-tls"),
-            switch("peer-skip-client-san-verification"),
-            text("self-signed-cert-validity"),
-            text("cipher-suites"),
-            text("tls-min-version"),
-            text("tls-max-version"),
-            tokens("auth-token"),
-            text("auth-token-ttl"),
-            text("bcrypt-cost"),
+            text("peer-cert-allowed-cn").for_security(),
+            text("peer-cert-allowed-hostname").for_security(),
+            file("peer-trusted-ca-file").for_security(),
+            switch("peer-auto-tls").for_security(),
+            switch("peer-skip-client-san-verification").for_security(),
+            number("self-signed-cert-validity").adapted_by(adapters::adapt_certificate_years),
+            text("cipher-suites").for_security(),
+            text("tls-min-version").for_security(),
+            text("tls-max-version").for_security(),
+            tokens("auth-token").for_security(),
+            number("auth-token-ttl").adapted_by(adapters::lower_to_32_bits),
+            number("bcrypt-cost").adapted_by(adapters::lower_to_32_bits),
             // These variables of Bitnami's chart apply only to `quorate serve`.
             text("root-password").for_scripts().secret(),
             file("root-password-file").for_scripts(),
@@ -219,13 +224,6 @@ const TABLE: &[(Rule, &[Flag])] = &[
             text("discovery-srv"),
             text("discovery-token"),
             text("discovery-endpoints"),
-            text("discovery-cert"),
-            text("discovery-key"),
-            text("discovery-cacert"),
-            text("discovery-user"),
-            text("discovery-password"),
-            switch("discovery-insecure-transport").unless("true"),
-            switch("discovery-insecure-skip-tls-verify"),
         ],
     ),
     (
@@ -236,10 +234,9 @@ const TABLE: &[(Rule, &[Flag])] = &[
         &[text("proxy").unless("off")],
     ),
     (
-        Refused {
-            reason: "quorate does not rotate logs",
-            remedy: "remove the setting, and use logrotate with copytruncate",
-        },
+        Ignored(
+            "quorate does not rotate logs, so a log file grows; use logrotate with copytruncate",
+        ),
         &[switch("enable-log-rotation")],
     ),
     (
@@ -251,12 +248,19 @@ const TABLE: &[(Rule, &[Flag])] = &[
     ),
     (
         Ignored("the gateway needs no certificate, because it opens no connection"),
-        &[text("client-cert-file"), text("client-key-file")],
+        &[text("client-cert-file").for_security(), text("client-key-file").for_security()],
     ),
     (OnlyForImport("the log is always in --data-dir, which needs a fast disk"), &[text("wal-dir")]),
     (
         Ignored("quorate does not use discovery"),
         &[
+            text("discovery-cert"),
+            text("discovery-key"),
+            text("discovery-cacert"),
+            text("discovery-user"),
+            text("discovery-password"),
+            switch("discovery-insecure-transport").unless("true"),
+            switch("discovery-insecure-skip-tls-verify"),
             text("discovery-fallback").unless("exit"),
             text("discovery-proxy"),
             text("discovery-srv-name"),
@@ -383,6 +387,8 @@ const TABLE: &[(Rule, &[Flag])] = &[
             switch("peer-heartbeat-interval"),
             switch("retry-interval"),
             switch("snapshot"),
+            switch("test.coverprofile"),
+            switch("test.outputdir"),
             switch("v"),
             switch("vv"),
         ],

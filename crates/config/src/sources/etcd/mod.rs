@@ -3,6 +3,8 @@
 //! One table (`flags.rs`) decides which of them are honoured. Messages about the others never
 //! contain a value, which may be a secret.
 
+mod adapters;
+mod document;
 pub(super) mod flags;
 mod yaml;
 
@@ -86,6 +88,11 @@ impl Translation {
                 Ok(()) => translation.add(setting),
                 Err(problem) => translation.problems.push(problem),
             }
+        }
+
+        if translation.has_etcd_defaults {
+            let warning = adapters::count_revisions(&mut translation.settings);
+            translation.warnings.extend(warning);
         }
 
         Ok(translation)
@@ -201,6 +208,10 @@ impl Translation {
     }
 
     fn honour(&mut self, mut setting: Setting, flag: Flag) {
+        if self.has_etcd_defaults && flag.kind == Kind::Number {
+            adapters::normalize_number(&mut setting);
+        }
+
         if self.has_etcd_defaults
             && let Some(adapt) = flag.adapter
         {

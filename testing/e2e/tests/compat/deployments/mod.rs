@@ -2,6 +2,7 @@
 
 mod files;
 mod flags;
+mod generated;
 mod own;
 mod readme;
 mod scripts;

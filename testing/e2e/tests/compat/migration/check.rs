@@ -172,13 +172,12 @@ fn the_check_reports_every_error_of_the_flags_without_a_running_etcd() {
         "--no-such-flag",
         "--max-txn-ops",
         "--heartbeat-interval",
-        "--auto-compaction-mode",
         "--auth-token",
         "lost.crt",
         "not valid for the host 192.0.2.1",
     ];
     assert_findings(&report, "refused", &refused);
-    assert_findings(&report, "differs", &["--enable-pprof"]);
+    assert_findings(&report, "differs", &["--enable-pprof", "--auto-compaction-retention"]);
     assert_findings(&report, "unchecked", &["\"cluster\"", "no snapshot"]);
     assert!(!outcome.stdout.contains("flag secret") && !outcome.stdout.contains("\"secret"));
     assert_eq!(fs::read_dir(&directory).unwrap().count(), 1);
