@@ -12,6 +12,7 @@ pub use quorate_replica::{
 };
 
 pub use crate::config::{Bootstrap, NodeConfig};
+pub use crate::driver::priority::probe_priorities;
 pub use crate::driver::timeline::Stages;
 pub use crate::error::{ForceError, JoinError};
 pub use crate::handle::RawNode;

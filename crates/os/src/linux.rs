@@ -5,12 +5,17 @@ use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::sync::Mutex;
+use std::sync::{Mutex, OnceLock};
 use std::{fs, io};
 
 use procfs::process::{FDTarget, MountInfo, Process as Folder, all_processes};
 use procfs::{Current, Meminfo, ProcResult, ProcessCGroup, WithCurrentSystemInfo};
-use rustix::process::{Pid, Signal, getpid, set_child_subreaper, set_parent_process_death_signal};
+use rustix::io::retry_on_intr;
+use rustix::process::{
+    DumpableBehavior, Pid, Signal, WaitOptions, getpid, set_child_subreaper, set_dumpable_behavior,
+    set_parent_process_death_signal, setpriority_process, waitpid,
+};
+use rustix::time::{ClockId, clock_gettime};
 
 use crate::{Launch, Process, Usage};
 
@@ -19,17 +24,30 @@ pub(crate) const OPEN_FILES_MAX: u64 = 1 << 31;
 
 /// Returns the resources that this process uses.
 pub fn usage() -> Option<Usage> {
+    // A step of the clock changes the boot time. A later start time would look like a restart.
+    static BOOT_TIME: OnceLock<f64> = OnceLock::new();
+
     let folder = Folder::myself().ok()?;
     let stat = folder.stat().ok()?;
     let seconds = |ticks: u64| ticks as f64 / procfs::ticks_per_second() as f64;
     Some(Usage {
         cpu_seconds: seconds(stat.utime + stat.stime),
-        started: procfs::boot_time_secs().ok()? as f64 + seconds(stat.starttime),
+        started: BOOT_TIME.get_or_init(boot_time) + seconds(stat.starttime),
         resident_bytes: stat.rss_bytes().get(),
         virtual_bytes: stat.vsize,
         threads: stat.num_threads.try_into().ok(),
         open_files: folder.fd_count().ok()? as u64,
     })
+}
+
+/// Returns the time of the boot, in seconds since the Unix epoch. `/proc/stat` has it too, but
+/// systemd's `ProcSubset=pid` hides that file.
+fn boot_time() -> f64 {
+    let seconds = |clock| {
+        let time = clock_gettime(clock);
+        time.tv_sec as f64 + time.tv_nsec as f64 / 1e9
+    };
+    (seconds(ClockId::Realtime) - seconds(ClockId::Boottime)).floor()
 }
 
 /// Returns the anonymous resident memory of this process. The system can reclaim the rest.
@@ -48,7 +66,26 @@ pub fn memory_limit(pid: Option<i32>) -> Option<u64> {
         None => own_cgroup_limit(),
     };
 
-    Meminfo::current().ok().map(|host| host.mem_total).into_iter().chain(of_cgroups).min()
+    host_memory().into_iter().chain(of_cgroups).min()
+}
+
+/// Returns true if [`memory_limit`] is the host's memory, although a cgroup that this process
+/// cannot see may have a lower limit.
+pub fn may_miss_memory_limit() -> bool {
+    let Some(files) = cgroups_of(Folder::myself()).and_then(LimitFiles::find) else { return true };
+    files.may_miss_limit(host_memory().unwrap_or(u64::MAX))
+}
+
+/// Returns the host's memory. The file comes first, because LXC puts a container's share there.
+fn host_memory() -> Option<u64> {
+    if let Ok(host) = Meminfo::current() {
+        return Some(host.mem_total);
+    }
+
+    // systemd's `ProcSubset=pid` hides the file.
+    let host = rustix::system::sysinfo();
+    let bytes = u128::from(host.totalram) * u128::from(host.mem_unit);
+    u64::try_from(bytes).ok().filter(|bytes| *bytes > 0)
 }
 
 /// Returns the limit of this process's cgroups. A member reads it every few seconds, so the files
@@ -73,14 +110,35 @@ struct LimitFiles {
     /// The cgroups of the process.
     groups: Vec<ProcessCGroup>,
     paths: Vec<PathBuf>,
+    /// True if the files cover all ancestors of the cgroups.
+    is_complete: bool,
 }
 
 impl LimitFiles {
     fn find(groups: Vec<ProcessCGroup>) -> Option<Self> {
         let mounts = Folder::myself().ok()?.mountinfo().ok()?;
-        let paths =
-            mounts.iter().filter_map(|mount| limit_paths(&groups, mount)).flatten().collect();
-        Some(Self { groups, paths })
+        Some(Self::in_mounts(groups, &mounts.0))
+    }
+
+    fn in_mounts(groups: Vec<ProcessCGroup>, mounts: &[MountInfo]) -> Self {
+        let mut files = Self { groups, paths: Vec::new(), is_complete: false };
+
+        for mount in mounts {
+            let Some(paths) = limit_paths(&files.groups, mount) else { continue };
+            files.paths.extend(paths);
+
+            // In version 2, only the host's root lacks the second file. A container sees another
+            // cgroup at the mount point, and nothing reports the limits above that one.
+            let has_file = |name| mount.mount_point.join(name).exists();
+            files.is_complete |= has_file("cgroup.procs") && !has_file("cgroup.events");
+        }
+
+        files
+    }
+
+    /// Returns true if no file has a limit below the host's memory, but a hidden one could.
+    fn may_miss_limit(&self, host_bytes: u64) -> bool {
+        !self.is_complete && self.read().is_none_or(|limit| host_bytes <= limit)
     }
 
     fn are_for(&self, groups: &[ProcessCGroup]) -> bool {
@@ -173,6 +231,31 @@ pub fn own_program() -> Option<&'static Path> {
     Some(Path::new("/proc/self/exe")).filter(|path| path.exists())
 }
 
+/// Returns true if this process may lower its priority. A child tries it, because a seccomp filter
+/// may kill the caller.
+#[expect(unsafe_code, reason = "no safe call starts a child without another program")]
+pub fn can_lower_priority() -> bool {
+    /// The lowest priority, which needs no privilege.
+    const NICE_MAX: i32 = 19;
+
+    // SAFETY: The child makes only system calls, so it needs no lock that another thread has held.
+    let child = unsafe { libc::fork() };
+    if child == 0 {
+        // A killed child must leave no core dump.
+        let result = set_dumpable_behavior(DumpableBehavior::NotDumpable)
+            .and_then(|()| setpriority_process(None, NICE_MAX));
+
+        // SAFETY: The call ends the child without running the parent's exit handlers.
+        unsafe { libc::_exit(result.is_err().into()) };
+    }
+    if child < 0 {
+        return false;
+    }
+
+    let ended = retry_on_intr(|| waitpid(Pid::from_raw(child), WaitOptions::empty()));
+    matches!(ended, Ok(Some((_, status))) if status.exit_status() == Some(0))
+}
+
 /// Makes this process the parent of each descendant whose own parent exits.
 pub fn adopt_orphans() -> io::Result<()> {
     Ok(set_child_subreaper(Some(getpid()))?)
@@ -223,8 +306,7 @@ mod tests {
             let mut groups = vec![group(0, vec![])];
             groups.extend((version == 1).then(|| group(4, vec!["memory".into()])));
 
-            let paths = limit_paths(&groups, &MountInfo::from_line(&line).unwrap());
-            LimitFiles { groups, paths: paths.unwrap_or_default() }
+            LimitFiles::in_mounts(groups, &[MountInfo::from_line(&line).unwrap()])
         }
     }
 
@@ -266,6 +348,26 @@ mod tests {
         assert_eq!(count(VERSION_1, "/", 1), 1, "only a parent has a file");
         assert_eq!(count("cgroup x rw,cpu", "/", 1), 0);
         assert_eq!(count("tmpfs x rw", "/", 2), 0);
+    }
+
+    #[test]
+    fn a_limit_may_be_missed_only_if_none_is_found_and_an_ancestor_is_hidden() {
+        let may_miss = |files, kind, root, version| {
+            Mount::with(files).files(kind, root, version).may_miss_limit(1000)
+        };
+        let host = [("cgroup.procs", "")];
+        let container =
+            |limit| [("cgroup.procs", ""), ("cgroup.events", ""), ("memory.max", limit)];
+        let [unlimited, generous, limited] = ["max", "2000", "900"].map(container);
+
+        assert!(may_miss(&unlimited, VERSION_2, "/a/b", 2));
+        assert!(may_miss(&generous, VERSION_2, "/a/b", 2));
+        assert!(may_miss(&[], VERSION_2, "/", 2), "another mount covers the cgroups");
+        assert!(may_miss(&host, VERSION_2, "/", 1), "the memory controller is not mounted");
+
+        assert!(!may_miss(&limited, VERSION_2, "/a/b", 2));
+        assert!(!may_miss(&host, VERSION_2, "/", 2));
+        assert!(!may_miss(&host, VERSION_1, "/a/b", 1));
     }
 
     #[test]

@@ -49,6 +49,16 @@ pub fn memory_limit(_pid: Option<i32>) -> Option<u64> {
     Some(system.total_memory()).filter(|bytes| *bytes > 0)
 }
 
+/// Returns false, because no process has a limit of its own.
+pub fn may_miss_memory_limit() -> bool {
+    false
+}
+
+/// Returns false, because a thread has no priority of its own.
+pub fn can_lower_priority() -> bool {
+    false
+}
+
 /// Returns the visible processes.
 pub fn processes() -> Vec<Process> {
     let Ok(mut system) = System::new() else { return Vec::new() };

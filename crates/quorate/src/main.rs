@@ -371,7 +371,12 @@ fn serve(command: impl Future<Output = Result<()>>) -> Result<ExitCode> {
         tracing::warn!(%error, "cannot raise the limit on open files");
     }
 
-    allocator::start_purging()?;
+    quorate_node::internal::probe_priorities(quorate_os::can_lower_priority);
+
+    // Without the thread, the allocator returns the memory itself, but later.
+    if let Err(error) = allocator::start_purging() {
+        tracing::warn!(%error, "cannot start the thread that returns free memory");
+    }
 
     let runtime = runtime::build()?;
     let result = runtime.block_on(async {

@@ -213,8 +213,10 @@ impl DiskFile for RealFile {
             match rustix::fs::fallocate(&self.file, FallocateFlags::empty(), old, length - old) {
                 Ok(()) => return Ok(()),
                 Err(Errno::INTR) => {}
-                // Not every file system supports `fallocate`. Writing zeros also reserves space.
-                Err(Errno::OPNOTSUPP | Errno::NOSYS) => return self.write_zeros(old, length),
+                // A file system or a sandbox may reject this. Writing zeros also reserves space.
+                Err(Errno::OPNOTSUPP | Errno::NOSYS | Errno::PERM) => {
+                    return self.write_zeros(old, length);
+                }
                 Err(error) => return Err(error.into()),
             }
         }

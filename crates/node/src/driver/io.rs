@@ -17,6 +17,7 @@ use quorate_replica::{AppendJob, ApplyJob, CheckpointDone, CheckpointJob};
 use super::inbox::{Event, Inbox};
 use super::replies::{Finished, Query};
 use super::{Machine, STACK_BYTES};
+use crate::driver::priority::lower_priority;
 use crate::metrics::NodeMetrics;
 use crate::storage::Storage;
 
@@ -27,10 +28,6 @@ const FULL_PAUSE: Duration = Duration::from_millis(250);
 /// The pause after each MiB that is freed from a removed file. The pause is several times as long
 /// as freeing a MiB takes, which leaves most of the disk's time to the log.
 const REMOVAL_PAUSE: Duration = Duration::from_millis(7);
-
-/// The nice value of a thread with [`Priority::Low`].
-#[cfg(target_os = "linux")]
-const LOW_PRIORITY_NICE: i32 = 10;
 
 /// A function that queues a job, or runs it. The result arrives in the inbox.
 type Worker<J> = Box<dyn Fn(J) + Send>;
@@ -358,15 +355,6 @@ enum Priority {
     Normal,
     /// The priority of snapshots, which are less urgent than client requests.
     Low,
-}
-
-/// Lowers the priority of this thread. Only Linux sets the priority per thread; elsewhere it would
-/// affect the whole process.
-fn lower_priority() {
-    #[cfg(target_os = "linux")]
-    if let Err(error) = rustix::process::setpriority_process(None, LOW_PRIORITY_NICE) {
-        tracing::debug!(%error, "cannot lower the priority of a checkpoint thread");
-    }
 }
 
 /// A writer that fails once the member is shutting down.

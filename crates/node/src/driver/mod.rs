@@ -8,6 +8,7 @@ pub(crate) mod logging;
 mod members;
 mod open;
 mod pending;
+pub(crate) mod priority;
 pub(crate) mod replies;
 mod shutdown;
 pub(crate) mod timeline;

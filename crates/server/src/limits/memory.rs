@@ -79,6 +79,14 @@ impl Memory {
             tracing::warn!("the memory limit is unknown and 2 GiB is assumed; set {VARIABLE}");
             return Ok(Self { bytes: ASSUMED_BYTES });
         };
+
+        if quorate_os::may_miss_memory_limit() {
+            tracing::warn!(
+                "no memory limit is visible, so the host's {} is assumed; if a limit applies from \
+                 outside this container or sandbox, set {VARIABLE}",
+                ByteSize(bytes)
+            );
+        }
         Ok(Self { bytes })
     }
 

@@ -21,6 +21,8 @@ mod move_leader;
 mod repl;
 mod reports;
 mod s3_backup;
+#[cfg(target_os = "linux")]
+mod sandboxes;
 mod shell;
 mod single_member;
 mod text;
