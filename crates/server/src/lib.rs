@@ -55,5 +55,5 @@ pub mod report {
     pub use crate::metrics::events::EventKind;
     pub use crate::status::events::{Event, Events};
     pub use crate::status::model::*;
-    pub use crate::status::verdict::{Check, Finding, Health, Severity, Verdict};
+    pub use crate::status::verdict::{Check, Finding, Health, Lineage, Severity, Verdict};
 }

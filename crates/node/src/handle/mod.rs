@@ -477,6 +477,14 @@ where
         Ok(self.current_members().await?.continues_restore())
     }
 
+    /// Returns the number of members that the cluster has removed, as this member knows them.
+    ///
+    /// # Errors
+    /// Fails if the node stops.
+    pub async fn removed_count(&self) -> Result<usize, Error> {
+        Ok(self.current_members().await?.removed.len())
+    }
+
     async fn current_members(&self) -> Result<Members, Error> {
         let view = self.inner.inbox.ask(Event::Members).await.map_err(|_| Error::Stopped)?;
         Ok(view.current)

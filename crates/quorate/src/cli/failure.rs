@@ -155,13 +155,12 @@ impl Failure {
     /// Replaces a general hint by the cause that the cluster's verdict names, if there is one.
     pub(super) async fn diagnose(self, client: &Client) -> Self {
         let Some((symptom, text)) = &self.symptom else { return self };
-        let Ok(Ok(cluster)) =
-            timeout(DIAGNOSIS_TIMEOUT, survey::cluster_at_endpoints(client)).await
+        let Ok(Ok(survey)) = timeout(DIAGNOSIS_TIMEOUT, survey::cluster_at_endpoints(client)).await
         else {
             return self;
         };
 
-        let findings = Verdict::of(&cluster).findings;
+        let findings = Verdict::of(&survey.cluster).findings;
         match findings.iter().find_map(|finding| symptom.explain(finding)) {
             Some(cause) => Self::new(format!("{text}. {cause}")).with_code(self.code),
             None => self,

@@ -23,6 +23,7 @@ mod reports;
 mod s3_backup;
 #[cfg(target_os = "linux")]
 mod sandboxes;
+mod separate_clusters;
 mod shell;
 mod single_member;
 mod text;

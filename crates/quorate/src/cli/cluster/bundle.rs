@@ -14,6 +14,7 @@ use quorate_server::report::{ClusterStatus, Verdict};
 use serde::Serialize;
 use serde_json::Value;
 
+use super::split::{self, Split};
 use super::status::cause;
 use super::survey;
 use crate::cli::failure::Failure;
@@ -44,6 +45,7 @@ enum Part<T> {
 pub(super) async fn save(
     client: &Client,
     mut cluster: ClusterStatus,
+    split: Option<&Split>,
     path: &Path,
 ) -> Result<(), Failure> {
     remove_secrets(&mut cluster);
@@ -51,7 +53,7 @@ pub(super) async fn save(
     let bundle = Bundle {
         saved_at: humantime::format_rfc3339_seconds(SystemTime::now()).to_string(),
         client_version: env!("CARGO_PKG_VERSION"),
-        verdict: Verdict::of(&cluster),
+        verdict: split::verdict(&cluster, split),
         cluster,
         events: report(client, "/events?limit=10000").await,
         figures: report(client, "/figures?span=86400").await,

@@ -11,7 +11,9 @@ use quorate_server::report::{
     Check, ClusterStatus, Finding, Quota, Quotas, Severity, Status, Verdict, size,
 };
 
-use super::{bundle, survey};
+use super::status::fetch_statuses;
+use super::survey::{self, Survey};
+use super::{bundle, split};
 use crate::cli::Session;
 use crate::cli::failure::Failure;
 use crate::cli::output::Outcome;
@@ -23,8 +25,8 @@ Examples:
   quorate doctor -w json
   quorate doctor --bundle report.json    save what a bug report needs
 
-One reachable member is enough; it collects the statuses of the others. 'quorate events' shows what
-has happened earlier.
+One reachable member is enough; it collects the statuses of the others. To find separate clusters,
+list all members in --endpoints. 'quorate events' shows what has happened earlier.
 
 A bundle has the statuses, the findings, the events, a day of chart data, and the metrics of the
 endpoints. It has no values, passwords, tokens or log entries. It names hosts, topics and users.
@@ -76,8 +78,14 @@ enum CheckResult {
 
 impl Doctor {
     pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
-        let cluster = survey::whole_cluster(&session.client).await?;
-        let verdict = Verdict::of(&cluster);
+        // An endpoint that sends no report, such as an etcd, may still belong to another cluster.
+        let (statuses, survey) = tokio::join!(
+            fetch_statuses(session, session.client.endpoints().cloned().collect()),
+            survey::whole_cluster(&session.client),
+        );
+        let Survey { cluster, responders } = survey?;
+        let split = statuses.find_split(&responders);
+        let verdict = split::verdict(&cluster, split.as_ref());
 
         // `--skip` cannot hide a failure.
         let is_shown = |finding: &&Finding| {
@@ -93,7 +101,7 @@ impl Doctor {
         session.print(&outcome)?;
 
         if let Some(path) = &self.bundle {
-            bundle::save(&session.client, cluster, path).await?;
+            bundle::save(&session.client, cluster, split.as_ref(), path).await?;
         }
 
         match findings.iter().map(|finding| finding.severity).max() {

@@ -9,6 +9,7 @@ pub(super) mod join;
 pub(super) mod member;
 pub(super) mod move_leader;
 pub(super) mod probe;
+mod split;
 pub(super) mod status;
 pub(super) mod survey;
 pub(super) mod upgrade;

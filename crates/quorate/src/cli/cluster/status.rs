@@ -12,11 +12,13 @@ use quorate_client::message::{AlarmMember, Member, ResponseHeader, StatusRespons
 use quorate_client::{Endpoint, Error, MemberListOptions};
 use quorate_config::duration;
 use quorate_proto::etcdserverpb::AlarmType;
-use quorate_server::report::{self, Check, ClusterStatus, Health, Severity, Verdict};
+use quorate_server::report::{self, Check, ClusterStatus, Health, Lineage, Severity};
 use serde::Serialize;
 
 use super::move_leader::name;
-use super::{display, doctor, survey};
+use super::split::{self, Responder, Split};
+use super::survey::{self, Survey};
+use super::{display, doctor};
 use crate::cli::Session;
 use crate::cli::failure::{Failure, TLS_HINT};
 use crate::cli::output::json::Object;
@@ -84,14 +86,19 @@ impl Status {
         };
 
         // etcd has no such report, and a caller may lack the permission for it.
-        let (mut statuses, cluster) = tokio::join!(
+        let (mut statuses, survey) = tokio::join!(
             fetch_statuses(session, endpoints.clone()),
             survey::cluster_at_endpoints(&session.client),
         );
-        let cluster = cluster.ok();
+        let (cluster, responders) = match survey {
+            Ok(Survey { cluster, responders }) => (Some(cluster), responders),
+            Err(_) => (None, Vec::new()),
+        };
         if let Some(cluster) = cluster.as_ref().filter(|_| self.cluster) {
             statuses.add_relayed(&endpoints, cluster);
         }
+
+        let split = statuses.find_split(&responders);
 
         // The endpoints that have responded are shown even if others have failed.
         let Statuses { states, errors } = statuses;
@@ -102,27 +109,30 @@ impl Status {
         if has_states {
             if is_table {
                 rows.complete(session, &endpoints, self.cluster).await;
+                rows.separate = split.is_some().then_some(responders);
             }
             Printer { format: Some(format), ..session.printer }.print(&rows)?;
         }
 
         match &cluster {
-            Some(cluster) => print_verdict(cluster, is_table),
+            Some(cluster) => print_verdict(cluster, split.as_ref(), is_table),
             None => rows.print_warnings(is_table),
         }
-        rows.check_one_cluster()?;
+        if let Some(split) = split {
+            return Err(Failure::new(split));
+        }
 
         if errors.is_empty() { Ok(()) } else { Err(summarize_errors(&errors, endpoints.len())) }
     }
 }
 
 /// Prints the findings to stderr, so that scripts still find their fields in stdout.
-fn print_verdict(cluster: &ClusterStatus, is_table: bool) {
+fn print_verdict(cluster: &ClusterStatus, split: Option<&Split>, is_table: bool) {
     if is_table && let Some(state) = leader_leases(cluster) {
         note(&format!("Leader leases are {state}."));
     }
 
-    let verdict = Verdict::of(cluster);
+    let verdict = split::verdict(cluster, split);
     if is_table || verdict.health != Health::Healthy {
         note(&verdict.to_string());
     }
@@ -233,6 +243,13 @@ pub(in crate::cli) struct Statuses {
 }
 
 impl Statuses {
+    /// Compares all endpoints that have sent a status, or are among the `responders` of a survey.
+    pub(super) fn find_split(&self, responders: &[Responder]) -> Option<Split> {
+        let mut all = Vec::from_iter(self.states.iter().map(State::responder));
+        all.extend_from_slice(responders);
+        Split::find(&all)
+    }
+
     /// Replaces the error of each `requested` endpoint by the status that another member relays.
     fn add_relayed(&mut self, requested: &[Endpoint], cluster: &ClusterStatus) {
         let has_failed =
@@ -286,6 +303,8 @@ struct Rows {
     members: Vec<Member>,
     /// The members without a status. They are listed only in a table.
     absent: Vec<Absent>,
+    /// The source of the names if the endpoints belong to separate clusters, which may share ids.
+    separate: Option<Vec<Responder>>,
 }
 
 /// A row for a member without a status.
@@ -329,22 +348,13 @@ impl Rows {
         }
     }
 
-    /// Fails if two endpoints cannot belong to one cluster.
-    fn check_one_cluster(&self) -> Result<(), Failure> {
-        for (position, first) in self.states.iter().enumerate() {
-            for second in &self.states[position + 1..] {
-                let Some(reason) = first.conflict(second) else { continue };
+    /// Returns the name of the member that has sent a status, or else its id.
+    fn name_of(&self, state: &State) -> String {
+        let Some(responders) = &self.separate else { return name(&self.members, state.id()) };
 
-                let first = first.endpoint.as_given();
-                let second = second.endpoint.as_given();
-                return Err(Failure::new(format!(
-                    "{first} and {second} belong to separate clusters, because {reason}; if they \
-                     should be one, see docs/recovering/separate-clusters.md"
-                )));
-            }
-        }
-
-        Ok(())
+        let responder = responders.iter().find(|responder| responder.endpoint == state.endpoint);
+        let own_name = responder.and_then(|responder| responder.lineage.name.clone());
+        own_name.unwrap_or_else(|| format!("{:x}", state.id()))
     }
 
     /// Prints the errors and the warnings of the endpoints, for lack of a verdict.
@@ -440,33 +450,19 @@ impl State {
         self.id() != 0 && self.status.leader == self.id()
     }
 
-    /// Returns the reason why `other` cannot belong to the same cluster, if any.
-    fn conflict(&self, other: &Self) -> Option<String> {
-        let own_cluster = self.cluster_id();
-        let other_cluster = other.cluster_id();
-        if own_cluster != other_cluster {
-            return Some(format!("their cluster ids are {own_cluster:x} and {other_cluster:x}"));
-        }
-
+    /// Returns the part of the status that shows to which cluster the endpoint belongs.
+    fn responder(&self) -> Responder {
         // A member that reports no history, such as an etcd, has the value 0.
-        let own_history = self.status.quorate_history;
-        let other_history = other.status.quorate_history;
-        let are_histories_known = own_history != 0 && other_history != 0;
-        if are_histories_known && own_history != other_history {
-            return Some(format!(
-                "their histories are {own_history:016x} and {other_history:016x}"
-            ));
-        }
+        let history = Some(self.status.quorate_history).filter(|history| *history != 0);
 
-        // A term has at most one leader (§5.2). A deposed leader has an earlier term, and one
-        // member may respond at two URLs.
-        let term = self.status.raft_term;
-        let are_two_leaders = self.is_leader() && other.is_leader() && self.id() != other.id();
-        if are_two_leaders && other.status.raft_term == term {
-            return Some(format!("both lead in term {term}"));
-        }
-
-        None
+        let lineage = Lineage {
+            cluster: format!("{:x}", self.cluster_id()),
+            history: history.map(|history| format!("{history:016x}")),
+            id: format!("{:x}", self.id()),
+            name: None,
+            leader_term: self.is_leader().then_some(self.status.raft_term),
+        };
+        Responder { endpoint: self.endpoint.clone(), lineage }
     }
 
     /// Returns the index of the last log entry. An etcd server reports only its commit index.
@@ -546,7 +542,7 @@ impl State {
     }
 
     /// Returns the cells of the table's row, in column order.
-    fn table_cells(&self, members: &[Member]) -> [String; 8] {
+    fn table_cells(&self, name: String) -> [String; 8] {
         let status = &self.status;
 
         // An etcd server reports neither a release of quorate nor the term of its last entry.
@@ -563,7 +559,7 @@ impl State {
         };
 
         [
-            name(members, self.id()),
+            name,
             self.endpoint.to_string(),
             self.role().to_owned(),
             status.raft_term.to_string(),
@@ -589,7 +585,7 @@ impl Report for Rows {
     fn table(&self, _: Style) -> Option<Table> {
         let heading =
             ["MEMBER", "ENDPOINT", "ROLE", "TERM", "LAST ENTRY", "APPLIED", "SIZE", "VERSION"];
-        let responding = self.states.iter().map(|state| state.table_cells(&self.members));
+        let responding = self.states.iter().map(|state| state.table_cells(self.name_of(state)));
         let absent = self.absent.iter().map(Absent::table_cells);
 
         Some(Table::new(heading, responding.chain(absent)))
@@ -624,7 +620,7 @@ fn divide_rounded(dividend: u64, divisor: u64) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use quorate_client::message::{ResponseHeader, StatusResponse};
+    use quorate_client::message::StatusResponse;
 
     use super::{Rows, State, size};
     use crate::cli::output::{Format, Printer, Style};
@@ -649,22 +645,6 @@ mod tests {
         assert_eq!(shown(Format::Simple), "h:1, 0, 3.6.4, 0 B, false, false, 0, 0, 0, \n");
         let table = shown(Format::Table);
         assert!(table.contains("| 0/0        | 0       | 0 B  | 0.1.0 (0.1) |"), "{table}");
-    }
-
-    #[test]
-    fn two_leaders_in_one_term_are_a_conflict() {
-        let leader = |cluster_id, member_id, raft_term| {
-            let header = Some(ResponseHeader { cluster_id, member_id, ..Default::default() });
-            let status =
-                StatusResponse { header, leader: member_id, raft_term, ..Default::default() };
-            State { endpoint: "h:1".parse().unwrap(), status }
-        };
-
-        let first = leader(7, 1, 2);
-        assert_eq!(first.conflict(&leader(7, 2, 2)).unwrap(), "both lead in term 2");
-        assert_eq!(first.conflict(&leader(8, 1, 3)).unwrap(), "their cluster ids are 7 and 8");
-        assert_eq!(first.conflict(&leader(7, 2, 3)), None, "a deposed leader is no conflict");
-        assert_eq!(first.conflict(&leader(7, 1, 2)), None, "a member may have two URLs");
     }
 
     #[test]

@@ -7,10 +7,11 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate_client::{Client, Endpoint, Error};
-use quorate_server::report::ClusterStatus;
+use quorate_server::report::{ClusterStatus, Lineage};
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
+use super::split::Responder;
 use super::status::cause;
 use crate::cli::failure::Failure;
 
@@ -55,13 +56,22 @@ pub(super) async fn fetch_from_endpoints<T: DeserializeOwned>(
     client: &Client,
     path: &str,
 ) -> Result<Vec<T>, Failure> {
+    let documents = fetch_by_endpoint(client, path).await?;
+    Ok(documents.into_iter().map(|(_, document)| document).collect())
+}
+
+/// Works like [`fetch_from_endpoints`], but also returns the sender of each document.
+async fn fetch_by_endpoint<'a, T: DeserializeOwned>(
+    client: &'a Client,
+    path: &str,
+) -> Result<Vec<(&'a Endpoint, T)>, Failure> {
     let results = join_all(client.endpoints().map(|endpoint| fetch(client, endpoint, path))).await;
 
     let mut documents = Vec::new();
     let mut errors = Vec::new();
-    for result in results {
+    for (endpoint, result) in client.endpoints().zip(results) {
         match result {
-            Ok(document) => documents.push(document),
+            Ok(document) => documents.push((endpoint, document)),
             Err(error) => errors.push(error),
         }
     }
@@ -83,11 +93,27 @@ pub(super) async fn fetch_from_endpoints<T: DeserializeOwned>(
     )))
 }
 
-/// Returns the statuses that the endpoints know together.
-pub(in crate::cli) async fn cluster_at_endpoints(
-    client: &Client,
-) -> Result<ClusterStatus, Failure> {
-    let mut views: Vec<ClusterStatus> = fetch_from_endpoints(client, "/cluster").await?;
+/// The reports of all endpoints.
+pub(in crate::cli) struct Survey {
+    /// The statuses that the endpoints know together.
+    pub(in crate::cli) cluster: ClusterStatus,
+    /// The endpoints that have sent their own status. `cluster` has only one for each member id.
+    pub(super) responders: Vec<Responder>,
+}
+
+/// Fetches and merges the reports of all endpoints.
+pub(in crate::cli) async fn cluster_at_endpoints(client: &Client) -> Result<Survey, Failure> {
+    let mut views = Vec::new();
+    let mut responders = Vec::new();
+    for (endpoint, view) in fetch_by_endpoint::<ClusterStatus>(client, "/cluster").await? {
+        if let Some(collector) = view.member(&view.collected_by)
+            && let Some(status) = collector.status()
+        {
+            let lineage = Lineage::of(collector, status);
+            responders.push(Responder { endpoint: endpoint.clone(), lineage });
+        }
+        views.push(view);
+    }
 
     // The view with the newest leader has the current members.
     let term = |view: &ClusterStatus| view.leader().map(|leader| leader.status.term);
@@ -96,13 +122,13 @@ pub(in crate::cli) async fn cluster_at_endpoints(
     let mut views = views.into_iter();
     let mut cluster = views.next().unwrap_or_default();
     views.for_each(|view| cluster.merge(view));
-    Ok(cluster)
+    Ok(Survey { cluster, responders })
 }
 
 /// Works like [`cluster_at_endpoints`], but also tries the client URLs of the missing members. They
 /// may run on the other side of a partition, or in a separate cluster.
-pub(super) async fn whole_cluster(client: &Client) -> Result<ClusterStatus, Failure> {
-    let mut cluster = cluster_at_endpoints(client).await?;
+pub(super) async fn whole_cluster(client: &Client) -> Result<Survey, Failure> {
+    let Survey { mut cluster, responders } = cluster_at_endpoints(client).await?;
 
     let missing = cluster.members.iter().filter(|member| member.status.is_none());
     let urls = missing.flat_map(|member| &member.client_urls);
@@ -114,5 +140,5 @@ pub(super) async fn whole_cluster(client: &Client) -> Result<ClusterStatus, Fail
     };
     let views = join_all(others.iter().map(fetch_view)).await;
     views.into_iter().flatten().for_each(|view| cluster.merge(view));
-    Ok(cluster)
+    Ok(Survey { cluster, responders })
 }

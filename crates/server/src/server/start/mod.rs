@@ -3,6 +3,7 @@
 //! [`Start`] runs the loop, and calls these [`Steps`] when a rule needs them.
 
 mod archive;
+mod ignored_members;
 mod initial_restore;
 
 use std::fmt::Debug;
@@ -96,7 +97,7 @@ pub(super) async fn prepare(
     Ok(Prepared { node, first_start, provisional_restore, rule, forces_new_cluster })
 }
 
-/// Logs how a member has started, and warns if its `--join` has had no effect.
+/// Logs how a member has started, and warns if `--initial-cluster` or `--join` has no effect.
 pub(super) async fn log_outcome(config: &ServerConfig, rule: Rule, member: &LocalMember) {
     let outcome = if rule.action.is_resume() {
         "resuming with the identity and the members in the data directory"
@@ -106,6 +107,10 @@ pub(super) async fn log_outcome(config: &ServerConfig, rule: Rule, member: &Loca
         "the data directory is empty; joining the existing cluster"
     };
     tracing::info!("{outcome} (rule {} in docs/reference/start.md)", rule.number);
+
+    if rule.action.is_resume() {
+        ignored_members::warn(config, member).await;
+    }
 
     // Warn if the member has `--join`, but resumes a cluster in which it is alone. The operator has
     // probably forgotten the flag at the first start, and so has founded a separate cluster.
@@ -276,16 +281,7 @@ impl Steps for ServerSteps<'_> {
 
         let import =
             move || import_directory(DataDir { platform: &platform, path: &path }, &wal_dir);
-        let imported =
-            spawn_blocking(import).await.map_err(|error| self.unusable(error.into()))??;
-
-        if imported.members.len() < self.config.cluster.members.len() {
-            tracing::warn!(
-                "--initial-cluster is ignored, because etcd's data directory lists only {}; add \
-                 the other members with 'member add' and empty data directories",
-                imported.list()
-            );
-        }
+        spawn_blocking(import).await.map_err(|error| self.unusable(error.into()))??;
         Ok(())
     }
 }

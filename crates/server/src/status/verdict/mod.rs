@@ -7,6 +7,7 @@
 //! **Invariant:** a verdict reveals only what its statuses contain. It is computed after their
 //! reduction for the caller.
 
+mod lineage;
 mod member;
 #[cfg(test)]
 mod tests;
@@ -17,6 +18,7 @@ use std::fmt;
 use quorate_node::internal::Impairment;
 use serde::Serialize;
 
+pub use self::lineage::Lineage;
 pub(super) use self::member::findings_of;
 use super::model::{ClusterStatus, Leader, Member, Status};
 
@@ -148,6 +150,18 @@ impl Verdict {
             summary: summarize(cluster, leader, &quorum),
             tolerated_failures: quorum.tolerated_failures(),
             findings,
+        }
+    }
+
+    /// Adds that two endpoints have a [`Lineage::conflict`], unless a split is known already.
+    pub fn add_split(&mut self, first: &str, second: &str, reason: &str) {
+        if self.findings.iter().any(Finding::is_split) {
+            return;
+        }
+
+        self.findings.insert(0, Finding::of_split(first, second, reason));
+        if self.health == Health::Healthy {
+            self.health = Health::Degraded;
         }
     }
 }
@@ -397,20 +411,8 @@ fn check_same_cluster(
     let collector = cluster.member(&cluster.collected_by)?;
     let own = collector.status()?;
 
-    let reason = if own.cluster != status.cluster {
-        format!("their cluster ids are {} and {}", own.cluster, status.cluster)
-    } else if let (Some(own), Some(other)) = (&own.history, &status.history)
-        && own != other
-    {
-        format!("their histories are {own} and {other}")
-    } else {
-        return None;
-    };
-
-    let name = member.name();
-    let cause = format!("{} and {name} belong to separate clusters: {reason}.", collector.name());
-    let remedy = "If they should be one, see docs/recovering/separate-clusters.md.";
-    Some(Finding::new(Check::Members, Severity::Failure, cause, remedy).at(name))
+    let reason = Lineage::of(collector, own).conflict(&Lineage::of(member, status))?;
+    Some(Finding::of_split(collector.name(), member.name(), &reason).at(member.name()))
 }
 
 /// Reports a member that has another leader, or is far behind this one.
