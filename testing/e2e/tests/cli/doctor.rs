@@ -177,10 +177,10 @@ fn a_bundle_has_the_reports_but_no_key_and_no_value() {
 }
 
 #[test]
-fn a_lock_names_the_ordinary_key_that_blocks_it() {
+fn a_lock_names_the_expiring_key_that_blocks_it() {
     let cluster = Cluster::start(1);
     let url = cluster.members[0].client_url();
-    run(&["put", "orders/1", "x", "--endpoints", &url]);
+    run(&["put", "orders/1", "x", "--ttl=1h", "--endpoints", &url]);
 
     let outcome = run(&["lock", "orders", "--no-wait", "--endpoints", &url, "--", "true"]);
     assert!(outcome.code == Some(124) && outcome.stderr.contains("'orders/1'"), "{outcome:?}");
