@@ -26,7 +26,7 @@ pub trait Disk: Clone + Debug + Send + Sync + 'static {
     type Lock: Debug + Send + Sync + 'static;
 
     /// Locks the directory exclusively. Fails with [`io::ErrorKind::WouldBlock`] if it is already
-    /// locked.
+    /// locked. Only read-only disks may share the lock with each other.
     fn lock(&self) -> io::Result<Self::Lock>;
 
     /// Returns the names of all files.

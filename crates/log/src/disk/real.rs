@@ -104,7 +104,14 @@ impl Disk for RealDisk {
             Err(error) => return Err(error),
         };
 
-        rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive)?;
+        // NFS grants an exclusive lock only on a file that is open for writing. A shared lock
+        // excludes a running member too.
+        let operation = if self.is_writable {
+            FlockOperation::NonBlockingLockExclusive
+        } else {
+            FlockOperation::NonBlockingLockShared
+        };
+        rustix::fs::flock(&file, operation)?;
         Ok(RealLock { _file: file })
     }
 
@@ -289,6 +296,18 @@ mod tests {
         let error = read_only.lock().unwrap_err();
 
         assert_eq!(error.kind(), io::ErrorKind::WouldBlock);
+    }
+
+    #[test]
+    fn readers_share_the_lock_and_exclude_a_writer() {
+        let directory = tempfile::tempdir().unwrap();
+        let writable = RealDisk::at(directory.path()).unwrap();
+        let read_only = RealDisk::read_only(directory.path()).unwrap();
+        writable.create("lock").unwrap();
+
+        let _held = [read_only.lock().unwrap(), read_only.lock().unwrap()];
+
+        assert_eq!(writable.lock().unwrap_err().kind(), io::ErrorKind::WouldBlock);
     }
 
     #[cfg(target_os = "linux")]
