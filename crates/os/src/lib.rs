@@ -1,7 +1,7 @@
 //! The calls that differ between Linux and macOS. Both modules export the same items.
 //!
-//! A sync needs no call here. On macOS, `File::sync_data` and `File::sync_all` use `F_FULLFSYNC`,
-//! which also flushes the drive's cache. The `fsync` of other crates does not.
+//! A sync of a local disk needs no call here. On macOS, `File::sync_data` and `File::sync_all` use
+//! `F_FULLFSYNC`, which also flushes the drive's cache. The `fsync` of other crates does not.
 
 #[cfg(target_os = "linux")]
 mod linux;
@@ -10,6 +10,7 @@ mod linux;
 #[cfg_attr(target_os = "linux", expect(dead_code, unreachable_pub, reason = "only for the tests"))]
 mod macos;
 mod process;
+mod sync;
 #[cfg(test)]
 mod tests;
 
@@ -27,6 +28,7 @@ pub use self::linux::*;
 #[cfg(target_os = "macos")]
 pub use self::macos::*;
 pub use self::process::{Launch, Process, Usage};
+pub use self::sync::sync_shared_file;
 
 /// The variable with which an operator replaces the result of [`memory_limit`].
 pub const MEMORY_LIMIT_VARIABLE: &str = "QUORATE_MEMORY_LIMIT";

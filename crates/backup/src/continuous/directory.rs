@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use quorate_archive::{Entry, Error, LISTING_MAX};
+use quorate_os::sync_shared_file;
 use rustix::fs::{
     AtFlags, Dir, FileType, Mode, OFlags, mkdirat, openat, renameat, statat, unlinkat,
 };
@@ -213,7 +214,7 @@ impl Directory {
         let (archive, name) = split(path);
         if let Some(archive) = self.open_folder(archive)? {
             match mkdirat(&archive, name, Mode::RWXU) {
-                Ok(()) | Err(Errno::EXIST) => archive.sync_all()?,
+                Ok(()) | Err(Errno::EXIST) => sync_shared_file(&archive)?,
                 Err(error) => return Err(error.into()),
             }
         }
@@ -228,7 +229,7 @@ fn create_durably(path: &Path) -> io::Result<()> {
     let parent = path.parent().unwrap_or(path);
 
     match DirBuilder::new().mode(0o700).create(path) {
-        Ok(()) => File::open(parent)?.sync_all(),
+        Ok(()) => sync_shared_file(&File::open(parent)?),
         Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(()),
         Err(error) if error.kind() == ErrorKind::NotFound => Err(io::Error::other(format!(
             "{} is missing; mount the share, or create that directory",
@@ -240,12 +241,12 @@ fn create_durably(path: &Path) -> io::Result<()> {
 
 fn write_durably(file: &mut File, content: &[u8]) -> io::Result<()> {
     file.write_all(content)?;
-    file.sync_all()
+    sync_shared_file(file)
 }
 
 fn rename_durably(folder: &File, from: &str, to: &str) -> io::Result<()> {
     renameat(folder, from, folder, to)?;
-    folder.sync_all()
+    sync_shared_file(folder)
 }
 
 /// Returns true if a directory is empty, and on the same file system as its parent.

@@ -11,6 +11,8 @@ use std::io;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
+use quorate_os::sync_shared_file;
+
 use super::keep::maybe_keep;
 use crate::cli::failure::Failure;
 
@@ -61,7 +63,7 @@ impl PartFile {
     /// Makes the backup durable under its final name. If the file with that name is kept instead
     /// of being replaced, returns its new name.
     pub(super) fn finish(self) -> Result<Option<String>, Failure> {
-        self.file.sync_all().map_err(|error| self.failure(&error))?;
+        sync_shared_file(&self.file).map_err(|error| self.failure(&error))?;
 
         // The target may have appeared during the download.
         check_target(&self.target, self.overwrites)?;
@@ -80,7 +82,7 @@ impl PartFile {
         // The new name is durable only once its folder is synced. The parent of a bare file name
         // is the empty path, which cannot be opened.
         let folder = self.target.parent().filter(|folder| !folder.as_os_str().is_empty());
-        File::open(folder.unwrap_or(Path::new(".")))?.sync_all()?;
+        sync_shared_file(&File::open(folder.unwrap_or(Path::new(".")))?)?;
         Ok(kept)
     }
 }
