@@ -408,6 +408,11 @@ impl<M: Member, T: Target> Uploader<'_, M, T> {
             return Ok(());
         }
 
+        // A bucket with versions may still list the folder of an expired and deleted checkpoint.
+        if folder.kind == Kind::Checkpoint && !self.is_promised(folder) {
+            return Ok(());
+        }
+
         match folder.kind {
             Kind::Segment => pass.logs = self.list_segment(folder).await?,
             Kind::Checkpoint => match self.archive().get_checkpoint(folder).await? {

@@ -30,6 +30,8 @@ pub(super) struct Storage {
     pub(super) aim: Aim,
     /// True if the listings between the deletions of a leader may omit their last names.
     pub(super) cuts_listings: bool,
+    /// True if a folder stays listed after the deletion of its objects, as in MinIO with versions.
+    pub(super) keeps_folders: bool,
     pub(super) is_full: bool,
     /// The longest time for each half of a request.
     pub(super) delay_max: Time,
@@ -144,6 +146,12 @@ impl Storage {
                 Some((folder, _)) => (folder, None),
                 None => (rest, Some(content.len() as u64)),
             });
+        }
+
+        if self.keeps_folders {
+            let paths = self.arrived.iter().filter_map(|path| path.strip_prefix(&prefix));
+            let folders = paths.filter_map(|rest| rest.split_once('/'));
+            entries.extend(folders.map(|(folder, _)| (folder, None)));
         }
 
         // The order of a listing is arbitrary.

@@ -11,7 +11,7 @@ use quorate_state::time::Selection;
 use super::cluster::Cluster;
 use super::names::{Kind, Name};
 use super::{FAULT_TIME, START, Site, TICK};
-use crate::runner::{Marks, Trace};
+use crate::runner::{Mark, Marks, Trace};
 use crate::world::{SECOND, Time};
 
 /// The time from the check of a base to the end of the deletion, which waits for a quorum.
@@ -228,4 +228,20 @@ fn an_archive_and_the_history_refuse_the_same_times_after_a_clock_has_gone_back(
         }
     }
     assert_eq!(refused, Vec::from_iter(22..=41));
+}
+
+#[test]
+fn a_deleted_folder_that_stays_listed_is_no_loss() {
+    for seed in 1..=5 {
+        with_site(seed, |site| {
+            site.world.storage.borrow_mut().keeps_folders = true;
+            run_until(site, FAULT_TIME);
+
+            assert_ne!(site.marks.count(Mark::BackupExpired), 0, "seed {seed}");
+            assert_eq!(site.marks.count(Mark::BackupLost), 0, "seed {seed}");
+
+            let verified = site.read(|reader| reader.verify(&Source::default(), u64::MAX)).unwrap();
+            assert!(verified.errors.is_empty(), "seed {seed}: {verified:?}");
+        });
+    }
 }
