@@ -131,8 +131,8 @@ impl<'a, T: Target, C: Clock> Bypass<'a, T, C> {
         // A reader requests some objects several times, but the user has waited for each once.
         let is_given_up = self.bypassed.borrow().get(path).is_some_and(Error::is_temporary);
         let retry_time = if is_given_up { Duration::ZERO } else { RETRY_TIME };
-        let deadline = self.clock.now() + retry_time;
 
+        let mut deadline = None;
         let mut pause = PAUSE_MIN;
         loop {
             self.check_outage()?;
@@ -140,7 +140,11 @@ impl<'a, T: Target, C: Clock> Bypass<'a, T, C> {
                 Err(error) if error.is_temporary() => error,
                 result => return result,
             };
-            if deadline <= self.clock.now() {
+
+            // The time begins at the first error, because one slow listing may take all of it.
+            let now = self.clock.now();
+            let deadline = *deadline.get_or_insert(now + retry_time);
+            if deadline <= now {
                 return self.give_up(path, request, &error).await;
             }
 

@@ -101,6 +101,18 @@ fn a_temporary_error_is_awaited_for_minutes_with_a_reason() {
 }
 
 #[test]
+fn a_request_that_has_needed_minutes_to_time_out_is_still_repeated() {
+    let target = Throttled::new("a", 3 * RETRY_TIME);
+    let reading = Bypass::new(&target, &target);
+
+    let slow_listing = async || {
+        target.sleep(2 * RETRY_TIME).await;
+        target.list("a").await
+    };
+    reading.retry("a", slow_listing).now_or_never().unwrap().unwrap();
+}
+
+#[test]
 fn without_consent_a_lasting_error_ends_the_command_even_if_the_reader_ignores_it() {
     let target = Throttled::new("a/log", Duration::MAX);
     let reading = Bypass::new(&target, &target);

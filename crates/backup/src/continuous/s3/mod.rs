@@ -29,9 +29,14 @@ use self::settings::{Settings, Variables};
 use self::transport::{Attempt, BytesMax, ExpectsPage, LastAttempt};
 
 /// A listing may have this many pages, and one more for each [`ENTRIES_PER_PAGE_MIN`] entries. A
-/// server may return short or empty pages, but not for ever.
-const SPARE_PAGES: usize = 50;
+/// server may return an empty page for each 1,000 delete markers, but not for ever. A busy cluster
+/// needs three years to leave that many.
+const SPARE_PAGES: usize = 100_000;
 const ENTRIES_PER_PAGE_MIN: usize = 50;
+
+/// The advice for a listing that is slow or has too many pages.
+const MARKERS_ADVICE: &str =
+    "if the bucket has versioning, add a lifecycle rule that removes expired delete markers";
 
 /// The longest name in a listing. A leader writes none that is half as long.
 const NAME_BYTES_MAX: usize = 255;
@@ -100,7 +105,7 @@ impl Bucket {
         let mut entries = Vec::new();
         let mut page_token = None;
         for pages_read in 1.. {
-            let page = self.list_page(&folder, &prefix, page_token).await?;
+            let page = self.list_page(&folder, &prefix, page_token.clone()).await?;
             for subfolder in &page.result.common_prefixes {
                 entries.extend(entry_below(&prefix, subfolder, None));
             }
@@ -115,15 +120,21 @@ impl Bucket {
             }
 
             // The last page has no token, or an empty one.
-            page_token = page.page_token.filter(|token| !token.is_empty());
-            if page_token.is_none() {
+            let next_token = page.page_token.filter(|token| !token.is_empty());
+            if next_token.is_none() {
                 return Ok(entries);
             }
+
+            // The same token would only return the same page again.
+            if next_token == page_token {
+                break;
+            }
+            page_token = next_token;
         }
 
         Err(Error::new(format!(
             "the listing of '{prefix}' does not end; remove the objects that are not part of the \
-             backup"
+             backup, and {MARKERS_ADVICE}"
         )))
     }
 
@@ -141,7 +152,7 @@ impl Bucket {
         options.extensions.insert(last.clone());
 
         let page = self.plain.list_paginated(Some(prefix), options).await;
-        let page = page.map_err(|error| self.failed("list", folder, &error, &last))?;
+        let page = page.map_err(|error| self.listing_failed(folder, &error, &last))?;
 
         self.has_answered.store(true, Ordering::Relaxed);
         Ok(page)
@@ -221,6 +232,20 @@ impl Bucket {
 
     fn path(&self, relative: &str) -> Result<Path, Error> {
         Path::parse(format!("{}/{relative}", self.root)).map_err(Error::new)
+    }
+
+    /// Returns the error of a failed listing. Its timeout may have another cause than the network.
+    fn listing_failed(
+        &self,
+        folder: &Path,
+        error: &object_store::Error,
+        last: &LastAttempt,
+    ) -> Error {
+        let error = self.failed("list", folder, error, last);
+        if matches!(last.get(), Some(Attempt::TimedOut)) {
+            return Error::temporary(format!("{error}; {MARKERS_ADVICE}"));
+        }
+        error
     }
 
     /// Returns the error of a failed request, with its remedy.

@@ -2,11 +2,14 @@
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
-use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+use std::sync::{Arc, mpsc};
+use std::time::Duration;
 use std::{fs, io, thread};
 
 use futures_util::future::join_all;
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 
 use super::*;
 
@@ -281,6 +284,56 @@ async fn an_invalid_listing_is_not_quoted_and_an_endless_one_ends() {
         let error = server.bucket(&KEYS).list("a").await.unwrap_err().to_string();
         assert!(!error.contains("SESSION-TOKEN"), "{error}");
     }
+}
+
+#[tokio::test]
+async fn a_listing_passes_over_the_empty_pages_of_delete_markers() {
+    let pages = AtomicUsize::new(0);
+    let server = Server::start(move |_, stream| {
+        let page = match pages.fetch_add(1, Ordering::Relaxed) {
+            200 => "<CommonPrefixes><Prefix>root/a/b/</Prefix></CommonPrefixes>".to_owned(),
+            number => format!("<NextContinuationToken>{number}</NextContinuationToken>"),
+        };
+        respond(stream, 200, &format!("<ListBucketResult>{page}</ListBucketResult>"));
+    });
+
+    assert_eq!(server.bucket(&KEYS).list("a").await.unwrap().len(), 1);
+}
+
+/// Lists a folder at a server that lets `delay` pass on the test's clock before it answers.
+/// Returns the number of attempts.
+async fn list_with_delay(delay: Duration) -> Result<usize, Error> {
+    let arrival = Arc::new(Notify::new());
+    let (release, released) = mpsc::channel::<()>();
+
+    let server_arrival = arrival.clone();
+    let server = Server::start(move |_, stream| {
+        server_arrival.notify_one();
+        released.recv().ok();
+        respond(stream, 200, "<ListBucketResult></ListBucketResult>");
+    });
+    let bucket = server.bucket(&KEYS);
+
+    // A clock that stayed paused would run on while the bytes are in the socket.
+    let pass_time = async {
+        arrival.notified().await;
+        tokio::time::pause();
+        tokio::time::sleep(delay).await;
+        tokio::time::resume();
+        drop(release);
+    };
+    let (listed, ()) = tokio::join!(bucket.list("a"), pass_time);
+    listed.map(|_| server.take_requests().len())
+}
+
+#[tokio::test]
+async fn a_page_of_a_listing_may_take_minutes() {
+    let attempts = list_with_delay(Duration::from_mins(4)).await.unwrap();
+    assert_eq!(attempts, 1);
+
+    // The library times its retries with the real clock, so the delay must outlast all of them.
+    let error = list_with_delay(Duration::from_hours(1)).await.unwrap_err();
+    assert!(error.is_temporary() && error.to_string().ends_with(MARKERS_ADVICE), "{error}");
 }
 
 #[test]

@@ -28,6 +28,10 @@ use super::page;
 /// The time for a request without its transfer.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
+/// The time for one page of a listing. In a versioned bucket, the server may have to pass over
+/// millions of delete markers.
+const PAGE_TIMEOUT: Duration = Duration::from_mins(5);
+
 /// The slowest transfer that succeeds, in bytes per second. It is 128 kbit/s.
 const RATE_MIN: u64 = 16 << 10;
 
@@ -187,7 +191,9 @@ impl HttpService for Transport {
         let request_bytes = request.body().content_length() as u64;
         let response_bytes = object_bytes.unwrap_or(RESPONSE_BYTES_USUAL);
         let mut request = Request::try_from(request.map(Body::wrap)).map_err(http_error)?;
-        *request.timeout_mut() = Some(timeout(request_bytes + response_bytes));
+        let time =
+            if expects_page { PAGE_TIMEOUT } else { timeout(request_bytes + response_bytes) };
+        *request.timeout_mut() = Some(time);
 
         let response = match client.execute(request).await {
             Ok(response) => response,
