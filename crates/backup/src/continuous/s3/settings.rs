@@ -21,6 +21,9 @@ pub(in crate::continuous) type Variables = BTreeMap<String, String>;
 /// The variables with the server's URL. The first one that is set applies.
 const ENDPOINTS: [&str; 3] = ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"];
 
+/// The ends of the host names of Amazon's own servers.
+const AMAZON_DOMAINS: [&str; 3] = [".amazonaws.com", ".amazonaws.com.cn", ".api.aws"];
+
 /// The variables with the URLs of services that issue credentials.
 const OTHER_URLS: [&str; 3] =
     ["AWS_ENDPOINT_URL_STS", "AWS_METADATA_ENDPOINT", "AWS_CONTAINER_CREDENTIALS_FULL_URI"];
@@ -79,10 +82,19 @@ impl Settings {
             ));
         }
 
+        let file = credentials_file(&variables)?;
+        if !has_key_id && file.is_none() {
+            check_role(&variables)?;
+        }
+
+        if let Some(url) = default_sts_endpoint(&variables) {
+            variables.entry("AWS_ENDPOINT_URL_STS".to_owned()).or_insert(url);
+        }
+
         Ok(Self {
             bucket: bucket.to_owned(),
             endpoint: endpoint(bucket, &variables)?,
-            file: credentials_file(&variables)?.map(Arc::new),
+            file: file.map(Arc::new),
             connector: Connector::new(tls(&variables)?),
             variables,
         })
@@ -233,9 +245,7 @@ fn endpoint(bucket: &str, variables: &Variables) -> Result<Option<String>, Error
         tracing::warn!(
             "the user and the password in {name} are ignored; S3 uses AWS_ACCESS_KEY_ID"
         );
-        // Both calls fail only for a URL without a host.
-        url.set_username("").ok();
-        url.set_password(None).ok();
+        remove_user(&mut url);
     }
 
     // In the virtual-hosted style, the library expects the bucket to be a part of the host.
@@ -259,6 +269,53 @@ fn find_endpoint(variables: &Variables) -> Option<(&'static str, Url)> {
         let url = parse_url(variables.get(name)?)?;
         Some((name, url))
     })
+}
+
+fn remove_user(url: &mut Url) {
+    // Both calls fail only for a URL without a host.
+    url.set_username("").ok();
+    url.set_password(None).ok();
+}
+
+/// Returns the URL that receives the token of a web identity, unless that is Amazon's service.
+/// As in the AWS tools, it is the endpoint of all services, and never that of S3 alone.
+fn default_sts_endpoint(variables: &Variables) -> Option<String> {
+    let text = variables.get("AWS_ENDPOINT_URL").or_else(|| variables.get("AWS_ENDPOINT"))?;
+    let mut url = parse_url(text)?;
+
+    // Amazon's servers for S3, such as a private endpoint, issue no credentials.
+    let host = url.host_str()?;
+    if AMAZON_DOMAINS.iter().any(|domain| host.ends_with(domain)) {
+        return None;
+    }
+
+    remove_user(&mut url);
+    Some(url.into())
+}
+
+/// Fails if the variables of a role are incomplete. The library would silently use the host's role
+/// instead, which may have other permissions. The checks follow its order of the sources.
+fn check_role(variables: &Variables) -> Result<(), Error> {
+    let has = |name: &str| variables.contains_key(name);
+
+    if has("AWS_WEB_IDENTITY_TOKEN_FILE") {
+        if has("AWS_ROLE_ARN") {
+            return Ok(());
+        }
+        return Err(Error::new(
+            "AWS_WEB_IDENTITY_TOKEN_FILE needs AWS_ROLE_ARN; set both, or neither",
+        ));
+    }
+
+    let uses_full_uri =
+        has("AWS_CONTAINER_CREDENTIALS_FULL_URI") && !has("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI");
+    if uses_full_uri && !has("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE") {
+        return Err(Error::new(
+            "AWS_CONTAINER_CREDENTIALS_FULL_URI needs AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE; \
+             name a file with the token, which may be empty, or remove the URL",
+        ));
+    }
+    Ok(())
 }
 
 /// Returns true if a variable has credentials, or names their source.
@@ -307,4 +364,56 @@ fn tls(variables: &Variables) -> Result<Tls, Error> {
 fn is_true(variables: &Variables, name: &str) -> bool {
     let value = variables.get(name).map(|value| value.to_ascii_lowercase());
     matches!(value.as_deref(), Some("1" | "true" | "on" | "yes" | "y"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const URL: &str = "http://127.0.0.1:9000/";
+
+    /// Returns the settings, which send no request.
+    fn settings(variables: &[(&str, &str)]) -> Result<Settings, Error> {
+        let owned = variables.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
+        Settings::new("bucket", owned.collect())
+    }
+
+    #[test]
+    fn a_web_identity_uses_the_endpoint_of_all_services_unless_that_is_amazons_s3() {
+        let cases: [(&[_], _); 6] = [
+            (&[], None),
+            (&[("AWS_ENDPOINT_URL", "http://user:password@127.0.0.1:9000")], Some(URL)),
+            (&[("AWS_ENDPOINT", URL)], Some(URL)),
+            (&[("AWS_ENDPOINT_URL", "http://s3.test"), ("AWS_ENDPOINT_URL_STS", URL)], Some(URL)),
+            (&[("AWS_ENDPOINT_URL_S3", URL)], None),
+            (&[("AWS_ENDPOINT_URL", "https://s3.eu-west-1.amazonaws.com")], None),
+        ];
+
+        for (variables, expected) in cases {
+            let settings = settings(variables).unwrap();
+            let builder = settings.builder(settings.variables.iter());
+            let endpoint = builder.get_config_value(&Name::StsEndpoint);
+            assert_eq!(endpoint.as_deref(), expected, "{variables:?}");
+        }
+    }
+
+    #[test]
+    fn an_incomplete_role_is_refused_unless_other_credentials_precede_it() {
+        let keys = [("AWS_ACCESS_KEY_ID", "id"), ("AWS_SECRET_ACCESS_KEY", "secret")];
+        let roles = [
+            [("AWS_WEB_IDENTITY_TOKEN_FILE", "token"), ("AWS_ROLE_ARN", "role")],
+            [
+                ("AWS_CONTAINER_CREDENTIALS_FULL_URI", URL),
+                ("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", "token"),
+            ],
+        ];
+
+        for [source, (missing, value)] in roles {
+            let error = settings(&[source]).err().unwrap().to_string();
+            assert!(error.contains(missing), "{error}");
+
+            assert!(settings(&[source, (missing, value)]).is_ok());
+            assert!(settings(&[source, keys[0], keys[1]]).is_ok());
+        }
+    }
 }
