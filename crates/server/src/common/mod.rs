@@ -12,6 +12,7 @@ pub(crate) mod security;
 pub(crate) mod session;
 
 use bytes::Bytes;
+use http::{HeaderName, HeaderValue};
 
 pub(crate) use self::error::Error;
 pub(crate) use self::grpc_status::status_of;
@@ -25,6 +26,10 @@ pub(crate) const CLUSTER_VERSION: &str = "3.7.0";
 /// The HTTP header with the name of an error's [`quorate_proto::ErrorKind`]. The console and the
 /// Python package react to it, so that they need no copy of the texts.
 pub(crate) const ERROR_KIND: &str = "quorate-error-kind";
+
+/// The header of each HTTP stream. Without it, nginx holds the lines back until its buffer is full.
+pub(crate) const UNBUFFERED: (HeaderName, HeaderValue) =
+    (HeaderName::from_static("x-accel-buffering"), HeaderValue::from_static("no"));
 
 /// Formats a member or cluster id in hexadecimal, as etcd does. JSON responses use this form too,
 /// because some parsers cannot represent 64-bit integers.

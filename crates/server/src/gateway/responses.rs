@@ -15,7 +15,7 @@ use tonic::{Code, Status};
 
 use super::to_json::Converter;
 use super::{Deadline, METADATA_PREFIX, PREFIX_BYTES, before, error};
-use crate::common::Error;
+use crate::common::{Error, UNBUFFERED};
 
 /// The size up to which a line of a stream is one chunk in HTTP/1.1. etcd3gw parses each chunk.
 const CHUNK_BYTES_MAX: usize = 16 << 20;
@@ -95,7 +95,9 @@ impl Responses {
         let others = stream::try_unfold(open, advance_stream);
 
         let pieces = stream::iter(first.map(Ok)).chain(others);
-        response(StatusCode::OK, &headers, HttpBody::from_stream(pieces))
+        let mut stream = response(StatusCode::OK, &headers, HttpBody::from_stream(pieces));
+        stream.headers_mut().extend([UNBUFFERED]);
+        stream
     }
 
     /// Returns the first piece of the next message, or `None` if the call has ended successfully.

@@ -8,6 +8,7 @@ use hyper::body::Frame;
 use quorate_harness::clients::gateway::{
     Call, WATCH, has_watchers, large_put, post, wait_for_no_watchers,
 };
+use quorate_harness::clients::http::Request;
 use quorate_harness::{in_time, wait_for};
 use quorate_servers::Cluster;
 use serde_json::json;
@@ -155,4 +156,22 @@ async fn a_watch_is_full_duplex_over_http2() {
 
     drop(response);
     wait_for_no_watchers(url).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_http_stream_disables_the_buffer_of_a_proxy() {
+    let cluster = Cluster::start(1).await;
+    let member = &cluster.members[0];
+    post(&member.client_url(), "election/campaign", r#"{"name":"ZQ=="}"#).await;
+
+    let streams = [
+        Request::new("GET", "/watch?prefix=k"),
+        Request::new("POST", "/v3/watch").body(WATCH),
+        Request::new("POST", "/v3/lease/keepalive").body(r#"{"ID":1}"#),
+        Request::new("POST", "/v3/election/observe").body(r#"{"name":"ZQ=="}"#),
+    ];
+    for request in streams {
+        let answer = member.send(&request).await;
+        assert_eq!(answer.header("x-accel-buffering"), Some("no"), "{request:?}");
+    }
 }

@@ -40,7 +40,7 @@ use tokio::time::sleep;
 
 use super::listing::write_pair;
 use crate::api::watch::{self, RangeWatch};
-use crate::common::{Error, KeyRange, prefix_range};
+use crate::common::{Error, KeyRange, UNBUFFERED, prefix_range};
 use crate::member::watches::Watch;
 use crate::member::{Call, LocalMember};
 use crate::rest::error::ApiError;
@@ -165,8 +165,8 @@ impl Stream {
             Some((Ok::<_, Infallible>(piece), stream))
         });
 
-        let headers = [(header::CONTENT_TYPE, HeaderValue::from_static("application/x-ndjson"))];
-        (StatusCode::OK, headers, Body::from_stream(pieces)).into_response()
+        let content_type = (header::CONTENT_TYPE, HeaderValue::from_static("application/x-ndjson"));
+        (StatusCode::OK, [content_type, UNBUFFERED], Body::from_stream(pieces)).into_response()
     }
 
     /// Waits for the next piece of the body. Returns `None` after the last line.
