@@ -10,9 +10,11 @@ mod drain;
 mod grpc_message;
 mod handler;
 mod handshake;
+mod head_timer;
 mod http2;
 mod inbox;
 mod scheduler;
+mod short_reads;
 mod socket;
 mod websocket;
 
@@ -31,7 +33,7 @@ use http_body_util::BodyExt;
 use hyper::body::{Body as _, Incoming};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
-use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::rt::TokioIo;
 use quorate_tls::{HANDSHAKE_RECORD, Tls};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::time::{sleep, timeout};
@@ -43,8 +45,10 @@ use self::batch::Batched;
 use self::drain::Admitted;
 pub use self::handler::{Client, Event, Handler, ResponseFuture, Via, WebSocket, is_grpc};
 use self::handshake::Acceptor;
+use self::head_timer::HeadTimer;
 use self::http2::{Http2Connection, Layers, StreamTable};
 use self::scheduler::Scheduler;
+use self::short_reads::ShortReads;
 use self::socket::Socket;
 use self::websocket::Upgrade;
 use crate::Error;
@@ -57,6 +61,9 @@ const METRICS_STREAMS_MAX: u32 = 16;
 
 /// The size limit of HTTP/1's buffers, and of a request's head. The longest URL has 64 KiB.
 const HTTP1_BUFFER_BYTES_MAX: usize = 72 * 1024;
+
+/// The time from the first byte of an HTTP/1 request to the end of its head.
+const HTTP1_HEAD_TIMEOUT: Duration = FIRST_CALL_MAX;
 
 /// The start of the HTTP/2 connection preface, which begins no HTTP/1 request (RFC 9113, 3.4).
 const PREFACE: [u8; 4] = *b"PRI ";
@@ -138,11 +145,6 @@ pub fn serve(
     let streams_max = if is_for_metrics { METRICS_STREAMS_MAX } else { *streams_max };
     let connections = if is_for_metrics { &connections.metrics } else { &connections.clients };
 
-    let mut http1 = http1::Builder::new();
-    http1.timer(TokioTimer::new());
-    http1.header_read_timeout(FIRST_CALL_MAX);
-    http1.max_buf_size(HTTP1_BUFFER_BYTES_MAX);
-
     // The future keeps this receiver, so a shutdown waits until the listener has stopped accepting.
     let mut is_stopping = handler.stopping();
     let listener = Listener {
@@ -153,7 +155,6 @@ pub fn serve(
         budgets: budgets.clone(),
         request_timeout: *request_timeout,
         status_of: *status_of,
-        http1,
         http2: http2::builder(budgets, streams_max),
         tables: StreamTable::budget(budgets),
         scheduler: Scheduler::new(),
@@ -184,7 +185,6 @@ struct Listener {
     budgets: Budgets,
     request_timeout: Duration,
     status_of: fn(Error) -> Status,
-    http1: http1::Builder,
     http2: h2::server::Builder,
     /// The budget of each connection's [`StreamTable`].
     tables: Budget,
@@ -385,12 +385,17 @@ impl Listener {
         service: Service,
         signals: EndSignals<'_, impl Future<Output = ()>>,
     ) {
+        let mut http1 = http1::Builder::new();
+        http1.timer(HeadTimer { socket: socket.clone() });
+        http1.header_read_timeout(HTTP1_HEAD_TIMEOUT);
+        http1.max_buf_size(HTTP1_BUFFER_BYTES_MAX);
+
         // A request that opens a WebSocket stores its session in `upgrade`. That session runs in
         // this task after hyper has finished, so the same signals end it.
         let service = Arc::new(service);
         let upgrade = Upgrade::default();
         let respond = service_fn(|request| service.respond_http1(request, &upgrade));
-        let connection = self.http1.serve_connection(TokioIo::new(stream), respond);
+        let connection = http1.serve_connection(TokioIo::new(ShortReads::new(stream)), respond);
         let mut serving = upgrade.after(Box::pin(connection.with_upgrades()));
 
         let ended = until_end(signals, &mut serving, |serving| {

@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate_harness::clients::flood;
-use quorate_harness::clients::http::Request;
+use quorate_harness::clients::http::{Request, receive_answer};
 use quorate_harness::clients::http2::{self, PREFACE};
 use quorate_harness::clients::wire::{SILENCE_MAX, assert_serves};
 use quorate_harness::process::WAIT_MAX;
 use quorate_servers::{Cluster, Member, reserve_sockets};
-use tokio::io::AsyncWriteExt;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::{CROWD, FEW_DESCRIPTORS};
 
@@ -67,6 +67,31 @@ async fn stalled_requests_block_no_other_client_and_end_while_others_wait() {
 
     drop(connection);
     member.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_idle_http1_connection_stays_open_until_it_leaves_a_head_unfinished() {
+    let cluster = Cluster::start(1).await;
+    let mut connection = cluster.members[0].connect().await;
+
+    let requests = [
+        "GET /health HTTP/1.1\r\nhost: localhost\r\n\r\n",
+        "PUT /kv/k HTTP/1.1\r\nhost: localhost\r\ncontent-length: 11\r\n\r\n{\"value\":1}",
+    ];
+    for request in requests {
+        connection.write_all(request.as_bytes()).await.unwrap();
+        assert_eq!(receive_answer(&mut connection, false).await.unwrap().status, 200);
+        sleep(Duration::from_secs(25)).await;
+    }
+
+    // Further bytes do not extend the time.
+    let begun = Instant::now();
+    for piece in ["GET /health", " HTTP/1.1\r\n", "host: localhost\r\n"] {
+        connection.write_all(piece.as_bytes()).await.unwrap();
+        sleep(Duration::from_secs(3)).await;
+    }
+    timeout(WAIT_MAX, connection.read_to_end(&mut Vec::new())).await.unwrap().unwrap();
+    assert_eq!(begun.elapsed().as_secs(), 10);
 }
 
 /// At the connection limit, idle connections are closed to admit clients and probes.
