@@ -336,6 +336,13 @@ impl Account {
         self.state.lock().request = Some(request);
     }
 
+    /// Reduces the charge of a received request to `bytes`.
+    pub(crate) fn shrink_request(&self, bytes: usize) {
+        if let Some(request) = &mut self.state.lock().request {
+            request.shrink_to(bytes);
+        }
+    }
+
     pub(crate) fn has_request(&self) -> bool {
         self.state.lock().request.is_some()
     }

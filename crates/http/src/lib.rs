@@ -7,14 +7,17 @@
 //! **Invariants**
 //! - No input makes a connection or a call hold memory that is not charged to it.
 //! - The number of an owner's connections and calls does not increase its share of the runtime.
-//! - This crate ends a call for its slowness only at a limit in [`slow_clients`]. Apart
-//!   from that, a connection must send its first request in time, and must answer a PING.
+//! - This crate ends a call for its slowness only at a limit in [`slow_clients`], or at the
+//!   client's own [`deadline`]. Apart from that, a connection must send its first request in time,
+//!   complete each head in time, and answer a PING.
 
 pub mod account;
 pub mod budget;
 pub mod connections;
+pub mod deadline;
 pub mod delivery;
 mod error;
+pub mod gzip;
 pub mod listen;
 pub mod slow_clients;
 pub mod upload;

@@ -18,6 +18,7 @@ use tonic::codegen::StdError;
 use crate::Error;
 use crate::account::{Account, PREPAID_REQUEST_BYTES};
 use crate::budget::Charge;
+use crate::gzip::{Decompression, Encoding};
 use crate::slow_clients::{Holder, Meter, overdue, turn_over};
 
 /// The size of a gRPC message's prefix: a compression flag and a big-endian length.
@@ -34,8 +35,30 @@ pub trait Upload: Body<Data = Bytes, Error: Into<StdError>> + Unpin {}
 
 impl<B: Body<Data = Bytes, Error: Into<StdError>> + Unpin> Upload for B {}
 
-/// Returns the position of the first gRPC message in `received`, once its prefix is complete.
-pub fn find_message(received: &[u8], limit: usize) -> Result<Option<Range<usize>>, Error> {
+/// The content of a gRPC message's prefix.
+#[derive(Clone, Debug)]
+pub struct Prefix {
+    /// The position of the message.
+    pub message: Range<usize>,
+    /// True if the message is compressed with gzip.
+    pub is_compressed: bool,
+}
+
+/// The only gRPC message of a body, without its prefix.
+#[derive(Debug)]
+pub struct Message {
+    /// The bytes as they have arrived.
+    pub bytes: Bytes,
+    /// The remaining step for a compressed message. The memory for its result is already charged.
+    pub decompression: Option<Decompression>,
+}
+
+/// Returns the prefix of the first gRPC message in `received`, once that prefix is complete.
+pub fn find_message(
+    received: &[u8],
+    limit: usize,
+    encoding: Encoding,
+) -> Result<Option<Prefix>, Error> {
     let Some(&[flag, ref length @ ..]) = received.first_chunk::<PREFIX_BYTES>() else {
         return Ok(None);
     };
@@ -44,36 +67,73 @@ pub fn find_message(received: &[u8], limit: usize) -> Result<Option<Range<usize>
     if limit < bytes {
         return Err(Error::TooLarge { bytes, limit });
     }
-    if flag != 0 {
-        return Err(
-            Status::internal("grpc: compressed flag set with identity or empty encoding").into()
-        );
+
+    let is_compressed = flag == 1;
+    if is_compressed && encoding == Encoding::Identity {
+        let problem = "grpc: compressed flag set with identity or empty encoding";
+        return Err(Status::internal(problem).into());
     }
-    Ok(Some(PREFIX_BYTES..PREFIX_BYTES + bytes))
+    if 1 < flag {
+        let problem = format!("grpc: received unexpected payload format {flag}");
+        return Err(Status::internal(problem).into());
+    }
+    Ok(Some(Prefix { message: PREFIX_BYTES..PREFIX_BYTES + bytes, is_compressed }))
 }
 
-/// Reads the only gRPC message of a body, and returns it without its prefix.
+/// Reads the only gRPC message of a body. `bytes_max` also limits its size after decompression.
 pub async fn read_message(
     mut body: impl Upload,
     account: &Arc<Account>,
     bytes_max: usize,
-) -> Result<Bytes, Error> {
+    encoding: Encoding,
+) -> Result<Message, Error> {
     let check = |received: &[u8]| {
-        let Some(message) = find_message(received, bytes_max)? else { return Ok(PREFIX_BYTES) };
-        if message.end < received.len() {
+        let Some(prefix) = find_message(received, bytes_max, encoding)? else {
+            return Ok(PREFIX_BYTES);
+        };
+        if prefix.message.end < received.len() {
             return Err(Status::internal("grpc: this method takes only one request").into());
         }
-        Ok(message.end)
+        Ok(prefix.message.end)
     };
 
     // The gateway passes a complete message, and has reserved its memory as a part of the JSON.
     let copies = if account.has_request() { 0 } else { 1 };
-    let whole = read(&mut body, account, copies, check).await?;
 
-    match find_message(&whole, bytes_max)? {
-        Some(message) if message.end == whole.len() => Ok(Bytes::from(whole).slice(message)),
-        Some(_) | None => Err(Status::internal("unexpected EOF").into()),
+    // The plain size is at the end of a message, where it is too late to wait for more memory.
+    let extra_bytes = if encoding == Encoding::Gzip { bytes_max } else { 0 };
+    let whole = read(&mut body, account, Price { copies, extra_bytes }, check).await?;
+
+    let prefix = find_message(&whole, bytes_max, encoding)?;
+    let Some(prefix) = prefix.filter(|prefix| prefix.message.end == whole.len()) else {
+        return Err(Status::internal("unexpected EOF").into());
+    };
+    let bytes = Bytes::from(whole).slice(prefix.message);
+
+    let mut message = Message { bytes, decompression: None };
+    if prefix.is_compressed {
+        message.decompression = Some(Decompression::prepare(&message.bytes, bytes_max)?);
     }
+    if encoding == Encoding::Gzip {
+        // The box keeps the future small for plain requests.
+        Box::pin(charge_exactly(account, &message)).await?;
+    }
+    Ok(message)
+}
+
+/// Charges a call for both forms of its message, now that their sizes are known.
+async fn charge_exactly(account: &Arc<Account>, message: &Message) -> Result<(), Error> {
+    let plain_bytes = message.decompression.map_or(0, Decompression::plain_bytes);
+    let bytes = message.bytes.len() + plain_bytes;
+
+    if account.has_request() {
+        account.shrink_request(bytes);
+    } else if PREPAID_REQUEST_BYTES < bytes {
+        // A small message holds no charge yet, so it can wait without blocking others.
+        let charge = account.reserve_request(bytes, message.bytes.len()).await?;
+        account.hold_request(charge);
+    }
+    Ok(())
 }
 
 /// Reads a whole body of JSON, and charges its memory to `account`. Fails if it exceeds `limit`
@@ -95,7 +155,8 @@ pub async fn read_json(
         // A body without a length may grow up to the limit.
         Ok(announced.unwrap_or(limit))
     };
-    let whole = read(&mut body, account, JSON_COPIES, check).await;
+    let price = Price { copies: JSON_COPIES, extra_bytes: 0 };
+    let whole = read(&mut body, account, price, check).await;
 
     // A client that is only a little above the limit should receive the error that explains it.
     if let Err(Error::TooLarge { bytes, .. }) = whole
@@ -118,13 +179,27 @@ pub async fn discard(body: &mut impl Upload, bytes_max: usize) {
     }
 }
 
-/// Reads a body, and charges `copies` times its size. `check` validates the bytes that have arrived
-/// until now, and returns the maximum length of the body. If `copies` is 0, the body is already
-/// complete and charged.
+/// The memory that a large request needs.
+#[derive(Clone, Copy)]
+struct Price {
+    /// The multiple of its length. It is 0 if the body is already complete and charged.
+    copies: usize,
+    /// The part that does not depend on its length.
+    extra_bytes: usize,
+}
+
+impl Price {
+    fn bytes_for(self, length: usize) -> usize {
+        length.saturating_mul(self.copies).saturating_add(self.extra_bytes)
+    }
+}
+
+/// Reads a body, and charges its `price`. `check` validates the bytes that have arrived until now,
+/// and returns the maximum length of the body.
 async fn read(
     body: &mut impl Upload,
     account: &Arc<Account>,
-    copies: usize,
+    price: Price,
     check: impl Fn(&[u8]) -> Result<usize, Error>,
 ) -> Result<Vec<u8>, Error> {
     let mut start = Vec::new();
@@ -140,13 +215,13 @@ async fn read(
     // The client has sent a real request, so the deadline for its first call no longer applies.
     account.connection().establish();
 
-    let is_charged = start.len() <= PREPAID_REQUEST_BYTES || copies == 0;
+    let is_charged = start.len() <= PREPAID_REQUEST_BYTES || price.copies == 0;
     if is_charged {
         return Ok(start);
     }
 
     // The box keeps the future small for small requests.
-    let large = LargeRequest { received: start, length_max, copies };
+    let large = LargeRequest { received: start, length_max, price };
     Box::pin(large.read_rest(body, account, check)).await
 }
 
@@ -154,8 +229,7 @@ async fn read(
 struct LargeRequest {
     received: Vec<u8>,
     length_max: usize,
-    /// The memory that it needs, as a multiple of its length.
-    copies: usize,
+    price: Price,
 }
 
 impl LargeRequest {
@@ -167,9 +241,9 @@ impl LargeRequest {
         account: &Arc<Account>,
         check: impl Fn(&[u8]) -> Result<usize, Error>,
     ) -> Result<Vec<u8>, Error> {
-        let Self { mut received, length_max, copies } = self;
+        let Self { mut received, length_max, price } = self;
 
-        let bytes = length_max.saturating_mul(copies);
+        let bytes = price.bytes_for(length_max);
         let mut charge = account.reserve_request(bytes, received.capacity()).await?;
         received.reserve_exact(length_max.saturating_sub(received.len()));
 
@@ -183,7 +257,7 @@ impl LargeRequest {
 
         // A body without a length has reserved its limit, which is usually far too much.
         received.shrink_to_fit();
-        charge.shrink_to(received.len() * copies);
+        charge.shrink_to(price.bytes_for(received.len()));
         account.hold_request(charge);
         Ok(received)
     }
@@ -228,12 +302,13 @@ async fn next(body: &mut impl Upload) -> Result<Option<Bytes>, Status> {
 mod tests {
     use futures_util::future::join;
     use futures_util::{FutureExt, StreamExt, stream};
-    use http_body_util::StreamBody;
+    use http_body_util::{Full, StreamBody};
     use hyper::body::Frame;
 
     use super::*;
     use crate::account::Accounts;
     use crate::budget::Owner;
+    use crate::gzip::tests::compress;
 
     const USER: Owner = Owner::User(1);
 
@@ -243,7 +318,8 @@ mod tests {
         let parts = message[..message.len() - missing].chunks(2000).map(Bytes::copy_from_slice);
         let frames = stream::iter(parts).chain(stream::pending().take(missing));
         let body = StreamBody::new(frames.map(|data| Ok::<_, Status>(Frame::data(data))));
-        account.clone().run_handler(read_message(body, &account, 100_000)).await.unwrap().len()
+        let reading = read_message(body, &account, 100_000, Encoding::Identity);
+        account.clone().run_handler(reading).await.unwrap().bytes.len()
     }
 
     /// Receives 300 kB of JSON at 10 kB a second. Returns the second at which it was refused.
@@ -271,6 +347,26 @@ mod tests {
 
         let refusals = join(upload(USER), upload(Owner::User(2))).await;
         assert_eq!(refusals, (Some(1 + 10), None));
+    }
+
+    #[tokio::test]
+    async fn a_compressed_request_waits_for_the_memory_of_its_plain_size() {
+        // The first message is small enough to arrive without a charge, and the second is not.
+        for plain_bytes in [100_000, 2_000_000] {
+            let compressed = compress(&vec![0; plain_bytes]);
+            let length = u32::try_from(compressed.len()).unwrap().to_be_bytes();
+            let body = Full::new(Bytes::from([&[1][..], &length, &compressed].concat()));
+
+            // Each request needs the one exemption of the budget.
+            let accounts = Accounts::for_test(50_000);
+            let [first, second] = [USER; 2].map(|owner| accounts.open_only(owner));
+            read_message(body.clone(), &first, plain_bytes, Encoding::Gzip).await.unwrap();
+
+            let mut waiting = Box::pin(read_message(body, &second, plain_bytes, Encoding::Gzip));
+            assert!(waiting.as_mut().now_or_never().is_none());
+            drop(first);
+            assert_eq!(waiting.await.unwrap().decompression.unwrap().plain_bytes(), plain_bytes);
+        }
     }
 
     #[tokio::test]

@@ -5,11 +5,11 @@
 //! connection's window never closes. Otherwise, requests that wait their turn would block those
 //! that have received it.
 
-use std::future::poll_fn;
+use std::future::{self, poll_fn};
 use std::pin::{Pin, pin};
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, ready};
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use bytes::{Buf, Bytes};
 use futures_util::FutureExt;
@@ -33,6 +33,7 @@ use super::socket::Socket;
 use super::{KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT, ResponseFuture, Service, is_grpc};
 use crate::account::{Account, CALL_BYTES, head_bytes};
 use crate::budget::{Budget, Budgets, Charge, Owner};
+use crate::deadline;
 
 /// The bounds on a stream's receive window. A larger one makes distant clients faster.
 const STREAM_WINDOW_MIN: u32 = 64 * 1024;
@@ -49,6 +50,10 @@ const HEADER_BYTES_MAX: u32 = 16 * 1024;
 
 /// The number of bytes of a response that may wait for the socket.
 const SEND_BUFFER_BYTES: usize = 32 * 1024;
+
+/// The time between a client's deadline and the reset of its response. If the reset arrives before
+/// the client's own timer has expired, that client reports a cancellation instead of its deadline.
+const RESET_DELAY: Duration = Duration::from_millis(20);
 
 /// The number of streams in a block of a [`StreamTable`].
 const BLOCK_STREAMS: usize = 128;
@@ -224,10 +229,23 @@ impl Http2Connection {
             Weak::new()
         };
 
+        // The gateway applies this header itself, because its errors are JSON.
+        let admitted = if is_grpc { deadline::admit(request.headers()) } else { Ok(None) };
+        let timeout = admitted.as_ref().ok().copied().flatten();
+
         let Opened { request, collector } = inbox::open(request, &account, *status_of);
-        let response = handler.respond(request, client, &account);
-        let exchange =
-            Exchange { sender, account: account.clone(), unread, is_grpc, is_complete: false };
+        let response = match admitted {
+            Ok(_) => handler.respond(request, client, &account),
+            Err(status) => Box::pin(future::ready(Ok(status.into_http()))),
+        };
+        let exchange = Exchange {
+            sender,
+            account: account.clone(),
+            unread,
+            is_grpc,
+            timeout,
+            is_complete: false,
+        };
 
         // The handle lets the server reset the stream. The account is new, so it has none yet.
         let task = tokio::spawn(exchange.run(response, collector, scheduler.task()));
@@ -334,6 +352,8 @@ struct Exchange {
     /// The list that keeps the account, if the client has not read since the call began.
     unread: Weak<Unread>,
     is_grpc: bool,
+    /// The time after which the client no longer wants the call.
+    timeout: Option<Duration>,
     /// True once `h2` has the end of the response.
     is_complete: bool,
 }
@@ -355,17 +375,35 @@ impl Exchange {
         .await;
     }
 
-    /// Runs the handler, and sends its response. Returns `None` if the stream fails first.
+    /// Runs the handler, and sends its response. Returns `None` if the stream fails first, or if
+    /// the client's deadline interrupts the response.
     async fn respond(&mut self, response: ResponseFuture) -> Option<()> {
+        let mut expiry = pin!(deadline::expiry(self.timeout).fuse());
+
         let Ok(response) = tokio::select! {
             biased;
             response = self.account.clone().run_handler(response) => response,
             _ = poll_fn(|context| self.sender.poll_reset(context)) => return None,
+            () = &mut expiry => Ok(deadline::exceeded().into_http()),
         };
 
         let (head, body) = response.into_parts();
         let stream = self.send_head(head, &body)?;
-        self.send_body(stream, body).await
+
+        // Trailers cannot follow half a message, so the deadline resets the stream, as in etcd.
+        let overdue = async {
+            expiry.await;
+            sleep(RESET_DELAY).await;
+        };
+        tokio::select! {
+            biased;
+            sent = self.send_body(stream, body) => return sent,
+            () = overdue => {}
+        }
+
+        // A drop alone would report an internal error, after which clients resume their streams.
+        self.sender.send_reset(Reason::CANCEL);
+        None
     }
 
     /// Sends the headers, which complete the response if `body` is empty.

@@ -4,6 +4,7 @@
 
 mod access;
 mod availability;
+mod compression;
 mod coordination;
 mod events;
 mod first_start;

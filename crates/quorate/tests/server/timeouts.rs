@@ -1,12 +1,20 @@
-//! The default timeouts, with their real durations.
+//! The default timeouts with their real durations, and the deadlines of clients.
 
 use std::time::Duration;
 
+use prost::Message;
+use quorate_harness::clients::caller::{Caller, framed};
 use quorate_harness::clients::http::Request;
+use quorate_harness::clients::http2;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::lease_client::LeaseClient;
-use quorate_proto::etcdserverpb::{LeaseGrantRequest, LeaseKeepAliveRequest, PutRequest};
+use quorate_proto::etcdserverpb::watch_client::WatchClient;
+use quorate_proto::etcdserverpb::{
+    LeaseGrantRequest, LeaseKeepAliveRequest, PutRequest, RangeResponse, WatchRequest,
+};
 use quorate_servers::Cluster;
+use serde_json::json;
+use tokio::io::AsyncWriteExt;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::Code;
 
@@ -100,4 +108,62 @@ async fn the_only_member_leads_without_waiting_for_an_election() {
     let begun = Instant::now();
     Cluster::start_with(1, &["--election-timeout=50s"]).await;
     assert!(begun.elapsed() < Duration::from_secs(2), "{:?}", begun.elapsed());
+}
+
+/// The test writes the frames itself, because a gRPC library would cancel each call.
+#[tokio::test(start_paused = true)]
+async fn a_call_ends_at_its_deadline_even_if_its_client_never_cancels_it() {
+    let cluster = Cluster::start(1).await;
+    let caller = Caller::new(cluster.members[0].channel());
+    caller.ok("Lock", json!({"name": "lock"})).await;
+
+    let mut connection = cluster.members[0].connect().await;
+    http2::open(&mut connection).await;
+    let calls = [
+        (1, "/v3lockpb.Lock/Lock", framed("Lock", json!({"name": "lock"}))),
+        (3, "/etcdserverpb.Watch/Watch", framed("Watch", json!({"create_request": {"key": "k"}}))),
+        (5, "/grpc.health.v1.Health/Watch", vec![0; 5]),
+    ];
+
+    for (stream, path, message) in calls {
+        let frames = [
+            http2::head(stream, path, &[("grpc-timeout", "2500m")]),
+            http2::frame(http2::CONTINUATION, http2::END_HEADERS, stream, &[]),
+            http2::frame(http2::DATA, http2::END_STREAM, stream, &message),
+        ];
+
+        let begun = Instant::now();
+        connection.write_all(&frames.concat()).await.unwrap();
+        http2::wait_for_end_of_stream(&mut connection, stream).await;
+        assert_eq!(begun.elapsed().as_millis() / 100, 25, "{path}");
+    }
+
+    // The waiter has left the queue of the lock.
+    let claims = caller.ok("Range", json!({"key": "lock/", "range_end": "lock0"})).await;
+    assert_eq!(RangeResponse::decode(claims).unwrap().count, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stream_is_cancelled_at_its_deadline_as_in_etcd() {
+    let cluster = Cluster::start(1).await;
+    let mut request = tonic::Request::new(futures_util::stream::pending::<WatchRequest>());
+    request.set_timeout(Duration::from_secs(1));
+
+    // tonic's own timer ends with the headers of the response.
+    let watch = WatchClient::new(cluster.members[0].channel()).watch(request).await.unwrap();
+    let status = watch.into_inner().message().await.unwrap_err();
+    assert_eq!(status.code(), Code::Cancelled, "{status}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_call_starts_only_with_a_valid_deadline_in_the_future() {
+    let cluster = Cluster::start(1).await;
+    let caller = Caller::new(cluster.members[0].channel());
+
+    let cases = [("soon", Code::Internal), ("5", Code::Internal), ("99999999H", Code::Ok)];
+    for (timeout, expected) in cases {
+        let caller = caller.with("grpc-timeout", timeout);
+        let status = caller.open("Put", vec![json!({"key": "k"})]).await.end().await;
+        assert_eq!(status.code(), expected, "{timeout}: {status}");
+    }
 }

@@ -14,7 +14,6 @@ mod routes;
 pub(crate) mod to_json;
 
 use std::future::pending;
-use std::time::Duration;
 
 use axum::extract::Request;
 use axum::response::Response;
@@ -28,6 +27,7 @@ use tonic::body::Body;
 use self::responses::Responses;
 pub(crate) use self::routes::{Route, is_etcd_path, is_gateway_path};
 use quorate_http::budget::Owner;
+use quorate_http::deadline;
 use quorate_http::listen::ResponseFuture;
 use quorate_http::upload::PREFIX_BYTES;
 
@@ -91,7 +91,7 @@ impl Gateway {
         let delivery = call.delivery();
 
         let (mut head, body) = request.into_parts();
-        let mut deadline = deadline(&head.headers)?;
+        let mut deadline = start_deadline(&head.headers)?;
 
         let Some(Route { method, uri, descriptor }) = route else {
             // An unread body would close the connection.
@@ -185,31 +185,15 @@ fn metadata_name(name: &HeaderName) -> Option<HeaderName> {
 type Deadline = BoxFuture<'static, ()>;
 
 /// Starts the timer for the `Grpc-Timeout` header. Without that header, it never expires.
-fn deadline(headers: &HeaderMap) -> Result<Deadline, Status> {
-    let Some(value) = headers.get("grpc-timeout") else { return Ok(pending().boxed()) };
-
-    let text = String::from_utf8_lossy(value.as_bytes());
-    match parse_timeout(&text) {
-        Some(timeout) => Ok(sleep(timeout).boxed()),
-        None => Err(Status::invalid_argument(format!("invalid grpc-timeout: {text}"))),
+fn start_deadline(headers: &HeaderMap) -> Result<Deadline, Status> {
+    match deadline::timeout_of(headers) {
+        Ok(Some(timeout)) => Ok(sleep(timeout).boxed()),
+        Ok(None) => Ok(pending().boxed()),
+        Err(value) => {
+            let text = String::from_utf8_lossy(value.as_bytes());
+            Err(Status::invalid_argument(format!("invalid grpc-timeout: {text}")))
+        }
     }
-}
-
-/// Parses a timeout in the format of gRPC: a number and one letter for its unit, such as `100m`.
-fn parse_timeout(text: &str) -> Option<Duration> {
-    let mut characters = text.chars();
-    let unit = match characters.next_back()? {
-        'H' => Duration::from_hours(1),
-        'M' => Duration::from_mins(1),
-        'S' => Duration::from_secs(1),
-        'm' => Duration::from_millis(1),
-        'u' => Duration::from_micros(1),
-        'n' => Duration::from_nanos(1),
-        _ => return None,
-    };
-
-    let count: u32 = characters.as_str().parse().ok()?;
-    unit.checked_mul(count)
 }
 
 /// Awaits `work`, and cancels it at the deadline.
@@ -219,7 +203,7 @@ async fn before<T>(
 ) -> Result<T, Status> {
     tokio::select! {
         result = work => result,
-        () = deadline => Err(Status::deadline_exceeded("context deadline exceeded")),
+        () = deadline => Err(deadline::exceeded()),
     }
 }
 

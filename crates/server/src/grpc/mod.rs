@@ -16,6 +16,7 @@ use tonic::body::Body;
 use tonic::{Code, Status};
 
 use self::raw_request::RawRequest;
+pub(crate) use self::requests::Framing;
 use self::requests::Requests;
 use crate::api::maintenance::inspect;
 use crate::api::{cluster, elections, keep_alive, kv, leases, maintenance, queue, users};
@@ -164,24 +165,24 @@ fn decoded_bytes(request: &Request<Bytes>) -> usize {
     if has_few_fields { 0 } else { message.len() }
 }
 
-/// Serves a method that has a stream of requests, each of at most `bytes_max` bytes.
+/// Serves a method that has a stream of requests.
 pub(crate) fn serve_stream(
     call: &Call,
     request: Request<Body>,
-    bytes_max: usize,
+    framing: Framing,
 ) -> Responding<'_> {
     match request.uri().path() {
-        WATCH => Box::pin(watch::open(call, request, bytes_max).map_err(Status::from)),
-        KEEP_ALIVE => Box::pin(ready(Ok(open_keep_alives(call, request, bytes_max)))),
+        WATCH => Box::pin(watch::open(call, request, framing).map_err(Status::from)),
+        KEEP_ALIVE => Box::pin(ready(Ok(open_keep_alives(call, request, framing)))),
         path => Box::pin(ready(Err(no_method(path)))),
     }
 }
 
-fn open_keep_alives(call: &Call, request: Request<Body>, bytes_max: usize) -> Response<Body> {
+fn open_keep_alives(call: &Call, request: Request<Body>, framing: Framing) -> Response<Body> {
     let member = call.member.clone();
     let interruption = member.renewal_interruption(request.headers());
 
-    let requests = Requests::new(call, request.into_body(), bytes_max)
+    let requests = Requests::new(call, request.into_body(), framing)
         .inspect_ok(move |_| member.telemetry.calls.on_streamed(KEEP_ALIVE));
 
     let responses = keep_alive::stream(call, requests, interruption);

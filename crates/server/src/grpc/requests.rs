@@ -15,7 +15,8 @@ use futures_util::{FutureExt, Stream};
 use hyper::body::Body as _;
 use prost::Message;
 use quorate_http::account::Cover;
-use quorate_http::upload::find_message;
+use quorate_http::gzip::{Decompression, Encoding};
+use quorate_http::upload::{Prefix, find_message};
 use tokio::task::coop::poll_proceed;
 use tonic::Status;
 use tonic::body::Body;
@@ -24,19 +25,50 @@ use crate::common::{Error, status_of};
 use crate::limits::inline::{INLINE_BYTES_MAX, ThreadWork, spend_bytes};
 use crate::member::{Call, LocalMember};
 
+/// The rules for the messages of a stream.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Framing {
+    /// The maximum size of one request, both before and after its decompression.
+    pub(crate) bytes_max: usize,
+    pub(crate) encoding: Encoding,
+}
+
 /// The requests of one call.
 pub(super) struct Requests<M> {
     body: Body,
     buffer: Vec<u8>,
     /// The number of bytes in `buffer` that were already decoded.
     decoded: usize,
-    /// The charge for `buffer`.
+    /// The charge for `buffer`, and for the plain form of a compressed request.
     cover: Cover,
-    /// The maximum size of one request.
-    bytes_max: usize,
+    framing: Framing,
     member: Arc<LocalMember>,
     /// The large request that another thread decodes. That thread has the buffer meanwhile.
     decoding: Option<BoxFuture<'static, Result<Decoded<M>, Error>>>,
+}
+
+/// A complete request in the buffer.
+struct Encoded {
+    position: Range<usize>,
+    decompression: Option<Decompression>,
+}
+
+impl Encoded {
+    /// Returns the size of a plain request whose decoding takes as long.
+    fn work_bytes(&self) -> usize {
+        match self.decompression {
+            Some(decompression) => decompression.work_bytes() + decompression.plain_bytes(),
+            None => self.position.len(),
+        }
+    }
+
+    fn decode<M: Message + Default>(self, buffer: &[u8]) -> Result<M, Status> {
+        let message = &buffer[self.position];
+        match self.decompression {
+            Some(decompression) => decode(decompression.run(message)?.as_slice()),
+            None => decode(message),
+        }
+    }
 }
 
 /// The result of decoding a large request.
@@ -46,31 +78,41 @@ struct Decoded<M> {
 }
 
 impl<M> Requests<M> {
-    pub(super) fn new(call: &Call, body: Body, bytes_max: usize) -> Self {
+    pub(super) fn new(call: &Call, body: Body, framing: Framing) -> Self {
         Self {
             body,
             buffer: Vec::new(),
             decoded: 0,
             cover: call.account().cover(),
-            bytes_max,
+            framing,
             member: call.member.clone(),
             decoding: None,
         }
     }
 
-    /// Consumes the next request and returns its position, if the buffer has all of it.
-    fn take_next(&mut self) -> Result<Option<Range<usize>>, Status> {
+    /// Consumes the next request, if the buffer has all of it.
+    fn take_next(&mut self) -> Result<Option<Encoded>, Status> {
+        let Framing { bytes_max, encoding } = self.framing;
         let start = self.decoded;
         let rest = &self.buffer[start..];
-        let Some(message) = find_message(rest, self.bytes_max).map_err(status_of)? else {
-            return Ok(None);
-        };
+
+        let prefix = find_message(rest, bytes_max, encoding).map_err(status_of)?;
+        let Some(Prefix { message, is_compressed }) = prefix else { return Ok(None) };
         if message.end > rest.len() {
             return Ok(None);
         }
 
         self.decoded += message.end;
-        Ok(Some(start + message.start..self.decoded))
+        let position = start + message.start..self.decoded;
+        if !is_compressed {
+            return Ok(Some(Encoded { position, decompression: None }));
+        }
+
+        let decompression = Decompression::prepare(&rest[message], bytes_max).map_err(status_of)?;
+        if !self.cover.try_resize(self.buffer.capacity() + decompression.plain_bytes()) {
+            return Err(Error::StreamOverloaded.into());
+        }
+        Ok(Some(Encoded { position, decompression: Some(decompression) }))
     }
 
     /// Frees the part of the buffer that was already decoded.
@@ -99,14 +141,14 @@ impl<M> Requests<M> {
 }
 
 impl<M: Message + Default + 'static> Requests<M> {
-    /// Passes the buffer to the decoders, for the large request at `message`.
-    fn begin_decoding(&mut self, message: Range<usize>) {
+    /// Passes the buffer to the decoders, for a large request in it.
+    fn begin_decoding(&mut self, message: Encoded) {
         let decoders = self.member.resources.decoders.clone();
         let owner = self.cover.account().owner();
-        let bytes = message.len();
+        let bytes = message.work_bytes();
 
         let buffer = mem::take(&mut self.buffer);
-        let work = move || Decoded { request: decode(&buffer[message]), buffer };
+        let work = move || Decoded { request: message.decode(&buffer), buffer };
         self.decoding = Some(Box::pin(async move { decoders.decode(owner, bytes, work).await }));
     }
 }
@@ -130,14 +172,15 @@ impl<M: Message + Default + 'static> Stream for Requests<M> {
             drop(ready!(poll_proceed(context)));
 
             if let Some(message) = this.take_next()? {
-                if message.len() > INLINE_BYTES_MAX {
+                let bytes = message.work_bytes();
+                if bytes > INLINE_BYTES_MAX {
                     this.begin_decoding(message);
                     continue;
                 }
 
-                ThreadWork::on_bytes(message.len());
-                spend_bytes(message.len());
-                return Poll::Ready(Some(decode(&this.buffer[message])));
+                ThreadWork::on_bytes(bytes);
+                spend_bytes(bytes);
+                return Poll::Ready(Some(message.decode(&this.buffer)));
             }
 
             // The wait for the next frame may be long, so the buffer shrinks before it.

@@ -21,7 +21,7 @@ use tower::Service;
 
 use super::cors::{Cors, OverTls, WebAccess, is_foreign};
 use super::http::{Unchecked, skip_body};
-use super::{authenticate, grpc};
+use super::{authenticate, grpc, health};
 use crate::common::methods::{Method, Rule, Size, UNKNOWN};
 use crate::common::routes::{self, is_probe};
 use crate::common::{Error, status_of};
@@ -33,9 +33,6 @@ use crate::member::auth::caller::{accepts_any_certificate, presumed_user};
 use crate::member::measurements::Measurements;
 use crate::member::{Arrival, Call, LocalMember};
 use crate::rest::error::ApiError;
-
-/// The maximum size of a gRPC health request. It is small, because it is not charged.
-const HEALTH_REQUEST_MAX: usize = 1024;
 
 /// The services behind the client URLs of a member.
 pub(crate) struct Router {
@@ -62,7 +59,7 @@ impl Router {
         let gateway = enable_gateway.then(|| Gateway::new(decoders, json_bytes_max));
 
         let health = HealthServer::new(HealthService::from_health_reporter(health))
-            .max_decoding_message_size(HEALTH_REQUEST_MAX);
+            .max_decoding_message_size(health::REQUEST_BYTES_MAX);
 
         Arc::new(Self { member: member.clone(), cors, http, gateway, health })
     }
@@ -214,7 +211,15 @@ impl Router {
 
         // A health watch may never end, so its connection must stay eligible for eviction.
         drop(active);
-        self.health.clone().call(request)
+
+        let mut service = self.health.clone();
+        let account = account.clone();
+        Box::pin(async move {
+            match health::decompressed(request, &account).await {
+                Ok(request) => service.call(request).await,
+                Err(status) => Ok(status.into_http()),
+            }
+        })
     }
 
     /// Serves REST and the status.

@@ -3,16 +3,18 @@
 use std::convert::Infallible;
 use std::pin::pin;
 
-use http::{HeaderMap, Request, Response};
+use bytes::Bytes;
+use http::{Request, Response};
 use quorate_http::account::Lifetime;
-use quorate_http::upload::{PREFIX_BYTES, read_message};
+use quorate_http::gzip::{Decompression, Encoding};
+use quorate_http::upload::{Message, PREFIX_BYTES, read_message};
 use tonic::Status;
 use tonic::body::Body;
 
 use super::authenticate;
 use crate::common::methods::{Class, Method, Rule};
 use crate::common::{Error, status_of};
-use crate::grpc;
+use crate::grpc::{self, Framing};
 use crate::limits::metered_body::Metered;
 use crate::limits::sizes;
 use crate::member::Call;
@@ -66,21 +68,39 @@ async fn run(
     let admitted_call = pin!(async {
         // The caller is checked before the body is read, so that its memory is charged to the user.
         admit(call, method).await?;
-        check_encoding(request.headers())?;
+        let encoding = Encoding::of(request.headers())?;
 
         let bytes_max = sizes::message(method.size, member.settings.request_bytes_max);
         let response = if method.has_request_stream() {
-            grpc::serve_stream(call, request, bytes_max)
+            grpc::serve_stream(call, request, Framing { bytes_max, encoding })
         } else {
             let (head, body) = request.into_parts();
-            let message = read_message(body, call.account(), bytes_max).await.map_err(status_of)?;
-            member.telemetry.metrics.received_bytes.add((PREFIX_BYTES + message.len()) as u64);
-            grpc::serve(call, Request::from_parts(head, message))
+            let message = read_message(body, call.account(), bytes_max, encoding).await;
+            let Message { mut bytes, decompression } = message.map_err(status_of)?;
+            member.telemetry.metrics.received_bytes.add((PREFIX_BYTES + bytes.len()) as u64);
+
+            if let Some(decompression) = decompression {
+                // The box keeps the future of every plain request small.
+                bytes = Box::pin(decompress(call, decompression, bytes)).await?;
+            }
+            grpc::serve(call, Request::from_parts(head, bytes))
         };
         response.await
     });
 
     member.serve(needs, admitted_call).await?
+}
+
+/// Decompresses a request. A large one waits for its owner's turn on the threads of the decoders.
+async fn decompress(
+    call: &Call,
+    decompression: Decompression,
+    message: Bytes,
+) -> Result<Bytes, Status> {
+    let decoders = &call.member.resources.decoders;
+    let work = move || decompression.run(&message);
+    let plain = decoders.decode(call.owner(), decompression.work_bytes(), work).await??;
+    Ok(plain.into())
 }
 
 /// Checks the caller of a call, and charges the call to that caller.
@@ -109,14 +129,6 @@ fn lifetime(method: &Method) -> Lifetime {
 /// Returns the error for a call that does not fit. etcd's clients reopen a stream after it.
 pub(super) fn overload(method: &Method) -> Error {
     if method.has_request_stream() { Error::StreamOverloaded } else { Error::TooManyRequests }
-}
-
-/// Fails if the request is compressed.
-fn check_encoding(headers: &HeaderMap) -> Result<(), Status> {
-    if headers.get("grpc-encoding").is_some_and(|encoding| encoding != "identity") {
-        return Err(Status::unimplemented("requests cannot be compressed; disable compression"));
-    }
-    Ok(())
 }
 
 /// Returns a failed check in the form that the method's service uses.

@@ -11,6 +11,7 @@ mod dispatch;
 pub mod fuzzing;
 mod grpc;
 pub(crate) mod handler;
+mod health;
 mod http;
 pub(crate) mod listing;
 pub(crate) mod peer_calls;

@@ -21,7 +21,7 @@ use tonic::body::Body;
 
 use self::responses::Responses;
 use super::encode::{State, respond};
-use super::requests::Requests;
+use super::requests::{Framing, Requests};
 use crate::api::watch::Watchers;
 use crate::common::Error;
 use crate::limits::inline::{UNIT_BYTES, spend_bytes};
@@ -30,20 +30,20 @@ use crate::member::{Call, LocalMember};
 /// The maximum number of requests that a stream handles between two notifications.
 const REQUESTS_IN_A_ROW: usize = 64;
 
-/// Opens a watch stream. `message_bytes_max` limits both requests and fragments, as in etcd.
+/// Opens a watch stream. The limit on its requests also applies to its fragments, as in etcd.
 pub(super) async fn open(
     call: &Call,
     request: Request<Body>,
-    message_bytes_max: usize,
+    framing: Framing,
 ) -> Result<Response<Body>, Error> {
     let (head, body) = request.into_parts();
-    let responses = Responses::new(call.delivery(), message_bytes_max);
+    let responses = Responses::new(call.delivery(), framing.bytes_max);
     let watchers = Watchers::open(call, responses).await?;
 
     let member = call.member.clone();
     let stream = Stream {
         watchers,
-        requests: Some(Requests::new(call, body, message_bytes_max)),
+        requests: Some(Requests::new(call, body, framing)),
         interruption: member.interruption(&head.headers),
         state: State::Open,
         member,
