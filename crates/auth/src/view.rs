@@ -107,6 +107,12 @@ impl View {
         self.user(user).is_some_and(|user| self.revision_min(user) <= revision)
     }
 
+    /// Returns the revision of the last `auth disable`, or 0 if there was none.
+    #[must_use]
+    pub fn disabled_revision(&self) -> u64 {
+        self.disabled_revision
+    }
+
     /// Returns the lowest revision of a valid identity.
     pub(crate) fn revision_min(&self, user: &User) -> u64 {
         user.password_revision.max(self.disabled_revision)

@@ -31,7 +31,7 @@ commonLabels: {}
 
 auth:
   rbac:
-    # Creates the user root and enables users, unless the cluster has ever had a user.
+    # Creates the user root and enables users, in a new cluster and after a restore.
     create: true
     # The first password of root. The default is a random one.
     rootPassword: ""

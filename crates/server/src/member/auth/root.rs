@@ -51,10 +51,42 @@ impl Step {
 /// Creates root and enables users, if the password applies. Fails only if the member stops first.
 pub(crate) async fn bootstrap(call: &Call, password: Password) -> Result<(), Error> {
     let member = &call.member;
-    let next_step = || Step::next(&member.access.auth.view(), has_served(member));
+    let first_view = member.access.auth.view();
+    if Step::next(&first_view, has_served(member)).is_some() {
+        if first_view.user(ROOT).is_some() {
+            tracing::warn!(
+                "the restored data has a root, which keeps its own password; if that is unknown, \
+                 see docs/recovering/root-password.md"
+            );
+        }
+        enable_users(call, &password, first_view.disabled_revision()).await?;
+    }
+
+    if !member.access.auth.is_enabled() {
+        tracing::warn!(
+            "users are disabled, so every client may do everything; the root password applies only \
+             to a cluster that never had users, and at the first start after a restore; run \
+             `quorate auth enable`"
+        );
+    }
+    Ok(())
+}
+
+/// Proposes the steps, until users are enabled or are disabled again after `disabled_revision`.
+async fn enable_users(
+    call: &Call,
+    password: &Password,
+    disabled_revision: u64,
+) -> Result<(), Error> {
+    // A member without the password may open to clients meanwhile, which must not end the steps.
+    let member = &call.member;
+    let next_step = || {
+        let view = member.access.auth.view();
+        Step::next(&view, view.disabled_revision() != disabled_revision)
+    };
 
     while let Some(step) = next_step() {
-        let Err(error) = propose(call, step, &password).await else { continue };
+        let Err(error) = propose(call, step, password).await else { continue };
         if member.node.halted().is_some() {
             return Err(Error::Stopped);
         }
@@ -66,13 +98,6 @@ pub(crate) async fn bootstrap(call: &Call, password: Password) -> Result<(), Err
         }
     }
 
-    if !member.access.auth.is_enabled() {
-        tracing::warn!(
-            "users are disabled, so every client may do everything; the root password applies only \
-             to a cluster that never had users, and at the first start after a restore; run \
-             `quorate auth enable`"
-        );
-    }
     Ok(())
 }
 
