@@ -138,6 +138,8 @@ pub(crate) struct Telemetry {
     pub(crate) slow_log: Arc<SlowLog>,
     pub(crate) load: LoadMeter,
     pub(crate) started_at: Instant,
+    /// A random number, which tells apart two processes that run on copies of one directory.
+    pub(crate) run_id: u64,
     pub(crate) events: Arc<EventLog>,
     /// The signal that `events` has the end of this run.
     pub(crate) has_recorded_stop: OnceCell<()>,
@@ -162,6 +164,7 @@ impl Telemetry {
             slow_log: SlowLog::new(slow_request_threshold),
             load: LoadMeter::new(),
             started_at: Instant::now(),
+            run_id: u64::from_le_bytes(quorate_node::internal::random_bytes()),
             events: Arc::new(EventLog::load(directory)),
             has_recorded_stop: OnceCell::new(),
             figures: Figures::default(),

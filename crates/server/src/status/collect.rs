@@ -112,6 +112,7 @@ pub(super) fn health(member: &LocalMember) -> Status {
         leader_priority: member.node.leader_priority(),
         priorities_suspended_ms: member.node.priorities_suspended_for().map(millis),
         uptime_ms: millis(member.telemetry.started_at.elapsed()),
+        run_id: Some(format!("{:016x}", member.telemetry.run_id)),
         election_timeout_ms: millis(member.settings.election_timeout),
         leader_lease_ms: Some(member.settings.leader_lease.map_or(0, millis)),
         revision: is_current.then(|| member.data.reader.revision()),

@@ -74,6 +74,8 @@ pub struct Status {
     pub priorities_suspended_ms: Option<u64>,
     /// The time since the member's start.
     pub uptime_ms: u64,
+    /// A random id, which the member chooses at each start.
+    pub run_id: Option<String>,
 
     /// The highest index known to be committed.
     pub commit_index: u64,

@@ -29,7 +29,7 @@ const STATUS: Shape = Shape::Object {
         "watchers", "slow_watchers", "watch_revisions_behind", "leases", "revision",
         "auth_revision", "version", "cluster_version", "upgrade", "etcd_version",
         "rejects_writes", "topics_fill_quota", "has_full_topic", "shortage",
-        "history", "uptime_ms", "election_timeout_ms", "impairment", "lost_values",
+        "history", "uptime_ms", "run_id", "election_timeout_ms", "impairment", "lost_values",
         "leader_lease_ms", "lost_data_at", "lacks_agreed_time",
     ],
     nested: &[

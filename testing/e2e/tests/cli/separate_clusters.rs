@@ -75,6 +75,25 @@ fn copies_of_one_directory_are_not_healthy() {
     assert_split(&cluster, "n1 and n2 both run as member");
 }
 
+#[test]
+fn a_cluster_that_refuses_the_caller_is_not_overlooked() {
+    let open = Cluster::start(1);
+    let mut closed = Cluster::start(1);
+    let closed_url = closed.members[0].client_url();
+    for line in ["user add root:secret", "user grant-role root root", "auth enable"] {
+        run(&Vec::from_iter(line.split(' ').chain(["--endpoints", &closed_url])));
+    }
+
+    let urls = format!("{},{closed_url}", open.members[0].client_url());
+    let outcome = run(&["doctor", "--endpoints", &urls]);
+    assert_ne!(outcome.code, Some(0), "{}", outcome.stdout);
+    assert!(outcome.stdout.contains("separate cluster"), "{}", outcome.stdout);
+
+    // The address of a replaced member may stay in the endpoints for a while.
+    closed.members[0].stop();
+    assert_eq!(run(&["doctor", "--endpoints", &urls]).code, Some(0));
+}
+
 #[tokio::test]
 async fn an_ordinary_restart_does_not_warn_even_after_a_removal() {
     let mut cluster = Cluster::start(2);

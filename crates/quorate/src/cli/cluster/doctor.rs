@@ -85,7 +85,10 @@ impl Doctor {
         );
         let Survey { cluster, responders } = survey?;
         let split = statuses.find_split(&responders);
-        let verdict = split::verdict(&cluster, split.as_ref());
+        let mut verdict = split::verdict(&cluster, split.as_ref());
+        for (endpoint, error) in statuses.refusals(&session.client, &responders) {
+            verdict.add_refusal(endpoint.as_given(), &error.to_string());
+        }
 
         // `--skip` cannot hide a failure.
         let is_shown = |finding: &&Finding| {

@@ -9,7 +9,7 @@ use std::time::Duration;
 use clap::Args;
 use futures_util::future::join_all;
 use quorate_client::message::{AlarmMember, Member, ResponseHeader, StatusResponse};
-use quorate_client::{Endpoint, Error, MemberListOptions};
+use quorate_client::{Client, Endpoint, Error, MemberListOptions};
 use quorate_config::duration;
 use quorate_proto::etcdserverpb::AlarmType;
 use quorate_server::report::{self, Check, ClusterStatus, Health, Lineage, Severity};
@@ -250,6 +250,23 @@ impl Statuses {
         Split::find(&all)
     }
 
+    /// Returns the endpoints that run, but refuse the caller, and so cannot be compared.
+    pub(super) fn refusals<'a>(
+        &'a self,
+        client: &'a Client,
+        responders: &[Responder],
+    ) -> Vec<(&'a Endpoint, &'a Error)> {
+        let has_status =
+            |endpoint: &Endpoint| self.states.iter().any(|state| state.endpoint == *endpoint);
+        let has_report =
+            |endpoint: &Endpoint| responders.iter().any(|known| known.endpoint == *endpoint);
+
+        let failed = client.endpoints().filter(|endpoint| !has_status(endpoint)).zip(&self.errors);
+        failed
+            .filter(|(endpoint, error)| error.is_access_denied() && !has_report(endpoint))
+            .collect()
+    }
+
     /// Replaces the error of each `requested` endpoint by the status that another member relays.
     fn add_relayed(&mut self, requested: &[Endpoint], cluster: &ClusterStatus) {
         let has_failed =
@@ -460,6 +477,7 @@ impl State {
             history: history.map(|history| format!("{history:016x}")),
             id: format!("{:x}", self.id()),
             name: None,
+            run_id: None,
             leader_term: self.is_leader().then_some(self.status.raft_term),
         };
         Responder { endpoint: self.endpoint.clone(), lineage }

@@ -17,6 +17,8 @@ pub struct Lineage {
     pub id: String,
     /// The name that the member gives itself, if the status has it.
     pub name: Option<String>,
+    /// The id that the member has chosen at its start, if the status has it.
+    pub run_id: Option<String>,
     /// The current term, if the member leads in it.
     pub leader_term: Option<u64>,
 }
@@ -30,6 +32,7 @@ impl Lineage {
             history: status.history.clone(),
             id: member.id.clone(),
             name: Some(status.name.clone()).filter(|name| !name.is_empty()),
+            run_id: status.run_id.clone(),
             leader_term: (status.role == Role::Leader).then_some(status.term),
         }
     }
@@ -47,16 +50,26 @@ impl Lineage {
             return Some(format!("their histories are {own_history} and {other_history}"));
         }
 
-        // One member may respond at two URLs, but not with two names. Copies of a directory do.
+        // One member may respond at two URLs, but only from one process.
         if self.id == other.id {
-            let own_name = self.name.as_ref()?;
-            let other_name = other.name.as_ref().filter(|name| *name != own_name)?;
-            return Some(format!("{own_name} and {other_name} both run as member {}", self.id));
+            return self.find_copy(other);
         }
 
         // A term has at most one leader (§5.2). A deposed leader has an earlier term.
         let term = self.leader_term?;
         (other.leader_term == Some(term)).then(|| format!("both lead in term {term}"))
+    }
+
+    /// Returns the sign that `other` runs on a copy of this member's directory, if any.
+    fn find_copy(&self, other: &Self) -> Option<String> {
+        if let (Some(own_name), Some(other_name)) = (&self.name, &other.name)
+            && own_name != other_name
+        {
+            return Some(format!("{own_name} and {other_name} both run as member {}", self.id));
+        }
+
+        let is_other_process = self.run_id.as_ref()? != other.run_id.as_ref()?;
+        is_other_process.then(|| format!("two processes run as member {}", self.id))
     }
 }
 
@@ -83,6 +96,7 @@ mod tests {
             history: Some("a".into()),
             id: "1".into(),
             name: Some("n1".into()),
+            run_id: Some("f".into()),
             leader_term: Some(2),
         };
         let conflict = |change: fn(&mut Lineage)| {
@@ -100,11 +114,16 @@ mod tests {
             conflict(|other| other.name = Some("n2".into())),
             "n1 and n2 both run as member 1"
         );
+        assert_eq!(
+            conflict(|other| other.run_id = Some("e".into())),
+            "two processes run as member 1"
+        );
         assert_eq!(conflict(|other| other.id = "2".into()), "both lead in term 2");
 
         assert_eq!(conflict(|_| {}), "", "a member may have two URLs");
         assert_eq!(conflict(|other| other.history = None), "");
         assert_eq!(conflict(|other| other.name = None), "");
+        assert_eq!(conflict(|other| other.run_id = None), "");
 
         let deposed = Lineage { id: "2".into(), leader_term: Some(1), ..leader.clone() };
         assert_eq!(leader.conflict(&deposed), None);

@@ -164,6 +164,21 @@ impl Verdict {
             self.health = Health::Degraded;
         }
     }
+
+    /// Adds that an endpoint refuses a caller whom this cluster accepts.
+    pub fn add_refusal(&mut self, endpoint: &str, error: &str) {
+        let cause = format!(
+            "{endpoint} refuses a caller whom the others accept, so it may belong to a separate \
+             cluster: {error}."
+        );
+        let remedy = "Run 'quorate doctor' for that endpoint alone.";
+
+        self.findings.push(Finding::new(Check::Members, Severity::Warning, cause, remedy));
+        self.findings.sort_by_key(|finding| Reverse(finding.severity));
+        if self.health == Health::Healthy {
+            self.health = Health::Degraded;
+        }
+    }
 }
 
 impl fmt::Display for Verdict {
