@@ -400,11 +400,15 @@ def check_access(work: Path) -> None:
         strangers = [outside, [*outside, "--cacert=/certs/root/ca.crt"]]
         it.expect_writers(member, [*outside, "--certs=/certs/root"], strangers)
 
-    it = Isolated(work, "-root", volume="var/lib/etcd")
-    fill_with_etcd(it.root / "var/lib/etcd")
-    with it.start(["etcd"]) as member:
-        it.expect_writers(member, [], [outside])
-        expect(it.client(member, "get", "old") == "old\nvalue\n", "the key of etcd")
+    # etcd has listened only on localhost. That holds for both commands, also after the import.
+    for command in ["etcd", "serve"]:
+        it = Isolated(work, "-root", volume="var/lib/etcd")
+        fill_with_etcd(it.root / "var/lib/etcd")
+        for _ in range(2):
+            with it.start([command]) as member:
+                it.expect_writers(member, [], [outside])
+                expect(it.client(member, "get", "old") == "old\nvalue\n", "the key of etcd")
+                member.stop()
 
 
 def fill_with_etcd(volume: Path) -> None:

@@ -12,6 +12,7 @@ use std::{fs, io};
 use quorate_archive::is_archive_name;
 use quorate_log::{Disk, is_log_file};
 use quorate_node::internal::{Platform, Storage};
+use quorate_replica::marker::RESTORED;
 
 use crate::error::{BackupError, Problem};
 
@@ -82,6 +83,14 @@ pub fn is_empty(data_dir: &Path) -> bool {
             error.kind() == io::ErrorKind::NotFound && !files.with_file_name(COMPLETE).exists()
         }
     }
+}
+
+/// Returns whether a member has run on the data. That is false directly after a restore, and for
+/// etcd's data.
+#[must_use]
+pub fn has_served(data_dir: &Path) -> bool {
+    let files = files(data_dir);
+    files.is_dir() && !is_empty(data_dir) && !files.join(RESTORED).exists()
 }
 
 /// Returns the files of etcd's log in their order. A missing directory has none.

@@ -432,6 +432,10 @@ pub struct Settings {
     #[arg(skip)]
     pub allows_no_authentication: bool,
 
+    /// True if an image's default address does not apply, because the data comes from etcd.
+    #[arg(skip)]
+    pub stays_on_localhost: bool,
+
     /// The directory of etcd's log, if it is outside the data directory.
     #[arg(skip)]
     pub etcd_wal_dir: Option<PathBuf>,

@@ -15,7 +15,8 @@ pub(super) struct DefaultAddress<'a> {
     pub(super) urls: &'a [String],
     /// True if the `https` URLs admit only clients with a certificate.
     pub(super) requires_certificates: bool,
-    pub(super) is_first_start: bool,
+    /// True if a member has already served the data. A restore or an import has not.
+    pub(super) has_served: bool,
 }
 
 impl DefaultAddress<'_> {
@@ -38,10 +39,8 @@ impl DefaultAddress<'_> {
             return Err(Problem::general(cause, remedy));
         }
 
-        // A member with data keeps its address, so that no upgrade stops a cluster.
-        let has_password =
-            settings.root_password.is_some() || settings.root_password_file.is_some();
-        if has_password || settings.allows_no_authentication || !self.is_first_start {
+        // A member that has served keeps its address, so that no upgrade stops a cluster.
+        if settings.has_root_password() || settings.allows_no_authentication || self.has_served {
             return Ok(());
         }
 
@@ -54,6 +53,13 @@ impl DefaultAddress<'_> {
     }
 }
 
+impl Settings {
+    /// Returns whether root's first password is given, in either form.
+    pub(crate) fn has_root_password(&self) -> bool {
+        self.root_password.is_some() || self.root_password_file.is_some()
+    }
+}
+
 fn demands_certificates(settings: &Settings) -> bool {
     let lists = [&settings.client_cert_allowed_cn, &settings.client_cert_allowed_hostname];
     let restricts_names = lists.into_iter().flatten().any(|list| !list.is_empty());
@@ -63,6 +69,7 @@ fn demands_certificates(settings: &Settings) -> bool {
 #[cfg(test)]
 mod tests {
     use std::fs;
+    use std::path::Path;
 
     use quorate_backup::data_dir::files;
 
@@ -82,12 +89,56 @@ mod tests {
             fs::write(files(directory.path()).join("identity"), "a member").unwrap();
         }
 
+        outcome_in(directory.path(), variables, line)
+    }
+
+    fn outcome_in(directory: &Path, variables: &str, line: &str) -> String {
         let image = "QUORATE_DEFAULTS=--listen-client-urls=http://0.0.0.0:2379";
-        let data = format!("--data-dir={}", directory.path().display());
-        match run(&format!("{image} {variables} quorate {line} {data}")).unwrap().plan() {
-            Ok(plan) => plan.client_urls.concat(),
-            Err(problems) => problems.to_string(),
+        let data = format!("--data-dir={}", directory.display());
+        let plan = match run(&format!("{image} {variables} quorate {line} {data}")).unwrap().plan()
+        {
+            Ok(plan) => plan,
+            Err(problems) => return problems.to_string(),
+        };
+
+        // The load records the choice. It fails for the certificates, which do not exist.
+        let urls = plan.client_urls.concat();
+        plan.load().ok();
+        urls
+    }
+
+    #[test]
+    fn restored_data_is_not_opened_by_default() {
+        for marker in ["db/restored", "db.new/restored"] {
+            let directory = tempfile::tempdir().unwrap();
+            let marker = directory.path().join("member/snap").join(marker);
+            fs::create_dir_all(marker.parent().unwrap()).unwrap();
+            fs::write(marker.with_file_name("identity"), "a member").unwrap();
+            fs::write(&marker, "a restore").unwrap();
+
+            let refusal = outcome_in(directory.path(), "", "serve");
+            assert!(refusal.contains("could read and change all data"), "{refusal}");
+            assert_eq!(outcome_in(directory.path(), PASSWORD, "serve"), "http://0.0.0.0:2379");
         }
+    }
+
+    #[test]
+    fn the_data_of_etcd_stays_on_localhost_until_a_setting_decides_who_may_connect() {
+        let directory = tempfile::tempdir().unwrap();
+        let database = files(directory.path());
+        fs::create_dir_all(database.parent().unwrap()).unwrap();
+        fs::write(&database, "etcd's database").unwrap();
+        let outcome = |variables| outcome_in(directory.path(), variables, "serve");
+
+        assert_eq!(outcome(""), "http://localhost:2379");
+
+        fs::remove_file(&database).unwrap();
+        fs::create_dir(&database).unwrap();
+        fs::write(database.join("identity"), "an imported member").unwrap();
+
+        assert_eq!(outcome(""), "http://localhost:2379");
+        assert_eq!(outcome(PASSWORD), "http://0.0.0.0:2379");
+        assert_eq!(outcome(ALLOWED), "http://0.0.0.0:2379");
     }
 
     #[test]

@@ -17,7 +17,7 @@ pub(crate) mod web_access;
 use std::time::Duration;
 
 use quorate_backup::continuous::BackupConfig;
-use quorate_backup::data_dir::is_empty;
+use quorate_backup::data_dir::{has_served, is_empty};
 use quorate_net::is_tls_url;
 use quorate_node::SnapshotPolicy;
 use quorate_node::internal::UpgradePolicy;
@@ -36,6 +36,7 @@ use self::security::Security;
 pub(crate) use self::timers::ELECTION_TIMEOUT_MS;
 use self::timers::{Timers, ValidTimers};
 use crate::origin::Origins;
+use crate::sources::defaults::localhost;
 use crate::{ClusterState, Problems, Settings};
 
 /// Validated settings. To start a member, call [`Self::bind`] and then [`Self::load`].
@@ -53,6 +54,7 @@ pub struct Plan {
     metrics_urls: Vec<String>,
     security: Security,
     origins: Origins,
+    stays_on_localhost: bool,
 }
 
 impl Settings {
@@ -106,8 +108,8 @@ impl Plan {
             && let Some(security) = &security
         {
             let requires_certificates = security.requires_client_certificates();
-            let address =
-                DefaultAddress { urls: &urls.client, requires_certificates, is_first_start };
+            let has_served = has_served(&directories.data);
+            let address = DefaultAddress { urls: &urls.client, requires_certificates, has_served };
             problems.check(address.check(settings));
         }
 
@@ -122,6 +124,7 @@ impl Plan {
             metrics_urls: urls.metrics,
             security: security?,
             origins,
+            stays_on_localhost: settings.stays_on_localhost,
         })
     }
 
@@ -181,6 +184,10 @@ impl Plan {
     /// Returns the problems of all files.
     pub fn load(self) -> Result<ServerConfig, Problems> {
         let mut problems = Problems::default();
+        if self.stays_on_localhost {
+            problems.check(localhost::remember(&self.config.data_dir));
+        }
+
         let config = self.load_valid_files(&mut problems);
         problems.into_result(config)
     }

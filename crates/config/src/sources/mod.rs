@@ -5,7 +5,7 @@
 //! pass through etcd's table.
 
 mod command_line;
-mod defaults;
+pub(crate) mod defaults;
 mod etcd;
 mod file;
 mod inspection;

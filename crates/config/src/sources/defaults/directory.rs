@@ -2,7 +2,7 @@
 //!
 //! The defaults list the directories of the other images, and end with the image's own.
 
-use std::path::{Path, PathBuf};
+use std::path::{self, Path, PathBuf};
 
 use quorate_backup::data_dir::{files, is_empty};
 
@@ -29,16 +29,17 @@ impl Candidates {
     /// Returns `None` if the defaults have no say, because the user has `given` an absolute path.
     pub(super) fn new(defaults: &[PathBuf], given: Option<&Path>, name: &str) -> Option<Self> {
         let (own, others) = defaults.split_last()?;
-        let etcd_home = |default: &Path| {
-            default.parent().filter(|_| default.ends_with(ETCD_DEFAULT)).map(Path::to_owned)
-        };
 
         let Some(given) = given else {
             let resolve = |default: &PathBuf| match etcd_home(default) {
                 Some(home) => home.join(format!("{name}.etcd")),
                 None => default.clone(),
             };
-            return Some(Self { others: others.iter().map(resolve).collect(), own: own.clone() });
+
+            // `snapshot restore` writes to `NAME.quorate`, unless it is given a directory.
+            let restored = PathBuf::from(format!("{name}.quorate"));
+            let others = others.iter().map(resolve).chain([restored]).collect();
+            return Some(Self { others, own: own.clone() });
         };
         if given.is_absolute() {
             return None;
@@ -74,7 +75,7 @@ impl Candidates {
         }
 
         let directory = match used[..] {
-            [] => others.iter().find(|directory| is_on_volume(directory, mounts)).unwrap_or(&own),
+            [] => others.iter().find(|other| has_own_volume(other, &own, mounts)).unwrap_or(&own),
             [only] => only,
             [first, second, ..] => {
                 let cause = format!("both {} and {} have data", first.display(), second.display());
@@ -85,10 +86,23 @@ impl Candidates {
     }
 }
 
-/// Returns whether a path is in another mount than the root.
-fn is_on_volume(path: &Path, mounts: &str) -> bool {
+/// Returns etcd's working directory, if `default` stands for etcd's own default.
+fn etcd_home(default: &Path) -> Option<&Path> {
+    default.parent().filter(|_| default.ends_with(ETCD_DEFAULT))
+}
+
+/// Returns etcd's working directory, if the data `directory` is in it.
+pub(super) fn etcd_home_of<'a>(directory: &Path, defaults: &'a [PathBuf]) -> Option<&'a Path> {
+    let mut homes = defaults.iter().filter_map(|default| etcd_home(default));
+    homes.find(|home| directory.starts_with(home))
+}
+
+/// Returns whether `other` is in a mount that does not also contain the `own` directory.
+fn has_own_volume(other: &Path, own: &Path, mounts: &str) -> bool {
+    let own = path::absolute(own).unwrap_or_else(|_| own.to_owned());
+
     let mut mount_points = mounts.lines().filter_map(|line| line.split(' ').nth(4));
-    mount_points.any(|mount_point| mount_point != "/" && path.starts_with(mount_point))
+    mount_points.any(|mount_point| other.starts_with(mount_point) && !own.starts_with(mount_point))
 }
 
 #[cfg(test)]
@@ -128,6 +142,7 @@ mod tests {
     fn data_decides_before_a_volume_and_the_own_data_before_any_other() {
         for (given, volume, filled, expected, warns) in [
             (None, "own", &[][..], "own/data", false),
+            (None, "", &[], "own/data", false),
             (None, "bitnami", &[], "bitnami/data", false),
             (None, "etcd", &[], "etcd/n1.etcd", false),
             (None, "own", &["etcd/n1.etcd"], "etcd/n1.etcd", false),

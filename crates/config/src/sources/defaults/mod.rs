@@ -4,12 +4,13 @@
 //! `ETCD_…` variable, and would override the user's file.
 
 mod directory;
+pub(crate) mod localhost;
 
 use std::ffi::OsString;
 use std::fs;
 use std::path::PathBuf;
 
-use self::directory::{Candidates, Choice};
+use self::directory::{Candidates, Choice, etcd_home_of};
 use super::{CommandLine, Configuration, Environment};
 use crate::origin::{DEFAULTS_VARIABLE, Origin};
 use crate::sources::setting::Setting;
@@ -44,10 +45,21 @@ impl Configuration {
             .collect();
         self.choose_directory(&directories);
 
+        let answer = environment.get(&OsString::from(ALLOW_NONE_VARIABLE));
+        self.flags.settings.allows_no_authentication =
+            answer.is_some_and(|answer| YES.iter().any(|yes| answer.eq_ignore_ascii_case(yes)));
+
         // etcd listens only on localhost. A member that replaces it must not open further ports.
         settings.retain(|setting| !self.given.contains(&setting.name));
         if self.flags.settings.has_etcd_defaults {
             settings.retain(|setting| setting.name != CLIENT_URLS && setting.name != PEER_URLS);
+        }
+
+        let has_client_urls = settings.iter().any(|setting| setting.name == CLIENT_URLS);
+        if has_client_urls && localhost::applies(&self.flags.settings) {
+            settings.retain(|setting| setting.name != CLIENT_URLS);
+            self.flags.settings.stays_on_localhost = true;
+            self.warnings.push(localhost::WARNING.to_owned());
         }
 
         for setting in &mut settings {
@@ -57,10 +69,6 @@ impl Configuration {
             }
         }
         self.apply(&settings);
-
-        let answer = environment.get(&OsString::from(ALLOW_NONE_VARIABLE));
-        self.flags.settings.allows_no_authentication =
-            answer.is_some_and(|answer| YES.iter().any(|yes| answer.eq_ignore_ascii_case(yes)));
     }
 
     /// Selects the data directory, because images keep their data at different paths.
@@ -74,6 +82,13 @@ impl Configuration {
         else {
             return;
         };
+
+        // An import needs the log that etcd has found relative to its own working directory.
+        if let Some(wal_dir) = &mut self.flags.settings.etcd_wal_dir
+            && let Some(home) = etcd_home_of(&directory, defaults)
+        {
+            *wal_dir = home.join(&wal_dir);
+        }
 
         self.warnings.extend(warning);
         if !self.given.contains("data-dir") {
