@@ -21,10 +21,11 @@ mod plan;
 mod problem;
 mod settings;
 mod sources;
+mod text_file;
 mod units;
 pub mod url_password;
 
-pub use plan::{BindError, Plan, address_of};
+pub use plan::{BindError, Plan, REQUEST_BYTES, address_of};
 pub use problem::{Problem, Problems};
 pub use settings::{ClusterState, CompactionMode, Retention, Settings};
 pub use sources::{

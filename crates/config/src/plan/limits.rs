@@ -11,7 +11,7 @@ use crate::{Problem, Settings, duration};
 
 /// The valid range of `--max-request-bytes`. The proposed command is slightly larger than its
 /// request, so the range leaves a margin.
-pub(crate) const REQUEST_BYTES: RangeInclusive<usize> = 1..=COMMAND_BYTES_MAX - 1024 * 1024;
+pub const REQUEST_BYTES: RangeInclusive<usize> = 1..=COMMAND_BYTES_MAX - 1024 * 1024;
 
 /// The minimum of `--snapshot-log-bytes`.
 const SNAPSHOT_LOG_BYTES_MIN: u64 = 4096;

@@ -28,7 +28,7 @@ use self::cluster::{Identity, check_bump, check_first_start, check_restore, join
 use self::data_dir::Directories;
 use self::default_address::DefaultAddress;
 pub(crate) use self::history::PROGRESS_INTERVAL_MS_MAX;
-pub(crate) use self::limits::REQUEST_BYTES;
+pub use self::limits::REQUEST_BYTES;
 pub use self::listen::{BindError, address_of};
 use self::listen::{Urls, bind, bind_clients, expects_peers, routable_address};
 pub(crate) use self::port::SELF_SIGNED_YEARS_MAX;

@@ -3,7 +3,6 @@
 //! **Invariant:** no setting is ignored silently. As in etcd, a setting without an effect causes a
 //! warning, because templates set the TLS flags whatever the URLs are.
 
-use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
@@ -15,7 +14,7 @@ use quorate_tls::Tls;
 use super::cluster::Identity;
 use super::listen::Urls;
 use super::port::{Port, PortUrls};
-use crate::{Problem, Problems, Settings};
+use crate::{Problem, Problems, Settings, text_file};
 
 /// The validated settings. No file has been read yet.
 #[derive(Debug)]
@@ -213,7 +212,7 @@ fn read_password(path: &Path) -> Result<Password, Problem> {
     const SETTING: &str = "root-password-file";
     let file = path.display();
 
-    let text = fs::read_to_string(path).map_err(|error| {
+    let text = text_file::read(path).map_err(|error| {
         Problem::from_error(format!("{file} cannot be read: {error}")).at_flag(SETTING)
     })?;
 

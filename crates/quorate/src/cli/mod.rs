@@ -9,6 +9,7 @@
 mod cluster;
 mod coordination;
 mod failure;
+mod input;
 mod kv;
 mod migrate;
 mod options;
@@ -28,7 +29,7 @@ use cluster::{alarm, doctor, events, member, move_leader, probe, status, upgrade
 pub(crate) use coordination::launcher::launch_if_requested;
 use coordination::{elect, lease, lock, locks};
 use failure::Failure;
-use kv::bulk::{export, revert};
+use kv::bulk::{export, import, revert};
 pub(crate) use kv::moment::Moment;
 use kv::{compact, delete, get, put};
 pub(crate) use options::ClientOptions;
@@ -56,7 +57,7 @@ pub(crate) enum ClientCommand {
     /// Print keys and their values as readable JSON
     Export(WithOptions<export::Export>),
     /// Load the keys from a file that `export` wrote
-    Import(WithOptions<export::Import>),
+    Import(WithOptions<import::Import>),
     /// Grant, renew and revoke leases, which make keys expire
     Lease(WithSubcommand<lease::Lease>),
     /// Hold a lock while a command runs

@@ -1,7 +1,9 @@
 //! A command destroys only what it names, and a mistake fails.
 
-use std::fs;
+use std::fs::{self, File};
+use std::io::Write;
 use std::os::unix::process::CommandExt;
+use std::process::Stdio;
 
 use quorate_harness::process::run_command;
 use serde_json::json;
@@ -108,4 +110,40 @@ fn an_overwrite_changes_only_the_keys_that_differ() {
 
     // This user cannot compare the keys, but may still replace them.
     assert_eq!(versions("writer"), [2, 2, 3, 2, 3]);
+}
+
+#[test]
+fn an_endless_input_is_refused_while_it_is_read() {
+    let shell = Shell::start();
+
+    for (line, reason) in [
+        ("put k", "limit of 15728640 bytes"),
+        ("put --pairs -", "limit of 15728640 bytes"),
+        ("txn", "limit of 15728640 bytes"),
+        ("repl", "limit of 15728640 bytes"),
+        ("user add ann --interactive=false", "limit of 15728640 bytes"),
+        ("send t", "limit of 1000000 bytes"),
+        ("import -", "expected value at line 1 column 1"),
+        ("import /dev/zero", "expected value at line 1 column 1"),
+        ("config check /dev/zero", "limit of 16777216 bytes"),
+    ] {
+        let outcome = run_command(shell.command(line).stdin(File::open("/dev/zero").unwrap()));
+        assert!(outcome.code == Some(1) && outcome.stderr.contains(reason), "{line}: {outcome:?}");
+    }
+}
+
+#[test]
+fn an_import_checks_all_parts_of_a_pipe_before_it_writes_one() {
+    let shell = Shell::start();
+
+    // These values make the import write in two parts.
+    let value = "x".repeat(900_000);
+    for (keys, code, count) in [("fedcbaf", 1, "0\n"), ("fedcba", 0, "6\n")] {
+        let pairs = Vec::from_iter(keys.chars().map(|key| json!({"key": key, "value": value})));
+        let mut import = shell.command("import -").stdin(Stdio::piped()).spawn().unwrap();
+        import.stdin.take().unwrap().write_all(json!(pairs).to_string().as_bytes()).unwrap();
+
+        assert_eq!(import.wait().unwrap().code(), Some(code), "{keys}");
+        assert_eq!(shell.succeeds("get a --from-key --count-only"), count, "{keys}");
+    }
 }

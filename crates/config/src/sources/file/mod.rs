@@ -7,7 +7,6 @@ mod addresses;
 mod cluster_file;
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::path::Path;
 
 use clap::Args;
@@ -18,7 +17,7 @@ pub(super) use self::cluster_file::ClusterFile;
 use super::own_flag;
 use crate::origin::Origin;
 use crate::sources::setting::Setting;
-use crate::{Problem, Problems, Settings, url_password};
+use crate::{Problem, Problems, Settings, text_file, url_password};
 
 /// The remedy for an unknown key that resembles no setting.
 const SEE_HELP: &str = "see 'quorate serve --help' for the keys";
@@ -50,7 +49,7 @@ pub(super) fn read(path: &Path, problems: &mut Problems) -> Result<ClusterFile, 
 
 /// Reads a configuration file of quorate or of etcd.
 pub(super) fn read_text(path: &Path) -> Result<String, Problem> {
-    fs::read_to_string(path).map_err(|error| {
+    text_file::read(path).map_err(|error| {
         let file = path.display();
         Problem::from_error(format!("the configuration file {file} cannot be read: {error}"))
     })

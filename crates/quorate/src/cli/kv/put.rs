@@ -1,9 +1,7 @@
 //! `put`: sets a key, or with `--pairs` several keys atomically.
 
 use std::ffi::OsString;
-use std::io::{self, IsTerminal, Read};
 
-use bytes::Bytes;
 use clap::Args;
 use quorate_client::message::{PutResponse, TxnResponse};
 use quorate_client::{Operation, PutOptions, Txn};
@@ -12,10 +10,10 @@ use serde::Serialize;
 
 use crate::cli::coordination::lease;
 use crate::cli::failure::Failure;
+use crate::cli::input::{self, REQUEST_BYTES_MAX};
 use crate::cli::output::json::Object;
 use crate::cli::output::{self, Report, Style, Table, pair, pairs_table, text};
 use crate::cli::{Session, kv};
-use crate::output::note;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -73,7 +71,7 @@ impl Put {
         }
         let value = match self.value.clone() {
             Some(value) => kv::bytes(value),
-            None => stdin_not_empty("value", "put KEY")?,
+            None => input::not_empty("value", "put KEY", REQUEST_BYTES_MAX)?,
         };
 
         let mut options = self.lease_options(session).await?;
@@ -87,7 +85,8 @@ impl Put {
 
     /// Sets all pairs of a JSON object in one transaction.
     async fn put_all(&self, session: &Session, json: &str) -> Result<(), Failure> {
-        let object = if json == "-" { stdin("the object")? } else { json.into() };
+        let object =
+            if json == "-" { input::all("the object", REQUEST_BYTES_MAX)? } else { json.into() };
         let pairs = parse(&object)?;
 
         let options = self.lease_options(session).await?;
@@ -107,32 +106,6 @@ impl Put {
 
         Ok(PutOptions::new().lease(lease))
     }
-}
-
-/// Reads a value or a message from standard input. It must not be empty, because that is what a
-/// failed program leaves in a pipe.
-pub(in crate::cli) fn stdin_not_empty(noun: &str, command: &str) -> Result<Bytes, Failure> {
-    let bytes = stdin(&format!("the {noun}"))?;
-    if bytes.is_empty() {
-        let cause = format!("no {noun} was specified, and standard input is empty");
-        let hint = format!("to store an empty {noun}, run: quorate {command} ''");
-        return Err(Failure::new(format!("{cause}; {hint}")));
-    }
-
-    Ok(bytes.into())
-}
-
-/// Reads all of standard input, including a trailing newline.
-pub(in crate::cli) fn stdin(what: &str) -> Result<Vec<u8>, Failure> {
-    if io::stdin().is_terminal() {
-        note(&format!("Type {what}, then press Ctrl-D."));
-    }
-
-    let mut bytes = Vec::new();
-    io::stdin().lock().read_to_end(&mut bytes).map_err(|error| {
-        Failure::new(format!("cannot read {what} from standard input: {error}"))
-    })?;
-    Ok(bytes)
 }
 
 /// Parses a JSON object into the key-value pairs to store, in order.

@@ -16,9 +16,9 @@ use rustyline::{CompletionType, Config, Context, Editor, Helper};
 use tokio::runtime::Handle;
 use tokio::task::spawn_blocking;
 
-use crate::cli::Session;
 use crate::cli::failure::Failure;
 use crate::cli::output::write;
+use crate::cli::{Session, input};
 use crate::output::note;
 
 const EXAMPLES: &str = "\
@@ -134,10 +134,7 @@ fn new_editor(client: &Client) -> Result<LineEditor, ReadlineError> {
 
 /// Returns the next line, or `None` at the end of the input. Ctrl-C discards the typed text.
 fn read_line(editor: Option<&mut LineEditor>) -> Result<Option<String>, ReadlineError> {
-    let Some(editor) = editor else {
-        let line = io::stdin().lines().next().transpose()?;
-        return Ok(line);
-    };
+    let Some(editor) = editor else { return Ok(input::line()?) };
 
     match editor.readline(PROMPT) {
         Ok(line) => Ok(Some(line)),

@@ -8,10 +8,9 @@ use bytes::Bytes;
 use clap::Args;
 use quorate_config::duration;
 
-use crate::cli::Session;
 use crate::cli::failure::Failure;
-use crate::cli::kv::{self, put};
 use crate::cli::output::{Outcome, Table};
+use crate::cli::{Session, input, kv};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -23,6 +22,9 @@ Examples:
 
 Fails if the topic does not exist; create it with `quorate topic create jobs`. The maximum size of
 a message is 1,000,000 bytes.";
+
+/// The size limit of a message.
+const MESSAGE_BYTES_MAX: usize = 1_000_000;
 
 /// Send messages to a topic
 #[derive(Args, Debug)]
@@ -70,7 +72,7 @@ fn read_messages(arguments: Vec<OsString>) -> Result<Vec<Bytes>, Failure> {
         ));
     }
     if names_input || arguments.is_empty() {
-        return Ok(vec![put::stdin_not_empty("message", "send TOPIC")?]);
+        return Ok(vec![input::not_empty("message", "send TOPIC", MESSAGE_BYTES_MAX)?]);
     }
 
     Ok(arguments.into_iter().map(kv::bytes).collect())

@@ -1,7 +1,5 @@
 //! `user`: manages users and their roles.
 
-use std::io;
-
 use clap::{Args, Subcommand};
 use quorate_client::Client;
 use quorate_client::message::Permission;
@@ -9,10 +7,10 @@ use quorate_client::message::Permission;
 use super::EXIT_CODES;
 use super::credentials::{Secret, parse_boolean, prompt};
 use super::role;
-use crate::cli::Session;
 use crate::cli::failure::Failure;
 use crate::cli::output::Outcome;
 use crate::cli::output::json::Object;
+use crate::cli::{Session, input};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -175,8 +173,8 @@ impl PasswordInput {
     /// Reads a new password. On a terminal, it must be typed twice.
     pub(super) fn read(&self, name: &str) -> Result<String, Failure> {
         if self.interactive == Some(false) {
-            let line = io::stdin().lines().next().transpose();
-            let line = line.map_err(|error| Failure::new(format!("cannot read stdin: {error}")))?;
+            let line = input::line()
+                .map_err(|error| Failure::new(format!("cannot read stdin: {error}")))?;
             return non_empty(&line.unwrap_or_default());
         }
 

@@ -2,6 +2,7 @@
 
 mod change;
 pub(in crate::cli) mod export;
+pub(in crate::cli) mod import;
 mod pager;
 mod pairs;
 pub(in crate::cli) mod revert;

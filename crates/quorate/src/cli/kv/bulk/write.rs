@@ -152,13 +152,6 @@ impl Skipped {
     }
 }
 
-/// Applies the writes in order. An error that concerns only one key does not stop the others.
-pub(super) async fn apply(client: &Client, writes: &[Write]) -> Result<Skipped, Failure> {
-    let mut writer = Writer::new(client, writes.len());
-    writer.apply(writes).await?;
-    Ok(writer.finish())
-}
-
 /// The progress of a command whose writes arrive in parts.
 pub(super) struct Writer<'a> {
     client: &'a Client,
@@ -177,7 +170,7 @@ impl<'a> Writer<'a> {
         Self { client, bar: progress("wrote"), skipped, keys_max: BATCH_KEYS_MAX, done: 0, total }
     }
 
-    /// Applies the next part, like [`apply`].
+    /// Applies the next part in order. An error that concerns only one key does not stop the others.
     pub(super) async fn apply(&mut self, mut remaining: &[Write]) -> Result<(), Failure> {
         while let Some(first) = remaining.first() {
             let (batch, later) = remaining.split_at(batch_length(remaining, self.keys_max));

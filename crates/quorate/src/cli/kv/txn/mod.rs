@@ -10,9 +10,9 @@ use clap::Args;
 use quorate_client::{Condition, PutOptions, QueueTxn, TxnFailure};
 
 use self::steps::Steps;
-use super::put;
 use crate::cli::coordination::lease;
 use crate::cli::failure::Failure;
+use crate::cli::input::{self, REQUEST_BYTES_MAX};
 use crate::cli::queue::txn_error::Reporter;
 use crate::cli::{Session, kv};
 
@@ -172,7 +172,8 @@ fn or_from_input(
         return Ok(txn);
     }
 
-    let txn = syntax::parse(&put::stdin("the transaction")?, session.is_etcdctl)?;
+    let text = input::all("the transaction", REQUEST_BYTES_MAX)?;
+    let txn = syntax::parse(&text, session.is_etcdctl)?;
     if txn == empty {
         return Err(Failure::new("the transaction is empty; see 'quorate txn --help'"));
     }

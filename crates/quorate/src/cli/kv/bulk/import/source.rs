@@ -1,0 +1,111 @@
+//! The input of an import, which is read twice: to check all of it, and then to write it.
+
+use std::fs::File;
+use std::io::{self, Read, Seek, Write};
+use std::path::Path;
+
+use bytes::Bytes;
+use sha2::{Digest, Sha256};
+
+use super::file;
+use crate::cli::input;
+use crate::cli::kv::bulk::change::Change;
+use crate::cli::output::{Style, cell};
+
+/// An input in which every pair is valid, and no key appears twice.
+pub(super) struct Source {
+    /// The input itself, or its private copy if it can be read only once.
+    file: File,
+    prefix: Bytes,
+    pub(super) pairs: usize,
+}
+
+impl Source {
+    /// Checks a file, or standard input for `-`. An error describes its first problem.
+    pub(super) fn check(path: &Path, prefix: Bytes) -> Result<Self, String> {
+        // A key may be long, so only its fingerprint is kept.
+        let mut fingerprints = Vec::new();
+        let record = |change: Change| {
+            fingerprints.push(fingerprint(change.key()));
+            Ok(())
+        };
+
+        let file = if path == Path::new("-") {
+            input::ask_for("the JSON");
+            read_and_copy(io::stdin().lock(), &prefix, record)?
+        } else {
+            let file = File::open(path).map_err(|error| format!("{error}; check the path"))?;
+            if file.metadata().is_ok_and(|metadata| metadata.is_file()) {
+                file::read(&file, &prefix, record)?;
+                file
+            } else {
+                read_and_copy(file, &prefix, record)?
+            }
+        };
+
+        let mut source = Self { file, prefix, pairs: fingerprints.len() };
+        fingerprints.sort_unstable();
+        if let Some(equal) = fingerprints.windows(2).find(|adjacent| adjacent[0] == adjacent[1]) {
+            source.refuse_duplicate(equal[0])?;
+        }
+        Ok(source)
+    }
+
+    /// Passes the put of each pair to `visit`, until that fails.
+    pub(super) fn read(
+        &mut self,
+        visit: impl FnMut(Change) -> Result<(), String>,
+    ) -> Result<(), String> {
+        self.file.rewind().map_err(|error| error.to_string())?;
+        file::read(&self.file, &self.prefix, visit)
+    }
+
+    /// Fails at the second key with this fingerprint, so that the error has its name and its line.
+    fn refuse_duplicate(&mut self, duplicate: Fingerprint) -> Result<(), String> {
+        let mut count = 0;
+        self.read(|change| {
+            count += usize::from(fingerprint(change.key()) == duplicate);
+            if count < 2 {
+                return Ok(());
+            }
+            Err(format!("the key '{}' appears twice", cell(change.key(), Style::Plain)))
+        })
+    }
+}
+
+/// A hash of a key, which is too long for two keys to share it.
+type Fingerprint = [u8; 16];
+
+fn fingerprint(key: &[u8]) -> Fingerprint {
+    *Sha256::digest(key).first_chunk().expect("the digest has 32 bytes")
+}
+
+/// Reads an input like [`file::read`], and returns a copy of it. The copy has no name, so no other
+/// user can open it, and it ends with this process.
+fn read_and_copy(
+    input: impl Read,
+    prefix: &[u8],
+    visit: impl FnMut(Change) -> Result<(), String>,
+) -> Result<File, String> {
+    let copy = tempfile::tempfile().map_err(|error| no_copy(&error).to_string())?;
+    file::read(Tee { input, copy: &copy }, prefix, visit)?;
+    Ok(copy)
+}
+
+fn no_copy(error: &io::Error) -> io::Error {
+    io::Error::other(format!("its temporary copy has failed: {error}; set TMPDIR, or pass a file"))
+}
+
+/// A reader that copies what it has read. An invalid input thus ends before it fills the disk.
+struct Tee<'a, R> {
+    input: R,
+    copy: &'a File,
+}
+
+impl<R: Read> Read for Tee<'_, R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let length = self.input.read(buffer)?;
+        self.copy.write_all(&buffer[..length]).map_err(|error| no_copy(&error))?;
+        Ok(length)
+    }
+}
