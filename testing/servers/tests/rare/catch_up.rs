@@ -33,6 +33,17 @@ async fn wait_for_peers(cluster: &Cluster, bytes: Range<u64>) {
     }
 }
 
+/// Starts the last member. It meets the others only once its space is limited, because it could
+/// otherwise receive the snapshot during its start.
+async fn return_with_little_space(cluster: &mut Cluster) -> &mut Member {
+    cluster.partition(&[2]);
+    cluster.members[2].start().await;
+    cluster.members[2].limit_space(Some(FREE_BYTES));
+    cluster.heal();
+
+    &mut cluster.members[2]
+}
+
 async fn check_caught_up(member: &Member) {
     member.wait_until_ready().await;
     let found = member.client(WAIT_MAX).get(key(0), RangeOptions::new()).await.unwrap();
@@ -54,9 +65,7 @@ async fn outdated_values_give_way_to_a_snapshot_that_does_not_fit_beside_them() 
     }
     wait_for_peers(&cluster, FREE_BYTES..u64::MAX).await;
 
-    let member = &mut cluster.members[2];
-    member.start().await;
-    member.limit_space(Some(FREE_BYTES));
+    let member = return_with_little_space(&mut cluster).await;
     logs::wait_for("removed this member's outdated data").await;
     let is_removed = || !member.value_files().contains(&old_files[0]);
     wait_for("the removal", async || is_removed().then_some(())).await;
@@ -71,11 +80,9 @@ async fn outdated_values_give_way_to_a_snapshot_that_does_not_fit_beside_them() 
 #[tokio::test(start_paused = true)]
 async fn a_member_keeps_its_values_if_their_removal_would_free_too_little() {
     let (mut cluster, _) = start_with_outdated_member().await;
-    let member = &mut cluster.members[2];
 
     // The snapshot has the whole history, and so includes the member's own values.
-    member.start().await;
-    member.limit_space(Some(FREE_BYTES));
+    let member = return_with_little_space(&mut cluster).await;
     logs::wait_for("failed to receive a peer's checkpoint").await;
 
     member.limit_space(None);
