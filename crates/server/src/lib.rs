@@ -35,6 +35,7 @@ pub use limits::volume::Volume;
 pub use member::auth::config::{AuthConfig, Password, TokenProvider};
 pub use member::parts::DevUrls;
 pub use quorate_http::listen::{ClientListener, Scope};
+pub use quorate_queue::check::MESSAGE_BYTES_MAX;
 pub use quorate_state::tasks::AutoCompaction;
 pub use quorate_state::time::CLOCK_TOLERANCE;
 pub use router::cors::WebAccess;

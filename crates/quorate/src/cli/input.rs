@@ -18,7 +18,7 @@ pub(super) fn all(what: &str, bytes_max: usize) -> Result<Vec<u8>, Failure> {
     ask_for(what);
 
     let mut bytes = Vec::new();
-    let read = one_beyond(io::stdin().lock(), bytes_max).read_to_end(&mut bytes);
+    let read = bounded(io::stdin().lock(), bytes_max).read_to_end(&mut bytes);
     read.and_then(|length| check_length(length, bytes_max)).map_err(|error| {
         Failure::new(format!("cannot read {what} from standard input: {error}"))
     })?;
@@ -42,7 +42,7 @@ pub(super) fn not_empty(noun: &str, command: &str, bytes_max: usize) -> Result<B
 /// Reads the next line without its end, or returns `None` at the end of the input.
 pub(super) fn line() -> io::Result<Option<String>> {
     let mut bytes = Vec::new();
-    let length = one_beyond(io::stdin().lock(), REQUEST_BYTES_MAX).read_until(b'\n', &mut bytes)?;
+    let length = bounded(io::stdin().lock(), REQUEST_BYTES_MAX).read_until(b'\n', &mut bytes)?;
     check_length(length, REQUEST_BYTES_MAX)?;
 
     bytes.lines().next().transpose()
@@ -56,7 +56,7 @@ pub(super) fn ask_for(what: &str) {
 }
 
 /// Limits a reader to one byte more than is allowed, which reveals an oversized input.
-fn one_beyond<R: Read>(reader: R, bytes_max: usize) -> io::Take<R> {
+fn bounded<R: Read>(reader: R, bytes_max: usize) -> io::Take<R> {
     reader.take(bytes_max as u64 + 1)
 }
 

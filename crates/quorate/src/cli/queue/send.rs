@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use clap::Args;
 use quorate_config::duration;
+use quorate_server::MESSAGE_BYTES_MAX;
 
 use crate::cli::failure::Failure;
 use crate::cli::output::{Outcome, Table};
@@ -22,9 +23,6 @@ Examples:
 
 Fails if the topic does not exist; create it with `quorate topic create jobs`. The maximum size of
 a message is 1,000,000 bytes.";
-
-/// The size limit of a message.
-const MESSAGE_BYTES_MAX: usize = 1_000_000;
 
 /// Send messages to a topic
 #[derive(Args, Debug)]

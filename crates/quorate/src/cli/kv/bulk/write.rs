@@ -170,7 +170,7 @@ impl<'a> Writer<'a> {
         Self { client, bar: progress("wrote"), skipped, keys_max: BATCH_KEYS_MAX, done: 0, total }
     }
 
-    /// Applies the next part in order. An error that concerns only one key does not stop the others.
+    /// Applies the next part in order. The error of one key does not stop the others.
     pub(super) async fn apply(&mut self, mut remaining: &[Write]) -> Result<(), Failure> {
         while let Some(first) = remaining.first() {
             let (batch, later) = remaining.split_at(batch_length(remaining, self.keys_max));
