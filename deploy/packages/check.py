@@ -343,6 +343,9 @@ class Isolated(Container):
         script = f'{shutil.which("ip")} link set lo up && exec "$@"'
         self.isolate = ["unshare", "--net", "sh", "-c", script, "sh"]
 
+        # A container engine provides this file. Without it, `localhost` has no address.
+        (self.root / "etc/hosts").write_text("127.0.0.1 localhost\n")
+
     def start(self, command: list[str], **variables: str) -> Member:
         words = [*self.isolate, *self.enter, *self.entry, *command]
         return Member(words, "the default address", {**self.variables, **variables})
