@@ -19,7 +19,7 @@ impl Error {
         Self { text: text.to_string(), is_temporary: false }
     }
 
-    /// Creates the error of a target that is overloaded or slow. It says nothing about the object.
+    /// Creates the error of a target that is overloaded or slow. The object may be intact.
     pub fn temporary(text: impl ToString) -> Self {
         Self { text: text.to_string(), is_temporary: true }
     }

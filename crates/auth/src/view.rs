@@ -107,7 +107,7 @@ impl View {
         self.user(user).is_some_and(|user| self.revision_min(user) <= revision)
     }
 
-    /// Returns the revision of the last `auth disable`, or 0 if there was none.
+    /// Returns the revision of the last `auth disable`, or 0 if users were never disabled.
     #[must_use]
     pub fn disabled_revision(&self) -> u64 {
         self.disabled_revision

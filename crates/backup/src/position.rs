@@ -1,4 +1,4 @@
-//! The place of a backup file in the life of its cluster, which is known without loading the file.
+//! The position of a backup file in its cluster's history, which is known without loading the file.
 
 use std::fs::File;
 use std::io::{BufReader, Read, Seek};

@@ -211,7 +211,7 @@ fn load_remains(
     let survey = member.head(checkpoint).map_or(Survey::Escaped, Survey::of);
     let load = |survey| combine(member, checkpoint, survey, new_state());
 
-    // Only the decoder can tell that an ambiguous head is unescaped.
+    // Only the decoder can detect that an ambiguous head is unescaped.
     match load(survey) {
         Err(SalvageError::Load(error))
             if survey == Survey::Ambiguous && is_decode_error(&error) =>

@@ -235,7 +235,7 @@ async fn restrict(response: Response<Body>, bytes_max: u64, last: &LastAttempt) 
         last.set(Attempt::Answered { status, code: String::new() });
         let last = last.clone();
         let body = body.map_err(move |error| {
-            // A broken transfer says nothing about the object, unlike one that is too long.
+            // After a broken transfer the object may be intact, unlike one that is too long.
             if !error.is::<LengthLimitError>() {
                 last.set(Attempt::Unanswered(innermost_cause(&*error)));
             }

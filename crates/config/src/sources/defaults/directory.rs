@@ -26,7 +26,7 @@ pub(super) struct Choice {
 }
 
 impl Candidates {
-    /// Returns `None` if the defaults have no say, because the user has `given` an absolute path.
+    /// Returns `None` if the defaults do not apply, because the user has `given` an absolute path.
     pub(super) fn new(defaults: &[PathBuf], given: Option<&Path>, name: &str) -> Option<Self> {
         let (own, others) = defaults.split_last()?;
 
