@@ -25,7 +25,7 @@ pub(crate) const DIVERGED_CLEARED: &str = "diverged-cleared";
 /// `--force-new-cluster` was applied, and the member has not started without it since.
 pub(crate) const FORCED: &str = "forced";
 
-/// The only other voter belongs to another cluster, so a [`FORCED`] member must not force again.
+/// The only other voter belongs to another cluster, so a forced member must not force again.
 pub const LEFT_BEHIND: &str = "left-behind";
 
 /// The id of the forced cluster. See `recovery/fork.rs`.
