@@ -12,7 +12,8 @@ use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::{Compare, DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
 use quorate_proto::v1::{TopicSettings, TransactRequest};
 
-use crate::ranges::{End, Ranges};
+use crate::merged::{PARTS_MAX, Parts};
+use crate::ranges::{End, Grants, Ranges};
 use crate::{Error, User, View};
 
 /// The prefix of the key whose permissions apply to a topic.
@@ -99,6 +100,7 @@ impl View {
             name,
             user,
             lease_key: &lease_key,
+            merged: OnceCell::new(),
             readable: Searches::default(),
             writable: Searches::default(),
         };
@@ -123,53 +125,55 @@ enum Mode {
 
 type LeaseKey<'a> = &'a dyn Fn(i64, &[u8]) -> Option<Bytes>;
 
-/// The rights of a user without the role `root`. Ranges are merged only within a role, so a change
-/// to a role costs nothing for each of its users.
+/// The rights of a user without the role `root`.
 struct Rights<'a> {
     view: &'a View,
     name: &'a str,
     user: &'a User,
     lease_key: LeaseKey<'a>,
+    /// The user's merged roles, once the check has needed them.
+    merged: OnceCell<Parts>,
     readable: Searches,
     writable: Searches,
 }
 
-/// The searches that one check has made in a user's roles, for one mode.
+/// The searches that one check has made in the parts of a user's rights, for one mode.
 ///
-/// A search visits every role. Once the visits have cost as much as a union of the roles, the check
-/// builds that union. Its work is thus the sum of its keys and the permissions, not their product.
+/// A search visits every part, and a range needs one search for each interval that it crosses. Once
+/// the visits have cost as much as a union of the parts, the check builds that union. Its work is
+/// thus the sum of its keys and the permissions, not their product.
 #[derive(Default)]
 struct Searches {
-    /// The number of roles that the searches have visited.
+    /// The number of parts that the searches have visited.
     visits: Cell<usize>,
-    /// The number of intervals in all roles.
+    /// The number of intervals in all parts.
     intervals: OnceCell<usize>,
     union: OnceCell<Ranges>,
 }
 
-/// The number of visits to roles that cost as much as one interval of their union.
+/// The number of visits to parts that cost as much as one interval of their union.
 const UNION_VISITS: usize = 8;
 
 /// The number of visits below which a check does not even count the intervals.
 const SHORT_CHECK_VISITS_MAX: usize = 256;
 
 impl Searches {
-    /// Returns the highest end of any interval of the `roles` that contains `key`.
+    /// Returns the highest end of any interval of the `parts` that contains `key`.
     fn end_after<'s>(
         &'s self,
-        roles: impl Iterator<Item = &'s Ranges> + Clone,
+        parts: impl Iterator<Item = &'s Ranges> + Clone,
         key: &[u8],
     ) -> Option<End<&'s [u8]>> {
         let visits = self.visits.get();
         if visits > SHORT_CHECK_VISITS_MAX {
-            let intervals = self.intervals.get_or_init(|| roles.clone().map(Ranges::len).sum());
+            let intervals = self.intervals.get_or_init(|| parts.clone().map(Ranges::len).sum());
             if visits / UNION_VISITS > *intervals {
-                return self.union.get_or_init(|| Ranges::union(roles)).end_after(key);
+                return self.union.get_or_init(|| Ranges::union(parts)).end_after(key);
             }
         }
 
         let mut highest = None;
-        for ranges in roles {
+        for ranges in parts {
             self.visits.update(|visits| visits + 1);
             highest = highest.max(ranges.end_after(key));
         }
@@ -278,10 +282,27 @@ impl Rights<'_> {
 
     /// Returns the highest end of any permitted interval that contains `key`.
     fn end_after(&self, mode: Mode, key: &[u8]) -> Option<End<&[u8]>> {
-        let roles = self.user.roles.iter().filter_map(|name| self.view.roles.get(name));
+        let View { roles, merged, .. } = self.view;
+
+        // Most users have few roles, and need neither the memory nor the lock of the merged ones.
+        if self.user.roles.len() <= PARTS_MAX {
+            let held = self.user.roles.iter().filter_map(|name| roles.get(name));
+            return self.search(mode, held.map(|role| role.grants().as_ref()), key);
+        }
+
+        let parts = self.merged.get_or_init(|| merged.parts(self.name, self.user, roles));
+        self.search(mode, parts.iter().map(Arc::as_ref), key)
+    }
+
+    fn search<'s>(
+        &'s self,
+        mode: Mode,
+        parts: impl Iterator<Item = &'s Grants> + Clone,
+        key: &[u8],
+    ) -> Option<End<&'s [u8]>> {
         match mode {
-            Mode::Read => self.readable.end_after(roles.map(|role| &role.readable), key),
-            Mode::Write => self.writable.end_after(roles.map(|role| &role.writable), key),
+            Mode::Read => self.readable.end_after(parts.map(|part| &part.readable), key),
+            Mode::Write => self.writable.end_after(parts.map(|part| &part.writable), key),
         }
     }
 }

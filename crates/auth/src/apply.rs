@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use quorate_proto::authpb::Permission;
 
 use crate::ranges::interval;
-use crate::records::{Role, hash};
+use crate::records::hash;
+use crate::role::Role;
 use crate::{Error, PasswordHash, ROOT, Reply, User, View};
 
 /// The usage above which nothing can be added. An alarm does not reject these commands, so they
@@ -57,6 +58,7 @@ impl View {
     pub(crate) fn delete_user(&mut self, name: &str) -> Reply {
         require(!self.is_enabled || name != ROOT, Error::InvalidManagement)?;
         self.users.remove(name).ok_or(Error::UserNotFound)?;
+        self.merged.on_user_changed(name);
         self.revision += 1;
         Ok(())
     }
@@ -94,13 +96,14 @@ impl View {
         require(self.roles.get(role).is_none(), Error::RoleExists)?;
         self.check_usage()?;
 
-        self.put_role(role, Vec::new());
+        self.put_role(role, Role::new(role, Vec::new()));
         Ok(())
     }
 
     pub(crate) fn delete_role(&mut self, role: &str) -> Reply {
         require(!self.is_enabled || role != ROOT, Error::InvalidManagement)?;
         self.roles.remove(role).ok_or(Error::RoleNotFound)?;
+        self.merged.on_role_changed(role, &self.users);
 
         let holders = self.users().filter(|(_, user)| user.roles.contains(role));
         let holders: Vec<_> = holders.map(|(name, user)| (name.to_owned(), user.clone())).collect();
@@ -113,32 +116,23 @@ impl View {
         Ok(())
     }
 
-    pub(crate) fn grant_permission(&mut self, role: &str, granted: Option<Permission>) -> Reply {
+    pub(crate) fn grant_permission(&mut self, name: &str, granted: Option<Permission>) -> Reply {
         let granted = granted.ok_or(Error::PermissionNotGiven)?;
         require(interval(&granted).is_some(), Error::InvalidManagement)?;
 
-        let mut permissions = self.roles.get(role).ok_or(Error::RoleNotFound)?.permissions.clone();
-        // etcd replaces only the first permission of a key, so a reduction can have no effect.
-        let count = permissions.len();
-        permissions
-            .retain(|known| known.key != granted.key || known.range_end != granted.range_end);
-        if permissions.len() == count {
+        let role = self.roles.get(name).ok_or(Error::RoleNotFound)?;
+        if !role.has_permission(&granted.key, &granted.range_end) {
             self.check_usage()?;
         }
 
-        permissions.push(granted);
-        self.put_role(role, permissions);
-        Ok(())
+        self.edit_role(name, |role| role.grant(granted))
     }
 
-    pub(crate) fn revoke_permission(&mut self, role: &str, key: &[u8], range_end: &[u8]) -> Reply {
-        let mut permissions = self.roles.get(role).ok_or(Error::RoleNotFound)?.permissions.clone();
-        let count = permissions.len();
-        permissions.retain(|known| known.key != key || known.range_end != range_end);
-        require(permissions.len() < count, Error::PermissionNotGranted)?;
+    pub(crate) fn revoke_permission(&mut self, name: &str, key: &[u8], range_end: &[u8]) -> Reply {
+        let role = self.roles.get(name).ok_or(Error::RoleNotFound)?;
+        require(role.has_permission(key, range_end), Error::PermissionNotGranted)?;
 
-        self.put_role(role, permissions);
-        Ok(())
+        self.edit_role(name, |role| role.revoke(key, range_end))
     }
 
     pub(crate) fn check_login(&self, user: &str, revision: u64) -> Reply {
@@ -180,11 +174,21 @@ impl View {
 
     fn put_user(&mut self, name: &str, user: User) {
         self.users.put(name, user);
+        self.merged.on_user_changed(name);
         self.revision += 1;
     }
 
-    fn put_role(&mut self, name: &str, permissions: Vec<Permission>) {
-        self.roles.put(name, Role::new(permissions));
+    fn put_role(&mut self, name: &str, role: Role) {
+        self.roles.put(name, role);
+        self.merged.on_role_changed(name, &self.users);
         self.revision += 1;
+    }
+
+    /// Changes a role without a copy, which would make a series of grants quadratic.
+    fn edit_role(&mut self, name: &str, change: impl FnOnce(&mut Role)) -> Reply {
+        let mut role = self.roles.remove(name).ok_or(Error::RoleNotFound)?;
+        change(&mut role);
+        self.put_role(name, role);
+        Ok(())
     }
 }

@@ -19,8 +19,10 @@ mod apply;
 mod command;
 mod error;
 mod machine;
+mod merged;
 mod ranges;
 mod records;
+mod role;
 mod snapshot;
 mod view;
 

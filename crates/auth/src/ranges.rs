@@ -11,6 +11,35 @@ pub(crate) enum End<K> {
     Open,
 }
 
+/// The keys that one or more roles may read, and those that they may write.
+#[derive(Debug)]
+pub(crate) struct Grants {
+    pub(crate) readable: Ranges,
+    pub(crate) writable: Ranges,
+}
+
+impl Grants {
+    pub(crate) fn of(permissions: &[Permission]) -> Self {
+        Self {
+            readable: Ranges::of(permissions, Type::Read),
+            writable: Ranges::of(permissions, Type::Write),
+        }
+    }
+
+    /// Returns the keys that any of the `parts` allows.
+    pub(crate) fn union<'g>(parts: impl Iterator<Item = &'g Self> + Clone) -> Self {
+        Self {
+            readable: Ranges::union(parts.clone().map(|part| &part.readable)),
+            writable: Ranges::union(parts.map(|part| &part.writable)),
+        }
+    }
+
+    /// Returns the number of intervals in both sets.
+    pub(crate) fn len(&self) -> usize {
+        self.readable.len() + self.writable.len()
+    }
+}
+
 /// A set of keys. Its intervals are sorted, and neither overlap nor touch.
 #[derive(Debug)]
 pub(crate) struct Ranges(Vec<(Bytes, End<Bytes>)>);
@@ -39,6 +68,7 @@ impl Ranges {
             is_joined
         });
 
+        intervals.shrink_to_fit();
         Self(intervals)
     }
 

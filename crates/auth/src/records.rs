@@ -1,4 +1,4 @@
-//! Users and roles, and the tables that store them.
+//! Users, and the tables that store them and the roles.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -7,10 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use prost::Message;
 use quorate_codec::{SEEDS, hash_bytes};
-use quorate_proto::authpb::permission::Type;
-use quorate_proto::authpb::{self, Permission, UserAddOptions};
-
-use crate::ranges::Ranges;
+use quorate_proto::authpb::{self, UserAddOptions};
 
 /// The name of the first administrator, and of the role that allows everything.
 pub const ROOT: &str = "root";
@@ -74,51 +71,32 @@ impl User {
     }
 }
 
-/// A role, with the merged ranges of its permissions.
-#[derive(Debug)]
-pub(crate) struct Role {
-    /// The permissions, sorted by their first key.
-    pub(crate) permissions: Vec<Permission>,
-    pub(crate) readable: Ranges,
-    pub(crate) writable: Ranges,
-}
-
-impl Role {
-    pub(crate) fn new(mut permissions: Vec<Permission>) -> Self {
-        permissions.sort_by(|left, right| left.key.cmp(&right.key));
-        let [readable, writable] =
-            [Type::Read, Type::Write].map(|kind| Ranges::of(&permissions, kind));
-        Self { permissions, readable, writable }
-    }
-
-    pub(crate) fn to_etcd(&self, name: &str) -> authpb::Role {
-        authpb::Role { name: name.to_owned().into(), key_permission: self.permissions.clone() }
-    }
-}
-
 /// A value in a [`Table`].
 pub(crate) trait Record {
-    /// Returns the hash and the estimated memory of the record.
-    fn measure(&self, name: &str) -> (u64, u64);
+    fn measure(&self, name: &str) -> Measure;
 }
 
 impl Record for User {
-    fn measure(&self, name: &str) -> (u64, u64) {
+    fn measure(&self, name: &str) -> Measure {
         let mut bytes = self.to_etcd(name).encode_to_vec();
         bytes.extend(self.password_revision.to_le_bytes());
         bytes.extend(self.number.to_le_bytes());
-        measure(&bytes, self.roles.len())
+        Measure::of(&bytes, self.roles.len())
     }
 }
 
-impl Record for Role {
-    fn measure(&self, name: &str) -> (u64, u64) {
-        measure(&self.to_etcd(name).encode_to_vec(), self.permissions.len())
-    }
+/// The hash and the estimated memory of a record.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Measure {
+    hash: u64,
+    bytes: u64,
 }
 
-fn measure(bytes: &[u8], items: usize) -> (u64, u64) {
-    (hash(bytes), bytes.len() as u64 + (1 + items as u64) * ITEM_BYTES)
+impl Measure {
+    /// Measures a record with this encoding, and this number of roles or permissions.
+    pub(crate) fn of(encoded: &[u8], items: usize) -> Self {
+        Self { hash: hash(encoded), bytes: encoded.len() as u64 + (1 + items as u64) * ITEM_BYTES }
+    }
 }
 
 /// Returns a hash that detects accidental differences.
@@ -129,9 +107,15 @@ pub(crate) fn hash(bytes: &[u8]) -> u64 {
 /// Records by name, with their combined hash and size. A clone shares the records.
 #[derive(Debug)]
 pub(crate) struct Table<R> {
-    records: BTreeMap<Arc<str>, Arc<R>>,
+    records: BTreeMap<Arc<str>, Arc<Measured<R>>>,
     pub(crate) hash: u64,
     pub(crate) bytes: u64,
+}
+
+#[derive(Clone, Debug)]
+struct Measured<R> {
+    record: R,
+    measure: Measure,
 }
 
 impl<R> Clone for Table<R> {
@@ -140,34 +124,34 @@ impl<R> Clone for Table<R> {
     }
 }
 
-impl<R: Record> Table<R> {
+impl<R: Record + Clone> Table<R> {
     pub(crate) fn new() -> Self {
         Self { records: BTreeMap::new(), hash: 0, bytes: 0 }
     }
 
     pub(crate) fn get(&self, name: &str) -> Option<&R> {
-        self.records.get(name).map(Arc::as_ref)
+        self.records.get(name).map(|measured| &measured.record)
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&str, &R)> {
-        self.records.iter().map(|(name, record)| (name.as_ref(), record.as_ref()))
+        self.records.iter().map(|(name, measured)| (name.as_ref(), &measured.record))
     }
 
     /// Stores a record, and returns the one that it replaces.
-    pub(crate) fn put(&mut self, name: &str, record: R) -> Option<Arc<R>> {
+    pub(crate) fn put(&mut self, name: &str, record: R) -> Option<R> {
         let previous = self.remove(name);
-        let (hash, bytes) = record.measure(name);
-        self.hash ^= hash;
-        self.bytes += bytes;
-        self.records.insert(name.into(), record.into());
+        let measure = record.measure(name);
+        self.hash ^= measure.hash;
+        self.bytes += measure.bytes;
+        self.records.insert(name.into(), Arc::new(Measured { record, measure }));
         previous
     }
 
-    pub(crate) fn remove(&mut self, name: &str) -> Option<Arc<R>> {
-        let record = self.records.remove(name)?;
-        let (hash, bytes) = record.measure(name);
-        self.hash ^= hash;
-        self.bytes -= bytes;
+    /// Removes a record. It is copied only if an older view still has it.
+    pub(crate) fn remove(&mut self, name: &str) -> Option<R> {
+        let Measured { record, measure } = Arc::unwrap_or_clone(self.records.remove(name)?);
+        self.hash ^= measure.hash;
+        self.bytes -= measure.bytes;
         Some(record)
     }
 }

@@ -6,7 +6,7 @@ use std::fmt;
 use prost::Message;
 use quorate_proto::authpb;
 
-use crate::records::Role;
+use crate::role::Role;
 use crate::{PasswordHash, User, View};
 
 /// The highest revision in a snapshot. No log is long enough to overflow it afterwards.
@@ -137,7 +137,8 @@ impl View {
         };
 
         for role in roles {
-            let previous = view.roles.put(name(&role.name)?, Role::new(role.key_permission));
+            let name = name(&role.name)?;
+            let previous = view.roles.put(name, Role::new(name, role.key_permission));
             require(previous.is_none(), "two roles have the same name")?;
         }
 

@@ -4,7 +4,9 @@ use bytes::Bytes;
 use quorate_proto::authpb::Permission;
 use quorate_proto::authpb::permission::Type;
 
-use crate::records::{Role, Table, hash};
+use crate::merged::Merged;
+use crate::records::{Table, hash};
+use crate::role::Role;
 use crate::{Error, PasswordHash, ROOT, User};
 
 /// The users and roles at one position of the log.
@@ -22,6 +24,7 @@ pub struct View {
     pub(crate) resets: Vec<u64>,
     pub(crate) users: Table<User>,
     pub(crate) roles: Table<Role>,
+    pub(crate) merged: Merged,
 }
 
 impl Default for View {
@@ -34,6 +37,7 @@ impl Default for View {
             resets: Vec::new(),
             users: Table::new(),
             roles: Table::new(),
+            merged: Merged::default(),
         }
     }
 }
@@ -85,7 +89,7 @@ impl View {
             return Ok(vec![Permission { perm_type: Type::Readwrite.into(), key, range_end }]);
         }
 
-        Ok(found.permissions.clone())
+        Ok(found.permissions().to_vec())
     }
 
     /// Returns the hash against which a login is verified.
@@ -131,8 +135,16 @@ impl View {
             return 0;
         }
 
-        let Self { is_enabled, revision, disabled_revision, last_number, resets, users, roles } =
-            self;
+        let Self {
+            is_enabled,
+            revision,
+            disabled_revision,
+            last_number,
+            resets,
+            users,
+            roles,
+            merged: _,
+        } = self;
         let is_enabled = u64::from(*is_enabled);
         let last_number = u64::from(*last_number);
         let words =

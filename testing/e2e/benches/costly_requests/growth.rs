@@ -29,14 +29,6 @@ const EXCEPTIONS: &[&str] = &[
     "leased pairs",
     // A member keeps a bounded number of events.
     "GET /events",
-    // These check each key, lease or topic against each of the caller's roles, which only root can
-    // add.
-    "GET /lease: many leases",
-    "GET /lease/{id}: large lease",
-    "GET /status",
-    "LeaseLeases",
-    "LeaseTimeToLive: large lease",
-    "Txn: rewritten values, retried",
     // A watch that catches up reuses one reservation for all its pieces. The scheduler lets other
     // clients run between them, which the floods measure.
     "GET /watch: whole history",
