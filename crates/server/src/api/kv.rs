@@ -149,15 +149,39 @@ pub(crate) async fn range(
 
 /// Reads a range of keys, and lowers its limit until the response has at most `bytes_max` bytes.
 /// A single pair may be larger.
+///
+/// If the caller states the `count` of the range, the keys after the limit are not counted again.
 pub(crate) async fn page(
     call: &Call,
-    mut request: RangeRequest,
+    request: RangeRequest,
     bytes_max: usize,
+    count: Option<i64>,
 ) -> Result<RangeResponse, Error> {
     check::range(&request)?;
     call.linearize().await?;
 
-    let limited = call.member.data.reader.clone().with_read_bytes_max(bytes_max);
+    let reader = &call.member.data.reader;
+    let Some(count) = count.filter(|_| !request.count_only) else {
+        return page_in(call, reader, request, bytes_max).await;
+    };
+
+    let reader = reader.clone().with_partial_counts();
+    let mut page = page_in(call, &reader, request, bytes_max).await?;
+
+    // The count comes from a client, so it cannot contradict the keys that the read has found.
+    if page.more {
+        page.count = page.count.max(count);
+    }
+    Ok(page)
+}
+
+async fn page_in(
+    call: &Call,
+    reader: &Reader,
+    mut request: RangeRequest,
+    bytes_max: usize,
+) -> Result<RangeResponse, Error> {
+    let limited = reader.clone().with_read_bytes_max(bytes_max);
     while request.limit > 1 {
         match call.range_in(&limited, request.clone()).await {
             Err(Error::Store(quorate_store::Error::ReadTooLarge { .. })) => {
@@ -167,7 +191,7 @@ pub(crate) async fn page(
         }
     }
 
-    call.range(request).await
+    call.range_in(reader, request).await
 }
 
 /// Streams a range of any size. Each chunk is read only after the previous one was sent. Sorting

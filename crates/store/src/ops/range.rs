@@ -39,13 +39,15 @@ use crate::shared::{ReadContext, Status};
 pub(crate) struct SizeLimit {
     pub(crate) bytes_max: usize,
     pub(crate) pairs_max: usize,
+    /// True if a scan ends once it has collected its pairs, and counts no further key.
+    pub(crate) has_partial_counts: bool,
     bytes: usize,
     pairs: usize,
 }
 
 impl SizeLimit {
     pub(crate) fn new(bytes_max: usize) -> Self {
-        Self { bytes_max, pairs_max: usize::MAX, bytes: 0, pairs: 0 }
+        Self { bytes_max, pairs_max: usize::MAX, has_partial_counts: false, bytes: 0, pairs: 0 }
     }
 
     /// Adds a pair whose key and value together have this length.
@@ -516,7 +518,14 @@ pub(crate) fn passes_filters(
 impl Visitor for Collector<'_> {
     fn visit(&mut self, version: &Version) -> ControlFlow<()> {
         self.add(version);
-        if self.error.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+
+        let is_complete = self.counts_only()
+            && self.size_limit.as_ref().is_some_and(|limit| limit.has_partial_counts);
+        if is_complete || self.error.is_some() {
+            ControlFlow::Break(())
+        } else {
+            ControlFlow::Continue(())
+        }
     }
 
     fn counts_only(&self) -> bool {

@@ -53,6 +53,14 @@ impl Reader {
         self
     }
 
+    /// Ends each range of this reader at the first key after its limit. `more` remains exact, but
+    /// `count` omits the further keys. Counting them is slow at a revision after which they changed.
+    #[must_use]
+    pub fn with_partial_counts(mut self) -> Self {
+        self.size_limit.has_partial_counts = true;
+        self
+    }
+
     /// The bytes charged for each returned pair in addition to its key and value.
     pub const PAIR_BYTES: usize = limits::PAIR_BYTES;
 

@@ -10,6 +10,7 @@ mod keys;
 mod large;
 mod leaders;
 mod leases;
+mod pages;
 mod queue;
 mod rejected;
 mod transactions;

@@ -6,13 +6,12 @@
 
 use axum::extract::Request;
 use axum::http::{StatusCode, Uri};
-use base64::Engine;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use quorate_proto::etcdserverpb::{DeleteRangeRequest, RangeRequest, RangeResponse};
 use quorate_proto::mvccpb::KeyValue;
 use serde::{Deserialize, Serialize};
 
+use super::cursor::Cursor;
 use super::etag::with_etag;
 use super::fence::FencingToken;
 use super::past::{self, Revision};
@@ -65,7 +64,8 @@ pub(crate) async fn list(call: Call, uri: Uri) -> Reply {
 
     let request = range(&params, cursor.as_ref())?;
     let past_revision = request.revision;
-    let page = match kv::page(&call, request, PAGE_BYTES).await {
+    let remaining = cursor.and_then(|cursor| cursor.remaining(&params.prefix));
+    let page = match kv::page(&call, request, PAGE_BYTES, remaining).await {
         Ok(page) => page,
         Err(Error::Store(quorate_store::Error::Compacted)) if params.revision.is_some() => {
             return Ok(past::compacted(&call));
@@ -77,26 +77,27 @@ pub(crate) async fn list(call: Call, uri: Uri) -> Reply {
     // The header has the store's current revision, even if the page was read at an earlier one.
     let revision = if past_revision > 0 { past_revision } else { super::revision(&page.header) };
 
+    let next = page.kvs.last().filter(|_| page.more).map(|last| {
+        let cursor = Cursor { revision, position: last.key.clone() };
+        let listed = i64::try_from(page.kvs.len()).expect("the limit was checked");
+        cursor.with_remaining(&call.member.data.reader, &params.prefix, page.count - listed)
+    });
+
     let body = response::fields(StatusCode::OK, |json| {
-        write_page(json, page, revision, &params, encoding);
+        json.field("revision", revision);
+        write_page(json, page, next, &params, encoding);
     });
     Ok(with_etag(body.line(&call), revision))
 }
 
-/// Writes the fields of a page that was read at `revision`.
+/// Writes the fields of a page, apart from its revision.
 fn write_page(
     json: &mut Json,
     page: RangeResponse,
-    revision: i64,
+    next: Option<Cursor>,
     params: &Params,
     encoding: Encoding,
 ) {
-    let next = match page.kvs.last() {
-        Some(last) if page.more => Some(Cursor { revision, key: last.key.clone() }),
-        Some(_) | None => None,
-    };
-
-    json.field("revision", revision);
     json.field("count", page.count);
     json.field("more", next.is_some());
     if let Some(next) = next {
@@ -176,7 +177,7 @@ fn range(params: &Params, cursor: Option<&Cursor>) -> Result<RangeRequest, ApiEr
 
     let after = match (cursor, &params.after) {
         (None, None) => None,
-        (Some(cursor), None) => Some(cursor.key.to_vec()),
+        (Some(cursor), None) => Some(cursor.position.to_vec()),
         (None, Some(after)) => Some(after.clone().into_bytes()),
         (Some(_), Some(_)) => {
             return Err(ApiError::bad_request("after and page: send one of the two"));
@@ -212,47 +213,6 @@ fn revision_of(params: &Params, cursor: Option<&Cursor>) -> Result<i64, ApiError
             Err(ApiError::bad_request(error))
         }
         (Some(_) | None, Some(cursor)) => Ok(cursor.revision),
-    }
-}
-
-/// The position at which a listing resumes: after `key`, at `revision`.
-#[derive(Clone, Debug, PartialEq, Eq)]
-struct Cursor {
-    revision: i64,
-    key: Bytes,
-}
-
-impl Cursor {
-    /// Writes the cursor as a URL-safe token: the revision and the key, in base64.
-    fn write_token(mut self, json: &mut Json) -> &mut Json {
-        // The revision and one byte of the key are nine bytes, which end a group of base64. The
-        // rest of the key can thus be encoded separately, and stays shared until then.
-        let first_byte = self.key.split_to(self.key.len().min(1));
-        let start = [&self.revision.to_be_bytes(), &first_byte[..]].concat();
-
-        json.raw("\"");
-        json.raw(&URL_SAFE_NO_PAD.encode(start));
-        json.unquoted(Value::new(Form::Base64Url, self.key));
-        json.raw("\"")
-    }
-
-    /// Parses the `page` parameter.
-    fn of_token(token: &str) -> Result<Self, ApiError> {
-        let hint = "page: invalid token; use the `next` field of the previous page";
-        Self::decode(token).ok_or_else(|| ApiError::bad_request(hint))
-    }
-
-    /// Reverses [`Self::write_token`]. Returns `None` if the token is malformed.
-    fn decode(token: &str) -> Option<Self> {
-        let bytes = URL_SAFE_NO_PAD.decode(token).ok()?;
-        let (revision, key) = bytes.split_first_chunk()?;
-
-        let revision = i64::from_be_bytes(*revision);
-        if revision <= 0 {
-            return None;
-        }
-
-        Some(Self { revision, key: Bytes::copy_from_slice(key) })
     }
 }
 
@@ -295,19 +255,6 @@ mod tests {
     }
 
     #[test]
-    fn page_tokens_round_trip() {
-        for key in [&b""[..], b"key", b"\xff\0"] {
-            let cursor = Cursor { revision: 1 << 40, key: Bytes::from_static(key) };
-            let token = Json::text_of(|json| cursor.clone().write_token(json));
-            assert_eq!(Cursor::of_token(token.trim_matches('"')).unwrap(), cursor);
-        }
-
-        for bad in ["", "AAAA", "====", "%", "AAAAAAAAAAA"] {
-            assert!(Cursor::of_token(bad).is_err(), "{bad}");
-        }
-    }
-
-    #[test]
     fn a_page_begins_behind_a_key_and_within_the_prefix() {
         let params = |after: &str| Params {
             prefix: "b".into(),
@@ -320,7 +267,7 @@ mod tests {
         assert_eq!(begin("a"), "b");
         assert_eq!(begin("c"), "c\0", "the range is empty");
 
-        let both = Cursor { revision: 2, key: "b".into() };
+        let both = Cursor { revision: 2, position: "b".into() };
         assert!(range(&params("b"), Some(&both)).is_err());
 
         for limit in [0, LIMIT_MAX + 1] {

@@ -1,5 +1,6 @@
 //! `/kv`: keys and their values.
 
+mod cursor;
 mod etag;
 mod expiry;
 mod fence;

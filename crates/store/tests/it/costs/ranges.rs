@@ -221,3 +221,20 @@ fn the_estimate_of_a_deletion_has_pairs_only_if_they_are_requested() {
     assert_eq!(fixture.reader.cost_of_delete_range(&plain).pairs, 0);
     assert_eq!(fixture.reader.cost_of_delete_range(&with_pairs).pairs, 1_001);
 }
+
+#[test]
+fn a_page_with_a_partial_count_ignores_the_changes_after_it() {
+    let steps = [1_000, 10_000].map(|size| {
+        let mut fixture = store(size);
+        let revision = fixture.reader.revision();
+        let request = RangeRequest { revision, limit: 10, ..range("k/", "k0") };
+        let expected = fixture.range(request.clone());
+        fixture.delete("k/", "k0");
+
+        cost(&mut fixture, |fixture| {
+            let page = fixture.reader.clone().with_partial_counts().range(&request).unwrap();
+            assert_eq!((page.kvs, page.more, page.count), (expected.kvs, true, 11));
+        })
+    });
+    at_most_doubles("a page", steps);
+}
