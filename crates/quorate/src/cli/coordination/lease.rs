@@ -7,7 +7,7 @@ use quorate_config::duration;
 
 use crate::cli::Session;
 use crate::cli::failure::Failure;
-use crate::cli::output::json::{self, Object, base64};
+use crate::cli::output::json::{self, List, Object, base64};
 use crate::cli::output::{Format, Outcome, Printer, Style, Table, cell};
 
 const EXAMPLES: &str = "\
@@ -118,15 +118,11 @@ async fn list(session: &Session) -> Result<(), Failure> {
     }
 
     let mut lines = vec![format!("found {} leases", leases.len())];
-    let mut objects = Vec::new();
-    for lease in &leases {
-        lines.push(format_id(lease.id));
+    lines.extend(leases.iter().map(|lease| format_id(lease.id)));
 
-        let id = json::id(lease.id.cast_unsigned(), session.printer.style);
-        objects.push(Object::new().field("id", id));
-    }
-
-    session.print(&Outcome::new(None, lines).field("leases", objects))
+    let ids = leases.iter().map(|lease| json::id(lease.id.cast_unsigned(), session.printer.style));
+    let objects = ids.map(|id| Object::new().field("id", id));
+    session.print(&Outcome::new(None, lines).field("leases", List(objects)))
 }
 
 /// Reads the times and the keys of these leases, and prints them as a table.
@@ -175,7 +171,7 @@ fn ttl_outcome(lease: &LeaseTimeToLiveResponse, shows_keys: bool, style: Style) 
         times
     };
 
-    let encoded_keys: Vec<_> = keys.iter().map(|key| base64(key)).collect();
+    let encoded_keys = List(keys.iter().map(|key| base64(key)));
     Outcome::new(None, [format!("lease {} {state}", format_id(*id))])
         .field("granted-ttl", granted_ttl)
         .field("id", json::id(id.cast_unsigned(), style))

@@ -4,15 +4,15 @@ use std::ffi::OsString;
 use std::time::Duration;
 
 use clap::Args;
-use quorate_client::message::DeleteRangeResponse;
+use quorate_client::message::{DeleteRangeResponse, RangeResponse};
 use quorate_client::{DeleteOptions, RangeOptions};
 use serde::Serialize;
 use tokio::time::sleep;
 
 use crate::cli::failure::Failure;
-use crate::cli::output::json::{self, Object};
+use crate::cli::output::json::{Pairs, Response, is_default};
 use crate::cli::output::{
-    Outcome, Report, Style, Table, cell, confirm, is_interactive, pair, pairs_table, text,
+    Report, Style, Table, cell, confirm, is_interactive, pair, pairs_table, text,
 };
 use crate::cli::{Session, kv};
 use crate::output::note;
@@ -128,14 +128,7 @@ impl Delete {
     async fn list_keys(&self, session: &Session) -> Result<(), Failure> {
         let key = kv::bytes(self.key.clone());
         let found = session.client.get(key, self.range_options().keys_only()).await?;
-
-        let mut lines = vec![found.count.to_string()];
-        lines.extend(found.kvs.iter().map(|kv| cell(&kv.key, session.printer.style)));
-
-        let outcome = Outcome::new(found.header, lines)
-            .field("count", found.count)
-            .optional("kvs", json::pairs(&found.kvs));
-        session.print(&outcome)
+        session.print(&Selected(found))
     }
 
     fn delete_options(&self) -> DeleteOptions {
@@ -167,6 +160,39 @@ impl Delete {
     }
 }
 
+/// The result of `--dry-run`.
+struct Selected(RangeResponse);
+
+#[derive(Serialize)]
+struct SelectedFields<'a> {
+    count: i64,
+    #[serde(skip_serializing_if = "Pairs::is_empty")]
+    kvs: Pairs<'a>,
+}
+
+impl Report for Selected {
+    fn simple(&self, style: Style, out: &mut Vec<u8>) {
+        text(out, self.0.count);
+        for kv in &self.0.kvs {
+            text(out, cell(&kv.key, style));
+        }
+    }
+
+    fn json(&self, style: Style) -> impl Serialize {
+        let fields = SelectedFields { count: self.0.count, kvs: Pairs(&self.0.kvs) };
+        Response::new(self.0.header, style, fields)
+    }
+}
+
+/// The fields of etcd's `DeleteRangeResponse`.
+#[derive(Serialize)]
+struct DeletedFields<'a> {
+    #[serde(skip_serializing_if = "is_default")]
+    deleted: i64,
+    #[serde(skip_serializing_if = "Pairs::is_empty")]
+    prev_kvs: Pairs<'a>,
+}
+
 impl Report for DeleteRangeResponse {
     fn simple(&self, style: Style, out: &mut Vec<u8>) {
         text(out, self.deleted);
@@ -176,9 +202,8 @@ impl Report for DeleteRangeResponse {
     }
 
     fn json(&self, style: Style) -> impl Serialize {
-        Object::response(self.header, style)
-            .optional("deleted", self.deleted)
-            .optional("prev_kvs", json::pairs(&self.prev_kvs))
+        let fields = DeletedFields { deleted: self.deleted, prev_kvs: Pairs(&self.prev_kvs) };
+        Response::new(self.header, style, fields)
     }
 
     fn table(&self, style: Style) -> Option<Table> {

@@ -12,7 +12,7 @@ use serde::Serialize;
 
 use super::moment::{DatedRevision, Moment};
 use crate::cli::failure::Failure;
-use crate::cli::output::json::{self, Object};
+use crate::cli::output::json::{Pairs, Response, is_default};
 use crate::cli::output::{Report, Style, Table, line, pair, pairs_table, text};
 use crate::cli::{Session, kv};
 use crate::output::note;
@@ -155,7 +155,7 @@ impl Get {
             note(if is_range { "no keys found" } else { "key not found" });
         }
 
-        session.print(&Found { response, show, point })
+        session.print(&Found { response: &response, show, point })
     }
 
     fn show(&self) -> Show {
@@ -228,20 +228,33 @@ enum Show {
 }
 
 /// The result of `get`.
-pub(super) struct Found {
-    response: RangeResponse,
+pub(super) struct Found<'a> {
+    response: &'a RangeResponse,
     show: Show,
     /// The revision that a time has selected.
     point: Option<DatedRevision>,
 }
 
-impl Found {
-    pub(super) fn pairs(response: RangeResponse) -> Self {
+/// The fields of etcd's `RangeResponse`, and the point.
+#[derive(Serialize)]
+struct Fields<'a> {
+    #[serde(skip_serializing_if = "Pairs::is_empty")]
+    kvs: Pairs<'a>,
+    #[serde(skip_serializing_if = "is_default")]
+    more: bool,
+    #[serde(skip_serializing_if = "is_default")]
+    count: i64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    point: Option<&'a DatedRevision>,
+}
+
+impl<'a> Found<'a> {
+    pub(super) fn pairs(response: &'a RangeResponse) -> Self {
         Self { response, show: Show::Pairs, point: None }
     }
 }
 
-impl Report for Found {
+impl Report for Found<'_> {
     fn simple(&self, style: Style, out: &mut Vec<u8>) {
         match self.show {
             Show::Pairs => {
@@ -259,11 +272,9 @@ impl Report for Found {
     }
 
     fn json(&self, style: Style) -> impl Serialize {
-        Object::response(self.response.header, style)
-            .optional("kvs", json::pairs(&self.response.kvs))
-            .optional("more", self.response.more)
-            .optional("count", self.response.count)
-            .optional("point", self.point.as_ref())
+        let RangeResponse { header, ref kvs, more, count } = *self.response;
+        let fields = Fields { kvs: Pairs(kvs), more, count, point: self.point.as_ref() };
+        Response::new(header, style, fields)
     }
 
     fn table(&self, style: Style) -> Option<Table> {
@@ -283,7 +294,7 @@ mod tests {
 
     /// Returns a truncated response: two keys matched, but only one is included. Its cluster id
     /// exceeds `i64::MAX`.
-    fn found(show: Show) -> Found {
+    fn response() -> RangeResponse {
         let header = ResponseHeader {
             cluster_id: 15_875_391_935_852_295_136,
             member_id: 7,
@@ -299,13 +310,13 @@ mod tests {
             lease: 0,
         };
 
-        let response = RangeResponse { header: Some(header), kvs: vec![kv], more: true, count: 2 };
-        Found { response, show, point: None }
+        RangeResponse { header: Some(header), kvs: vec![kv], more: true, count: 2 }
     }
 
     fn rendered(show: Show, format: Format, style: Style) -> String {
         let printer = Printer { format: Some(format), style };
-        String::from_utf8(printer.render(&found(show), None)).unwrap()
+        let found = Found { response: &response(), show, point: None };
+        String::from_utf8(printer.render(&found, None)).unwrap()
     }
 
     #[test]

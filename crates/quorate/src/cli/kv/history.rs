@@ -10,8 +10,8 @@ use quorate_client::{Client, Code};
 use serde::Serialize;
 
 use crate::cli::failure::Failure;
-use crate::cli::output::json::Object;
-use crate::cli::output::{Report, Style, Table, cell, text};
+use crate::cli::output::json::{List, Object};
+use crate::cli::output::{Format, Report, Style, Table, cell, text};
 use crate::cli::{Session, kv};
 use crate::output::note;
 
@@ -29,6 +29,9 @@ const CELL_CHARS_MAX: usize = 50;
 
 /// The number of revisions whose times one request returns.
 const TIMES_MAX: usize = 10_000;
+
+/// The number of versions whose lines are printed at once.
+const LINES_MAX: usize = 1_000;
 
 /// List the versions of a key, including its deletions
 #[derive(Args, Debug)]
@@ -54,7 +57,16 @@ impl History {
         }
 
         let unix_ms = read_times(&session.client, &events).await?;
-        session.print(&Versions { events, unix_ms })
+        if session.printer.shows_table() || session.printer.format == Some(Format::Json) {
+            return session.print(&Versions { events: &events, unix_ms: &unix_ms });
+        }
+
+        // All lines together would be a second copy of the history.
+        for (number, events) in events.chunks(LINES_MAX).enumerate() {
+            let unix_ms = unix_ms.get(number * LINES_MAX..).unwrap_or_default();
+            session.printer.print_or_exit(&Versions { events, unix_ms })?;
+        }
+        Ok(())
     }
 }
 
@@ -77,10 +89,10 @@ async fn read_times(client: &Client, events: &[Event]) -> Result<Vec<u64>, Failu
 }
 
 /// The result of `history`.
-struct Versions {
-    events: Vec<Event>,
+struct Versions<'a> {
+    events: &'a [Event],
     /// The times of the first events. A time is 0 if the cluster recorded none.
-    unix_ms: Vec<u64>,
+    unix_ms: &'a [u64],
 }
 
 /// A put or a deletion of the key.
@@ -90,8 +102,8 @@ struct Version<'a> {
     time: Option<String>,
 }
 
-impl Versions {
-    fn iter(&self) -> impl Iterator<Item = Version<'_>> {
+impl Versions<'_> {
+    fn iter(&self) -> impl Iterator<Item = Version<'_>> + Clone {
         self.events.iter().enumerate().filter_map(move |(position, event)| {
             let kv = event.kv.as_ref()?;
             Some(Version { kind: event.r#type(), kv, time: self.time(position) })
@@ -146,7 +158,7 @@ impl Version<'_> {
     }
 }
 
-impl Report for Versions {
+impl Report for Versions<'_> {
     const IS_TABLE_ON_TERMINAL: bool = true;
 
     fn simple(&self, style: Style, out: &mut Vec<u8>) {
@@ -156,7 +168,7 @@ impl Report for Versions {
     }
 
     fn json(&self, _: Style) -> impl Serialize {
-        self.iter().map(Version::into_json).collect::<Vec<_>>()
+        List(self.iter().map(Version::into_json))
     }
 
     fn table(&self, style: Style) -> Option<Table> {

@@ -12,7 +12,7 @@ use serde::Serialize;
 use tokio::task::spawn_blocking;
 
 use crate::cli::failure::Failure;
-use crate::cli::output::json::{self, Object};
+use crate::cli::output::json::{self, List, Object, Pair, is_default};
 use crate::cli::output::{Report, Style, pair, text};
 use crate::cli::{Session, kv};
 
@@ -155,16 +155,35 @@ impl Report for Changes {
     /// Returns the fields of etcdctl's watch response that describe events.
     fn json(&self, style: Style) -> impl Serialize {
         let header = ResponseHeader { revision: self.revision, ..ResponseHeader::default() };
-        let events: Vec<_> = self.events.iter().map(event_json).collect();
-
-        Object::new().field("Header", json::header(header, style)).field("Events", events)
+        let events = List(self.events.iter().map(EventFields::of));
+        Fields { header: json::header(header, style), events }
     }
 }
 
-/// Returns etcd's `Event`.
-fn event_json(event: &Event) -> Object {
-    Object::new()
-        .optional("type", event.r#type)
-        .field("kv", event.kv.as_ref().map(json::pair))
-        .optional("prev_kv", event.prev_kv.as_ref().map(json::pair))
+/// The fields of etcdctl's watch response.
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct Fields<E> {
+    header: Object,
+    events: E,
+}
+
+/// etcd's `Event`.
+#[derive(Serialize)]
+struct EventFields<'a> {
+    #[serde(skip_serializing_if = "is_default")]
+    r#type: i32,
+    kv: Option<Pair<'a>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    prev_kv: Option<Pair<'a>>,
+}
+
+impl<'a> EventFields<'a> {
+    fn of(event: &'a Event) -> Self {
+        Self {
+            r#type: event.r#type,
+            kv: event.kv.as_ref().map(json::pair),
+            prev_kv: event.prev_kv.as_ref().map(json::pair),
+        }
+    }
 }

@@ -1,12 +1,19 @@
 //! JSON output, with the same field names and field order as etcdctl.
+//!
+//! An [`Object`] holds its fields as text, which suits a small result. A result that can be large
+//! is a struct with a [`List`], whose elements are serialized one at a time.
 
 use std::borrow::Cow;
+use std::io::{self, Write};
 
 use base64::Engine;
+use base64::display::Base64Display;
 use base64::prelude::BASE64_STANDARD;
 use quorate_client::message::{KeyValue, ResponseHeader};
+use quorate_config::escape;
 use serde::{Serialize, Serializer};
 use serde_json::Value;
+use serde_json::ser::Formatter;
 use serde_json::value::{RawValue, to_raw_value};
 
 use super::Style;
@@ -68,18 +75,110 @@ impl Object {
     pub(in crate::cli) fn id(self, name: &'static str, number: u64, style: Style) -> Self {
         if number == 0 { self } else { self.field(name, id(number, style)) }
     }
-
-    /// Adds all fields of another object.
-    pub(super) fn extend(mut self, other: Self) -> Self {
-        self.fields.extend(other.fields);
-        self
-    }
 }
 
 impl Serialize for Object {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_map(self.fields.iter().map(|field| (&field.name, &field.value)))
     }
+}
+
+/// A response: its header if it has one, and then the fields of a struct.
+#[derive(Serialize)]
+pub(in crate::cli) struct Response<T> {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    header: Option<Object>,
+    #[serde(flatten)]
+    fields: T,
+}
+
+impl<T> Response<T> {
+    pub(in crate::cli) fn new(header: Option<ResponseHeader>, style: Style, fields: T) -> Self {
+        Self { header: header.map(|header| self::header(header, style)), fields }
+    }
+}
+
+/// An array whose elements an iterator produces while the array is serialized.
+pub(in crate::cli) struct List<I>(pub(in crate::cli) I);
+
+impl<I: Iterator<Item: Serialize> + Clone> Serialize for List<I> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_seq(self.0.clone())
+    }
+}
+
+/// An array of etcd's `KeyValue`.
+pub(in crate::cli) struct Pairs<'a>(pub(in crate::cli) &'a [KeyValue]);
+
+impl Pairs<'_> {
+    pub(in crate::cli) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+}
+
+impl Serialize for Pairs<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_seq(self.0.iter().map(pair))
+    }
+}
+
+/// etcd's `KeyValue`.
+#[derive(Serialize)]
+pub(in crate::cli) struct Pair<'a> {
+    #[serde(skip_serializing_if = "is_default")]
+    key: Base64<'a>,
+    #[serde(skip_serializing_if = "is_default")]
+    create_revision: i64,
+    #[serde(skip_serializing_if = "is_default")]
+    mod_revision: i64,
+    #[serde(skip_serializing_if = "is_default")]
+    version: i64,
+    #[serde(skip_serializing_if = "is_default")]
+    value: Base64<'a>,
+    #[serde(skip_serializing_if = "is_default")]
+    lease: i64,
+}
+
+/// Bytes that are encoded while they are serialized.
+#[derive(Default, PartialEq)]
+struct Base64<'a>(&'a [u8]);
+
+impl Serialize for Base64<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(&Base64Display::new(self.0, &BASE64_STANDARD))
+    }
+}
+
+/// Writes a value as compact JSON, in which no character can control a terminal.
+pub(in crate::cli) fn write(out: &mut impl Write, value: &impl Serialize) -> io::Result<()> {
+    let mut serializer = serde_json::Serializer::with_formatter(out, Escaping);
+    Ok(value.serialize(&mut serializer)?)
+}
+
+/// The compact format, with the escapes of [`escape::json`].
+struct Escaping;
+
+impl Formatter for Escaping {
+    fn write_string_fragment<W: Write + ?Sized>(
+        &mut self,
+        out: &mut W,
+        text: &str,
+    ) -> io::Result<()> {
+        // Most text is printable ASCII. This test has no early exit, so it examines many bytes at
+        // once, which the search for characters cannot.
+        let is_plain = text.bytes().fold(true, |all, byte| all & matches!(byte, b' '..=b'~'));
+        let escaped = if is_plain { Cow::Borrowed(text) } else { escape::json(text) };
+        out.write_all(escaped.as_bytes())
+    }
+
+    fn write_raw_fragment<W: Write + ?Sized>(&mut self, out: &mut W, json: &str) -> io::Result<()> {
+        self.write_string_fragment(out, json)
+    }
+}
+
+/// Returns whether etcdctl omits the field of a struct with this value.
+pub(in crate::cli) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
 }
 
 /// Returns etcd's `ResponseHeader`.
@@ -91,19 +190,15 @@ pub(in crate::cli) fn header(header: ResponseHeader, style: Style) -> Object {
         .optional("raft_term", header.raft_term)
 }
 
-/// Returns etcd's `KeyValue`.
-pub(in crate::cli) fn pair(kv: &KeyValue) -> Object {
-    Object::new()
-        .optional("key", base64(&kv.key))
-        .optional("create_revision", kv.create_revision)
-        .optional("mod_revision", kv.mod_revision)
-        .optional("version", kv.version)
-        .optional("value", base64(&kv.value))
-        .optional("lease", kv.lease)
-}
-
-pub(in crate::cli) fn pairs(kvs: &[KeyValue]) -> Vec<Object> {
-    kvs.iter().map(pair).collect()
+pub(in crate::cli) fn pair(kv: &KeyValue) -> Pair<'_> {
+    Pair {
+        key: Base64(&kv.key),
+        create_revision: kv.create_revision,
+        mod_revision: kv.mod_revision,
+        version: kv.version,
+        value: Base64(&kv.value),
+        lease: kv.lease,
+    }
 }
 
 /// Returns an id as a number or, with `--hex`, as a hexadecimal string.
@@ -129,7 +224,7 @@ mod tests {
             .optional("zero", 0)
             .optional("false", false)
             .optional("text", "")
-            .optional("list", pairs(&[]))
+            .optional("list", Pairs(&[]))
             .optional("none", None::<u8>)
             .id("id", 0, Style::Hex)
             .optional("b", "0")
@@ -137,5 +232,24 @@ mod tests {
 
         let text = serde_json::to_string(&object).unwrap();
         assert_eq!(text, r#"{"header":{},"z":0,"b":"0","a":"+//+AA=="}"#);
+    }
+
+    #[test]
+    fn a_pair_omits_its_empty_fields() {
+        let leased = KeyValue { value: vec![0; 3000].into(), lease: -1, ..KeyValue::default() };
+        let text = serde_json::to_string(&Pairs(&[KeyValue::default(), leased])).unwrap();
+        assert_eq!(text, format!(r#"[{{}},{{"value":"{}","lease":-1}}]"#, "A".repeat(4000)));
+    }
+
+    #[test]
+    fn written_text_is_escaped_like_the_whole_document() {
+        for character in ('\0'..='\u{ff}').chain('\u{2029}'..='\u{206a}') {
+            let text = format!("a{character}\"b");
+            let value = (&text, Object::new().field(text.clone(), &text));
+
+            let mut written = Vec::new();
+            write(&mut written, &value).unwrap();
+            assert_eq!(written, escape::json(&serde_json::to_string(&value).unwrap()).as_bytes());
+        }
     }
 }

@@ -1,7 +1,8 @@
 //! Output formats: plain lines, JSON and tables.
 //!
 //! The result of each command is an [`Outcome`], or another type that implements [`Report`].
-//! Reports are rendered in memory, so that tests can inspect them.
+//! Lines and tables are rendered in memory. JSON is several times as large as its data, so it is
+//! written while it is serialized.
 
 pub(super) mod json;
 mod table;
@@ -14,7 +15,7 @@ use quorate_config::escape;
 use serde::Serialize;
 
 use super::failure::Failure;
-use json::Object;
+use json::{Object, Response};
 pub(super) use table::Table;
 
 /// The width of a terminal that does not report its size.
@@ -94,7 +95,7 @@ impl Report for Outcome {
     }
 
     fn json(&self, style: Style) -> impl Serialize {
-        Object::response(self.header, style).extend(self.fields.clone())
+        Response::new(self.header, style, &self.fields)
     }
 
     fn table(&self, _: Style) -> Option<Table> {
@@ -113,13 +114,13 @@ pub(super) struct Printer {
 impl Printer {
     /// Prints a report. A closed pipe, as with `| head`, is not an error.
     pub(super) fn print(self, report: &impl Report) -> Result<(), Failure> {
-        write(self.bytes(report))?;
+        self.write(report)?;
         Ok(())
     }
 
     /// Prints one report of an endless sequence. If the pipe is closed, the command ends.
     pub(super) fn print_or_exit(self, report: &impl Report) -> Result<(), Failure> {
-        let is_open = write(self.bytes(report))?;
+        let is_open = self.write(report)?;
         if is_open { Ok(()) } else { Err(Failure::silent(0)) }
     }
 
@@ -144,11 +145,7 @@ impl Printer {
         let mut out = Vec::new();
         match self.format.unwrap_or(default_format) {
             Format::Simple => report.simple(self.style, &mut out),
-            Format::Json => {
-                let json = serde_json::to_string(&report.json(self.style))
-                    .expect("all keys in the output are strings");
-                line(&mut out, escape::json(&json).as_bytes(), Style::Plain);
-            }
+            Format::Json => self.write_json(report, &mut out).expect("a vector accepts all bytes"),
             Format::Table => match report.table(self.style) {
                 Some(table) => out = table.render(columns).into_bytes(),
                 None => report.simple(self.style, &mut out),
@@ -156,6 +153,22 @@ impl Printer {
         }
 
         out
+    }
+
+    /// Writes a report to standard output, and returns false if the pipe is closed.
+    fn write(self, report: &impl Report) -> Result<bool, Failure> {
+        if self.format != Some(Format::Json) {
+            return write(self.bytes(report));
+        }
+
+        // The JSON has no control character, so a terminal needs no further escapes.
+        let result = crate::output::print_with(|stdout| self.write_json(report, stdout));
+        result.map_err(|error| cannot_write(&error))
+    }
+
+    fn write_json(self, report: &impl Report, out: &mut impl Write) -> io::Result<()> {
+        json::write(out, &report.json(self.style))?;
+        out.write_all(b"\n")
     }
 }
 
@@ -180,7 +193,11 @@ pub(super) fn write(bytes: impl AsRef<[u8]>) -> Result<bool, Failure> {
         crate::output::print(bytes)
     };
 
-    result.map_err(|error| Failure::new(format!("cannot write the output: {error}")))
+    result.map_err(|error| cannot_write(&error))
+}
+
+fn cannot_write(error: &io::Error) -> Failure {
+    Failure::new(format!("cannot write the output: {error}"))
 }
 
 /// Escapes the control characters except line feeds and tabs, and the bytes that are not UTF-8.

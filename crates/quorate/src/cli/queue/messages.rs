@@ -1,12 +1,14 @@
 //! The output of messages.
 
+use std::collections::BTreeMap;
+
 use clap::ValueEnum;
 use quorate_client::message::{DeadReason, Message, MessageState};
 use serde::Serialize;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-use crate::cli::output::json::{Object, base64};
+use crate::cli::output::json::{List, Object, base64};
 use crate::cli::output::{Report, Style, Table, cell, line, text};
 
 /// The result of `take` or `peek`.
@@ -119,7 +121,7 @@ impl Report for Messages {
 
     fn json(&self, _: Style) -> impl Serialize {
         let messages = self.messages.iter().map(|message| self.message_json(message));
-        Object::new().field("messages", messages.collect::<Vec<_>>())
+        BTreeMap::from([("messages", List(messages))])
     }
 
     fn table(&self, style: Style) -> Option<Table> {

@@ -5,13 +5,12 @@
 use std::ffi::OsString;
 
 use clap::Args;
-use quorate_config::escape;
 
 use super::pairs::Pairs;
 use super::{keys, progress};
 use crate::cli::failure::Failure;
 use crate::cli::output;
-use crate::cli::output::json::Object;
+use crate::cli::output::json::{self, Object};
 use crate::cli::{Session, kv};
 use crate::output::note;
 
@@ -96,6 +95,5 @@ impl Export {
 /// Appends a key and its value as one JSON object.
 fn append_pair(buffer: &mut Vec<u8>, key: &[u8], value: &[u8]) {
     let pair = Object::new().bytes("key", key).bytes("value", value);
-    let json = serde_json::to_string(&pair).expect("all keys in the output are strings");
-    buffer.extend_from_slice(escape::json(&json).as_bytes());
+    json::write(buffer, &pair).expect("a vector accepts all bytes");
 }

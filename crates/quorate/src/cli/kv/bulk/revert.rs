@@ -27,7 +27,7 @@ use super::write::{LISTED_MAX, Skipped, Write, Writer};
 use super::{keys, progress};
 use crate::cli::failure::Failure;
 use crate::cli::kv::moment::{DatedRevision, Moment, Selected};
-use crate::cli::output::json::Object;
+use crate::cli::output::json::{List, Object};
 use crate::cli::output::{Outcome, Style, cell, confirm};
 use crate::cli::snapshot::replay::KeyFile;
 use crate::cli::snapshot::{load_file, save};
@@ -177,16 +177,15 @@ impl Plan {
 
     /// Returns the result of `--dry-run`, which lists every write.
     fn dry_run_outcome(&self) -> Outcome {
-        let mut lines = Vec::new();
-        let mut changes = Vec::new();
-        for write in &self.writes {
-            let action = Action::of(write).name();
-            lines.push(listing_line(action, write.key()));
-            changes.push(Object::new().field("action", action).bytes("key", write.key()));
-        }
+        let changes = self.writes.iter().map(|write| (Action::of(write).name(), write.key()));
+
+        let mut lines =
+            Vec::from_iter(changes.clone().map(|(action, key)| listing_line(action, key)));
         lines.push(format!("Would {}", self.summary()));
 
-        self.outcome(lines).field("changes", changes)
+        let objects =
+            changes.map(|(action, key)| Object::new().field("action", action).bytes("key", key));
+        self.outcome(lines).field("changes", List(objects))
     }
 
     /// Lists the first writes and the summary on stderr.

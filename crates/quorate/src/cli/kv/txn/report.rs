@@ -3,15 +3,16 @@
 use quorate_client::QueueTxnResponse;
 use quorate_client::message::TxnResponse;
 use quorate_client::message::response_op::Response;
-use serde::Serialize;
+use serde::ser::SerializeMap;
+use serde::{Serialize, Serializer};
 
 use crate::cli::kv::get::Found;
-use crate::cli::output::json::Object;
+use crate::cli::output::json;
 use crate::cli::output::{Report, Style, text};
 
 /// Returns the results of the operations that have run.
-fn results(response: &TxnResponse) -> impl Iterator<Item = Response> {
-    response.responses.iter().filter_map(|operation| operation.response.clone())
+fn results(response: &TxnResponse) -> impl Iterator<Item = &Response> {
+    response.responses.iter().filter_map(|operation| operation.response.as_ref())
 }
 
 impl Report for TxnResponse {
@@ -30,7 +31,7 @@ impl Report for TxnResponse {
     }
 
     fn json(&self, style: Style) -> impl Serialize {
-        txn_json(self, style)
+        json::Response::new(self.header, style, Fields::of(self, style))
     }
 }
 
@@ -45,31 +46,56 @@ impl Report for QueueTxnResponse {
     }
 
     fn json(&self, style: Style) -> impl Serialize {
-        txn_json(&self.txn, style).field("ids", &self.first_ids)
+        let fields = Fields { ids: Some(&self.first_ids), ..Fields::of(&self.txn, style) };
+        json::Response::new(self.txn.header, style, fields)
     }
 }
 
-fn txn_json(txn: &TxnResponse, style: Style) -> Object {
-    let responses: Vec<_> = results(txn).map(|result| operation_json(result, style)).collect();
-
-    Object::response(txn.header, style)
-        .field("succeeded", txn.succeeded)
-        .field("responses", responses)
+/// The fields of etcd's `TxnResponse`, and the ids of the sent messages.
+#[derive(Serialize)]
+struct Fields<'a> {
+    succeeded: bool,
+    responses: Vec<Operation<'a>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    ids: Option<&'a [u64]>,
 }
 
-/// Returns etcd's `ResponseOp`, with the extra wrapper that Go generates for a `oneof`.
-fn operation_json(result: Response, style: Style) -> Object {
-    let empty = Object::new();
-    let variant = match result {
-        Response::ResponsePut(put) => empty.field("response_put", put.json(style)),
-        Response::ResponseRange(range) => {
-            empty.field("response_range", Found::pairs(range).json(style))
-        }
-        Response::ResponseDeleteRange(delete) => {
-            empty.field("response_delete_range", delete.json(style))
-        }
-        Response::ResponseTxn(txn) => empty.field("response_txn", txn.json(style)),
-    };
+impl<'a> Fields<'a> {
+    fn of(txn: &'a TxnResponse, style: Style) -> Self {
+        let operation = |result| Operation { response: Variant { result, style } };
+        let responses = results(txn).map(operation).collect();
+        Self { succeeded: txn.succeeded, responses, ids: None }
+    }
+}
 
-    Object::new().field("Response", variant)
+/// etcd's `ResponseOp`, with the extra wrapper that Go generates for a `oneof`.
+#[derive(Serialize)]
+struct Operation<'a> {
+    #[serde(rename = "Response")]
+    response: Variant<'a>,
+}
+
+/// The result of an operation, in a field that names its kind.
+struct Variant<'a> {
+    result: &'a Response,
+    style: Style,
+}
+
+impl Serialize for Variant<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let Self { result, style } = *self;
+
+        let mut map = serializer.serialize_map(Some(1))?;
+        match result {
+            Response::ResponsePut(put) => map.serialize_entry("response_put", &put.json(style))?,
+            Response::ResponseRange(range) => {
+                map.serialize_entry("response_range", &Found::pairs(range).json(style))?;
+            }
+            Response::ResponseDeleteRange(delete) => {
+                map.serialize_entry("response_delete_range", &delete.json(style))?;
+            }
+            Response::ResponseTxn(txn) => map.serialize_entry("response_txn", &txn.json(style))?,
+        }
+        map.end()
+    }
 }
