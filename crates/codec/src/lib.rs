@@ -1,5 +1,5 @@
-//! The varint encoding, the hashes, the [`Frame`], the [`ReplyMode`] and the [`ValueFile`] that
-//! quorate's state machines share.
+//! The varint encoding, the hashes, the [`Frame`], the [`ReplyMode`], the [`ValueFile`] and the
+//! [`StepBudget`] of a defragmentation, which quorate's state machines share.
 //!
 //! Logs and snapshots store the results of these functions, so the results must never change.
 //!
@@ -12,12 +12,14 @@
 mod escape;
 mod frame;
 mod page;
+mod relocation;
 mod unescaped;
 mod value_file;
 
 pub use escape::Magic;
 pub use frame::{Frame, FrameReader, FrameWriter};
 pub use page::{PAGE_BYTES, Page, Pages};
+pub use relocation::{StepBudget, Tree, TreeCursor};
 pub use unescaped::{Survey, escape_frames, is_decode_error};
 pub use value_file::{NewValueFile, NewValueFiles, ValueFile, ValueFileBody};
 

@@ -45,6 +45,7 @@
 
 pub mod check;
 mod commands;
+mod defragment;
 mod error;
 mod hash;
 mod limits;
@@ -60,6 +61,7 @@ mod topics;
 pub use commands::Proposal;
 pub use commands::appends::FREE_SPACE_FACTOR;
 pub use commands::settings::Caller;
+pub use defragment::Defragmentation;
 pub use error::Error;
 pub use progress::{EXPIRED_TEXT, INTERRUPTED_TEXT, OMITTED_TEXT};
 pub use quorate_codec::ReplyMode;

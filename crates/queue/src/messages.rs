@@ -3,9 +3,11 @@
 //! The table consists of pages, which snapshots share. A change to a shared page first copies it.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quorate_codec::{StepBudget, TreeCursor};
 use quorate_proto::v1;
 
 use crate::progress::Progress;
@@ -128,6 +130,45 @@ impl Messages {
     pub(crate) fn first_id_after(&self, revision: u64) -> Option<u64> {
         let later = self.iter().rev().take_while(|message| revision < message.content.revision);
         later.last().map(|message| message.id)
+    }
+
+    /// Moves the pages with these IDs to new allocations, and passes their messages to `relocate`.
+    /// It removes the visited IDs from `ids`, and ends early if the budget is spent.
+    pub(crate) fn relocate(
+        &mut self,
+        ids: &mut Range<u64>,
+        budget: &mut StepBudget,
+        mut relocate: impl FnMut(&mut Message, &mut StepBudget),
+    ) {
+        for (number, page) in self.pages.range_mut(ids.start / PAGE_IDS..) {
+            if budget.is_spent() || ids.end <= number * PAGE_IDS {
+                return;
+            }
+
+            // A snapshot would keep the original of a shared page, so a copy would free nothing.
+            if let Some(messages) = Arc::get_mut(page) {
+                let visited = messages.partition_point(|message| message.id < ids.start);
+                for message in &mut messages[visited..] {
+                    if budget.is_spent() {
+                        ids.start = message.id;
+                        return;
+                    }
+                    relocate(message, budget);
+                }
+
+                let mut moved = Vec::with_capacity(messages.len());
+                moved.append(messages);
+                *page = Arc::new(moved);
+            }
+
+            budget.spend(size_of_val(page.as_slice()));
+            ids.start = (number + 1) * PAGE_IDS;
+        }
+    }
+
+    /// Moves the next nodes of the tree that holds the pages.
+    pub(crate) fn relocate_nodes(&mut self, cursor: &mut TreeCursor<u64>, budget: &mut StepBudget) {
+        cursor.advance(&mut self.pages, budget);
     }
 }
 

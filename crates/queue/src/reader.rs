@@ -11,7 +11,7 @@ use crate::messages::{Message, number};
 use crate::progress::Stage;
 use crate::state::{Shared, State, Status};
 use crate::topic::{Settings, Topic};
-use crate::{Error, Snapshot};
+use crate::{Defragmentation, Error, Snapshot};
 
 /// A handle that reads topics from any thread while commands are applied. Each call sees a
 /// consistent state.
@@ -170,6 +170,22 @@ impl Reader {
     #[must_use]
     pub fn snapshot(&self) -> Snapshot {
         Snapshot::new(&self.shared.read())
+    }
+
+    /// Moves some messages and indexes to new allocations, so that the allocator can return the
+    /// memory of finished jobs. Returns the progress to resume at, or `None` after the last step.
+    ///
+    /// This changes nothing that a command or a read can observe. It skips the messages that a
+    /// snapshot or a reply shares.
+    #[must_use]
+    pub fn defragment(&self, progress: Defragmentation) -> Option<Defragmentation> {
+        progress.step(&mut self.shared.write())
+    }
+
+    /// Returns whether a snapshot may share messages, which [`Self::defragment`] would then skip.
+    #[must_use]
+    pub fn has_shared_messages(&self) -> bool {
+        self.shared.read().has_shared_messages()
     }
 
     /// Returns the totals over all topics.

@@ -46,9 +46,9 @@ pub struct Status {
 pub(crate) struct State {
     pub(crate) counters: Counters,
     /// The creation number of each topic, by name.
-    names: BTreeMap<Arc<str>, u64>,
+    pub(crate) names: BTreeMap<Arc<str>, u64>,
     /// The topics, by creation number.
-    topics: BTreeMap<u64, Topic>,
+    pub(crate) topics: BTreeMap<u64, Topic>,
     /// The next message that becomes too old in each topic, by the end of its age.
     pub(crate) age_ends: BTreeSet<Deadline>,
     /// The messages in flight, by the numbers of their timers.
@@ -66,6 +66,8 @@ pub(crate) struct State {
     pub(crate) notices: Notices,
     /// True if only the names and the totals of the topics remain.
     pub(crate) is_discarded: bool,
+    /// A counter of the snapshots, each of which holds a reference.
+    pub(crate) snapshots: Arc<()>,
 }
 
 /// The replicated numbers that belong to no single topic.
@@ -171,6 +173,11 @@ impl State {
     /// Returns the estimated memory of the topics and their messages. It is equal on all members.
     pub(crate) fn usage(&self) -> u64 {
         number(self.topics.len()) * TOPIC_BYTES + self.all.usage()
+    }
+
+    /// Implements [`crate::Reader::has_shared_messages`].
+    pub(crate) fn has_shared_messages(&self) -> bool {
+        0 < self.all.messages && 1 < Arc::strong_count(&self.snapshots)
     }
 
     /// Returns the topics in creation order.

@@ -24,6 +24,7 @@ mod salvage;
 mod stream;
 
 use std::io::{self, Read, Write};
+use std::sync::Arc;
 
 pub use self::salvage::{LostMessages, Remains};
 use self::stream::{Input, Output, array};
@@ -90,12 +91,20 @@ pub struct Snapshot {
     status: Status,
     /// The messages in all stages.
     all: Amount,
+    /// The reference by which the state counts its snapshots.
+    _counted: Arc<()>,
 }
 
 impl Snapshot {
     pub(crate) fn new(state: &State) -> Self {
         let topics = state.topics().map(|topic| topic.data.clone()).collect();
-        Self { counters: state.counters, topics, status: state.status(), all: state.all }
+        Self {
+            counters: state.counters,
+            topics,
+            status: state.status(),
+            all: state.all,
+            _counted: Arc::clone(&state.snapshots),
+        }
     }
 
     /// Returns whether no topic was ever created. Such a snapshot need not be written.

@@ -9,7 +9,7 @@ use quorate_proto::v1::{
     PurgeRequest, Redelivery, RedriveRequest, TakeRequest, Topic, TopicSettings, TransactRequest,
     UpdateTopicRequest,
 };
-use quorate_queue::{Proposal, ReplyMode, Snapshot, Status, Topics};
+use quorate_queue::{Defragmentation, Proposal, ReplyMode, Snapshot, Status, Topics};
 
 use crate::command::{
     Command, Reply, bytes_of, delta_of, head_of, load_checkpoint, load_whole, written,
@@ -31,6 +31,8 @@ struct Cluster {
     delta_ends: Vec<u64>,
     /// Earlier snapshots, each with the bytes that it had.
     held: Vec<(Snapshot, Vec<u8>)>,
+    /// The progress of each member's defragmentation.
+    defragmentations: [Option<Defragmentation>; 2],
 }
 
 /// An event between two commands. Its number selects a member.
@@ -45,6 +47,8 @@ enum Interlude {
         overlap: usize,
     },
     HoldSnapshot,
+    /// The member runs one step of a defragmentation.
+    Defragment(usize),
 }
 
 impl Cluster {
@@ -133,6 +137,10 @@ impl Cluster {
                 let snapshot = self.members[0].snapshot();
                 let bytes = written(&snapshot);
                 self.held.push((snapshot, bytes));
+            }
+            Interlude::Defragment(member) => {
+                let progress = self.defragmentations[member].take().unwrap_or_default();
+                self.defragmentations[member] = self.members[member].reader().defragment(progress);
             }
         }
     }
@@ -325,6 +333,7 @@ fn interlude() -> impl Strategy<Value = Interlude> {
         2 => (0_usize..2).prop_map(Interlude::Restore),
         2 => checkpoint,
         1 => Just(Interlude::HoldSnapshot),
+        2 => (0_usize..2).prop_map(Interlude::Defragment),
     ]
 }
 
