@@ -57,7 +57,7 @@ mod watch;
 
 pub use error::{Error, RestoreError};
 pub use interrupt::Interrupt;
-pub use lease::{Grantee, LEASE_TTL_MAX, LeaseStatus, set_lease};
+pub use lease::{Grantee, LEASE_TTL_MAX, LeaseDefragmentation, LeaseStatus, set_lease};
 pub use lessor::Lessor;
 pub use limits::TXN_STEPS_MAX;
 pub use mvcc::usage::Usage;

@@ -7,6 +7,7 @@ pub(crate) mod backup_status;
 mod call;
 mod capacity;
 pub(crate) mod clock;
+mod defragment;
 pub(crate) mod hashes;
 pub(crate) mod machine;
 pub(crate) mod measurements;
@@ -29,7 +30,7 @@ use quorate_node::Error as NodeError;
 use quorate_node::internal::RawNode;
 use quorate_proto::etcdserverpb::{AlarmMember, AlarmType, Member as MemberRecord, ResponseHeader};
 use quorate_replica::EnqueueError;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 
 use self::auth::AccessControl;
 use self::backup_status::BackupState;
@@ -42,16 +43,14 @@ use crate::common::Error;
 use crate::common::security::Security;
 use crate::metrics::events::{Observation, millis};
 
-/// The pause between two steps of a defragmentation, which leaves the store's lock to the writer.
-const DEFRAGMENT_PAUSE: Duration = Duration::from_millis(1);
-
 /// The time for which a diagnostic request waits for another member.
 const PEER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The local member, shared by all calls and tasks. Work for a caller is a method of [`Call`].
 ///
 /// It has further methods in `propose.rs`, `read.rs`, `quota.rs`, `shortage.rs`,
-/// `availability.rs`, `capacity.rs`, `clock.rs`, `auth/mod.rs` and `auth/barrier.rs`.
+/// `availability.rs`, `capacity.rs`, `clock.rs`, `defragment.rs`, `auth/mod.rs` and
+/// `auth/barrier.rs`.
 #[derive(Debug)]
 pub(crate) struct LocalMember {
     pub(crate) node: RawNode<MeasuredState>,
@@ -109,21 +108,6 @@ impl LocalMember {
         work: F,
     ) -> impl Future<Output = Result<F::Output, Error>> + use<F> {
         timeout(self.settings.request_timeout, work).map_err(|_| Error::TimedOut)
-    }
-
-    /// Moves the store's values together, so that the allocator can return the pages between them.
-    pub(crate) async fn defragment(&self) {
-        let _active = self.telemetry.metrics.defragmenting.raise();
-        let started = Instant::now();
-
-        // The empty key is the lowest one.
-        let mut next_key = Some(Box::default());
-        while let Some(from) = next_key {
-            next_key = self.data.reader.defragment(&from);
-            sleep(DEFRAGMENT_PAUSE).await;
-        }
-
-        self.telemetry.metrics.defragmentations.record(started.elapsed());
     }
 
     /// Repeats an attempt while the node rejects it as overloaded. The caller sets the timeout.

@@ -45,7 +45,7 @@ metric_table! {
         early_compactions: Counter = "quorate_compactions_early_total",
         /// The age of the oldest readable revision, but at most the time since the start.
         retention: Gauge = "quorate_history_retention_seconds",
-        /// The duration of the defragmentations of the store.
+        /// The duration of the defragmentations.
         defragmentations: Histogram(doubling(100_000, 13)) =
             "etcd_disk_backend_defrag_duration_seconds",
         /// The number of defragmentations that have begun and not ended.

@@ -3,6 +3,7 @@
 //! The replicated state has each lease's time to live and keys, but no time. Only the leader has
 //! timers ([`Lessor`](crate::Lessor)). It ends a lease by proposing an expiry.
 
+mod defragment;
 mod timers;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,6 +15,7 @@ use bytes::Bytes;
 use quorate_proto::etcdserverpb::TxnRequest;
 use quorate_proto::etcdserverpb::request_op::Request;
 
+pub use self::defragment::LeaseDefragmentation;
 use self::timers::Timers;
 
 /// The longest time to live in seconds, as in etcd.

@@ -148,8 +148,8 @@ pub(crate) struct Timers {
     /// The new leases, whose timers start at the next tick.
     granted: BTreeSet<i64>,
     /// The deadlines of the leases that were granted or renewed in this term.
-    deadlines: BTreeMap<i64, Duration>,
-    by_deadline: BTreeSet<(Duration, i64)>,
+    pub(super) deadlines: BTreeMap<i64, Duration>,
+    pub(super) by_deadline: BTreeSet<(Duration, i64)>,
     /// The leases for which an expiry may be in the log.
     expiring: BTreeSet<i64>,
     /// The remaining time to record for each lease, in seconds. A checkpoint for these leases may

@@ -16,8 +16,9 @@ use crate::shared::unloaded::Stubs;
 use crate::shared::{Holder, Shared, Status};
 use crate::watch::SharedWatches;
 use crate::{
-    Activity, Dispatched, Error, Events, FilesStatus, Interrupt, Lag, LeaseStatus, LostValue,
-    Snapshot, Unloaded, ValueLimits, View, WatchStatus, WatchStream, limits,
+    Activity, Dispatched, Error, Events, FilesStatus, Interrupt, Lag, LeaseDefragmentation,
+    LeaseStatus, LostValue, Snapshot, Unloaded, ValueLimits, View, WatchStatus, WatchStream,
+    limits,
 };
 
 /// A handle that reads a store from any thread while commands are applied.
@@ -198,6 +199,15 @@ impl Reader {
     /// sparse pages.
     pub fn defragment(&self, from: &[u8]) -> Option<Box<[u8]>> {
         self.shared.write().tree.defragment(from)
+    }
+
+    /// Works like [`Self::defragment`], for the leases with their timers and their sets of keys.
+    #[must_use]
+    pub fn defragment_leases(
+        &self,
+        progress: LeaseDefragmentation,
+    ) -> Option<LeaseDefragmentation> {
+        progress.step(&mut self.shared.write().leases)
     }
 
     /// Returns the load of the watches. This visits every watcher.

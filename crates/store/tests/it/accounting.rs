@@ -1,7 +1,7 @@
 //! Tests of the memory estimate for the quota (`docs/reference/quota.md`), and of the counters for
 //! metrics.
 
-use quorate_store::Usage;
+use quorate_store::{LeaseDefragmentation, Usage};
 
 use crate::fixture::{Fixture, delete, op, put, range, txn};
 use crate::snapshot::{bytes, restored};
@@ -164,6 +164,41 @@ fn a_defragmentation_moves_each_unshared_value_in_bounded_steps() {
     let unmoved: Vec<_> = (0..KEYS).filter(|key| before[*key] == after[*key]).collect();
     assert_eq!(unmoved, [0]);
     assert_eq!(steps, 3, "each step moves about one of the three megabytes");
+    assert_eq!(bytes(&fixture.store), content);
+    assert_eq!(fixture.store.status(), status);
+}
+
+#[test]
+fn a_defragmentation_moves_the_keys_of_each_lease_in_bounded_steps() {
+    // Each of the first two leases has more keys than one step moves.
+    const LEASES: [(i64, usize); 3] = [(-1, 150), (1, 150), (2, 1)];
+    let mut fixture = Fixture::new();
+    for (id, keys) in LEASES {
+        fixture.grant(id, 60).unwrap();
+        for key in 0..keys {
+            fixture.attach(&format!("{id}/{key:010000}"), id);
+        }
+    }
+
+    let addresses = || -> Vec<_> {
+        let keys = LEASES.iter().flat_map(|(id, _)| fixture.reader.lease_keys(*id).unwrap());
+        keys.map(|key| key.as_ptr()).collect()
+    };
+    let before = addresses();
+    let content = bytes(&fixture.store);
+    let status = fixture.store.status();
+
+    let mut steps = 0;
+    let mut next = Some(LeaseDefragmentation::default());
+    while let Some(progress) = next {
+        next = fixture.reader.defragment_leases(progress);
+        steps += 1;
+    }
+
+    let after = addresses();
+    assert_eq!(after.len(), before.len());
+    assert!(before.iter().zip(&after).all(|(old, new)| old != new));
+    assert_eq!(steps, 3);
     assert_eq!(bytes(&fixture.store), content);
     assert_eq!(fixture.store.status(), status);
 }

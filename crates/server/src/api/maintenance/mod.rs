@@ -232,13 +232,13 @@ impl MinorVersion {
     }
 }
 
-/// Defragments the memory of the store, which a member also does by itself. Unlike in etcd, reads
+/// Defragments the memory of the state, which a member also does by itself. Unlike in etcd, reads
 /// and writes continue meanwhile.
 pub(crate) async fn defragment(
     call: &Call,
     _: DefragmentRequest,
 ) -> Result<DefragmentResponse, Error> {
-    // Each call copies the whole store, so it takes turns with the hashes and the snapshots.
+    // Each call copies the whole state, so it takes turns with the hashes and the snapshots.
     let _permit = call.member.resources.scans.permit().await;
 
     call.member.defragment().await;
