@@ -9,6 +9,7 @@ pub mod clients;
 pub mod clock;
 pub mod costly;
 pub mod directory;
+pub mod memory;
 pub mod pki;
 pub mod ports;
 pub mod process;

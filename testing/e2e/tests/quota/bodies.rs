@@ -43,5 +43,5 @@ async fn long_lists_are_rejected_before_they_are_decoded() {
     let status = ClusterClient::new(member.channel()).member_add(add).await.unwrap_err();
     assert_eq!(status.code(), Code::ResourceExhausted);
     let growth = checked_peak(member).saturating_sub(before);
-    assert!(growth < 30, "the member grew by {growth} MB");
+    assert!(growth < 30, "the member grew by {growth} MiB");
 }

@@ -6,6 +6,7 @@ mod alarms;
 mod backups;
 mod bodies;
 mod history;
+mod job_soak;
 mod large_ranges;
 mod long_reads;
 mod memory;

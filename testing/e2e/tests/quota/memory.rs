@@ -1,8 +1,8 @@
-//! Three members with 512 MB each survive clients that write without end.
+//! Three members with 512 MiB each survive clients that write without end.
 //!
 //! The members learn their limit from `QUORATE_MEMORY_LIMIT`, so the test needs no privileges. It
-//! compares the limit with the peak resident memory that the kernel records for each process,
-//! without the program's code. `QUORATE_BINARY` selects another build.
+//! demands that the anonymous memory of each process stays under 90 % of the limit.
+//! `QUORATE_BINARY` selects another build.
 
 use std::fs;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -10,12 +10,13 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate_client::{Client, Error, ErrorKind, Operation, PutOptions, RangeOptions, Txn};
+use quorate_harness::memory::Anonymous;
 use quorate_harness::process::{Process, WAIT_MAX};
 use quorate_harness::quota::{RETAIN, delete_and_compact, is_no_space, wait_for_alarm};
 use quorate_harness::{Cluster, Member, Timing};
 use tokio::time::{sleep, timeout};
 
-const LIMIT: u64 = 512_000_000;
+const LIMIT: u64 = 512 << 20;
 const WRITERS: usize = 192;
 
 /// The number of rejections by the quota after which a writer stops.
@@ -76,7 +77,7 @@ impl Load {
                 let kind = result.as_ref().err().and_then(Error::kind);
                 rejections +=
                     u32::from(is_no_space(&result) || kind == Some(ErrorKind::TopicsFull));
-                checked_anonymous_peak(member);
+                checked_peak(member);
                 if result.is_err() {
                     sleep(Duration::from_millis(200)).await;
                 }
@@ -91,32 +92,14 @@ fn spawn(member: &mut Member) {
     let mut command = member.command();
 
     // Large values leave the memory, so only this quota ends their flood.
-    command.arg("--quota-backend-bytes=160000000");
+    command.arg(format!("--quota-backend-bytes={}", 160 << 20));
     command.arg(RETAIN).env("QUORATE_MEMORY_LIMIT", LIMIT.to_string());
     member.process = Some(Process::spawn(&mut command));
 }
 
-/// Returns a field of the kernel's status of the member's process, in bytes.
-fn status_bytes(member: &Member, field: &str) -> u64 {
-    let id = member.process.as_ref().unwrap().id();
-    let status = fs::read_to_string(format!("/proc/{id}/status")).unwrap();
-    let (_, rest) = status.split_once(field).expect("the member runs");
-    1024 * rest.split_whitespace().next().unwrap().parse::<u64>().unwrap()
-}
-
-/// Returns the member's peak memory in MB, which must be within the limit.
+/// Returns the peak of the member's anonymous memory in MiB, after checking it against the limit.
 pub(crate) fn checked_peak(member: &Member) -> u64 {
-    let peak = status_bytes(member, "VmHWM:");
-    assert!(peak < LIMIT, "{} has used {peak} bytes", member.name);
-    peak / 1_000_000
-}
-
-/// Like [`checked_peak`], but without the program's code. At a real limit, the kernel drops those
-/// pages instead of killing the process, so a member does not count them either.
-fn checked_anonymous_peak(member: &Member) -> u64 {
-    let peak = status_bytes(member, "VmHWM:") - status_bytes(member, "RssFile:");
-    assert!(peak < LIMIT, "{} has used {peak} bytes beside its code", member.name);
-    peak / 1_000_000
+    Anonymous::checked(member.process.as_ref().unwrap(), LIMIT, &member.name).peak >> 20
 }
 
 /// Waits until all members have the same keys and the expected alarm state. Prints their peaks.
@@ -129,9 +112,9 @@ async fn settle(members: &[Member], is_full: bool, step: &str) {
         wait_for_alarm(&member.client_url(), is_full).await;
     }
     assert_eq!(counts, [counts[0]; 3]);
-    let used = members[0].status().await.unwrap().db_size / 1_000_000;
-    let peaks: Vec<_> = members.iter().map(checked_anonymous_peak).collect();
-    eprintln!("{step}: {} keys, {used} MB used, peaks {peaks:?} MB", counts[0]);
+    let used = members[0].status().await.unwrap().db_size >> 20;
+    let peaks: Vec<_> = members.iter().map(checked_peak).collect();
+    eprintln!("{step}: {} keys, {used} MiB used, peaks {peaks:?} MiB", counts[0]);
 }
 
 async fn clear(member: &Member) {

@@ -34,5 +34,5 @@ async fn large_requests_wait_their_turn() {
     };
     try_join_all((0..256).map(call)).await.unwrap();
     let peak = checked_peak(member);
-    assert!(peak < 250, "the member has used {peak} MB");
+    assert!(peak < 250, "the member has used {peak} MiB");
 }

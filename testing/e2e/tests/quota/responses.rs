@@ -39,5 +39,5 @@ async fn paused_watchers_share_a_large_event_and_resume() {
         assert!(events[0].kv.as_ref().unwrap().value == VALUE[..]);
     }
     let growth = checked_peak(member).saturating_sub(before);
-    assert!(growth < 35, "the member grew by {growth} MB");
+    assert!(growth < 35, "the member grew by {growth} MiB");
 }

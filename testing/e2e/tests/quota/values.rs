@@ -3,6 +3,7 @@
 use std::fs;
 
 use quorate_client::{Client, Operation, PutOptions, RangeOptions, Txn};
+use quorate_harness::memory::Anonymous;
 use quorate_harness::process::{Process, WAIT_MAX, quorate};
 use quorate_harness::{Cluster, Member, Timing, wait_for};
 
@@ -27,13 +28,11 @@ impl Scale {
         member.process = Some(Process::spawn(&mut command));
     }
 
-    /// Checks the anonymous memory of a process that may have ended. The kernel can reclaim all
-    /// other memory.
+    /// Checks the anonymous memory of a process that may have ended.
     fn check_memory(self, process: &Process) {
-        let status = fs::read_to_string(format!("/proc/{}/status", process.id())).unwrap();
-        let Some((_, rest)) = status.split_once("RssAnon:") else { return };
-        let kibibytes: u64 = rest.split_whitespace().next().unwrap().parse().unwrap();
-        assert!(kibibytes * 1024 < self.memory, "a process uses {kibibytes} KiB");
+        if let Some(memory) = Anonymous::of(process) {
+            memory.check(self.memory, "a process");
+        }
     }
 
     fn check_members(self, members: &[Member]) {

@@ -1,6 +1,7 @@
 //! One user opens 1,000 calls of each method and route, and never reads or never finishes them.
 //!
-//! The member must stay within its memory limit, and must keep serving another user.
+//! The member's anonymous memory must stay under 90 % of its limit, and the member must keep
+//! serving another user.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,6 +15,7 @@ use h2::{RecvStream, SendStream};
 use hyper::{Request, Response};
 use procfs::process::Process;
 use quorate_harness::clients::caller::{Caller, PASSWORD, framed, gateway_body};
+use quorate_harness::memory::Anonymous;
 use quorate_harness::{Cluster, Timing};
 use quorate_server::Route;
 use serde_json::{Value, json};
@@ -379,11 +381,12 @@ async fn run(cases: impl Iterator<Item = Case>) {
         root.ok("LeaseKeepAlive", json!({"ID": 1})).await;
         root.ok("LeaseKeepAlive", json!({"ID": 2})).await;
         let mut calls = Calls::open(member.client_port, &root, &case).await;
+        let what = format!("the member, during {name},");
+        let checked_memory = || Anonymous::checked(member.process.as_ref().unwrap(), LIMIT, &what);
         let serve = async |method, request| {
             let result = alice.call(method, request).await;
             result.unwrap_or_else(|status| panic!("{method} failed during {name}: {status}"));
-            let peak = 1024 * process.status().unwrap().vmhwm.unwrap();
-            assert!(peak < LIMIT, "the member has used {peak} bytes during {name}");
+            checked_memory();
         };
         for _ in 0..ROUNDS_MAX {
             serve("Put", json!({"key": "shop/small"})).await;
@@ -397,7 +400,7 @@ async fn run(cases: impl Iterator<Item = Case>) {
         serve("Put", large.clone()).await;
         serve("Range", json!({"key": "shop/large"})).await;
         assert_eq!(calls.error().filter(|_| !case.may_fail), None, "{name} is no valid call");
-        let resident = process.status().unwrap().vmrss.unwrap() / 1024;
+        let resident = checked_memory().resident >> 20;
         let answered = calls.answered.len();
         let waiting = calls.waiting.len();
         let time = started.elapsed();
