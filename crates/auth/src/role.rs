@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn an_edited_role_equals_one_that_is_sorted_and_encoded_anew() {
+    fn an_edited_role_equals_one_that_is_sorted_and_encoded_again() {
         let mut random = TestRng::deterministic_rng(RngAlgorithm::XorShift);
         for _ in 0..100 {
             let imported = Vec::from_iter((0..10).map(|_| permission(&mut random)));

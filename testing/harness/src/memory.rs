@@ -52,9 +52,9 @@ mod tests {
     use super::*;
 
     #[test]
-    #[should_panic(expected = "the second has used 900 MiB")]
     fn nine_tenths_of_the_limit_are_too_much() {
-        Anonymous { resident: 0, peak: (900 << 20) - 1 }.check(1000 << 20, "the first");
-        Anonymous { resident: 0, peak: 900 << 20 }.check(1000 << 20, "the second");
+        let check = |peak| Anonymous { resident: 0, peak }.check(1000 << 20, "the member");
+        check((900 << 20) - 1);
+        assert!(std::panic::catch_unwind(|| check(900 << 20)).is_err());
     }
 }

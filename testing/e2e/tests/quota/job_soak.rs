@@ -33,7 +33,7 @@ const LONG: Duration = Duration::from_hours(2);
 
 /// The reaction of the worker to a delivery.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Fate {
+enum Outcome {
     Finished,
     Retried,
     Dead,
@@ -41,7 +41,7 @@ enum Fate {
     Running,
 }
 
-impl Fate {
+impl Outcome {
     fn of(job: &Message) -> Self {
         match job.id % PERIOD {
             0 => Self::Dead,
@@ -66,21 +66,21 @@ async fn send(client: &Client, topic: &str, body_bytes: usize) -> usize {
     batches * batch.len()
 }
 
-/// Takes jobs until each of them has met its final fate.
+/// Takes jobs until each of them has met its final outcome.
 async fn work(client: &Client, topic: &str, mut remaining: usize) {
     while 0 < remaining {
         let jobs = client.take_with_ack(topic, 1000, LONG, Some(WAIT_MAX)).await.unwrap();
         assert!(!jobs.is_empty(), "{remaining} jobs of {topic} are missing");
-        let deliveries = |fate| -> Vec<u64> {
-            jobs.iter().filter(|job| Fate::of(job) == fate).map(|job| job.delivery).collect()
+        let deliveries = |outcome| -> Vec<u64> {
+            jobs.iter().filter(|job| Outcome::of(job) == outcome).map(|job| job.delivery).collect()
         };
-        remaining -= jobs.len() - deliveries(Fate::Retried).len();
+        remaining -= jobs.len() - deliveries(Outcome::Retried).len();
 
         let failure = || NackOptions::new().error(format!("{topic} failed at job {}", jobs[0].id));
         let returns = [
-            (deliveries(Fate::Retried), failure().delay(SHORT)),
-            (deliveries(Fate::Postponed), failure().delay(LONG)),
-            (deliveries(Fate::Dead), failure().permanent()),
+            (deliveries(Outcome::Retried), failure().delay(SHORT)),
+            (deliveries(Outcome::Postponed), failure().delay(LONG)),
+            (deliveries(Outcome::Dead), failure().permanent()),
         ];
         for (failed, options) in returns {
             if !failed.is_empty() {
@@ -88,7 +88,7 @@ async fn work(client: &Client, topic: &str, mut remaining: usize) {
             }
         }
 
-        let finished = deliveries(Fate::Finished);
+        let finished = deliveries(Outcome::Finished);
         if !finished.is_empty() {
             client.ack(topic, finished).await.unwrap();
         }
