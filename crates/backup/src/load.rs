@@ -15,7 +15,7 @@ use quorate_proto::backup::Backup as Meta;
 use quorate_queue::Topics;
 use quorate_state::salvage::{Loss, remove_lost_values};
 use quorate_state::snapshot::{self, Files};
-use quorate_state::tasks::Usage;
+use quorate_state::space::Usage;
 use quorate_store::{Estimate, Store};
 
 use super::checksum::Hashing;

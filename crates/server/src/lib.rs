@@ -31,11 +31,11 @@ pub use common::duration::parse_duration;
 #[doc(hidden)]
 pub use limits::inline::{INLINE_BYTES_MAX, INLINE_STEPS_MAX, ThreadWork};
 pub use limits::memory::Memory;
-pub use limits::volume::Volume;
 pub use member::auth::config::{AuthConfig, Password, TokenProvider};
 pub use member::parts::DevUrls;
 pub use quorate_http::listen::{ClientListener, Scope};
 pub use quorate_queue::check::MESSAGE_BYTES_MAX;
+pub use quorate_state::space::{MemoryLimit, Volume};
 pub use quorate_state::tasks::AutoCompaction;
 pub use quorate_state::time::CLOCK_TOLERANCE;
 pub use router::cors::WebAccess;
@@ -52,7 +52,7 @@ pub use tasks::root_reset::{ResetError, reset_root};
 
 /// The reports of a member to its operators, and the verdict on a cluster's health.
 pub mod report {
-    pub use crate::member::shortage::size;
+    pub use crate::member::space::texts::size;
     pub use crate::metrics::events::EventKind;
     pub use crate::status::events::{Event, Events};
     pub use crate::status::model::*;

@@ -6,7 +6,7 @@ use bytes::{Buf, BufMut};
 use quorate_proto::entry::RaiseAlarm;
 use sha2::{Digest, Sha256};
 
-use crate::tasks::Resource;
+use crate::space::Resource;
 
 /// The number of alarms above which clients cannot activate more. They may name any member id.
 pub const ALARMS_MAX: usize = 256;

@@ -8,8 +8,7 @@ use quorate_proto::etcdserverpb::{PutRequest, RequestOp, TxnRequest};
 use quorate_proto::v1::AppendRequest;
 use quorate_store::{Reader, Write};
 
-use crate::tasks::Usage;
-use crate::throttle::WriteSize;
+use crate::space::WriteSize;
 use crate::{Entry, Operation};
 
 /// The default limit on the size of a request, as in etcd.
@@ -119,29 +118,6 @@ impl Entry {
     pub fn client_txn(&self) -> Option<&TxnRequest> {
         if matches!(self.operation, Operation::LeasedTxn(_)) { None } else { self.txn() }
     }
-}
-
-/// Returns whether a transaction may copy `bytes` of values. Each of the `members` may admit one
-/// at the same time, and together they may exceed the quota by a quarter.
-#[must_use]
-pub fn can_copy(usage: Usage, bytes: u64, members: u64) -> bool {
-    // An ordinary request may add as much.
-    if bytes <= REQUEST_BYTES_MAX as u64 {
-        return true;
-    }
-
-    let used_max = usage.limit.saturating_add(usage.limit / 4);
-    let available = used_max.saturating_sub(usage.used());
-    bytes.saturating_mul(members) <= available
-}
-
-/// Returns whether a grantee may have another lease, if its leases without keys use `empty_bytes`.
-/// They may use as much as a compaction would leave free. A lease with keys is ordinary data.
-#[must_use]
-pub fn can_grant(usage: Usage, empty_bytes: u64) -> bool {
-    let free_after_compaction =
-        usage.limit.saturating_add(usage.history).saturating_sub(usage.used());
-    empty_bytes <= free_after_compaction
 }
 
 fn append_growth(append: &AppendRequest) -> usize {

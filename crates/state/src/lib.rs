@@ -5,7 +5,8 @@
 //! session, checks the alarms, and executes the operation. The trait [`Request`] gives each kind
 //! of operation its type of response.
 //!
-//! [`tasks`] and [`locks`] decide which entries a member proposes on its own.
+//! [`tasks`] and [`locks`] decide which entries a member proposes on its own. [`space`] decides
+//! which writes of its clients it admits.
 //!
 //! # Invariants
 //!
@@ -34,7 +35,6 @@ pub mod salvage;
 pub mod snapshot;
 pub mod space;
 pub mod tasks;
-pub mod throttle;
 pub mod time;
 
 pub use alarms::{ALARMS_MAX, Alarms, Cause};
@@ -44,7 +44,7 @@ pub use backups::{
 pub use entry::reply::{Error, Reply, Saved};
 pub use entry::request::{Request, TakeWait};
 pub use entry::{Entry, Principal};
-pub use growth::{REQUEST_BYTES_MAX, can_copy, can_grant};
+pub use growth::REQUEST_BYTES_MAX;
 pub use machine::{Attributes, Changes, ServerState};
 pub use quorate_proto::entry::entry::Operation;
 pub use quorate_proto::entry::reply::Response;

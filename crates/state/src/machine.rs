@@ -24,7 +24,7 @@ use crate::cost::ENCODED_PAIR_BYTES_MIN;
 use crate::entry::reply::{Executed, Saved};
 use crate::next_release::Proposers;
 use crate::snapshot::{self, Contents, Files, Head, Keys, LoadStore, Loaded};
-use crate::throttle::is_backlog_full;
+use crate::space::is_backlog_full;
 use crate::{
     Alarms, Backups, Cause, Entry, Error, Lineage, Operation, Principal, Reply, Response, Times,
     entry,

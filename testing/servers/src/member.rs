@@ -119,6 +119,11 @@ impl Member {
         self.host.as_ref().expect("the member has started").resize(memory, self.volume);
     }
 
+    /// Changes the resident memory that the running member measures.
+    pub fn set_resident_bytes(&self, bytes: u64) {
+        self.host.as_ref().expect("the member has started").set_resident_bytes(bytes);
+    }
+
     /// Returns the names and the sizes of the complete checkpoint files that begin with `prefix`.
     pub fn checkpoint_files(&self, prefix: &str) -> Vec<(String, u64)> {
         let mut files = self.disk().files();

@@ -395,7 +395,7 @@ pub(crate) async fn list_topics(
     list.topics.retain(|_| are_readable.next() == Some(true));
 
     list.now = now(call);
-    list.usage_max = call.member.topics_usage_max();
+    list.usage_max = call.member.data.space.topics_usage_max();
     Ok(list)
 }
 

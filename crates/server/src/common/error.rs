@@ -32,6 +32,9 @@ pub(crate) enum Error {
     /// A full disk rejected the write. It may affect only one member.
     #[error("{}", ErrorKind::NoSpace)]
     DiskFull,
+    /// This member is about to exceed its memory limit, and has refused the write.
+    #[error("{}", ErrorKind::NoSpace)]
+    MemoryFull,
     /// The request was not proposed, because it is too large.
     #[error("{}", ErrorKind::RequestTooLarge)]
     TooLarge,

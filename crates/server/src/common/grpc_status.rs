@@ -36,7 +36,7 @@ impl From<Error> for Status {
             Error::Draining(_) => with_metadata(status(Code::Unavailable), DRAINING, "true"),
 
             Error::Kind(kind) => of_kind(*kind),
-            Error::DiskFull => of_kind(ErrorKind::NoSpace),
+            Error::DiskFull | Error::MemoryFull => of_kind(ErrorKind::NoSpace),
             Error::TooLarge => of_kind(ErrorKind::RequestTooLarge),
             Error::MessageTooLarge { .. } => of_kind(ErrorKind::TooLargeToReceive),
             Error::TooManyRequests => of_kind(ErrorKind::TooManyRequests),

@@ -1,14 +1,14 @@
-//! The memory limit of a member, and its division between the state and the buffers.
+//! The detection of a member's memory limit, and the shares of its buffers.
 
 use std::env;
 
 use bytesize::ByteSize;
 use quorate_http::budget::{Budget, Budgets};
 use quorate_os::MEMORY_LIMIT_VARIABLE as VARIABLE;
-use quorate_store::{ValueLimits, WatchLimits};
+use quorate_state::space::MemoryLimit;
+use quorate_store::WatchLimits;
 
 use crate::limits::responses::PAIR_BYTES;
-use crate::limits::volume::Volume;
 
 /// The limit that is assumed if the system reports none.
 const ASSUMED_BYTES: u64 = 2 << 30;
@@ -18,10 +18,6 @@ const LIMIT_MIN: u64 = 128 << 20;
 
 /// The highest valid value of the variable. No host has more, so a larger one is a typo.
 const LIMIT_MAX: u64 = 1 << 50;
-
-/// The memory that does not raise the default quota. It covers the program and the peer
-/// connections, and the shares that are larger under a low limit.
-const RESERVED_BYTES: u64 = 192 << 20;
 
 /// The memory of a connection: the buffers of TLS and HTTP, and its spare calls.
 const CONNECTION_BYTES: usize = 48 * 1024;
@@ -60,11 +56,6 @@ impl Memory {
     pub fn of_process(pid: i32) -> Option<Self> {
         let bytes = quorate_os::memory_limit(Some(pid))?;
         Some(Self { bytes })
-    }
-
-    /// Returns the lowest limit whose default quota holds `usage`.
-    pub fn for_usage(usage: u64) -> Self {
-        Self { bytes: usage.saturating_mul(2).saturating_add(RESERVED_BYTES) }
     }
 
     /// Determines the limit of this process. The error is the variable's invalid value.
@@ -109,45 +100,6 @@ impl Memory {
         self.bytes
     }
 
-    /// Returns the default quota. The other half of the memory is for the buffers, the tombstones
-    /// and the allocator.
-    pub fn default_quota(self) -> u64 {
-        let unreserved = self.bytes.saturating_sub(RESERVED_BYTES);
-
-        // Under a very low limit, the reserve would leave nothing.
-        let quota_min = self.bytes / 16;
-        (unreserved / 2).max(quota_min)
-    }
-
-    /// Returns whether a member with this usage stays within the limit.
-    pub fn can_hold(self, usage: u64) -> bool {
-        usage <= self.quota_max()
-    }
-
-    fn quota_max(self) -> u64 {
-        let quota = self.default_quota();
-        quota + quota / 4
-    }
-
-    /// Returns the quota of memory. `--quota-backend-bytes` can only raise it, as far as it fits.
-    pub fn quota(self, configured: Option<u64>) -> u64 {
-        let default = self.default_quota();
-        configured.unwrap_or(default).clamp(default, self.quota_max())
-    }
-
-    /// Returns the standard limits of large values, or lower ones for a small member.
-    pub(crate) fn value_limits(self, volume: Volume) -> ValueLimits {
-        let standard = ValueLimits::STANDARD;
-        let file_bytes = standard.file_bytes.min(volume.file_bytes_max());
-
-        ValueLimits {
-            file_bytes,
-            unflushed_bytes_max: file_bytes.min(self.bytes / 32),
-            cache_bytes: standard.cache_bytes.min(self.bytes / 16),
-            ..standard
-        }
-    }
-
     /// Returns the limit on the pending proposals, and on the log's cache.
     pub(crate) fn node_buffers(self) -> u64 {
         self.bytes / 32
@@ -179,11 +131,6 @@ impl Memory {
         self.share(8) / PAIR_BYTES * 3
     }
 
-    /// Returns the memory beside the quota for compacted values that responses still hold.
-    pub(crate) fn retained_values(self) -> usize {
-        self.share(32)
-    }
-
     /// Returns the standard limits of watches, with fewer recent events if the memory is small.
     pub(crate) fn watch_limits(self) -> WatchLimits {
         let standard = WatchLimits::STANDARD;
@@ -194,6 +141,12 @@ impl Memory {
     /// Returns the limit divided by `divisor`, in bytes.
     fn share(self, divisor: u64) -> usize {
         usize::try_from(self.bytes / divisor).unwrap_or(usize::MAX)
+    }
+}
+
+impl From<Memory> for MemoryLimit {
+    fn from(memory: Memory) -> Self {
+        Self::new(memory.bytes)
     }
 }
 
@@ -217,22 +170,23 @@ mod tests {
 
         for limit in [512 << 20, 1 << 30, 2 << 30, 8 << 30, 64 << 30] {
             let memory = Memory { bytes: limit };
-            let quota = memory.quota(None);
+            let quota = MemoryLimit::from(memory).capacity(None);
             assert!(limit < 2 << 30 || limit / 100 * 45 <= quota, "{limit}");
 
             // The allocator refills a page only once an eighth of it is free.
             let allocator = quota / 8;
             let pending_growth = quota / 32;
             let node = memory.node_buffers().min(64 << 20) + memory.node_buffers().min(32 << 20);
-            let others = memory.retained_values() + 2 * memory.watch_limits().recent_bytes_max;
-            let member = FIXED + quota + allocator + pending_growth + node + others as u64;
+            let events = 2 * memory.watch_limits().recent_bytes_max as u64;
+            let others = MemoryLimit::from(memory).retained_share() + events;
+            let member = FIXED + quota + allocator + pending_growth + node + others;
 
             let Budgets { streams, requests, responses } = memory.budgets();
             let budgets = streams.capacity() + requests.capacity() + responses.capacity();
             let clients = (budgets + memory.connections()) as u64;
 
             assert!(member + clients <= limit, "{limit}");
-            assert!(member + clients / 2 <= limit / 10 * 9, "{limit}");
+            assert!(member + clients / 2 <= limit / 8 * 7, "{limit}");
         }
     }
 }

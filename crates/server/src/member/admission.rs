@@ -24,13 +24,14 @@ use quorate_proto::entry::NewLease;
 use quorate_proto::etcdserverpb::TxnRequest;
 use quorate_proto::v1::TakeResponse;
 use quorate_queue::check::REPLY_BYTES_MAX;
-use quorate_state::{Entry, Operation, Reply, Response, can_copy, can_grant};
+use quorate_state::space::{Refusal, Verdict};
+use quorate_state::{Entry, Operation, Reply, Response};
 use quorate_store::{Cost, Grantee, Interrupt, Reader, ReplyMode, TXN_STEPS_MAX, WorkLimit};
 use tokio::sync::Notify;
 use tokio::task::spawn_blocking;
 
-use super::quota::{RESOURCES, Space};
-use super::{Call, LocalMember, quota};
+use super::space::writes::verdict_on;
+use super::{Call, LocalMember};
 use crate::common::Error;
 use crate::limits::memory::Memory;
 use crate::limits::responses::PAIR_BYTES;
@@ -54,9 +55,6 @@ const SHORT_PREFETCH_STEPS_MAX: u64 = 1 << 16;
 
 /// The factor by which a reservation grows after it was too small.
 const RESERVATION_GROWTH: u64 = 4;
-
-/// The divisor of the quota that yields the maximum growth of the pending proposals.
-const GROWTH_DIVISOR: u64 = 32;
 
 /// The error for a write whose reply has more pairs than a response may have.
 const TOO_MANY_PAIRS: &str = "quorate: the reply does not fit into the member's memory; read the \
@@ -262,8 +260,7 @@ fn dominant_share(member: &LocalMember, entry: &Entry, cost: Cost) -> usize {
 
     let of_number = CAPACITY / PROPOSALS_MAX;
     let of_bytes = share(bytes, member.resources.admission.bytes_max);
-    let [memory_quota, disk_quota] = RESOURCES.map(|resource| member.data.quota.limit_of(resource));
-    let of_growth = share(growth, memory_quota.min(disk_quota) / GROWTH_DIVISOR);
+    let of_growth = share(growth, member.data.space.with(|space| space.pending_growth_max()));
     let of_work = share(cost.steps, STEPS_MAX);
     of_number.max(of_bytes).max(of_growth).max(of_work)
 }
@@ -299,7 +296,7 @@ pub(super) async fn admit(call: &Call, entry: &mut Entry) -> Result<Option<Charg
         // Hundreds of ranges can stall all members. One that lags would measure them in old data.
         Box::pin(call.linearize()).await?;
         demand = Demand::of(call, entry, Stage::Waiting).await?;
-    } else if *member.data.quota.is_loading.borrow() {
+    } else if *member.data.is_loading.borrow() {
         // The state is discarded until a peer's snapshot is loaded, so the estimate was too low.
         Box::pin(call.catch_up()).await?;
         demand = Demand::of(call, entry, Stage::Waiting).await?;
@@ -319,10 +316,12 @@ pub(super) async fn admit(call: &Call, entry: &mut Entry) -> Result<Option<Charg
         None => Box::pin(wait(call, entry, owner, demand)).await?,
     };
 
-    let is_full = match quota::space_for(call, entry).await? {
-        Space::Enough => false,
-        Space::Full => true,
-        Space::Delayed => return Ok(None),
+    let is_full = match verdict_on(call, entry).await? {
+        Verdict::Admitted => false,
+        Verdict::Delayed => return Ok(None),
+        Verdict::Refused(Refusal::Quota) => true,
+        // This is no verdict of the cluster, so a session must not save it as its reply.
+        Verdict::Refused(Refusal::Memory) => return Err(Error::MemoryFull),
     };
     let is_over_quota = if entry.copies_values() {
         Box::pin(copies_too_much(call, entry)).await?
@@ -342,7 +341,7 @@ pub(super) async fn admit(call: &Call, entry: &mut Entry) -> Result<Option<Charg
 
     // Apply must not depend on a local quota, so the entry carries this member's verdict.
     entry.is_over_quota = is_over_quota;
-    entry.topics_usage_max = entry.grows_topics().then(|| member.topics_usage_max());
+    entry.topics_usage_max = entry.grows_topics().then(|| member.data.space.topics_usage_max());
     entry.steps_reserved = charges.steps_reserved;
     Ok(Some(charges))
 }
@@ -431,7 +430,7 @@ fn has_too_many_leases(member: &LocalMember, entry: &Entry) -> bool {
     let user = entry.principal.number(|| member.access.auth.view());
     let grantee = Grantee::of(id, user);
     let empty_bytes = member.data.reader.empty_lease_bytes(grantee);
-    member.data.quota.usages().into_iter().any(|usage| !can_grant(usage, empty_bytes))
+    !member.data.space.with(|space| space.can_grant(empty_bytes))
 }
 
 /// Returns whether the values that a transaction copies could exceed the quota by too much.
@@ -442,5 +441,5 @@ async fn copies_too_much(call: &Call, entry: &mut Entry) -> Result<bool, Error> 
     let member = &call.member;
     let members = member.node.members().await?.len() as u64;
     let growth = estimate(call, entry, Stage::Charged).await?.growth;
-    Ok(member.data.quota.usages().into_iter().any(|usage| !can_copy(usage, growth, members)))
+    Ok(!member.data.space.with(|space| space.can_copy(growth, members)))
 }

@@ -12,10 +12,11 @@ use quorate_replica::{
     Checkpoint, Command, DeltaReader, Failure, OnDiskStatus, RawStateMachine, ResourceStatus,
     ValueFile, ValueStore, Version, WriteSnapshot,
 };
+use quorate_state::space::Space;
 use quorate_state::{Backups, Changes, Entry, Principal, Reply, ServerState, forced_bump_at};
 use tokio::sync::{Notify, watch};
 
-use super::quota::Quota;
+use super::space::SharedSpace;
 use crate::metrics::compaction::CompactionTimer;
 
 /// The longest time for which an install waits for the views of the old state.
@@ -26,7 +27,9 @@ const VIEWS_POLL_INTERVAL: Duration = Duration::from_millis(10);
 #[derive(Debug)]
 pub(crate) struct MeasuredState {
     pub(crate) state: ServerState,
-    pub(crate) quota: Arc<Quota>,
+    pub(crate) space: Arc<SharedSpace>,
+    /// True from the discard of the state until a peer's snapshot is loaded.
+    pub(crate) is_loading: watch::Sender<bool>,
     /// The signal that a caller may have lost a permission.
     pub(crate) auth_changes: watch::Sender<()>,
     /// The knowledge of the continuous backup.
@@ -43,10 +46,11 @@ pub(crate) struct MeasuredState {
 }
 
 impl MeasuredState {
-    pub(crate) fn new(state: ServerState, quota: Quota, keeps_revision: bool) -> Self {
+    pub(crate) fn new(state: ServerState, space: Space, keeps_revision: bool) -> Self {
         Self {
             state,
-            quota: Arc::new(quota),
+            space: Arc::new(SharedSpace::new(space)),
+            is_loading: watch::Sender::default(),
             auth_changes: watch::Sender::default(),
             backups: watch::Sender::default(),
             applied: Arc::default(),
@@ -70,10 +74,11 @@ impl MeasuredState {
             self.timers_changed.notify_one();
         }
         if let Some(growth_max) = pause {
-            self.quota.pause(growth_max);
+            self.space.with_time(|space, now| space.on_pause(now, growth_max));
         }
         if alarms {
-            self.quota.alarms.send_replace(self.state.alarms().clone());
+            self.space.with(|space| space.on_alarms(self.state.alarms().clone()));
+            self.space.alarms_changed.notify_one();
         }
     }
 }
@@ -96,7 +101,7 @@ impl RawStateMachine for MeasuredState {
 
     fn set_version(&mut self, version: Version) {
         self.state.set_version(version);
-        self.quota.record(&self.state);
+        self.space.measure(&self.state);
     }
 
     fn open(&mut self) -> io::Result<()> {
@@ -138,7 +143,7 @@ impl RawStateMachine for MeasuredState {
 
         let compacted = self.state.store().status().compacted;
         let has_more = self.compaction.measure(compacted, || self.state.maintain());
-        self.quota.record(&self.state);
+        self.space.measure(&self.state);
 
         // A physical compaction waits for this signal, and its client expects the new usage.
         self.is_freeing.send_if_modified(|is_freeing| {
@@ -151,11 +156,11 @@ impl RawStateMachine for MeasuredState {
 
     fn resource_status(&self) -> ResourceStatus {
         let of_state = self.state.resource_status();
-        ResourceStatus {
-            is_full: self.quota.lacking_resource().is_some(),
-            retains_too_much: of_state.retains_too_much || self.quota.is_memory_full(),
+        self.space.with(|space| ResourceStatus {
+            is_full: space.lacking_resource().is_some(),
+            retains_too_much: of_state.retains_too_much || space.must_stop_applying(),
             ..of_state
-        }
+        })
     }
 
     fn values(&mut self) -> Option<&mut dyn ValueStore> {
@@ -188,15 +193,15 @@ impl RawStateMachine for MeasuredState {
         self.compaction.compacted = self.state.store().status().compacted;
 
         self.signal_changes();
-        self.quota.record(&self.state);
-        self.quota.is_loading.send_replace(false);
+        self.space.measure(&self.state);
+        self.is_loading.send_replace(false);
         Ok(())
     }
 
     /// Also waits until no view retains the old state. Backups end at the signal, and a checkpoint
     /// or a long read soon finishes.
     fn discard(&mut self) -> bool {
-        self.quota.is_loading.send_replace(true);
+        self.is_loading.send_replace(true);
         let is_discarded = self.state.discard();
 
         let deadline = Instant::now() + VIEWS_WAIT_MAX;

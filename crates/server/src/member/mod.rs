@@ -5,7 +5,6 @@ pub(crate) mod auth;
 pub(crate) mod availability;
 pub(crate) mod backup_status;
 mod call;
-mod capacity;
 pub(crate) mod clock;
 mod defragment;
 pub(crate) mod hashes;
@@ -13,9 +12,8 @@ pub(crate) mod machine;
 pub(crate) mod measurements;
 pub(crate) mod parts;
 pub(crate) mod propose;
-pub(crate) mod quota;
 pub(crate) mod read;
-pub(crate) mod shortage;
+pub(crate) mod space;
 pub(crate) mod timers;
 pub(crate) mod waiters;
 pub(crate) mod watches;
@@ -48,9 +46,8 @@ const PEER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The local member, shared by all calls and tasks. Work for a caller is a method of [`Call`].
 ///
-/// It has further methods in `propose.rs`, `read.rs`, `quota.rs`, `shortage.rs`,
-/// `availability.rs`, `capacity.rs`, `clock.rs`, `defragment.rs`, `auth/mod.rs` and
-/// `auth/barrier.rs`.
+/// It has further methods in `propose.rs`, `read.rs`, `space/mod.rs`, `space/texts.rs`,
+/// `availability.rs`, `clock.rs`, `defragment.rs`, `auth/mod.rs` and `auth/barrier.rs`.
 #[derive(Debug)]
 pub(crate) struct LocalMember {
     pub(crate) node: RawNode<MeasuredState>,
@@ -79,12 +76,16 @@ impl LocalMember {
         }
     }
 
-    /// Returns one alarm for each member that has a replicated alarm, or whose full disk stops
-    /// this member's writes. `etcdctl endpoint health` fails for every member that lists an alarm.
+    /// Returns one alarm for each member that has a replicated alarm, or whose full disk or full
+    /// memory stops this member's writes. `etcdctl endpoint health` fails for every member that
+    /// lists an alarm.
     pub(crate) fn alarms(&self) -> Vec<AlarmMember> {
-        let mut full: BTreeSet<_> = self.data.quota.alarms().iter().map(|(id, _)| id).collect();
+        let mut full: BTreeSet<_> = self.data.space.alarms().iter().map(|(id, _)| id).collect();
         if self.node.status().rejects_writes {
             full.extend(self.node.members_without_space().iter().map(|id| id.value()));
+        }
+        if self.data.space.is_memory_full() {
+            full.insert(self.identity.id);
         }
 
         let alarm = AlarmType::Nospace.into();

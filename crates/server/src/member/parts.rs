@@ -17,7 +17,7 @@ use tokio::time::Instant;
 
 use super::admission::Admission;
 use super::hashes::RecentHashes;
-use super::quota::Quota;
+use super::space::SharedSpace;
 use super::waiters::Waiters;
 use crate::limits::memory::Memory;
 use crate::limits::pool::ThreadPool;
@@ -82,10 +82,22 @@ pub(crate) struct LocalData {
     pub(crate) own_attributes: watch::Sender<Publish>,
     /// The names of all members.
     pub(crate) names: Names,
-    pub(crate) quota: Arc<Quota>,
+    pub(crate) space: Arc<SharedSpace>,
+    /// True from the discard of the state until a peer's snapshot is loaded.
+    pub(crate) is_loading: watch::Sender<bool>,
     /// True while compacted versions are being freed.
     pub(crate) is_freeing: watch::Receiver<bool>,
     pub(crate) hashes: RecentHashes,
+}
+
+impl LocalData {
+    /// Waits until [`Self::is_loading`] has this value.
+    pub(crate) fn until_loading(&self, is_loading: bool) -> impl Future<Output = ()> + use<> {
+        let mut receiver = self.is_loading.subscribe();
+        async move {
+            receiver.wait_for(|current| *current == is_loading).await.ok();
+        }
+    }
 }
 
 /// The memory and the threads that the calls share.
@@ -105,8 +117,6 @@ pub(crate) struct Resources {
     pub(crate) scans: Scans,
     /// The maximum number of pairs in a response.
     pub(crate) pairs_max: usize,
-    /// The memory beside the quota for compacted values that responses hold, in bytes.
-    pub(crate) retained_share: usize,
 }
 
 impl Resources {
@@ -123,7 +133,6 @@ impl Resources {
             loaders: Workers::loaders(),
             scans: Scans::default(),
             pairs_max: memory.pairs_max(),
-            retained_share: memory.retained_values(),
         }
     }
 }

@@ -3,13 +3,14 @@
 use bytes::Bytes;
 use quorate_proto::entry::LeasedTxn;
 use quorate_replica::sessions::RequestHeader;
-use quorate_state::tasks::WAIT_MAX;
+use quorate_state::space::WAIT_MAX;
 use quorate_state::{Entry, Error as Rejection, Operation, Principal, Reply, Request, Response};
 use tokio::sync::SetOnce;
 use tokio::time::{Instant, timeout_at};
 
 use super::measurements::Measurements;
-use super::{Call, LocalMember, admission, quota};
+use super::space::writes::while_delayed;
+use super::{Call, LocalMember, admission};
 use crate::common::Error;
 
 /// The size of the saved reply that each request in a session may receive. Its memory is prepaid.
@@ -136,7 +137,7 @@ impl Call {
             let deadline = since + WAIT_MAX + self.member.settings.request_timeout;
 
             // The box keeps the future of every other write small.
-            let space = timeout_at(deadline, Box::pin(quota::until_space(&self.member, entry)));
+            let space = timeout_at(deadline, Box::pin(while_delayed(&self.member, entry)));
             space.await.map_err(|_| Error::TimedOut)?;
         }
     }

@@ -19,13 +19,12 @@ use quorate_auth::Access;
 use quorate_http::budget::Owner;
 use quorate_http::delivery::{Delivery, PREPAID_BYTES, Retained, with_flight};
 use quorate_proto::etcdserverpb::{RangeRequest, RangeResponse, TxnRequest, TxnResponse};
-use quorate_state::tasks::Resource;
 use quorate_store::{Cost, HasPairs, Interrupt, Reader, Unloaded};
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
 use super::measurements::Measurements;
-use super::quota::until_delaying_writes;
+use super::space::readers::until_delaying_writes;
 use super::{Call, LocalMember};
 use crate::common::Error;
 use crate::limits::inline::{
@@ -130,12 +129,12 @@ impl Call {
         if node.halted().is_some() {
             return Err(Error::Stopped);
         }
-        if lifecycle.has_caught_up() && !*data.quota.is_loading.borrow() {
+        if lifecycle.has_caught_up() && !*data.is_loading.borrow() {
             return Ok(());
         }
 
         let _span = self.measurements.span(Part::Leader);
-        let loaded = lifecycle.caught_up.wait().then(|()| data.quota.until_loading(false));
+        let loaded = lifecycle.caught_up.wait().then(|()| data.until_loading(false));
         Box::pin(self.member.in_time(loaded)).await
     }
 
@@ -430,29 +429,22 @@ impl LocalMember {
         }
     }
 
-    /// Returns the size of the compacted values that are still in memory, and their limit. They
-    /// may use their share, and the unused part of the quota.
-    pub(super) fn retained(&self) -> Retained {
-        let usage = self.data.quota.own_usage(Resource::Memory);
-        let unused = usage.limit.saturating_sub(usage.used());
-        let bytes_max = unused.saturating_add(self.resources.retained_share as u64);
-        Retained { bytes: self.data.reader.retained_bytes(), bytes_max }
-    }
-
     /// Ends the responses whose memory others need, and never returns.
     pub(crate) async fn supervise_responses(self: Arc<Self>) {
         let measure = || async {
             let reader = self.data.reader.clone();
             spawn_blocking(move || reader.free_retained()).await.ok();
-            self.retained()
+
+            let bytes_max = self.data.space.with(|space| space.retained_bytes_max());
+            Retained { bytes: self.data.reader.retained_bytes(), bytes_max }
         };
 
         // A response holds values of the old state, which the install of a snapshot must free.
         let end_at_installs = async {
             loop {
-                self.data.quota.until_loading(true).await;
+                self.data.until_loading(true).await;
                 self.resources.deliveries.end_all();
-                self.data.quota.until_loading(false).await;
+                self.data.until_loading(false).await;
             }
         };
 

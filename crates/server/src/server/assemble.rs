@@ -10,6 +10,7 @@ use quorate_http::listen::Scope;
 use quorate_net::Listener;
 use quorate_node::internal::{Names, NodeConfig, start};
 use quorate_queue::Topics;
+use quorate_state::space::{HostResources, Space};
 use quorate_state::{Attributes, ServerState};
 use quorate_store::Store;
 use quorate_store::check::Limits;
@@ -21,7 +22,7 @@ use super::host::Host;
 use super::watchdog::LoadWatchdog;
 use super::{ServerConfig, ServerError};
 use crate::common::security::Security;
-use crate::limits::volume::Volume;
+use crate::limits::memory::Memory;
 use crate::member::auth::audit::AuditLog;
 use crate::member::auth::passwords::Passwords;
 use crate::member::auth::tokens::Tokens;
@@ -31,7 +32,6 @@ use crate::member::clock::SharedClock;
 use crate::member::hashes::RecentHashes;
 use crate::member::machine::MeasuredState;
 use crate::member::parts::{Lifecycle, LocalData, MemberIdentity, Resources, Settings, Telemetry};
-use crate::member::quota::{HostResources, Quota};
 use crate::member::timers::LeaseTimers;
 use crate::member::waiters::Waiters;
 use crate::member::{LocalMember, watches};
@@ -45,7 +45,7 @@ pub(super) async fn start_member(
     tasks: &mut JoinSet<()>,
 ) -> Result<Arc<LocalMember>, ServerError> {
     let memory = host.memory;
-    let unknown = HostResources { memory, volume: Volume::UNLIMITED, own_bytes: 0 };
+    let unknown = HostResources::with_memory(memory.into());
     let resources = host.measure(&config.data_dir, unknown);
 
     // Two intervals of the log must leave most of a small volume to the data.
@@ -57,13 +57,16 @@ pub(super) async fn start_member(
     config.peer_listeners.clear();
     config.peer_tls_listeners.clear();
 
-    let store = Store::with_value_limits(memory.value_limits(resources.volume));
+    let store = Store::with_value_limits(resources.value_limits());
     let store = store.with_watch_limits(memory.watch_limits());
     let lessor = store.lessor(config.timing.election_timeout);
     let lessor = lessor.with_checkpoints(config.enable_lease_checkpoints);
 
     // The node owns the state machine, so all handles to it are created first.
-    let EmptyState { machine, data, access } = EmptyState::new(config, resources, store, audit_log);
+    let id = node_config.member.value();
+    let space = Space::new(id, config.quota_bytes, resources);
+    let EmptyState { machine, data, access } =
+        EmptyState::new(config, memory, space, store, audit_log);
     let compaction_metrics = machine.compaction.metrics.clone();
     let backup = BackupState::new(
         config.backup.clone(),
@@ -75,7 +78,6 @@ pub(super) async fn start_member(
 
     node_config.names = data.names.clone();
     node_config.buffer_bytes_max = memory.node_buffers();
-    let id = node_config.member.value();
     let node = {
         let _watchdog = LoadWatchdog::start(host, files(&config.data_dir));
         start::open(node_config, machine).await?
@@ -121,12 +123,13 @@ impl EmptyState {
     /// Builds the state machine around `store`, with the handles through which requests read it.
     fn new(
         config: &ServerConfig,
-        resources: HostResources,
+        memory: Memory,
+        space: Space,
         store: Store,
         audit_log: Option<AuditLog>,
     ) -> Self {
         let reader = store.reader().with_read_bytes_max(ServerConfig::RANGE_BYTES_MAX);
-        let reader = reader.with_read_pairs_max(resources.memory.pairs_max());
+        let reader = reader.with_read_pairs_max(memory.pairs_max());
 
         // Apply wakes the waiting takes and updates the tokens through these observers.
         let waiters = Arc::new(Waiters::default());
@@ -139,8 +142,7 @@ impl EmptyState {
         let attributes = Attributes::default();
         let state =
             ServerState::new(store, topics, auth, attributes.clone()).with_loader(load_store);
-        let quota = Quota::new(config.quota_bytes, resources);
-        let machine = MeasuredState::new(state, quota, config.keeps_revision);
+        let machine = MeasuredState::new(state, space, config.keeps_revision);
 
         let data = LocalData {
             reader,
@@ -149,7 +151,8 @@ impl EmptyState {
             names: names(&attributes, &config.cluster),
             attributes,
             own_attributes: watch::Sender::default(),
-            quota: machine.quota.clone(),
+            space: machine.space.clone(),
+            is_loading: machine.is_loading.clone(),
             is_freeing: machine.is_freeing.subscribe(),
             hashes: RecentHashes::default(),
         };

@@ -68,7 +68,7 @@ async fn open_to_clients(
 
     // Figures from the replay of the log are old, and could shorten the history or change an alarm.
     let members = LocalMember::until_accepted(|| member.node.members()).await?;
-    member.update_quotas(member.data.quota.host(), &members);
+    member.update_voters(&members);
     member.lifecycle.caught_up.set(()).ok();
 
     Ok(())

@@ -10,16 +10,18 @@ use quorate_http::connections::ConnectionTables;
 use quorate_node::internal::Platform;
 #[cfg(feature = "testing")]
 use quorate_node::internal::testing::MemoryHost;
+use quorate_state::space::HostResources;
+#[cfg(feature = "testing")]
+use quorate_state::space::Volume;
 use rustix::process::{Resource, getrlimit};
 
 use super::ServerError;
 use super::probes::ProbeThread;
 use crate::limits::memory::Memory;
 use crate::limits::pool::ThreadPool;
-use crate::limits::volume::{TemporaryFile, Volume, directory_bytes};
+use crate::limits::volume::{TemporaryFile, directory_bytes, measure_volume};
 use crate::limits::workers::POOL_THREADS_MAX;
 use crate::member::clock::HostClock;
-use crate::member::quota::HostResources;
 
 /// The free space, beside that for a copy of the memory, above which a member's own files hardly
 /// change its capacity.
@@ -41,7 +43,15 @@ enum Kind {
     /// A process of the operating system, with this number of members.
     Process { members: u64 },
     #[cfg(feature = "testing")]
-    InMemory { host: MemoryHost, resources: Arc<parking_lot::Mutex<HostResources>> },
+    InMemory { host: MemoryHost, measured: Arc<parking_lot::Mutex<Measured>> },
+}
+
+/// The figures that the member of an in-memory host measures.
+#[cfg(feature = "testing")]
+#[derive(Debug)]
+struct Measured {
+    resources: HostResources,
+    resident_bytes: u64,
 }
 
 impl Host {
@@ -69,20 +79,29 @@ impl Host {
     #[cfg(feature = "testing")]
     #[must_use]
     pub fn in_memory(host: MemoryHost, memory: Memory, descriptors: usize) -> Self {
-        let resources =
-            Arc::new(HostResources { memory, volume: Volume::UNLIMITED, own_bytes: 0 }.into());
+        let resources = HostResources::with_memory(memory.into());
+        let measured = Arc::new(Measured { resources, resident_bytes: 0 }.into());
         Self {
             memory,
             connections: ConnectionTables::new(memory.connections_max(), descriptors),
-            kind: Kind::InMemory { host, resources },
+            kind: Kind::InMemory { host, measured },
         }
     }
 
     /// Changes the memory limit and the volume that the member of an in-memory host measures.
     #[cfg(feature = "testing")]
     pub fn resize(&self, memory: Memory, volume: Volume) {
-        if let Kind::InMemory { resources, .. } = &self.kind {
-            *resources.lock() = HostResources { memory, volume, own_bytes: 0 };
+        if let Kind::InMemory { measured, .. } = &self.kind {
+            measured.lock().resources =
+                HostResources { memory: memory.into(), volume, own_bytes: 0 };
+        }
+    }
+
+    /// Changes the resident memory that the member of an in-memory host measures.
+    #[cfg(feature = "testing")]
+    pub fn set_resident_bytes(&self, bytes: u64) {
+        if let Kind::InMemory { measured, .. } = &self.kind {
+            measured.lock().resident_bytes = bytes;
         }
     }
 
@@ -92,18 +111,18 @@ impl Host {
         match &self.kind {
             Kind::Process { members } => {
                 let memory = Memory::detect_change().map(|memory| memory.divided_by(*members));
-                let memory = memory.unwrap_or(last.memory);
+                let memory = memory.map_or(last.memory, Into::into);
 
                 // At a first start, the directory of the files may not exist yet.
                 let directory = files(data_dir);
-                let measure_volume = || {
-                    let volume = Volume::of(&directory).or_else(|_| Volume::of(data_dir));
+                let measure = || {
+                    let volume = measure_volume(&directory).or_else(|_| measure_volume(data_dir));
                     volume.map_or(last.volume, |volume| volume.divided_by(*members))
                 };
 
                 // A large directory is costly to list.
-                let mut volume = measure_volume();
-                if AMPLE_FREE_BYTES + memory.limit() < volume.free_bytes {
+                let mut volume = measure();
+                if AMPLE_FREE_BYTES + memory.bytes() < volume.free_bytes {
                     return HostResources { memory, volume, own_bytes: 0 };
                 }
 
@@ -112,12 +131,12 @@ impl Host {
                 let own_bytes = listed.map_or(last.own_bytes, |listed| listed + unlisted);
 
                 // An own file that was removed during the listing is neither listed nor free yet in
-                // the first measurement. It would look like another program's, and lower the quota.
-                volume.free_bytes = volume.free_bytes.max(measure_volume().free_bytes);
+                // the first measurement. It would look like another program's file.
+                volume.free_bytes = volume.free_bytes.max(measure().free_bytes);
                 HostResources { memory, volume, own_bytes }
             }
             #[cfg(feature = "testing")]
-            Kind::InMemory { resources, .. } => *resources.lock(),
+            Kind::InMemory { measured, .. } => measured.lock().resources,
         }
     }
 
@@ -137,7 +156,7 @@ impl Host {
             Kind::Process { members } => Some(quorate_os::anonymous_memory()? / members),
             // The memory of this process belongs to all tests, and must affect none of them.
             #[cfg(feature = "testing")]
-            Kind::InMemory { .. } => Some(0),
+            Kind::InMemory { measured, .. } => Some(measured.lock().resident_bytes),
         }
     }
 
@@ -192,7 +211,7 @@ mod tests {
         const MEMBERS: usize = 1 << 20;
         let host = Host::detect(MEMBERS).unwrap();
         let directory = tempfile::tempdir().unwrap();
-        let last = HostResources { memory: host.memory, volume: Volume::UNLIMITED, own_bytes: 0 };
+        let last = HostResources::with_memory(host.memory.into());
 
         let mut file = TemporaryFile::create_in(directory.path()).unwrap();
         file.write_all(&vec![0; 3 * MEMBERS]).unwrap();

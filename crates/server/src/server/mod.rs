@@ -311,7 +311,7 @@ impl Server {
         self.spawn(peer_calls::run(member.clone()));
         self.spawn(peer_members::run(member.clone()));
         self.spawn(tasks::runner::run_all(member.clone(), config.auto_compaction));
-        self.spawn(tasks::quota::run(member.clone()));
+        self.spawn(tasks::space::run(member.clone()));
         self.spawn(tasks::root_reset::run(member.clone(), directory.clone()));
 
         self.spawn(tasks::uploader::announce_settings(member.clone()));
@@ -385,10 +385,10 @@ impl Server {
         let measure = move |last| measured.measure(&data_dir, last);
         let limited = host.clone();
         let reserve = move |value_files| limited.reserve_descriptors(value_files);
-        self.spawn(tasks::capacity::run(self.member.clone(), measure, reserve));
+        self.spawn(tasks::space::host::run(self.member.clone(), measure, reserve));
 
         let resident_bytes = move || host.resident_bytes();
-        self.spawn(tasks::memory::run(self.member.clone(), resident_bytes));
+        self.spawn(tasks::space::resident::run(self.member.clone(), resident_bytes));
 
         self.spawn(self.member.security.clone().log_expiries());
     }

@@ -9,6 +9,7 @@ use std::thread;
 use std::time::Duration;
 
 use bytesize::ByteSize;
+use quorate_state::space::MemoryLimit;
 
 use super::host::Host;
 use crate::limits::memory::Memory;
@@ -44,7 +45,7 @@ impl LoadWatchdog {
 
 fn warn(memory: Memory, state_bytes: u64) {
     let limit = ByteSize(memory.limit());
-    let needed = ByteSize(Memory::for_usage(state_bytes).limit());
+    let needed = ByteSize(MemoryLimit::for_usage(state_bytes).bytes());
     tracing::error!(
         "the data nearly fills the memory limit of {limit} while it is loaded, so the system may \
          kill this member; give it at least {needed}"

@@ -9,7 +9,7 @@ use quorate_node::internal::{
 };
 use quorate_node::{MemberKind, RoleName};
 use quorate_state::Cause;
-use quorate_state::tasks::Resource;
+use quorate_state::space::{Resource, Space, Volume};
 use tokio::time::timeout;
 
 use super::model::{
@@ -19,7 +19,6 @@ use super::topics::{Survey, Warning};
 use super::verdict::{Severity, findings_of};
 use super::{log_entries, redaction};
 use crate::common::{API_VERSION, Error, hex_id};
-use crate::limits::volume::Volume;
 use crate::member::LocalMember;
 use crate::metrics::events::millis;
 use crate::metrics::syncs::SyncCounts;
@@ -103,6 +102,7 @@ pub(super) fn health(member: &LocalMember) -> Status {
     let is_current = member.lifecycle.has_caught_up();
     let SyncCounts { all, slow } = member.telemetry.recent_syncs.counts();
 
+    let space = member.data.space.current();
     let mut status = Status {
         id: hex_id(member.identity.id),
         name: name.clone(),
@@ -123,11 +123,12 @@ pub(super) fn health(member: &LocalMember) -> Status {
         etcd_version: API_VERSION.to_owned(),
 
         availability: availability_name(availability).to_owned(),
-        rejects_writes: node.rejects_writes || member.data.quota.has_alarm(),
+        rejects_writes: member.rejects_writes(),
         alarms: if availability.is_draining() { Vec::new() } else { alarms(member) },
-        quotas: is_current.then(|| quotas(member)),
-        capacity: Some(capacity(member)),
+        quotas: is_current.then(|| quotas(&space)),
+        capacity: Some(capacity(&space)),
         shortage: member.describe_need(),
+        full_memory: member.describe_full_memory(),
         syncs: Syncs { all, slow },
         lost_values: member.data.reader.lost_values().len() as u64,
         backup: member.backup.status(name, node.role == RoleName::Leader),
@@ -177,28 +178,25 @@ fn alarms(member: &LocalMember) -> Vec<Alarm> {
         Alarm { member: member.data.names.of(NodeId::new(id)), cause: cause.to_owned() }
     };
 
-    member.data.quota.alarms().iter().map(alarm).collect()
+    member.data.space.alarms().iter().map(alarm).collect()
 }
 
-fn quotas(member: &LocalMember) -> Quotas {
-    let quota = |resource| {
-        let usage = member.data.quota.usage_of(resource);
-        Quota { used: usage.used(), limit: Some(usage.limit).filter(|limit| *limit != u64::MAX) }
-    };
-
-    Quotas { memory: quota(Resource::Memory), disk: quota(Resource::Disk) }
+fn quotas(space: &Space) -> Quotas {
+    let [memory, disk] = space.usages().map(|usage| Quota {
+        used: usage.used(),
+        limit: Some(usage.quota).filter(|quota| *quota != u64::MAX),
+    });
+    Quotas { memory, disk }
 }
 
-pub(super) fn capacity(member: &LocalMember) -> Capacity {
-    let quota = &member.data.quota;
-    let host = quota.host();
-    let volume = host.volume;
+pub(super) fn capacity(space: &Space) -> Capacity {
+    let volume = space.host().volume;
 
     Capacity {
-        memory: quota.limits(Resource::Memory).capacity,
-        disk: quota.limits(Resource::Disk).capacity,
+        memory: space.capacity(Resource::Memory),
+        disk: space.capacity(Resource::Disk),
         free_bytes: (volume != Volume::UNLIMITED).then_some(volume.free_bytes),
-        free_bytes_min: volume.free_bytes_min(quota.contents(host)),
+        free_bytes_min: volume.free_bytes_min(space.contents()),
     }
 }
 

@@ -67,8 +67,7 @@ async fn health_failure(member: &LocalMember, uri: &Uri) -> Option<String> {
     }
 
     let status = member.node.status();
-    let has_alarm = status.rejects_writes || member.data.quota.has_alarm();
-    if has_alarm && !has_param(uri, "exclude", "NOSPACE") {
+    if member.rejects_writes() && !has_param(uri, "exclude", "NOSPACE") {
         return Some("ALARM NOSPACE".to_owned());
     }
 
@@ -246,7 +245,7 @@ fn caught_up_failure(member: &LocalMember) -> Option<String> {
     if !member.lifecycle.has_caught_up() {
         return Some("the log is still being applied".to_owned());
     }
-    if *member.data.quota.is_loading.borrow() {
+    if *member.data.is_loading.borrow() {
         return Some("a checkpoint is being loaded".to_owned());
     }
 

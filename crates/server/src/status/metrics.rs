@@ -18,7 +18,7 @@ use quorate_node::internal::metrics::{PeerMetrics, Sample};
 use quorate_node::{MemberKind, NodeStatus, RoleName, Upgrade};
 use quorate_proto::etcdserverpb::AlarmType;
 use quorate_proto::v1::Topic;
-use quorate_state::tasks::Resource;
+use quorate_state::space::{Resource, Space};
 use quorate_tls::Tls;
 
 use super::Shared;
@@ -250,42 +250,42 @@ fn add_alarms(page: &mut Page, member: &LocalMember) {
     for &id in full.union(&own) {
         page.add(
             "etcd_debugging_server_alarms",
-            "1 if the labelled member exceeds its quota or has a full disk, otherwise 0.",
+            "1 if the labelled member exceeds its quota, or its disk or memory is full, else 0.",
             &[("alarm_type", AlarmType::Nospace.as_str_name()), ("server_id", &hex_id(id))],
             gauge(full.contains(&id)),
         );
     }
 
-    let quota = &member.data.quota;
+    let space = member.data.space.current();
     let help = "The stored data at which the fuller of the two quotas is reached.";
-    page.gauge("etcd_server_quota_backend_bytes", help, quota.database_limit());
+    page.gauge("etcd_server_quota_backend_bytes", help, space.database_quota());
 
-    let memory = quota.usage_of(Resource::Memory);
+    let memory = space.usage(Resource::Memory);
     page.gauge("quorate_memory_used_bytes", "The estimated memory of the state.", memory.used());
     page.gauge(
         "quorate_memory_quota_bytes",
         "The memory that the state may use now.",
-        memory.limit,
+        memory.quota,
     );
     page.gauge(
         "quorate_quota_effective_bytes",
         "The stored data that the cluster accepts now.",
-        quota.usage_of(Resource::Disk).limit,
+        space.usage(Resource::Disk).quota,
     );
 
-    add_capacity(page, member);
+    add_capacity(page, &space);
 }
 
 /// Adds the space of this member itself.
-fn add_capacity(page: &mut Page, member: &LocalMember) {
-    let capacity = super::collect::capacity(member);
+fn add_capacity(page: &mut Page, space: &Space) {
+    let capacity = super::collect::capacity(space);
     let help = "The state that this member's memory can hold.";
     page.gauge("quorate_memory_capacity_bytes", help, capacity.memory);
     let help = "The stored data that this member can hold.";
     page.gauge("quorate_disk_capacity_bytes", help, capacity.disk);
 
     let help = "The free space of this member's volume.";
-    page.gauge("quorate_volume_free_bytes", help, member.data.quota.host().volume.free_bytes);
+    page.gauge("quorate_volume_free_bytes", help, space.host().volume.free_bytes);
     let help = "The free space below which this member warns.";
     page.gauge("quorate_volume_free_min_bytes", help, capacity.free_bytes_min);
 }
@@ -325,7 +325,7 @@ fn add_values(page: &mut Page, member: &LocalMember) {
 fn add_store(page: &mut Page, member: &LocalMember) {
     let store = member.data.reader.status();
 
-    let used = member.data.quota.usage_of(Resource::Disk).used();
+    let used = member.data.space.usage(Resource::Disk).used();
     page.gauge("etcd_mvcc_db_total_size_in_bytes", "The size that the quota counts.", used);
     page.gauge("etcd_mvcc_db_total_size_in_use_in_bytes", "The same as the total size.", used);
 

@@ -144,7 +144,7 @@ pub struct Status {
     pub availability: String,
     /// The name of the reason why the member cannot serve. See [`Self::impairment`].
     pub impairment: Option<String>,
-    /// True if an alarm or a full disk makes this member reject new data.
+    /// True if an alarm, a full disk or its full memory makes this member reject new data.
     pub rejects_writes: bool,
     /// The cluster's alarms, unless the member drains and may have missed their end.
     pub alarms: Vec<Alarm>,
@@ -154,6 +154,8 @@ pub struct Status {
     pub capacity: Option<Capacity>,
     /// The space that the member has and needs, if it cannot hold the data.
     pub shortage: Option<String>,
+    /// The memory that the member uses, if it refuses new data to stay within its limit.
+    pub full_memory: Option<String>,
     /// The syncs of the log in the last minute.
     pub syncs: Syncs,
     /// The number of values that a damaged file has lost, and that no peer has replaced yet.

@@ -28,7 +28,7 @@ const STATUS: Shape = Shape::Object {
         "commit_index", "applied_index", "durable_index", "last_index", "snapshot_index",
         "watchers", "slow_watchers", "watch_revisions_behind", "leases", "revision",
         "auth_revision", "version", "cluster_version", "upgrade", "etcd_version",
-        "rejects_writes", "topics_fill_quota", "has_full_topic", "shortage",
+        "rejects_writes", "topics_fill_quota", "has_full_topic", "shortage", "full_memory",
         "history", "uptime_ms", "run_id", "election_timeout_ms", "impairment", "lost_values",
         "leader_lease_ms", "lost_data_at", "lacks_agreed_time",
     ],

@@ -118,15 +118,16 @@ impl Survey {
     /// Reads the topics of a member that has caught up.
     pub(super) fn of(member: &LocalMember) -> Self {
         let now = member.clock.now().unwrap_or_default().as_secs();
-        let survey = Self::new(member.data.topics.topics(), member.topics_usage_max(), now);
+        let survey =
+            Self::new(member.data.topics.topics(), member.data.space.topics_usage_max(), now);
 
         // The alarm may come from a member with a smaller quota.
-        let quota = member.data.quota.fullest();
-        let alarms = member.data.quota.alarms();
-        let is_exceeded = alarms.iter().any(|(_, cause)| cause != Cause::Operator);
-        let is_short = is_exceeded || quota.limit / 100 * QUOTA_PERCENT_MAX < quota.used();
+        let space = member.data.space.current();
+        let usage = space.fullest();
+        let is_exceeded = space.alarms().iter().any(|(_, cause)| cause != Cause::Operator);
+        let is_short = is_exceeded || usage.quota / 100 * QUOTA_PERCENT_MAX < usage.used();
 
-        let is_largest = quota.used() / 2 < survey.usage;
+        let is_largest = usage.used() / 2 < survey.usage;
         Self { fills_quota: is_short && is_largest, ..survey }
     }
 

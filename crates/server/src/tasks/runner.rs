@@ -6,9 +6,10 @@ use std::time::Duration;
 use quorate_node::MemberKind;
 use quorate_proto::etcdserverpb::CompactionRequest;
 use quorate_state::Operation;
+use quorate_state::space::Resource;
 use quorate_state::tasks::{
-    AutoCompaction, Compaction, Context, Event, LeaseExpiry, QuotaCheck, Redelivery, Resource,
-    Step, Task, Ticker,
+    AutoCompaction, Compaction, Context, Event, LeaseExpiry, QuotaCheck, Redelivery, Step, Task,
+    Ticker,
 };
 use tokio::sync::Notify;
 use tokio::task::spawn_blocking;
@@ -45,7 +46,7 @@ pub(crate) async fn run_all(member: Arc<LocalMember>, compaction_mode: Option<Au
         member.lifecycle.caught_up.wait().await;
 
         let check = QuotaCheck::new(member.identity.id, compaction_mode);
-        run_for(member, resource, check, &member.data.quota.meter(resource).exceeded).await;
+        run_for(member, resource, check, member.data.space.check_due(resource)).await;
     };
 
     tokio::join!(
@@ -72,7 +73,7 @@ async fn run_for(member: &LocalMember, resource: Resource, mut task: impl Task, 
     loop {
         // A member that has lagged would otherwise act on the old capacities of its peers.
         if event == Event::Linearized {
-            member.exchange_capacities(resource);
+            member.exchange_capacities();
         }
 
         let leader_term = leadership.borrow_and_update().leader_term();
@@ -107,8 +108,10 @@ fn next_step(
 ) -> Step {
     let timers = &member.lease_timers;
     let clock = || timers.now();
-    let alarms = member.data.quota.alarms();
     let status = member.node.status();
+    let (alarms, usage, tombstones) = member.data.space.with_time(|space, now| {
+        (space.alarms().clone(), space.usage(resource), space.tombstones(now))
+    });
 
     let context = Context {
         clock: &clock,
@@ -118,7 +121,8 @@ fn next_step(
         topics: &member.data.topics,
         lessor: &timers.lessor,
         alarms: &alarms,
-        usage: member.data.quota.usage_of(resource),
+        usage,
+        tombstones,
         is_learner: status.member_kind != MemberKind::Voter,
         has_replaced_files: status.has_replaced_files,
     };

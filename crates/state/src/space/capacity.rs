@@ -1,4 +1,4 @@
-//! The rule on space (`docs/reference/quota.md`). It applies to the memory and to the volume alike.
+//! The rule that derives the quota from the capacities. It applies to both resources alike.
 //!
 //! Each member publishes its *capacity*, which is the usage that it can hold. The *quota* is the
 //! capacity that a majority of the voters has. Keys, topics, sessions and the history all follow
@@ -15,7 +15,7 @@ const CHANGE_BYTES_MIN: u64 = 1 << 20;
 
 /// The knowledge of one voter's capacity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum VoterCapacity {
+pub(super) enum VoterCapacity {
     /// Its last known capacity in bytes. This also holds while the voter is down, so that a restart
     /// does not shorten the history.
     Known(u64),
@@ -26,8 +26,7 @@ pub enum VoterCapacity {
 }
 
 /// Returns the largest capacity that a majority of the `voters` has.
-#[must_use]
-pub fn majority_capacity(voters: &[VoterCapacity]) -> u64 {
+pub(super) fn majority_capacity(voters: &[VoterCapacity]) -> u64 {
     let mut capacities = Vec::new();
     for voter in voters {
         match *voter {
@@ -53,58 +52,53 @@ pub fn stored_bytes_max(stored_bytes: u64, memory_bytes: u64, memory_quota: u64)
     u64::try_from(product / u128::from(memory_bytes.max(1))).unwrap_or(u64::MAX)
 }
 
-/// One member's figures for one resource, in bytes.
+/// The capacities for one resource, as one member knows them, in bytes.
 #[derive(Clone, Copy, Debug)]
-pub struct Limits {
+pub(super) struct Capacities {
     /// The member's own capacity. It is at most `configured`.
-    pub capacity: u64,
+    pub(super) own: u64,
     /// The result of [`majority_capacity`].
-    pub majority: u64,
+    pub(super) majority: u64,
     /// The member's `--quota-backend-bytes`, if that is set and limits this resource.
-    pub configured: Option<u64>,
+    pub(super) configured: Option<u64>,
 }
 
-impl Limits {
+impl Capacities {
     /// Returns the usage above which this member raises the alarm. As in etcd, one member's
     /// explicit quota is enough for that.
-    #[must_use]
-    pub fn quota(self) -> u64 {
+    pub(super) fn quota(self) -> u64 {
         self.majority.min(self.configured.unwrap_or(u64::MAX))
     }
 
     /// Returns whether this member's own setting makes its quota lower than that of its peers.
-    #[must_use]
-    pub fn is_quota_explicit(self) -> bool {
+    pub(super) fn is_quota_explicit(self) -> bool {
         self.quota() < self.majority
     }
 
     /// Returns whether a voter cannot hold `used` bytes, which its cluster may store.
-    #[must_use]
-    pub fn impairs_voter(self, used: u64) -> bool {
-        self.capacity < used && self.is_far_below(self.quota())
+    pub(super) fn impairs_voter(self, used: u64) -> bool {
+        self.own < used && self.is_far_below(self.quota())
     }
 
     /// Returns whether a member without a vote cannot hold `used` bytes, and so must get none.
-    #[must_use]
-    pub fn impairs_newcomer(self, used: u64) -> bool {
+    pub(super) fn impairs_newcomer(self, used: u64) -> bool {
         // A full cluster must be able to replace a member with a similar one.
         let is_cluster_full = self.majority < used;
-        self.capacity < used && (!is_cluster_full || self.is_far_below(self.majority))
+        self.own < used && (!is_cluster_full || self.is_far_below(self.majority))
     }
 
     /// Returns whether the peers need a newer capacity than the `published` one.
-    #[must_use]
-    pub fn must_publish(self, published: u64, used: u64) -> bool {
+    pub(super) fn must_publish(self, published: u64, used: u64) -> bool {
         // The closer the usage is, the more exact the figure must be to raise the alarm in time.
         let near_change = CHANGE_BYTES_MIN.max(published.abs_diff(used) / 4);
         let change_max = near_change.min(published / CHANGE_DIVISOR);
-        change_max < published.abs_diff(self.capacity)
+        change_max < published.abs_diff(self.own)
     }
 
     /// Returns whether the capacity is not even similar to `quota`. Equal hosts measure slightly
     /// different capacities, which must not cost a full cluster one of its members.
     fn is_far_below(self, quota: u64) -> bool {
-        self.capacity.saturating_add(self.capacity / SIMILAR_DIVISOR) < quota
+        self.own.saturating_add(self.own / SIMILAR_DIVISOR) < quota
     }
 }
 
@@ -113,8 +107,8 @@ mod tests {
     use super::VoterCapacity::{DiskFull, Known, Unknown};
     use super::*;
 
-    fn limits(capacity: u64) -> Limits {
-        Limits { capacity, majority: 100, configured: None }
+    fn capacities(own: u64) -> Capacities {
+        Capacities { own, majority: 100, configured: None }
     }
 
     #[test]
@@ -140,32 +134,35 @@ mod tests {
 
     #[test]
     fn a_small_member_is_impaired_only_while_the_data_exceeds_its_capacity() {
-        for impairs in [Limits::impairs_voter, Limits::impairs_newcomer] {
-            assert!(!impairs(limits(50), 50));
-            assert!(impairs(limits(50), 51));
-            assert!(impairs(limits(50), 101));
-            assert!(!impairs(limits(95), 101), "the cluster itself is full");
+        for impairs in [Capacities::impairs_voter, Capacities::impairs_newcomer] {
+            assert!(!impairs(capacities(50), 50));
+            assert!(impairs(capacities(50), 51));
+            assert!(impairs(capacities(50), 101));
+            assert!(!impairs(capacities(95), 101), "the cluster itself is full");
         }
 
-        assert!(!limits(95).impairs_voter(96));
-        assert!(limits(95).impairs_newcomer(96), "as a second voter, it would stop the writes");
+        assert!(!capacities(95).impairs_voter(96));
+        assert!(capacities(95).impairs_newcomer(96), "as a second voter, it would stop the writes");
     }
 
     #[test]
     fn an_explicit_quota_raises_the_alarm_of_a_voter_and_keeps_a_newcomer_out() {
-        let limits = Limits { configured: Some(50), ..limits(50) };
-        assert_eq!(limits.quota(), 50);
-        assert!(limits.is_quota_explicit());
-        assert!(!Limits { majority: 50, ..limits }.is_quota_explicit(), "all voters have it");
-        assert!(!limits.impairs_voter(51));
-        assert!(limits.impairs_newcomer(51));
+        let capacities = Capacities { configured: Some(50), ..capacities(50) };
+        assert_eq!(capacities.quota(), 50);
+        assert!(capacities.is_quota_explicit());
+        assert!(
+            !Capacities { majority: 50, ..capacities }.is_quota_explicit(),
+            "all voters have it"
+        );
+        assert!(!capacities.impairs_voter(51));
+        assert!(capacities.impairs_newcomer(51));
     }
 
     #[test]
     fn a_small_change_is_published_only_near_the_usage() {
-        let limits = limits(99 << 30);
-        assert!(!limits.must_publish(100 << 30, 50 << 30));
-        assert!(limits.must_publish(100 << 30, 98 << 30));
-        assert!(limits.must_publish(110 << 30, 0));
+        let capacities = capacities(99 << 30);
+        assert!(!capacities.must_publish(100 << 30, 50 << 30));
+        assert!(capacities.must_publish(100 << 30, 98 << 30));
+        assert!(capacities.must_publish(110 << 30, 0));
     }
 }

@@ -1,10 +1,23 @@
-//! The reaction to a member's resident memory (`docs/reference/quota.md`).
+//! The reaction to a member's resident memory.
 //!
 //! The usage is only an estimate, and omits the holes that deletes leave in the allocator's pages.
-//! If such waste grows, the member defragments its store. If memory is still short, the *ceiling*
-//! lowers its capacity, with the effects that `space.rs` describes.
+//! The member takes three steps against such *waste*:
+//!
+//! 1. If the waste grows, it defragments its state.
+//! 2. If memory is still short, it lowers its capacity, with the effects in `capacity.rs`.
+//! 3. If memory stays short, because a small state is not its cause, it admits no new data.
 
 use std::time::Duration;
+
+/// The time in which the allocator returns free pages to the system.
+pub const PURGE_TIME: Duration = Duration::from_secs(2);
+
+/// The time for which writes wait for memory before they are refused. It lets an alarm, a
+/// checkpoint or the allocator act first.
+const REFUSAL_DELAY: Duration = Duration::from_secs(5);
+
+/// The change of the resident memory between two samples that even an idle member may have.
+const STEADY_CHANGE_BYTES: u64 = 1 << 20;
 
 /// The growth of the waste that justifies the defragmentation of a small store.
 const WASTE_BYTES_MIN: u64 = 32 << 20;
@@ -12,59 +25,70 @@ const WASTE_BYTES_MIN: u64 = 32 << 20;
 /// The pause after a defragmentation, in multiples of its duration.
 const PAUSE_FACTOR: u32 = 8;
 
-/// The time for which an exceeded ceiling stays, so that changing buffers cause no flapping alarm.
+/// The time for which an exceeded capacity stays, so that changing buffers cause no flapping alarm.
 const HOLD_TIME: Duration = Duration::from_secs(5);
 
 /// The memory that the deletion of a key needs until a checkpoint frees its tombstone.
 const DELETE_BYTES: u64 = 160;
 
 /// The divisor of the limit that yields the memory which must stay free.
-const RESERVE_DIVISOR: u64 = 10;
+const RESERVE_DIVISOR: u64 = 8;
 
-/// The divisor of the limit that yields the lowest ceiling.
-const CEILING_MIN_DIVISOR: u64 = 8;
+/// The divisor of the limit that yields the lowest capacity.
+const CAPACITY_MIN_DIVISOR: u64 = 8;
 
 /// The divisor of the limit that yields the memory which a large response may always use.
 const RESPONSE_MIN_DIVISOR: u64 = 16;
 
 /// A measurement of a member's memory, in bytes.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct MemorySample {
+pub(super) struct Sample {
     /// The resident memory that the system cannot reclaim.
-    pub resident: u64,
+    pub(super) resident: u64,
     /// The result of [`Usage::used`](super::Usage::used).
-    pub used: u64,
+    pub(super) used: u64,
     /// The estimated memory of the tombstones.
-    pub tombstones: u64,
-    /// The memory of the large values that are cached, or that wait for a checkpoint.
-    pub large_values: u64,
+    pub(super) tombstones: u64,
+    /// The memory of the large values that wait for a checkpoint.
+    pub(super) unflushed: u64,
+    /// The memory of the cached values.
+    pub(super) cached: u64,
     /// The number of live keys.
-    pub keys: u64,
+    pub(super) keys: u64,
 }
 
-impl MemorySample {
+impl Sample {
     /// Returns the resident memory that the estimates do not explain.
     fn waste(self) -> u64 {
-        self.resident.saturating_sub(self.used + self.tombstones + self.large_values)
+        self.resident.saturating_sub(self.state_bytes() + self.cached)
+    }
+
+    /// Returns the estimated memory of all that entries add.
+    fn state_bytes(self) -> u64 {
+        self.used + self.tombstones + self.unflushed
     }
 }
 
 /// The decisions that depend on the resident memory. The caller passes a sample several times a
-/// second, and defragments the store while [`Self::is_defragmenting`] is true.
-#[derive(Debug)]
-pub struct MemoryCheck {
+/// second, and defragments the state while [`Self::is_defragmenting`] is true.
+#[derive(Clone, Debug)]
+pub(super) struct Resident {
     /// The memory limit of the member.
     limit: u64,
-    ceiling: u64,
-    /// The time before which the ceiling does not change.
+    capacity: u64,
+    /// The time before which the capacity does not change.
     held_until: Duration,
     /// The lowest waste since the last defragmentation. Another one could not remove it.
     waste_min: u64,
     /// The previous sample.
-    last: MemorySample,
+    last: Sample,
     /// The bytes freed since the defragmentation began. It may have missed their holes.
     freed: u64,
     phase: Phase,
+    /// The time since which each sample has been in the reserve.
+    exhausted_since: Option<Duration>,
+    /// True if the last two samples were nearly equal.
+    is_unchanged: bool,
 }
 
 /// The progress towards the next defragmentation.
@@ -74,52 +98,71 @@ enum Phase {
     Idle { paused_until: Duration },
     /// The waste is high, but the allocator may still return it to the system.
     Purging { since: Duration },
-    /// The caller defragments the store.
+    /// The caller defragments the state.
     Defragmenting { since: Duration },
 }
 
-impl MemoryCheck {
-    /// The time in which the allocator returns free pages to the system.
-    pub const PURGE_TIME: Duration = Duration::from_secs(2);
-
-    /// Returns the check for a member with this memory limit.
-    #[must_use]
-    pub fn new(limit: u64) -> Self {
+impl Resident {
+    /// Returns the state of a member with this memory limit, before its first sample.
+    pub(super) fn new(limit: u64) -> Self {
         Self {
             limit,
-            ceiling: u64::MAX,
+            capacity: u64::MAX,
             held_until: Duration::ZERO,
             waste_min: 0,
-            last: MemorySample::default(),
+            last: Sample::default(),
             freed: 0,
             phase: Phase::Idle { paused_until: Duration::ZERO },
+            exhausted_since: None,
+            is_unchanged: false,
         }
     }
 
     /// Follows a change of the member's memory limit.
-    pub fn set_limit(&mut self, limit: u64) {
+    pub(super) fn set_limit(&mut self, limit: u64) {
         self.limit = limit;
     }
 
     /// Returns whether nothing is urgent, so that an idle member may take its samples less often.
-    #[must_use]
-    pub fn is_calm(&self) -> bool {
-        matches!(self.phase, Phase::Idle { .. }) && self.last.used <= self.ceiling
+    pub(super) fn is_steady(&self) -> bool {
+        let is_idle = matches!(self.phase, Phase::Idle { .. });
+        let has_space = self.last.used <= self.capacity && self.exhausted_since.is_none();
+        is_idle && has_space && self.is_unchanged
     }
 
-    /// Returns the usage at which the resident memory would reach nine tenths of the limit.
+    /// Returns the resident memory of the last sample.
+    pub(super) fn bytes(&self) -> u64 {
+        self.last.resident
+    }
+
+    /// Returns the memory that remains until half of the reserve is used, or `None` while the
+    /// reserve is untouched. `state_bytes` are the usage, the tombstones and the unflushed values.
+    pub(super) fn margin(&self, state_bytes: u64) -> Option<u64> {
+        // A burst can add much between two samples, so its growth is assumed to be resident too.
+        let growth = state_bytes.saturating_sub(self.last.state_bytes());
+        let free = self.limit.saturating_sub(self.last.resident + growth);
+
+        let reserve = self.limit / RESERVE_DIVISOR;
+        (self.last.resident != 0 && free < reserve).then(|| free.saturating_sub(reserve / 2))
+    }
+
+    /// Returns whether the reserve is in use, and nothing remains that writes could wait for.
+    pub(super) fn is_full(&self, now: Duration) -> bool {
+        let has_lasted = self.exhausted_since.is_some_and(|since| since + REFUSAL_DELAY <= now);
+        has_lasted && !self.is_defragmenting()
+    }
+
+    /// Returns the usage at which the resident memory would reach seven eighths of the limit.
     /// Deletes are never refused, so the rest must also suffice for the deletion of all keys.
     ///
-    /// It is at least an eighth of the limit. A smaller state is not the cause of a shortage, and
+    /// It is at least an eighth of the limit. A smaller state is not why memory is short, and
     /// deletes could not end its alarm.
-    #[must_use]
-    pub fn ceiling(&self) -> u64 {
-        self.ceiling
+    pub(super) fn capacity(&self) -> u64 {
+        self.capacity
     }
 
     /// Returns the memory that one large response may use beside that of the last sample.
-    #[must_use]
-    pub fn response_max(&self) -> u64 {
+    pub(super) fn response_bytes_max(&self) -> u64 {
         let resident_max = self.resident_max(self.limit / RESERVE_DIVISOR);
         let available = resident_max.saturating_sub(self.last.resident);
         available.max(self.limit / RESPONSE_MIN_DIVISOR)
@@ -132,26 +175,31 @@ impl MemoryCheck {
         self.limit.saturating_sub(reserve.max(reserve_for_deletes))
     }
 
-    /// Returns whether the caller must defragment the store.
-    #[must_use]
-    pub fn is_defragmenting(&self) -> bool {
+    /// Returns whether the caller must defragment the state.
+    pub(super) fn is_defragmenting(&self) -> bool {
         matches!(self.phase, Phase::Defragmenting { .. })
     }
 
     /// Handles a measurement.
-    pub fn on_sample(&mut self, now: Duration, sample: MemorySample) {
+    pub(super) fn on_sample(&mut self, now: Duration, sample: Sample) {
         if self.is_defragmenting() {
             self.freed += self.last.used.saturating_sub(sample.used);
         } else {
             self.freed = 0;
         }
 
+        let has_moved = STEADY_CHANGE_BYTES < self.last.resident.abs_diff(sample.resident);
+        self.is_unchanged = self.last.used == sample.used && !has_moved;
         self.last = sample;
+
+        let is_exhausted = self.margin(sample.state_bytes()).is_some();
+        self.exhausted_since = is_exhausted.then_some(self.exhausted_since.unwrap_or(now));
+
         self.waste_min = self.waste_min.min(sample.waste());
         self.phase = self.next_phase(now);
 
         if self.held_until <= now {
-            self.update_ceiling(now);
+            self.update_capacity(now);
         }
     }
 
@@ -167,7 +215,7 @@ impl MemoryCheck {
                 Phase::Purging { since: now }
             }
             Phase::Purging { .. } if !is_wasteful => Phase::Idle { paused_until: now },
-            Phase::Purging { since } if since + Self::PURGE_TIME <= now => {
+            Phase::Purging { since } if since + PURGE_TIME <= now => {
                 Phase::Defragmenting { since: now }
             }
             Phase::Idle { .. } | Phase::Purging { .. } | Phase::Defragmenting { .. } => self.phase,
@@ -188,9 +236,9 @@ impl MemoryCheck {
         growth_max < growth
     }
 
-    /// Derives the ceiling from the last sample, and holds it if the usage exceeds it.
-    fn update_ceiling(&mut self, now: Duration) {
-        let MemorySample { resident, used, .. } = self.last;
+    /// Derives the capacity from the last sample, and holds it if the usage exceeds it.
+    fn update_capacity(&mut self, now: Duration) {
+        let Sample { resident, used, .. } = self.last;
 
         // A defragmentation may make the alarm unnecessary, so it gets half of the reserve.
         let mut reserve = self.limit / RESERVE_DIVISOR;
@@ -200,18 +248,18 @@ impl MemoryCheck {
 
         // The usage may grow by as much as the resident memory may, or must shrink by its excess.
         let used_max = used.saturating_add(self.resident_max(reserve)).saturating_sub(resident);
-        self.ceiling = used_max.max(self.limit / CEILING_MIN_DIVISOR);
+        self.capacity = used_max.max(self.limit / CAPACITY_MIN_DIVISOR);
 
-        if self.ceiling < used {
+        if self.capacity < used {
             self.held_until = now + HOLD_TIME;
         }
     }
 
-    /// Handles the end of the defragmentation. Call this [`Self::PURGE_TIME`] after its last step.
-    pub fn on_defragmented(&mut self, now: Duration) {
+    /// Handles the end of the defragmentation. Call this [`PURGE_TIME`] after its last step.
+    pub(super) fn on_defragmented(&mut self, now: Duration) {
         let Phase::Defragmenting { since } = self.phase else { return };
 
-        let duration = now.saturating_sub(since + Self::PURGE_TIME);
+        let duration = now.saturating_sub(since + PURGE_TIME);
         self.phase = Phase::Idle { paused_until: now + duration * PAUSE_FACTOR };
 
         // The holes of concurrent deletes may remain, and another defragmentation can remove them.
@@ -224,16 +272,15 @@ mod tests {
     use super::*;
 
     /// Passes a sample in MiB to the check of a member with 1000 MiB. Returns its decisions.
-    fn sample(check: &mut MemoryCheck, second: u64, resident: u64, used: u64) -> (bool, u64) {
-        let sample =
-            MemorySample { resident: resident << 20, used: used << 20, ..Default::default() };
+    fn sample(check: &mut Resident, second: u64, resident: u64, used: u64) -> (bool, u64) {
+        let sample = Sample { resident: resident << 20, used: used << 20, ..Default::default() };
         check.on_sample(Duration::from_secs(second), sample);
-        (check.is_defragmenting(), check.ceiling() >> 20)
+        (check.is_defragmenting(), check.capacity() >> 20)
     }
 
     #[test]
     fn only_lasting_and_new_waste_starts_a_defragmentation() {
-        let mut check = MemoryCheck::new(1000 << 20);
+        let mut check = Resident::new(1000 << 20);
         let defragments = |check: &mut _, second, resident| sample(check, second, resident, 200).0;
         for (second, resident) in [(0, 250), (3, 250), (4, 400), (5, 250), (6, 400), (7, 400)] {
             assert!(!defragments(&mut check, second, resident), "{second}");
@@ -251,7 +298,7 @@ mod tests {
 
     #[test]
     fn deletes_during_a_defragmentation_cause_another_one() {
-        let mut check = MemoryCheck::new(1000 << 20);
+        let mut check = Resident::new(1000 << 20);
         assert!(sample(&mut check, 0, 800, 700).0);
         assert!(sample(&mut check, 1, 800, 100).0);
 
@@ -261,36 +308,35 @@ mod tests {
 
     #[test]
     fn a_defragmentation_precedes_the_alarm() {
-        let mut check = MemoryCheck::new(1000 << 20);
-        assert_eq!(sample(&mut check, 0, 920, 400), (true, 430));
+        let mut check = Resident::new(1000 << 20);
+        assert_eq!(sample(&mut check, 0, 920, 400), (true, 417));
         check.on_defragmented(Duration::from_secs(3));
-        assert_eq!(sample(&mut check, 3, 920, 400), (false, 380));
+        assert_eq!(sample(&mut check, 3, 920, 400), (false, 355));
     }
 
     #[test]
-    fn an_exceeded_ceiling_is_held_and_then_rises_by_itself() {
-        let mut check = MemoryCheck::new(1000 << 20);
-        assert_eq!(sample(&mut check, 0, 910, 900).1, 890);
-        assert_eq!(sample(&mut check, 4, 410, 410).1, 890);
-        assert_eq!(sample(&mut check, 5, 410, 410).1, 900);
+    fn an_exceeded_capacity_is_held_and_then_rises_by_itself() {
+        let mut check = Resident::new(1000 << 20);
+        assert_eq!(sample(&mut check, 0, 910, 900).1, 865);
+        assert_eq!(sample(&mut check, 4, 410, 410).1, 865);
+        assert_eq!(sample(&mut check, 5, 410, 410).1, 875);
     }
 
     #[test]
     fn writes_and_responses_leave_memory_for_deleting_all_keys() {
-        let mut check = MemoryCheck::new(1000 << 20);
-        let sample = MemorySample {
+        let mut check = Resident::new(1000 << 20);
+        let sample = Sample {
             resident: 500 << 20,
             used: 400 << 20,
-            tombstones: 0,
-            large_values: 0,
             keys: (300 << 20) / DELETE_BYTES,
+            ..Sample::default()
         };
         check.on_sample(Duration::ZERO, sample);
-        assert_eq!([check.ceiling() >> 20, check.response_max() >> 20], [575, 175]);
+        assert_eq!([check.capacity() >> 20, check.response_bytes_max() >> 20], [568, 168]);
     }
 
     #[test]
     fn a_small_state_is_never_blamed() {
-        assert_eq!(sample(&mut MemoryCheck::new(1000 << 20), 0, 2000, 100).1, 125);
+        assert_eq!(sample(&mut Resident::new(1000 << 20), 0, 2000, 100).1, 125);
     }
 }

@@ -15,8 +15,9 @@ use std::time::Duration;
 use quorate_proto::etcdserverpb::CompactionRequest;
 use quorate_store::Status;
 
-use super::{Context, Event, Step, Task, Usage};
+use super::{Context, Event, Step, Task};
 use crate::Operation;
+use crate::space::Usage;
 
 /// The number of samples, and of compactions, within one retention period.
 const SAMPLES_PER_RETENTION: u32 = 10;
@@ -146,15 +147,15 @@ impl Compaction {
 /// The result assumes that all revisions free equally much. The caller repeats the call once the
 /// usage shows the real effect.
 pub(super) fn early_target(usage: Usage, live_peak: u64, store: &Status) -> Option<i64> {
-    let Usage { limit, history, freed, .. } = usage;
+    let Usage { quota, history, freed, .. } = usage;
 
-    // If the live data alone exceeds the limit, no compaction lets the writes resume. The shortage
-    // may also pass, but the history would be lost for good.
-    let space = limit.checked_sub(usage.live())?;
-    let space_at_peak = limit.saturating_sub(live_peak);
+    // If the live data alone exceeds the quota, no compaction lets the writes resume. The quota
+    // may also rise again, but the history would be lost for good.
+    let space = quota.checked_sub(usage.live())?;
+    let space_at_peak = quota.saturating_sub(live_peak);
 
     let history_max = space / 4 * 3;
-    let used_max = limit - space_at_peak / 4;
+    let used_max = quota - space_at_peak / 4;
     let is_crowded = history_max < history && used_max < usage.used();
     if !is_crowded {
         return None;

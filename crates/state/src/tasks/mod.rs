@@ -6,7 +6,6 @@
 
 mod compaction;
 mod expiry;
-mod memory;
 mod quota;
 mod reclaim;
 mod redelivery;
@@ -19,10 +18,10 @@ use quorate_store::Lessor;
 
 pub use self::compaction::{AutoCompaction, Compaction};
 pub use self::expiry::{LeaseExpiry, TimerRound};
-pub use self::memory::{MemoryCheck, MemorySample};
-pub use self::quota::{PAUSE, QuotaCheck, Resource, Usage, WAIT_MAX};
+pub use self::quota::QuotaCheck;
 pub use self::redelivery::Redelivery;
 pub use self::ticker::Ticker;
+use crate::space::{Tombstones, Usage};
 use crate::{Alarms, Operation};
 
 /// Returns the next whole second after `now`. An idle member does all its periodic work at these
@@ -58,6 +57,8 @@ pub struct Context<'a> {
     pub alarms: &'a Alarms,
     /// The member's quota and usage of the resource that the task manages.
     pub usage: Usage,
+    /// The need for checkpoints that free compacted tombstones.
+    pub tombstones: Tombstones,
     /// True if this member is a learner, whose quota must not affect the cluster.
     pub is_learner: bool,
     /// True if a further checkpoint would free much space, which only the previous one still uses.
@@ -118,6 +119,7 @@ mod fixture {
         pub(super) time: Option<Duration>,
         pub(super) leader_term: Option<u64>,
         pub(super) usage: Usage,
+        pub(super) tombstones: Tombstones,
         pub(super) is_learner: bool,
         pub(super) has_replaced_files: bool,
     }
@@ -130,7 +132,8 @@ mod fixture {
                 now: Duration::ZERO,
                 time: None,
                 leader_term: Some(1),
-                usage: Usage { limit: u64::MAX, ..Usage::default() },
+                usage: Usage { quota: u64::MAX, ..Usage::default() },
+                tombstones: Tombstones::Few,
                 is_learner: false,
                 has_replaced_files: false,
             }
@@ -150,6 +153,7 @@ mod fixture {
                 lessor: &self.lessor(),
                 alarms: self.state.alarms(),
                 usage: self.usage,
+                tombstones: self.tombstones,
                 is_learner: self.is_learner,
                 has_replaced_files: self.has_replaced_files,
             };

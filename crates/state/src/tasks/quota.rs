@@ -1,11 +1,11 @@
-//! A member's quota, and the task that raises and clears alarms (`docs/reference/quota.md`).
+//! The task that raises and clears alarms (`docs/reference/quota.md`).
 //!
-//! `space.rs` decides the quota of each [`Resource`], and a member runs a task for each.
-//! It has at most one alarm. Any voter clears that alarm once the data fits, because its owner may
-//! be slow, down or removed.
+//! [`Space`](crate::space::Space) has the quota of each [`Resource`], and each has its own task.
+//! A member has at most one alarm. Any voter clears that alarm once the data fits, because
+//! its owner may be slow, down or removed.
 //!
 //! A member that exceeds its quota raises the alarm only if it cannot free enough. Until then, it
-//! compacts the history if the retention allows that, and delays its large writes (`throttle.rs`).
+//! compacts the history if the retention allows that, and delays its large writes.
 //! If a reader retains that history, it asks all members to delay theirs. If the live data alone
 //! exceeds the quota, the history stays.
 //!
@@ -15,186 +15,23 @@
 //!
 //! Every proposal follows a linearizable read. A member that lags or replays its log would
 //! otherwise act on an old usage or an old alarm.
-//!
-//! **Invariant:** the limit and the usage are local, so they never influence apply. They only
-//! decide which operations this member proposes.
 
 use std::time::Duration;
 
-use quorate_proto::entry::{ClearAlarm, PauseWrites, RaiseAlarm, TrimSessions};
-use quorate_store::Status;
+use quorate_proto::entry::{ClearAlarm, PauseWrites, RaiseAlarm};
 
 use super::compaction::early_target;
 use super::reclaim::{NO_CHANGE, Reclaim};
 use super::{AutoCompaction, Context, Event, Step, Task, next_idle_check};
-use crate::throttle::growth_max;
-use crate::{Cause, Operation, ServerState};
+use crate::space::{Resource, Usage, WAIT_MAX, growth_max};
+use crate::{Cause, Operation};
 
 /// The time between two checks of the usage.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The time for which a member delays writes after it has applied [`Operation::PauseWrites`].
-/// Each check repeats that operation, so a pause ends by itself if its proposer fails.
-pub const PAUSE: Duration = Duration::from_millis(500);
-
-/// The longest time for which writes wait while nothing is freed.
-pub const WAIT_MAX: Duration = Duration::from_secs(60);
-
 /// The time between two entries of a full member. Only an applied entry resumes a compaction that a
 /// reader has delayed, and a full cluster may have no other entries.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(2);
-
-/// The time between two requests for a checkpoint, while compacted tombstones need much memory.
-const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
-
-/// The usage of an empty state. It is not 0, because tools divide by it.
-const EMPTY_BYTES: u64 = 4096;
-
-/// The divisor of the quota that yields the share of the sessions.
-const SESSIONS_DIVISOR: u64 = 4;
-
-/// The memory that sessions may use under any quota, so that retries stay safe.
-const SESSION_BYTES_MIN: u64 = 16 << 20;
-
-/// The bytes by which the writes in progress may exceed even a small quota.
-const OVERSHOOT_BYTES_MIN: u64 = 16 << 20;
-
-/// The divisor of the quota that yields the overshoot of the writes in progress.
-const OVERSHOOT_DIVISOR: u64 = 8;
-
-/// The divisor of the quota that yields the memory of tombstones above which checkpoints start.
-const TOMBSTONES_DIVISOR: u64 = 4;
-
-/// The divisor of the space that other data leaves, which yields the share of the topics.
-const TOPICS_DIVISOR: u64 = 2;
-
-/// A resource for which a member has a quota.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Resource {
-    /// The estimated memory of the state.
-    #[default]
-    Memory,
-    /// The stored data: that memory, and the length of the values in files. It ignores the log,
-    /// the compression and the garbage in the files, so it is equal on all members.
-    Disk,
-}
-
-/// A member's quota of one resource, and the usage by its state. All sizes are in bytes.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Usage {
-    /// The resource.
-    pub resource: Resource,
-    /// The quota.
-    pub limit: u64,
-    /// True if the member's own setting makes that quota lower than that of its peers.
-    pub is_limit_explicit: bool,
-    /// The size of the store, the topics and the users.
-    pub data: u64,
-    /// The memory of the sessions.
-    pub sessions: u64,
-    /// The part of `data` that old versions of keys and the list of changes need.
-    pub history: u64,
-    /// The revision up to which `data` excludes the compacted versions.
-    pub freed: i64,
-    /// A number that grows while a write waits for memory at this member.
-    pub write_waits: u64,
-}
-
-impl Usage {
-    /// Measures the memory of a state.
-    #[must_use]
-    pub fn of(state: &ServerState, limit: u64) -> Self {
-        Self {
-            resource: Resource::Memory,
-            limit,
-            is_limit_explicit: false,
-            data: state.usage(),
-            sessions: state.sessions().usage(),
-            history: state.history_usage(),
-            freed: state.store().freed(),
-            write_waits: 0,
-        }
-    }
-
-    /// Measures the stored data of a state.
-    #[must_use]
-    pub fn of_disk(state: &ServerState, limit: u64) -> Self {
-        let memory = Self { resource: Resource::Disk, ..Self::of(state, limit) };
-
-        let Status { large, large_live, .. } = state.store().status();
-        let history = memory.history + (large.bytes - large_live.bytes);
-        Self { data: memory.data + large.bytes, history, ..memory }
-    }
-
-    /// Returns the usage that has the larger share of its quota.
-    #[must_use]
-    pub fn fuller(self, other: Self) -> Self {
-        let scaled = |one: Self, other: Self| u128::from(one.used()) * u128::from(other.limit);
-        if scaled(self, other) < scaled(other, self) { other } else { self }
-    }
-
-    /// Returns the bytes to which the quota applies. Clients cannot delete sessions, so sessions
-    /// alone never sustain an alarm.
-    #[must_use]
-    pub fn used(self) -> u64 {
-        EMPTY_BYTES + self.data + self.sessions.min(self.limit / SESSIONS_DIVISOR)
-    }
-
-    /// Returns the part of [`Self::used`] that no compaction frees.
-    pub(super) fn live(self) -> u64 {
-        self.used().saturating_sub(self.history)
-    }
-
-    /// Returns the usage that all topics together may reach by appends, if they use `topics_usage`
-    /// now. They get half of the space that other data leaves in the quota.
-    ///
-    /// The history does not count, because it gives way.
-    #[must_use]
-    pub fn topics_usage_max(self, topics_usage: u64) -> u64 {
-        let other_usage = self.live().saturating_sub(topics_usage);
-        self.limit.saturating_sub(other_usage) / TOPICS_DIVISOR
-    }
-
-    /// Returns whether the state exceeds the quota.
-    #[must_use]
-    pub fn is_exceeded(self) -> bool {
-        self.limit < self.used()
-    }
-
-    /// Returns the bytes that the state may still grow by. That includes an overshoot above the
-    /// quota, for small writes and for those in progress.
-    pub(crate) fn margin(self) -> u64 {
-        let overshoot_max = OVERSHOOT_BYTES_MIN.max(self.limit / OVERSHOOT_DIVISOR);
-        self.limit.saturating_add(overshoot_max).saturating_sub(self.used())
-    }
-
-    /// Returns whether the live data fits, and versions up to `compacted` have yet to be freed.
-    pub(crate) fn may_fit_once_freed(self, compacted: i64) -> bool {
-        self.freed < compacted && self.live() <= self.limit
-    }
-
-    /// Returns the request that trims the sessions, if they exceed their share.
-    #[must_use]
-    pub fn trim(self) -> Option<TrimSessions> {
-        let share = SESSION_BYTES_MIN.max(self.limit / SESSIONS_DIVISOR);
-        if self.sessions <= share {
-            return None;
-        }
-
-        // Without a margin, the next request would need another trim.
-        let margin = share / 16;
-        Some(TrimSessions { bytes_max: share - margin })
-    }
-
-    /// Returns the usage at which an alarm ends. The margin prevents a flapping alarm.
-    fn clear_at(self) -> u64 {
-        self.limit - self.limit / 10
-    }
-
-    fn can_clear(self) -> bool {
-        self.used() <= self.clear_at()
-    }
-}
 
 /// The task that manages the alarms and the size of the sessions. Each check changes at most one
 /// alarm. Its runner should wake it as soon as an alarm or a trim is due.
@@ -212,8 +49,6 @@ pub struct QuotaCheck {
     alarmed: Option<Usage>,
     /// The time of this member's next entry during its alarm.
     repeat_at: Duration,
-    /// The earliest time for the next checkpoint that frees tombstones.
-    checkpoint_at: Duration,
     /// True while this task waits for a trim of the sessions, or for a compaction.
     is_freeing: bool,
     /// The usage at the end of the last check.
@@ -262,7 +97,6 @@ impl QuotaCheck {
             waiting: None,
             alarmed: None,
             repeat_at: Duration::ZERO,
-            checkpoint_at: Duration::ZERO,
             is_freeing: false,
             last_used: 0,
             reclaim: Reclaim::default(),
@@ -340,7 +174,7 @@ impl QuotaCheck {
             return None;
         }
 
-        // With a pause or an alarm, this member's slow checkpoint would limit the whole cluster.
+        // With a pause or an alarm, this member's slow checkpoint would quota the whole cluster.
         if usage.may_fit_once_freed(compacted) && !store.is_retained_by_reader() {
             self.waiting = None;
             return Some(Step::Propose(NO_CHANGE));
@@ -364,7 +198,7 @@ impl QuotaCheck {
 
         let mut usage = context.usage;
         if quota_alarms(context).next().is_some() {
-            usage.limit = usage.clear_at();
+            usage.quota = usage.clear_at();
         }
         early_target(usage, self.live_peak, &context.store.status())
     }
@@ -399,7 +233,7 @@ impl QuotaCheck {
 
         // A repeated alarm could overtake `alarm disarm` and undo it, so only a very different
         // quota is worth that risk. Any other entry also resumes a compaction.
-        if alarm_quota.abs_diff(usage.limit) <= alarm_quota / 16 {
+        if alarm_quota.abs_diff(usage.quota) <= alarm_quota / 16 {
             Some(Step::Propose(NO_CHANGE))
         } else {
             Some(raise_alarm(self.member, usage))
@@ -414,12 +248,12 @@ impl QuotaCheck {
         for member in quota_alarms(context).filter(|member| *member != self.member) {
             // An explicit quota binds the whole cluster. Any other one was the capacity of the
             // majority, of which this member has a newer figure.
-            let limit = match context.alarms.of(member) {
-                Some(Cause::Explicit(quota)) => quota.min(usage.limit),
-                Some(Cause::Quota(_) | Cause::Disk(_) | Cause::Operator) | None => usage.limit,
+            let quota = match context.alarms.of(member) {
+                Some(Cause::Explicit(quota)) => quota.min(usage.quota),
+                Some(Cause::Quota(_) | Cause::Disk(_) | Cause::Operator) | None => usage.quota,
             };
 
-            let governing = Usage { limit, ..usage };
+            let governing = Usage { quota, ..usage };
             if governing.can_clear() {
                 return Some(member);
             }
@@ -430,11 +264,7 @@ impl QuotaCheck {
     /// Returns the last step of a check: a checkpoint if one is due, or else the sleep.
     fn finish_check(&mut self, context: &Context<'_>) -> Step {
         let now = (context.clock)();
-        let checkpoint = match context.usage.resource {
-            Resource::Memory => self.free_tombstones(context, now),
-            Resource::Disk => self.reclaim.step(context, now),
-        };
-        if let Some(step) = checkpoint {
+        if let Some(step) = self.reclaim.step(context, now) {
             return step;
         }
 
@@ -444,23 +274,6 @@ impl QuotaCheck {
         let is_active = has_changed || self.is_check_due(context);
         Step::Sleep(Some(if is_active { now + CHECK_INTERVAL } else { next_idle_check(now) }))
     }
-
-    fn free_tombstones(&mut self, context: &Context<'_>, now: Duration) -> Option<Step> {
-        if now < self.checkpoint_at || !has_many_compacted_tombstones(context) {
-            return None;
-        }
-
-        self.checkpoint_at = now + CHECKPOINT_INTERVAL;
-        Some(Step::TakeCheckpoint)
-    }
-}
-
-/// Returns whether the tombstones need much memory, and some of them are compacted. The usage omits
-/// tombstones, and only checkpoints release the compacted ones.
-fn has_many_compacted_tombstones(context: &Context<'_>) -> bool {
-    let Context { store, usage, .. } = *context;
-    let tombstone_bytes = store.status().usage.tombstones;
-    usage.limit / TOMBSTONES_DIVISOR < tombstone_bytes && store.retains_tombstones()
 }
 
 /// Returns the members that have an alarm for the task's resource, in the order of their ids.
@@ -475,9 +288,9 @@ fn quota_alarms(context: &Context<'_>) -> impl Iterator<Item = u64> {
 fn raise_alarm(member: u64, usage: Usage) -> Step {
     Step::Propose(Operation::RaiseAlarm(RaiseAlarm {
         member,
-        quota: usage.limit,
+        quota: usage.quota,
         is_disk: usage.resource == Resource::Disk,
-        is_explicit: usage.is_limit_explicit,
+        is_explicit: usage.is_quota_explicit,
     }))
 }
 
@@ -487,19 +300,21 @@ fn clear_alarm(member: u64) -> Step {
 
 #[cfg(test)]
 mod tests {
-    use quorate_proto::entry::{ActivateAlarm, DeactivateAlarm};
+    use quorate_proto::entry::{ActivateAlarm, DeactivateAlarm, TrimSessions};
     use quorate_proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, PutRequest};
     use quorate_replica::RawStateMachine;
     use quorate_store::{Store, ValueLimits};
 
     use super::super::fixture::{Member, sleep_until};
     use super::*;
+    use crate::ServerState;
+    use crate::space::{EMPTY_BYTES, SESSION_BYTES_MIN, Sizes};
 
     const QUOTA: u64 = 100_000;
     const SECOND: Duration = Duration::from_secs(1);
 
     fn member_using(used: u64) -> (Member, QuotaCheck) {
-        let usage = Usage { limit: QUOTA, data: used - EMPTY_BYTES, ..Usage::default() };
+        let usage = Usage { quota: QUOTA, data: used - EMPTY_BYTES, ..Usage::default() };
         (Member { usage, ..Member::leader() }, QuotaCheck::new(1, None))
     }
 
@@ -555,7 +370,7 @@ mod tests {
         fn apply(&mut self, operation: Operation) {
             self.member.apply(operation);
             while self.member.state.maintain() {}
-            self.member.usage = Usage::of(&self.member.state, QUOTA);
+            self.member.usage = Sizes::of(&self.member.state).usage(Resource::Memory, QUOTA);
         }
 
         fn put(&mut self, key: u32) {
@@ -651,7 +466,7 @@ mod tests {
             }
             assert!(
                 follower.member.usage.history <= QUOTA / 4 * 3,
-                "the usual limit applies again"
+                "the usual quota applies again"
             );
         }
     }
@@ -691,14 +506,14 @@ mod tests {
 
         // The last quota holds the live data, but is too low to end the alarm.
         let live = follower.member.usage.live();
-        follower.member.usage.limit = live - 1;
+        follower.member.usage.quota = live - 1;
         assert_eq!(follower.check(), [raise_at(1, live - 1)]);
-        for limit in [live / 2, live + live / 20] {
-            follower.member.usage.limit = limit;
+        for quota in [live / 2, live + live / 20] {
+            follower.member.usage.quota = quota;
             assert_eq!(follower.check(), []);
         }
 
-        follower.member.usage.limit = QUOTA;
+        follower.member.usage.quota = QUOTA;
         assert_eq!(follower.check(), [Operation::ClearAlarm(ClearAlarm { member: 1 })]);
     }
 
@@ -793,7 +608,7 @@ mod tests {
 
         member.usage.data -= 1;
         assert_eq!(check(&member, &mut task), clear_alarm(1));
-        assert!(Usage { limit: u64::MAX, data: 1 << 60, ..Usage::default() }.can_clear());
+        assert!(Usage { quota: u64::MAX, data: 1 << 60, ..Usage::default() }.can_clear());
     }
 
     #[test]
@@ -816,8 +631,8 @@ mod tests {
             // The peer raises the alarm itself, so its entry must record the kind of its quota.
             let (mut peer, _) = member_using(quota + 1);
             peer.usage.resource = Resource::Disk;
-            peer.usage.limit = quota;
-            peer.usage.is_limit_explicit = is_explicit;
+            peer.usage.quota = quota;
+            peer.usage.is_quota_explicit = is_explicit;
             let Step::Propose(alarm) = check(&peer, &mut QuotaCheck::new(2, None)) else {
                 panic!("the peer raises no alarm");
             };
@@ -847,24 +662,5 @@ mod tests {
         member.apply(raise_at(task.member, 1));
         assert_eq!(member.step(&mut task, Event::Applied), clear_alarm(task.member));
         assert_eq!(member.step(&mut task, Event::Applied), sleep_until(100));
-    }
-
-    #[test]
-    fn a_compaction_of_many_tombstones_starts_checkpoints_until_they_are_free() {
-        let (mut member, mut task) = member_using(EMPTY_BYTES);
-        let key = bytes::Bytes::from(vec![b'k'; 30_000]);
-        member.apply(Operation::Put(PutRequest { key: key.clone(), ..Default::default() }));
-        drop(member.state.checkpoint(&[]));
-        member.apply(Operation::DeleteRange(DeleteRangeRequest { key, ..Default::default() }));
-        assert_eq!(member.step(&mut task, Event::Woken), sleep_until(100));
-
-        member.apply(Operation::Compact(CompactionRequest { revision: 3, physical: false }));
-        for stored in [2, 3] {
-            assert_eq!(member.step(&mut task, Event::Woken), Step::TakeCheckpoint);
-            assert!(matches!(member.step(&mut task, Event::Woken), Step::Sleep(_)));
-            drop(member.state.checkpoint(&[stored]));
-            member.now += CHECKPOINT_INTERVAL;
-        }
-        assert_eq!(member.step(&mut task, Event::Woken), sleep_until(3000), "the task is idle");
     }
 }

@@ -1,7 +1,8 @@
-//! The checkpoints that free the space of compacted values, even if the cluster is idle.
+//! The checkpoints that free compacted values and tombstones, even if the cluster is idle.
 //!
 //! Only a checkpoint rewrites value files, and it copies a bounded amount. Replaced value files and
 //! deltas still belong to the previous checkpoint, so one more must follow. Each needs a new entry.
+//! A compacted tombstone likewise stays in memory until two checkpoints have recorded its deletion.
 
 use std::time::Duration;
 
@@ -9,6 +10,7 @@ use quorate_proto::entry::TrimSessions;
 
 use super::{Context, Step};
 use crate::Operation;
+use crate::space::{Resource, Tombstones};
 
 /// An operation without an effect, for work that only a new entry starts or resumes.
 pub(super) const NO_CHANGE: Operation =
@@ -23,7 +25,7 @@ const INTERVAL_MAX: Duration = Duration::from_mins(1);
 /// The divisor of a full file's size that yields the garbage which justifies a checkpoint.
 const GARBAGE_DIVISOR: u64 = 8;
 
-/// The progress of one member towards files without much garbage.
+/// The progress of one member towards a resource without much garbage.
 #[derive(Debug, Default)]
 pub(super) struct Reclaim {
     due_at: Duration,
@@ -42,6 +44,11 @@ impl Reclaim {
         if std::mem::take(&mut self.has_proposed) {
             return Some(Step::TakeCheckpoint);
         }
+
+        // Writes that begin to wait must not wait for the end of a long interval.
+        if context.tombstones == Tombstones::Awaited {
+            self.due_at = self.due_at.min(now + INTERVAL_MIN);
+        }
         if now < self.due_at || !self.needs_checkpoint(context, now) {
             return None;
         }
@@ -55,27 +62,41 @@ impl Reclaim {
         Some(Step::Propose(NO_CHANGE))
     }
 
-    /// Looks at the files, and schedules the next look.
+    /// Looks at the garbage of the task's resource, and schedules the next look.
     fn needs_checkpoint(&mut self, context: &Context<'_>, now: Duration) -> bool {
-        let files = context.store.files_status();
-        let garbage_max = context.store.value_limits().file_bytes / GARBAGE_DIVISOR;
+        let value_bytes = context.store.files_status().value_bytes;
+        let is_needed = match context.usage.resource {
+            Resource::Memory => context.tombstones != Tombstones::Few,
+            Resource::Disk => has_obsolete_files(context),
+        };
 
-        // A damaged file whose lost values are all compacted needs only a rewrite.
-        let is_repairable = 0 < files.damaged_files && context.store.lost_values().is_empty();
-        let has_garbage = garbage_max < files.reclaimable_bytes || is_repairable;
+        // The checkpoints follow quickly while writes wait for them, or while they change files.
+        let is_urgent = match context.usage.resource {
+            Resource::Memory => context.tombstones == Tombstones::Awaited,
+            Resource::Disk => self.value_bytes != value_bytes,
+        };
 
-        // A read error may end, which only another attempt at the repair reveals.
-        let is_needed = has_garbage || files.has_uncertain_loss || context.has_replaced_files;
-
-        let has_changed = self.value_bytes != files.value_bytes;
-        let is_stuck = is_needed && self.was_needed && !has_changed;
+        let is_stuck = is_needed && self.was_needed && !is_urgent;
         self.interval = if is_stuck { INTERVAL_MAX.min(2 * self.interval) } else { INTERVAL_MIN };
         self.due_at = now + self.interval;
 
-        self.value_bytes = files.value_bytes;
+        self.value_bytes = value_bytes;
         self.was_needed = is_needed;
         is_needed
     }
+}
+
+/// Returns whether a checkpoint would rewrite, repair or remove files.
+fn has_obsolete_files(context: &Context<'_>) -> bool {
+    let files = context.store.files_status();
+    let garbage_max = context.store.value_limits().file_bytes / GARBAGE_DIVISOR;
+
+    // A damaged file whose lost values are all compacted needs only a rewrite.
+    let is_repairable = 0 < files.damaged_files && context.store.lost_values().is_empty();
+    let has_garbage = garbage_max < files.reclaimable_bytes || is_repairable;
+
+    // A read error may end, which only another attempt at the repair reveals.
+    has_garbage || files.has_uncertain_loss || context.has_replaced_files
 }
 
 #[cfg(test)]
@@ -106,6 +127,7 @@ mod tests {
     #[test]
     fn checkpoints_follow_ever_more_slowly_while_replaced_files_remain() {
         let mut member = Member::leader();
+        member.usage.resource = Resource::Disk;
         let mut task = Reclaim::default();
         assert!(checkpoints(&mut member, &mut task).is_empty());
 
@@ -113,6 +135,21 @@ mod tests {
         assert_eq!(checkpoints(&mut member, &mut task), [0, 1, 3, 7]);
 
         member.has_replaced_files = false;
+        assert!(checkpoints(&mut member, &mut task).is_empty());
+    }
+
+    #[test]
+    fn checkpoints_free_many_tombstones_and_hurry_while_writes_wait() {
+        let mut member = Member::leader();
+        let mut task = Reclaim::default();
+
+        member.tombstones = Tombstones::Many;
+        assert_eq!(checkpoints(&mut member, &mut task), [0, 1, 3, 7]);
+
+        member.tombstones = Tombstones::Awaited;
+        assert_eq!(checkpoints(&mut member, &mut task), [1, 2, 3, 4, 5, 6, 7, 8, 9]);
+
+        member.tombstones = Tombstones::Few;
         assert!(checkpoints(&mut member, &mut task).is_empty());
     }
 }

@@ -12,7 +12,7 @@ use quorate_proto::v1::{
 use quorate_queue::Error::{DeliveryLost, Exists, NoAgreedTime, TopicsFull};
 use quorate_replica::sessions::{ClientId, RequestHeader};
 use quorate_replica::{RawStateMachine, ReplyMode};
-use quorate_state::tasks::Usage;
+use quorate_state::space::Usage;
 use quorate_state::{Entry, Error, Request, ServerState};
 use quorate_store::Error::{LeaseNotFound, Underestimated};
 
@@ -170,11 +170,11 @@ fn a_send_without_an_agreed_time_can_be_retried_and_is_applied_once() {
 #[test]
 fn topics_get_half_of_the_space_that_live_data_leaves_in_the_quota() {
     let empty = Usage::default().used();
-    let usage = Usage { limit: empty + 1000, data: 900, history: 300, ..Usage::default() };
+    let usage = Usage { quota: empty + 1000, data: 900, history: 300, ..Usage::default() };
 
     assert_eq!(usage.topics_usage_max(400), 400);
-    assert_eq!(Usage { limit: empty + 600, ..usage }.topics_usage_max(400), 200);
-    assert_eq!(Usage { limit: 1, ..usage }.topics_usage_max(400), 0);
+    assert_eq!(Usage { quota: empty + 600, ..usage }.topics_usage_max(400), 200);
+    assert_eq!(Usage { quota: 1, ..usage }.topics_usage_max(400), 0);
 }
 
 #[test]

@@ -55,7 +55,7 @@ impl Reader {
     }
 
     /// Ends each range of this reader at the first key after its limit. `more` remains exact, but
-    /// `count` omits the further keys. Counting them is slow at a revision after which they changed.
+    /// `count` omits the further keys. Counting them is slow if they have changed since.
     #[must_use]
     pub fn with_partial_counts(mut self) -> Self {
         self.size_limit.has_partial_counts = true;
@@ -333,12 +333,6 @@ impl Reader {
     /// Returns the oldest readable revision, or -1 before the first compaction.
     pub fn compacted(&self) -> i64 {
         self.status().compacted
-    }
-
-    /// Returns whether the next checkpoint needs tombstones that are already compacted.
-    pub fn retains_tombstones(&self) -> bool {
-        let versions = self.shared.read();
-        (1..versions.status.compacted).contains(&versions.stored)
     }
 
     /// Returns the current revisions and size.

@@ -12,6 +12,7 @@ use crate::mvcc::floor::Floor;
 use crate::mvcc::history::{Position, Update};
 use crate::mvcc::leaf::Removed;
 use crate::mvcc::tree::Tree;
+use crate::mvcc::usage::Usage;
 use crate::mvcc::version::Version;
 use crate::shared::{Shared, Versions};
 use crate::values::ValueSize;
@@ -72,6 +73,8 @@ pub(crate) struct Compactor {
     pass: Option<Pass>,
     /// The compacted tombstones that the next delta needs, oldest first.
     tombstones: VecDeque<Version>,
+    /// The estimated memory of `tombstones`.
+    tombstone_bytes: u64,
     /// False while the history keeps compacted changes for watchers.
     is_trimmed: bool,
 }
@@ -89,12 +92,24 @@ impl Compactor {
     pub(crate) fn new(compacted: i64) -> Self {
         let floor = Floor::new(compacted, 0);
         let tombstones = VecDeque::new();
-        Self { target: floor, done: floor, pass: None, tombstones, is_trimmed: true }
+        Self {
+            target: floor,
+            done: floor,
+            pass: None,
+            tombstones,
+            tombstone_bytes: 0,
+            is_trimmed: true,
+        }
     }
 
     /// Returns the revision up to which compaction is complete.
     pub(crate) fn freed(&self) -> i64 {
         self.done.revision
+    }
+
+    /// Returns the estimated memory of the compacted tombstones that the next delta needs.
+    pub(crate) fn tombstone_bytes(&self) -> u64 {
+        self.tombstone_bytes
     }
 
     /// Schedules physical compaction up to `floor`.
@@ -174,6 +189,7 @@ impl Compactor {
         // its change, so it would otherwise stay for ever.
         let expired = self.tombstones.pop_front_if(|oldest| !floor.retains_tombstone(oldest));
         if let Some(tombstone) = expired {
+            self.tombstone_bytes -= Usage::of(tombstone.key_bytes(), &tombstone);
             compact_key(tree, &tombstone, floor, removed);
             return true;
         }
@@ -197,6 +213,7 @@ impl Compactor {
         if version.revision() < floor.revision {
             removed.usage.add_update(version);
             if version.is_tombstone() && floor.retains_tombstone(version) {
+                self.tombstone_bytes += Usage::of(version.key_bytes(), version);
                 self.tombstones.push_back(version.clone());
             }
         }

@@ -474,6 +474,12 @@ impl Store {
         self.compactor.freed()
     }
 
+    /// Returns the estimated memory of the compacted tombstones. They stay until a checkpoint has
+    /// recorded their deletions, and a further one has begun.
+    pub fn compacted_tombstone_bytes(&self) -> u64 {
+        self.compactor.tombstone_bytes()
+    }
+
     /// Frees a few compacted versions, and evicts a few values that are already in files. One call
     /// after each write is enough to keep up. Returns whether more can be freed.
     pub fn free_step(&mut self) -> bool {

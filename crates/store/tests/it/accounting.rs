@@ -64,6 +64,29 @@ fn a_delete_never_raises_the_usage() {
     );
 }
 
+#[test]
+fn compacted_tombstones_are_counted_until_two_checkpoints_have_passed() {
+    let mut fixture = Fixture::with(&[("key", "value")]);
+    let mut stored = fixture.reader.revision();
+    drop(fixture.store.checkpoint(0));
+
+    fixture.delete("key", "");
+    let revision = fixture.put("z", "");
+    assert_eq!(fixture.store.compacted_tombstone_bytes(), 0);
+
+    fixture.compact(revision).unwrap();
+    for _ in 0..2 {
+        let bytes = fixture.store.compacted_tombstone_bytes();
+        assert!(0 < bytes && bytes == fixture.store.status().usage.tombstones, "{bytes}");
+
+        drop(fixture.store.checkpoint(stored));
+        stored = revision;
+        while fixture.store.free_step() {}
+    }
+    assert_eq!(fixture.store.compacted_tombstone_bytes(), 0);
+    assert_eq!(fixture.store.status().usage.tombstones, 0);
+}
+
 /// Returns the usage of the leases. Checks that a restored copy has the same usage.
 fn lease_usage(fixture: &Fixture) -> u64 {
     let usage = fixture.store.usage();

@@ -19,10 +19,12 @@ mod wall_clocks;
 mod watch_checker;
 mod watcher;
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
+use quorate_proto::entry::Publish;
 use quorate_raft::ReadTicket;
-use quorate_state::tasks::Resource;
+use quorate_state::space::Resource;
 use quorate_state::{Entry, Operation, Principal, Reply, ServerState};
 use quorate_store::WatchLimits;
 
@@ -54,8 +56,10 @@ pub(crate) struct Coordination {
 pub(crate) struct Cluster {
     settings: Settings,
     random: Random,
-    /// The smallest quota of a member, in a run with quotas.
+    /// The smallest capacity of a member, in a run with quotas.
     quota: Option<u64>,
+    /// The capacities that the members have published.
+    capacities: BTreeMap<u64, Publish>,
     /// The resource to which the quotas apply.
     resource: Resource,
     /// The retention of the history, in a run with automatic compaction.
@@ -132,6 +136,7 @@ impl Coordination {
             settings: settings.clone(),
             random,
             quota: settings.quota.or(quota),
+            capacities: BTreeMap::new(),
             resource: if has_disk_quota { Resource::Disk } else { Resource::Memory },
             retention,
             compacts_early: settings.quota.is_some() || Random::new(seed, 54).below(2) == 0,

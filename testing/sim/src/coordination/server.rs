@@ -1,16 +1,19 @@
 //! The tasks of a member: dispatching events, renewing leases, and running the server's background
 //! tasks. Unlike in `quorate-server`, they often stall between two steps.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
+use quorate_proto::entry::Publish;
 use quorate_proto::etcdserverpb::CompactionRequest;
 use quorate_proto::lessor::TimerQuery;
 use quorate_raft::ReadTicket;
+use quorate_state::space::{HostResources, MemoryLimit, Sizes, Space, Volume};
 use quorate_state::tasks::{
-    AutoCompaction, Compaction, Context, Event, LeaseExpiry, QuotaCheck, Redelivery, Resource,
-    Step, Task, TimerRound, Usage,
+    AutoCompaction, Compaction, Context, Event, LeaseExpiry, QuotaCheck, Redelivery, Step, Task,
+    TimerRound,
 };
-use quorate_state::{Alarms, Operation, ServerState, Ticker};
+use quorate_state::{Operation, ServerState, Ticker};
 use quorate_store::{Lessor, Reader};
 
 use super::requests::{grant, revoke};
@@ -74,8 +77,9 @@ struct State {
     store: Reader,
     topics: quorate_queue::Reader,
     lessor: Lessor,
-    alarms: Alarms,
-    usage: Usage,
+    space: Space,
+    /// The sizes of the state, until the next tick passes them to `space`.
+    sizes: Sizes,
 }
 
 /// A background task, and the step that it waits for.
@@ -140,15 +144,19 @@ impl Server {
             stalled_until: 0,
         };
 
-        // The quotas of the members differ a little, as their views of the capacities do.
-        let limit = cluster.quota.map_or(u64::MAX, |quota| quota + cluster.random.below(quota / 4));
+        // The capacities of the members differ a little, and change with each start.
+        let capacity = cluster.quota.map(|quota| quota + cluster.random.below(quota / 4));
+        let id = wide(member) + 1;
+        let mut space = Space::new(id, None, host_for(capacity));
+        space.on_voters((1..=wide(cluster.settings.members)).collect(), true);
+
         let state = State {
             store: state.store().reader(),
             topics: state.topics().reader(),
             // A grace period would hide early expiries.
             lessor: state.store().lessor(Duration::ZERO),
-            alarms: Alarms::default(),
-            usage: measure(state, cluster.resource, limit),
+            space,
+            sizes: Sizes::of(state),
         };
 
         let runners = tasks.into_iter().map(runner).collect();
@@ -157,9 +165,31 @@ impl Server {
 
     /// Records the alarms and the usage, which have no reader.
     pub(crate) fn measure(&mut self, machine: &ServerState) {
-        let Some(State { alarms, usage, .. }) = &mut self.state else { return };
-        alarms.clone_from(machine.alarms());
-        *usage = measure(machine, usage.resource, usage.limit);
+        let Some(State { space, sizes, .. }) = &mut self.state else { return };
+        space.on_alarms(machine.alarms().clone());
+        *sizes = Sizes::of(machine);
+    }
+
+    /// Passes the last sizes to the space, and exchanges its capacities with the other members.
+    fn update_space(&mut self, cluster: &mut Cluster, member: usize, now: Duration) {
+        let Some(State { space, sizes, .. }) = &mut self.state else { return };
+
+        // The tasks poll, so they need no signal.
+        space.on_sizes(now, *sizes).for_each(drop);
+        if cluster.quota.is_none() {
+            return;
+        }
+
+        if cluster.is_closing {
+            // The operator enlarges the hosts, so the alarms must end.
+            space.on_host(host_for(None));
+            cluster.capacities = BTreeMap::new();
+        }
+
+        let id = wide(member) + 1;
+        let mut own = Publish::default();
+        space.exchange_capacities(&cluster.capacities, &[], &mut own);
+        cluster.capacities.insert(id, own);
     }
 
     pub(super) fn reader(&self) -> &Reader {
@@ -195,11 +225,12 @@ impl Server {
     }
 }
 
-fn measure(state: &ServerState, resource: Resource, limit: u64) -> Usage {
-    match resource {
-        Resource::Memory => Usage::of(state, limit),
-        Resource::Disk => Usage::of_disk(state, limit),
-    }
+/// Returns a host with this capacity of each resource, or with ample space.
+fn host_for(capacity: Option<u64>) -> HostResources {
+    // A tiny host can hold a sixteenth of its size.
+    let bytes = capacity.map_or(Volume::UNLIMITED.bytes, |capacity| 16 * capacity);
+    let volume = Volume { bytes, free_bytes: bytes };
+    HostResources { memory: MemoryLimit::new(bytes), volume, own_bytes: 0 }
 }
 
 /// Runs the due tasks of a member.
@@ -224,12 +255,9 @@ pub(super) fn tick(cluster: &mut Cluster, member: usize, trace: &mut Trace) {
     }
     server.are_watches_paused |= server.reader().status().is_discarded;
 
-    if let Some(state) = server.state.as_mut().filter(|_| cluster.is_closing) {
-        // The operator raises the quota, so the alarms must end.
-        state.usage.limit = u64::MAX;
-    }
-
     let clock = Duration::from_micros(cluster.now.clocks[member]);
+    server.update_space(cluster, member, clock);
+
     let mut tasks = Tasks { cluster, server: &mut server, member, process, clock };
     tasks.run();
     tasks.renew(trace);
@@ -258,10 +286,9 @@ impl Tasks<'_> {
             }
             let Some(event) = self.poll(runner) else { continue };
 
-            let State { store, topics, lessor, alarms, usage } = self.server.state();
+            let State { store, topics, lessor, space, .. } = self.server.state();
             let clock = &|| self.clock;
             let leader_term = self.process.leader_term;
-            let usage = *usage;
             let context = Context {
                 is_learner: false,
                 has_replaced_files: self.process.has_replaced_files,
@@ -271,8 +298,9 @@ impl Tasks<'_> {
                 store,
                 topics,
                 lessor,
-                alarms,
-                usage,
+                alarms: space.alarms(),
+                usage: space.usage(self.cluster.resource),
+                tombstones: space.tombstones(self.clock),
             };
 
             let step = runner.task.step(event, &context);
@@ -321,9 +349,9 @@ impl Tasks<'_> {
                 let request = CompactionRequest { revision, physical: false };
                 let call = self.propose(Operation::Compact(request));
 
-                let usage = self.server.state().usage;
-                let is_crowded =
-                    usage.limit / 2 < usage.used() || !self.server.state().alarms.is_empty();
+                let space = &self.server.state().space;
+                let usage = space.usage(self.cluster.resource);
+                let is_crowded = usage.quota / 2 < usage.used() || !space.alarms().is_empty();
                 if let Some(proposal) = &mut self.cluster.calls[call].proposal {
                     proposal.may_be_early = self.cluster.compacts_early && is_crowded;
                 }

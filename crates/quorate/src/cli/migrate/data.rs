@@ -11,7 +11,7 @@ use quorate_client::{Endpoint, Error, MemberListOptions, SnapshotFormat};
 use quorate_config::Problem;
 use quorate_proto::etcdserverpb::AlarmType;
 use quorate_server::report::size;
-use quorate_server::{Memory, Volume};
+use quorate_server::{Memory, MemoryLimit, Volume};
 
 use super::Level::{Differs, Refused};
 use super::member::Member;
@@ -249,7 +249,7 @@ fn describe_usage(estimate: &Estimate, capacity: Capacity, report: &mut Report) 
     let Estimate { usage, usage_live, large_bytes, large_live_bytes, keys, .. } = *estimate;
     let stored = usage + large_bytes;
     let stored_live = usage_live + large_live_bytes;
-    let needed = Memory::for_usage(usage).limit();
+    let needed = MemoryLimit::for_usage(usage).bytes();
     let volume = Volume::bytes_for(stored, usage);
     let limit = capacity.memory.limit();
 
@@ -271,14 +271,14 @@ fn describe_usage(estimate: &Estimate, capacity: Capacity, report: &mut Report) 
 fn check_capacity(estimate: &Estimate, capacity: Capacity, report: &mut Report) {
     let Estimate { usage, usage_live, large_bytes, large_live_bytes, .. } = *estimate;
     let Capacity { memory, configured_quota } = capacity;
-    let memory_quota = memory.quota(configured_quota);
+    let memory_quota = MemoryLimit::from(memory).capacity(configured_quota);
     let quota = configured_quota.unwrap_or(u64::MAX);
 
     let fits_if_compacted = usage_live <= memory_quota && usage_live + large_live_bytes <= quota;
     let or_compact = if fits_if_compacted { ", or compact etcd's history" } else { "" };
 
     if memory_quota < usage {
-        let needed = size(Memory::for_usage(usage).limit());
+        let needed = size(MemoryLimit::for_usage(usage).bytes());
         let limit = size(memory.limit());
         let text = format!("the data of {} does not fit a member with {limit}", size(usage));
         report.add(Refused, "memory", text, format!("give it at least {needed}{or_compact}"));

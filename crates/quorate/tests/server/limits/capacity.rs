@@ -2,11 +2,14 @@
 
 use std::time::Duration;
 
-use quorate_client::{Client, DeleteOptions, Error, PutOptions};
+use quorate_client::{Client, DeleteOptions, Error, PutOptions, RangeOptions};
+use quorate_harness::clients::http::Request;
 use quorate_harness::process::WAIT_MAX;
 use quorate_harness::quota::{fill, is_no_space, wait_for_alarm};
 use quorate_log::MemDisk;
 use quorate_node::internal::Impairment;
+use quorate_proto::etcdserverpb::PutRequest;
+use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_server::Volume;
 use quorate_servers::capacity::{CROWDED, SMALL, status, wait_for_impairment};
 use quorate_servers::values::value;
@@ -171,4 +174,40 @@ async fn the_quota_of_memory_follows_the_limit() {
     member.resize();
     wait_for_alarm(&member.client_url(), false).await;
     wait_for_quota(member, QUOTA, |quota| quota == f64::from(160 << 20)).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_member_near_its_memory_limit_refuses_new_data_and_the_verdict_says_why() {
+    let mut cluster = Cluster::new(3);
+    cluster.members.iter_mut().for_each(|member| member.memory_limit = 512 << 20);
+    cluster.start_all().await;
+    let [full, other] = [0, 1].map(|at| &cluster.members[at]);
+    let client = full.client(WAIT_MAX);
+    put(&client, 0).await.unwrap();
+
+    // The data is tiny, so no alarm or delete could help.
+    full.set_resident_bytes(490 << 20);
+    logs::wait_for("refuses new data, because it uses 490.0 MiB of its memory limit").await;
+
+    let request = PutRequest { key: "refused".into(), ..PutRequest::default() };
+    let refusal = KvClient::new(full.channel()).put(request).await.unwrap_err();
+    assert_eq!(refusal.message(), "etcdserver: mvcc: database space exceeded");
+    let request = Request::new("PUT", "/kv/refused").body(r#"{"value":""}"#);
+    assert_eq!(full.send(&request).await.status, 503);
+    assert_eq!(full.send(&Request::new("GET", "/health")).await.status, 503);
+    assert!(status(full).await.rejects_writes);
+
+    let report = other.send(&Request::new("GET", "/cluster")).await.json().to_string();
+    assert!(report.contains("n1 refuses new data, because it uses 490.0 MiB"), "{report}");
+
+    // The member still deletes, and applies the writes of the others.
+    client.delete("k0", DeleteOptions::new()).await.unwrap();
+    put(&other.client(WAIT_MAX), 1).await.unwrap();
+    for (key, count) in [("k0", 0), ("k1", 1), ("refused", 0)] {
+        assert_eq!(client.get(key, RangeOptions::new()).await.unwrap().count, count, "{key}");
+    }
+
+    full.set_resident_bytes(100 << 20);
+    logs::wait_for("accepts new data").await;
+    put(&client, 2).await.unwrap();
 }

@@ -19,7 +19,7 @@ use quorate_proto::v1::{
     TopicUsage, UsageRequest, UsageResponse,
 };
 use quorate_state::ServerState;
-use quorate_state::tasks::Resource;
+use quorate_state::space::Resource;
 use quorate_state::time::Selection;
 use quorate_store::{FirstKey, KeySummary, Lag, Reader, View};
 use tokio::task::coop::consume_budget;
@@ -220,14 +220,14 @@ async fn select_topics(
 
 /// Divides the usage of the fuller quota into its parts. The metrics show the same to everyone.
 fn quota_usage(member: &LocalMember) -> QuotaUsage {
-    let usage = member.data.quota.fullest();
+    let usage = member.data.space.with(|space| space.fullest());
 
     // The figures are read at different times, but their sum must be the usage.
     let topics = member.data.topics.usage().min(usage.data);
     let history = usage.history.min(usage.data - topics);
 
     QuotaUsage {
-        limit: usage.limit,
+        limit: usage.quota,
         is_disk: usage.resource == Resource::Disk,
         live: usage.data - topics - history,
         history,

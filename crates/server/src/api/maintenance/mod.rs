@@ -17,7 +17,7 @@ use quorate_proto::etcdserverpb::{
 };
 use quorate_raft::MemberKind;
 use quorate_state::ALARMS_MAX;
-use quorate_state::tasks::Resource;
+use quorate_state::space::Resource;
 use tokio::task::spawn_blocking;
 
 use super::cluster::describe_upgrade;
@@ -37,7 +37,8 @@ pub(crate) async fn status(call: &Call, allows_stale: bool) -> Result<StatusResp
     let is_stale = !member.lifecycle.has_caught_up();
     let node = member.node.status();
     let revision = if is_stale { 0 } else { member.data.reader.revision() };
-    let stored = member.data.quota.usage_of(Resource::Disk);
+    let space = member.data.space.current();
+    let stored = space.usage(Resource::Disk);
     let used_bytes = if is_stale { 0 } else { stored.used().cast_signed() };
     let raft_index = if is_stale { 0 } else { node.commit_index };
     let errors = status_errors(member, node.leader.is_some(), is_stale);
@@ -60,7 +61,7 @@ pub(crate) async fn status(call: &Call, allows_stale: bool) -> Result<StatusResp
         // Both sizes are equal, because tools would answer a difference with a defragmentation.
         db_size: used_bytes,
         db_size_in_use: used_bytes,
-        db_size_quota: member.data.quota.database_limit().try_into().unwrap_or(i64::MAX),
+        db_size_quota: space.database_quota().try_into().unwrap_or(i64::MAX),
 
         quorate_warnings: member.security.warnings(),
         quorate_exposures: member.security.exposures.clone(),
@@ -89,7 +90,8 @@ fn status_errors(member: &LocalMember, has_leader: bool, is_stale: bool) -> Vec<
         errors.push(alarm.to_status_error());
     }
 
-    errors.extend(member.describe_shortage());
+    errors.extend(member.describe_alarm());
+    errors.extend(member.describe_full_memory().map(|cause| format!("memory is full: {cause}")));
     errors.extend(member.describe_lost_values());
 
     if has_leader {
@@ -150,7 +152,7 @@ async fn activate(call: &Call, id: u64) -> Result<Vec<AlarmMember>, Error> {
     call.propose(None, ActivateAlarm { member: id }).await?;
 
     // Apply ignores a new alarm if the list is full.
-    let alarms = call.member.data.quota.alarms();
+    let alarms = call.member.data.space.alarms();
     if alarms.of(id).is_none() && alarms.iter().count() >= ALARMS_MAX {
         return Err(Error::Exhausted("quorate: too many alarms; disarm some first".into()));
     }
@@ -160,7 +162,7 @@ async fn activate(call: &Call, id: u64) -> Result<Vec<AlarmMember>, Error> {
 
 /// Removes and returns a replicated alarm. The alarm of a full disk lasts as long as its cause.
 async fn deactivate(call: &Call, id: u64) -> Result<Vec<AlarmMember>, Error> {
-    if call.member.data.quota.alarms().of(id).is_none() {
+    if call.member.data.space.alarms().of(id).is_none() {
         return Ok(Vec::new());
     }
 

@@ -3,7 +3,7 @@
 //! A blocking thread writes the backup, and a task forwards the chunks as the client reads them.
 //! Memory use therefore stays low even for a slow client. However, compaction cannot free data that
 //! the backup needs, so a download that stalls is aborted ([`slow_clients`]). So is a download
-//! that is too slow while the writes of a full cluster wait for it (`member/quota.rs`).
+//! that is too slow while the writes of a full cluster wait for it (`member/space`).
 
 use std::io::{self, Write};
 use std::pin::pin;
@@ -26,7 +26,7 @@ use tokio::time::timeout;
 
 use crate::api::Responses;
 use crate::common::Error;
-use crate::member::quota::overdue;
+use crate::member::space::readers::overdue;
 use crate::member::{Call, LocalMember};
 
 /// The size of a chunk.
@@ -272,7 +272,7 @@ impl Download {
 
         tokio::select! {
             () = forward(written, sender, format, on_chunk, contended) => {}
-            () = member.data.quota.until_loading(true) => {
+            () = member.data.until_loading(true) => {
                 tracing::warn!("snapshot download aborted: this member is installing a checkpoint");
             }
             () = overdue(&member, compacted, remaining_bytes) => {

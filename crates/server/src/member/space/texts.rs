@@ -4,11 +4,9 @@
 
 use bytesize::ByteSize;
 use quorate_state::Cause;
-use quorate_state::tasks::Resource;
+use quorate_state::space::{MemoryLimit, Resource, Space, Volume};
 
-use super::LocalMember;
-use crate::limits::memory::Memory;
-use crate::limits::volume::Volume;
+use crate::member::LocalMember;
 
 /// Formats a size in binary units, such as `1.5 MiB`.
 pub fn size(bytes: u64) -> String {
@@ -17,8 +15,8 @@ pub fn size(bytes: u64) -> String {
 
 impl LocalMember {
     /// Names the resource that has caused this member's alarm. etcd's text of an alarm does not.
-    pub(crate) fn describe_shortage(&self) -> Option<String> {
-        match self.data.quota.alarms().of(self.identity.id)? {
+    pub(crate) fn describe_alarm(&self) -> Option<String> {
+        match self.data.space.alarms().of(self.identity.id)? {
             Cause::Quota(quota) => Some(format!(
                 "memory is short: the keys and the small values need more than {quota} bytes"
             )),
@@ -32,46 +30,26 @@ impl LocalMember {
 
     /// States what this member has and what it needs, if it cannot hold its cluster's data.
     pub(crate) fn describe_need(&self) -> Option<String> {
-        Some(match self.data.quota.lacking_resource()? {
-            Resource::Memory => self.describe_memory_need(),
-            Resource::Disk => self.describe_disk_need(),
+        let space = self.data.space.current();
+        Some(match space.lacking_resource()? {
+            Resource::Memory => describe_memory_need(&space),
+            Resource::Disk => describe_disk_need(&space),
         })
     }
 
-    fn describe_memory_need(&self) -> String {
-        let limit = self.data.quota.host().memory.limit();
-        let usage = self.data.quota.own_usage(Resource::Memory);
-
-        // If the resident memory has lowered the capacity, the usual limit is not enough.
-        let excess = usage.used().saturating_sub(usage.limit);
-        let needed = Memory::for_usage(usage.used()).limit().max(limit + 2 * excess);
-        format!("it has {} of memory, and needs {}", size(limit), size(needed))
-    }
-
-    fn describe_disk_need(&self) -> String {
-        let quota = &self.data.quota;
-        let host = quota.host();
-        let contents = quota.contents(host);
-
-        if let Some(configured) = quota.limits(Resource::Disk).configured
-            && configured < contents.stored_bytes
-        {
-            let needed = size(contents.stored_bytes);
-            return format!(
-                "its --quota-backend-bytes is {}, and must exceed {needed}",
-                size(configured)
-            );
+    /// States the memory that this member uses, if it therefore refuses new data.
+    pub(crate) fn describe_full_memory(&self) -> Option<String> {
+        if !self.data.space.is_memory_full() {
+            return None;
         }
 
-        let need = match host.volume.free_bytes_for(contents) {
-            Some(free_bytes) => format!("{} free", size(free_bytes)),
-            None => {
-                let bytes = Volume::bytes_for(contents.stored_bytes, contents.memory_bytes);
-                format!("a size of {}", size(bytes))
-            }
-        };
-        let Volume { bytes, free_bytes } = host.volume;
-        format!("its volume of {} has {} free, and needs {need}", size(bytes), size(free_bytes))
+        let space = self.data.space.current();
+        Some(format!(
+            "it uses {} of its memory limit of {}, of which its data needs {}",
+            size(space.resident_bytes()),
+            size(space.host().memory.bytes()),
+            size(space.usage(Resource::Memory).used()),
+        ))
     }
 
     /// Reports the values that this member's disk has lost, and that no peer has replaced yet.
@@ -83,4 +61,39 @@ impl LocalMember {
             format!("a damaged file has lost {count} {noun}; the member's log names the keys");
         (0 < count).then_some(text)
     }
+}
+
+fn describe_memory_need(space: &Space) -> String {
+    let limit = space.host().memory.bytes();
+    let used = space.usage(Resource::Memory).used();
+
+    // If the resident memory has lowered the capacity, the usual limit is not enough.
+    let excess = used.saturating_sub(space.capacity(Resource::Memory));
+    let needed = MemoryLimit::for_usage(used).bytes().max(limit + 2 * excess);
+    format!("it has {} of memory, and needs {}", size(limit), size(needed))
+}
+
+fn describe_disk_need(space: &Space) -> String {
+    let volume = space.host().volume;
+    let contents = space.contents();
+
+    if let Some(configured) = space.configured()
+        && configured < contents.stored_bytes
+    {
+        let needed = size(contents.stored_bytes);
+        return format!(
+            "its --quota-backend-bytes is {}, and must exceed {needed}",
+            size(configured)
+        );
+    }
+
+    let need = match volume.free_bytes_for(contents) {
+        Some(free_bytes) => format!("{} free", size(free_bytes)),
+        None => {
+            let bytes = Volume::bytes_for(contents.stored_bytes, contents.memory_bytes);
+            format!("a size of {}", size(bytes))
+        }
+    };
+    let Volume { bytes, free_bytes } = volume;
+    format!("its volume of {} has {} free, and needs {need}", size(bytes), size(free_bytes))
 }

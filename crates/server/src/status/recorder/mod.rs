@@ -240,7 +240,7 @@ impl FullTopics {
     /// Repeats the survey if its result may differ. An idle member thus visits no topic.
     fn update(&mut self, member: &LocalMember) {
         let applied_index = member.node.status().applied_index;
-        let usage_max = member.topics_usage_max();
+        let usage_max = member.data.space.topics_usage_max();
         if applied_index == self.applied_index && usage_max == self.usage_max {
             return;
         }

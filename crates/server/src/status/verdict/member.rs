@@ -9,8 +9,8 @@ use quorate_node::internal::Impairment;
 use quorate_state::time::CLOCK_TOLERANCE;
 
 use super::{Check, Finding, Severity};
-use crate::limits::volume::Volume;
-use crate::member::shortage::size;
+use crate::Volume;
+use crate::member::space::texts::size;
 use crate::status::model::{Alarm, Quota, Quotas, Role, Status, Syncs};
 
 /// The share of a quota that may be used, in percent. The default retention stays below it unless
@@ -37,6 +37,7 @@ pub(in crate::status) fn findings_of(status: &Status) -> Vec<Finding> {
     own.extend(check_lost_values(status));
     own.extend(check_lost_data(status));
     own.extend(check_syncs(status));
+    own.extend(check_full_memory(status));
     own.extend(check_quotas(status));
     own.extend(check_capacity(status));
     own.extend(check_free_space(status));
@@ -122,6 +123,15 @@ fn check_syncs(status: &Status) -> Option<Finding> {
     let name = &status.name;
     let cause = format!("{name} took over 128 ms for {slow} of {all} syncs in a minute.");
     Some(Finding::new(Check::Disk, Severity::Advice, cause, "Give it its own SSD."))
+}
+
+/// Reports a member that refuses new data, so that the system does not kill it.
+fn check_full_memory(status: &Status) -> Option<Finding> {
+    let usage = status.full_memory.as_ref()?;
+    let cause = format!("{} refuses new data, because {usage}.", status.name);
+    let remedy = "Give it more memory. If its data is small, disconnect the clients that you do \
+                  not need, or restart it.";
+    Some(Finding::new(Check::Quota, Severity::Failure, cause, remedy))
 }
 
 /// Reports the first quota that is nearly used up, unless the member has raised its alarm.

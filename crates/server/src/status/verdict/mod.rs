@@ -138,7 +138,7 @@ impl Verdict {
         let is_degraded = findings.iter().any(|finding| finding.severity > Severity::Advice);
         let health = match leader {
             None => Health::NoLeader,
-            // A follower's full disk stops only that member, so the leader's report decides.
+            // A follower's full disk or memory stops only that member, so the leader decides.
             Some(leader) if leader.status.rejects_writes => Health::WritesFail,
             Some(_) if quorum.tolerated_failures().is_none() && !is_split => Health::WritesFail,
             Some(_) if is_degraded => Health::Degraded,

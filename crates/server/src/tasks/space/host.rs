@@ -4,12 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytesize::ByteSize;
+use quorate_state::space::HostResources;
 use quorate_store::LostValue;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use crate::member::LocalMember;
-use crate::member::quota::HostResources;
 
 /// The time between two measurements while the state changes. The writes in that time must not use
 /// up the working space of a volume.
@@ -43,12 +43,13 @@ pub(crate) async fn run(
         };
 
         // A file system may hang, which must not block a thread that serves clients.
-        let earlier = member.data.quota.host();
+        let earlier = member.data.space.with(|space| space.host());
         let measure_host = measure_host.clone();
         let Ok(host) = spawn_blocking(move || measure_host(earlier)).await else { return };
 
-        member.update_quotas(host, &members);
-        member.data.reader.set_value_limits(host.memory.value_limits(host.volume));
+        member.data.space.with(|space| space.on_host(host));
+        member.update_voters(&members);
+        member.data.reader.set_value_limits(host.value_limits());
         reserve_descriptors(member.data.reader.files_status().files);
 
         report_resize(earlier, host);
@@ -80,7 +81,7 @@ async fn until_next_measurement(member: &LocalMember, earlier_index: u64) {
 fn report_resize(earlier: HostResources, host: HostResources) {
     let HostResources { memory, volume, .. } = host;
     if earlier.memory != memory {
-        tracing::info!(memory_limit = %ByteSize(memory.limit()), "the memory limit has changed");
+        tracing::info!(memory_limit = %ByteSize(memory.bytes()), "the memory limit has changed");
     }
     if earlier.volume.bytes / CHANGE_DIVISOR < earlier.volume.bytes.abs_diff(volume.bytes) {
         tracing::info!(volume = %ByteSize(volume.bytes), "the size of the volume has changed");
@@ -90,7 +91,8 @@ fn report_resize(earlier: HostResources, host: HostResources) {
 /// Warns once whenever the volume becomes nearly full, at the same threshold as `doctor`.
 fn report_free_space(member: &LocalMember, host: HostResources, has_reported: &mut bool) {
     let free_bytes = host.volume.free_bytes;
-    let free_bytes_min = host.volume.free_bytes_min(member.data.quota.contents(host));
+    let contents = member.data.space.with(|space| space.contents());
+    let free_bytes_min = host.volume.free_bytes_min(contents);
 
     // Without this margin, a volume that stays near the threshold would flood the log.
     let has_recovered = free_bytes > free_bytes_min + free_bytes_min / CHANGE_DIVISOR;

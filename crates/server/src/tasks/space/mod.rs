@@ -1,15 +1,19 @@
-//! The local work for the quota: freeing abandoned charges, and reporting the alarms and the real
-//! retention.
+//! The local work for the member's space: measuring it, waking the writes that wait, freeing
+//! abandoned charges, and reporting the alarms and the real retention.
+
+pub(crate) mod host;
+pub(crate) mod resident;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_state::tasks::Resource;
+use quorate_state::space::Resource;
 use quorate_state::{Alarms, Cause};
 use tokio::time::Instant;
 
 use crate::member::LocalMember;
+use crate::member::space::writes::wake_waiting;
 
 /// The number of samples of the revision at which every second one is dropped.
 const SAMPLES_MAX: usize = 8192;
@@ -25,24 +29,7 @@ pub(crate) async fn run(member: Arc<LocalMember>) {
         member.node.linearize().await.ok();
     });
 
-    tokio::join!(check_setting(&member), log_alarms(&member), report_retention(&member), reclaim);
-}
-
-/// Warns if the quota is one of memory, and does not fit. The cluster version decides that.
-async fn check_setting(member: &LocalMember) {
-    member.lifecycle.caught_up.wait().await;
-
-    let memory = member.data.quota.host().memory;
-    let quota = member.data.quota.limit_of(Resource::Memory);
-    if !memory.can_hold(quota) {
-        tracing::warn!(
-            quota,
-            memory_limit = memory.limit(),
-            "the quota does not fit the memory limit, so the system may kill this member; add \
-             memory, or lower --quota-backend-bytes to {}",
-            memory.default_quota()
-        );
-    }
+    tokio::join!(wake_waiting(&member), log_alarms(&member), report_retention(&member), reclaim);
 }
 
 /// Measures the age of the oldest readable revision, and warns if early compactions lower it.
@@ -117,20 +104,19 @@ async fn log_alarms(member: &LocalMember) {
     // The replay of the log passes alarms that have long been cleared.
     member.lifecycle.caught_up.wait().await;
 
-    let mut changes = member.data.quota.alarms.subscribe();
-    changes.mark_changed();
-
     let mut logged = Alarms::default();
-    while changes.changed().await.is_ok() {
-        let alarms = changes.borrow_and_update().clone();
+    loop {
+        let alarms = member.data.space.alarms();
         log_changes(member, &logged, &alarms);
         logged = alarms;
+
+        member.data.space.alarms_changed.notified().await;
     }
 }
 
 /// Logs each alarm that is new or has a new cause, and the end of the last one.
 fn log_changes(local: &LocalMember, before: &Alarms, now: &Alarms) {
-    let used = |resource| local.data.quota.usage_of(resource).used();
+    let used = |resource| local.data.space.usage(resource).used();
 
     for (id, cause) in now.iter() {
         if before.of(id) == Some(cause) {

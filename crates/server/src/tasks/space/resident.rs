@@ -1,37 +1,30 @@
-//! Measures the resident memory, and executes the decisions of [`MemoryCheck`].
+//! Measures the resident memory, and executes the decisions of [`Space`] that follow from it.
 
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytesize::ByteSize;
 use futures_util::FutureExt;
 use futures_util::future::Fuse;
-use quorate_state::tasks::{MemoryCheck, MemorySample, Resource};
+use quorate_state::space::{MemoryLimit, PURGE_TIME, Resource, Space};
 use tokio::time::{Instant, sleep};
 
-use crate::limits::memory::Memory;
 use crate::member::LocalMember;
-use crate::member::parts::LocalData;
 
 /// The time between two measurements.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
-
-/// The change of the resident memory between two samples that even an idle member may have.
-const IDLE_CHANGE_BYTES: u64 = 1 << 20;
 
 /// The minimum time between two warnings.
 const WARNING_INTERVAL: Duration = Duration::from_mins(1);
 
 /// Samples the memory until the task is aborted. If memory is short, defragments the state, limits
-/// large responses, lowers the capacity, and warns. `resident_bytes` measures the used memory.
+/// large responses, publishes the lower capacity, and warns. `resident_bytes` measures the memory.
 pub(crate) async fn run(member: Arc<LocalMember>, resident_bytes: impl Fn() -> Option<u64>) {
-    let start = Instant::now();
-    let mut check = MemoryCheck::new(member.data.quota.host().memory.limit());
-    let mut warn_at = start;
-    let mut pace = Pace::default();
-    let mut is_idle = false;
+    let shared = &member.data.space;
+    let mut space = shared.current();
+    let mut warn_at = Instant::now();
+    let mut has_reported_full = false;
 
     // The defragmentation runs beside the measurements, which must continue meanwhile.
     let mut defragmentation = pin!(Fuse::terminated());
@@ -39,95 +32,100 @@ pub(crate) async fn run(member: Arc<LocalMember>, resident_bytes: impl Fn() -> O
 
     loop {
         // Even without a sample, no response may exceed the memory limit.
-        limit_responses(&member, &check);
+        let response_bytes_max = usize::try_from(space.response_bytes_max()).unwrap_or(usize::MAX);
+        member.resources.budgets.responses.limit_exemption(response_bytes_max);
 
         tokio::select! {
-            () = sleep(SAMPLE_INTERVAL), if !is_idle => {}
-            () = member.lease_timers.until_idle_check(), if is_idle => {}
+            () = until_next_sample(&member, &space) => {}
             () = &mut defragmentation => {
-                check.on_defragmented(start.elapsed());
+                shared.with_time(Space::on_defragmented);
                 is_running = false;
             }
         }
 
-        let memory = member.data.quota.host().memory;
-        check.set_limit(memory.limit());
+        if let Some(resident) = resident_bytes() {
+            take_sample(&member, resident);
+        }
+        space = shared.current();
 
-        // The check skips a round in which the memory or the size of the state is unknown.
-        let Some(resident) = resident_bytes() else { continue };
-        let Some(sample) = take_sample(&member, resident) else { continue };
-
-        check.on_sample(start.elapsed(), sample);
-        is_idle = pace.is_idle(&check, sample);
-
-        if check.is_defragmenting() && !is_running {
+        if space.is_defragmenting() && !is_running {
             is_running = true;
             defragmentation.set(defragment(&member).fuse());
         }
 
-        limit_capacity(&member, &check);
-        if warn_at <= Instant::now() && warn_if_short(&member, memory, sample) {
+        report_full_memory(&member, &mut has_reported_full);
+        if warn_at <= Instant::now() && warn_if_short(&space) {
             warn_at = Instant::now() + WARNING_INTERVAL;
         }
     }
 }
 
-/// The choice between frequent samples, and those of an idle member.
-#[derive(Default)]
-struct Pace {
-    last: MemorySample,
-}
-
-impl Pace {
-    fn is_idle(&mut self, check: &MemoryCheck, sample: MemorySample) -> bool {
-        let last = std::mem::replace(&mut self.last, sample);
-        let has_moved = IDLE_CHANGE_BYTES < last.resident.abs_diff(sample.resident);
-
-        check.is_calm() && last.used == sample.used && !has_moved
+async fn until_next_sample(member: &LocalMember, space: &Space) {
+    if space.is_resident_steady() {
+        member.lease_timers.until_idle_check().await;
+    } else {
+        sleep(SAMPLE_INTERVAL).await;
     }
 }
 
-/// Combines the `resident` bytes with the size of the state. Returns `None` while that is unknown.
-fn take_sample(member: &LocalMember, resident: u64) -> Option<MemorySample> {
+/// Records the `resident` bytes, and publishes the capacity that follows from them.
+fn take_sample(member: &LocalMember, resident: u64) {
     // A state that is being loaded needs memory, but has no usage yet.
-    let LocalData { quota, reader, .. } = &member.data;
-    if *quota.is_loading.borrow() {
-        return None;
+    if *member.data.is_loading.borrow() {
+        return;
     }
 
     // One client's large response must not stop the writes, so it gives way instead.
     let response_bytes = member.resources.budgets.responses.exempt() as u64;
-    let store = reader.status();
+    let resident = resident.saturating_sub(response_bytes);
+    let cached = member.data.reader.cached_bytes();
 
-    Some(MemorySample {
-        resident: resident.saturating_sub(response_bytes),
-        used: quota.usage_of(Resource::Memory).used(),
-        tombstones: store.usage.tombstones,
-        large_values: store.large.memory + reader.cached_bytes(),
-        keys: store.keys.unsigned_abs(),
-    })
+    member.data.space.with_time(|space, now| space.on_resident(now, resident, cached));
+    member.exchange_capacities();
+}
+
+/// Defragments the state, and waits until the allocator has returned the free pages.
+async fn defragment(member: &LocalMember) {
+    member.defragment().await;
+    sleep(PURGE_TIME).await;
+}
+
+/// Logs when this member begins to refuse new data for its memory, and when it stops.
+fn report_full_memory(member: &LocalMember, has_reported: &mut bool) {
+    let cause = member.describe_full_memory();
+    match (&cause, *has_reported) {
+        (Some(cause), false) => tracing::warn!(
+            "this member refuses new data, because {cause}; give it more memory, or restart it"
+        ),
+        (None, true) => tracing::info!("this member has free memory again, and accepts new data"),
+        (Some(_), true) | (None, false) => {}
+    }
+    *has_reported = cause.is_some();
 }
 
 /// Warns if the state nearly fills a lowered capacity, or exceeds the limit. Returns whether so.
-fn warn_if_short(member: &LocalMember, memory: Memory, sample: MemorySample) -> bool {
-    let capacity = member.data.quota.limits(Resource::Memory).capacity;
-    let is_lowered = capacity < member.data.quota.limit_of(Resource::Memory);
-    let is_nearly_full = capacity / 4 * 3 < sample.used;
-    let needed = ByteSize(Memory::for_usage(sample.used).limit());
+fn warn_if_short(space: &Space) -> bool {
+    let memory = space.host().memory;
+    let used = space.usage(Resource::Memory).used();
+    let needed = ByteSize(MemoryLimit::for_usage(used).bytes());
+
+    let capacity = space.capacity(Resource::Memory);
+    let is_lowered = capacity < space.capacity_max(Resource::Memory);
+    let is_nearly_full = capacity / 4 * 3 < used;
 
     if is_lowered && is_nearly_full {
         tracing::warn!(
-            resident = sample.resident,
-            memory_limit = memory.limit(),
-            used = sample.used,
+            resident = space.resident_bytes(),
+            memory_limit = memory.bytes(),
+            used,
             capacity,
             "memory is short, so this member has lowered its capacity; give it {needed}, or \
              delete data"
         );
-    } else if !memory.can_hold(sample.used) {
+    } else if !memory.can_hold(used) {
         tracing::warn!(
-            memory_limit = memory.limit(),
-            used = sample.used,
+            memory_limit = memory.bytes(),
+            used,
             "the data does not fit the memory limit, so the system may kill this member; give it \
              {needed}, or delete data"
         );
@@ -135,22 +133,4 @@ fn warn_if_short(member: &LocalMember, memory: Memory, sample: MemorySample) -> 
         return false;
     }
     true
-}
-
-/// Defragments the store, and waits until the allocator has returned the free pages.
-async fn defragment(member: &LocalMember) {
-    member.defragment().await;
-    sleep(MemoryCheck::PURGE_TIME).await;
-}
-
-/// Limits large responses as `check` demands.
-fn limit_responses(member: &LocalMember, check: &MemoryCheck) {
-    let response_max = usize::try_from(check.response_max()).unwrap_or(usize::MAX);
-    member.resources.budgets.responses.limit_exemption(response_max);
-}
-
-/// Limits the capacity as `check` demands.
-fn limit_capacity(member: &LocalMember, check: &MemoryCheck) {
-    member.data.quota.meter(Resource::Memory).ceiling.store(check.ceiling(), Ordering::Relaxed);
-    member.exchange_capacities(Resource::Memory);
 }
