@@ -130,6 +130,7 @@ fn settings(members: usize) -> Settings {
         slow_writes: 0,
         histories: false,
         backups: false,
+        space: false,
         upgrade_delay: 0,
         priorities: Vec::new(),
         inline_bytes: None,

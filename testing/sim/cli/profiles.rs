@@ -24,6 +24,7 @@ pub(crate) fn text() -> String {
         Profile::Priorities,
         Profile::OnDisk,
         Profile::Backup,
+        Profile::Space,
     ];
     for profile in profiles {
         text += &line(&profile.name(), about(profile));
@@ -56,6 +57,7 @@ const fn about(profile: Profile) -> &'static str {
         Profile::LeaseDrift => "lease reads, with drift above the limit; causes stale reads",
         Profile::Coordination => "like standard, but every run has watchers, leases and locks",
         Profile::Jobs => "like coordination, with all operations on topics and a wrong wall clock",
+        Profile::Space => "only the quota and the throttle, in members with little memory",
         Profile::Backup => "only the continuous backup: its target, its clocks and its restores",
         Profile::Values => "like standard, with values in tiny files that are often damaged",
         Profile::Priorities => "like standard, with three to five members and leader priorities",

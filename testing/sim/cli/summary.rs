@@ -79,6 +79,7 @@ impl BatchReport<'_> {
             (has_locks || !mark.needs_coordination())
                 && (has_jobs || !mark.needs_jobs())
                 && (has_priorities || !mark.needs_priorities())
+                && (self.batch.profile == Profile::Space || !mark.needs_space())
         };
 
         let missing: Vec<_> = self.summary.marks.missing().filter(is_relevant).collect();
@@ -104,6 +105,7 @@ impl BatchReport<'_> {
             | Profile::Coordination
             | Profile::Jobs
             | Profile::Backup
+            | Profile::Space
             | Profile::Values
             | Profile::Priorities
             | Profile::OnDisk

@@ -27,6 +27,8 @@ mod faults;
 mod histories;
 mod runner;
 mod schedule;
+#[cfg(feature = "server")]
+mod space;
 mod workloads;
 mod world;
 

@@ -11,7 +11,7 @@ const ANY_CHECKER: &str = "any";
 const EARLY_CHECKERS: [&str; 2] = ["promise", "steady state"];
 
 /// The simulator's checkers, which a header may name.
-const CHECKERS: [&str; 28] = [
+const CHECKERS: [&str; 29] = [
     ANY_CHECKER,
     "election safety",
     "leader append-only",
@@ -38,6 +38,7 @@ const CHECKERS: [&str; 28] = [
     "restore",
     "backup",
     "memory",
+    "space",
     "steady state",
     "assertion",
 ];

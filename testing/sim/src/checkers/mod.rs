@@ -85,6 +85,8 @@ named! {
         Backup = "backup",
         /// a member limits its pending entries, and frees memory and files that it no longer needs
         Memory = "memory",
+        /// a cluster stores what a majority can hold, and its admission keeps each member in bounds
+        Space = "space",
         /// a healthy cluster keeps its leader, answers quickly and sends nothing twice
         SteadyState = "steady state",
         /// the leadership moves only to higher priorities, and reaches the highest one

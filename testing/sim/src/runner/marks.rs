@@ -54,6 +54,12 @@ marks! {
     RestoreRefused = "an archive could not restore a point",
     TimeSelected = "a time selected a revision of a running cluster",
     TimeAmbiguous = "a jump of the clock made a time ambiguous",
+    // Space.
+    WriteDelayed = "a write had to wait for space",
+    WriteOverQuota = "a write was refused at its admission, because of an alarm",
+    WriteOverMemory = "a member near its memory limit refused a write",
+    ApplyAwaitedMemory = "a member stopped applying until its checkpoint had freed memory",
+    MemberLacksSpace = "a member could not hold the data of its cluster",
     // Elections.
     Elected = "a leader was elected",
     PreVoteNoLeader = "pre-votes were requested without a known leader",
@@ -356,6 +362,12 @@ impl Mark {
     #[must_use]
     pub fn needs_priorities(self) -> bool {
         self <= Self::PreferredInCalm
+    }
+
+    /// Returns whether only the profile `space` can reach the mark.
+    #[must_use]
+    pub fn needs_space(self) -> bool {
+        (Self::WriteDelayed..=Self::MemberLacksSpace).contains(&self)
     }
 
     /// Returns whether only the profile `jobs` can reach the mark.

@@ -196,6 +196,7 @@ fn settings(profile: &Profile, random: &mut Random) -> Settings {
         slow_writes: 0,
         histories: matches!(profile, Profile::Standard | Profile::Mixed),
         backups: matches!(profile, Profile::Standard | Profile::Backup),
+        space: matches!(profile, Profile::Space),
         upgrade_delay: 0,
         priorities: Vec::new(),
         limits: Limits::STANDARD,

@@ -117,6 +117,7 @@ pub(crate) fn draw_lease(
         | Profile::Coordination
         | Profile::Jobs
         | Profile::Backup
+        | Profile::Space
         | Profile::Values
         | Profile::Priorities
         | Profile::OnDisk

@@ -170,6 +170,9 @@ pub struct Settings {
     /// If true, a small simulation of a continuous backup runs first.
     #[serde(default)]
     pub backups: bool,
+    /// If true, a small simulation of members with little memory runs first.
+    #[serde(default)]
+    pub space: bool,
     /// The time for which each member must run before a leader raises the cluster version.
     /// With 0, only the operator raises it.
     #[serde(default)]

@@ -31,6 +31,8 @@ pub enum Profile {
     /// The simulation of a continuous backup, with which each run of `Standard` also begins. The
     /// main simulation is calm and short.
     Backup,
+    /// The simulation of members with little memory. The main simulation is calm and short.
+    Space,
     /// Like `Standard`, but nearly all values lie in tiny files, which are often damaged.
     Values,
     /// Like `Standard`, but three to five members have leader priorities.
@@ -65,6 +67,7 @@ impl Profile {
             "coordination",
             "jobs",
             "backup",
+            "space",
             "values",
             "priorities",
             "on-disk",
@@ -85,6 +88,7 @@ impl Profile {
             Self::Coordination => "coordination".to_owned(),
             Self::Jobs => "jobs".to_owned(),
             Self::Backup => "backup".to_owned(),
+            Self::Space => "space".to_owned(),
             Self::Values => "values".to_owned(),
             Self::Priorities => "priorities".to_owned(),
             Self::OnDisk => "on-disk".to_owned(),
@@ -128,7 +132,7 @@ impl Profile {
                 Self::Standard.intensity(kind, random)
             }
             Self::Jobs => Self::Coordination.intensity(kind, random),
-            Self::Calm | Self::Backup => 0,
+            Self::Calm | Self::Backup | Self::Space => 0,
             Self::Storm => 100,
             Self::Leases | Self::LeaseDrift => leases::intensity(kind, random),
             Self::Only(only) if *only == kind => 100,
@@ -164,7 +168,7 @@ impl Profile {
             | Self::Only(_) => 5,
             Self::Mixed => 1 + random.index(7),
             Self::Priorities => 3 + random.index(3),
-            Self::Backup => 3,
+            Self::Backup | Self::Space => 3,
         }
     }
 
@@ -183,7 +187,7 @@ impl Profile {
             | Self::Priorities
             | Self::OnDisk
             | Self::Only(_) => 60 * SECOND,
-            Self::Backup => SECOND,
+            Self::Backup | Self::Space => SECOND,
         }
     }
 }
@@ -200,6 +204,7 @@ impl FromStr for Profile {
             "leases" => Ok(Self::Leases),
             "lease-drift" => Ok(Self::LeaseDrift),
             "backup" => Ok(Self::Backup),
+            "space" => Ok(Self::Space),
             "coordination" => Ok(Self::Coordination),
             "jobs" => Ok(Self::Jobs),
             "values" => Ok(Self::Values),

@@ -36,6 +36,9 @@ impl<W: Workload> World<W> {
         if settings.backups {
             crate::backups::run(*seed, &mut self.marks, &mut self.trace);
         }
+        if settings.space {
+            crate::space::run(*seed, &mut self.marks, &mut self.trace);
+        }
     }
 
     /// Returns the server's state for a starting member. `seed` selects the limits of its store.

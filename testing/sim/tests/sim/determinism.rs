@@ -39,6 +39,7 @@ fn schedules() -> impl Iterator<Item = Schedule> {
         "coordination",
         "backup",
         "jobs",
+        "space",
     ];
     profiles.into_iter().zip(1..).flat_map(|(name, number)| {
         let profile = Profile::from_str(name).expect("a profile");
