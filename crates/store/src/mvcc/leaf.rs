@@ -21,7 +21,7 @@ use crate::mvcc::slot_set::SlotSet;
 use crate::mvcc::span::{Direction, End, Span};
 use crate::mvcc::tree::Scan;
 use crate::mvcc::usage::Usage;
-use crate::mvcc::version::Version;
+use crate::mvcc::version::{Metadata, Version};
 
 /// A sorted run of keys with their histories.
 #[derive(Clone, Debug, Default)]
@@ -63,8 +63,13 @@ pub(crate) trait Visitor {
         false
     }
     /// Adds a number of keys to the total. The scan calls this instead of `visit` once
-    /// [`counts_only`](Self::counts_only) is true.
+    /// [`counts_only`](Self::counts_only) is true, and for keys that it [can
+    /// ignore](Self::can_ignore).
     fn count(&mut self, _keys: usize) {}
+    /// Returns whether the visitor needs only the number of the next keys, given their summary.
+    fn can_ignore(&self, _keys: &Summary) -> bool {
+        self.counts_only()
+    }
     /// Reports a key that has changed after the revision of the scan, before any visit of it. A
     /// [slow](Self::is_slow) visitor may miss such keys.
     fn on_changed(&mut self, _key: &[u8]) -> ControlFlow<()> {
@@ -135,6 +140,7 @@ impl Leaf {
                 let version = make(Some(&entry.newest));
                 let was_live = !entry.newest.is_tombstone();
                 let is_live = !version.is_tombstone();
+                let deleted = (was_live && !is_live).then(|| entry.newest.metadata());
                 assert!(entry.newest.revision() <= version.revision(), "a revision decreased");
                 self.summary.replace(Summary::of(key, &entry.newest), Summary::of(key, &version));
 
@@ -142,6 +148,10 @@ impl Leaf {
                 self.stale = self.stale + usize::from(was_live) + usize::from(!is_live);
                 self.live.set(at, is_live);
                 entry.push(version);
+
+                if let Some(deleted) = deleted {
+                    self.on_deleted(&deleted);
+                }
             }
             Err(at) => {
                 let version = make(None);
@@ -149,6 +159,17 @@ impl Leaf {
                 self.stale += usize::from(version.is_tombstone());
                 self.insert(at, key, version);
             }
+        }
+    }
+
+    /// Raises the bound on the creation revisions if the oldest key was deleted, and had a lease.
+    /// The next waiter for a lock can then skip this leaf. For other keys, the pass over the leaf
+    /// would only slow the deletion of a range.
+    fn on_deleted(&mut self, deleted: &Metadata) {
+        if deleted.lease != 0 && deleted.create_revision == self.summary.created_min {
+            let live = self.live.iter(Direction::Ascending);
+            let created = live.map(|at| self.entries[at].newest.metadata().create_revision);
+            self.summary.created_min = created.fold(i64::MAX, i64::min);
         }
     }
 
@@ -214,7 +235,7 @@ impl Leaf {
     ) -> ControlFlow<()> {
         // Use the summary if the scan only counts the whole leaf, and no key has changed since its
         // revision. The summary describes the newest state of all keys.
-        if self.summary.newest <= revision && span.is_all() && visitor.counts_only() {
+        if self.summary.newest <= revision && span.is_all() && visitor.can_ignore(&self.summary) {
             visitor.count(self.summary.live);
             return ControlFlow::Continue(());
         }

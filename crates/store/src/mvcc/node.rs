@@ -28,7 +28,7 @@ pub(super) enum Body {
 
 /// The totals of a set of keys in their newest state. A read may use the totals only if its
 /// revision is `newest` or later.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Summary {
     /// The number of keys, including deleted ones that no compaction has freed yet.
     pub(crate) keys: usize,
@@ -42,6 +42,10 @@ pub(crate) struct Summary {
     pub(crate) bytes: usize,
     /// An upper bound on the revisions.
     pub(crate) newest: i64,
+    /// A lower bound on the creation revisions of the live keys.
+    pub(crate) created_min: i64,
+    /// An upper bound on the creation revisions of the live keys.
+    pub(crate) created_max: i64,
 }
 
 /// The decision of a traversal about a node.
@@ -60,11 +64,15 @@ impl Summary {
         if newest.is_tombstone() {
             return deleted;
         }
+
+        let created = newest.metadata().create_revision;
         Self {
             live: 1,
             key_bytes: key.len(),
             long_key_bytes: long_key_bytes(key),
             bytes: newest.record_bytes(),
+            created_min: created,
+            created_max: created,
             ..deleted
         }
     }
@@ -81,6 +89,23 @@ impl Summary {
         self.long_key_bytes = self.long_key_bytes - old.long_key_bytes + new.long_key_bytes;
         self.bytes = self.bytes - old.bytes + new.bytes;
         self.newest = self.newest.max(new.newest);
+        self.created_min = self.created_min.min(new.created_min);
+        self.created_max = self.created_max.max(new.created_max);
+    }
+}
+
+impl Default for Summary {
+    fn default() -> Self {
+        Self {
+            keys: 0,
+            live: 0,
+            key_bytes: 0,
+            long_key_bytes: 0,
+            bytes: 0,
+            newest: 0,
+            created_min: i64::MAX,
+            created_max: 0,
+        }
     }
 }
 
@@ -161,6 +186,13 @@ impl Node {
         let before = children[at].summary;
         let upper = children[at].edit(key, change);
         self.summary.replace(before, children[at].summary);
+
+        // A difference cannot raise a minimum.
+        let held_minimum = before.created_min == self.summary.created_min;
+        if held_minimum && before.created_min < children[at].summary.created_min {
+            let bounds = children.iter().map(|child| child.summary.created_min);
+            self.summary.created_min = bounds.fold(i64::MAX, i64::min);
+        }
 
         if let Some(upper) = upper {
             self.summary.add(upper.summary);

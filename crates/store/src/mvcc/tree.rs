@@ -1,7 +1,8 @@
 //! The ordered tree of all keys.
 //!
 //! Each node has a [`Summary`] of its keys. If no key of a subtree changed after the revision of a
-//! scan, the scan uses its summary to count it, or to skip it if all its keys are deleted.
+//! scan, the scan uses its summary to count it, or to skip it if all its keys are deleted. A read
+//! that filters or sorts by creation only counts a subtree whose keys are all too old or too new.
 //!
 //! Leaves are copied on write. A long read can therefore take an *excerpt*, a small tree that
 //! shares a few consecutive leaves, and read it without the lock.
@@ -293,7 +294,7 @@ impl<'s> Scanner<'s> {
             if live == 0 {
                 return Next::Skip;
             }
-            if scan.span.is_all() && visitor.counts_only() {
+            if scan.span.is_all() && visitor.can_ignore(&node.summary) {
                 visitor.count(live);
                 return Next::Skip;
             }

@@ -26,6 +26,7 @@ use quorate_proto::mvccpb::KeyValue;
 use crate::Error;
 use crate::limits::{PAIR_BYTES, STEP_BYTES};
 use crate::mvcc::leaf::Visitor;
+use crate::mvcc::node::Summary;
 use crate::mvcc::span::{Direction, End, Span};
 use crate::mvcc::tree::Scan;
 use crate::mvcc::version::{Metadata, Version};
@@ -433,6 +434,23 @@ impl<'r> Collector<'r> {
         Ok(())
     }
 
+    /// Returns whether [`Self::kept_max`] collected pairs sort before all of these keys, in a sort
+    /// by creation with a small limit. A lock's clients find its oldest and newest claims this way.
+    fn is_outranked_by_creation(&self, keys: &Summary) -> bool {
+        if self.target != SortTarget::Create || SORT_PAIRS_MIN < self.pairs.len() {
+            return false;
+        }
+
+        let sorts_before = |pair: &&KeyValue| {
+            if self.order == SortOrder::Descend {
+                keys.created_max <= pair.create_revision
+            } else {
+                pair.create_revision <= keys.created_min
+            }
+        };
+        self.kept_max <= self.pairs.iter().filter(sorts_before).count()
+    }
+
     /// Returns whether [`Self::kept_max`] collected pairs already sort before this version. The
     /// version then cannot be in the response, and need not be collected.
     fn is_outranked(&self, version: &Version, metadata: &Metadata) -> bool {
@@ -534,6 +552,12 @@ impl Visitor for Collector<'_> {
 
     fn count(&mut self, keys: usize) {
         self.count += keys;
+    }
+
+    fn can_ignore(&self, keys: &Summary) -> bool {
+        let created_max = self.request.max_create_revision;
+        let is_too_new = created_max != 0 && created_max < keys.created_min;
+        self.counts_only() || is_too_new || self.is_outranked_by_creation(keys)
     }
 
     fn is_slow(&self) -> bool {

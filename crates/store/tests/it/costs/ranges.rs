@@ -1,5 +1,7 @@
 //! The steps of ranges, deletions and transactions, and their estimates.
 
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+
 use prost::Message;
 use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use quorate_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
@@ -119,6 +121,76 @@ fn ten_times_the_keys_and_the_history_at_most_double_the_steps() {
     let [small, large] =
         stores.each_mut().map(|fixture| cost(fixture, |fixture| drop(fixture.range(sort.clone()))));
     assert!(5 * small < large, "{small} and {large}");
+}
+
+/// Returns the key of a claim, which ends with the random id of a lease.
+fn claim_key(number: usize) -> String {
+    format!("l/{:x}", BuildHasherDefault::<DefaultHasher>::new().hash_one(number))
+}
+
+/// Queues claims for a lock, and releases the older half. The first claim has the revision 2.
+fn lock_queue(claims: usize) -> Fixture {
+    let mut fixture = Fixture::new();
+    fixture.grant(1, 60).unwrap();
+
+    for number in 0..claims {
+        fixture.attach(&claim_key(number), 1);
+    }
+    for number in 0..claims / 2 {
+        fixture.delete(&claim_key(number), "");
+    }
+    fixture
+}
+
+/// Returns the steps in which the next claims look for their predecessors, at their turn and just
+/// before it.
+fn steps_of_turns(claims: usize) -> u64 {
+    let predecessor = |fixture: &Fixture, number: usize| {
+        let max_create_revision = i64::try_from(number).unwrap() + 1;
+        let earlier = RangeRequest { max_create_revision, limit: 1, ..range("l/", "l0") };
+        fixture.range(sorted(SortTarget::Create, SortOrder::Descend, earlier))
+    };
+
+    cost(&mut lock_queue(claims), |fixture| {
+        for holder in (claims / 2..).take(RUNS) {
+            let response = predecessor(fixture, holder);
+            assert_eq!(response.kvs, []);
+            assert_eq!(response.count, i64::try_from(claims - holder).unwrap());
+
+            assert_eq!(predecessor(fixture, holder + 1).kvs[0].key, claim_key(holder));
+            fixture.delete(&claim_key(holder), "");
+        }
+    })
+}
+
+#[test]
+fn a_waiter_at_the_front_of_a_lock_does_not_visit_the_waiters_behind_it() {
+    at_most_doubles("turns", [1_000, 10_000].map(steps_of_turns));
+}
+
+/// Returns the steps in which new claims find the oldest and the newest one, while the holders
+/// change.
+fn steps_of_arrivals(claims: usize) -> u64 {
+    let first_key = |fixture: &Fixture, order| {
+        let one = RangeRequest { limit: 1, ..range("l/", "l0") };
+        fixture.range(sorted(SortTarget::Create, order, one)).kvs.remove(0).key
+    };
+
+    cost(&mut lock_queue(claims), |fixture| {
+        for (holder, arrival) in (claims / 2..).zip(claims..).take(RUNS) {
+            fixture.attach(&claim_key(arrival), 1);
+            assert_eq!(first_key(fixture, SortOrder::Descend), claim_key(arrival));
+            assert_eq!(first_key(fixture, SortOrder::Ascend), claim_key(holder));
+            fixture.delete(&claim_key(holder), "");
+        }
+    })
+}
+
+#[test]
+fn a_new_claim_finds_both_ends_of_a_lock_without_visiting_all_waiters() {
+    // A scan finds an older claim in a logarithmic number of leaves, and passes some more nodes.
+    let [small, large] = [1_000, 10_000].map(steps_of_arrivals);
+    assert!(large <= 3 * small, "{small} steps became {large}");
 }
 
 #[test]
