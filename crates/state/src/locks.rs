@@ -2,9 +2,12 @@
 //! recipes (`docs/using/locks.md`).
 //!
 //! Each contender *claims* the lock by putting the key `NAME/LEASE`. The oldest key holds the lock.
-//! A waiter watches only its own key and its predecessor, so a release wakes one waiter.
+//! A waiter watches only its own key and one older claim, so a release wakes at most one waiter of
+//! each member.
 //!
 //! This module returns requests and interprets their responses. Its caller executes them.
+
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use prost::Message;
@@ -135,6 +138,41 @@ impl Claim {
         }
 
         Some(change_if(conditions, deletion(self.key.clone())))
+    }
+}
+
+/// The claims whose calls wait at one member.
+///
+/// The keys of a queue are not ordered by age, so the search for a predecessor visits all older
+/// claims. But a waiter may watch any older claim, because it cannot hold the lock before that one
+/// ends. So the list only saves searches, and never decides that a claim holds its lock.
+#[derive(Debug, Default)]
+pub struct WaitingClaims {
+    /// The key of each claim, by its lock and its token.
+    keys: BTreeMap<(Bytes, i64), Bytes>,
+}
+
+impl WaitingClaims {
+    /// Adds the claim of a call that begins to wait.
+    pub fn insert(&mut self, claim: &Claim) {
+        self.keys.insert((claim.name.clone(), claim.token), claim.key.clone());
+    }
+
+    /// Removes the claim of a call that has ended.
+    pub fn remove(&mut self, claim: &Claim) {
+        self.keys.remove(&(claim.name.clone(), claim.token));
+    }
+
+    /// Returns the read of the nearest older claim in the list. If it finds a pair, its response
+    /// may replace that of the first of the [`Claim::reads`].
+    #[must_use]
+    pub fn read_before(&self, claim: &Claim) -> Option<RangeRequest> {
+        let older = (claim.name.clone(), 0)..(claim.name.clone(), claim.token);
+        let (_, key) = self.keys.range(older).next_back()?;
+
+        // The key may have been deleted and created again. Two claims would then await each other.
+        let max_create_revision = claim.token - 1;
+        Some(RangeRequest { key: key.clone(), max_create_revision, ..RangeRequest::default() })
     }
 }
 
@@ -325,6 +363,34 @@ mod tests {
 
         lock.release(&first);
         assert_eq!(lock.position(&third), Position::Holding(6));
+    }
+
+    #[test]
+    fn a_waiter_finds_an_older_claim_of_its_member_without_a_search() {
+        let mut lock = Lock::new();
+        let [first, second, third] = [3, 1, 2].map(|lease| lock.claim(lease));
+
+        let mut waiting = WaitingClaims::default();
+        let of_other_lock = Claim { name: "k".into(), token: 1, ..first.clone() };
+        for claim in [&third, &of_other_lock, &first, &second] {
+            waiting.insert(claim);
+        }
+
+        let older = |lock: &Lock, waiting: &WaitingClaims| {
+            let read = waiting.read_before(&third).unwrap();
+            assert!(read.range_end.is_empty());
+            first_pair(lock.read(&read)).1.map(|pair| pair.key)
+        };
+        assert_eq!(waiting.read_before(&first), None);
+        assert_eq!(older(&lock, &waiting), Some(second.key.clone()));
+
+        // A claim with the same key is now behind the waiter.
+        lock.release(&second);
+        lock.claim(1);
+        assert_eq!(older(&lock, &waiting), None);
+
+        waiting.remove(&second);
+        assert_eq!(older(&lock, &waiting), Some(first.key));
     }
 
     #[test]

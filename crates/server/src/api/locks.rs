@@ -4,13 +4,14 @@
 use std::pin::pin;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use prost::Message;
 use quorate_auth::Access;
 use quorate_http::budget::Charge;
 use quorate_node::Leadership;
-use quorate_proto::etcdserverpb::{RangeRequest, WatchCreateRequest};
+use quorate_proto::etcdserverpb::{RangeRequest, RangeResponse, WatchCreateRequest};
 use quorate_proto::mvccpb::KeyValue;
-use quorate_state::locks::{self, Claim, Holders, Position, first_pair};
+use quorate_state::locks::{self, Claim, Holders, Position, WaitingClaims, first_pair};
 use quorate_store::Notification;
 use tokio::sync::oneshot;
 
@@ -77,9 +78,14 @@ pub(crate) async fn wait(call: &Call, claim: &Claim) -> Result<Option<i64>, Erro
 
 /// Waits like [`wait`], but does not notice if the caller loses its permissions.
 async fn wait_in_queue(call: &Call, claim: &Claim) -> Result<Option<i64>, Error> {
+    let _listed = ListedClaim::new(&call.member.waiting_claims, claim);
+
     loop {
         let [predecessor_read, own_read] = claim.reads();
-        let predecessor = call.range(predecessor_read).await?;
+        let predecessor = match read_older_waiter(call, claim).await? {
+            Some(response) => response,
+            None => call.range(predecessor_read).await?,
+        };
         let own = call.range(own_read).await?;
 
         let watchers = match claim.position([predecessor, own]) {
@@ -92,6 +98,35 @@ async fn wait_in_queue(call: &Call, claim: &Claim) -> Result<Option<i64>, Error>
 
         // The local state may lag, and still contain a claim that has already ended.
         call.linearize().await?;
+    }
+}
+
+/// Reads the nearest older claim that waits at this member, unless there is none or it has ended.
+async fn read_older_waiter(call: &Call, claim: &Claim) -> Result<Option<RangeResponse>, Error> {
+    let Some(request) = call.member.waiting_claims.lock().read_before(claim) else {
+        return Ok(None);
+    };
+
+    let response = call.range(request).await?;
+    Ok(Some(response).filter(|response| !response.kvs.is_empty()))
+}
+
+/// A guard that keeps a claim among the member's waiting claims.
+struct ListedClaim<'a> {
+    list: &'a Mutex<WaitingClaims>,
+    claim: &'a Claim,
+}
+
+impl<'a> ListedClaim<'a> {
+    fn new(list: &'a Mutex<WaitingClaims>, claim: &'a Claim) -> Self {
+        list.lock().insert(claim);
+        Self { list, claim }
+    }
+}
+
+impl Drop for ListedClaim<'_> {
+    fn drop(&mut self) {
+        self.list.lock().remove(self.claim);
     }
 }
 

@@ -24,10 +24,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::TryFutureExt;
+use parking_lot::Mutex;
 use quorate_node::Error as NodeError;
 use quorate_node::internal::RawNode;
 use quorate_proto::etcdserverpb::{AlarmMember, AlarmType, Member as MemberRecord, ResponseHeader};
 use quorate_replica::EnqueueError;
+use quorate_state::locks::WaitingClaims;
 use tokio::time::{sleep, timeout};
 
 use self::auth::AccessControl;
@@ -60,6 +62,7 @@ pub(crate) struct LocalMember {
     pub(crate) telemetry: Telemetry,
     pub(crate) lifecycle: Lifecycle,
     pub(crate) lease_timers: LeaseTimers,
+    pub(crate) waiting_claims: Mutex<WaitingClaims>,
     /// The continuous backup, if it is enabled.
     pub(crate) backup: BackupState,
     pub(crate) clock: SharedClock,

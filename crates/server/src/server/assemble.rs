@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, PoisonError};
 
+use parking_lot::Mutex;
 use quorate_auth::Auth;
 use quorate_backup::data_dir::files;
 use quorate_backup::initial_cluster::Cluster;
@@ -104,6 +105,7 @@ pub(super) async fn start_member(
         telemetry: Telemetry::new(compaction_metrics, config.slow_request_threshold, &directory),
         lifecycle: Lifecycle::default(),
         lease_timers,
+        waiting_claims: Mutex::default(),
         backup,
         clock: SharedClock::new(host.clock()),
     });

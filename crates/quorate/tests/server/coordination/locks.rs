@@ -67,3 +67,37 @@ async fn waiting_lock_calls_leave_a_stream_for_the_release() {
     unlock(channel, "l/1").await;
     assert!(calls.join_all().await.into_iter().flatten().count() >= 100);
 }
+
+#[tokio::test(start_paused = true)]
+async fn waiters_at_several_members_get_the_lock_in_order_although_some_leave() {
+    const WAITERS: i64 = 24;
+    let leaves = |lease: i64| lease % 4 == 0;
+
+    let cluster = Cluster::start(3).await;
+    let client = cluster.members[0].client(WAIT_MAX);
+    for id in 1..=WAITERS {
+        client.lease_grant_with_id(id, 600).await.unwrap();
+    }
+
+    let mut watch = client.watch("l/", WatchOptions::new().prefix()).await.unwrap();
+    let mut calls = JoinSet::new();
+    for (lease, member) in (1..=WAITERS).zip(cluster.members.iter().cycle()) {
+        let channel = member.channel();
+        calls.spawn(async move { lock(channel, lease).await.map(|()| lease) });
+        in_time(watch.next()).await.unwrap();
+    }
+
+    let mut next = async || calls.join_next().await.unwrap().unwrap();
+    assert_eq!(next().await, Ok(1));
+    for lease in (1..=WAITERS).filter(|&lease| leaves(lease)) {
+        client.lease_revoke(lease).await.unwrap();
+        assert!(next().await.is_err());
+    }
+
+    let mut holder = 1;
+    for lease in (2..=WAITERS).filter(|&lease| !leaves(lease)) {
+        client.lease_revoke(holder).await.unwrap();
+        assert_eq!(next().await, Ok(lease));
+        holder = lease;
+    }
+}
