@@ -328,20 +328,22 @@ impl Cluster {
 
     /// Returns the number after `label` in a file of /proc, for each member.
     fn process_field(&self, file: &str, label: &str) -> Outcome<Vec<u64>> {
-        let read = |member: &Process| {
-            let path = format!("/proc/{}/{file}", member.id());
-            let text = std::fs::read_to_string(&path)?;
-            let line = text.lines().find_map(|line| line.strip_prefix(label));
-            let field = line.and_then(|line| line.split_whitespace().next());
-            Ok(field.ok_or_else(|| format!("{path} has no field `{label}`"))?.parse()?)
-        };
-        self.processes().map(read).collect()
+        self.processes().map(|member| process_field(member.id(), file, label)).collect()
     }
 
     /// Returns the disk usage of the first member's data directory, in bytes.
     pub(crate) fn disk(&self) -> Outcome<u64> {
         occupied(&self.members()[0].data_dir)
     }
+}
+
+/// Returns the number after `label` in a file of /proc, for the process with this id.
+pub(crate) fn process_field(id: u32, file: &str, label: &str) -> Outcome<u64> {
+    let path = format!("/proc/{id}/{file}");
+    let text = std::fs::read_to_string(&path)?;
+    let line = text.lines().find_map(|line| line.strip_prefix(label));
+    let field = line.and_then(|line| line.split_whitespace().next());
+    Ok(field.ok_or_else(|| format!("{path} has no field `{label}`"))?.parse()?)
 }
 
 /// Returns the total CPU time of these processes.
