@@ -56,7 +56,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        steps: [faults, transfers tests, memory costs, clients, suites]
+        steps: [faults, transfers tests, memory costs, growth, clients, suites]
     runs-on: ubuntu-24.04
     container:
       image: rust:1.95-bookworm
