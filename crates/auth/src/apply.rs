@@ -72,23 +72,26 @@ impl View {
     }
 
     pub(crate) fn grant_role(&mut self, name: &str, role: &str) -> Reply {
-        let mut user = self.user(name).cloned().ok_or(Error::UserNotFound)?;
+        let user = self.user(name).ok_or(Error::UserNotFound)?;
         require(role == ROOT || self.roles.get(role).is_some(), Error::RoleNotFound)?;
-
-        if user.roles.insert(role.to_owned()) {
-            self.check_usage()?;
-            self.put_user(name, user);
+        if user.roles.contains(role) {
+            return Ok(());
         }
-        Ok(())
+
+        self.check_usage()?;
+        self.edit_user(name, |user| {
+            user.roles.insert(role.to_owned());
+        })
     }
 
     pub(crate) fn revoke_role(&mut self, name: &str, role: &str) -> Reply {
         require(!self.is_enabled || (name, role) != (ROOT, ROOT), Error::InvalidManagement)?;
-        let mut user = self.user(name).cloned().ok_or(Error::UserNotFound)?;
-        require(user.roles.remove(role), Error::RoleNotGranted)?;
+        let user = self.user(name).ok_or(Error::UserNotFound)?;
+        require(user.roles.contains(role), Error::RoleNotGranted)?;
 
-        self.put_user(name, user);
-        Ok(())
+        self.edit_user(name, |user| {
+            user.roles.remove(role);
+        })
     }
 
     pub(crate) fn add_role(&mut self, role: &str) -> Reply {
@@ -182,6 +185,14 @@ impl View {
         self.roles.put(name, role);
         self.merged.on_role_changed(name, &self.users);
         self.revision += 1;
+    }
+
+    /// Changes a user without a copy of all its roles.
+    fn edit_user(&mut self, name: &str, change: impl FnOnce(&mut User)) -> Reply {
+        let mut user = self.users.remove(name).ok_or(Error::UserNotFound)?;
+        change(&mut user);
+        self.put_user(name, user);
+        Ok(())
     }
 
     /// Changes a role without a copy, which would make a series of grants quadratic.

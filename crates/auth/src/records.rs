@@ -15,6 +15,9 @@ pub const ROOT: &str = "root";
 /// The estimated memory of a record, a granted role or a permission, apart from names and keys.
 const ITEM_BYTES: u64 = 256;
 
+/// The number of the field `roles` in [`authpb::User`].
+const ROLES_FIELD: u32 = 3;
+
 /// The bcrypt hash of a password. The default is empty, and matches no password.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct PasswordHash(Bytes);
@@ -66,8 +69,28 @@ impl User {
             name: name.to_owned().into(),
             password: self.password_hash.clone().unwrap_or_default().0,
             roles: self.roles.iter().cloned().collect(),
-            options: Some(UserAddOptions { no_password: self.password_hash.is_none() }),
+            options: Some(self.options()),
         }
+    }
+
+    fn options(&self) -> UserAddOptions {
+        UserAddOptions { no_password: self.password_hash.is_none() }
+    }
+
+    /// Returns the encoding of [`Self::to_etcd`], without a copy of each role. Each change of a user
+    /// needs it for the state's hash.
+    fn encode(&self, name: &str) -> Vec<u8> {
+        let password = self.password_hash.clone().unwrap_or_default().0;
+        let head = authpb::User { name: name.to_owned().into(), password, ..<_>::default() };
+        let mut bytes = head.encode_to_vec();
+
+        for role in &self.roles {
+            prost::encoding::string::encode(ROLES_FIELD, role, &mut bytes);
+        }
+
+        let tail = authpb::User { options: Some(self.options()), ..<_>::default() };
+        bytes.extend(tail.encode_to_vec());
+        bytes
     }
 }
 
@@ -78,7 +101,7 @@ pub(crate) trait Record {
 
 impl Record for User {
     fn measure(&self, name: &str) -> Measure {
-        let mut bytes = self.to_etcd(name).encode_to_vec();
+        let mut bytes = self.encode(name);
         bytes.extend(self.password_revision.to_le_bytes());
         bytes.extend(self.number.to_le_bytes());
         Measure::of(&bytes, self.roles.len())
@@ -153,5 +176,40 @@ impl<R: Record + Clone> Table<R> {
         self.hash ^= measure.hash;
         self.bytes -= measure.bytes;
         Some(record)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::View;
+
+    #[test]
+    fn a_user_is_encoded_like_its_record_in_etcd() {
+        for password_hash in [None, Some(PasswordHash::default()), Some(PasswordHash("$2".into()))]
+        {
+            for lengths in [&[][..], &[0], &[1, 127, 128]] {
+                let roles = lengths.iter().map(|length| "r".repeat(*length)).collect();
+                let password_hash = password_hash.clone();
+                let user = User { password_hash, password_revision: 1, roles, number: 1 };
+                assert_eq!(user.encode("u"), user.to_etcd("u").encode_to_vec());
+            }
+        }
+    }
+
+    #[test]
+    fn a_change_of_one_role_does_not_copy_the_other_roles_of_its_user() {
+        let mut view = View::default();
+        view.add_user("u", None).unwrap();
+        view.add_role("a").unwrap();
+        view.grant_role("u", "a").unwrap();
+
+        let address = |view: &View| view.user("u").unwrap().roles.get("a").unwrap().as_ptr();
+        let before = address(&view);
+
+        view.grant_role("u", ROOT).unwrap();
+        assert_eq!(address(&view), before);
+        view.revoke_role("u", ROOT).unwrap();
+        assert_eq!(address(&view), before);
     }
 }
