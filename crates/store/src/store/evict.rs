@@ -42,7 +42,7 @@ struct Pass {
 #[derive(Debug)]
 enum Phase {
     /// Visits the tree. The view delays a compaction, which would invalidate the cursor.
-    Tree { cursor: WalkCursor, _view: View },
+    Tree { cursor: WalkCursor, _view: Box<View> },
     /// Visits the changes with these numbers.
     History(Range<u64>),
 }
@@ -97,7 +97,10 @@ impl Evictor {
         let view = View::new(Arc::clone(shared), &shared.read(), no_limit, Holder::Store);
         let revisions =
             Revisions { after, through: self.target, compacted: view.status().compacted };
-        Some(Pass { revisions, phase: Phase::Tree { cursor: WalkCursor::default(), _view: view } })
+        Some(Pass {
+            revisions,
+            phase: Phase::Tree { cursor: WalkCursor::default(), _view: Box::new(view) },
+        })
     }
 
     /// Runs one step of a pass. Returns the pass, unless it has ended.
