@@ -17,6 +17,7 @@ mod support;
 mod verdict;
 
 use std::env;
+use std::io::{self, Write};
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
@@ -68,7 +69,8 @@ async fn compare(series: &Series) -> Outcome<Vec<String>> {
     let mut results = Vec::from_iter(series.reported_rows().map(Results::new));
 
     run_round(series, &mut results).await?;
-    if results.iter().any(Results::is_excessive) {
+    if let Some(result) = results.iter().find(|result| result.is_excessive()) {
+        writeln!(io::stderr(), "repeating the series, because of {}", result.line(series.size))?;
         for _ in 1..ROUNDS_MAX {
             run_round(series, &mut results).await?;
         }

@@ -33,7 +33,7 @@ pub(super) fn series() -> Vec<Series> {
         Row::new("restart", Tenfold, Lab::restart),
         Row::repeated("a peek", Same, peek),
         Row::repeated("a deep peek, REST", Same, deep_peek),
-        Row::command("peek jobs --all --max 1000000 -w json", Tenfold),
+        Row::command("peek jobs --all --max 10000 -w json", Same),
         Row::page("/metrics", Same),
         Row::repeated("a single job passes", Same, async |lab| pass(lab, 1).await),
         Row::new("a single job passes, REST", Same, pass_rest),

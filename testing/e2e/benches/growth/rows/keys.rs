@@ -106,7 +106,7 @@ async fn gateway_page(lab: &mut Lab) -> Outcome<()> {
 }
 
 async fn rest_page(lab: &mut Lab) -> Outcome<()> {
-    lab.get(&format!("/kv/{}", deep_key(lab)?)).await?;
+    lab.get(&format!("/kv/{}?encoding=base64", deep_key(lab)?)).await?;
     lab.get(&format!("/kv?prefix={PREFIX}&after={}", deep_key(lab)?)).await.map(drop)
 }
 
