@@ -147,6 +147,12 @@ pub(crate) fn is_get(request: &RangeRequest) -> bool {
     matches!(Span::new(&request.key, &request.range_end).end, End::One)
 }
 
+/// Returns whether a request reads the oldest or the newest current key, as the clients of a lock
+/// do. Its scan usually skips most subtrees.
+pub(crate) fn is_first_by_creation(request: &RangeRequest) -> bool {
+    request.sort_target() == SortTarget::Create && request.limit == 1 && request.revision <= 0
+}
+
 /// Returns whether a request sorts by value, which is slow for large values.
 pub(crate) fn sorts_values(request: &RangeRequest) -> bool {
     request.sort_target == i32::from(SortTarget::Value) && !is_get(request)

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::{RangeRequest, RangeResponse, TxnRequest, TxnResponse};
 
-use crate::ops::range::{SizeLimit, get, is_get, sorts_values};
+use crate::ops::range::{SizeLimit, get, is_first_by_creation, is_get, sorts_values};
 use crate::shared::unloaded::Stubs;
 use crate::shared::{Holder, Shared, Status};
 use crate::watch::SharedWatches;
@@ -120,8 +120,11 @@ impl Reader {
 
     /// Returns whether [`Self::range_unloaded`] should finish within about a millisecond. The
     /// server moves longer reads to a blocking thread, so that they do not delay other clients.
+    ///
+    /// A read of the oldest or newest key counts as short, although it visits all keys if their
+    /// order follows their age. Only an [`Interrupt`] bounds its time.
     pub fn is_short(&self, request: &RangeRequest) -> bool {
-        if is_get(request) {
+        if is_get(request) || is_first_by_creation(request) {
             return true;
         }
         let may_read_files = sorts_values(request) && self.has_files();

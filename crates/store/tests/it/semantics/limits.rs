@@ -183,6 +183,12 @@ fn a_reader_distinguishes_short_reads_from_long_ones() {
         assert_eq!(fixture.reader.is_short_txn(&nested), is_short, "{nested:?}");
     }
 
+    // The holder of a lock with many waiters needs no other thread.
+    let newest = sorted(SortTarget::Create, all());
+    assert!(fixture.reader.is_short(&newest));
+    assert!(!fixture.reader.is_short(&RangeRequest { revision: 2, ..newest.clone() }));
+    assert!(!fixture.reader.is_short(&RangeRequest { limit: 100, ..newest }));
+
     // The reads of a transaction add up.
     assert!(!fixture.reader.is_short_txn(&txn(vec![op(range("0000", "1000")); 2])));
 }
