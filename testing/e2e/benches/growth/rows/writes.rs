@@ -94,7 +94,8 @@ async fn import(lab: &mut Lab) -> Outcome<()> {
     writeln!(file, "]")?;
     file.flush()?;
 
-    lab.run("import keys.json").await?;
+    // The start of the member has written the first key.
+    lab.run("import keys.json --overwrite").await?;
     expect_count(lab.count(PREFIX).await?, lab.size)
 }
 
