@@ -77,8 +77,8 @@ impl User {
         UserAddOptions { no_password: self.password_hash.is_none() }
     }
 
-    /// Returns the encoding of [`Self::to_etcd`], without a copy of each role. Each change of a user
-    /// needs it for the state's hash.
+    /// Returns the encoding of [`Self::to_etcd`], without a copy of each role. Each change of a
+    /// user needs it for the state's hash.
     fn encode(&self, name: &str) -> Vec<u8> {
         let password = self.password_hash.clone().unwrap_or_default().0;
         let head = authpb::User { name: name.to_owned().into(), password, ..<_>::default() };

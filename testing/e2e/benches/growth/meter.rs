@@ -14,8 +14,8 @@ use crate::verdict::Cost;
 /// The pause between two readings of the memory.
 const SAMPLE_PAUSE: Duration = Duration::from_millis(4);
 
-/// The period in which a member must be idle, for its background work to count as finished. A member
-/// starts periodic work and returns its free memory once a second.
+/// The period in which a member must be idle, for its background work to count as finished. A
+/// member starts periodic work and returns its free memory once a second.
 const QUIET_TIME: Duration = Duration::from_millis(1100);
 /// The processor time that its timers may use in that period.
 const QUIET_SECONDS_MAX: f64 = 0.015;

@@ -170,16 +170,16 @@ fn a_waiter_at_the_front_of_a_lock_does_not_visit_the_waiters_behind_it() {
 
 /// Returns the steps in which new claims find the oldest and the newest one, while the holders
 /// change.
-fn steps_of_arrivals(claims: usize) -> u64 {
+fn steps_of_new_claims(claims: usize) -> u64 {
     let first_key = |fixture: &Fixture, order| {
         let one = RangeRequest { limit: 1, ..range("l/", "l0") };
         fixture.range(sorted(SortTarget::Create, order, one)).kvs.remove(0).key
     };
 
     cost(&mut lock_queue(claims), |fixture| {
-        for (holder, arrival) in (claims / 2..).zip(claims..).take(RUNS) {
-            fixture.attach(&claim_key(arrival), 1);
-            assert_eq!(first_key(fixture, SortOrder::Descend), claim_key(arrival));
+        for (holder, newest) in (claims / 2..).zip(claims..).take(RUNS) {
+            fixture.attach(&claim_key(newest), 1);
+            assert_eq!(first_key(fixture, SortOrder::Descend), claim_key(newest));
             assert_eq!(first_key(fixture, SortOrder::Ascend), claim_key(holder));
             fixture.delete(&claim_key(holder), "");
         }
@@ -189,7 +189,7 @@ fn steps_of_arrivals(claims: usize) -> u64 {
 #[test]
 fn a_new_claim_finds_both_ends_of_a_lock_without_visiting_all_waiters() {
     // A scan finds an older claim in a logarithmic number of leaves, and passes some more nodes.
-    let [small, large] = [1_000, 10_000].map(steps_of_arrivals);
+    let [small, large] = [1_000, 10_000].map(steps_of_new_claims);
     assert!(large <= 3 * small, "{small} steps became {large}");
 }
 
