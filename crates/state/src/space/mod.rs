@@ -123,11 +123,13 @@ impl Space {
             resident,
             used: self.usage(Resource::Memory).used(),
             tombstones: self.sizes.tombstones,
+            expiring: self.expiring_tombstones(now),
             unflushed: self.sizes.unflushed,
             cached,
             keys: self.sizes.keys,
         };
         self.resident.on_sample(now, sample);
+        self.track_tombstones(now);
     }
 
     /// Handles the end of a defragmentation. Call this [`PURGE_TIME`] after its last step.

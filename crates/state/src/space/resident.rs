@@ -31,6 +31,12 @@ const HOLD_TIME: Duration = Duration::from_secs(5);
 /// The memory that the deletion of a key needs until a checkpoint frees its tombstone.
 const DELETE_BYTES: u64 = 160;
 
+/// The memory that a deletion needs for each key while it is applied.
+const DELETE_PEAK_BYTES: u64 = 216;
+
+/// The divisor of the limit that yields the memory of the writes which pass before an alarm.
+const OVERSHOOT_DIVISOR: u64 = 32;
+
 /// The divisor of the limit that yields the memory which must stay free.
 const RESERVE_DIVISOR: u64 = 8;
 
@@ -49,6 +55,8 @@ pub(super) struct Sample {
     pub(super) used: u64,
     /// The estimated memory of the tombstones.
     pub(super) tombstones: u64,
+    /// The part of `tombstones` that is about to be freed. Writes wait for it if they need it.
+    pub(super) expiring: u64,
     /// The memory of the large values that wait for a checkpoint.
     pub(super) unflushed: u64,
     /// The memory of the cached values.
@@ -152,8 +160,8 @@ impl Resident {
         has_lasted && !self.is_defragmenting()
     }
 
-    /// Returns the usage at which the resident memory would reach seven eighths of the limit.
-    /// Deletes are never refused, so the rest must also suffice for the deletion of all keys.
+    /// Returns the usage at which the resident memory would reach seven eighths of the limit,
+    /// even after the deletion of all keys.
     ///
     /// It is at least an eighth of the limit. A smaller state is not why memory is short, and
     /// deletes could not end its alarm.
@@ -163,16 +171,26 @@ impl Resident {
 
     /// Returns the memory that one large response may use beside that of the last sample.
     pub(super) fn response_bytes_max(&self) -> u64 {
-        let resident_max = self.resident_max(self.limit / RESERVE_DIVISOR);
-        let available = resident_max.saturating_sub(self.last.resident);
+        // A response is short-lived, so a delete beside it needs only a quarter of the reserve.
+        let reserve = self.limit / RESERVE_DIVISOR;
+        let reserve = reserve.max(self.last.keys * DELETE_BYTES + reserve / 4);
+
+        let available = self.limit.saturating_sub(reserve + self.last.resident);
         available.max(self.limit / RESPONSE_MIN_DIVISOR)
     }
 
-    /// Returns the resident memory that leaves `reserve` free, or more if the tombstones need it.
-    fn resident_max(&self, reserve: u64) -> u64 {
-        // Even the deletion of all keys must leave a quarter of the reserve.
-        let reserve_for_deletes = self.last.keys * DELETE_BYTES + reserve / 4;
-        self.limit.saturating_sub(reserve.max(reserve_for_deletes))
+    /// Returns the memory that must stay free for new data to be stored.
+    fn reserve(&self) -> u64 {
+        let whole = self.limit / RESERVE_DIVISOR;
+
+        // A defragmentation may make the alarm unnecessary, so it gets half of the reserve.
+        let reserve = if self.is_defragmenting() { whole / 2 } else { whole };
+
+        // Deletes are never refused, so even that of all keys must leave the whole reserve. The
+        // deletion of a few keys needs less, or no defragmentation could get its half.
+        let deletion = self.last.keys * DELETE_PEAK_BYTES;
+        let margin = deletion.min(whole + self.limit / OVERSHOOT_DIVISOR);
+        reserve.max(deletion + margin)
     }
 
     /// Returns whether the caller must defragment the state.
@@ -238,16 +256,11 @@ impl Resident {
 
     /// Derives the capacity from the last sample, and holds it if the usage exceeds it.
     fn update_capacity(&mut self, now: Duration) {
-        let Sample { resident, used, .. } = self.last;
-
-        // A defragmentation may make the alarm unnecessary, so it gets half of the reserve.
-        let mut reserve = self.limit / RESERVE_DIVISOR;
-        if self.is_defragmenting() {
-            reserve /= 2;
-        }
+        let Sample { resident, used, expiring, .. } = self.last;
+        let resident_max = self.limit.saturating_sub(self.reserve());
 
         // The usage may grow by as much as the resident memory may, or must shrink by its excess.
-        let used_max = used.saturating_add(self.resident_max(reserve)).saturating_sub(resident);
+        let used_max = (used + expiring).saturating_add(resident_max).saturating_sub(resident);
         self.capacity = used_max.max(self.limit / CAPACITY_MIN_DIVISOR);
 
         if self.capacity < used {
@@ -332,7 +345,32 @@ mod tests {
             ..Sample::default()
         };
         check.on_sample(Duration::ZERO, sample);
-        assert_eq!([check.capacity() >> 20, check.response_bytes_max() >> 20], [568, 168]);
+        assert_eq!([check.capacity() >> 20, check.response_bytes_max() >> 20], [338, 168]);
+    }
+
+    #[test]
+    fn the_deletion_of_all_keys_at_the_capacity_stays_under_nine_tenths_of_the_limit() {
+        // A tiny key has these sizes in a real member. Its deletion needs as much as it does.
+        const USAGE_BYTES: u64 = 220;
+        const RESIDENT_BYTES: u64 = 195;
+        const DELETION_BYTES: u64 = 211;
+
+        for limit in [512 << 20, 2 << 30, 8 << 30] {
+            for earlier_tombstones in [0, limit / 4, limit / 2] {
+                let mut check = Resident::new(limit);
+                let mut sample = Sample::default();
+                while sample.used <= check.capacity() {
+                    sample.keys += limit / 50_000;
+                    sample.used = sample.keys * USAGE_BYTES;
+                    sample.tombstones = earlier_tombstones;
+                    sample.resident = earlier_tombstones + sample.keys * RESIDENT_BYTES;
+                    check.on_sample(Duration::ZERO, sample);
+                }
+
+                let peak = sample.resident + sample.keys * DELETION_BYTES;
+                assert!(peak < limit / 10 * 9, "{sample:?}");
+            }
+        }
     }
 
     #[test]

@@ -160,6 +160,26 @@ fn tombstones_delay_large_writes_for_a_while_but_are_never_part_of_the_usage() {
 }
 
 #[test]
+fn tombstones_lower_the_capacity_only_once_writes_have_waited_for_them_in_vain() {
+    let compacted_tombstones = 140 * MIB;
+    let sizes = Sizes {
+        data: 50 * MIB,
+        keys: 250_000,
+        tombstones: 2 * compacted_tombstones,
+        compacted_tombstones,
+        ..Sizes::default()
+    };
+    let mut space = sole_voter(CAPACITY, sizes);
+
+    space.on_resident(START, 420 * MIB, 0);
+    assert!(100 * MIB < space.capacity(Resource::Memory));
+    assert_eq!(verdict_at(&space, 0, LARGE), Verdict::Delayed);
+
+    space.on_resident(Duration::from_secs(10), 420 * MIB, 0);
+    assert_eq!(space.capacity(Resource::Memory), LIMIT / 8);
+}
+
+#[test]
 fn a_member_near_its_memory_limit_first_delays_new_data_and_then_refuses_it() {
     let mut space = sole_voter(CAPACITY, Sizes::default());
     let measure = |space: &mut Space, second, resident| {

@@ -268,6 +268,12 @@ impl Space {
         self.crowded_since = is_crowded.then_some(self.crowded_since.unwrap_or(now));
     }
 
+    /// Returns the memory of the tombstones for which writes wait instead of raising an alarm.
+    pub(super) fn expiring_tombstones(&self, now: Duration) -> u64 {
+        let is_overdue = self.crowded_since.is_some_and(|since| since + TOMBSTONES_WAIT_MAX <= now);
+        if is_overdue { 0 } else { self.tombstones_excess() }
+    }
+
     /// Returns the memory by which the compacted tombstones exceed their share.
     fn tombstones_excess(&self) -> u64 {
         let share = self.capacity(Resource::Memory) / TOMBSTONES_DIVISOR;

@@ -56,6 +56,12 @@ impl Load {
         }
     }
 
+    /// Returns the alarm state of full members, if it is certain. The tombstones of tiny keys lower
+    /// the capacity, and their alarm ends as soon as the members have freed some memory.
+    fn alarm(self) -> Option<bool> {
+        if matches!(self, Self::TinyKeys) { None } else { Some(true) }
+    }
+
     /// Writes until the members are full.
     async fn fill(self, members: &[Member]) {
         self.flood(members).await;
@@ -103,13 +109,15 @@ pub(crate) fn checked_peak(member: &Member) -> u64 {
 }
 
 /// Waits until all members have the same keys and the expected alarm state. Prints their peaks.
-async fn settle(members: &[Member], is_full: bool, step: &str) {
+async fn settle(members: &[Member], alarm: Option<bool>, step: &str) {
     let mut counts = Vec::new();
     for member in members {
         member.wait_until_ready();
         let all = RangeOptions::new().prefix().count_only();
         counts.push(member.client(WAIT_MAX).get("k", all).await.unwrap().count);
-        wait_for_alarm(&member.client_url(), is_full).await;
+        if let Some(is_full) = alarm {
+            wait_for_alarm(&member.client_url(), is_full).await;
+        }
     }
     assert_eq!(counts, [counts[0]; 3]);
     let used = members[0].status().await.unwrap().db_size >> 20;
@@ -135,19 +143,19 @@ async fn survives(load: Load) {
     let mut cluster = Cluster::new(3);
     let members = &mut cluster.members;
     members.iter_mut().for_each(spawn);
-    settle(members, false, "started").await;
+    settle(members, Some(false), "started").await;
     prepare(&members[0]).await;
     // Tombstones outlast a round, so the peak of tiny keys needs several rounds.
     let rounds = if matches!(load, Load::TinyKeys) { 8 } else { 2 };
     for _ in 0..rounds {
         clear(&members[0]).await;
         load.fill(members).await;
-        settle(members, true, "filled").await;
+        settle(members, load.alarm(), "filled").await;
     }
 
     members.iter_mut().for_each(Member::kill);
     members.iter_mut().for_each(spawn);
-    settle(members, true, "restarted").await;
+    settle(members, load.alarm(), "restarted").await;
 
     // The large values displace the log, so the third member needs a snapshot while it is full.
     members[2].kill();
@@ -156,15 +164,15 @@ async fn survives(load: Load) {
         load.fill(&members[..2]).await;
     }
     spawn(&mut members[2]);
-    settle(members, true, "caught up").await;
+    settle(members, load.alarm(), "caught up").await;
     members[2].process().stderr.wait_for("installed");
 
     members[2].kill();
     fs::remove_dir_all(&members[2].data_dir).unwrap();
     spawn(&mut members[2]);
-    settle(members, true, "replaced a disk").await;
+    settle(members, load.alarm(), "replaced a disk").await;
     clear(&members[0]).await;
-    settle(members, false, "cleared").await;
+    settle(members, Some(false), "cleared").await;
 }
 
 #[tokio::test]
