@@ -27,13 +27,17 @@ pub(super) const LOST_VALUES_HINT: &str = "see docs/recovering/damaged-files.md"
 const PERMISSION_HINT: &str = "check the user's roles with 'quorate user get NAME --detail'";
 const TOKEN_HINT: &str = "use --user, or a new token";
 
+const REQUEST_SIZE_HINT: &str =
+    "split it into smaller requests; --max-request-bytes is the limit, and 1.5 MiB by default";
+
 /// The errors for which the command line suggests a fix.
 const HINTS: &[(ErrorKind, &str)] = &[
     (ErrorKind::Compacted, "use a later revision"),
     (ErrorKind::FutureRevision, "use an earlier revision"),
     (ErrorKind::EmptyKey, "specify a non-empty key, or use --prefix for all keys"),
     (ErrorKind::TooManyOps, "send fewer pairs per request"),
-    (ErrorKind::RequestTooLarge, "split it into smaller requests"),
+    (ErrorKind::RequestTooLarge, REQUEST_SIZE_HINT),
+    (ErrorKind::TooLargeToReceive, REQUEST_SIZE_HINT),
     (ErrorKind::NoSpace, NO_SPACE_HINT),
     (ErrorKind::TopicNotFound, "run 'quorate topic create NAME'"),
     (ErrorKind::TopicExists, "use it, or change its limits with 'quorate topic update'"),

@@ -160,7 +160,7 @@ impl From<Error> for ApiError {
             Error::QuotaExceeded => {
                 let text = format!(
                     "{error}: nothing was changed; delete data and compact the history, take \
-                     or purge messages, or raise the quota"
+                     or purge messages, or add space; 'quorate doctor' shows what is short"
                 );
                 Self::new(StatusCode::INSUFFICIENT_STORAGE, text).with_kind(ErrorKind::NoSpace)
             }
