@@ -212,11 +212,13 @@ impl<M: RawStateMachine> Machine<M> {
         awaits_values || (frees_memory && self.report.resources.retains_too_much)
     }
 
-    /// Asks an idle state machine whether it is full. The answer can change even if no entry is
-    /// applied.
+    /// Asks an idle state machine whether it is full, or retains too much. The answers can change
+    /// even if no entry is applied.
     pub(crate) fn poll_fullness(&mut self) {
         if let Some(machine) = self.get() {
-            self.report.resources.is_full = machine.resource_status().is_full;
+            let status = machine.resource_status();
+            self.report.resources.is_full = status.is_full;
+            self.report.resources.retains_too_much = status.retains_too_much;
         }
     }
 

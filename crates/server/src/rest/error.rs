@@ -168,8 +168,8 @@ impl From<Error> for ApiError {
                 Self::unavailable("the disk is full: nothing was changed; free some space")
             }
             Error::MemoryFull => Self::unavailable(
-                "this member's memory is full: nothing was changed; try another member, and run \
-                 'quorate doctor'",
+                "this member's memory is full, so this attempt changed nothing; retry at another \
+                 member, and run 'quorate doctor'",
             ),
             Error::TooLarge | Error::MessageTooLarge { .. } => {
                 Self::too_large("the request is too large; --max-request-bytes is the limit")
@@ -209,7 +209,7 @@ impl ApiError {
     /// Converts an error of a lease, a lock, an acknowledgement, a waiting take or a login.
     /// These report the same texts as gRPC, except for the quota and for denials.
     pub(crate) fn with_grpc_text(error: Error) -> Self {
-        use Error::{DiskFull, MemoryFull, Session, Stopped, TimedOut, TooManyRequests};
+        use Error::{DiskFull, Session, Stopped, TimedOut, TooManyRequests};
 
         let text = error.to_string();
         if matches!(error, Error::TooLarge) {
@@ -217,10 +217,8 @@ impl ApiError {
         }
 
         // The usual conversion supplies the status and the header, but rewords these errors.
-        let is_reworded = matches!(
-            error,
-            DiskFull | MemoryFull | Session(_) | Stopped | TimedOut | TooManyRequests
-        );
+        let is_reworded =
+            matches!(error, DiskFull | Session(_) | Stopped | TimedOut | TooManyRequests);
         let converted = Self::from(error);
         if is_reworded { Self { error: Some(text), ..converted } } else { converted }
     }

@@ -119,17 +119,17 @@ impl Space {
     /// Handles a measurement of the `resident` memory, which includes the `cached` values. Follow
     /// it with [`Self::exchange_capacities`].
     pub fn on_resident(&mut self, now: Duration, resident: u64, cached: u64) {
-        let sample = Sample {
-            resident,
-            used: self.usage(Resource::Memory).used(),
-            tombstones: self.sizes.tombstones,
-            expiring: self.expiring_tombstones(now),
-            unflushed: self.sizes.unflushed,
-            cached,
-            keys: self.sizes.keys,
-        };
+        let sample =
+            Sample { resident, cached, expiring: self.expiring_tombstones(now), ..self.sample() };
         self.resident.on_sample(now, sample);
         self.track_tombstones(now);
+    }
+
+    /// Returns a sample that has only the current sizes of the state.
+    fn sample(&self) -> Sample {
+        let Sizes { tombstones, unflushed, keys, .. } = self.sizes;
+        let used = self.usage(Resource::Memory).used();
+        Sample { used, tombstones, unflushed, keys, ..Sample::default() }
     }
 
     /// Handles the end of a defragmentation. Call this [`PURGE_TIME`] after its last step.
@@ -304,6 +304,11 @@ impl Space {
     /// Returns the resource of which this member has too little for its cluster's data.
     #[must_use]
     pub fn lacking_resource(&self) -> Option<Resource> {
+        // The clients of such a member can use its peers, and free its memory by leaving.
+        if self.is_memory_full() && 1 < self.voters.len() {
+            return Some(Resource::Memory);
+        }
+
         Resource::ALL.into_iter().find(|&resource| {
             let capacities = self.capacities(resource);
             let used = self.usage(resource).used();
@@ -361,6 +366,22 @@ impl Space {
     #[must_use]
     pub fn response_bytes_max(&self) -> u64 {
         self.resident.response_bytes_max()
+    }
+
+    /// Returns the memory limit that this member needs for its present data and load.
+    #[must_use]
+    pub fn memory_needed(&self) -> MemoryLimit {
+        let of_usage = MemoryLimit::for_usage(self.usage(Resource::Memory).used());
+
+        // If the resident memory is the cause, the usual limit is not enough.
+        let of_resident = (self.resident.bytes() + self.resident.deletion_bytes()) / 3 * 4;
+        MemoryLimit::new(of_usage.bytes().max(of_resident))
+    }
+
+    /// Returns the memory that the deletion of all keys would add to [`Self::resident_bytes`].
+    #[must_use]
+    pub fn deletion_bytes(&self) -> u64 {
+        self.resident.deletion_bytes()
     }
 
     /// Returns the resident memory at its last measurement, or 0 before the first.

@@ -71,6 +71,11 @@ impl Sample {
         self.resident.saturating_sub(self.state_bytes() + self.cached)
     }
 
+    /// Returns the memory that the deletion of all keys would add.
+    fn deletion_bytes(self) -> u64 {
+        self.keys * DELETE_PEAK_BYTES
+    }
+
     /// Returns the estimated memory of all that entries add.
     fn state_bytes(self) -> u64 {
         self.used + self.tombstones + self.unflushed
@@ -93,10 +98,21 @@ pub(super) struct Resident {
     /// The bytes freed since the defragmentation began. It may have missed their holes.
     freed: u64,
     phase: Phase,
-    /// The time since which each sample has been in the reserve.
-    exhausted_since: Option<Duration>,
+    reserve: Reserve,
     /// True if the last two samples were nearly equal.
     is_unchanged: bool,
+}
+
+/// The state of the memory that must stay free.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Reserve {
+    Free,
+    /// Large writes wait, because the memory may still be freed.
+    InUse {
+        since: Duration,
+    },
+    /// Large writes are refused.
+    Exhausted,
 }
 
 /// The progress towards the next defragmentation.
@@ -121,7 +137,7 @@ impl Resident {
             last: Sample::default(),
             freed: 0,
             phase: Phase::Idle { paused_until: Duration::ZERO },
-            exhausted_since: None,
+            reserve: Reserve::Free,
             is_unchanged: false,
         }
     }
@@ -134,7 +150,7 @@ impl Resident {
     /// Returns whether nothing is urgent, so that an idle member may take its samples less often.
     pub(super) fn is_steady(&self) -> bool {
         let is_idle = matches!(self.phase, Phase::Idle { .. });
-        let has_space = self.last.used <= self.capacity && self.exhausted_since.is_none();
+        let has_space = self.last.used <= self.capacity && self.reserve == Reserve::Free;
         is_idle && has_space && self.is_unchanged
     }
 
@@ -143,21 +159,26 @@ impl Resident {
         self.last.resident
     }
 
+    /// Returns the memory that the deletion of all keys would add to the last sample.
+    pub(super) fn deletion_bytes(&self) -> u64 {
+        self.last.deletion_bytes()
+    }
+
     /// Returns the memory that remains until half of the reserve is used, or `None` while the
-    /// reserve is untouched. `state_bytes` are the usage, the tombstones and the unflushed values.
-    pub(super) fn margin(&self, state_bytes: u64) -> Option<u64> {
+    /// reserve is untouched. Only the sizes of the state matter in the `current` sample.
+    pub(super) fn margin(&self, current: Sample) -> Option<u64> {
         // A burst can add much between two samples, so its growth is assumed to be resident too.
-        let growth = state_bytes.saturating_sub(self.last.state_bytes());
-        let free = self.limit.saturating_sub(self.last.resident + growth);
+        let growth = current.state_bytes().saturating_sub(self.last.state_bytes());
+        let needed = self.last.resident + growth + current.deletion_bytes();
+        let free = self.limit.saturating_sub(needed);
 
         let reserve = self.limit / RESERVE_DIVISOR;
         (self.last.resident != 0 && free < reserve).then(|| free.saturating_sub(reserve / 2))
     }
 
     /// Returns whether the reserve is in use, and nothing remains that writes could wait for.
-    pub(super) fn is_full(&self, now: Duration) -> bool {
-        let has_lasted = self.exhausted_since.is_some_and(|since| since + REFUSAL_DELAY <= now);
-        has_lasted && !self.is_defragmenting()
+    pub(super) fn is_full(&self) -> bool {
+        self.reserve == Reserve::Exhausted
     }
 
     /// Returns the usage at which the resident memory would reach seven eighths of the limit,
@@ -180,17 +201,16 @@ impl Resident {
     }
 
     /// Returns the memory that must stay free for new data to be stored.
-    fn reserve(&self) -> u64 {
+    fn reserve_bytes(&self) -> u64 {
         let whole = self.limit / RESERVE_DIVISOR;
 
-        // A defragmentation may make the alarm unnecessary, so it gets half of the reserve.
-        let reserve = if self.is_defragmenting() { whole / 2 } else { whole };
+        // Deletes are never refused, so even that of all keys must leave the whole reserve.
+        let deletion = self.last.deletion_bytes();
+        let overshoot = deletion.min(self.limit / OVERSHOOT_DIVISOR);
 
-        // Deletes are never refused, so even that of all keys must leave the whole reserve. The
-        // deletion of a few keys needs less, or no defragmentation could get its half.
-        let deletion = self.last.keys * DELETE_PEAK_BYTES;
-        let margin = deletion.min(whole + self.limit / OVERSHOOT_DIVISOR);
-        reserve.max(deletion + margin)
+        // A defragmentation may make the alarm unnecessary, so it gets up to half of the reserve.
+        let lent = if self.is_defragmenting() { (whole / 2).saturating_sub(deletion) } else { 0 };
+        whole + deletion + overshoot - lent
     }
 
     /// Returns whether the caller must defragment the state.
@@ -209,15 +229,30 @@ impl Resident {
         let has_moved = STEADY_CHANGE_BYTES < self.last.resident.abs_diff(sample.resident);
         self.is_unchanged = self.last.used == sample.used && !has_moved;
         self.last = sample;
-
-        let is_exhausted = self.margin(sample.state_bytes()).is_some();
-        self.exhausted_since = is_exhausted.then_some(self.exhausted_since.unwrap_or(now));
-
         self.waste_min = self.waste_min.min(sample.waste());
         self.phase = self.next_phase(now);
+        self.reserve = self.next_reserve(now);
 
         if self.held_until <= now {
             self.update_capacity(now);
+        }
+    }
+
+    /// Returns the state of the reserve that follows from the last sample.
+    fn next_reserve(&self, now: Duration) -> Reserve {
+        if self.margin(self.last).is_none() {
+            return Reserve::Free;
+        }
+
+        match self.reserve {
+            Reserve::Free => Reserve::InUse { since: now },
+            Reserve::InUse { since }
+                if since + REFUSAL_DELAY <= now && !self.is_defragmenting() =>
+            {
+                Reserve::Exhausted
+            }
+            // A further defragmentation must not look like a recovery.
+            Reserve::InUse { .. } | Reserve::Exhausted => self.reserve,
         }
     }
 
@@ -257,7 +292,7 @@ impl Resident {
     /// Derives the capacity from the last sample, and holds it if the usage exceeds it.
     fn update_capacity(&mut self, now: Duration) {
         let Sample { resident, used, expiring, .. } = self.last;
-        let resident_max = self.limit.saturating_sub(self.reserve());
+        let resident_max = self.limit.saturating_sub(self.reserve_bytes());
 
         // The usage may grow by as much as the resident memory may, or must shrink by its excess.
         let used_max = (used + expiring).saturating_add(resident_max).saturating_sub(resident);

@@ -196,8 +196,30 @@ fn a_member_near_its_memory_limit_first_delays_new_data_and_then_refuses_it() {
     // The defragmentation has freed nothing.
     space.on_defragmented(Duration::from_secs(9));
     assert_eq!(measure(&mut space, 10, 480 * MIB), [admitted, refused, refused]);
+
+    // Further waste starts another one, which is no recovery.
+    assert_eq!(measure(&mut space, 10, 500 * MIB), [admitted, refused, refused]);
+    assert!(space.is_defragmenting());
+
     assert_eq!(measure(&mut space, 11, 449 * MIB), [admitted, admitted, refused]);
     assert_eq!(measure(&mut space, 12, 448 * MIB), [admitted; 3]);
+}
+
+#[test]
+fn a_member_with_full_memory_is_impaired_only_if_it_has_peers() {
+    for (voters, expected) in [(vec![1], None), (vec![1, 2, 3], Some(Resource::Memory))] {
+        let mut space = sole_voter(CAPACITY, Sizes::default());
+        space.on_voters(voters, true);
+
+        let later = Duration::from_secs(5);
+        space.on_resident(START, 480 * MIB, 0);
+        space.on_defragmented(later);
+        assert_eq!(space.lacking_resource(), None);
+
+        space.on_resident(later, 480 * MIB, 0);
+        assert_eq!(space.lacking_resource(), expected);
+        assert_eq!(space.memory_needed().bytes(), 640 * MIB);
+    }
 }
 
 #[test]
@@ -206,6 +228,8 @@ fn the_growth_since_the_last_measurement_counts_as_resident() {
         Sizes { data: 49 * MIB, ..Sizes::default() },
         Sizes { tombstones: 49 * MIB, ..Sizes::default() },
         Sizes { unflushed: 49 * MIB, ..Sizes::default() },
+        // Their deletion would need that memory, and is never refused.
+        Sizes { keys: 240_000, ..Sizes::default() },
     ];
     for sizes in grown {
         let mut space = sole_voter(CAPACITY, Sizes::default());

@@ -183,7 +183,7 @@ impl Space {
 
         Gate {
             has_alarm: !self.alarms.is_empty(),
-            refused_above: self.is_memory_full(now).then_some(resident_growth_max),
+            refused_above: self.is_memory_full().then_some(resident_growth_max),
             size_max,
             is_disk_full: obstacles.is_disk_full,
         }
@@ -203,8 +203,9 @@ impl Space {
 
     /// Returns whether this member refuses new data, because it is close to its memory limit.
     #[must_use]
-    pub fn is_memory_full(&self, now: Duration) -> bool {
-        self.resident.is_full(now)
+    pub fn is_memory_full(&self) -> bool {
+        // An alarm already stops all new data, and must not cost the cluster its members too.
+        self.resident.is_full() && self.alarms.is_empty()
     }
 
     /// Returns whether this member must stop applying while its background work frees memory.
@@ -296,8 +297,7 @@ impl Space {
 
     /// Returns the resident memory that small writes may still add, if the reserve is in use.
     fn resident_margin(&self) -> Option<u64> {
-        let used = self.usage(Resource::Memory).used();
-        self.resident.margin(used + self.sizes.tombstones + self.sizes.unflushed)
+        self.resident.margin(self.sample())
     }
 }
 

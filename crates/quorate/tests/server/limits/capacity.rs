@@ -6,10 +6,9 @@ use quorate_client::{Client, DeleteOptions, Error, PutOptions, RangeOptions};
 use quorate_harness::clients::http::Request;
 use quorate_harness::process::WAIT_MAX;
 use quorate_harness::quota::{fill, is_no_space, wait_for_alarm};
+use quorate_harness::wait_for;
 use quorate_log::MemDisk;
 use quorate_node::internal::Impairment;
-use quorate_proto::etcdserverpb::PutRequest;
-use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_server::Volume;
 use quorate_servers::capacity::{CROWDED, SMALL, status, wait_for_impairment};
 use quorate_servers::values::value;
@@ -176,38 +175,50 @@ async fn the_quota_of_memory_follows_the_limit() {
     wait_for_quota(member, QUOTA, |quota| quota == f64::from(160 << 20)).await;
 }
 
-#[tokio::test(start_paused = true)]
-async fn a_member_near_its_memory_limit_refuses_new_data_and_the_verdict_says_why() {
-    let mut cluster = Cluster::new(3);
+/// Starts members with a tiny state, and waits until the first has no memory for new data.
+async fn start_with_full_memory(count: usize) -> Cluster {
+    let mut cluster = Cluster::new(count);
     cluster.members.iter_mut().for_each(|member| member.memory_limit = 512 << 20);
     cluster.start_all().await;
-    let [full, other] = [0, 1].map(|at| &cluster.members[at]);
-    let client = full.client(WAIT_MAX);
-    put(&client, 0).await.unwrap();
+    put(&cluster.members[0].client(WAIT_MAX), 0).await.unwrap();
 
-    // The data is tiny, so no alarm or delete could help.
-    full.set_resident_bytes(490 << 20);
+    cluster.members[0].set_resident_bytes(490 << 20);
     logs::wait_for("refuses new data, because it uses 490.0 MiB of its memory limit").await;
+    cluster
+}
 
-    let request = PutRequest { key: "refused".into(), ..PutRequest::default() };
-    let refusal = KvClient::new(full.channel()).put(request).await.unwrap_err();
-    assert_eq!(refusal.message(), "etcdserver: mvcc: database space exceeded");
-    let request = Request::new("PUT", "/kv/refused").body(r#"{"value":""}"#);
-    assert_eq!(full.send(&request).await.status, 503);
-    assert_eq!(full.send(&Request::new("GET", "/health")).await.status, 503);
-    assert!(status(full).await.rejects_writes);
+#[tokio::test(start_paused = true)]
+async fn a_member_near_its_memory_limit_refuses_only_new_data_and_the_verdict_says_why() {
+    let cluster = start_with_full_memory(1).await;
+    let member = &cluster.members[0];
+    let client = member.client(WAIT_MAX);
 
-    let report = other.send(&Request::new("GET", "/cluster")).await.json().to_string();
+    assert!(is_no_space(&put(&client, 1).await));
+    let request = Request::new("PUT", "/kv/k1").body(r#"{"value":""}"#);
+    assert_eq!(member.send(&request).await.status, 503);
+    assert_eq!(member.send(&Request::new("GET", "/health")).await.status, 503);
+
+    let report = member.send(&Request::new("GET", "/cluster")).await.json().to_string();
     assert!(report.contains("n1 refuses new data, because it uses 490.0 MiB"), "{report}");
 
-    // The member still deletes, and applies the writes of the others.
     client.delete("k0", DeleteOptions::new()).await.unwrap();
+    assert_eq!(client.get("k", RangeOptions::new().prefix()).await.unwrap().count, 0);
+
+    member.set_resident_bytes(100 << 20);
+    logs::wait_for("no longer refuses new data").await;
+    put(&client, 1).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_member_near_its_memory_limit_sends_its_clients_to_its_peers() {
+    let cluster = start_with_full_memory(3).await;
+    let [full, other] = [0, 1].map(|at| &cluster.members[at]);
+
+    let is_draining = async || (status(full).await.availability == "draining").then_some(());
+    wait_for("the draining", is_draining).await;
     put(&other.client(WAIT_MAX), 1).await.unwrap();
-    for (key, count) in [("k0", 0), ("k1", 1), ("refused", 0)] {
-        assert_eq!(client.get(key, RangeOptions::new()).await.unwrap().count, count, "{key}");
-    }
 
     full.set_resident_bytes(100 << 20);
-    logs::wait_for("accepts new data").await;
-    put(&client, 2).await.unwrap();
+    wait_for_impairment(full, None).await;
+    put(&full.client(WAIT_MAX), 2).await.unwrap();
 }

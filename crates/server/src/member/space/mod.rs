@@ -76,7 +76,7 @@ impl SharedSpace {
 
     /// Returns whether this member refuses new data, because it is near its memory limit.
     pub(crate) fn is_memory_full(&self) -> bool {
-        self.with_time(|space, now| space.is_memory_full(now))
+        self.with(|space| space.is_memory_full())
     }
 
     /// Returns the signal that an alarm for this resource, or a trim of the sessions, is due.

@@ -4,7 +4,7 @@
 
 use bytesize::ByteSize;
 use quorate_state::Cause;
-use quorate_state::space::{MemoryLimit, Resource, Space, Volume};
+use quorate_state::space::{Resource, Space, Volume};
 
 use crate::member::LocalMember;
 
@@ -39,17 +39,17 @@ impl LocalMember {
 
     /// States the memory that this member uses, if it therefore refuses new data.
     pub(crate) fn describe_full_memory(&self) -> Option<String> {
-        if !self.data.space.is_memory_full() {
-            return None;
-        }
-
         let space = self.data.space.current();
-        Some(format!(
-            "it uses {} of its memory limit of {}, of which its data needs {}",
-            size(space.resident_bytes()),
-            size(space.host().memory.bytes()),
-            size(space.usage(Resource::Memory).used()),
-        ))
+        space.is_memory_full().then(|| {
+            format!(
+                "it uses {} of its memory limit of {}, of which its data needs {}, and keeps {} \
+                 for deletes",
+                size(space.resident_bytes()),
+                size(space.host().memory.bytes()),
+                size(space.usage(Resource::Memory).used()),
+                size(space.deletion_bytes()),
+            )
+        })
     }
 
     /// Reports the values that this member's disk has lost, and that no peer has replaced yet.
@@ -65,11 +65,7 @@ impl LocalMember {
 
 fn describe_memory_need(space: &Space) -> String {
     let limit = space.host().memory.bytes();
-    let used = space.usage(Resource::Memory).used();
-
-    // If the resident memory has lowered the capacity, the usual limit is not enough.
-    let excess = used.saturating_sub(space.capacity(Resource::Memory));
-    let needed = MemoryLimit::for_usage(used).bytes().max(limit + 2 * excess);
+    let needed = space.memory_needed().bytes();
     format!("it has {} of memory, and needs {}", size(limit), size(needed))
 }
 

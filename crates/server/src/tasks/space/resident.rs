@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytesize::ByteSize;
 use futures_util::FutureExt;
 use futures_util::future::Fuse;
-use quorate_state::space::{MemoryLimit, PURGE_TIME, Resource, Space};
+use quorate_state::space::{PURGE_TIME, Resource, Space};
 use tokio::time::{Instant, sleep};
 
 use crate::member::LocalMember;
@@ -97,7 +97,7 @@ fn report_full_memory(member: &LocalMember, has_reported: &mut bool) {
         (Some(cause), false) => tracing::warn!(
             "this member refuses new data, because {cause}; give it more memory, or restart it"
         ),
-        (None, true) => tracing::info!("this member has free memory again, and accepts new data"),
+        (None, true) => tracing::info!("this member no longer refuses new data for its memory"),
         (Some(_), true) | (None, false) => {}
     }
     *has_reported = cause.is_some();
@@ -107,7 +107,7 @@ fn report_full_memory(member: &LocalMember, has_reported: &mut bool) {
 fn warn_if_short(space: &Space) -> bool {
     let memory = space.host().memory;
     let used = space.usage(Resource::Memory).used();
-    let needed = ByteSize(MemoryLimit::for_usage(used).bytes());
+    let needed = ByteSize(space.memory_needed().bytes());
 
     let capacity = space.capacity(Resource::Memory);
     let is_lowered = capacity < space.capacity_max(Resource::Memory);
