@@ -27,6 +27,7 @@ Examples:
   quorate export --prefix app/ | quorate import - --endpoints other:2379
 
 The whole file is checked first. The keys are then written in batches, so an import is not atomic.
+Only the members know their --max-request-bytes, so a larger value fails during the import.
 A key that already has its value and no lease is not written again, so you may repeat an import.
 The file may have any size. A pipe is copied to a private file in TMPDIR.
 
@@ -54,7 +55,8 @@ pub(crate) struct Import {
 
 impl Import {
     pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
-        let name = self.file.display();
+        let is_piped = self.file.as_os_str() == "-";
+        let name = if is_piped { "standard input".into() } else { self.file.to_string_lossy() };
         let prefix = kv::bytes(self.prefix.unwrap_or_default());
         let source = Source::check(&self.file, prefix).map_err(|cause| {
             Failure::new(format!(
