@@ -11,22 +11,19 @@ use std::ffi::c_long;
 use std::time::Duration;
 use std::{io, thread};
 
-use libmimalloc_sys::{mi_collect, mi_option_set_default, mi_option_t};
+use libmimalloc_sys::{
+    mi_collect, mi_option_page_max_reclaim, mi_option_purge_delay, mi_option_set_default,
+};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// The milliseconds after which any thread returns free memory to the system. The numbers of the
-/// options come from `mimalloc.h`, because the bindings do not name them.
-const PURGE_DELAY: mi_option_t = 15;
-
-/// The number of pages of one size that a thread adopts by freeing memory in them.
-const PAGE_MAX_RECLAIM: mi_option_t = 41;
-
-/// The value of [`PURGE_DELAY`]. It is long, so that the cleanup thread comes first.
+/// The milliseconds after which any thread returns free memory to the system. It is long, so that
+/// the cleanup thread comes first.
 const PURGE_DELAY_MILLIS: c_long = 60_000;
 
-/// The value of [`PAGE_MAX_RECLAIM`], which has no limit by default.
+/// The number of pages of one size that a thread adopts by freeing memory in them. By default, it
+/// has no limit.
 const RECLAIMED_PAGES_MAX: c_long = 8;
 
 /// The interval of the cleanup thread, which is far below the purge delay.
@@ -36,8 +33,8 @@ const PURGE_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) fn configure() {
     // SAFETY: The calls only store two integers, and no other thread exists to read them.
     unsafe {
-        mi_option_set_default(PURGE_DELAY, PURGE_DELAY_MILLIS);
-        mi_option_set_default(PAGE_MAX_RECLAIM, RECLAIMED_PAGES_MAX);
+        mi_option_set_default(mi_option_purge_delay, PURGE_DELAY_MILLIS);
+        mi_option_set_default(mi_option_page_max_reclaim, RECLAIMED_PAGES_MAX);
     }
 }
 
@@ -57,17 +54,5 @@ fn purge_periodically() {
 
         // SAFETY: The call is thread-safe, and affects only memory that was already freed.
         unsafe { mi_collect(true) };
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_option_numbers_match_the_linked_version() {
-        // SAFETY: The call only reads an integer, which no test changes.
-        let default = |option| unsafe { libmimalloc_sys::mi_option_get(option) };
-        assert_eq!([PURGE_DELAY, PAGE_MAX_RECLAIM].map(default), [1000, -1]);
     }
 }

@@ -320,9 +320,9 @@ impl Planner<'_> {
     fn apply(&mut self, position: &Position, it: Move) -> Option<Position> {
         let mut next = position.clone();
         let Move::Produce(slot, wanted) = it else {
-            for slot in 0..MEMBERS {
+            for (slot, root) in next.roots.iter_mut().enumerate() {
                 let states = self.states(position, slot);
-                next.roots[slot] = self.space.pause(slot, states);
+                *root = self.space.pause(slot, states);
             }
             let jump = self.space.add_output(Output::Fact(Fact::ClocksJumped));
             return Some(Position { history: joined(&position.history, &[jump]), ..next });

@@ -8,3 +8,7 @@
 //!
 //! `cargo build --package quorate` and `cargo install` omit this crate, and so do the packages.
 //! Any other build says "with test features" in `--version`.
+
+// Cargo would otherwise report these dependencies as unused.
+use flate2 as _;
+use quorate as _;

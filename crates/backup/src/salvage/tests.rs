@@ -865,7 +865,7 @@ struct SmallSpool(AtomicU64);
 
 impl Spool for SmallSpool {
     fn copy(&self, after: u64, through: u64, body: &mut dyn Read) -> io::Result<ValueFile> {
-        let space = self.0.fetch_update(Relaxed, Relaxed, |files| files.checked_sub(1));
+        let space = self.0.try_update(Relaxed, Relaxed, |files| files.checked_sub(1));
         space.map_err(|_| io::Error::new(io::ErrorKind::StorageFull, "no space"))?;
         MemorySpool.copy(after, through, body)
     }

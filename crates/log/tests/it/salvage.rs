@@ -1,7 +1,7 @@
 //! Damage costs a salvage only the records that it covers, and each loss is reported.
 
 use std::collections::BTreeMap;
-use std::ops::{Range, RangeInclusive};
+use std::ops::Range;
 
 use quorate_log::{
     Block, Choices, Disk, Fault, Log, MemDisk, OpenError, OperationKind, Options, Salvage,
@@ -103,8 +103,8 @@ pub fn log_of(blocks: &[Block]) -> MemDisk {
     disk
 }
 
-fn ranges(salvage: &Salvage<MemDisk>) -> Vec<RangeInclusive<u64>> {
-    salvage.ranges().iter().map(|range| range.start().value()..=range.end().value()).collect()
+fn ranges(salvage: &Salvage<MemDisk>) -> Vec<[u64; 2]> {
+    salvage.ranges().iter().map(|range| [range.start().value(), range.end().value()]).collect()
 }
 
 /// Returns the entries of the records that some damage touches.
@@ -310,7 +310,7 @@ fn a_torn_body_after_the_durable_end_is_not_reported_as_damage() {
 
     let (salvage, _) = salvage(&disk);
 
-    assert_eq!(ranges(&salvage), [1..=3]);
+    assert_eq!(ranges(&salvage), [[1, 3]]);
     assert_eq!(salvage.damage, NO_DAMAGE);
 }
 
@@ -328,7 +328,7 @@ fn a_salvage_continues_in_a_segment_if_only_its_header_proves_the_damage() {
 
     let (salvage, _) = salvage(&disk);
 
-    assert_eq!(ranges(&salvage), [2..=2]);
+    assert_eq!(ranges(&salvage), [[2, 2]]);
 }
 
 #[test]
@@ -396,7 +396,7 @@ fn a_record_with_an_impossible_index_count_or_size_counts_as_lost() {
 
         let (salvage, _) = salvage(&disk);
 
-        assert_eq!(ranges(&salvage), [1..=3], "{field:?}");
+        assert_eq!(ranges(&salvage), [[1, 3]], "{field:?}");
         assert!(salvage.may_lack_end, "{field:?}");
     }
 }
@@ -446,7 +446,7 @@ fn large_records_are_salvaged_far_into_a_segment() {
 
     let (salvage, _) = salvage(&disk);
 
-    assert_eq!(ranges(&salvage), [1..=2]);
+    assert_eq!(ranges(&salvage), [[1, 2]]);
 }
 
 #[test]

@@ -125,7 +125,6 @@ impl SessionTable {
     }
 
     /// Returns a function that writes the table, followed by the rest of the state.
-    #[must_use]
     pub fn followed_by(&self, rest: WriteSnapshot) -> WriteSnapshot {
         let table = format::Frozen::of(&self.table);
         let keys = self.keys.freeze();

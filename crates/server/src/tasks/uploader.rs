@@ -4,7 +4,6 @@
 //! part of a checkpoint is first written to the local disk, so a slow target retains no memory of
 //! the store.
 
-use std::convert::Infallible;
 use std::future::pending;
 use std::io::{self, BufWriter, Read};
 use std::ops::Range;
@@ -196,7 +195,7 @@ impl Runner<'_> {
     }
 
     /// Looks at the archive now and then, so that a fault of this host shows before it leads.
-    async fn follow(self) -> Infallible {
+    async fn follow(self) -> ! {
         let target = self.config.target_hash();
 
         loop {
@@ -243,9 +242,9 @@ impl Runner<'_> {
     }
 
     /// Reports a changed key file, because the uploads continue with the old key.
-    async fn watch_key_file(self) -> Infallible {
+    async fn watch_key_file(self) -> ! {
         if !self.config.key.is_secret() {
-            return pending().await;
+            pending::<!>().await;
         }
 
         loop {
@@ -271,13 +270,13 @@ struct Leader<'a> {
 
 impl Leader<'_> {
     /// Uploads the backup.
-    async fn lead(&self) -> Infallible {
+    async fn lead(&self) -> ! {
         let Runner { member, config, .. } = self.runner;
         member.backup.probe_error.send_replace(None);
 
         // An error means that the node has stopped, so this future is about to be dropped.
         let Ok(continues_restore) = member.node.continues_restore().await else {
-            return pending().await;
+            pending::<!>().await;
         };
 
         let settings = Settings {
@@ -296,7 +295,7 @@ impl Leader<'_> {
     /// and the future is about to be dropped.
     async fn outcome<T>(&self, result: Result<T, impl ToString>) -> Result<T, Error> {
         if result.is_err() && self.has_ended().await {
-            return pending().await;
+            pending::<!>().await;
         }
         result.map_err(Error::new)
     }

@@ -45,7 +45,7 @@ async fn a_full_closed_or_blocked_log_output_stops_nothing() {
     drop(closed_reader);
     let (_unread, blocked) = io::pipe().unwrap();
     let mut filler = blocked.try_clone().unwrap();
-    std::thread::spawn(move || filler.write_all(&[b'\n'].repeat(1 << 20)));
+    std::thread::spawn(move || filler.write_all(&b"\n".repeat(1 << 20)));
     let full = File::options().write(true).open("/dev/full").unwrap();
 
     let mut cluster = Cluster::new(3);

@@ -87,8 +87,8 @@ fn metrics_reflect_roles_and_writes() {
         let follower = Page::of(&cluster.members[(leader + 1) % 3]);
         assert!(!follower.kinds.contains_key("quorate_peer_match_index"), "only a leader knows");
     });
-    for index in 0..3 {
-        assert!(cluster.members[index].stop().success());
+    for member in &mut cluster.members {
+        assert!(member.stop().success());
     }
 }
 

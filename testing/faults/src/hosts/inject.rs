@@ -146,7 +146,7 @@ impl Run<'_> {
         let host = &mut self.hosts[member];
         host.collector.signal(Signal::STOP);
         let mut output = host.output.try_clone()?;
-        let filler = spawn_blocking(move || output.write_all(&[b'\n'].repeat(PIPE_BYTES)));
+        let filler = spawn_blocking(move || output.write_all(&b"\n".repeat(PIPE_BYTES)));
 
         // The member now has something to log, and the majority needs it for a while.
         self.hosts[(member + 1) % MEMBERS].restart()?;

@@ -25,7 +25,8 @@ pub(super) fn run(input: &[u8]) -> bool {
 pub(super) fn seeds() -> Vec<Vec<u8>> {
     let seeds = backup::contents().map(|content| {
         let file = fuzzing::export(&content, backup::info()).expect("a backup can be written");
-        join(file.chunks_exact(PAGE_BYTES).map(without_trailing_zeros))
+        let (pages, _) = file.as_chunks::<PAGE_BYTES>();
+        join(pages.iter().map(|page| without_trailing_zeros(page)))
     });
     seeds.into()
 }

@@ -255,7 +255,7 @@ async fn observe(member: &LocalMember) {
     let mut problems = Problems::default();
     let mut full_topics = FullTopics::default();
 
-    for look in 0_u64.. {
+    for look in 0..=u64::MAX {
         let slept_at = Instant::now();
         member.lease_timers.until_idle_check().await;
 
