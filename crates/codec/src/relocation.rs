@@ -112,7 +112,7 @@ impl<K: Clone> TreeCursor<K> {
             Self::End => return,
         };
 
-        // The nodes at both ends of a run stay in place. Each run therefore has a whole budget of
+        // The nodes at both ends of a run do not move. Each run therefore has a whole budget of
         // its own, so that few nodes stay, and none of a small tree.
         let mut run_budget = StepBudget::default();
         let mut run = Vec::new();

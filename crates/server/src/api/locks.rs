@@ -101,7 +101,7 @@ async fn wait_in_queue(call: &Call, claim: &Claim) -> Result<Option<i64>, Error>
     }
 }
 
-/// Reads the nearest older claim that waits at this member, unless there is none or it has ended.
+/// Reads the nearest older claim that waits at this member, if one exists and has not ended.
 async fn read_older_waiter(call: &Call, claim: &Claim) -> Result<Option<RangeResponse>, Error> {
     let Some(request) = call.member.waiting_claims.lock().read_before(claim) else {
         return Ok(None);

@@ -63,7 +63,7 @@ pub struct Space {
 
     /// The ids of the voters.
     voters: Vec<u64>,
-    /// True if this member's vote counts.
+    /// True if this member is a voter.
     has_vote: bool,
     /// The memory capacity that a majority of the voters has.
     majority_memory: u64,

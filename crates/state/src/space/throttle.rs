@@ -30,7 +30,7 @@ const TOMBSTONES_WAIT_MAX: Duration = Duration::from_secs(10);
 /// The divisor of the capacity that yields the memory beside it for compacted tombstones.
 const TOMBSTONES_DIVISOR: u64 = 4;
 
-/// The size of the largest write that counts as small, in bytes.
+/// The size of the largest small write, in bytes.
 const SMALL_BYTES_MAX: u64 = 4096;
 
 /// The growth that retained history on the disk never delays. It covers the grant of a lease.
@@ -335,7 +335,7 @@ fn large_values_max(backlog: FlushBacklog, memory: Usage) -> u64 {
     small_bytes_max(backlog_margin.min(memory_margin))
 }
 
-/// Returns whether a member has so many large values in memory that it must stop applying.
+/// Returns whether the backlog has reached the size at which a member must stop applying.
 pub(crate) fn is_backlog_full(backlog: FlushBacklog) -> bool {
     backlog.flush_bytes.saturating_mul(APPLIED_FLUSHES_MAX) <= backlog.bytes
 }

@@ -50,7 +50,7 @@ pub(crate) async fn while_delayed(member: &LocalMember, entry: &Entry) {
     let mut changes = waiting.gate.subscribe();
     waiting.has_arrived.notify_one();
 
-    // The write publishes the gate that has stopped it, so that any later one counts as a change.
+    // The write publishes the gate that has stopped it, so that any other gate wakes it.
     while publish_gate(member).verdict(size) == Verdict::Delayed {
         changes.changed().await.expect("the member has the sender");
     }
