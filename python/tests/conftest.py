@@ -1,8 +1,5 @@
 """Fixtures: a shared cluster and a unique key prefix for each test."""
 
-from __future__ import annotations
-
-import sys
 from pathlib import Path
 from typing import Iterator
 
@@ -11,14 +8,6 @@ import pytest
 from model import Model, serving
 
 from quorate import Cluster, DistDict
-
-
-def pytest_configure(config):
-    # If the server ends a TLS connection, these versions of asyncio close its socket, and still
-    # warn about the wrapper. A socket that is really left open has its own warning.
-    if sys.version_info < (3, 11):
-        wrapper = "unclosed transport <asyncio.sslproto._SSLProtocolTransport"
-        config.addinivalue_line("filterwarnings", f"ignore:{wrapper}:ResourceWarning")
 
 
 @pytest.fixture(scope="session")

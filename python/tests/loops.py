@@ -1,7 +1,5 @@
 """Support for tests in an event loop."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import time

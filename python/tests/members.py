@@ -1,7 +1,5 @@
 """A cluster of real processes, each of which can be killed and started again."""
 
-from __future__ import annotations
-
 import os
 import signal
 import socket

@@ -1,7 +1,5 @@
 """A model of a member with one topic. A test can delay or replace its replies."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import contextlib

@@ -1,7 +1,5 @@
 """Tests of the asyncio classes, and of their cancellation."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import os

@@ -1,7 +1,5 @@
 """Tests of response handling, with scripted members."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

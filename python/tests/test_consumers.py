@@ -1,7 +1,5 @@
 """Tests of cancellations, workers and encodings, with a model that controls each reply."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import resource

@@ -1,7 +1,5 @@
 """Tests of the dictionary on a healthy cluster."""
 
-from __future__ import annotations
-
 import threading
 from typing import Any, List
 

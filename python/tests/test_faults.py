@@ -1,7 +1,5 @@
 """Tests that member failures neither lose nor duplicate writes."""
 
-from __future__ import annotations
-
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path

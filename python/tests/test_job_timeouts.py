@@ -1,7 +1,5 @@
 """Tests of the rule that a job's timeout ends a Python worker."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

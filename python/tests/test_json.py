@@ -1,7 +1,5 @@
 """The REST API, the dictionary and the queue have one rule for JSON."""
 
-from __future__ import annotations
-
 from typing import Any, Dict, List
 
 import pytest

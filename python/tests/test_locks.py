@@ -1,7 +1,5 @@
 """Tests of expiring keys, leases, locks and elections."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import socket

@@ -8,8 +8,6 @@ A row has a short ``ack_within`` or ``job_timeout`` only if it waits for that ti
 passes if a slow machine lets a good job exceed it.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import select

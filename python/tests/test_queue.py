@@ -1,7 +1,5 @@
 """Tests of the queue on a healthy cluster."""
 
-from __future__ import annotations
-
 import os
 import queue
 import subprocess

@@ -1,7 +1,5 @@
 """Tests of TLS and users against a real member."""
 
-from __future__ import annotations
-
 import asyncio
 import queue
 import shutil

@@ -1,7 +1,5 @@
 """Tests of transactions and of reads at a revision."""
 
-from __future__ import annotations
-
 import subprocess
 from pathlib import Path
 from typing import Any

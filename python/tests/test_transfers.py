@@ -3,8 +3,6 @@
 ``QUORATE_TRANSFER_JOBS`` (400) and ``QUORATE_TRANSFER_FAULTS`` (4) set the size of the run.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

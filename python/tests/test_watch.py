@@ -1,7 +1,5 @@
 """Tests that watches deliver every change once and in order, despite failures."""
 
-from __future__ import annotations
-
 import subprocess
 import threading
 from typing import List, Tuple

@@ -1,7 +1,5 @@
 """Tests of the details of Python's workers. ``test_misbehaving_jobs.py`` covers all workers."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import contextvars

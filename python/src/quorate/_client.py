@@ -1,13 +1,12 @@
 """Leader discovery, retries and failover, for both runtimes."""
 
-from __future__ import annotations
-
 import json
 import random
 import threading
 import time
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
-from typing import Any, Dict, Iterable, List, Mapping, Optional, Union
+from typing import Any
 from urllib.parse import quote, urlencode
 
 from ._endpoint import KIND, RETRYABLE, Endpoint
@@ -46,7 +45,7 @@ class Answer:
 
     status: int
     headers: Mapping[str, str]
-    body: Dict[str, Any]
+    body: dict[str, Any]
     #: The monotonic time at which the answered attempt was sent.
     sent_at: float = 0.0
 
@@ -59,7 +58,7 @@ class Answer:
         return int(tag)
 
     @property
-    def kind(self) -> Optional[str]:
+    def kind(self) -> str | None:
         """The cluster's name for the error, if it has one."""
         return self.headers.get(KIND)
 
@@ -85,9 +84,9 @@ class Client:
     def __init__(
         self,
         runtime: Runtime,
-        endpoints: Union[str, Iterable[str], None],
+        endpoints: str | Iterable[str] | None,
         timeout: float,
-        tls: Optional[Tls],
+        tls: Tls | None,
         login: Login,
     ) -> None:
         if endpoints is None:
@@ -110,13 +109,13 @@ class Client:
             raise ValueError("TLS is configured, but all endpoints have http://; use https://")
         self._sessions = Sessions()
         self._lock = threading.Lock()
-        self._preferred: Optional[Endpoint] = None
-        self._last_lookup: Optional[float] = None
+        self._preferred: Endpoint | None = None
+        self._last_lookup: float | None = None
 
     def __repr__(self) -> str:
         return f"Cluster({[endpoint.text for endpoint in self._endpoints]!r})"
 
-    async def leader(self) -> Optional[str]:
+    async def leader(self) -> str | None:
         """Returns the configured endpoint that reports being the leader, or ``None``."""
         await self._find_leader(self.timeout)
         preferred = self._preferred
@@ -132,13 +131,13 @@ class Client:
         method: str,
         path: str,
         *,
-        query: Optional[Mapping[str, str]] = None,
-        body: Optional[object] = None,
-        headers: Optional[Mapping[str, str]] = None,
+        query: Mapping[str, str] | None = None,
+        body: object | None = None,
+        headers: Mapping[str, str] | None = None,
         changes: bool = False,
         waits: float = 0.0,
-        timeout: Optional[float] = None,
-        attempt_timeout: Optional[float] = None,
+        timeout: float | None = None,
+        attempt_timeout: float | None = None,
     ) -> Call:
         """Returns a call. If ``changes`` is true, it is applied at most once.
 
@@ -169,7 +168,7 @@ class Client:
                 raise OutcomeUnknown(text) from error
             raise
 
-    async def order(self, seconds: float, is_urgent: bool = False) -> List[Endpoint]:
+    async def order(self, seconds: float, is_urgent: bool = False) -> list[Endpoint]:
         """Returns the members in the order in which to try them, for a call with that much time."""
         if not is_urgent and self._is_lookup_due():
             await self._find_leader(seconds / 2)
@@ -205,7 +204,7 @@ class Client:
             await self.runtime.sleep(min(pause * random.uniform(0.5, 1.0), call.deadline.left()))
             pause = min(2 * pause, _PAUSE_SECONDS[1])
 
-    async def _attempt(self, call: Call, endpoint: Endpoint, is_last: bool) -> Optional[Answer]:
+    async def _attempt(self, call: Call, endpoint: Endpoint, is_last: bool) -> Answer | None:
         """Makes one attempt. Returns ``None`` if the call should be retried."""
         sent_at = time.monotonic()
         try:
@@ -298,8 +297,8 @@ class Call:
     method: str
     target: str
     body: Any
-    headers: Dict[str, str]
-    ticket: Optional[Ticket]
+    headers: dict[str, str]
+    ticket: Ticket | None
     #: The time for which a member may hold the request.
     waits: float
     #: The timeout of one attempt, without that time.
@@ -365,14 +364,14 @@ class Call:
         return Timeout(text, maybe_applied=True)
 
 
-def target(path: str, query: Optional[Mapping[str, str]]) -> str:
+def target(path: str, query: Mapping[str, str] | None) -> str:
     """Returns the HTTP request target."""
     if not query:
         return path
     return f"{path}?{urlencode(query, errors='surrogateescape')}"
 
 
-def _body(response: Response, endpoint: Endpoint) -> Dict[str, Any]:
+def _body(response: Response, endpoint: Endpoint) -> dict[str, Any]:
     try:
         body = json.loads(response.data)
     except ValueError:

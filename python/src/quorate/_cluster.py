@@ -1,10 +1,9 @@
 """The blocking client of a cluster."""
 
-from __future__ import annotations
-
 import os
 import weakref
-from typing import Any, Iterable, List, Optional, Union
+from collections.abc import Iterable
+from typing import Any
 
 from ._client import Answer, Client
 from ._endpoint.security import File, Login, Tls
@@ -37,16 +36,16 @@ class Cluster:
 
     def __init__(
         self,
-        endpoints: Union[str, Iterable[str], None] = None,
+        endpoints: str | Iterable[str] | None = None,
         *,
         timeout: float = 15.0,
-        certs: Optional[File] = None,
-        cacert: Optional[File] = None,
-        cert: Optional[File] = None,
-        key: Optional[File] = None,
-        user: Optional[str] = None,
-        password: Optional[str] = None,
-        token: Optional[str] = None,
+        certs: File | None = None,
+        cacert: File | None = None,
+        cert: File | None = None,
+        key: File | None = None,
+        user: str | None = None,
+        password: str | None = None,
+        token: str | None = None,
     ) -> None:
         self._runtime = BlockingRuntime()
         tls = Tls.configured(certs, cacert, cert, key)
@@ -76,11 +75,11 @@ class Cluster:
     def timeout(self, seconds: float) -> None:
         self._client.timeout = seconds
 
-    def leader(self) -> Optional[str]:
+    def leader(self) -> str | None:
         """Returns the configured endpoint that reports being the leader, or ``None``."""
         return run(self._client.leader())
 
-    def topics(self) -> List[TopicStats]:
+    def topics(self) -> list[TopicStats]:
         """Returns the topics that the user may read, in creation order."""
         return run(list_topics(self._client))
 
@@ -90,7 +89,7 @@ class Cluster:
 
 
 #: The members' addresses, a shared cluster, or ``None`` for ``QUORATE_ENDPOINTS``.
-Endpoints = Union[str, Iterable[str], Cluster, None]
+Endpoints = str | Iterable[str] | Cluster | None
 
 
 def connect(endpoints: Endpoints, timeout: float = 15.0) -> Cluster:

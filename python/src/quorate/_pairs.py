@@ -1,10 +1,9 @@
 """Encoding and pagination of key-value pairs."""
 
-from __future__ import annotations
-
 import base64
 import binascii
-from typing import Any, Dict, Mapping, NamedTuple, Optional, Tuple
+from collections.abc import Mapping
+from typing import Any, NamedTuple
 
 from ._client import Answer, Client
 from .errors import Compacted, QuorateError
@@ -24,10 +23,10 @@ class Pair(NamedTuple):
 class Page(NamedTuple):
     """A part of a listing."""
 
-    pairs: Tuple[Pair, ...]
+    pairs: tuple[Pair, ...]
     revision: int
     #: The token for the next page, at the same revision.
-    next: Optional[str]
+    next: str | None
 
 
 def raw(of: Mapping[str, Any], name: str) -> bytes:
@@ -55,7 +54,7 @@ def check_key(key: str) -> str:
     return key
 
 
-def encoded(value: bytes) -> Tuple[str, str]:
+def encoded(value: bytes) -> tuple[str, str]:
     """Returns the encoded value and the name of its encoding."""
     try:
         return value.decode(), "text"
@@ -63,7 +62,7 @@ def encoded(value: bytes) -> Tuple[str, str]:
         return base64.b64encode(value).decode(), "base64"
 
 
-def all_encoded(values: Mapping[str, bytes]) -> Tuple[Dict[str, str], str]:
+def all_encoded(values: Mapping[str, bytes]) -> tuple[dict[str, str], str]:
     """Returns the values in one common encoding, and the name of that encoding."""
     try:
         return {key: value.decode() for key, value in values.items()}, "text"
@@ -81,7 +80,7 @@ class Listing:
         prefix: str,
         *,
         values: bool = True,
-        revision: Optional[int] = None,
+        revision: int | None = None,
         limit: int = PAGE,
     ) -> None:
         self._client = client
@@ -105,7 +104,7 @@ class Listing:
         return page
 
 
-def past(revision: Optional[int]) -> Dict[str, str]:
+def past(revision: int | None) -> dict[str, str]:
     """Returns the query that selects a revision, if there is one."""
     if revision is None:
         return {}

@@ -10,12 +10,9 @@ Invariants:
 - No two processes share a client ID.
 """
 
-from __future__ import annotations
-
 import os
 import secrets
 import threading
-from typing import Optional, Set
 
 REQUEST = "quorate-request"
 INDEX = "quorate-index"
@@ -33,7 +30,7 @@ class _Client:
         self.name = secrets.token_hex(16)
         self.process = os.getpid()
         self.last = 0
-        self.in_flight: Set[int] = set()
+        self.in_flight: set[int] = set()
 
     def needs_rotation(self) -> bool:
         """Returns whether this client has reached the span limit or belongs to a parent process."""
@@ -49,7 +46,7 @@ class Ticket:
         self._client = client
         self._number = number
         self._acknowledged = acknowledged
-        self._since: Optional[int] = None
+        self._since: int | None = None
 
     def header(self) -> str:
         """Returns the value of the *REQUEST* header."""
@@ -90,7 +87,7 @@ class Sessions:
         """The highest index that any member has reported."""
         return self._index
 
-    def learn(self, reported: Optional[str]) -> None:
+    def learn(self, reported: str | None) -> None:
         """Records the index that a member reported, if any."""
         if reported is None or not reported.isascii() or not reported.isdigit():
             return

@@ -1,13 +1,12 @@
 """Watches on key prefixes."""
 
-from __future__ import annotations
-
 import collections
 import json
 import threading
 import time
+from collections.abc import Iterator
 from dataclasses import dataclass
-from typing import Any, Deque, Dict, Generic, Iterator, Optional, Set, TypeVar
+from typing import Any
 
 from . import _pairs
 from ._client import Answer, Client, target
@@ -16,8 +15,6 @@ from ._runtime import Deadline, Job, Request, Response, Stream
 from ._runtime.blocking import run
 from .codecs import Codec
 from .errors import QuorateError, Timeout, TlsError, Unavailable
-
-V = TypeVar("V")
 
 #: The heartbeat interval of an idle stream.
 _HEARTBEAT_SECONDS = 1.0
@@ -30,19 +27,19 @@ _AHEAD_MAX = 1000
 
 
 @dataclass(frozen=True)
-class Change(Generic[V]):
+class Change[V]:
     """One change of one key."""
 
     key: str
     #: The new value, or ``None`` if the key was removed.
-    value: Optional[V]
+    value: V | None
     #: The revision of the change. All changes of one atomic write share it.
     revision: int
     #: True if the key was removed.
     is_removal: bool
 
 
-class Watch(Generic[V]):
+class Watch[V]:
     """A stream that delivers every change once and in order, even if members or connections fail.
 
     :meth:`DistDict.watch` returns after the watch has started, so all later changes are delivered.
@@ -67,7 +64,7 @@ class Watch(Generic[V]):
                 return
             yield change
 
-    def poll(self, timeout: Optional[float] = 0.0) -> Optional[Change[V]]:
+    def poll(self, timeout: float | None = 0.0) -> Change[V] | None:
         """Returns the next change, or ``None`` after ``timeout`` seconds or if the watch is closed.
         """
         return run(self._core.poll(timeout))
@@ -91,17 +88,17 @@ class Watch(Generic[V]):
         self.close()
 
 
-class WatchCore(Generic[V]):
+class WatchCore[V]:
     """The logic of both watch classes."""
 
     def __init__(
-        self, client: Client, base: str, prefix: str, codec: Codec[V], since: Optional[int]
+        self, client: Client, base: str, prefix: str, codec: Codec[V], since: int | None
     ) -> None:
         self._client = client
         self._codec = codec
         self._cut = len(base)
         self._reader = _Reader(client, base + prefix, since)
-        self._job: Optional[Job[None]] = None
+        self._job: Job[None] | None = None
 
     async def begin(self) -> WatchCore[V]:
         """Starts the watch, and waits until a member serves it."""
@@ -126,9 +123,9 @@ class WatchCore(Generic[V]):
     def revision(self) -> int:
         return self._reader.position.revision - 1
 
-    async def poll(self, timeout: Optional[float]) -> Optional[Change[V]]:
+    async def poll(self, timeout: float | None) -> Change[V] | None:
         reader = self._reader
-        pair: Optional[_Pair] = None
+        pair: _Pair | None = None
 
         def try_take() -> bool:
             nonlocal pair
@@ -160,7 +157,7 @@ class WatchCore(Generic[V]):
 @dataclass(frozen=True)
 class _Pair:
     key: str
-    value: Optional[bytes]
+    value: bytes | None
     revision: int
 
 
@@ -187,12 +184,12 @@ class _Position:
 class _Reader:
     """The job that reads the stream and switches members after a failure."""
 
-    def __init__(self, client: Client, prefix: str, since: Optional[int]) -> None:
-        self.pairs: Deque[_Pair] = collections.deque()
+    def __init__(self, client: Client, prefix: str, since: int | None) -> None:
+        self.pairs: collections.deque[_Pair] = collections.deque()
         self.has_begun = False
         self.is_stopped = False
         #: The error that follows the buffered changes.
-        self.failure: Optional[QuorateError] = None
+        self.failure: QuorateError | None = None
         #: The signal for the consumers.
         self.changed = client.runtime.signal()
         #: The signal for the reader.
@@ -202,7 +199,7 @@ class _Reader:
         self._client = client
         self._prefix = prefix
         self._lock = threading.Lock()
-        self._stream: Optional[Stream] = None
+        self._stream: Stream | None = None
         self._heard_at = time.monotonic()
 
     def stop(self) -> None:
@@ -227,7 +224,7 @@ class _Reader:
     async def _read(self) -> None:
         problem = "no member was contacted"
         # The members that have failed since the last line of a stream.
-        failed: Set[Endpoint] = set()
+        failed: set[Endpoint] = set()
         while not self.is_stopped:
             endpoints = await self._client.order(self._client.timeout)
             refusals = 0
@@ -302,7 +299,7 @@ class _Reader:
             raise answer.refusal()
         return f"{endpoint.text}: {answer.refusal()}"
 
-    async def _take(self, line: Dict[str, Any], number: _ChangeCounter) -> None:
+    async def _take(self, line: dict[str, Any], number: _ChangeCounter) -> None:
         kind, revision = line["type"], line.get("revision", 0)
         if kind in ("put", "delete"):
             at = number.of(revision)

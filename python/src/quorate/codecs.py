@@ -17,19 +17,16 @@ dictionary keys into strings. Values from other clients must be valid UTF-8 for 
 A key therefore stores a string without quotes, unless that string is valid JSON itself.
 """
 
-from __future__ import annotations
-
 import json
+from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Any, Callable, Generic, TypeVar, Union
+from typing import Any
 
 from .errors import CodecError
 
-V = TypeVar("V")
-
 
 @dataclass(frozen=True)
-class Codec(Generic[V]):
+class Codec[V]:
     """An encoding function and its inverse.
 
     >>> numbers = Codec(lambda n: n.to_bytes(8, "big"), lambda b: int.from_bytes(b, "big"))
@@ -110,7 +107,7 @@ BYTES: Codec[bytes] = Codec(_dump_bytes, bytes)
 _NAMED = {"text": TEXT, "json": JSON, "bytes": BYTES}
 
 
-def named(codec: Union[str, Codec[Any]]) -> Codec[Any]:
+def named(codec: str | Codec[Any]) -> Codec[Any]:
     """Resolves a codec name. Returns a :class:`Codec` unchanged."""
     if isinstance(codec, Codec):
         return codec

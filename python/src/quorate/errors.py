@@ -4,10 +4,7 @@ A missing key raises :class:`KeyError`, and an empty topic raises :class:`queue.
 failures raise a :class:`QuorateError`.
 """
 
-from __future__ import annotations
-
 import queue
-from typing import Optional
 
 
 class QuorateError(Exception):
@@ -44,7 +41,7 @@ class Refused(QuorateError, ValueError):
     ``kind`` is the cluster's name for the error, such as ``"TooManyTopics"``, if it has one.
     """
 
-    def __init__(self, text: str, *, status: int, kind: Optional[str] = None) -> None:
+    def __init__(self, text: str, *, status: int, kind: str | None = None) -> None:
         super().__init__(text)
         self.status = status
         self.kind = kind
@@ -80,7 +77,7 @@ class Compacted(QuorateError):
     ``oldest`` is the oldest available revision, if the member reported it.
     """
 
-    def __init__(self, text: str, *, oldest: Optional[int] = None) -> None:
+    def __init__(self, text: str, *, oldest: int | None = None) -> None:
         super().__init__(text)
         self.oldest = oldest
 
@@ -92,7 +89,7 @@ class LockLost(QuorateError):
 class LockBlocked(QuorateError):
     """A key without a lease blocks a lock or an election. ``key`` is that key."""
 
-    def __init__(self, text: str, *, key: Optional[str] = None) -> None:
+    def __init__(self, text: str, *, key: str | None = None) -> None:
         super().__init__(text)
         self.key = key
 
@@ -100,7 +97,7 @@ class LockBlocked(QuorateError):
 class CodecError(QuorateError, ValueError):
     """The codec cannot decode a stored value or a message. ``data`` has its bytes."""
 
-    def __init__(self, text: str, *, data: Optional[bytes] = None) -> None:
+    def __init__(self, text: str, *, data: bytes | None = None) -> None:
         super().__init__(text)
         self.data = data
 

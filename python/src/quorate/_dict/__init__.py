@@ -1,22 +1,7 @@
 """A dictionary stored in a cluster."""
 
-from __future__ import annotations
-
-from collections.abc import MutableMapping
-from typing import (
-    Any,
-    Dict,
-    Iterable,
-    Iterator,
-    Literal,
-    Mapping,
-    Optional,
-    Tuple,
-    TypeVar,
-    Union,
-    cast,
-    overload,
-)
+from collections.abc import Iterable, Iterator, Mapping, MutableMapping
+from typing import Any, Literal, cast, overload
 
 from .._cluster import Cluster, Endpoints, connect
 from .._locks import Election, Lease, Lock
@@ -28,13 +13,11 @@ from ..codecs import Codec, named
 from .store import NO_PAIRS, RAISE, Entry, Store, Transaction, Ttl
 from .views import Items, Keys, Values
 
-V = TypeVar("V")
-T = TypeVar("T")
 #: The lifetime of a key: whole seconds, a lease, or no limit.
-_Ttl = Union[float, Lease, None]
+_Ttl = float | Lease | None
 
 
-class DistDict(MutableMapping[str, V]):
+class DistDict[V](MutableMapping[str, V]):
     """A replicated, durable and consistent dictionary.
 
     >>> d = DistDict(["127.0.0.1:2379", "127.0.0.1:22379", "127.0.0.1:32379"])  # doctest: +SKIP
@@ -100,7 +83,7 @@ class DistDict(MutableMapping[str, V]):
         endpoints: Endpoints = None,
         *,
         prefix: str = "",
-        codec: Union[str, Codec[Any]] = "text",
+        codec: str | Codec[Any] = "text",
         missing: object = RAISE,
         timeout: float = 15.0,
     ) -> None:
@@ -124,11 +107,11 @@ class DistDict(MutableMapping[str, V]):
         if self._is_owner:
             self._cluster.close()
 
-    def leader(self) -> Optional[str]:
+    def leader(self) -> str | None:
         """Returns the address of the current leader, or ``None``."""
         return self._cluster.leader()
 
-    def fenced(self, lock: Union[Lock, Election]) -> DistDict[V]:
+    def fenced(self, lock: Lock | Election) -> DistDict[V]:
         """Returns a view whose writes succeed only during the current acquisition of ``lock``.
 
         The cluster checks the fencing token with each write. A stale one raises :class:`LockLost`.
@@ -157,15 +140,15 @@ class DistDict(MutableMapping[str, V]):
         return run(self._store.contains(key))
 
     @overload
-    def get(self, key: str, *, revision: Optional[int] = ...) -> Optional[V]: ...
+    def get(self, key: str, *, revision: int | None = ...) -> V | None: ...
     @overload
-    def get(self, key: str, default: V | T, *, revision: Optional[int] = ...) -> V | T: ...
-    def get(self, key: str, default: Any = None, *, revision: Optional[int] = None) -> Any:
+    def get[T](self, key: str, default: V | T, *, revision: int | None = ...) -> V | T: ...
+    def get(self, key: str, default: Any = None, *, revision: int | None = None) -> Any:
         """Returns the value of a key, now or at ``revision``, or ``default``."""
         entry = self.entry(key, revision=revision)
         return default if entry is None else entry.value
 
-    def entry(self, key: str, *, revision: Optional[int] = None) -> Optional[Entry[V]]:
+    def entry(self, key: str, *, revision: int | None = None) -> Entry[V] | None:
         """Returns the value and revision of a key, or ``None`` if it is missing.
 
         ``revision`` selects a past state. A compacted revision raises :class:`Compacted`, and a
@@ -180,17 +163,17 @@ class DistDict(MutableMapping[str, V]):
         """
         run(self._store.set(key, value, _ttl(ttl)))
 
-    def ttl(self, key: str) -> Optional[int]:
+    def ttl(self, key: str) -> int | None:
         """Returns the whole seconds until a key expires, or ``None`` if the key is permanent."""
         return run(self._store.ttl(key))
 
-    def setdefault(self, key: str, default: Optional[V] = None, *, ttl: _Ttl = None) -> V:
+    def setdefault(self, key: str, default: V | None = None, *, ttl: _Ttl = None) -> V:
         """Atomically sets a key if it is missing. Returns the resulting value."""
         return run(self._store.setdefault(key, cast(V, default), _ttl(ttl)))
 
     def compare_and_set(
-        self, key: str, value: V, revision: Optional[int], *, ttl: _Ttl = None
-    ) -> Optional[int]:
+        self, key: str, value: V, revision: int | None, *, ttl: _Ttl = None
+    ) -> int | None:
         """Sets a key if its :attr:`Entry.revision` equals ``revision``.
 
         If ``revision`` is ``None``, the key must be missing. Returns the new revision, or ``None``
@@ -205,7 +188,7 @@ class DistDict(MutableMapping[str, V]):
     @overload
     def pop(self, key: str) -> V: ...
     @overload
-    def pop(self, key: str, default: Union[V, T]) -> Union[V, T]: ...
+    def pop[T](self, key: str, default: V | T) -> V | T: ...
     def pop(self, key: str, default: Any = RAISE) -> Any:
         """Atomically removes a key and returns its value. After a CodecError, the key stays."""
         return run(self._store.pop(key, default))
@@ -228,7 +211,7 @@ class DistDict(MutableMapping[str, V]):
         while listing.has_more:
             yield from self._store.keys_of(run(listing.next()))
 
-    def pairs(self, prefix: str = "") -> Iterator[Tuple[str, V]]:
+    def pairs(self, prefix: str = "") -> Iterator[tuple[str, V]]:
         """Yields the pairs under ``prefix`` in key order, at a single revision."""
         listing = self._store.listing(prefix)
         while listing.has_more:
@@ -247,8 +230,8 @@ class DistDict(MutableMapping[str, V]):
         return Values(self, prefix)
 
     def snapshot(
-        self, prefix: str = "", *, revision: Optional[int] = None
-    ) -> Tuple[Dict[str, V], int]:
+        self, prefix: str = "", *, revision: int | None = None
+    ) -> tuple[dict[str, V], int]:
         """Returns a consistent copy as a ``dict``, now or at ``revision``, and its revision.
 
         A watch can keep the copy up to date:
@@ -274,14 +257,14 @@ class DistDict(MutableMapping[str, V]):
     def transact(
         self,
         *,
-        if_revisions: Mapping[str, Optional[int]] = {},
+        if_revisions: Mapping[str, int | None] = {},
         if_values: Mapping[str, V] = {},
         set: Mapping[str, V] = NO_PAIRS,
         delete: Iterable[str] = (),
         ack: Iterable[Delivery[Any]] = (),
         send: Iterable[Send] = (),
         ttl: _Ttl = None,
-    ) -> Optional[int]:
+    ) -> int | None:
         """Atomically changes keys, acknowledges jobs and sends messages, if all conditions hold.
 
         - ``if_revisions``: the required :attr:`Entry.revision` of keys. ``None`` means missing.
@@ -295,11 +278,11 @@ class DistDict(MutableMapping[str, V]):
         txn = Transaction(if_revisions, if_values, set, delete, ack, send, _ttl(ttl))
         return run(self._store.transact(txn))
 
-    def popitem(self) -> Tuple[str, V]:
+    def popitem(self) -> tuple[str, V]:
         """Removes and returns the first pair. No other client receives the same pair."""
         return run(self._store.popitem())
 
-    def clear(self, *, prefix: Optional[str] = None) -> None:
+    def clear(self, *, prefix: str | None = None) -> None:
         """Atomically removes all keys of this dictionary, or those with ``prefix``.
 
         A dictionary without a prefix has all keys of the cluster. To remove those, pass
@@ -307,7 +290,7 @@ class DistDict(MutableMapping[str, V]):
         """
         run(self._store.clear(prefix))
 
-    def watch(self, prefix: str = "", *, since: Optional[int] = None) -> Watch[V]:
+    def watch(self, prefix: str = "", *, since: int | None = None) -> Watch[V]:
         """Returns a :class:`Watch` on ``prefix``, starting now or at revision ``since``."""
         return Watch(run(self._store.watch(prefix, since)))
 

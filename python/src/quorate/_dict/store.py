@@ -1,26 +1,11 @@
 """The requests of a dictionary."""
 
-from __future__ import annotations
-
 import base64
 import contextlib
+from collections.abc import Iterable, Iterator, Mapping, Set
 from enum import Enum
 from types import MappingProxyType
-from typing import (
-    AbstractSet,
-    Any,
-    Dict,
-    Generic,
-    Iterable,
-    Iterator,
-    List,
-    Mapping,
-    NamedTuple,
-    Optional,
-    Tuple,
-    TypeVar,
-    Union,
-)
+from typing import Any, NamedTuple
 
 from .. import _pairs
 from .._client import Answer, Client, is_refusal, path
@@ -33,9 +18,8 @@ from .._watch import WatchCore
 from ..codecs import Codec
 from ..errors import LockLost, QuorateError
 
-V = TypeVar("V")
 #: The lifetime of a key: whole seconds, a lease, or no limit.
-Ttl = Union[float, LeaseCore, None]
+Ttl = float | LeaseCore | None
 
 
 class _Token(Enum):
@@ -52,7 +36,7 @@ RAISE = _Token.RAISE
 NO_PAIRS: Mapping[str, Any] = MappingProxyType({})
 
 
-class Entry(Generic[V]):
+class Entry[V]:
     """A value, and the revision that set it."""
 
     __slots__ = ("revision", "value")
@@ -75,7 +59,7 @@ class Entry(Generic[V]):
 class Transaction(NamedTuple):
     """The arguments of :meth:`DistDict.transact`."""
 
-    if_revisions: Mapping[str, Optional[int]]
+    if_revisions: Mapping[str, int | None]
     if_values: Mapping[str, Any]
     set: Mapping[str, Any]
     delete: Iterable[str]
@@ -85,7 +69,7 @@ class Transaction(NamedTuple):
     ttl: Ttl
 
 
-class Store(Generic[V]):
+class Store[V]:
     """The logic of both dictionary classes, which document it."""
 
     def __init__(
@@ -104,7 +88,7 @@ class Store(Generic[V]):
     async def contains(self, key: object) -> bool:
         return isinstance(key, str) and await self._find(key) is not None
 
-    async def entry(self, key: str, revision: Optional[int]) -> Optional[Entry[V]]:
+    async def entry(self, key: str, revision: int | None) -> Entry[V] | None:
         answer = await self._find(key, revision)
         if answer is None:
             return None
@@ -119,7 +103,7 @@ class Store(Generic[V]):
             raise KeyError(key)
         self._expect(answer)
 
-    async def ttl(self, key: str) -> Optional[int]:
+    async def ttl(self, key: str) -> int | None:
         found = await self._find(key)
         if found is None:
             raise KeyError(key)
@@ -140,8 +124,8 @@ class Store(Generic[V]):
         return value
 
     async def compare_and_set(
-        self, key: str, value: V, revision: Optional[int], ttl: Ttl
-    ) -> Optional[int]:
+        self, key: str, value: V, revision: int | None, ttl: Ttl
+    ) -> int | None:
         condition = {"if-none-match": "*"} if revision is None else {"if-match": f'"{revision}"'}
         answer = await self._put(key, value, condition, ttl)
         if answer.status == 412:
@@ -173,14 +157,14 @@ class Store(Generic[V]):
     def listing(self, prefix: str, **options: Any) -> _pairs.Listing:
         return _pairs.Listing(self.client, self._with_prefix(prefix), **options)
 
-    def keys_of(self, page: _pairs.Page) -> List[str]:
+    def keys_of(self, page: _pairs.Page) -> list[str]:
         return [self._name(pair.key) for pair in page.pairs]
 
-    def pairs_of(self, page: _pairs.Page) -> Iterator[Tuple[str, V]]:
+    def pairs_of(self, page: _pairs.Page) -> Iterator[tuple[str, V]]:
         return ((self._name(pair.key), self.codec.read(pair.value)) for pair in page.pairs)
 
-    async def snapshot(self, prefix: str, revision: Optional[int]) -> Tuple[Dict[str, V], int]:
-        copy: Dict[str, V] = {}
+    async def snapshot(self, prefix: str, revision: int | None) -> tuple[dict[str, V], int]:
+        copy: dict[str, V] = {}
         listing = self.listing(prefix, revision=revision)
         while True:
             page = await listing.next()
@@ -197,10 +181,10 @@ class Store(Generic[V]):
         answer = await self._write("PUT", "/kv", {"encoding": encoding}, body)
         self._expect(answer)
 
-    async def transact(self, txn: Transaction) -> Optional[int]:
+    async def transact(self, txn: Transaction) -> int | None:
         return await record_outcome(txn.ack, self._transact_with_ttl(txn))
 
-    async def popitem(self) -> Tuple[str, V]:
+    async def popitem(self) -> tuple[str, V]:
         while True:
             keys = self.keys_of(await self.listing("", values=False, limit=1).next())
             if not keys:
@@ -211,7 +195,7 @@ class Store(Generic[V]):
             if not isinstance(value, _Token):
                 return keys[0], value
 
-    async def clear(self, prefix: Optional[str]) -> None:
+    async def clear(self, prefix: str | None) -> None:
         if prefix is None and not self._prefix:
             raise ValueError(
                 "this dictionary has no prefix, so clear() would delete all keys of the cluster, "
@@ -223,12 +207,12 @@ class Store(Generic[V]):
         answer = await self._write("DELETE", "/kv", query)
         self._expect(answer)
 
-    async def watch(self, prefix: str, since: Optional[int]) -> WatchCore[V]:
+    async def watch(self, prefix: str, since: int | None) -> WatchCore[V]:
         return await WatchCore(self.client, self._prefix, prefix, self.codec, since).begin()
 
     # Helpers.
 
-    async def _transact_with_ttl(self, txn: Transaction) -> Optional[int]:
+    async def _transact_with_ttl(self, txn: Transaction) -> int | None:
         # The body comes first, so that an invalid argument leaves no lease behind.
         body = await self._prepare(txn)
         if txn.ttl is None or not txn.set:
@@ -254,7 +238,7 @@ class Store(Generic[V]):
         with contextlib.suppress(QuorateError):
             await self.client.call("DELETE", path("lease", lease))
 
-    async def _prepare(self, txn: Transaction) -> Dict[str, Any]:
+    async def _prepare(self, txn: Transaction) -> dict[str, Any]:
         """Returns the body of a transaction, and creates the topics of its messages."""
         if isinstance(txn.delete, str):
             raise TypeError(f"'delete' must be a collection of keys; use [{txn.delete!r}]")
@@ -278,7 +262,7 @@ class Store(Generic[V]):
                 await message._open()
         return body
 
-    async def _transact(self, body: Dict[str, Any]) -> Optional[int]:
+    async def _transact(self, body: dict[str, Any]) -> int | None:
         answer = await self._write("POST", "/txn", {"encoding": "base64"}, body)
         if answer.status != 200:
             is_about_topics = "send" in body or ("ack" in body and answer.status != 507)
@@ -287,7 +271,7 @@ class Store(Generic[V]):
             return None
         return int(answer.body["revision"])
 
-    def _conditions(self, txn: Transaction) -> List[Dict[str, Any]]:
+    def _conditions(self, txn: Transaction) -> list[dict[str, Any]]:
         conditions = []
         for key, revision in txn.if_revisions.items():
             conditions.append({**self._key(key), "revision": revision or 0})
@@ -295,14 +279,14 @@ class Store(Generic[V]):
             conditions.append({**self._key(key), "value": _base64(self.codec.dump(value))})
         return conditions
 
-    def _operations(self, txn: Transaction) -> List[Dict[str, Any]]:
+    def _operations(self, txn: Transaction) -> list[dict[str, Any]]:
         operations = [{"delete": self._key(key)} for key in txn.delete]
         for key, value in txn.set.items():
             put = {**self._key(key), "value": _base64(self.codec.dump(value))}
             operations.append({"put": put})
         return operations
 
-    def _key(self, key: str) -> Dict[str, Any]:
+    def _key(self, key: str) -> dict[str, Any]:
         return {"key_base64": _base64(self._full(key).encode(errors="surrogateescape"))}
 
     def _full(self, key: str) -> str:
@@ -321,7 +305,7 @@ class Store(Generic[V]):
     def _path(self, key: str) -> str:
         return path("kv", self._full(key))
 
-    async def _find(self, key: str, revision: Optional[int] = None) -> Optional[Answer]:
+    async def _find(self, key: str, revision: int | None = None) -> Answer | None:
         # The empty key never exists, but looking it up is allowed.
         if key == "" and not self._prefix:
             return None
@@ -345,7 +329,7 @@ class Store(Generic[V]):
         method: str,
         target: str,
         query: Mapping[str, str],
-        body: Optional[object] = None,
+        body: object | None = None,
         **options: Any,
     ) -> Answer:
         query = {**query, **self._fence}
@@ -378,7 +362,7 @@ class Store(Generic[V]):
             raise answer.refusal()
 
 
-def _merge(other: Any, keywords: Mapping[str, V]) -> Dict[str, V]:
+def _merge[V](other: Any, keywords: Mapping[str, V]) -> dict[str, V]:
     """Returns the pairs of an update, and rejects the mistakes that ``dict`` would accept."""
     # The caller may mean an expiry or a key, and either guess would store the wrong data.
     if "ttl" in keywords:
@@ -391,12 +375,12 @@ def _merge(other: Any, keywords: Mapping[str, V]) -> Dict[str, V]:
 
     # A string or a dictionary of length two would pass for a pair.
     pairs = list(other)
-    if any(isinstance(pair, (str, bytes, Mapping, AbstractSet)) for pair in pairs):
+    if any(isinstance(pair, (str, bytes, Mapping, Set)) for pair in pairs):
         raise TypeError("update needs a mapping or (key, value) pairs; use set for a single key")
     return dict(pairs, **keywords)
 
 
-def _with_lease(body: Dict[str, Any], lease: str) -> Dict[str, Any]:
+def _with_lease(body: dict[str, Any], lease: str) -> dict[str, Any]:
     """Attaches each put of a transaction to a lease."""
     for operation in body["then"]:
         if "put" in operation:
@@ -404,13 +388,13 @@ def _with_lease(body: Dict[str, Any], lease: str) -> Dict[str, Any]:
     return body
 
 
-def _send(message: Send) -> Dict[str, Any]:
+def _send(message: Send) -> dict[str, Any]:
     if not isinstance(message, Send):
         raise TypeError("'send' must be a collection of results of Queue.message")
     if message._error is not None:
         raise message._error
 
-    fields: Dict[str, Any] = {"topic": message.topic, "message": _base64(message.data)}
+    fields: dict[str, Any] = {"topic": message.topic, "message": _base64(message.data)}
     if message.delay:
         fields["delay_ms"] = milliseconds("delay", message.delay)
     return fields

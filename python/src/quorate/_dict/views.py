@@ -1,14 +1,10 @@
 """Live views for ``keys``, ``values`` and ``items``. Each iteration reads a single revision."""
 
-from __future__ import annotations
-
-from collections.abc import ItemsView, KeysView, ValuesView
-from typing import TYPE_CHECKING, Any, Iterator, Tuple, TypeVar
+from collections.abc import ItemsView, Iterator, KeysView, ValuesView
+from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
     from . import DistDict
-
-V = TypeVar("V")
 
 
 class Keys(KeysView[str]):
@@ -31,7 +27,7 @@ class Keys(KeysView[str]):
         return f"{self._of!r}.keys({self._prefix!r})"
 
 
-class Items(ItemsView[str, V]):
+class Items[V](ItemsView[str, V]):
     """The pairs whose keys begin with a prefix."""
 
     def __init__(self, mapping: DistDict[V], prefix: str) -> None:
@@ -41,7 +37,7 @@ class Items(ItemsView[str, V]):
     def __len__(self) -> int:
         return self._of.count(self._prefix)
 
-    def __iter__(self) -> Iterator[Tuple[str, V]]:
+    def __iter__(self) -> Iterator[tuple[str, V]]:
         return self._of.pairs(self._prefix)
 
     def __contains__(self, item: object) -> bool:
@@ -54,7 +50,7 @@ class Items(ItemsView[str, V]):
         return f"{self._of!r}.items({self._prefix!r})"
 
 
-class Values(ValuesView[V]):
+class Values[V](ValuesView[V]):
     """The values of the keys that begin with a prefix."""
 
     def __init__(self, mapping: DistDict[V], prefix: str) -> None:

@@ -1,11 +1,8 @@
 """Requests to one member, and the login that they need."""
 
-from __future__ import annotations
-
 import json
 import time
 from dataclasses import replace
-from typing import Optional
 
 from urllib3.util import parse_url
 
@@ -29,7 +26,7 @@ _LIMITS = frozenset(["TooManyTopics"])
 class Endpoint:
     """A member's address and health."""
 
-    def __init__(self, runtime: Runtime, text: str, tls: Optional[Tls], login: Login) -> None:
+    def __init__(self, runtime: Runtime, text: str, tls: Tls | None, login: Login) -> None:
         if "@" in text:
             raise ValueError("an endpoint must not contain credentials; pass user and password")
         url = parse_url(text if "://" in text else f"{'https' if tls else 'http'}://{text}")
@@ -42,7 +39,7 @@ class Endpoint:
         self._address = Address(url.host, url.port, self.tls.context if self.tls else None)
         self._runtime = runtime
         self._login = login
-        self._failed_at: Optional[float] = None
+        self._failed_at: float | None = None
         self.reset_login()
 
     def reset_login(self) -> None:
@@ -71,7 +68,7 @@ class Endpoint:
                 raise AuthenticationFailed(f"{problem}; pass user and password to Cluster")
         raise Unsent(problem)
 
-    async def _token(self, seconds: float, rejected: Optional[str]) -> Optional[str]:
+    async def _token(self, seconds: float, rejected: str | None) -> str | None:
         """Returns the shared token. If it is missing or was rejected, one caller logs in."""
         login = self._login
         if login.user is None or login.token is not rejected:

@@ -1,16 +1,14 @@
 """TLS settings and credentials, which all endpoints of a cluster share."""
 
-from __future__ import annotations
-
 import os
 import re
 import ssl
 from dataclasses import dataclass, field
-from typing import NoReturn, Optional, Union
+from typing import NoReturn
 
 from .._runtime import Unsent
 
-File = Union[str, "os.PathLike[str]"]
+File = str | os.PathLike[str]
 
 #: OpenSSL's reasons if the member answers a handshake in clear text. They depend on its version.
 NO_TLS = ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE")
@@ -25,7 +23,7 @@ class Tls:
     """Certificate files. If they have changed, the next connection reads them again."""
 
     def __init__(
-        self, cacert: Optional[File], cert: Optional[File], key: Optional[File], crl: Optional[File]
+        self, cacert: File | None, cert: File | None, key: File | None, crl: File | None
     ) -> None:
         if (cert is None) != (key is None):
             raise ValueError("only one of cert and key is set; set both")
@@ -38,8 +36,8 @@ class Tls:
 
     @staticmethod
     def configured(
-        certs: Optional[File], cacert: Optional[File], cert: Optional[File], key: Optional[File]
-    ) -> Optional[Tls]:
+        certs: File | None, cacert: File | None, cert: File | None, key: File | None
+    ) -> Tls | None:
         """Returns the settings in the arguments or, without arguments, in the environment."""
         if not (certs or cacert or cert or key):
             certs = variable("CLIENT_CERTS")
@@ -85,12 +83,12 @@ class Tls:
 class Login:
     """A user and its latest token. Without a user, the token is fixed."""
 
-    user: Optional[str]
-    password: Optional[str] = field(repr=False)
-    token: Optional[str] = field(repr=False)
+    user: str | None
+    password: str | None = field(repr=False)
+    token: str | None = field(repr=False)
 
     @staticmethod
-    def configured(user: Optional[str], password: Optional[str], token: Optional[str]) -> Login:
+    def configured(user: str | None, password: str | None, token: str | None) -> Login:
         """Completes the arguments from the environment."""
         if user is None and token is None:
             user, token = variable("USER"), variable("AUTH_JWT_TOKEN")
@@ -110,9 +108,9 @@ class Login:
         return Login(user, password, token)
 
 
-def refusal_in(error: BaseException) -> Optional[ssl.SSLError]:
+def refusal_in(error: BaseException) -> ssl.SSLError | None:
     """Returns the cause that shows that either side refused the other's certificate or protocol."""
-    cause: Optional[BaseException] = error
+    cause: BaseException | None = error
     while cause is not None:
         reason = str(getattr(cause, "reason", ""))
         # A damaged response has the same reasons as clear text, but its request may have applied.
@@ -130,6 +128,6 @@ def _reject_encrypted_key() -> NoReturn:
     raise ValueError("the private key is encrypted; provide it without a passphrase")
 
 
-def variable(name: str) -> Optional[str]:
+def variable(name: str) -> str | None:
     """Returns a setting from the environment, unless it is unset or empty."""
     return os.environ.get(f"QUORATE_{name}") or os.environ.get(f"ETCDCTL_{name}") or None

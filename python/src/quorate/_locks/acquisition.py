@@ -5,8 +5,6 @@ lock. A watch of the key does. The lease belongs to this acquisition alone, so i
 record of a loss.
 """
 
-from __future__ import annotations
-
 from .. import _pairs
 from .._client import Answer, Client, path
 from .._watch import WatchCore

@@ -4,13 +4,10 @@ Each acquisition has its own lease, and ends by revoking it. A delayed request t
 rejoin the queue, or release a later acquisition.
 """
 
-from __future__ import annotations
-
 import contextlib
 import math
 import os
 import socket
-from typing import Dict, Optional
 
 from .. import _pairs
 from .._client import Answer, Client, path
@@ -36,17 +33,17 @@ class Contender:
         self._client = client
         self._ttl = ttl
         # Callers that share this object take turns, even after a lease is lost.
-        self._turn: Optional[object] = None
+        self._turn: object | None = None
         self._turn_ended = client.runtime.signal()
-        self._acquisition: Optional[Acquisition] = None
+        self._acquisition: Acquisition | None = None
         #: The end of the previous turn, which continues after a cancellation.
-        self._leaving: Optional[Job[bool]] = None
+        self._leaving: Job[bool] | None = None
 
     @property
     def token(self) -> int:
         return self._current().holder.token
 
-    def fence(self) -> Dict[str, str]:
+    def fence(self) -> dict[str, str]:
         holder = self._current().holder
         return {"fence_key": holder.key, "fence_token": str(holder.token)}
 
@@ -54,15 +51,15 @@ class Contender:
         acquisition = self._acquisition
         return acquisition is not None and acquisition.lease.is_alive()
 
-    async def wait_lost(self, timeout: Optional[float]) -> bool:
+    async def wait_lost(self, timeout: float | None) -> bool:
         acquisition = self._acquisition
         return acquisition is None or await acquisition.lease.wait_lost(timeout)
 
-    async def holder(self) -> Optional[Holder]:
+    async def holder(self) -> Holder | None:
         answer = await self._client.call("GET", path("lock", self.name), query={"encoding": "text"})
         return None if answer.status == 404 else holder_of(answer)
 
-    async def acquire(self, value: Optional[str], timeout: Optional[float]) -> bool:
+    async def acquire(self, value: str | None, timeout: float | None) -> bool:
         if timeout is not None and timeout < 0:
             raise ValueError("'timeout' must be a non-negative number")
         if value is None:
@@ -95,7 +92,7 @@ class Contender:
         await self._withdraw(lease).result()
         return False
 
-    async def enter(self, value: Optional[str], timeout: Optional[float]) -> None:
+    async def enter(self, value: str | None, timeout: float | None) -> None:
         if not await self.acquire(value, timeout):
             raise Timeout(f"lock {self.name!r} was still busy after {timeout} s")
 
@@ -111,7 +108,7 @@ class Contender:
         if self._acquisition is not None:
             await self.release(is_checked=False)
 
-    async def campaign(self, value: str, timeout: Optional[float]) -> bool:
+    async def campaign(self, value: str, timeout: float | None) -> bool:
         if self.is_held():
             with contextlib.suppress(LockLost):
                 await self.proclaim(value)
@@ -150,8 +147,8 @@ class Contender:
         return True
 
     async def _wait_in_queue(
-        self, lease: LeaseCore, body: Dict[str, str], deadline: Deadline
-    ) -> Optional[Answer]:
+        self, lease: LeaseCore, body: dict[str, str], deadline: Deadline
+    ) -> Answer | None:
         """Returns the response that grants the lock, or ``None`` at the deadline."""
         # The first request does not wait, so that a blocked lock fails at once.
         wait = 0.0
@@ -174,7 +171,7 @@ class Contender:
                 return None
             wait = max(0.0, min(deadline.left(), _WAIT_SECONDS))
 
-    def _withdraw(self, lease: Optional[LeaseCore]) -> Job[bool]:
+    def _withdraw(self, lease: LeaseCore | None) -> Job[bool]:
         """Leaves the queue, and ends the turn."""
 
         async def revoke() -> bool:
@@ -205,11 +202,11 @@ class Observer:
 
     def __init__(self, contender: Contender, changes: WatchCore[bytes]) -> None:
         self.changes = changes
-        self.leader: Optional[Holder] = None
+        self.leader: Holder | None = None
         self._contender = contender
         self._has_begun = False
 
-    async def advance(self, timeout: Optional[float]) -> bool:
+    async def advance(self, timeout: float | None) -> bool:
         """Reads the first or the next :attr:`leader`. Returns ``False`` after ``timeout``."""
         if not self._has_begun:
             self.leader = await self._contender.holder()
@@ -225,7 +222,7 @@ class Observer:
         return False
 
 
-def _claim_body(value: str) -> Dict[str, str]:
+def _claim_body(value: str) -> dict[str, str]:
     """Returns the body that stores a holder's value."""
     if not isinstance(value, str):
         raise TypeError(f"'value' must be a str, not {type(value).__name__}")

@@ -1,7 +1,5 @@
 """The holder of a lock, as a member reports it."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from .. import _pairs

@@ -4,12 +4,9 @@ The cluster restarts a lease's time only after the request was sent. The local d
 the sending, so the client notices an expiry before the cluster deletes any key. A loss is final.
 """
 
-from __future__ import annotations
-
 import contextlib
 import threading
 import time
-from typing import Optional
 
 from .._client import Answer, Client, path
 from .._cluster import Endpoints, connect
@@ -53,7 +50,7 @@ class Lease:
         """Returns whether the lease is still valid by the local clock."""
         return self._core.is_alive()
 
-    def wait_lost(self, timeout: Optional[float] = None) -> bool:
+    def wait_lost(self, timeout: float | None = None) -> bool:
         """Waits until the lease is lost or revoked. Returns ``False`` after ``timeout`` seconds."""
         return run(self._core.wait_lost(timeout))
 
@@ -84,7 +81,7 @@ class LeaseCore:
     def is_alive(self) -> bool:
         return self._left() > 0
 
-    async def wait_lost(self, timeout: Optional[float]) -> bool:
+    async def wait_lost(self, timeout: float | None) -> bool:
         deadline = Deadline(timeout)
         while self.is_alive() and deadline.left() > 0:
             seconds = min(self._left(), deadline.left())

@@ -1,8 +1,6 @@
 """The blocking locks and elections."""
 
-from __future__ import annotations
-
-from typing import Generator, Optional
+from collections.abc import Generator
 
 from .._cluster import Endpoints, connect
 from .._runtime.blocking import run
@@ -25,7 +23,7 @@ class _Contender:
         """The fencing token of the current acquisition."""
         return self._core.token
 
-    def wait_lost(self, timeout: Optional[float] = None) -> bool:
+    def wait_lost(self, timeout: float | None = None) -> bool:
         """Waits until this object is no holder. Returns ``False`` after ``timeout`` seconds."""
         return run(self._core.wait_lost(timeout))
 
@@ -51,8 +49,8 @@ class Lock(_Contender):
         name: str,
         *,
         ttl: float = 10,
-        timeout: Optional[float] = None,
-        value: Optional[str] = None,
+        timeout: float | None = None,
+        value: str | None = None,
     ) -> None:
         super().__init__(endpoints, name, ttl=ttl)
         self._timeout = timeout
@@ -66,7 +64,7 @@ class Lock(_Contender):
         # A loss must not hide the block's own exception.
         run(self._core.release(is_checked=error_type is None))
 
-    def acquire(self, blocking: bool = True, timeout: Optional[float] = None) -> bool:
+    def acquire(self, blocking: bool = True, timeout: float | None = None) -> bool:
         """Waits for the lock. After ``timeout`` seconds, leaves the queue and returns ``False``."""
         timeout = self._timeout if timeout is None else timeout
         return run(self._core.acquire(self._value, timeout if blocking else 0.0))
@@ -82,7 +80,7 @@ class Lock(_Contender):
         """
         return self._core.is_held()
 
-    def holder(self) -> Optional[Holder]:
+    def holder(self) -> Holder | None:
         """Returns the current holder, or ``None`` if the lock is free."""
         return run(self._core.holder())
 
@@ -104,7 +102,7 @@ class Election(_Contender):
     def __exit__(self, *_: object) -> None:
         self.resign()
 
-    def campaign(self, value: str, timeout: Optional[float] = None) -> bool:
+    def campaign(self, value: str, timeout: float | None = None) -> bool:
         """Waits for the leadership. After ``timeout`` seconds, withdraws and returns ``False``.
 
         If this candidate already leads, only its value changes.
@@ -123,11 +121,11 @@ class Election(_Contender):
         """Returns whether this candidate leads, like :meth:`Lock.is_held`."""
         return self._core.is_held()
 
-    def leader(self) -> Optional[Holder]:
+    def leader(self) -> Holder | None:
         """Returns the current leader, or ``None``."""
         return run(self._core.holder())
 
-    def observe(self, timeout: Optional[float] = None) -> Generator[Optional[Holder], None, None]:
+    def observe(self, timeout: float | None = None) -> Generator[Holder | None]:
         """Yields the result of :meth:`leader` now, and again after it changes.
 
         The iteration ends if no candidate changes for ``timeout`` seconds.

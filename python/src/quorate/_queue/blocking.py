@@ -1,21 +1,8 @@
 """A message queue stored in a cluster."""
 
-from __future__ import annotations
-
 import contextlib
-from typing import (
-    Any,
-    Callable,
-    Generic,
-    Iterable,
-    List,
-    Literal,
-    Optional,
-    Tuple,
-    TypeVar,
-    Union,
-    overload,
-)
+from collections.abc import Callable, Iterable
+from typing import Any, Literal, overload
 
 from .._cluster import Cluster, Endpoints, connect
 from .._runtime.blocking import run
@@ -26,10 +13,8 @@ from .messages import Delivery, Message, Send, State, TopicSettings, TopicStats
 from .topic import Nack, Take, Topic, endpoints_and_topic
 from .worker import JOB_SECONDS, Options, Stop, Worker
 
-V = TypeVar("V")
 
-
-class Queue(Generic[V]):
+class Queue[V]:
     """A topic (message queue) whose ``put`` and ``get`` work as in :class:`queue.Queue`.
 
     >>> q = Queue("jobs")  # doctest: +SKIP
@@ -90,9 +75,9 @@ class Queue(Generic[V]):
     def __init__(
         self,
         endpoints: Endpoints = None,
-        topic: Optional[str] = None,
+        topic: str | None = None,
         *,
-        codec: Union[str, Codec[Any]] = "json",
+        codec: str | Codec[Any] = "json",
         timeout: float = 15.0,
     ) -> None:
         endpoints, topic = endpoints_and_topic(endpoints, topic)
@@ -122,7 +107,7 @@ class Queue(Generic[V]):
     # Producers.
 
     def put(
-        self, item: V, block: bool = True, timeout: Optional[float] = None, *, delay: float = 0.0
+        self, item: V, block: bool = True, timeout: float | None = None, *, delay: float = 0.0
     ) -> int:
         """Sends a message, which workers receive after ``delay`` seconds. Returns its id.
 
@@ -135,7 +120,7 @@ class Queue(Generic[V]):
         """Sends a message, like :meth:`put`."""
         return self.put(item)
 
-    def put_many(self, items: Iterable[V], *, delay: float = 0.0) -> List[int]:
+    def put_many(self, items: Iterable[V], *, delay: float = 0.0) -> list[int]:
         """Atomically sends up to 10,000 messages. Returns their ids."""
         return run(self._topic.put(items, delay, None))
 
@@ -148,7 +133,7 @@ class Queue(Generic[V]):
 
     # Consumers.
 
-    def get(self, block: bool = True, timeout: Optional[float] = None) -> V:
+    def get(self, block: bool = True, timeout: float | None = None) -> V:
         """Removes and returns the oldest message, waiting for one if necessary.
 
         Raises :class:`queue.Empty` after ``timeout`` seconds, or immediately if ``block`` is false.
@@ -167,13 +152,13 @@ class Queue(Generic[V]):
         return self.get(block=False)
 
     def get_many(
-        self, count: int, block: bool = True, timeout: Optional[float] = None
-    ) -> List[Message[V]]:
+        self, count: int, block: bool = True, timeout: float | None = None
+    ) -> list[Message[V]]:
         """Removes and returns up to ``count`` messages. It waits for one, like :meth:`get`."""
         return run(removal.remove(self._topic, count, block, timeout))
 
     def take(
-        self, *, ack_within: float, block: bool = True, timeout: Optional[float] = None
+        self, *, ack_within: float, block: bool = True, timeout: float | None = None
     ) -> Delivery[V]:
         """Returns the oldest message for processing. It waits and raises like :meth:`get`.
 
@@ -183,8 +168,8 @@ class Queue(Generic[V]):
         return self.take_many(1, ack_within=ack_within, block=block, timeout=timeout)[0]
 
     def take_many(
-        self, count: int, *, ack_within: float, block: bool = True, timeout: Optional[float] = None
-    ) -> List[Delivery[V]]:
+        self, count: int, *, ack_within: float, block: bool = True, timeout: float | None = None
+    ) -> list[Delivery[V]]:
         """Returns up to ``count`` messages for processing. It waits for one, like :meth:`take`."""
         received = run(self._topic.next(Take(count, ack_within), block, timeout))
         return self._topic.deliveries(received)
@@ -197,7 +182,7 @@ class Queue(Generic[V]):
         """
         return not self.ack_many([delivery])
 
-    def ack_many(self, deliveries: Iterable[Delivery[V]]) -> List[Delivery[V]]:
+    def ack_many(self, deliveries: Iterable[Delivery[V]]) -> list[Delivery[V]]:
         """Acknowledges several deliveries. Returns the invalid ones."""
         return run(self._topic.settle(deliveries, self._topic.ack))
 
@@ -207,7 +192,7 @@ class Queue(Generic[V]):
 
     def extend_many(
         self, deliveries: Iterable[Delivery[V]], ack_within: float
-    ) -> List[Delivery[V]]:
+    ) -> list[Delivery[V]]:
         """Extends several deliveries. Returns the invalid ones."""
         return run(self._topic.extend(deliveries, ack_within))
 
@@ -228,7 +213,7 @@ class Queue(Generic[V]):
         delay: float = 0.0,
         error: str = "",
         permanent: bool = False,
-    ) -> List[Delivery[V]]:
+    ) -> list[Delivery[V]]:
         """Reports that several deliveries have failed. Returns the invalid deliveries."""
         return run(self._topic.give_back(deliveries, Nack(delay, error, permanent)))
 
@@ -239,7 +224,7 @@ class Queue(Generic[V]):
         """
         return not self.release_many([delivery])
 
-    def release_many(self, deliveries: Iterable[Delivery[V]]) -> List[Delivery[V]]:
+    def release_many(self, deliveries: Iterable[Delivery[V]]) -> list[Delivery[V]]:
         """Releases several unprocessed messages. Returns the invalid deliveries."""
         return run(self._topic.give_back(deliveries, Nack(is_unprocessed=True)))
 
@@ -249,9 +234,9 @@ class Queue(Generic[V]):
         *,
         ack_within: float = 30.0,
         concurrency: int = 1,
-        backoff: Tuple[float, float] = (1.0, 300.0),
-        job_timeout: Optional[float] = JOB_SECONDS,
-        stop: Optional[Stop] = None,
+        backoff: tuple[float, float] = (1.0, 300.0),
+        job_timeout: float | None = JOB_SECONDS,
+        stop: Stop | None = None,
     ) -> None:
         """Calls ``handler`` for each job, and extends its visibility timeout while it runs.
 
@@ -287,11 +272,11 @@ class Queue(Generic[V]):
         self,
         count: int = 1,
         *,
-        state: Optional[State] = None,
+        state: State | None = None,
         all_states: bool = False,
         after_id: int = 0,
-        ids: Optional[Iterable[int]] = None,
-    ) -> List[Message[V]]:
+        ids: Iterable[int] | None = None,
+    ) -> list[Message[V]]:
         """Returns up to ``count`` messages that a take would return, without removing them.
 
         With ``all_states``, or a ``state`` other than ``"waiting"``, it lists those messages by
@@ -320,10 +305,10 @@ class Queue(Generic[V]):
     def configure(
         self,
         *,
-        max_deliveries: Optional[int] = None,
-        max_bytes: Optional[int] = None,
-        max_age: Optional[float] = None,
-        discard_dead: Optional[bool] = None,
+        max_deliveries: int | None = None,
+        max_bytes: int | None = None,
+        max_age: float | None = None,
+        discard_dead: bool | None = None,
     ) -> TopicSettings:
         """Changes the given settings, and returns all. ``0`` or ``False`` restores a default.
 
@@ -335,14 +320,14 @@ class Queue(Generic[V]):
         changes = TopicSettings(max_deliveries, max_bytes, max_age, discard_dead)
         return run(self._topic.configure(changes))
 
-    def redrive(self, *, count: Optional[int] = None, ids: Optional[Iterable[int]] = None) -> int:
+    def redrive(self, *, count: int | None = None, ids: Iterable[int] | None = None) -> int:
         """Moves dead letters back to the waiting state, and returns their number.
 
         It selects all of them, unless ``count`` or ``ids`` limits the selection.
         """
         return run(self._topic.redrive(count, ids))
 
-    def purge(self, state: Optional[State] = None, ids: Optional[Iterable[int]] = None) -> int:
+    def purge(self, state: State | None = None, ids: Iterable[int] | None = None) -> int:
         """Removes messages, and returns their number. The settings and the workers stay.
 
         It selects all messages, unless ``state`` or ``ids`` limits the selection. With only

@@ -1,7 +1,5 @@
 """The threads and tasks that run a worker's handler. No exception of a handler leaves them."""
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 import functools
@@ -9,7 +7,8 @@ import inspect
 import queue
 import threading
 import time
-from typing import Any, Callable, List, Optional, Protocol
+from collections.abc import Callable
+from typing import Any, Protocol
 
 from .._runtime import Signal
 from .messages import Delivery
@@ -33,12 +32,12 @@ class Attempt:
         #: True once the log has named the job as a long one.
         self.is_logged = False
         #: The exception of the handler.
-        self.error: Optional[BaseException] = None
+        self.error: BaseException | None = None
         #: The function that cancels the handler. For a thread, it only returns ``False``.
         self.cancel: Callable[[], bool] = lambda: False
         self._ended = ended
 
-    def end(self, error: Optional[BaseException]) -> None:
+    def end(self, error: BaseException | None) -> None:
         self.error = error
         self.has_ended = True
         self._ended.notify()
@@ -70,9 +69,9 @@ class Threads:
 
         self._handler = handler
         self._context = contextvars.copy_context()
-        self._attempts: queue.SimpleQueue[Optional[Attempt]] = queue.SimpleQueue()
+        self._attempts: queue.SimpleQueue[Attempt | None] = queue.SimpleQueue()
         self._idle = threading.Semaphore(0)
-        self._threads: List[threading.Thread] = []
+        self._threads: list[threading.Thread] = []
 
     def start(self, attempt: Attempt) -> None:
         if not self._idle.acquire(blocking=False):
@@ -93,7 +92,7 @@ class Threads:
             self._idle.release()
             attempt.end(error)
 
-    def _call(self, delivery: Delivery[Any]) -> Optional[BaseException]:
+    def _call(self, delivery: Delivery[Any]) -> BaseException | None:
         try:
             # Like a task, each job sees the context variables of the worker's caller.
             result = self._context.copy().run(self._handler, delivery)
@@ -115,14 +114,14 @@ class Tasks:
         self._handler = handler
 
     def start(self, attempt: Attempt) -> None:
-        def end(task: asyncio.Task[Optional[BaseException]]) -> None:
+        def end(task: asyncio.Task[BaseException | None]) -> None:
             attempt.end(asyncio.CancelledError() if task.cancelled() else task.result())
 
         task = asyncio.create_task(self._call(attempt), name="quorate-job")
         task.add_done_callback(end)
         attempt.cancel = task.cancel
 
-    async def _call(self, attempt: Attempt) -> Optional[BaseException]:
+    async def _call(self, attempt: Attempt) -> BaseException | None:
         attempt.has_begun = True
         try:
             result = self._handler(attempt.delivery)

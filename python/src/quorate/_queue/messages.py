@@ -1,34 +1,21 @@
 """Messages, their encoding, and the descriptions of topics."""
 
-from __future__ import annotations
-
 import base64
 import math
+from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
 from functools import cached_property
-from typing import (
-    Any,
-    Awaitable,
-    Callable,
-    Dict,
-    Generic,
-    Literal,
-    Mapping,
-    Optional,
-    TypeVar,
-    Union,
-)
+from typing import Any, Literal
 
 from .._runtime import check_seconds
 from ..codecs import _MESSAGE_JSON, JSON, Codec, named
 from ..errors import CodecError
 
-V = TypeVar("V")
 State = Literal["waiting", "delayed", "running", "dead"]
 
 
 @dataclass(frozen=True)
-class Message(Generic[V]):
+class Message[V]:
     """A message of a topic."""
 
     topic: str
@@ -37,15 +24,15 @@ class Message(Generic[V]):
     #: The exact bytes.
     data: bytes = field(repr=False)
     #: The cluster's time when it was sent, in seconds since 1970, if that is known.
-    sent_at: Optional[float]
+    sent_at: float | None
     #: The number of its deliveries since it was sent or redriven, including a running one.
     count: int
     #: Its state. Only a peek sets it.
-    state: Optional[State]
+    state: State | None
     #: The text of its last failure, which survives a redrive.
-    last_error: Optional[str]
+    last_error: str | None
     #: ``"max_deliveries"``, ``"max_age"`` or ``"permanent_failure"``, if it is dead.
-    dead_reason: Optional[str]
+    dead_reason: str | None
     _decode: Callable[[Message[V]], V] = field(repr=False, compare=False)
 
     @cached_property
@@ -70,11 +57,11 @@ class Progress:
     #: True once the delivery was acknowledged, given back or found to be invalid.
     is_settled: bool = False
     #: The failure of the last transaction with this delivery. It is void once that is settled.
-    transaction_failure: Optional[TransactionFailure] = None
+    transaction_failure: TransactionFailure | None = None
 
 
 @dataclass(frozen=True)
-class Delivery(Message[V]):
+class Delivery[V](Message[V]):
     """A message that awaits :meth:`Queue.ack`."""
 
     #: The unique number of this delivery.
@@ -92,19 +79,19 @@ class Send:
     data: bytes = field(repr=False)
     delay: float = 0.0
     #: Creates the topic if its queue has not been used yet.
-    _open: Optional[Callable[[], Awaitable[None]]] = field(default=None, repr=False, compare=False)
+    _open: Callable[[], Awaitable[None]] | None = field(default=None, repr=False, compare=False)
     #: The error that the transaction raises, because the message or its delay is invalid.
-    _error: Optional[Exception] = field(default=None, repr=False, compare=False)
+    _error: Exception | None = field(default=None, repr=False, compare=False)
 
 
 @dataclass(frozen=True)
 class TopicSettings:
     """The settings of a topic, as in :meth:`Queue.configure`. ``None`` is the default."""
 
-    max_deliveries: Optional[int] = None
-    max_bytes: Optional[int] = None
-    max_age: Optional[float] = None
-    discard_dead: Optional[bool] = None
+    max_deliveries: int | None = None
+    max_bytes: int | None = None
+    max_age: float | None = None
+    discard_dead: bool | None = None
 
 
 @dataclass(frozen=True)
@@ -121,14 +108,14 @@ class TopicStats:
     #: The bytes of the quota that the topic uses.
     usage: int
     #: The age of the oldest message that is not dead, in seconds, if it is known.
-    oldest_age: Optional[float]
+    oldest_age: float | None
     settings: TopicSettings
 
 
-class Format(Generic[V]):
+class Format[V]:
     """A codec for messages."""
 
-    def __init__(self, codec: Union[str, Codec[Any]]) -> None:
+    def __init__(self, codec: str | Codec[Any]) -> None:
         chosen = named(codec)
         self._codec: Codec[V] = _MESSAGE_JSON if chosen is JSON else chosen
 
@@ -163,7 +150,7 @@ def milliseconds(name: str, seconds: float) -> int:
     return math.ceil(1000 * seconds)
 
 
-def message_fields(of: Mapping[str, Any]) -> Dict[str, Any]:
+def message_fields(of: Mapping[str, Any]) -> dict[str, Any]:
     """Returns the arguments of :class:`Message` that a response has."""
     encoded = of["message"] if "message" in of else of["message_base64"]
     return {

@@ -4,24 +4,19 @@ Invariant: if ``get`` raises an exception, its messages stay in the topic. If th
 delivering a message only once, the message repeats.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
-from typing import Generic, TypeVar
 
 from .._client import is_refusal
 from ..errors import CodecError, QuorateError, Unavailable
 from .messages import Message, describe
 from .topic import LOG, Nack, Take, Topic
 
-V = TypeVar("V")
-
 #: The time after which a message returns if its acknowledgement never arrives.
 _ACK_SECONDS = 30.0
 
 
 @dataclass(frozen=True)
-class Taken(Generic[V]):
+class Taken[V]:
     """The messages of one ``get``, which are not acknowledged yet."""
 
     topic: Topic[V]
@@ -67,11 +62,11 @@ class Taken(Generic[V]):
             LOG.warning("a message of %r returns only when it expires: %s", self.topic.name, error)
 
 
-async def take(topic: Topic[V], count: int, block: bool, timeout: float | None) -> Taken[V]:
+async def take[V](topic: Topic[V], count: int, block: bool, timeout: float | None) -> Taken[V]:
     """Takes and decodes messages. The caller must acknowledge them."""
     received = await topic.next(Take(count, _ACK_SECONDS), block, timeout)
     numbers = [fields["delivery"] for fields in received]
-    taken = Taken(topic, dict(zip(numbers, topic.messages(received))))
+    taken = Taken(topic, dict(zip(numbers, topic.messages(received), strict=True)))
 
     # A message keeps its decoded value, so no later access can fail.
     errors = {}
@@ -87,7 +82,7 @@ async def take(topic: Topic[V], count: int, block: bool, timeout: float | None) 
     raise next(iter(errors.values()))
 
 
-async def remove(
+async def remove[V](
     topic: Topic[V], count: int, block: bool, timeout: float | None
 ) -> list[Message[V]]:
     """Takes and acknowledges messages, for a caller that can wait for its cleanup."""

@@ -3,8 +3,6 @@
 An event loop can run several workers, which end in any order. They therefore share the handlers.
 """
 
-from __future__ import annotations
-
 import _thread
 import contextlib
 import logging
@@ -14,8 +12,9 @@ import signal
 import sys
 import threading
 import time
+from collections.abc import Iterator
 from dataclasses import dataclass
-from typing import Any, Dict, Iterator, List, Optional
+from typing import Any
 
 from .topic import LOG
 
@@ -26,9 +25,9 @@ class Listener:
 
     has_signal: bool = False
     #: The error with which the process ends once its last worker has stopped.
-    exit_reason: Optional[str] = None
+    exit_reason: str | None = None
     #: The exit status after a second signal. The worker must then give its jobs back, and leave.
-    interrupt_status: Optional[int] = None
+    interrupt_status: int | None = None
 
     def is_process_ending(self) -> bool:
         return self.exit_reason is not None or self.interrupt_status is not None
@@ -44,9 +43,9 @@ _COPY_SECONDS = 0.25
 _FLUSH_SECONDS = 5.0
 
 _terminated_at = -math.inf
-_listeners: List[Listener] = []
+_listeners: list[Listener] = []
 #: The default handlers that this module has replaced.
-_replaced: Dict[int, Any] = {}
+_replaced: dict[int, Any] = {}
 
 
 @contextlib.contextmanager
@@ -113,7 +112,7 @@ def _write_output(reason: str) -> None:
 
 
 def _is_default(handler: object) -> bool:
-    # Since Python 3.11, `asyncio.run` replaces the default for SIGINT with a partial function.
+    # `asyncio.run` replaces the default for SIGINT with a partial function.
     module = getattr(getattr(handler, "func", None), "__module__", None)
     return handler in (signal.SIG_DFL, signal.default_int_handler) or module == "asyncio.runners"
 

@@ -3,40 +3,19 @@
 Messages always travel as base64, so neither a member nor this module guesses their type.
 """
 
-from __future__ import annotations
-
 import base64
 import logging
 import math
 import queue
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from dataclasses import dataclass
-from typing import (
-    Any,
-    Awaitable,
-    Callable,
-    Dict,
-    Generic,
-    Iterable,
-    List,
-    Mapping,
-    Optional,
-    Tuple,
-    TypeVar,
-    Union,
-    get_args,
-)
+from typing import Any, get_args
 
 from .._client import Answer, Call, Client, path
 from .._pairs import check_key
 from .._runtime import Deadline, check_seconds
 from ..codecs import Codec
-from ..errors import (
-    DeliveryLost,
-    PermissionDenied,
-    QuorateError,
-    TopicFull,
-    TopicNotFound,
-)
+from ..errors import DeliveryLost, PermissionDenied, QuorateError, TopicFull, TopicNotFound
 from .messages import (
     Delivery,
     Format,
@@ -51,10 +30,8 @@ from .messages import (
     stats_of,
 )
 
-V = TypeVar("V")
-E = TypeVar("E")
 #: The messages in a response.
-Received = List[Mapping[str, Any]]
+Received = list[Mapping[str, Any]]
 
 LOG = logging.getLogger("quorate")
 
@@ -94,10 +71,10 @@ class Nack:
     is_interrupted: bool = False
 
 
-class Topic(Generic[V]):
+class Topic[V]:
     """The logic of both queue classes, which document it."""
 
-    def __init__(self, client: Client, name: str, codec: Union[str, Codec[Any]]) -> None:
+    def __init__(self, client: Client, name: str, codec: str | Codec[Any]) -> None:
         self.client = client
         self.name = check_key(name)
         #: The function that runs one take. For asyncio, it must survive a cancellation.
@@ -133,8 +110,8 @@ class Topic(Generic[V]):
         updated = await self._write("PATCH", path("topic", self.name), body=body)
         return settings_of(updated.get("settings") or {})
 
-    async def purge(self, state: Optional[State], ids: Optional[Iterable[int]]) -> int:
-        selection: Dict[str, Any] = {}
+    async def purge(self, state: State | None, ids: Iterable[int] | None) -> int:
+        selection: dict[str, Any] = {}
         if state is not None:
             selection["state"] = _check_state(state)
         if ids is not None:
@@ -153,7 +130,7 @@ class Topic(Generic[V]):
             purged += body["purged"]
         return purged
 
-    async def redrive(self, count: Optional[int], ids: Optional[Iterable[int]]) -> int:
+    async def redrive(self, count: int | None, ids: Iterable[int] | None) -> int:
         if count is not None:
             _check_count(count)
         if ids is None:
@@ -166,7 +143,7 @@ class Topic(Generic[V]):
         request = {"topic": self.name, "ids": listed, "max": moved_max}
         return int((await self._write("POST", "/redrive", body=request))["moved"])
 
-    async def _redrive_oldest(self, count: Optional[int]) -> int:
+    async def _redrive_oldest(self, count: int | None) -> int:
         moved = 0
         after_id = 0
         goal = math.inf if count is None else count
@@ -189,11 +166,11 @@ class Topic(Generic[V]):
     async def peek(
         self,
         count: int,
-        state: Optional[State],
+        state: State | None,
         is_all_states: bool,
         after_id: int,
-        ids: Optional[Iterable[int]],
-    ) -> List[Message[V]]:
+        ids: Iterable[int] | None,
+    ) -> list[Message[V]]:
         if ids is not None:
             if count != 1 or state is not None or is_all_states or after_id:
                 raise ValueError("'ids' selects messages in any state; omit the other arguments")
@@ -209,9 +186,9 @@ class Topic(Generic[V]):
 
     async def _list(
         self, selection: Mapping[str, str], count: int, after_id: int
-    ) -> List[Message[V]]:
+    ) -> list[Message[V]]:
         """Requests pages until it has ``count`` messages, or no more follow."""
-        found: Dict[int, Message[V]] = {}
+        found: dict[int, Message[V]] = {}
         query = {**_BASE64, **selection, "max": str(min(count, _PEEK_MAX))}
         query["after_id"] = str(after_id)
         while True:
@@ -225,7 +202,7 @@ class Topic(Generic[V]):
                 return list(found.values())[:count]
             query["page"] = str(body["next"])
 
-    async def _find(self, ids: List[int]) -> List[Message[V]]:
+    async def _find(self, ids: list[int]) -> list[Message[V]]:
         # One reply could not hold several large messages, and an omitted one would seem finished.
         found: Received = []
         for message_id in ids:
@@ -244,7 +221,7 @@ class Topic(Generic[V]):
             # Only the transaction knows which jobs must fail if a handler catches this error.
             return Send(self.name, b"", _error=error)
 
-    async def put(self, items: Iterable[V], delay: float, timeout: Optional[float]) -> List[int]:
+    async def put(self, items: Iterable[V], delay: float, timeout: float | None) -> list[int]:
         # These types are iterable, but each is one message. A named tuple has `_fields`.
         is_text = isinstance(items, (str, bytes, bytearray, memoryview))
         if is_text or isinstance(items, Mapping) or hasattr(items, "_fields"):
@@ -257,14 +234,14 @@ class Topic(Generic[V]):
         return await self.send([self._format.dump(item) for item in items], delay_ms, timeout)
 
     async def send(
-        self, messages: List[bytes], delay_ms: int = 0, timeout: Optional[float] = None
-    ) -> List[int]:
+        self, messages: list[bytes], delay_ms: int = 0, timeout: float | None = None
+    ) -> list[int]:
         """Sends encoded messages, and returns their ids."""
         if not messages:
             return []
 
         encoded = [base64.b64encode(data).decode() for data in messages]
-        request: Dict[str, Any] = {"topic": self.name, "messages": encoded}
+        request: dict[str, Any] = {"topic": self.name, "messages": encoded}
         if delay_ms:
             request["delay_ms"] = delay_ms
         body = await self._write("PUT", "/messages", query=_BASE64, body=request, timeout=timeout)
@@ -272,7 +249,7 @@ class Topic(Generic[V]):
 
     # Consumers.
 
-    async def next(self, take: Take, block: bool, timeout: Optional[float]) -> Received:
+    async def next(self, take: Take, block: bool, timeout: float | None) -> Received:
         """Waits for at least one message, or raises :class:`queue.Empty`."""
         if timeout is not None and check_seconds("timeout", timeout) < 0:
             raise ValueError("'timeout' must be a non-negative number")
@@ -287,7 +264,7 @@ class Topic(Generic[V]):
                 raise queue.Empty
 
     def take_call(self, take: Take, wait: float) -> Call:
-        body: Dict[str, Any] = {"topic": self.name, "max": take.count}
+        body: dict[str, Any] = {"topic": self.name, "max": take.count}
         body["ack_within_ms"] = _ack_ms(take.ack_within)
         if take.is_shared:
             body["shared"] = True
@@ -309,11 +286,11 @@ class Topic(Generic[V]):
     async def receive(self, call: Call) -> Received:
         return list(self._expect(await self.client.execute(call))["messages"])
 
-    def messages(self, received: Received) -> List[Message[V]]:
+    def messages(self, received: Received) -> list[Message[V]]:
         load = self._format.load
         return [Message(self.name, **message_fields(fields), _decode=load) for fields in received]
 
-    def deliveries(self, received: Received) -> List[Delivery[V]]:
+    def deliveries(self, received: Received) -> list[Delivery[V]]:
         load = self._format.load
         return [
             Delivery(
@@ -329,8 +306,8 @@ class Topic(Generic[V]):
     # Deliveries. Each method returns the invalid ones.
 
     async def settle(
-        self, deliveries: Iterable[Delivery[V]], end: Callable[[List[int]], Awaitable[List[int]]]
-    ) -> List[Delivery[V]]:
+        self, deliveries: Iterable[Delivery[V]], end: Callable[[list[int]], Awaitable[list[int]]]
+    ) -> list[Delivery[V]]:
         """Ends deliveries with :meth:`ack` or :meth:`nack`."""
         listed = list(deliveries)
         unknown = set(await end(numbers(listed, self.name)))
@@ -338,13 +315,13 @@ class Topic(Generic[V]):
             delivery._progress.is_settled = True
         return [delivery for delivery in listed if delivery.number in unknown]
 
-    async def give_back(self, deliveries: Iterable[Delivery[V]], nack: Nack) -> List[Delivery[V]]:
+    async def give_back(self, deliveries: Iterable[Delivery[V]], nack: Nack) -> list[Delivery[V]]:
         return await self.settle(deliveries, lambda taken: self.nack(taken, nack))
 
-    async def ack(self, taken: List[int]) -> List[int]:
+    async def ack(self, taken: list[int]) -> list[int]:
         return await self._change("/ack", taken, {}, changes=True)
 
-    async def nack(self, taken: List[int], nack: Nack) -> List[int]:
+    async def nack(self, taken: list[int], nack: Nack) -> list[int]:
         fields = {
             "delay_ms": milliseconds("delay", nack.delay),
             # A file name can contain surrogates, for which the member would refuse the request.
@@ -359,9 +336,9 @@ class Topic(Generic[V]):
         self,
         deliveries: Iterable[Delivery[V]],
         ack_within: float,
-        attempt_timeout: Optional[float] = None,
+        attempt_timeout: float | None = None,
         is_exclusive: bool = False,
-    ) -> List[Delivery[V]]:
+    ) -> list[Delivery[V]]:
         listed = list(deliveries)
         fields = {"ack_within_ms": _ack_ms(ack_within), "exclusive": is_exclusive}
 
@@ -399,8 +376,8 @@ class Topic(Generic[V]):
             return await self.receive(call)
 
     async def _change(
-        self, target: str, taken: List[int], fields: Mapping[str, Any], **options: Any
-    ) -> List[int]:
+        self, target: str, taken: list[int], fields: Mapping[str, Any], **options: Any
+    ) -> list[int]:
         if not taken:
             return []
 
@@ -411,14 +388,14 @@ class Topic(Generic[V]):
             return taken
         return list(self._expect(answer).get("unknown", []))
 
-    async def _write(self, method: str, target: str, **options: Any) -> Dict[str, Any]:
+    async def _write(self, method: str, target: str, **options: Any) -> dict[str, Any]:
         return await self._request(method, target, changes=True, **options)
 
-    async def _request(self, method: str, target: str, **options: Any) -> Dict[str, Any]:
+    async def _request(self, method: str, target: str, **options: Any) -> dict[str, Any]:
         await self.open()
         return self._expect(await self.client.call(method, target, **options))
 
-    def _expect(self, answer: Answer) -> Dict[str, Any]:
+    def _expect(self, answer: Answer) -> dict[str, Any]:
         if answer.status == 404:
             raise TopicNotFound(f"topic {self.name!r} does not exist; create a new Queue")
         if answer.status != 200:
@@ -426,7 +403,7 @@ class Topic(Generic[V]):
         return answer.body
 
 
-def endpoints_and_topic(first: E, topic: Optional[str]) -> Tuple[Optional[E], str]:
+def endpoints_and_topic[E](first: E, topic: str | None) -> tuple[E | None, str]:
     """Interprets the arguments of a queue. A single one is the topic."""
     if topic is not None:
         return first, topic
@@ -435,7 +412,7 @@ def endpoints_and_topic(first: E, topic: Optional[str]) -> Tuple[Optional[E], st
     return None, first
 
 
-async def list_topics(client: Client) -> List[TopicStats]:
+async def list_topics(client: Client) -> list[TopicStats]:
     """Returns the topics that the user may read."""
     answer = await client.call("GET", "/topic", query={"details": "true"})
     if answer.status != 200:
@@ -455,7 +432,7 @@ def refusal(answer: Answer) -> QuorateError:
     return answer.refusal()
 
 
-def numbers(deliveries: Iterable[Delivery[Any]], topic: str) -> List[int]:
+def numbers(deliveries: Iterable[Delivery[Any]], topic: str) -> list[int]:
     """Returns the numbers of deliveries, which must belong to ``topic``."""
     found = []
     for delivery in deliveries:
@@ -479,7 +456,7 @@ def _check_state(state: State) -> State:
     return state
 
 
-def _check_ids(ids: Iterable[int]) -> List[int]:
+def _check_ids(ids: Iterable[int]) -> list[int]:
     problem = "'ids' must be a collection of integers, such as ids=[7]"
     if isinstance(ids, (str, bytes)) or not isinstance(ids, Iterable):
         raise TypeError(problem)

@@ -6,24 +6,20 @@ acknowledge the job then, because the job's result is missing.
 Invariant: from the call of ``transact`` until its success, each of its jobs has a failure.
 """
 
-from __future__ import annotations
-
 import functools
-from collections.abc import Awaitable, Iterable
-from typing import Any, Callable, TypeVar, cast
+from collections.abc import Awaitable, Callable, Iterable
+from typing import Any, cast
 
 from .._client import is_refusal
 from ..errors import CodecError, QuorateError
 from .messages import Delivery, TransactionFailure, describe
-
-Method = TypeVar("Method", bound=Callable[..., Any])
 
 _NOT_RUN = TransactionFailure("it has invalid arguments, or was never awaited", is_definite=True)
 _UNKNOWN = TransactionFailure("its outcome is unknown", is_definite=False)
 _FALSE_CONDITION = TransactionFailure("a condition was false", is_definite=True)
 
 
-def marks_jobs(transact: Method) -> Method:
+def marks_jobs[Method: Callable[..., Any]](transact: Method) -> Method:
     """Records a failure even before Python checks the arguments of ``transact``, or awaits it."""
 
     @functools.wraps(transact)

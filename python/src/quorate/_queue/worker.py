@@ -11,8 +11,6 @@ Invariants:
 - An interrupted job waits again only once its handler or the process has ended.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import math
@@ -20,8 +18,9 @@ import os
 import random
 import socket
 import time
+from collections.abc import Iterator
 from dataclasses import dataclass
-from typing import Dict, Generic, Iterator, List, Optional, Protocol, Set, Tuple, TypeVar
+from typing import Protocol
 
 from .._runtime import Deadline, Job, check_seconds
 from ..errors import (
@@ -36,8 +35,6 @@ from .handlers import Attempt, Runner
 from .messages import Delivery, describe
 from .signals import INTERRUPTION_SECONDS, Listener, listening, maybe_request_exit
 from .topic import LOG, Nack, Take, Topic
-
-V = TypeVar("V")
 
 #: The default time limit of a job.
 JOB_SECONDS = 30 * 60.0
@@ -84,9 +81,9 @@ class Options:
 
     ack_within: float
     concurrency: int
-    backoff: Tuple[float, float]
-    job_timeout: Optional[float]
-    stop: Optional[Stop]
+    backoff: tuple[float, float]
+    job_timeout: float | None
+    stop: Stop | None
 
     def __post_init__(self) -> None:
         if self.concurrency < 1:
@@ -104,7 +101,7 @@ class Options:
             raise ValueError("'job_timeout' must be a positive number of seconds, or None")
 
 
-class Worker(Generic[V]):
+class Worker[V]:
     """One run of the loop."""
 
     def __init__(self, topic: Topic[V], runner: Runner, options: Options) -> None:
@@ -115,22 +112,22 @@ class Worker(Generic[V]):
         self._listener = Listener()
         self._has_ended = False
         #: The error for the first job that has exceeded its time limit.
-        self._timeout: Optional[JobTimeout] = None
+        self._timeout: JobTimeout | None = None
 
         #: The slots that have not ended.
         self._live = set(range(options.concurrency))
         self._slot_ended = self._runtime.signal()
 
-        self._busy: Set[int] = set()
+        self._busy: set[int] = set()
         #: The slots whose jobs run alone, or wait for that.
-        self._exclusive: Set[int] = set()
+        self._exclusive: set[int] = set()
         self._turn_ended = self._runtime.signal()
         #: The running jobs by their slots.
-        self._attempts: Dict[int, Attempt] = {}
+        self._attempts: dict[int, Attempt] = {}
 
     async def run(self) -> None:
         """Runs jobs until it is stopped, a job times out, or a slot fails."""
-        slots: List[Job[None]] = []
+        slots: list[Job[None]] = []
         with listening(self._listener):
             LOG.info("taking the jobs of %r in %s", self._topic.name, _describe_process())
             try:
@@ -208,7 +205,7 @@ class Worker(Generic[V]):
             self._exclusive.discard(slot)
             self._turn_ended.notify()
 
-    async def _become_busy(self, slot: int, after: Set[int]) -> None:
+    async def _become_busy(self, slot: int, after: set[int]) -> None:
         """Waits until the set ``after`` is empty."""
 
         def claim() -> bool:
@@ -219,7 +216,7 @@ class Worker(Generic[V]):
 
         await self._turn_ended.wait(claim, math.inf)
 
-    async def _next(self) -> List[Delivery[V]]:
+    async def _next(self) -> list[Delivery[V]]:
         if self._is_stopped():
             return []
 
@@ -329,7 +326,7 @@ class Worker(Generic[V]):
             nack = self._fail(attempt.delivery, "the job kept running after its cancellation")
         self._report(attempt.delivery, nack)
 
-    def _failure(self, attempt: Attempt) -> Optional[Nack]:
+    def _failure(self, attempt: Attempt) -> Nack | None:
         """Logs and returns the failure of an ended attempt. Returns ``None`` after a success."""
         job = attempt.delivery
         error = attempt.error
@@ -353,7 +350,7 @@ class Worker(Generic[V]):
         self,
         job: Delivery[V],
         text: str,
-        error: Optional[BaseException] = None,
+        error: BaseException | None = None,
         is_permanent: bool = False,
     ) -> Nack:
         """Logs a failure, and returns its report."""
@@ -399,10 +396,10 @@ class Worker(Generic[V]):
             LOG.warning("cannot extend job %d of %r: %s", delivery.id, delivery.topic, error)
             return isinstance(error, _OUTAGES)
 
-    def _report(self, delivery: Delivery[V], nack: Optional[Nack]) -> Job[None]:
+    def _report(self, delivery: Delivery[V], nack: Nack | None) -> Job[None]:
         """Ends a delivery, unless the handler has done so. It retries until the worker stops."""
 
-        async def request() -> List[Delivery[V]]:
+        async def request() -> list[Delivery[V]]:
             if nack is None:
                 return await self._topic.settle([delivery], self._topic.ack)
             return await self._topic.give_back([delivery], nack)
@@ -436,9 +433,9 @@ def _describe_process() -> str:
     return f"process {os.getpid()} on {socket.gethostname()}"
 
 
-async def _join(slots: List[Job[None]]) -> List[BaseException]:
+async def _join(slots: list[Job[None]]) -> list[BaseException]:
     """Waits for all slots, and returns their errors."""
-    errors: List[BaseException] = []
+    errors: list[BaseException] = []
     for slot in slots:
         try:
             await slot.result()

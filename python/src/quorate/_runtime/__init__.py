@@ -7,17 +7,14 @@ All logic is written once, as coroutines that wait only through a :class:`Runtim
 Shared state needs the locks of :mod:`threading`, but no lock is held across an ``await``.
 """
 
-from __future__ import annotations
-
 import ssl
 import time
+from collections.abc import Callable, Coroutine, Mapping
 from dataclasses import dataclass
-from typing import Any, Callable, Coroutine, Mapping, Optional, Protocol, TypeVar
+from typing import Any, Protocol
 
-T = TypeVar("T")
-T_co = TypeVar("T_co", covariant=True)
 #: A function that begins some work.
-Work = Callable[[], Coroutine[Any, Any, T]]
+type Work[T] = Callable[[], Coroutine[Any, Any, T]]
 
 #: The connection timeout.
 CONNECT_SECONDS = 2.0
@@ -42,7 +39,7 @@ def whole_seconds(name: str, seconds: float) -> int:
 class Deadline:
     """The time at which a call times out. ``None`` means no limit."""
 
-    def __init__(self, seconds: Optional[float]) -> None:
+    def __init__(self, seconds: float | None) -> None:
         self.seconds = float("inf") if seconds is None else check_seconds("timeout", seconds)
         self._end = time.monotonic() + self.seconds
 
@@ -62,7 +59,7 @@ class Address:
     host: str
     port: int
     #: The source of the latest TLS settings, or ``None`` for plain HTTP.
-    tls: Optional[Callable[[], ssl.SSLContext]]
+    tls: Callable[[], ssl.SSLContext] | None
 
 
 @dataclass(frozen=True)
@@ -73,7 +70,7 @@ class Request:
     target: str
     seconds: float
     headers: Mapping[str, str]
-    body: Optional[bytes] = None
+    body: bytes | None = None
     #: True if a successful response is read as a :class:`Stream`.
     is_streamed: bool = False
 
@@ -99,7 +96,7 @@ class Response:
     headers: Mapping[str, str]
     data: bytes = b""
     #: The body of a streamed response with status 200, which the caller must close.
-    stream: Optional[Stream] = None
+    stream: Stream | None = None
 
 
 class Signal(Protocol):
@@ -116,10 +113,10 @@ class Signal(Protocol):
         """Makes all waiters check their conditions."""
 
 
-class Job(Protocol[T_co]):
+class Job[T](Protocol):
     """Work that runs beside its caller."""
 
-    async def result(self) -> T_co:
+    async def result(self) -> T:
         """Waits for the work. Cancelling this wait does not affect the work."""
 
     def cancel(self) -> None:
@@ -141,8 +138,8 @@ class Runtime(Protocol):
     def signal(self) -> Signal:
         """Returns a new condition variable."""
 
-    def spawn(self, work: Work[T], name: str) -> Job[T]:
+    def spawn[T](self, work: Work[T], name: str) -> Job[T]:
         """Starts work in a new thread or task."""
 
-    def clean_up(self, work: Work[T]) -> Job[T]:
+    def clean_up[T](self, work: Work[T]) -> Job[T]:
         """Completes work even if the caller is cancelled. The work must be safe to repeat."""

@@ -1,26 +1,23 @@
 """The runtime of the blocking classes: urllib3 and threads."""
 
-from __future__ import annotations
-
 import contextlib
 import ssl
 import threading
 import time
+from collections.abc import Callable, Coroutine, Iterator
 from concurrent.futures import Future
-from typing import Any, Callable, Coroutine, Dict, Generic, Iterator, TypeVar, cast
+from typing import Any, cast
 
 import urllib3
 from urllib3.connection import HTTPSConnection
 
 from . import CONNECT_SECONDS, Address, Job, Request, Response, Signal, Unsent, Work
 
-T = TypeVar("T")
-
 #: The pool size. Each waiting call uses a connection. Additional ones are opened on demand.
 _CONNECTIONS_KEPT = 256
 
 
-def run(coroutine: Coroutine[Any, Any, T]) -> T:
+def run[T](coroutine: Coroutine[Any, Any, T]) -> T:
     """Completes a coroutine that waits only through a :class:`BlockingRuntime`."""
     try:
         coroutine.send(None)
@@ -34,7 +31,7 @@ class BlockingRuntime:
     """A runtime whose coroutines block their thread."""
 
     def __init__(self) -> None:
-        self._pools: Dict[Address, urllib3.HTTPConnectionPool] = {}
+        self._pools: dict[Address, urllib3.HTTPConnectionPool] = {}
 
     async def send(self, address: Address, request: Request) -> Response:
         pool = self._pools.get(address) or self._pools.setdefault(address, _pool(address))
@@ -61,12 +58,12 @@ class BlockingRuntime:
     def signal(self) -> Signal:
         return _Signal()
 
-    def spawn(self, work: Work[T], name: str) -> Job[T]:
+    def spawn[T](self, work: Work[T], name: str) -> Job[T]:
         job: _Job[T] = _Job()
         threading.Thread(target=job.run, args=(work,), name=name, daemon=True).start()
         return job
 
-    def clean_up(self, work: Work[T]) -> Job[T]:
+    def clean_up[T](self, work: Work[T]) -> Job[T]:
         job: _Job[T] = _Job()
         job.future.set_result(run(work()))
         return job
@@ -145,7 +142,7 @@ class _Signal:
             self._condition.notify_all()
 
 
-class _Job(Generic[T]):
+class _Job[T]:
     def __init__(self) -> None:
         self.future: Future[T] = Future()
 

@@ -4,23 +4,10 @@ Each method shares its logic with the method of the same name in :mod:`quorate`,
 it. Codecs, results and exceptions are shared. An object belongs to one event loop at a time.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
-from typing import (
-    Any,
-    AsyncGenerator,
-    AsyncIterator,
-    Generic,
-    Iterable,
-    Literal,
-    Mapping,
-    TypeVar,
-    Union,
-    cast,
-    overload,
-)
+from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Mapping
+from typing import Any, Literal, cast, overload
 
 from .._dict.store import NO_PAIRS, Entry, Store, Transaction, Ttl
 from .._locks.contender import Contender
@@ -34,9 +21,6 @@ from ._base import Closed, Cluster, ClusterUser, Endpoints, Opened
 from ._queue import Queue
 
 __all__ = ["Cluster", "DistDict", "Election", "Lease", "Lock", "Queue", "Watch"]
-
-V = TypeVar("V")
-T = TypeVar("T")
 
 
 class Lease(Opened[LeaseCore]):
@@ -67,7 +51,7 @@ class Lease(Opened[LeaseCore]):
             await self.revoke()
 
 
-class Watch(Opened[WatchCore[V]]):
+class Watch[V](Opened[WatchCore[V]]):
     """The asynchronous form of :class:`quorate.Watch`. A cancelled call loses no change."""
 
     @property
@@ -172,7 +156,7 @@ class Election(_Contender):
     async def leader(self) -> Holder | None:
         return await self._core.holder()
 
-    async def observe(self, timeout: float | None = None) -> AsyncGenerator[Holder | None, None]:
+    async def observe(self, timeout: float | None = None) -> AsyncGenerator[Holder | None]:
         observer = await self._wait(self._core.observe())
         try:
             while await self._wait(observer.advance(timeout)):
@@ -181,10 +165,10 @@ class Election(_Contender):
             observer.changes.stop()
 
 
-_Ttl = Union[float, Lease, None]
+_Ttl = float | Lease | None
 
 
-class DistDict(ClusterUser, Generic[V]):
+class DistDict[V](ClusterUser):
     """The asynchronous form of :class:`quorate.DistDict`, with methods instead of operators."""
 
     @overload
@@ -226,7 +210,7 @@ class DistDict(ClusterUser, Generic[V]):
     @overload
     async def get(self, key: str, *, revision: int | None = ...) -> V | None: ...
     @overload
-    async def get(self, key: str, default: V | T, *, revision: int | None = ...) -> V | T: ...
+    async def get[T](self, key: str, default: V | T, *, revision: int | None = ...) -> V | T: ...
     async def get(self, key: str, default: Any = None, *, revision: int | None = None) -> Any:
         entry = await self.entry(key, revision=revision)
         return default if entry is None else entry.value
@@ -259,7 +243,7 @@ class DistDict(ClusterUser, Generic[V]):
     @overload
     async def pop(self, key: str, /) -> V: ...
     @overload
-    async def pop(self, key: str, default: V | T, /) -> V | T: ...
+    async def pop[T](self, key: str, default: V | T, /) -> V | T: ...
     async def pop(self, key: str, /, *default: Any) -> Any:
         return await self._store.pop(key, *default)
 

@@ -1,11 +1,9 @@
 """The closing of asynchronous objects."""
 
-from __future__ import annotations
-
 import asyncio
-import sys
+from collections.abc import Coroutine, Generator, Iterable
 from contextvars import ContextVar
-from typing import Any, Coroutine, Generator, Generic, Iterable, List, TypeVar, Union
+from typing import Any, Self
 
 from .._client import Client
 from .._endpoint.security import File, Login, Tls
@@ -14,10 +12,6 @@ from .._queue.topic import list_topics
 from .._runtime import Work
 from ..errors import QuorateError
 from ._runtime import Activity, AsyncRuntime, Job, persist
-
-T = TypeVar("T")
-Self = TypeVar("Self", bound="Closable")
-SelfOpened = TypeVar("SelfOpened", bound="Opened[Any]")
 
 #: The task that has called ``work``, as seen by the tasks of its jobs.
 WORKER: ContextVar[asyncio.Task[Any] | None] = ContextVar("worker", default=None)
@@ -37,7 +31,7 @@ class Closable:
     #: True if closing this object closes the connections.
     _is_owner: bool
 
-    async def __aenter__(self: Self) -> Self:
+    async def __aenter__(self) -> Self:
         return self
 
     async def __aexit__(self, *_: object) -> None:
@@ -71,7 +65,7 @@ class Closable:
     async def _end(self) -> None:
         """Ends what the object holds in the cluster."""
 
-    async def _wait(self, call: Coroutine[Any, Any, T]) -> T:
+    async def _wait[T](self, call: Coroutine[Any, Any, T]) -> T:
         """Runs a call that ``close`` interrupts with :class:`Closed`.
 
         The call runs in the caller's task, so no cancellation can separate it from its result.
@@ -89,19 +83,12 @@ class Closable:
         try:
             return await call
         except asyncio.CancelledError:
-            if is_interrupted and _uncancel(task) == 0:
+            if is_interrupted and task.uncancel() == 0:
                 raise Closed from None
             raise
         finally:
             self._runtime.activities.discard(activity)
             activity.ended.set_result(None)
-
-
-def _uncancel(task: asyncio.Task[Any]) -> int:
-    """Withdraws one cancellation. Returns the number of others, if Python counts them."""
-    if sys.version_info >= (3, 11):
-        return task.uncancel()
-    return 0
 
 
 class Cluster(Closable):
@@ -129,14 +116,14 @@ class Cluster(Closable):
     async def leader(self) -> str | None:
         return await self._client.leader()
 
-    async def topics(self) -> List[TopicStats]:
+    async def topics(self) -> list[TopicStats]:
         return await list_topics(self._client)
 
     def _owns(self, activity: Activity) -> bool:
         return True
 
 
-Endpoints = Union[str, Iterable[str], Cluster, None]
+Endpoints = str | Iterable[str] | Cluster | None
 
 
 class ClusterUser(Closable):
@@ -151,7 +138,7 @@ class ClusterUser(Closable):
         self._client = self._cluster._client
 
 
-class Opened(ClusterUser, Generic[T]):
+class Opened[T](ClusterUser):
     """An object whose creation needs a request. ``await`` or ``async with`` creates it."""
 
     def __init__(self, endpoints: Endpoints, begin: Work[T]) -> None:
@@ -159,10 +146,10 @@ class Opened(ClusterUser, Generic[T]):
         self._begin = begin
         self._opened: T | None = None
 
-    def __await__(self: SelfOpened) -> Generator[Any, None, SelfOpened]:
+    def __await__(self) -> Generator[Any, None, Self]:
         return self.__aenter__().__await__()
 
-    async def __aenter__(self: SelfOpened) -> SelfOpened:
+    async def __aenter__(self) -> Self:
         if self._opened is None:
             self._opened = await self._wait(self._begin())
         return self

@@ -10,10 +10,8 @@ Invariants:
 - A take begins after the releases of its object, so a single consumer sees the topic's order.
 """
 
-from __future__ import annotations
-
 import asyncio
-from typing import Any, Set
+from typing import Any
 
 from .._client import Call
 from .._queue.topic import LOG, Nack, Received, Take, Topic
@@ -34,7 +32,7 @@ class Polls:
         #: True if the topic was empty at the last request. The next call then begins by waiting.
         self._is_idle = False
         #: The tasks that release messages, or may have to.
-        self._releases: Set[asyncio.Task[Any]] = set()
+        self._releases: set[asyncio.Task[Any]] = set()
 
     async def take(self, take: Take, wait: float) -> Received:
         """Takes messages, and waits up to ``wait`` seconds for them."""

@@ -1,10 +1,9 @@
 """The queue for asyncio."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
-from typing import Any, Awaitable, Callable, Generic, Iterable, Literal, TypeVar, overload
+from collections.abc import Awaitable, Callable, Iterable
+from typing import Any, Literal, overload
 
 from .._queue import removal
 from .._queue.handlers import Tasks
@@ -16,10 +15,8 @@ from ..errors import QuorateError
 from ._base import WORKER, ClusterUser, Endpoints
 from ._polls import Polls
 
-V = TypeVar("V")
 
-
-class Queue(ClusterUser, Generic[V]):
+class Queue[V](ClusterUser):
     """The asynchronous form of :class:`quorate.Queue`.
 
     If ``get`` or ``take`` is cancelled, its message keeps its place. ``get`` therefore acknowledges

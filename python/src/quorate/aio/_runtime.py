@@ -6,26 +6,23 @@ Invariants:
 - aiohttp never repeats a request, because the caller counts the attempts.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import math
+from collections.abc import AsyncGenerator, Callable, Iterator
 from dataclasses import dataclass
-from typing import Any, AsyncGenerator, Callable, Generic, Iterator, Optional, Set, TypeVar
+from typing import Any
 
 import aiohttp
 import yarl
 
 from .._runtime import CONNECT_SECONDS, Address, Deadline, Request, Response, Signal, Unsent, Work
 
-T = TypeVar("T")
-
 #: All running tasks, because the event loop has only weak references to them.
-_TASKS: Set[asyncio.Task[Any]] = set()
+_TASKS: set[asyncio.Task[Any]] = set()
 
 
-async def persist(work: Work[T]) -> T:
+async def persist[T](work: Work[T]) -> T:
     """Begins the work again after each cancellation, such as that at the end of ``asyncio.run``."""
     while True:
         with contextlib.suppress(asyncio.CancelledError):
@@ -43,7 +40,7 @@ class Activity:
     ended: asyncio.Future[Any]
 
 
-class Job(Generic[T]):
+class Job[T]:
     """A task."""
 
     def __init__(self, work: Work[T], name: str) -> None:
@@ -64,9 +61,9 @@ class AsyncRuntime:
     """A runtime whose coroutines run in an event loop."""
 
     def __init__(self) -> None:
-        self.activities: Set[Activity] = set()
-        self.cleanups: Set[asyncio.Task[Any]] = set()
-        self._pool: Optional[_Pool] = None
+        self.activities: set[Activity] = set()
+        self.cleanups: set[asyncio.Task[Any]] = set()
+        self._pool: _Pool | None = None
 
     async def send(self, address: Address, request: Request) -> Response:
         if self._pool is None or self._pool.loop is not asyncio.get_running_loop():
@@ -79,16 +76,16 @@ class AsyncRuntime:
     def signal(self) -> Signal:
         return _Signal()
 
-    def spawn(self, work: Work[T], name: str) -> Job[T]:
+    def spawn[T](self, work: Work[T], name: str) -> Job[T]:
         return Job(work, name)
 
-    def clean_up(self, work: Work[T]) -> Job[T]:
+    def clean_up[T](self, work: Work[T]) -> Job[T]:
         job = Job(lambda: persist(work), "quorate-cleanup")
         self.cleanups.add(job.task)
         job.task.add_done_callback(lambda task: self._end_cleanup(task, work))
         return job
 
-    def _end_cleanup(self, task: asyncio.Task[T], work: Work[T]) -> None:
+    def _end_cleanup[T](self, task: asyncio.Task[T], work: Work[T]) -> None:
         self.cleanups.discard(task)
 
         # The end of `asyncio.run` can cancel a task before its first step, and so before `persist`.
@@ -106,7 +103,7 @@ class AsyncRuntime:
 class _Pool:
     """The connections of one event loop."""
 
-    def __init__(self, cleanups: Set[asyncio.Task[Any]]) -> None:
+    def __init__(self, cleanups: set[asyncio.Task[Any]]) -> None:
         self.loop = asyncio.get_running_loop()
         # With a limit, waiting consumers would block the producer that ends their waits.
         self._session = aiohttp.ClientSession(
@@ -167,8 +164,8 @@ class _Pool:
 
 
 async def _close_with_loop(
-    session: aiohttp.ClientSession, cleanups: Set[asyncio.Task[Any]]
-) -> AsyncGenerator[None, None]:
+    session: aiohttp.ClientSession, cleanups: set[asyncio.Task[Any]]
+) -> AsyncGenerator[None]:
     """Closes a session at the end of ``asyncio.run``, which finalizes generators after tasks."""
     try:
         yield
@@ -205,7 +202,7 @@ def _os_errors() -> Iterator[None]:
         raise Unsent(f"cannot connect: {reason}") from error
     except aiohttp.ConnectionTimeoutError as error:
         raise Unsent("the connection timed out") from error
-    except asyncio.TimeoutError as error:
+    except TimeoutError as error:
         raise OSError("the request timed out") from error
     except (aiohttp.ClientError, _Failed) as error:
         raise OSError(str(error)) from error
@@ -234,7 +231,7 @@ class _Stream:
 
 class _Signal:
     def __init__(self) -> None:
-        self._waiters: Set[asyncio.Future[None]] = set()
+        self._waiters: set[asyncio.Future[None]] = set()
 
     async def wait(self, is_ready: Callable[[], bool], seconds: float) -> bool:
         deadline = Deadline(seconds)
