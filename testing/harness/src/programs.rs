@@ -27,24 +27,32 @@ pub fn program() -> &'static str {
     &PROGRAM
 }
 
+/// Returns the folder of the running test's profile, such as `target/debug`. Returns `None` in a
+/// program that cargo has not built as a test or a benchmark.
+pub fn profile_folder() -> Option<PathBuf> {
+    // Cargo writes a test to `PROFILE/build/PACKAGE/HASH/out/`.
+    let test = env::current_exe().unwrap();
+    let build = test.ancestors().nth(4).filter(|folder| folder.ends_with("build"))?;
+    build.parent().map(Path::to_owned)
+}
+
 /// Builds the program in the profile of the running test, and returns its path.
 ///
 /// Cargo builds a program only for the tests of its own package. Other tests would run an old one.
 fn build_beside_test() -> PathBuf {
-    let test = env::current_exe().unwrap();
-    let folder = test.parent().unwrap();
-    let program = folder.with_file_name("quorate");
-
-    // A debugger sets no such variable. A tool outside of `deps` chooses its own program.
-    let Some(cargo) = env::var_os("CARGO").filter(|_| folder.ends_with("deps")) else {
-        return program;
+    let Some(folder) = profile_folder() else {
+        return env::current_exe().unwrap().with_file_name("quorate");
     };
+    let program = folder.join("quorate");
+
+    // A debugger sets no such variable.
+    let Some(cargo) = env::var_os("CARGO") else { return program };
 
     let mut build = Command::new(cargo);
     build.args(["build", "--quiet", "--bin=quorate"]);
     build.current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../.."));
-    build.arg("--target-dir").arg(folder.ancestors().nth(2).unwrap());
-    let profile = folder.parent().unwrap().file_name().unwrap();
+    build.arg("--target-dir").arg(folder.parent().unwrap());
+    let profile = folder.file_name().unwrap();
     if profile != "debug" {
         // A measurement needs the program as it is shipped, without the features of the tests.
         build.args(["--package=quorate", "--profile"]).arg(profile);

@@ -10,13 +10,13 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use quorate_harness::ports;
+use quorate_harness::programs::profile_folder;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns the path of an example's binary. `cargo test` builds it, but not with `--test`.
 fn program(example: &str) -> PathBuf {
-    let test = std::env::current_exe().expect("this program has a path");
-    let target = test.parent().and_then(Path::parent).expect("it lies in target/…/deps");
+    let target = profile_folder().expect("cargo has built this test");
     let program = target.join("examples").join(example);
     assert!(program.exists(), "build it: cargo build --workspace --examples");
     program
