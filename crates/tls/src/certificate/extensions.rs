@@ -356,5 +356,8 @@ fn address(bytes: &[u8]) -> Option<IpAddr> {
     if let Ok(v4) = <[u8; 4]>::try_from(bytes) {
         return Some(v4.into());
     }
-    <[u8; 16]>::try_from(bytes).ok().map(IpAddr::from)
+
+    // An IPv4-mapped address could belong to either family, and so evade a constraint.
+    let address = IpAddr::from(<[u8; 16]>::try_from(bytes).ok()?);
+    (address.to_canonical() == address).then_some(address)
 }

@@ -260,7 +260,7 @@ fn is_count(bytes: &[u8]) -> bool {
 }
 
 /// Returns whether a bit string has at most seven unused bits, all of which are zero.
-fn is_bit_string(bytes: &[u8]) -> bool {
+pub(super) fn is_bit_string(bytes: &[u8]) -> bool {
     match *bytes {
         [] => false,
         [unused] => unused == 0,

@@ -78,7 +78,7 @@ impl Name {
     /// Returns whether this name matches a DNS name or an IP address.
     pub(super) fn matches(&self, host: &str) -> bool {
         match (self, ip(host)) {
-            (Self::Ip { address, .. }, Some(host)) => address.to_canonical() == host.to_canonical(),
+            (Self::Ip { address, .. }, Some(host)) => *address == host.to_canonical(),
             (Self::Dns(pattern), None) => matches_pattern(pattern, host),
             _ => false,
         }
@@ -123,7 +123,7 @@ impl Name {
             }
             (Self::Email(address), Self::Email(base)) => is_email_within(address, base, subtree),
             (Self::Ip { address, .. }, Self::Ip { address: network, prefix }) => {
-                is_in_network(*address, *network, *prefix, subtree)
+                is_in_network(*address, *network, *prefix)
             }
             _ => false,
         }
@@ -173,12 +173,7 @@ fn is_email_within(address: &str, base: &str, subtree: Subtree) -> bool {
     }
 }
 
-fn is_in_network(address: IpAddr, network: IpAddr, prefix: u32, subtree: Subtree) -> bool {
-    // An IPv4-mapped address could belong to either family, so the answer is the one that refuses.
-    if address.to_canonical() != address || network.to_canonical() != network {
-        return subtree == Subtree::Excluded;
-    }
-
+fn is_in_network(address: IpAddr, network: IpAddr, prefix: u32) -> bool {
     let common_bits = match (address, network) {
         (IpAddr::V4(own), IpAddr::V4(base)) => (own.to_bits() ^ base.to_bits()).leading_zeros(),
         (IpAddr::V6(own), IpAddr::V6(base)) => (own.to_bits() ^ base.to_bits()).leading_zeros(),

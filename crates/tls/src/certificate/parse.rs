@@ -73,6 +73,10 @@ fn decode(der: &[u8]) -> Result<X509Certificate<'_>, Malformed> {
 fn common_name(name: &X509Name<'_>) -> Option<String> {
     let mut common_name = String::new();
     for attribute in name.iter_attributes() {
+        if is_ignored(attribute.attr_value()) {
+            continue;
+        }
+
         let value = text(attribute.attr_value())?;
         if *attribute.attr_type() == OID_X509_COMMON_NAME {
             common_name = value;
@@ -81,12 +85,34 @@ fn common_name(name: &X509Name<'_>) -> Option<String> {
     Some(common_name)
 }
 
+/// Returns whether Go accepts an attribute with this value, but does not decode it as a string.
+fn is_ignored(value: &Any<'_>) -> bool {
+    // Go also checks numbers, identifiers and times. No usual name has one, so they are refused.
+    const CHECKED: [Tag; 11] = [
+        Tag::Utf8String,
+        Tag::NumericString,
+        Tag::PrintableString,
+        Tag::TeletexString,
+        Tag::Ia5String,
+        Tag::BmpString,
+        Tag::Boolean,
+        Tag::Integer,
+        Tag::Oid,
+        Tag::UtcTime,
+        Tag::GeneralizedTime,
+    ];
+
+    if !value.header.is_universal() || value.header.is_constructed() {
+        return true;
+    }
+    if value.tag() == Tag::BitString {
+        return grammar::is_bit_string(value.data);
+    }
+    !CHECKED.contains(&value.tag())
+}
+
 /// Decodes a string with Go's types and alphabets, which differ from those of the library.
 fn text(value: &Any<'_>) -> Option<String> {
-    if !value.header.is_universal() || value.header.is_constructed() {
-        return None;
-    }
-
     let bytes = value.data;
     match value.tag() {
         Tag::Utf8String => String::from_utf8(bytes.to_vec()).ok(),
@@ -137,6 +163,9 @@ mod tests {
 
     const SEQUENCE: u8 = 0x30;
     const ED25519: &[u8] = b"\x30\x05\x06\x03\x2b\x65\x70";
+
+    /// The alternative name `::ffff:10.0.0.1`.
+    const MAPPED_NAME: &[u8] = b"\x87\x10\0\0\0\0\0\0\0\0\0\0\xff\xff\x0a\0\0\x01";
 
     // The last numbers of the extensions' identifiers, which begin with 2.5.29.
     const ALTERNATIVE_NAMES: u8 = 17;
@@ -211,9 +240,10 @@ mod tests {
             ("another class", with_field(SERIAL, b"\x82\x01\x01")),
             ("a fraction", with_field(VALIDITY, &validity(b"\x18\x1120200101000000.5Z"))),
             ("an unprintable name", with_field(SUBJECT, &name(b"\x13\x03a_b"))),
-            ("a VisibleString", with_field(SUBJECT, &name(b"\x1a\x02n1"))),
+            ("a bit string with a stray bit", with_field(SUBJECT, &name(b"\x03\x02\x01\x01"))),
             ("a repetition", with_extensions(BASIC_CONSTRAINTS, 2, b"")),
             ("an empty boolean", with_extensions(BASIC_CONSTRAINTS, 1, b"\x01\x00")),
+            ("an IPv4-mapped address", with_extensions(ALTERNATIVE_NAMES, 1, MAPPED_NAME)),
             ("a host in UTF-8", with_extensions(ALTERNATIVE_NAMES, 1, b"\x82\x02\xc3\xa9")),
             (
                 "a broken exclusion after a permission",
@@ -224,6 +254,14 @@ mod tests {
         for (defect, der) in samples {
             assert!(x509_parser::parse_x509_certificate(&der).is_ok(), "{defect}");
             assert!(certificate(&der).is_err(), "{defect}");
+        }
+    }
+
+    #[test]
+    fn an_attribute_that_go_does_not_decode_is_accepted_but_names_no_user() {
+        for value in [&b"\x1a\x02n1"[..], b"\x03\x02\x00\x01", b"\x04\x02n1", b"\x8c\x02n1"] {
+            let parsed = certificate(&with_field(SUBJECT, &name(value))).unwrap();
+            assert_eq!(parsed.common_name, "", "{value:?}");
         }
     }
 

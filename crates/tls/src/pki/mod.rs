@@ -125,7 +125,7 @@ impl Subject {
 /// Returns the subject alternative name for an IP address, a DNS name or a wildcard.
 fn alternative_name(host: &str) -> Result<SanType, Error> {
     if let Some(address) = ip(host) {
-        return Ok(SanType::IpAddress(address));
+        return Ok(SanType::IpAddress(address.to_canonical()));
     }
 
     // A name that has only numbers is a mistyped address.

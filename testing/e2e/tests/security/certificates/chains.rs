@@ -45,9 +45,9 @@ struct Totals {
 
 /// Compares the verdicts on the chains that the generator prints for these arguments.
 fn compare_with_go(arguments: &[&str]) {
-    let need = "Go 1.26 or later; install it from go.dev";
+    let need = "Go 1.27 or later; install it from go.dev";
     let version = require_success(Command::new("go").args(["env", "GOVERSION"]), need);
-    assert!(version.as_str() >= "go1.26", "this test needs {need}\nfound: {version}");
+    assert!(version.as_str() >= "go1.27", "this test needs {need}\nfound: {version}");
 
     // These flags share the build cache with `compat/run`.
     let mut go = Command::new("go");
