@@ -310,7 +310,8 @@ impl Space {
         }
 
         Resource::ALL.into_iter().find(|&resource| {
-            let capacities = self.capacities(resource);
+            let capacities =
+                Capacities { own: self.holdable(resource), ..self.capacities(resource) };
             let used = self.usage(resource).used();
             if self.has_vote {
                 capacities.impairs_voter(used)
@@ -318,6 +319,18 @@ impl Space {
                 capacities.impairs_newcomer(used)
             }
         })
+    }
+
+    /// Returns the capacity without the reserve for deletes. Equal members differ in their waste,
+    /// and one that lacks only this reserve still holds the data, and must keep serving.
+    fn holdable(&self, resource: Resource) -> u64 {
+        match resource {
+            Resource::Memory => {
+                let measured = self.resident.capacity().saturating_add(self.deletion_bytes());
+                self.capacity_max(resource).min(measured)
+            }
+            Resource::Disk => self.capacity(resource),
+        }
     }
 
     /// Returns the one quota that etcd's API reports: the stored data at which writes would fail.
@@ -368,14 +381,17 @@ impl Space {
         self.resident.response_bytes_max()
     }
 
-    /// Returns the memory limit that this member needs for its present data and load.
+    /// Returns the memory limit that this member needs, if it is short of memory.
     #[must_use]
     pub fn memory_needed(&self) -> MemoryLimit {
         let of_usage = MemoryLimit::for_usage(self.usage(Resource::Memory).used());
 
         // If the resident memory is the cause, the usual limit is not enough.
         let of_resident = (self.resident.bytes() + self.resident.deletion_bytes()) / 3 * 4;
-        MemoryLimit::new(of_usage.bytes().max(of_resident))
+
+        // A lowered capacity outlasts its cause, but the advice must still exceed the limit.
+        let limit_min = self.host.memory.bytes() / 8 * 9;
+        MemoryLimit::new(of_usage.bytes().max(of_resident).max(limit_min))
     }
 
     /// Returns the memory that the deletion of all keys would add to [`Self::resident_bytes`].

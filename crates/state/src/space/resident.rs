@@ -221,7 +221,7 @@ impl Resident {
     /// Handles a measurement.
     pub(super) fn on_sample(&mut self, now: Duration, sample: Sample) {
         if self.is_defragmenting() {
-            self.freed += self.last.used.saturating_sub(sample.used);
+            self.freed += self.last.state_bytes().saturating_sub(sample.state_bytes());
         } else {
             self.freed = 0;
         }
@@ -275,9 +275,10 @@ impl Resident {
         }
     }
 
-    /// Returns whether more than three quarters of the limit are resident.
-    fn is_short(&self) -> bool {
-        self.limit / 4 * 3 < self.last.resident
+    /// Returns whether more than three quarters of the limit would be resident after the deletion
+    /// of all keys. Waste then soon lowers the capacity.
+    pub(super) fn is_short(&self) -> bool {
+        self.limit / 4 * 3 < self.last.resident + self.last.deletion_bytes()
     }
 
     /// Returns whether the waste has grown enough to justify a defragmentation. That is a quarter

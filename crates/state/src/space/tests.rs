@@ -206,6 +206,31 @@ fn a_member_near_its_memory_limit_first_delays_new_data_and_then_refuses_it() {
 }
 
 #[test]
+fn a_member_that_lacks_only_the_reserve_for_deletes_keeps_serving_and_frees_memory() {
+    let sizes = Sizes {
+        data: CAPACITY - MIB,
+        keys: 760_000,
+        tombstones: 140 * MIB,
+        compacted_tombstones: 20 * MIB,
+        ..Sizes::default()
+    };
+    let mut space = sole_voter(CAPACITY, sizes);
+    space.on_voters(vec![1, 2, 3], true);
+    assert_eq!(space.tombstones(START), Tombstones::Few);
+
+    // Its equal peers have less waste.
+    let peer = Publish { quota: Some(CAPACITY), ..Publish::default() };
+    let published = BTreeMap::from([(2, peer.clone()), (3, peer)]);
+    space.on_resident(START, 330 * MIB, 0);
+    space.exchange_capacities(&published, &[], &mut Publish::default());
+
+    assert!(space.capacity(Resource::Memory) < 110 * MIB);
+    assert_eq!(space.lacking_resource(), None);
+    assert!(space.is_defragmenting());
+    assert_eq!(space.tombstones(START), Tombstones::Many);
+}
+
+#[test]
 fn a_member_with_full_memory_is_impaired_only_if_it_has_peers() {
     for (voters, expected) in [(vec![1], None), (vec![1, 2, 3], Some(Resource::Memory))] {
         let mut space = sole_voter(CAPACITY, Sizes::default());

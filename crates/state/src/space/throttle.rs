@@ -30,6 +30,9 @@ const TOMBSTONES_WAIT_MAX: Duration = Duration::from_secs(10);
 /// The divisor of the capacity that yields the memory beside it for compacted tombstones.
 const TOMBSTONES_DIVISOR: u64 = 4;
 
+/// The divisor of the memory limit that yields that memory while the member is short of it.
+const SHORT_TOMBSTONES_DIVISOR: u64 = 128;
+
 /// The size of the largest small write, in bytes.
 const SMALL_BYTES_MAX: u64 = 4096;
 
@@ -254,11 +257,19 @@ impl Space {
     pub fn tombstones(&self, now: Duration) -> Tombstones {
         if self.crowded_since.is_some_and(|since| now < since + TOMBSTONES_WAIT_MAX) {
             Tombstones::Awaited
-        } else if self.tombstones_excess() == 0 {
-            Tombstones::Few
-        } else {
+        } else if self.has_many_tombstones() {
             Tombstones::Many
+        } else {
+            Tombstones::Few
         }
+    }
+
+    /// Returns whether the compacted tombstones exceed their share. A member that is short of
+    /// memory cannot afford that share, which would lower its capacity below that of its peers.
+    fn has_many_tombstones(&self) -> bool {
+        let share_if_short = self.host.memory.bytes() / SHORT_TOMBSTONES_DIVISOR;
+        let exceeds_low_share = share_if_short < self.sizes.compacted_tombstones;
+        0 < self.tombstones_excess() || (self.resident.is_short() && exceeds_low_share)
     }
 
     /// Records whether the data needs the memory of compacted tombstones. Otherwise a member could
