@@ -58,7 +58,8 @@ pub fn encode_varint(mut number: u64, mut put: impl FnMut(u8)) {
 ///
 /// # Errors
 /// The outer error comes from `next`. The inner error reports an invalid encoding.
-#[inline]
+// A range decodes five of these for each pair, and the calls would cost it several percent.
+#[inline(always)]
 pub fn decode_varint<E>(
     mut next: impl FnMut() -> Result<u8, E>,
 ) -> Result<Result<u64, InvalidVarint>, E> {
@@ -80,7 +81,7 @@ pub fn decode_varint<E>(
 }
 
 /// Consumes a varint from the start of `bytes`. Returns `None` if it is truncated or invalid.
-#[inline]
+#[inline(always)]
 pub fn take_varint(bytes: &mut &[u8]) -> Option<u64> {
     decode_varint(|| bytes.split_off_first().copied().ok_or(())).ok()?.ok()
 }
