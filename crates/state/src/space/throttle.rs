@@ -30,7 +30,7 @@ const TOMBSTONES_WAIT_MAX: Duration = Duration::from_secs(10);
 /// The divisor of the capacity that yields the memory beside it for compacted tombstones.
 const TOMBSTONES_DIVISOR: u64 = 4;
 
-/// The divisor of the memory limit that yields that memory while the member is short of it.
+/// The divisor of the memory limit that yields the compacted tombstones' share if memory is short.
 const SHORT_TOMBSTONES_DIVISOR: u64 = 128;
 
 /// The size of the largest small write, in bytes.
