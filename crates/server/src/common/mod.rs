@@ -3,11 +3,10 @@
 pub(crate) mod advice;
 pub mod diagnostics;
 pub(crate) mod duration;
+pub(crate) mod endpoints;
 mod error;
 mod grpc_status;
 pub(crate) mod json;
-pub(crate) mod methods;
-pub(crate) mod routes;
 pub(crate) mod security;
 pub(crate) mod session;
 

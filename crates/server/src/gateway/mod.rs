@@ -31,7 +31,7 @@ use quorate_http::deadline;
 use quorate_http::listen::ResponseFuture;
 use quorate_http::upload::PREFIX_BYTES;
 
-use crate::common::methods;
+use crate::common::endpoints;
 use crate::limits::inline::spend_bytes;
 use crate::limits::workers::Workers;
 use crate::member::Call;
@@ -66,7 +66,7 @@ impl Gateway {
         call: &Call,
         route: Option<&'static Route>,
         request: Request,
-        dispatch: impl FnOnce(&'static methods::Method, Request<Body>) -> ResponseFuture,
+        dispatch: impl FnOnce(&'static endpoints::Method, Request<Body>) -> ResponseFuture,
     ) -> Response {
         if request.method() != Method::POST {
             return error::method_not_allowed();
@@ -85,7 +85,7 @@ impl Gateway {
         call: &Call,
         route: Option<&'static Route>,
         request: Request,
-        dispatch: impl FnOnce(&'static methods::Method, Request<Body>) -> ResponseFuture,
+        dispatch: impl FnOnce(&'static endpoints::Method, Request<Body>) -> ResponseFuture,
     ) -> Result<Response, Status> {
         let account = call.account();
         let delivery = call.delivery();

@@ -6,7 +6,8 @@ use std::sync::LazyLock;
 use http::Uri;
 use prost_reflect::{DescriptorPool, MethodDescriptor};
 
-use crate::common::methods::Method;
+use crate::common::endpoints::Method;
+use crate::grpc::methods;
 
 /// The prefixes of etcd's gateway. The last two are aliases of the first.
 const ETCD_PREFIXES: [&str; 3] = ["/v3/", "/v3beta/", "/v3alpha/"];
@@ -22,7 +23,7 @@ static ROUTES: LazyLock<HashMap<&str, Route>> = LazyLock::new(|| {
     let pool = DescriptorPool::decode(quorate_proto::DESCRIPTORS).expect("the build checked them");
 
     let mut routes = HashMap::new();
-    for method in Method::all() {
+    for method in methods::all() {
         for path in method.gateway_paths {
             let route = Route::new(&pool, method).expect("the schema has the method");
             routes.insert(*path, route);
@@ -80,7 +81,7 @@ mod tests {
 
     #[test]
     fn every_method_of_etcd_has_a_route() {
-        for method in Method::all() {
+        for method in methods::all() {
             assert!(!method.gateway_paths.is_empty() || method.path.starts_with("/quorate."));
             for path in method.gateway_paths {
                 assert_eq!(ROUTES[path].method.path, method.path, "{path} is used twice");

@@ -10,7 +10,7 @@ use tonic::{Request, Response, Status};
 
 use super::encode::parts::ResponseMessage;
 use super::requests::decode;
-use super::{Responding, decoded_bytes, encode};
+use super::{Responding, encode};
 use crate::common::{Error, session};
 use crate::limits::inline::ThreadWork;
 use crate::limits::lists::Lists;
@@ -26,13 +26,15 @@ type StatusOf = fn(Error) -> Status;
 pub(super) struct RawRequest<'c> {
     pub(super) call: &'c Call,
     request: http::Request<Bytes>,
+    /// The number of bytes that the decoder must examine.
+    decoded_bytes: usize,
     lists: Option<Lists>,
     status_of: StatusOf,
 }
 
 impl<'c> RawRequest<'c> {
-    pub(super) fn new(call: &'c Call, request: http::Request<Bytes>) -> Self {
-        Self { call, request, lists: None, status_of: Status::from }
+    pub(super) fn new(call: &'c Call, request: http::Request<Bytes>, decoded_bytes: usize) -> Self {
+        Self { call, request, decoded_bytes, lists: None, status_of: Status::from }
     }
 
     /// Checks the number of elements in the request before it is decoded.
@@ -119,7 +121,7 @@ impl<'c> RawRequest<'c> {
     where
         F: Future<Output = Result<http::Response<Body>, Status>> + Send + 'c,
     {
-        let Self { call, request, lists, status_of } = self;
+        let Self { call, request, decoded_bytes, lists, status_of } = self;
 
         Box::pin(async move {
             // The charge for the decoded lists lasts as long as the handler runs.
@@ -127,6 +129,7 @@ impl<'c> RawRequest<'c> {
 
             // The block ends before the wait, so the future keeps no space for the request.
             let response = {
+                ThreadWork::on_bytes(decoded_bytes);
                 let request = decode_counted(request, lists, &mut cover)?;
                 respond(call, request, status_of)
             };
@@ -141,7 +144,6 @@ fn decode_counted<In: Message + Default>(
     lists: Option<Lists>,
     cover: &mut Cover,
 ) -> Result<Request<In>, Status> {
-    ThreadWork::on_bytes(decoded_bytes(&request));
     let (head, message) = request.into_parts();
 
     if let Some(lists) = lists

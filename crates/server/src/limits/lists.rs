@@ -14,6 +14,9 @@ use tonic::Status;
 
 use crate::common::Error;
 
+/// The number of fields in a `PutRequest`.
+const PUT_FIELDS: usize = 6;
+
 /// The number of fields in each message of a flat transaction. A `RangeRequest` has 13.
 const FLAT_FIELDS_MAX: usize = 16;
 
@@ -78,7 +81,7 @@ impl Lists {
 }
 
 /// Returns true if `message` is well-formed, and has at most `count` fields at its first level.
-pub(crate) fn has_fields_at_most(mut message: &[u8], count: usize) -> bool {
+fn has_fields_at_most(mut message: &[u8], count: usize) -> bool {
     for _ in 0..count {
         if message.is_empty() {
             break;
@@ -91,6 +94,11 @@ pub(crate) fn has_fields_at_most(mut message: &[u8], count: usize) -> bool {
         }
     }
     message.is_empty()
+}
+
+/// Returns whether a put repeats no field, however large its value is.
+pub(crate) fn is_flat_put(put: &[u8]) -> bool {
+    has_fields_at_most(put, PUT_FIELDS)
 }
 
 /// Returns whether a transaction has only a few comparisons and operations, and nests none. Those

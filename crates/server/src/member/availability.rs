@@ -16,7 +16,7 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use crate::common::Error;
-use crate::common::methods::{Class, Method};
+use crate::common::endpoints::Method;
 use crate::member::LocalMember;
 
 /// The number of election timeouts without a response after which the driver thread is stuck.
@@ -38,7 +38,7 @@ pub(crate) struct Needs {
 
 impl Needs {
     pub(crate) fn of(method: &Method, headers: &HeaderMap) -> Self {
-        let is_diagnostic = method.class == Class::Operator;
+        let is_diagnostic = method.class.is_diagnostic();
         Self { requires_leader: requires_leader(headers), is_diagnostic }
     }
 }

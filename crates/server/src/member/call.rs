@@ -18,7 +18,7 @@ use super::LocalMember;
 use super::auth::{Caller, Source};
 use super::measurements::Measurements;
 use crate::common::Error;
-use crate::common::methods::Row;
+use crate::common::endpoints::Endpoint;
 use crate::limits::workers::Offload;
 use crate::metrics::load::prefix_of;
 
@@ -57,14 +57,14 @@ impl Call {
     pub(crate) fn begin(
         member: &Arc<LocalMember>,
         arrival: Arrival,
-        row: Row,
+        endpoint: Endpoint,
         headers: &HeaderMap,
         measurements: Measurements,
     ) -> Self {
         let Arrival { source, account, outgoing } = arrival;
         Self {
             member: member.clone(),
-            caller: Caller::of_request(member, row, headers, source),
+            caller: Caller::of_request(member, endpoint, headers, source),
             measurements,
             memory: Some(HandlerMemory { account, outgoing }),
             offload: None,

@@ -163,12 +163,13 @@ impl Telemetry {
     /// has the member's files.
     pub(crate) fn new(
         metrics: Arc<ServerMetrics>,
+        calls: Calls,
         slow_request_threshold: Duration,
         directory: &Path,
     ) -> Self {
         Self {
             metrics,
-            calls: Calls::new(),
+            calls,
             probes: Probes::default(),
             slow_log: SlowLog::new(slow_request_threshold),
             load: LoadMeter::new(),

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use tonic::{Code, Status};
 
 use super::page::{Page, counter};
-use crate::common::methods::Method;
+use crate::common::endpoints::Method;
 
 /// The gRPC status codes, indexed by number.
 const CODES: [(Code, &str); 17] = [
@@ -110,8 +110,8 @@ pub(crate) struct Calls {
 }
 
 impl Calls {
-    pub(crate) fn new() -> Self {
-        let methods = Method::all().iter().map(MethodMetrics::new).map(Arc::new).collect();
+    pub(crate) fn new(methods: &'static [Method]) -> Self {
+        let methods = methods.iter().map(MethodMetrics::new).map(Arc::new).collect();
         Self { methods }
     }
 
@@ -130,10 +130,8 @@ impl Calls {
     }
 
     /// Records one message on a request stream.
-    pub(crate) fn on_streamed(&self, path: &str) {
-        if let Some(method) = Method::find(path) {
-            self.methods[method.index].table.received.increment();
-        }
+    pub(crate) fn on_streamed(&self, method: &Method) {
+        self.methods[method.index].table.received.increment();
     }
 
     /// Adds the metrics of each method, and the sums by the client's version.
@@ -294,6 +292,7 @@ mod tests {
     use hyper::body::{Body, Frame};
 
     use super::*;
+    use crate::grpc::methods;
     use crate::limits::metered_body::Metered;
     use crate::metrics::ServerMetrics;
 
@@ -304,7 +303,7 @@ mod tests {
     }
 
     fn begin(calls: &Calls) -> CallMetrics {
-        calls.begin(&Method::all()[FIRST], &HeaderMap::new())
+        calls.begin(&methods::all()[FIRST], &HeaderMap::new())
     }
 
     /// A body that yields the given frames.
@@ -360,7 +359,7 @@ mod tests {
 
     #[test]
     fn a_call_ends_with_the_trailers_of_its_answer() {
-        let calls = Calls::new();
+        let calls = Calls::new(methods::all());
         let data = Ok(Frame::data(Bytes::from_static(b"12345")));
         let mut whole = answer(&calls, vec![data, trailers(Code::Ok)]);
 
@@ -385,7 +384,7 @@ mod tests {
 
     #[test]
     fn messages_are_counted_across_frames() {
-        let calls = Calls::new();
+        let calls = Calls::new(methods::all());
         let mut call = begin(&calls);
         for frame in [&[0, 0, 0, 0, 0, 0, 0, 0, 0, 8, 0][..], &[0; 6], &[0, 0, 0, 0, 0, 1, 7]] {
             call.on_data(frame);
@@ -395,7 +394,7 @@ mod tests {
 
     #[test]
     fn a_dropped_call_is_recorded_as_cancelled() {
-        let calls = Calls::new();
+        let calls = Calls::new(methods::all());
         drop(begin(&calls));
         drop(answer(&calls, vec![trailers(Code::Ok)]));
         assert_eq!(handled(&calls), [(Code::Ok, 0), (Code::Cancelled, 2)]);
@@ -403,7 +402,7 @@ mod tests {
 
     #[test]
     fn a_status_in_the_headers_ends_the_call() {
-        let calls = Calls::new();
+        let calls = Calls::new(methods::all());
         let rejected = Status::resource_exhausted("").into_http::<()>();
         drop(metered(&calls, rejected));
         assert_eq!(handled(&calls), [(Code::Ok, 0), (Code::ResourceExhausted, 1)]);

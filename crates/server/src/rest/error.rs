@@ -79,6 +79,11 @@ impl ApiError {
         Self::new(StatusCode::SERVICE_UNAVAILABLE, error)
     }
 
+    /// Returns the 404 error for a path that no route serves.
+    pub(crate) fn unknown_path() -> Self {
+        Self::not_found("not found; see /openapi.json for the available paths")
+    }
+
     /// Returns a 405 error that allows only `GET`. It is used where `HEAD` would consume a message
     /// without delivering it.
     pub(crate) fn get_only() -> Self {

@@ -28,7 +28,7 @@ struct Line {
 }
 
 /// Handles `POST /executeCommand`.
-pub(super) async fn run(call: Call, request: Request) -> Reply {
+pub(crate) async fn run(call: Call, request: Request) -> Reply {
     let Parsed { session, body, .. } = Parsed::of(&call, request).await?;
     let command = parse(&call, body, command_of).await?;
 

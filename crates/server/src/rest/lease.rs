@@ -86,7 +86,7 @@ struct Granted {
 }
 
 /// Handles `POST /lease`.
-pub(super) async fn grant(call: Call, request: Request) -> Reply {
+pub(crate) async fn grant(call: Call, request: Request) -> Reply {
     let Parsed { session, body, .. } = Parsed::of(&call, request).await?;
     let NewLease { ttl: Ttl(ttl) } =
         parse(&call, body, |body| request::json(body, EXAMPLE)).await?;
@@ -100,7 +100,7 @@ pub(super) async fn grant(call: Call, request: Request) -> Reply {
 }
 
 /// Handles `POST /lease/ID/keep-alive`.
-pub(super) async fn keep_alive(call: Call, id: PathTail) -> Reply {
+pub(crate) async fn keep_alive(call: Call, id: PathTail) -> Reply {
     let lease = LeaseId::of_path(id)?;
 
     // The time to live of a missing lease is 0.
@@ -121,7 +121,7 @@ struct Params {
 }
 
 /// Handles `GET /lease/ID`, and returns the remaining time of the lease, and optionally its keys.
-pub(super) async fn show(call: Call, id: PathTail, uri: Uri) -> Reply {
+pub(crate) async fn show(call: Call, id: PathTail, uri: Uri) -> Reply {
     let lease = LeaseId::of_path(id)?;
     let Params { keys } = query(&uri)?;
 
@@ -149,7 +149,7 @@ pub(super) async fn show(call: Call, id: PathTail, uri: Uri) -> Reply {
 }
 
 /// Handles `GET /lease`.
-pub(super) async fn list(call: Call) -> Reply {
+pub(crate) async fn list(call: Call) -> Reply {
     let found =
         leases::list(&call, LeaseLeasesRequest {}).await.map_err(ApiError::with_grpc_text)?;
 
@@ -162,7 +162,7 @@ pub(super) async fn list(call: Call) -> Reply {
 }
 
 /// Handles `DELETE /lease/ID`.
-pub(super) async fn revoke(call: Call, id: PathTail, headers: HeaderMap) -> Reply {
+pub(crate) async fn revoke(call: Call, id: PathTail, headers: HeaderMap) -> Reply {
     let session = idempotency::session(&headers)?;
     let LeaseId(id) = LeaseId::of_path(id)?;
 

@@ -40,7 +40,7 @@ fn holder_response(call: &Call, pair: KeyValue, revision: i64, encoding: Encodin
 }
 
 /// Handles `POST /lock/NAME`.
-pub(super) async fn acquire(call: Call, PathTail(name): PathTail, request: Request) -> Reply {
+pub(crate) async fn acquire(call: Call, PathTail(name): PathTail, request: Request) -> Reply {
     let Params { lease: LeaseId(lease) } = query(request.uri())?;
     let wait = request::wait(&call, request.uri())?;
     let Parsed { encoding, body, .. } = Parsed::of(&call, request).await?;
@@ -66,7 +66,7 @@ pub(super) async fn acquire(call: Call, PathTail(name): PathTail, request: Reque
 }
 
 /// Handles `GET /lock/NAME`.
-pub(super) async fn show(call: Call, PathTail(name): PathTail, uri: Uri) -> Reply {
+pub(crate) async fn show(call: Call, PathTail(name): PathTail, uri: Uri) -> Reply {
     let encoding = Encoding::of(&uri)?;
 
     let LockState { revision, holder } =
@@ -77,7 +77,7 @@ pub(super) async fn show(call: Call, PathTail(name): PathTail, uri: Uri) -> Repl
 }
 
 /// Handles `DELETE /lock/NAME`.
-pub(super) async fn release(call: Call, PathTail(name): PathTail, request: Request) -> Reply {
+pub(crate) async fn release(call: Call, PathTail(name): PathTail, request: Request) -> Reply {
     let session = idempotency::session(request.headers())?;
     let Params { lease: LeaseId(lease) } = query(request.uri())?;
 

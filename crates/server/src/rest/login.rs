@@ -13,7 +13,7 @@ use serde_json::json;
 use crate::api::users;
 use crate::common::Error;
 use crate::member::Call;
-use crate::member::auth::login::{Credentials, LOGIN_BYTES_MAX};
+use crate::member::auth::login::Credentials;
 use crate::rest::error::ApiError;
 use crate::rest::{Reply, request, response};
 
@@ -39,7 +39,7 @@ pub(crate) async fn show(call: Call) -> Reply {
 
 /// Handles `POST /login`.
 pub(crate) async fn log_in(call: Call, request: Request) -> Reply {
-    let body = request::read(call.account(), request, LOGIN_BYTES_MAX).await?;
+    let body = request::read(&call, request).await?;
 
     // The parser's own error may quote the password.
     let problem = "expected a name and a password as strings, and no unknown field";

@@ -12,36 +12,34 @@
 //! - An unknown or repeated field or query parameter is rejected, unless the request is a probe.
 //! - Third-party pages cannot use a member through a browser (`router::cors`).
 //! - A retry with the same `Idempotency-Key` is applied at most once ([`idempotency`]).
-//! - The OpenAPI document lists exactly the [`routes`] and those of the status.
+//! - The OpenAPI document lists exactly the routes of `router/routes.rs`, except the dashboard.
 
 pub(crate) mod error;
-mod execute;
+pub(crate) mod execute;
 mod json;
-mod kv;
-mod lease;
-mod lock;
+pub(crate) mod kv;
+pub(crate) mod lease;
+pub(crate) mod lock;
 pub(crate) mod login;
-mod queue;
+pub(crate) mod queue;
 pub(crate) mod request;
 pub(crate) mod response;
 
+use std::borrow::Cow;
 use std::convert::Infallible;
 
-use axum::extract::{FromRequestParts, Path, Request};
+use axum::extract::{FromRequestParts, Request};
 use axum::http::header;
 use axum::http::request::Parts;
 use axum::response::IntoResponse;
-use axum::routing::{MethodRouter, get, post, put};
 use bytes::Bytes;
+use percent_encoding::percent_decode_str;
 use quorate_replica::sessions::RequestHeader;
 
 use self::error::ApiError;
-use self::kv::{listing, txn, watch};
-use self::queue::{cleanup, deliveries, messages, topics};
 use self::request::encoding::Encoding;
 use self::request::idempotency;
 use self::response::Reply;
-use crate::limits::sizes;
 use crate::member::Call;
 
 impl<S: Sync> FromRequestParts<S> for Call {
@@ -52,52 +50,37 @@ impl<S: Sync> FromRequestParts<S> for Call {
     }
 }
 
-/// Returns every path with its handlers.
-pub(crate) fn routes() -> Vec<(&'static str, MethodRouter)> {
-    vec![
-        ("/topic", put(topics::create).get(topics::list)),
-        ("/topic/{*topic}", get(topics::show).patch(topics::update).delete(topics::delete)),
-        ("/message", put(messages::append_one)),
-        ("/message/{*topic}", get(messages::take_one)),
-        ("/messages", put(messages::append)),
-        ("/messages/{*topic}", get(messages::peek)),
-        ("/take", post(messages::take)),
-        ("/wait", post(messages::wait)),
-        ("/ack", post(deliveries::ack)),
-        ("/extend", post(deliveries::extend)),
-        ("/nack", post(deliveries::nack)),
-        ("/redrive", post(cleanup::redrive)),
-        ("/purge", post(cleanup::purge)),
-        ("/txn", post(txn::run)),
-        ("/kv", get(listing::list).put(kv::put_all).delete(listing::remove)),
-        ("/kv/{*key}", get(kv::read).put(kv::write).delete(kv::delete)),
-        ("/lease", get(lease::list).post(lease::grant)),
-        ("/lease/{id}", get(lease::show).delete(lease::revoke)),
-        ("/lease/{id}/keep-alive", post(lease::keep_alive)),
-        ("/lock/{*name}", get(lock::show).post(lock::acquire).delete(lock::release)),
-        ("/executeCommand", post(execute::run)),
-        ("/watch", get(watch::stream)),
-        ("/login", get(login::show).post(login::log_in)),
-        ("/logout", post(login::log_out)),
-        ("/openapi.json", get(openapi)),
-    ]
+/// The variable part of a request's path, which the router has found.
+#[derive(Clone)]
+pub(crate) struct PathVariable {
+    /// Its name in the route.
+    name: &'static str,
+    /// Its value, or `None` if the percent-encoding does not decode to UTF-8.
+    value: Option<String>,
+}
+
+impl PathVariable {
+    pub(crate) fn new(name: &'static str, encoded: &str) -> Self {
+        let value = percent_decode_str(encoded).decode_utf8().ok();
+        Self { name, value: value.map(Cow::into_owned) }
+    }
 }
 
 /// An extractor for the variable part of a path.
 pub(crate) struct PathTail(String);
 
-impl<S: Send + Sync> FromRequestParts<S> for PathTail {
+impl<S: Sync> FromRequestParts<S> for PathTail {
     type Rejection = ApiError;
 
-    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, ApiError> {
-        match Path::<String>::from_request_parts(parts, state).await {
-            Ok(Path(tail)) => Ok(Self(tail)),
-            Err(rejection) => {
-                let cause = rejection.body_text();
-                let error = format!("{cause}; the path must be percent-encoded UTF-8");
-                Err(ApiError::bad_request(error))
-            }
-        }
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, ApiError> {
+        let PathVariable { name, value } =
+            parts.extensions.remove().expect("the route of this handler has a variable");
+
+        value.map(Self).ok_or_else(|| {
+            ApiError::bad_request(format!(
+                "Invalid URL: Invalid UTF-8 in `{name}`; the path must be percent-encoded UTF-8"
+            ))
+        })
     }
 }
 
@@ -113,8 +96,7 @@ impl Parsed {
         let session = idempotency::session(request.headers())?;
         let encoding = Encoding::of(request.uri())?;
 
-        let bytes_max = sizes::rest_body(call.member.settings.request_bytes_max);
-        let body = request::read(call.account(), request, bytes_max).await?;
+        let body = request::read(call, request).await?;
         Ok(Self { session, encoding, body })
     }
 }
@@ -133,7 +115,7 @@ async fn parse<T: Send + 'static>(
 pub(crate) const OPENAPI: &str = include_str!("openapi.json");
 
 /// Handles `GET /openapi.json`.
-async fn openapi() -> impl IntoResponse {
+pub(crate) async fn openapi() -> impl IntoResponse {
     ([(header::CONTENT_TYPE, "application/json")], OPENAPI)
 }
 

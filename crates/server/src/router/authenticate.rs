@@ -7,7 +7,7 @@ use http::Response;
 use quorate_auth::{Access, Error as Denial};
 
 use crate::common::Error;
-use crate::common::methods::Rule;
+use crate::common::endpoints::Rule;
 use crate::member::Call;
 use crate::metrics::slow::Outcome;
 

@@ -23,7 +23,7 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri, Ve
 use axum::response::{IntoResponse, Response};
 use quorate_http::listen::Via;
 
-use crate::common::routes::is_probe;
+use crate::common::endpoints::Class;
 use crate::common::session;
 use crate::gateway::is_etcd_path;
 use crate::member::LocalMember;
@@ -83,6 +83,7 @@ impl Cors {
     pub(super) async fn guard<F: Future<Output = Response>>(
         &self,
         request: Request,
+        class: Class,
         respond: impl FnOnce(Request) -> F,
     ) -> Response {
         let is_preflight = request.method() == Method::OPTIONS;
@@ -92,7 +93,7 @@ impl Cors {
             // Load balancers also use `OPTIONS` as a probe.
             StatusCode::OK.into_response()
         } else {
-            match check(&request, allowed_origin.is_some(), |host| self.is_own(host)) {
+            match check(&request, class, allowed_origin.is_some(), |host| self.is_own(host)) {
                 Ok(()) => respond(request).await,
                 Err(failure) => failure.into_response(),
             }
@@ -119,7 +120,7 @@ impl Cors {
         }
 
         let is_allowed = self.allowed_origin(request).is_some();
-        check(request, is_allowed, |host| self.is_own(host)).is_ok()
+        check(request, Class::Plain, is_allowed, |host| self.is_own(host)).is_ok()
     }
 
     /// Returns true unless a request may result from DNS rebinding. Probes are served anyway.
@@ -163,17 +164,17 @@ fn add_cors_headers(headers: &mut HeaderMap, origin: HeaderValue, is_preflight: 
 /// names of the members.
 fn check<B>(
     request: &Request<B>,
+    class: Class,
     is_allowed: bool,
     is_own: impl FnOnce(&str) -> bool,
 ) -> Result<(), ApiError> {
-    let path = request.uri().path();
-    if is_probe(path) {
+    if class == Class::Probe {
         return Ok(());
     }
 
     // With POST and WebSocket, a browser sends `Origin` even to its own origin.
     let origin = request.headers().get(header::ORIGIN);
-    if is_etcd_path(path) && origin.is_none() {
+    if is_etcd_path(request.uri().path()) && origin.is_none() {
         return Ok(());
     }
 
@@ -186,7 +187,7 @@ fn check<B>(
     match origin {
         Some(origin) if is_cross_origin(request) => Err(foreign_page(origin)),
         Some(_) => Ok(()),
-        None => check_without_origin(request),
+        None => check_without_origin(request, class),
     }
 }
 
@@ -213,7 +214,7 @@ fn check_host<B>(request: &Request<B>, is_own: impl FnOnce(&str) -> bool) -> Res
 }
 
 /// Rejects a request without `Origin` that a page may have triggered, such as for an image.
-fn check_without_origin<B>(request: &Request<B>) -> Result<(), ApiError> {
+fn check_without_origin<B>(request: &Request<B>, class: Class) -> Result<(), ApiError> {
     let headers = request.headers();
 
     // Following a link is harmless, because the linking page never sees the response.
@@ -221,10 +222,9 @@ fn check_without_origin<B>(request: &Request<B>) -> Result<(), ApiError> {
         return Err(foreign_page(&HeaderValue::from_static("another site")));
     }
 
-    // `GET /message/…` is the only GET request that changes data, so a browser must add an
-    // idempotency key or session header. A cross-origin page cannot add such a header without CORS
-    // permission.
-    let is_take = request.uri().path().starts_with("/message/") && request.method() == Method::GET;
+    // If a `GET` changes data, a browser must add an idempotency key or session header. A
+    // cross-origin page cannot add such a header without CORS permission.
+    let is_take = class == Class::Taking && request.method() == Method::GET;
     if is_take && is_browser(headers) && !idempotency::has_request_id(headers) {
         return Err(ApiError::new(
             StatusCode::FORBIDDEN,
@@ -352,6 +352,7 @@ mod tests {
     use axum::body::Body;
 
     use super::*;
+    use crate::router::routes;
 
     const OK: u16 = 200;
 
@@ -365,7 +366,8 @@ mod tests {
         let request = request.body(Body::empty()).unwrap();
 
         let is_own = |host: &str| host == "quorate.example.com";
-        match check(&request, false, is_own) {
+        let class = routes::find(request.method(), request.uri().path()).class();
+        match check(&request, class, false, is_own) {
             Ok(()) => OK,
             Err(failure) => failure.into_response().status().as_u16(),
         }
@@ -413,7 +415,8 @@ mod tests {
         }
 
         let filtered = Request::get("/kv/k").version(Version::HTTP_2).header(BROWSER.0, BROWSER.1);
-        assert!(check(&filtered.body(()).unwrap(), false, |_| false).is_err(), "no :authority");
+        let filtered = filtered.body(()).unwrap();
+        assert!(check(&filtered, Class::Plain, false, |_| false).is_err(), "no :authority");
         assert_eq!(status(Via::Loopback, "GET /livez", &[host, BROWSER]), OK, "a probe");
     }
 

@@ -21,24 +21,26 @@ use tower::Service;
 
 use super::cors::{Cors, OverTls, WebAccess, is_foreign};
 use super::http::{Unchecked, skip_body};
-use super::{authenticate, grpc, health};
-use crate::common::methods::{Method, Rule, Size, UNKNOWN};
-use crate::common::routes::{self, is_probe};
+use super::paths::Match;
+use super::{authenticate, grpc, health, routes};
+use crate::common::endpoints::{Class, Size, UNKNOWN};
 use crate::common::{Error, status_of};
 use crate::gateway::{self, Gateway, Route, is_etcd_path, is_gateway_path};
-use crate::grpc::{no_method, no_service};
+use crate::grpc::{methods, no_method, no_service};
 use crate::limits::sizes;
 use crate::member::auth::Source;
 use crate::member::auth::caller::{accepts_any_certificate, presumed_user};
 use crate::member::measurements::Measurements;
 use crate::member::{Arrival, Call, LocalMember};
 use crate::rest::error::ApiError;
+use crate::status::Shared;
 
 /// The services behind the client URLs of a member.
 pub(crate) struct Router {
     pub(super) member: Arc<LocalMember>,
-    cors: Arc<Cors>,
-    http: axum::Router,
+    cors: Cors,
+    /// The state of the HTTP handlers.
+    shared: Arc<Shared>,
     gateway: Option<Gateway>,
     /// The standard gRPC health service. It is a probe, and has no row in the table of methods.
     health: HealthServer<HealthService>,
@@ -51,8 +53,8 @@ impl Router {
         access: WebAccess,
         enable_gateway: bool,
     ) -> Arc<Self> {
-        let cors = Arc::new(Cors { member: member.clone(), access });
-        let http = super::http::router(&cors);
+        let cors = Cors { member: member.clone(), access };
+        let shared = Shared::new(member);
 
         let json_bytes_max = sizes::gateway_body(Size::Data, member.settings.request_bytes_max);
         let decoders = member.resources.decoders.clone();
@@ -61,7 +63,7 @@ impl Router {
         let health = HealthServer::new(HealthService::from_health_reporter(health))
             .max_decoding_message_size(health::REQUEST_BYTES_MAX);
 
-        Arc::new(Self { member: member.clone(), cors, http, gateway, health })
+        Arc::new(Self { member: member.clone(), cors, shared, gateway, health })
     }
 
     /// Returns the owner of a new call's charges, until its caller is checked.
@@ -91,8 +93,8 @@ impl Router {
             request.extensions_mut().insert(OverTls);
         }
 
-        let is_served =
-            self.gateway_for(request).is_some() && wrong_listener(client.scope, request).is_none();
+        let is_served = self.gateway_for(request).is_some()
+            && wrong_listener(client.scope, request, Class::Plain).is_none();
         is_served && self.cors.allows(request)
     }
 
@@ -105,7 +107,9 @@ impl Router {
     ) -> ResponseFuture {
         // A rejection is a call too, so that its connection stays active until it is written.
         let active = client.connection.begin_call(Outgoing::new(account));
-        if let Some(rejection) = self.screen(&mut request, client) {
+
+        let target = self.target_of(&request);
+        if let Some(rejection) = self.screen(&mut request, client, target.class()) {
             return reject(rejection, active);
         }
 
@@ -115,28 +119,41 @@ impl Router {
             outgoing: active.outgoing.clone(),
         };
 
-        let gateway = self.gateway_for(&request);
-        if gateway.is_none() && is_grpc(&request) {
-            return self.serve_grpc(request, arrival, active);
-        }
-
-        // The check against DNS rebinding needs to know whether the client is local.
-        request.extensions_mut().insert(client.via);
-        let request = request.map(axum::body::Body::new);
-        match gateway {
-            Some(gateway) => {
+        match target {
+            Target::Grpc => self.serve_grpc(request, arrival, active),
+            Target::Gateway(gateway) => {
+                let request = http_request(request, client);
                 Box::pin(self.clone().serve_gateway(gateway.clone(), request, arrival, active))
             }
-            None => self.serve_http(request, arrival, active),
+            Target::Http(found) => {
+                self.clone().serve_http(found, http_request(request, client), arrival, active)
+            }
         }
+    }
+
+    /// Returns the part of the server that a request addresses.
+    fn target_of(&self, request: &Request<Body>) -> Target<'_> {
+        if let Some(gateway) = self.gateway_for(request) {
+            return Target::Gateway(gateway);
+        }
+        if is_grpc(request) {
+            return Target::Grpc;
+        }
+
+        Target::Http(routes::find(request.method(), request.uri().path()))
     }
 
     /// Applies the rules of the listener, and returns the error for a request that breaks them.
     /// Also marks the request for the checks of web pages. If users are disabled, marks the
     /// connection as identified.
-    fn screen(&self, request: &mut Request<Body>, client: &Client) -> Option<Rejection> {
+    fn screen(
+        &self,
+        request: &mut Request<Body>,
+        client: &Client,
+        class: Class,
+    ) -> Option<Rejection> {
         let is_grpc = is_grpc(request);
-        if let Some(advice) = wrong_listener(client.scope, request) {
+        if let Some(advice) = wrong_listener(client.scope, request, class) {
             if is_grpc {
                 return Some(Rejection::Grpc(Status::unimplemented(advice)));
             }
@@ -184,13 +201,13 @@ impl Router {
             return self.serve_health(request, &arrival.account, active);
         }
 
-        let Some(method) = Method::find(path) else {
+        let Some(method) = methods::find(path) else {
             return reject(Rejection::Grpc(unknown_path(path)), active);
         };
 
         let measurements = Measurements::new(method.is_prompt());
         let headers = request.headers();
-        let call = Call::begin(&self.member, arrival, method.row(), headers, measurements);
+        let call = Call::begin(&self.member, arrival, method.endpoint(), headers, measurements);
 
         let response = grpc::serve(call, method, request);
         Box::pin(response.map_ok(|response| keep_active(response, active)))
@@ -224,23 +241,21 @@ impl Router {
 
     /// Serves REST and the status.
     fn serve_http(
-        &self,
-        mut request: HttpRequest,
+        self: Arc<Self>,
+        found: Match,
+        request: HttpRequest,
         arrival: Arrival,
         active: ActiveCall,
     ) -> ResponseFuture {
-        let is_probe = is_probe(request.uri().path());
+        let is_probe = found.class() == Class::Probe;
         let is_prompt = !is_probe;
         let measurements = Measurements::new(is_prompt);
         let slow_log = &self.member.telemetry.slow_log;
         let trace = measurements.begin_trace(slow_log, &request, arrival.source.address);
 
-        // The caller is checked later, once the route and thus its rule are known.
-        request.extensions_mut().insert(Unchecked { arrival, measurements });
-
-        let mut routes = self.http.clone();
+        let unchecked = Unchecked { found, arrival, measurements };
         Box::pin(async move {
-            let Ok(response) = routes.call(request).await;
+            let response = super::http::serve(&self.cors, &self.shared, unchecked, request).await;
             let response = trace.attach(response);
 
             // Probes and anonymous callers are outside the users' memory budget, so their responses
@@ -264,7 +279,7 @@ impl Router {
     ) -> Result<Response<Body>, Infallible> {
         let is_http1 = request.version() < Version::HTTP_2;
         let respond = |request| self.call_as_json(gateway, request, arrival);
-        let response = self.cors.guard(request, respond).await;
+        let response = self.cors.guard(request, Class::Plain, respond).await;
 
         // Some clients parse each chunk of a stream as one message.
         let is_chunked = is_http1 && response.size_hint().exact().is_none();
@@ -283,16 +298,16 @@ impl Router {
         mut arrival: Arrival,
     ) -> axum::response::Response {
         let route = Route::find(request.uri().path());
-        let row = route.map_or(UNKNOWN, |route| route.method.row());
+        let endpoint = route.map_or(UNKNOWN, |route| route.method.endpoint());
 
         // On etcd's paths, a certificate gives a request none of its user's permissions.
-        if is_etcd_path(request.uri().path()) && !accepts_any_certificate(row) {
+        if is_etcd_path(request.uri().path()) && !accepts_any_certificate(endpoint) {
             arrival.source.certificate = None;
         }
 
         let measurements = Measurements::new(route.is_some_and(|route| route.method.is_prompt()));
         let credentials = gateway::credentials(request.headers());
-        let call = Call::begin(&self.member, arrival, row, &credentials, measurements);
+        let call = Call::begin(&self.member, arrival, endpoint, &credentials, measurements);
         // The call has its own copy, and may last for a long time.
         drop(credentials);
 
@@ -328,6 +343,31 @@ impl Router {
 
 type HttpRequest = axum::extract::Request;
 
+/// The part of the server that a request addresses.
+enum Target<'r> {
+    Grpc,
+    Gateway(&'r Gateway),
+    /// REST or the status.
+    Http(Match),
+}
+
+impl Target<'_> {
+    /// Returns the class for the rules of the listener, which exempt only some HTTP routes.
+    fn class(&self) -> Class {
+        match self {
+            Self::Http(found) => found.class(),
+            Self::Grpc | Self::Gateway(_) => Class::Plain,
+        }
+    }
+}
+
+/// Converts a request for the gateway and the HTTP routes.
+fn http_request(mut request: Request<Body>, client: &Client) -> HttpRequest {
+    // The check against DNS rebinding needs to know whether the client is local.
+    request.extensions_mut().insert(client.via);
+    request.map(axum::body::Body::new)
+}
+
 /// The error for a request that the router answers itself, in the form of its protocol.
 enum Rejection {
     Grpc(Status),
@@ -335,26 +375,19 @@ enum Rejection {
 }
 
 /// Returns the advice for a request outside the scope of its listener.
-fn wrong_listener(scope: Scope, request: &Request<Body>) -> Option<&'static str> {
-    let path = request.uri().path();
-
+fn wrong_listener(scope: Scope, request: &Request<Body>, class: Class) -> Option<&'static str> {
     match scope {
-        Scope::Grpc if !is_grpc(request) && !routes::is_report(path) => {
+        Scope::Grpc if !is_grpc(request) && class != Class::Report => {
             Some("this URL serves only gRPC; use one of --listen-client-http-urls")
         }
         Scope::Http if is_grpc(request) => {
             Some("this URL does not serve gRPC; use one of --listen-client-urls")
         }
-        Scope::Probes if !is_public_probe(path) => {
+        Scope::Probes if class != Class::Probe => {
             Some("this URL serves only metrics and probes; use a client URL")
         }
         Scope::All | Scope::Grpc | Scope::Http | Scope::Probes => None,
     }
-}
-
-/// Returns true for a probe with a public row. Any other rule would check the caller's password.
-fn is_public_probe(path: &str) -> bool {
-    is_probe(path) && routes::find(&Verb::GET, path).rule == Rule::Public
 }
 
 /// Returns the service in a path of the form `/service/method`, or else an empty text.
@@ -366,14 +399,14 @@ fn service_of(path: &str) -> &str {
 /// Returns the error for a gRPC path that has no row.
 fn unknown_path(path: &str) -> Status {
     let service = service_of(path);
-    let is_known = Method::all().iter().any(|method| method.schema.service == service);
+    let is_known = methods::all().iter().any(|method| method.schema.service == service);
     if is_known { no_method(path) } else { no_service(service) }
 }
 
 /// Returns the response to a call that has no account. It has no body, which would need memory.
 pub(super) fn refusal<B>(request: &Request<B>) -> Response<()> {
     if is_grpc(request) {
-        let error = Method::find(request.uri().path()).map(grpc::overload);
+        let error = methods::find(request.uri().path()).map(grpc::overload);
         return Status::from(error.unwrap_or(Error::TooManyRequests)).into_http();
     }
 

@@ -12,9 +12,9 @@ use tonic::Status;
 use tonic::body::Body;
 
 use super::authenticate;
-use crate::common::methods::{Class, Method, Rule};
+use crate::common::endpoints::{Class, Method, Rule};
 use crate::common::{Error, status_of};
-use crate::grpc::{self, Framing};
+use crate::grpc::{self, Adapter, Framing, methods};
 use crate::limits::metered_body::Metered;
 use crate::limits::sizes;
 use crate::member::Call;
@@ -71,19 +71,20 @@ async fn run(
         let encoding = Encoding::of(request.headers())?;
 
         let bytes_max = sizes::message(method.size, member.settings.request_bytes_max);
-        let response = if method.has_request_stream() {
-            grpc::serve_stream(call, request, Framing { bytes_max, encoding })
-        } else {
-            let (head, body) = request.into_parts();
-            let message = read_message(body, call.account(), bytes_max, encoding).await;
-            let Message { mut bytes, decompression } = message.map_err(status_of)?;
-            member.telemetry.metrics.received_bytes.add((PREFIX_BYTES + bytes.len()) as u64);
+        let response = match methods::adapter(method) {
+            Adapter::Stream(serve) => serve(call, method, request, Framing { bytes_max, encoding }),
+            Adapter::Single(adapter) => {
+                let (head, body) = request.into_parts();
+                let message = read_message(body, call.account(), bytes_max, encoding).await;
+                let Message { mut bytes, decompression } = message.map_err(status_of)?;
+                member.telemetry.metrics.received_bytes.add((PREFIX_BYTES + bytes.len()) as u64);
 
-            if let Some(decompression) = decompression {
-                // The box keeps the future of every plain request small.
-                bytes = Box::pin(decompress(call, decompression, bytes)).await?;
+                if let Some(decompression) = decompression {
+                    // The box keeps the future of every plain request small.
+                    bytes = Box::pin(decompress(call, decompression, bytes)).await?;
+                }
+                adapter.serve(call, Request::from_parts(head, bytes))
             }
-            grpc::serve(call, Request::from_parts(head, bytes))
         };
         response.await
     });

@@ -2,8 +2,9 @@
 
 use quorate_state::REQUEST_BYTES_MAX;
 
-use crate::common::methods::Method;
-use crate::common::routes;
+use super::routes;
+use crate::common::endpoints::{Method, Size};
+use crate::grpc::methods;
 use crate::limits::sizes;
 
 /// A gRPC method, a path of the gateway, or another HTTP route.
@@ -26,7 +27,7 @@ impl Route {
     pub fn all() -> Vec<Self> {
         let mut all = Vec::new();
 
-        for row in Method::all() {
+        for row in methods::all() {
             all.push(Self {
                 verb: "POST",
                 path: row.path.clone(),
@@ -40,11 +41,8 @@ impl Route {
             }
         }
 
-        // The name of a route has the form `VERB PATH`. Any other row describes no endpoint.
-        for row in routes::TABLE {
-            if let Some((verb, path)) = row.name.split_once(' ') {
-                all.push(Self::http(verb, path));
-            }
+        for route in routes::table() {
+            all.push(Self::http(route.verb, route.path));
         }
         all
     }
@@ -67,7 +65,7 @@ impl Route {
             path: path.into(),
             method: None,
             is_grpc: false,
-            request_bytes_max: sizes::rest_body(REQUEST_BYTES_MAX),
+            request_bytes_max: sizes::rest_body(Size::Data, REQUEST_BYTES_MAX),
         }
     }
 }

@@ -23,6 +23,7 @@ use super::host::Host;
 use super::watchdog::LoadWatchdog;
 use super::{ServerConfig, ServerError};
 use crate::common::security::Security;
+use crate::grpc::methods;
 use crate::limits::memory::Memory;
 use crate::member::auth::audit::AuditLog;
 use crate::member::auth::passwords::Passwords;
@@ -36,6 +37,7 @@ use crate::member::parts::{Lifecycle, LocalData, MemberIdentity, Resources, Sett
 use crate::member::timers::LeaseTimers;
 use crate::member::waiters::Waiters;
 use crate::member::{LocalMember, watches};
+use crate::metrics::calls::Calls;
 
 /// Starts the node, and returns the member around it. Adds the tasks of its parts to `tasks`.
 pub(super) async fn start_member(
@@ -102,7 +104,12 @@ pub(super) async fn start_member(
         access,
         security,
         resources: Resources::new(memory, host.request_pool()),
-        telemetry: Telemetry::new(compaction_metrics, config.slow_request_threshold, &directory),
+        telemetry: Telemetry::new(
+            compaction_metrics,
+            Calls::new(methods::all()),
+            config.slow_request_threshold,
+            &directory,
+        ),
         lifecycle: Lifecycle::default(),
         lease_timers,
         waiting_claims: Mutex::default(),

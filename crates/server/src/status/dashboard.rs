@@ -3,15 +3,16 @@
 //!
 //! The dashboard draws `/cluster`, `/events` and `/figures`. It derives neither health nor events.
 
-use std::future::ready;
+use std::sync::Arc;
 
-use axum::extract::Request;
+use axum::extract::{Request, State};
 use axum::http::header;
 use axum::http::uri::Authority;
 use axum::response::{IntoResponse, Redirect, Response};
-use axum::routing::{MethodRouter, get};
 
+use super::Shared;
 use crate::member::parts::DevUrls;
+use crate::rest::error::ApiError;
 
 const HTML: &str = "text/html; charset=utf-8";
 const JAVASCRIPT: &str = "text/javascript; charset=utf-8";
@@ -57,18 +58,13 @@ const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; i
                       base-uri 'none'; form-action 'none'; frame-ancestors 'none'; \
                       require-trusted-types-for 'script'";
 
-/// Returns the dashboard's routes, which are not part of the OpenAPI document.
-pub(crate) fn routes(dev: Option<&DevUrls>) -> impl Iterator<Item = (&'static str, MethodRouter)> {
-    ASSETS.into_iter().map(move |asset| {
-        let dev = dev.cloned();
-        let handler = move |request: Request| ready(respond(asset, &request, dev.as_ref()));
-        (asset.path, get(handler))
-    })
-}
+/// Handles `GET /` and `GET /dashboard/FILE`.
+pub(crate) async fn file(State(shared): State<Arc<Shared>>, request: Request) -> Response {
+    let Some(asset) = ASSETS.into_iter().find(|asset| asset.path == request.uri().path()) else {
+        return ApiError::unknown_path().into_response();
+    };
 
-/// Returns true if the path is that of a file of the dashboard.
-pub(crate) fn is_asset(path: &str) -> bool {
-    ASSETS.iter().any(|asset| asset.path == path)
+    respond(asset, &request, shared.member.settings.dev_urls.as_ref())
 }
 
 /// Returns a file with the headers that restrict the browser.

@@ -83,7 +83,7 @@ struct Parameters {
 }
 
 /// Handles `GET /events`, which needs no leader.
-pub(super) async fn show(
+pub(crate) async fn show(
     State(shared): State<Arc<Shared>>,
     call: Call,
     uri: Uri,

@@ -61,7 +61,7 @@ struct ClusterPoint {
 }
 
 /// Handles `GET /figures`, which needs no leader.
-pub(super) async fn show(
+pub(crate) async fn show(
     State(shared): State<Arc<Shared>>,
     call: Call,
     uri: Uri,

@@ -9,7 +9,7 @@ pub(crate) mod dashboard;
 pub(crate) mod events;
 pub(crate) mod figures;
 mod gather;
-mod health;
+pub(crate) mod health;
 mod log_entries;
 mod metrics;
 pub(crate) mod model;
@@ -24,7 +24,6 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use axum::extract::State;
 use axum::response::Response;
-use axum::routing::{MethodRouter, get};
 use bytes::Bytes;
 
 use self::gather::Cache;
@@ -36,7 +35,7 @@ use crate::rest::response;
 
 /// The state that the handlers share.
 pub(crate) struct Shared {
-    member: Arc<LocalMember>,
+    pub(crate) member: Arc<LocalMember>,
     /// The latest documents that were gathered from all members.
     cluster: Cache<Bytes>,
     events: Cache<events::Merged>,
@@ -51,44 +50,28 @@ pub(crate) struct Shared {
     figures_bytes: AtomicUsize,
 }
 
-/// Returns every path with its handlers, except those of the dashboard.
-pub(crate) fn routes(member: &Arc<LocalMember>) -> [(&'static str, MethodRouter); 11] {
-    let shared = Arc::new(Shared {
-        member: member.clone(),
-        cluster: Cache::new(),
-        events: Cache::new(),
-        figures: Cache::new(),
-        scrapes: Scrapes::default(),
-        scrapes_with_names: Scrapes::default(),
-        status_bytes: AtomicUsize::new(0),
-        cluster_bytes: AtomicUsize::new(0),
-        events_bytes: AtomicUsize::new(0),
-        figures_bytes: AtomicUsize::new(0),
-    });
-
-    table().map(|(path, methods)| (path, methods.with_state(shared.clone())))
-}
-
-/// Returns the routes without their state, so that a test can compare them with the OpenAPI
-/// document.
-pub(crate) fn table() -> [(&'static str, MethodRouter<Arc<Shared>>); 11] {
-    [
-        ("/status", get(show)),
-        ("/cluster", get(cluster::show)),
-        ("/events", get(events::show)),
-        ("/figures", get(figures::show)),
-        ("/version", get(health::version)),
-        ("/health", get(health::health)),
-        ("/metrics", get(health::metrics)),
-        ("/livez", get(health::livez)),
-        ("/livez/{check}", get(health::livez)),
-        ("/readyz", get(health::readyz)),
-        ("/readyz/{check}", get(health::readyz)),
-    ]
+impl Shared {
+    pub(crate) fn new(member: &Arc<LocalMember>) -> Arc<Self> {
+        Arc::new(Self {
+            member: member.clone(),
+            cluster: Cache::new(),
+            events: Cache::new(),
+            figures: Cache::new(),
+            scrapes: Scrapes::default(),
+            scrapes_with_names: Scrapes::default(),
+            status_bytes: AtomicUsize::new(0),
+            cluster_bytes: AtomicUsize::new(0),
+            events_bytes: AtomicUsize::new(0),
+            figures_bytes: AtomicUsize::new(0),
+        })
+    }
 }
 
 /// Handles `GET /status`, which needs no leader.
-async fn show(State(shared): State<Arc<Shared>>, call: Call) -> Result<Response, ApiError> {
+pub(crate) async fn show(
+    State(shared): State<Arc<Shared>>,
+    call: Call,
+) -> Result<Response, ApiError> {
     let build = || async {
         let status = collect::status(&shared.member, collect::Extent::WithTopics).await?;
         Ok(Bytes::from(response::line_of(&status)))

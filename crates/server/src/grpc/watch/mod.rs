@@ -12,7 +12,7 @@ use std::task::{Context, Poll, ready};
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
-use http::{HeaderMap, Request, Response};
+use http::{HeaderMap, Request};
 use hyper::body::Frame;
 use quorate_proto::etcdserverpb::WatchRequest;
 use tokio::task::coop::poll_proceed;
@@ -20,10 +20,12 @@ use tonic::Status;
 use tonic::body::Body;
 
 use self::responses::Responses;
+use super::Responding;
 use super::encode::{State, respond};
 use super::requests::{Framing, Requests};
 use crate::api::watch::Watchers;
 use crate::common::Error;
+use crate::common::endpoints::Method;
 use crate::limits::inline::{UNIT_BYTES, spend_bytes};
 use crate::member::{Call, LocalMember};
 
@@ -31,29 +33,34 @@ use crate::member::{Call, LocalMember};
 const REQUESTS_IN_A_ROW: usize = 64;
 
 /// Opens a watch stream. The limit on its requests also applies to its fragments, as in etcd.
-pub(super) async fn open(
-    call: &Call,
+pub(super) fn open<'c>(
+    call: &'c Call,
+    method: &'static Method,
     request: Request<Body>,
     framing: Framing,
-) -> Result<Response<Body>, Error> {
-    let (head, body) = request.into_parts();
-    let responses = Responses::new(call.delivery(), framing.bytes_max);
-    let watchers = Watchers::open(call, responses).await?;
+) -> Responding<'c> {
+    Box::pin(async move {
+        let (head, body) = request.into_parts();
+        let responses = Responses::new(call.delivery(), framing.bytes_max);
+        let watchers = Watchers::open(call, responses).await?;
 
-    let member = call.member.clone();
-    let stream = Stream {
-        watchers,
-        requests: Some(Requests::new(call, body, framing)),
-        interruption: member.interruption(&head.headers),
-        state: State::Open,
-        member,
-    };
-    Ok(respond(stream, HeaderMap::new()))
+        let member = call.member.clone();
+        let stream = Stream {
+            method,
+            watchers,
+            requests: Some(Requests::new(call, body, framing)),
+            interruption: member.interruption(&head.headers),
+            state: State::Open,
+            member,
+        };
+        Ok(respond(stream, HeaderMap::new()))
+    })
 }
 
 /// The response body of a watch stream.
 struct Stream {
     member: Arc<LocalMember>,
+    method: &'static Method,
     watchers: Watchers<Responses>,
     /// The requests, until the client closes its side. Its watchers continue after that.
     requests: Option<Requests<WatchRequest>>,
@@ -85,7 +92,7 @@ impl Stream {
 
             match requests.poll_next_unpin(context)? {
                 Poll::Ready(Some(request)) => {
-                    self.member.telemetry.calls.on_streamed(super::WATCH);
+                    self.member.telemetry.calls.on_streamed(self.method);
                     self.watchers.on_request(request);
 
                     // Even the smallest request changes the watchers, and causes a response.

@@ -19,7 +19,7 @@ use super::audit::Audit;
 use super::audit::denials::{explain_denial, parts_of};
 use super::login::{self, Credentials};
 use crate::common::Error;
-use crate::common::methods::{Row, Rule};
+use crate::common::endpoints::{Endpoint, Rule};
 use crate::limits::inline::spend;
 use crate::member::{Call, LocalMember};
 
@@ -49,7 +49,7 @@ pub(crate) struct Caller {
 
 /// The state of a caller that is checked or audited.
 struct Context {
-    row: Row,
+    endpoint: Endpoint,
     source: Source,
     credentials: HeaderMap,
     /// The result of verifying `credentials`.
@@ -68,8 +68,8 @@ type Verdict = Result<Option<Identity>, Denial>;
 
 /// Returns true for `MemberList` and `Status`. As in etcd, a verified certificate allows them even
 /// if it names no user. Patroni 3.0 lists the members before it logs in.
-pub(crate) fn accepts_any_certificate(row: Row) -> bool {
-    row.rule == Rule::Diagnostic && row.name.starts_with("/etcdserverpb.")
+pub(crate) fn accepts_any_certificate(endpoint: Endpoint) -> bool {
+    endpoint.rule == Rule::Diagnostic && endpoint.name.starts_with("/etcdserverpb.")
 }
 
 /// Returns the user that a call's credentials name, if that is known without waiting. The result
@@ -94,7 +94,7 @@ impl Caller {
     /// Creates the caller of a request. It allocates only if there is something to check or record.
     pub(in crate::member) fn of_request(
         member: &LocalMember,
-        row: Row,
+        endpoint: Endpoint,
         headers: &HeaderMap,
         source: Source,
     ) -> Self {
@@ -105,19 +105,20 @@ impl Caller {
         // Credentials are kept even without users, because those may be enabled during the call.
         let audit_log = &member.access.audit_log;
         let needs_context = has_users || audit_log.is_some() || has_credentials(headers, &source);
-        if !needs_context || row.rule == Rule::Public {
+        if !needs_context || endpoint.rule == Rule::Public {
             return Self { context: None, owner, host };
         }
 
-        let audit = audit_log.clone().map(|log| Audit::new(log, row.name, source.address, owner));
-        let context = Context::new(row, headers, source, audit);
+        let audit =
+            audit_log.clone().map(|log| Audit::new(log, endpoint.name, source.address, owner));
+        let context = Context::new(endpoint, headers, source, audit);
         Self { context: Some(Arc::new(context)), owner, host }
     }
 
     /// Returns the rule that the caller must pass. It is [`Rule::Public`] if there is nothing to
     /// check or to record.
     pub(crate) fn rule(&self) -> Rule {
-        self.context.as_ref().map_or(Rule::Public, |context| context.row.rule)
+        self.context.as_ref().map_or(Rule::Public, |context| context.endpoint.rule)
     }
 
     /// Returns the client's IP address, or an empty text for the member itself.
@@ -256,7 +257,7 @@ impl Caller {
 
         let has_only_certificate =
             context.source.certificate.is_some() && context.credentials.is_empty();
-        has_only_certificate && accepts_any_certificate(context.row)
+        has_only_certificate && accepts_any_certificate(context.endpoint)
     }
 
     /// Returns the user that the credentials name, or else the user of the certificate. Credentials
@@ -283,15 +284,15 @@ impl Call {
 }
 
 impl Context {
-    fn new(row: Row, headers: &HeaderMap, source: Source, audit: Option<Audit>) -> Self {
+    fn new(endpoint: Endpoint, headers: &HeaderMap, source: Source, audit: Option<Audit>) -> Self {
         // A login ignores the credentials in its headers, because they may have expired.
         let credentials =
-            if row.rule == Rule::Login { HeaderMap::new() } else { copy_credentials(headers) };
+            if endpoint.rule == Rule::Login { HeaderMap::new() } else { copy_credentials(headers) };
 
         let verdict = if credentials.is_empty() { Some(Ok(None)) } else { None };
         let verified = OnceCell::new_with(verdict);
         Self {
-            row,
+            endpoint,
             source,
             credentials,
             verified,
@@ -303,7 +304,7 @@ impl Context {
 
     /// Verifies the credentials. An error is temporary, so it is no verdict and is not remembered.
     async fn verify(&self, call: &Call) -> Result<Verdict, Error> {
-        match login::identify(call, &self.credentials, self.row).await {
+        match login::identify(call, &self.credentials, self.endpoint).await {
             Ok(identity) => Ok(Ok(identity)),
             Err(Error::Auth(denial)) => Ok(Err(denial)),
             Err(Error::TooManyRequests) => Err(Error::TooManyRequests),

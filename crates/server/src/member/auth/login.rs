@@ -9,11 +9,11 @@ use quorate_auth::{Error as Denial, Identity, PasswordHash};
 use super::passwords::Guess;
 use super::{AccessControl, audit};
 use crate::common::Error;
-use crate::common::methods::Row;
+use crate::common::endpoints::Endpoint;
 use crate::member::{Call, LocalMember};
 
-/// The maximum size of a login or a token. It is small, because any client can make one wait.
-pub(crate) const LOGIN_BYTES_MAX: usize = 8 * 1024;
+/// The maximum size of the credentials in a header. It is small, because any client can make one wait.
+const LOGIN_BYTES_MAX: usize = 8 * 1024;
 
 /// The error for a failed login at a member whose state may be old.
 const UNCONFIRMED: &str = "quorate: this member does not know the password, and has no leader or a \
@@ -49,12 +49,12 @@ impl<'h> Credentials<'h> {
 pub(crate) async fn identify(
     call: &Call,
     headers: &HeaderMap,
-    row: Row,
+    endpoint: Endpoint,
 ) -> Result<Option<Identity>, Error> {
     let identity = match Credentials::of(headers) {
         None => return Ok(None),
         Some(Credentials::Token(token)) => {
-            call.member.access.tokens.identify(call, token, row).await?
+            call.member.access.tokens.identify(call, token, endpoint).await?
         }
         Some(Credentials::Basic(encoded)) => {
             let decoded = BASE64.decode(encoded).unwrap_or_default();

@@ -4,10 +4,10 @@ mod cursor;
 mod etag;
 mod expiry;
 mod fence;
-pub(super) mod listing;
+pub(crate) mod listing;
 mod past;
-pub(super) mod txn;
-pub(super) mod watch;
+pub(crate) mod txn;
+pub(crate) mod watch;
 
 use axum::extract::Request;
 use axum::http::StatusCode;
@@ -45,7 +45,7 @@ const VALUE_EXAMPLE: &str =
     r#"{"value":7}, or any other JSON as the value; ttl and lease are query parameters"#;
 
 /// Handles `PUT /kv`, which sets all pairs of an object atomically.
-pub(super) async fn put_all(call: Call, request: Request) -> Reply {
+pub(crate) async fn put_all(call: Call, request: Request) -> Reply {
     let expiry = Expiry::of(request.uri())?;
     let fence = FencingToken::of(request.uri())?;
     let Parsed { session, encoding, body } = Parsed::of(&call, request).await?;
@@ -111,7 +111,7 @@ pub(super) fn value_of(body: &[u8], encoding: Encoding) -> Result<Bytes, ApiErro
 }
 
 /// Handles `PUT /kv/K`. A precondition, an expiry or a fencing token turns it into a transaction.
-pub(super) async fn write(call: Call, PathTail(key): PathTail, request: Request) -> Reply {
+pub(crate) async fn write(call: Call, PathTail(key): PathTail, request: Request) -> Reply {
     // Parsing the body consumes the request, so the options are read first.
     let condition = Condition::of(request.headers())?;
     let expiry = Expiry::of(request.uri())?;
@@ -152,7 +152,7 @@ struct ReadParams {
 }
 
 /// Handles `GET /kv/K`.
-pub(super) async fn read(call: Call, PathTail(key): PathTail, request: Request) -> Reply {
+pub(crate) async fn read(call: Call, PathTail(key): PathTail, request: Request) -> Reply {
     let encoding = Encoding::of(request.uri())?;
     let ReadParams { revision } = query(request.uri())?;
 
@@ -173,7 +173,7 @@ pub(super) async fn read(call: Call, PathTail(key): PathTail, request: Request) 
 }
 
 /// Handles `DELETE /kv/K`. Fails if the key is missing, or a precondition or fencing token fails.
-pub(super) async fn delete(call: Call, PathTail(key): PathTail, request: Request) -> Reply {
+pub(crate) async fn delete(call: Call, PathTail(key): PathTail, request: Request) -> Reply {
     let session = request::idempotency::session(request.headers())?;
     let condition = Condition::of(request.headers())?;
     let encoding = Encoding::of(request.uri())?;

@@ -4,10 +4,10 @@
 //! [styles](Style). All other routes have only the usual one. In both styles, a header names the
 //! kind of an error.
 
-pub(super) mod cleanup;
-pub(super) mod deliveries;
-pub(super) mod messages;
-pub(super) mod topics;
+pub(crate) mod cleanup;
+pub(crate) mod deliveries;
+pub(crate) mod messages;
+pub(crate) mod topics;
 
 use axum::http::Uri;
 use axum::response::Response;

@@ -9,6 +9,7 @@ use std::mem::take;
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::body::Body;
 use axum::extract::Request;
 use axum::http::{StatusCode, Uri};
 use bytes::Bytes;
@@ -23,13 +24,11 @@ use tonic::Code;
 use self::parameters::query;
 use super::error::ApiError;
 use crate::common::status_of;
+use crate::limits::sizes;
 use crate::member::Call;
 
 /// The maximum `wait_ms`. It is short, so that clients notice a failed member.
 const WAIT_MS_MAX: u64 = 60_000;
-
-/// The size limit of a body on a route that needs none.
-const UNUSED_BODY_BYTES_MAX: usize = 1024;
 
 /// The only body that a route without fields accepts.
 #[derive(Deserialize)]
@@ -74,31 +73,35 @@ pub(crate) fn is_long_poll(uri: &Uri) -> bool {
     query(uri).is_ok_and(|Wait { wait_ms }| wait_ms > 0)
 }
 
-/// Reads the whole body, and fails if it exceeds `bytes_max`.
-pub(super) async fn read(
+/// Reads the whole body, and fails if it exceeds the size in its route's row.
+pub(super) async fn read(call: &Call, request: Request) -> Result<Bytes, ApiError> {
+    let size =
+        *request.extensions().get().expect("each route that is not public receives its size");
+    let bytes_max = sizes::rest_body(size, call.member.settings.request_bytes_max);
+
+    read_at_most(call.account(), request.into_body(), bytes_max).await
+}
+
+async fn read_at_most(
     account: &Arc<Account>,
-    request: Request,
+    body: Body,
     bytes_max: usize,
 ) -> Result<Bytes, ApiError> {
-    match read_json(request.into_body(), account, bytes_max).await {
+    match read_json(body, account, bytes_max).await {
         Ok(body) => Ok(Bytes::from(body)),
         Err(error) => Err(read_error(error).and_close()),
     }
 }
 
 /// Rejects a body with fields on a route that would ignore them, such as `DELETE /topic/T`.
-pub(crate) async fn check_unused_body(
-    call: &Call,
-    route: &str,
-    request: &mut Request,
-) -> Result<(), ApiError> {
-    if request.body().is_end_stream() || !parameters::is_without_body(route) {
+pub(crate) async fn check_unused_body(call: &Call, request: &mut Request) -> Result<(), ApiError> {
+    if request.body().is_end_stream() {
         return Ok(());
     }
 
     // The box keeps the future of every other request small.
-    let unused = Request::new(take(request.body_mut()));
-    let body = Box::pin(read(call.account(), unused, UNUSED_BODY_BYTES_MAX)).await?;
+    let unused = take(request.body_mut());
+    let body = Box::pin(read_at_most(call.account(), unused, sizes::EMPTY_BYTES_MAX)).await?;
     if !body.is_empty() {
         json::<NoFields>(&body, "this request without a body")?;
     }
@@ -174,7 +177,6 @@ mod tests {
     use std::pin::Pin;
     use std::task::{Context, Poll};
 
-    use axum::body::Body;
     use axum::response::IntoResponse;
     use hyper::body::Frame;
     use quorate_http::account::Accounts;
@@ -185,7 +187,7 @@ mod tests {
 
     async fn outcome(body: Body, bytes_max: usize) -> Result<Bytes, StatusCode> {
         let account = Accounts::for_test(0).open_only(Owner::User(1));
-        let result = read(&account, Request::new(body), bytes_max).await;
+        let result = read_at_most(&account, body, bytes_max).await;
         result.map_err(|failure| failure.into_response().status())
     }
 

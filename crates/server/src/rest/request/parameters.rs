@@ -2,9 +2,6 @@
 //!
 //! An ignored parameter is dangerous: a misspelled `fence_key` would write without a fence. The
 //! OpenAPI document is the only list of the names, so a parameter works only once it is documented.
-//!
-//! The probes ignore unknown parameters, as in etcd. Monitoring tools append their own, and an
-//! error would make an orchestrator restart a healthy member.
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
@@ -14,37 +11,34 @@ use axum::http::Uri;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use crate::common::routes::{TABLE, is_probe};
 use crate::rest::OPENAPI;
 use crate::rest::error::ApiError;
 
 /// The length to which an error shortens a name.
 const NAME_CHARS_MAX: usize = 64;
 
-/// The inputs of each route, such as `GET /kv/{*key}`.
-static INPUTS: LazyLock<BTreeMap<&str, Inputs>> = LazyLock::new(documented_inputs);
-
-/// The inputs that one route accepts.
-struct Inputs {
-    /// The names of its query parameters.
-    names: Vec<String>,
-    has_body: bool,
-}
-
-/// Reads the inputs of each route from the OpenAPI document.
-fn documented_inputs() -> BTreeMap<&'static str, Inputs> {
+/// The names of the query parameters of each documented route, such as `GET /kv/{key}`.
+static NAMES: LazyLock<BTreeMap<String, Vec<String>>> = LazyLock::new(|| {
     let document: Value = serde_json::from_str(OPENAPI).expect("the document is JSON");
 
-    let mut routes = BTreeMap::new();
-    for row in TABLE {
-        // The router writes a wildcard as `{*key}`, and the document as `{key}`.
-        let (method, path) = row.name.split_once(' ').expect("a route has a method and a path");
-        let operation = &document["paths"][path.replace("{*", "{")][method.to_lowercase()];
-
-        let names = query_names(&document, operation);
-        routes.insert(row.name, Inputs { names, has_body: operation["requestBody"].is_object() });
+    let mut names = BTreeMap::new();
+    for (route, operation) in operations(&document) {
+        names.insert(route, query_names(&document, operation));
     }
-    routes
+    names
+});
+
+/// Returns the operations of the OpenAPI document, under names such as `GET /kv/{key}`.
+pub(crate) fn operations(document: &Value) -> BTreeMap<String, &Value> {
+    let mut operations = BTreeMap::new();
+    for (path, item) in document["paths"].as_object().into_iter().flatten() {
+        for (verb, operation) in item.as_object().into_iter().flatten() {
+            if verb != "parameters" {
+                operations.insert(format!("{} {path}", verb.to_uppercase()), operation);
+            }
+        }
+    }
+    operations
 }
 
 /// Returns the names of an operation's query parameters, without those in its path and headers.
@@ -112,17 +106,14 @@ fn expected_form(name: &str) -> &'static str {
     }
 }
 
-/// Rejects a query with a repeated parameter, or with one that `route` lacks. Probes are exempt.
+/// Rejects a query with a repeated parameter, or with one that `route` lacks.
 pub(crate) fn check(route: &str, uri: &Uri) -> Result<(), ApiError> {
     if uri.query().is_none() {
         return Ok(());
     }
 
-    // Without a route, the error should concern the path or the method.
-    let Some(Inputs { names: known, .. }) = INPUTS.get(route) else { return Ok(()) };
-    if is_probe(uri.path()) {
-        return Ok(());
-    }
+    // The table writes a wildcard as `{*key}`, and the document as `{key}`.
+    let known = NAMES.get(&route.replace("{*", "{")).map_or(&[][..], Vec::as_slice);
 
     let pairs: Vec<(String, String)> = query(uri)?;
     for (position, (name, _)) in pairs.iter().enumerate() {
@@ -138,11 +129,6 @@ pub(crate) fn check(route: &str, uri: &Uri) -> Result<(), ApiError> {
     }
 
     Ok(())
-}
-
-/// Returns true if a route exists, and has no use for a body.
-pub(super) fn is_without_body(route: &str) -> bool {
-    INPUTS.get(route).is_some_and(|inputs| !inputs.has_body)
 }
 
 /// Returns the error for a parameter that is not among the `known` ones.

@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use self::jwt::Jwt;
 use super::config::{AuthConfig, Provider};
 use crate::common::Error;
-use crate::common::methods::{Row, Rule};
+use crate::common::endpoints::{Endpoint, Rule};
 use crate::limits::workers::Workers;
 use crate::member::{Call, LocalMember};
 
@@ -126,14 +126,14 @@ impl Tokens {
         &self,
         call: &Call,
         token: &str,
-        row: Row,
+        endpoint: Endpoint,
     ) -> Result<Identity, Error> {
         match &self.provider {
-            Provider::Simple => self.identify_simple(call, token, row).await,
+            Provider::Simple => self.identify_simple(call, token, endpoint).await,
             Provider::Jwt(jwt) => {
                 let identity = self.identify_jwt(&call.member, jwt, token).await?;
                 let is_outdated = identity.revision < call.member.access.auth.view().revision();
-                if is_outdated && is_for_data(row) {
+                if is_outdated && is_for_data(endpoint) {
                     return Err(Denial::OldRevision.into());
                 }
                 Ok(identity)
@@ -143,7 +143,12 @@ impl Tokens {
     }
 
     /// Looks up a simple token. Before it rejects the token, waits for the current state.
-    async fn identify_simple(&self, call: &Call, token: &str, row: Row) -> Result<Identity, Error> {
+    async fn identify_simple(
+        &self,
+        call: &Call,
+        token: &str,
+        endpoint: Endpoint,
+    ) -> Result<Identity, Error> {
         let hash = simple::parse(token).ok_or(INVALID)?;
         if let Some(identity) = self.renew_simple(&call.member, &hash)
             && call.member.access.auth.view().is_current(&identity.user, identity.revision)
@@ -152,7 +157,7 @@ impl Tokens {
         }
 
         // This member may not have applied the login yet.
-        if matches!(row.rule, Rule::Diagnostic | Rule::Admin) {
+        if matches!(endpoint.rule, Rule::Diagnostic | Rule::Admin) {
             // These calls may need this member, so a new login is better than a failover.
             call.linearize_unless_stalled().await?;
         } else {
@@ -207,9 +212,9 @@ impl Tokens {
 
 /// Returns true if every change to users and roles outdates a JWT for this call. As in etcd, an
 /// administrator can make several changes with one token.
-fn is_for_data(row: Row) -> bool {
-    matches!(row.rule, Rule::User | Rule::Watchers)
-        && !ADMINISTRATIVE_SERVICES.iter().any(|service| row.name.starts_with(service))
+fn is_for_data(endpoint: Endpoint) -> bool {
+    matches!(endpoint.rule, Rule::User | Rule::Watchers)
+        && !ADMINISTRATIVE_SERVICES.iter().any(|service| endpoint.name.starts_with(service))
 }
 
 fn hash(token: &str) -> TokenHash {

@@ -1,0 +1,161 @@
+//! The table of HTTP routes. The gateway uses the table of gRPC methods instead.
+//!
+//! One row declares a route: its verb and path, its rule, its size limit, its class and its
+//! handler. A request without a row is denied while users are enabled.
+
+use std::sync::LazyLock;
+
+use http::Method;
+
+use super::paths::{Match, Paths, Route};
+use crate::common::endpoints::Class::{Operator, Plain, Probe, Report, Taking, Waiting};
+use crate::common::endpoints::Rule::{Diagnostic, Login, Public, User};
+use crate::common::endpoints::Size::{Data, Empty, Kib};
+use crate::rest::kv::{listing, txn, watch};
+use crate::rest::queue::{cleanup, deliveries, messages, topics};
+use crate::rest::{self, execute, kv, lease, lock, login};
+use crate::status::{self, cluster, dashboard, events, figures, health};
+
+/// Returns all routes. In a path, `{name}` is one segment, and `{*name}` is the rest.
+#[rustfmt::skip]
+pub(super) fn table() -> Vec<Route> {
+    vec![
+        Route::new("GET /kv",                     User,       Empty,  Plain,    listing::list),
+        Route::new("PUT /kv",                     User,       Data,   Plain,    kv::put_all),
+        Route::new("DELETE /kv",                  User,       Empty,  Plain,    listing::remove),
+        Route::new("GET /kv/{*key}",              User,       Empty,  Plain,    kv::read),
+        Route::new("PUT /kv/{*key}",              User,       Data,   Plain,    kv::write),
+        Route::new("DELETE /kv/{*key}",           User,       Empty,  Plain,    kv::delete),
+        Route::new("POST /txn",                   User,       Data,   Plain,    txn::run),
+        Route::new("GET /watch",                  User,       Empty,  Waiting,  watch::stream),
+        Route::new("POST /executeCommand",        User,       Data,   Plain,    execute::run),
+
+        Route::new("PUT /topic",                  User,       Data,   Plain,    topics::create),
+        Route::new("GET /topic",                  User,       Empty,  Plain,    topics::list),
+        Route::new("GET /topic/{*topic}",         User,       Empty,  Plain,    topics::show),
+        Route::new("PATCH /topic/{*topic}",       User,       Data,   Plain,    topics::update),
+        Route::new("DELETE /topic/{*topic}",      User,       Empty,  Plain,    topics::delete),
+        Route::new("PUT /message",                User,       Data,   Plain,    messages::append_one),
+        Route::new("GET /message/{*topic}",       User,       Empty,  Taking,   messages::take_one),
+        Route::new("PUT /messages",               User,       Data,   Plain,    messages::append),
+        Route::new("GET /messages/{*topic}",      User,       Empty,  Plain,    messages::peek),
+        Route::new("POST /take",                  User,       Data,   Waiting,  messages::take),
+        Route::new("POST /wait",                  User,       Data,   Waiting,  messages::wait),
+        Route::new("POST /ack",                   User,       Data,   Plain,    deliveries::ack),
+        Route::new("POST /extend",                User,       Data,   Plain,    deliveries::extend),
+        Route::new("POST /nack",                  User,       Data,   Plain,    deliveries::nack),
+        Route::new("POST /redrive",               User,       Data,   Plain,    cleanup::redrive),
+        Route::new("POST /purge",                 User,       Data,   Plain,    cleanup::purge),
+
+        Route::new("GET /lease",                  User,       Empty,  Plain,    lease::list),
+        Route::new("POST /lease",                 User,       Data,   Plain,    lease::grant),
+        Route::new("GET /lease/{id}",             User,       Empty,  Plain,    lease::show),
+        Route::new("DELETE /lease/{id}",          User,       Empty,  Plain,    lease::revoke),
+        Route::new("POST /lease/{id}/keep-alive", User,       Empty,  Plain,    lease::keep_alive),
+        Route::new("GET /lock/{*name}",           User,       Empty,  Plain,    lock::show),
+        Route::new("POST /lock/{*name}",          User,       Data,   Plain,    lock::acquire),
+        Route::new("DELETE /lock/{*name}",        User,       Empty,  Plain,    lock::release),
+
+        Route::new("GET /login",                  Diagnostic, Empty,  Operator, login::show),
+        Route::new("POST /login",                 Login,      Kib(8), Operator, login::log_in),
+        Route::new("POST /logout",                User,       Empty,  Operator, login::log_out),
+        Route::new("GET /openapi.json",           Public,     Empty,  Operator, rest::openapi),
+        Route::new("GET /",                       Public,     Empty,  Operator, dashboard::file),
+        Route::new("GET /dashboard/{file}",       Public,     Empty,  Operator, dashboard::file),
+
+        Route::new("GET /status",                 Diagnostic, Empty,  Report,   status::show),
+        Route::new("GET /cluster",                Diagnostic, Empty,  Report,   cluster::show),
+        Route::new("GET /events",                 Diagnostic, Empty,  Report,   events::show),
+        Route::new("GET /figures",                Diagnostic, Empty,  Report,   figures::show),
+
+        Route::new("GET /version",                Public,     Empty,  Probe,    health::version),
+        Route::new("GET /health",                 Public,     Empty,  Probe,    health::health),
+        Route::new("GET /metrics",                Public,     Empty,  Probe,    health::metrics),
+        Route::new("GET /livez",                  Public,     Empty,  Probe,    health::livez),
+        Route::new("GET /livez/{check}",          Public,     Empty,  Probe,    health::livez),
+        Route::new("GET /readyz",                 Public,     Empty,  Probe,    health::readyz),
+        Route::new("GET /readyz/{check}",         Public,     Empty,  Probe,    health::readyz),
+    ]
+}
+
+/// Looks up a request in the table.
+pub(super) fn find(method: &Method, path: &str) -> Match {
+    static PATHS: LazyLock<Paths> = LazyLock::new(|| Paths::new(table()));
+
+    PATHS.find(method, path)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use serde_json::Value;
+
+    use super::*;
+    use crate::common::endpoints::{Endpoint, UNKNOWN};
+
+    /// The facts about a route that both the table and the OpenAPI document state.
+    #[derive(Debug, PartialEq)]
+    struct Facts {
+        has_body: bool,
+        needs_credentials: bool,
+    }
+
+    #[test]
+    fn the_document_describes_exactly_the_rows() {
+        let document: Value = serde_json::from_str(rest::OPENAPI).unwrap();
+        let mut documented = BTreeMap::new();
+        for (name, operation) in rest::request::parameters::operations(&document) {
+            let has_body = operation["requestBody"].is_object();
+            let needs_credentials = operation["security"] != Value::Array(Vec::new());
+            documented.insert(name, Facts { has_body, needs_credentials });
+        }
+
+        for Route { endpoint, size, .. } in table() {
+            // The files of the dashboard are no part of the API.
+            if matches!(endpoint.name, "GET /" | "GET /dashboard/{file}") {
+                continue;
+            }
+
+            let needs_credentials = !matches!(endpoint.rule, Public | Login);
+            let declared = Facts { has_body: size != Empty, needs_credentials };
+            let name = endpoint.name.replace("{*", "{");
+            assert_eq!(documented.remove(&name), Some(declared), "{name} in openapi.json");
+        }
+
+        assert_eq!(documented, BTreeMap::new(), "these operations have no row");
+    }
+
+    /// The metrics URLs serve the probes. Any other rule would check the caller's password there.
+    #[test]
+    fn every_probe_is_public() {
+        for route in table().iter().filter(|route| route.class == Probe) {
+            assert_eq!(route.endpoint.rule, Public, "{}", route.endpoint.name);
+        }
+    }
+
+    #[test]
+    fn a_request_without_a_row_is_denied() {
+        assert_eq!(find(&Method::POST, "/health").endpoint(), UNKNOWN);
+
+        let paths =
+            ["/livez/../kv/a", "/dashboard/", "/health/", "//", "/kv/", "/lease//keep-alive"];
+        for path in paths {
+            assert_eq!(find(&Method::GET, path).endpoint(), UNKNOWN, "{path}");
+            assert_eq!(find(&Method::POST, path).endpoint(), UNKNOWN, "{path}");
+        }
+    }
+
+    #[test]
+    fn head_has_the_row_of_get() {
+        let endpoint = find(&Method::HEAD, "/kv/a/b").endpoint();
+        assert_eq!(endpoint, Endpoint::new("GET /kv/{*key}", User));
+    }
+
+    #[test]
+    fn a_wrong_verb_keeps_only_a_diagnostic_class() {
+        assert_eq!(find(&Method::OPTIONS, "/health").class(), Probe);
+        assert_eq!(find(&Method::OPTIONS, "/status").class(), Report);
+        assert_eq!(find(&Method::PUT, "/watch").class(), Plain);
+    }
+}
