@@ -8,7 +8,6 @@ use quorate_replica::sessions::RequestHeader;
 use tonic::body::Body;
 use tonic::{Request, Response, Status};
 
-use super::encode::parts::ResponseMessage;
 use super::requests::decode;
 use super::{Responding, encode};
 use crate::common::{Error, session};
@@ -48,7 +47,7 @@ impl<'c> RawRequest<'c> {
     }
 
     /// Serves an operation that needs only its request.
-    pub(super) fn unary<In: Message + Default + 'static, Out: ResponseMessage, F>(
+    pub(super) fn unary<In: Message + Default + 'static, Out: Message + 'static, F>(
         self,
         operation: impl FnOnce(&'c Call, In) -> F + Send + 'c,
     ) -> Responding<'c>
@@ -61,7 +60,7 @@ impl<'c> RawRequest<'c> {
     }
 
     /// Serves an operation that a session applies at most once.
-    pub(super) fn write<In: Message + Default + 'static, Out: ResponseMessage, F>(
+    pub(super) fn write<In: Message + Default + 'static, Out: Message + 'static, F>(
         self,
         operation: impl FnOnce(&'c Call, Option<RequestHeader>, In) -> F + Send + 'c,
     ) -> Responding<'c>
@@ -75,7 +74,7 @@ impl<'c> RawRequest<'c> {
     }
 
     /// Serves a method with an adapter of its own.
-    pub(super) fn with_metadata<In: Message + Default + 'static, Out: ResponseMessage, F>(
+    pub(super) fn with_metadata<In: Message + Default + 'static, Out: Message + 'static, F>(
         self,
         adapter: impl FnOnce(&'c Call, Request<In>) -> F + Send + 'c,
     ) -> Responding<'c>
@@ -94,7 +93,7 @@ impl<'c> RawRequest<'c> {
     }
 
     /// Serves a method that responds with a stream.
-    pub(super) fn streaming<In: Message + Default + 'static, Out: ResponseMessage, F, S>(
+    pub(super) fn streaming<In: Message + Default + 'static, Out: Message + 'static, F, S>(
         self,
         adapter: impl FnOnce(&'c Call, Request<In>) -> F + Send + 'c,
     ) -> Responding<'c>

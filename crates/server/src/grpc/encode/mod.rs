@@ -15,6 +15,7 @@ use futures_util::{FutureExt, Stream, StreamExt, stream};
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue, Response};
 use hyper::body::Frame;
+use prost::Message;
 use quorate_http::delivery::{Delivery, FLIGHT_BYTES, PIECE_BYTES, PREPAID_BYTES};
 use quorate_http::upload::PREFIX_BYTES;
 use quorate_proto::ErrorKind;
@@ -22,7 +23,7 @@ use tokio::task::coop::poll_proceed;
 use tonic::Status;
 use tonic::body::Body;
 
-use self::parts::{Division, Parts, ResponseMessage};
+use self::parts::{Division, Parts};
 use crate::limits::pool::ThreadPool;
 
 /// The size of a response's lists above which another thread measures it.
@@ -34,7 +35,7 @@ const AHEAD_BYTES: usize = 2 * FLIGHT_BYTES;
 type NextFrame = Option<Result<Frame<Bytes>, Status>>;
 
 /// Returns the response of a call that has one message.
-pub(super) async fn unary<M: ResponseMessage>(
+pub(super) async fn unary<M: Message + 'static>(
     delivery: Delivery,
     response: tonic::Response<M>,
 ) -> Result<Response<Body>, Status> {
@@ -55,7 +56,7 @@ pub(super) async fn unary<M: ResponseMessage>(
 }
 
 /// Returns the response of a call that has a stream of messages.
-pub(super) fn streaming<M: ResponseMessage>(
+pub(super) fn streaming<M: Message + 'static>(
     delivery: Delivery,
     messages: impl Stream<Item = Result<M, Status>> + Send + Unpin + 'static,
 ) -> Response<Body> {
@@ -110,7 +111,7 @@ struct Messages<S> {
 
 impl<M, S> hyper::body::Body for Messages<S>
 where
-    M: ResponseMessage,
+    M: Message + 'static,
     S: Stream<Item = Result<M, Status>> + Unpin,
 {
     type Data = Bytes;
@@ -167,13 +168,13 @@ struct Protobuf<M> {
     message: M,
 }
 
-impl<M: ResponseMessage> Content for Protobuf<M> {
+impl<M: Message + 'static> Content for Protobuf<M> {
     fn encode(self, out: &mut Vec<u8>) {
         self.message.encode(out).expect("the buffer grows as needed");
     }
 
     fn split(self, length: usize) -> Division {
-        self.message.divide(length)
+        parts::divide(self.message, length)
     }
 }
 
@@ -213,14 +214,14 @@ impl Encoder {
     }
 
     /// Creates an encoder that has begun `message`.
-    fn with_message(delivery: Delivery, message: impl ResponseMessage) -> Result<Self, Status> {
+    fn with_message(delivery: Delivery, message: impl Message + 'static) -> Result<Self, Status> {
         let mut encoder = Self::new(delivery);
         encoder.push_message(message)?;
         Ok(encoder)
     }
 
     /// Measures and begins a message. Fails if it has 2 GiB or more.
-    fn push_message(&mut self, message: impl ResponseMessage) -> Result<(), Status> {
+    fn push_message(&mut self, message: impl Message + 'static) -> Result<(), Status> {
         let length = message.encoded_len();
         if i32::try_from(length).is_err() {
             let text = ErrorKind::TooLargeToSend.text_with(&[length, i32::MAX as usize]);

@@ -3,6 +3,7 @@
 //! A part is either a large key or value, which is not copied, or a batch of small fields. Each
 //! batch is encoded only when it is needed.
 
+use std::any::Any;
 use std::iter::{empty, from_fn, once};
 use std::mem::take;
 
@@ -16,8 +17,8 @@ use quorate_proto::etcdserverpb::{
     ResponseOp, TxnResponse,
 };
 use quorate_proto::mvccpb::{self, KeyValue};
-use quorate_proto::v3electionpb::{self, LeaderResponse};
-use quorate_proto::{etcdserverpb, v1, v3lockpb};
+use quorate_proto::v1;
+use quorate_proto::v3electionpb::LeaderResponse;
 use quorate_store::Event;
 
 /// The size of the largest element that is copied into a batch.
@@ -39,92 +40,31 @@ pub(crate) struct Division {
     pub(crate) own_bytes: usize,
 }
 
-/// The response of a gRPC method.
-///
-/// A type that holds keys or values of the store implements [`Split`], so that they are not copied.
-/// Any other type is listed in `encode_whole!`.
-pub(crate) trait ResponseMessage: Message + 'static {
-    /// Divides the message, whose encoding has `length` bytes, into parts.
-    fn divide(self, length: usize) -> Division;
-}
+/// The responses that hold keys or values of the store, and are split so that those are not copied.
+const SPLIT_RESPONSES: [fn(&mut dyn Any) -> Option<Parts>; 8] = [
+    split_as::<RangeResponse>,
+    split_as::<RangeStreamResponse>,
+    split_as::<PutResponse>,
+    split_as::<DeleteRangeResponse>,
+    split_as::<TxnResponse>,
+    split_as::<LeaseTimeToLiveResponse>,
+    split_as::<LeaderResponse>,
+    split_as::<v1::TransactResponse>,
+];
 
-impl<M: Split> ResponseMessage for M {
-    fn divide(self, _length: usize) -> Division {
-        Division { parts: self.split(), own_bytes: 0 }
+/// Divides a response, whose encoding has `length` bytes, into parts. Unless it is one of the
+/// [`SPLIT_RESPONSES`], it is copied into a single part.
+pub(crate) fn divide(mut response: impl Message + 'static, length: usize) -> Division {
+    match SPLIT_RESPONSES.iter().find_map(|split| split(&mut response)) {
+        Some(parts) => Division { parts, own_bytes: 0 },
+        None => Division { parts: whole(&response), own_bytes: length },
     }
 }
 
-/// Implements [`ResponseMessage`] for messages that are copied into a single part.
-macro_rules! encode_whole {
-    ($($message:ty,)*) => {$(
-        impl ResponseMessage for $message {
-            fn divide(self, length: usize) -> Division {
-                Division { parts: whole(&self), own_bytes: length }
-            }
-        }
-    )*};
-}
-
-encode_whole! {
-    etcdserverpb::AlarmResponse,
-    etcdserverpb::AuthDisableResponse,
-    etcdserverpb::AuthEnableResponse,
-    etcdserverpb::AuthRoleAddResponse,
-    etcdserverpb::AuthRoleDeleteResponse,
-    etcdserverpb::AuthRoleGetResponse,
-    etcdserverpb::AuthRoleGrantPermissionResponse,
-    etcdserverpb::AuthRoleListResponse,
-    etcdserverpb::AuthRoleRevokePermissionResponse,
-    etcdserverpb::AuthStatusResponse,
-    etcdserverpb::AuthUserAddResponse,
-    etcdserverpb::AuthUserChangePasswordResponse,
-    etcdserverpb::AuthUserDeleteResponse,
-    etcdserverpb::AuthUserGetResponse,
-    etcdserverpb::AuthUserGrantRoleResponse,
-    etcdserverpb::AuthUserListResponse,
-    etcdserverpb::AuthUserRevokeRoleResponse,
-    etcdserverpb::AuthenticateResponse,
-    etcdserverpb::CompactionResponse,
-    etcdserverpb::DefragmentResponse,
-    etcdserverpb::DowngradeResponse,
-    etcdserverpb::HashKvResponse,
-    etcdserverpb::HashResponse,
-    etcdserverpb::LeaseGrantResponse,
-    etcdserverpb::LeaseKeepAliveResponse,
-    etcdserverpb::LeaseLeasesResponse,
-    etcdserverpb::LeaseRevokeResponse,
-    etcdserverpb::MemberAddResponse,
-    etcdserverpb::MemberListResponse,
-    etcdserverpb::MemberPromoteResponse,
-    etcdserverpb::MemberRemoveResponse,
-    etcdserverpb::MemberUpdateResponse,
-    etcdserverpb::MoveLeaderResponse,
-    etcdserverpb::SnapshotResponse,
-    etcdserverpb::StatusResponse,
-    v1::AckResponse,
-    v1::AppendResponse,
-    v1::CreateTopicResponse,
-    v1::DeleteTopicResponse,
-    v1::ExtendResponse,
-    v1::FinalizeResponse,
-    v1::LenResponse,
-    v1::ListResponse,
-    v1::ListTopicsResponse,
-    v1::LocksResponse,
-    v1::NackResponse,
-    v1::PeekResponse,
-    v1::PurgeResponse,
-    v1::RedriveResponse,
-    v1::TakeResponse,
-    v1::TimesResponse,
-    v1::TopResponse,
-    v1::UpdateTopicResponse,
-    v1::UsageResponse,
-    v3electionpb::CampaignResponse,
-    v3electionpb::ProclaimResponse,
-    v3electionpb::ResignResponse,
-    v3lockpb::LockResponse,
-    v3lockpb::UnlockResponse,
+/// Takes and splits a response, if it has the type `M`.
+fn split_as<M: Split + Default>(response: &mut dyn Any) -> Option<Parts> {
+    let response = response.downcast_mut::<M>()?;
+    Some(take(response).split())
 }
 
 /// Returns a message as one part.

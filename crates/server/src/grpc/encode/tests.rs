@@ -56,7 +56,7 @@ fn framed(message: &impl Message) -> Vec<u8> {
 }
 
 /// Checks that the pieces of a response are small and equal prost's encoding, and returns them.
-async fn pieces(message: impl ResponseMessage) -> Vec<Bytes> {
+async fn pieces(message: impl Message + 'static) -> Vec<Bytes> {
     let expected = framed(&message);
     let response = unary(delivery(Budget::new(1)), tonic::Response::new(message)).await.unwrap();
     let (frames, status) = frames(response).await;
