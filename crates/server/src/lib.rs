@@ -13,11 +13,14 @@
 
 mod api;
 mod common;
+mod events;
+mod figures;
 mod gateway;
 mod grpc;
 mod limits;
 mod member;
 mod metrics;
+mod requests;
 mod rest;
 mod router;
 mod server;
@@ -52,9 +55,9 @@ pub use tasks::root_reset::{ResetError, reset_root};
 
 /// The reports of a member to its operators, and the verdict on a cluster's health.
 pub mod report {
+    pub use crate::events::EventKind;
+    pub use crate::events::merge::{Event, Events};
     pub use crate::member::space::texts::size;
-    pub use crate::metrics::events::EventKind;
-    pub use crate::status::events::{Event, Events};
     pub use crate::status::model::*;
     pub use crate::status::verdict::{Check, Finding, Health, Lineage, Severity, Verdict};
 }

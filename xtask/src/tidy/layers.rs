@@ -44,6 +44,7 @@ const SERVER: Layers = Layers {
         &["api", "tasks"],
         &["member"],
         &["limits"],
+        &["events", "figures", "requests"],
         &["metrics"],
         &["common"],
     ],

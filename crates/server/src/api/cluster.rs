@@ -26,10 +26,10 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use crate::common::{Error, hex_id};
+use crate::events::{Circumstance, EventKind, Observation};
 use crate::member::auth::audit;
 use crate::member::{Call, LocalMember};
-use crate::metrics::events::{Circumstance, EventKind, Observation};
-use crate::metrics::slow::Part;
+use crate::requests::slow::Part;
 
 /// The pause before a change is checked again.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);

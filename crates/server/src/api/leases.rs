@@ -21,7 +21,7 @@ use tokio::time::sleep;
 use crate::common::Error;
 use crate::member::timers::RETRY_PAUSE;
 use crate::member::{Call, LocalMember};
-use crate::metrics::slow::Part;
+use crate::requests::slow::Part;
 
 /// The remaining time that etcd reports for a lease that does not exist.
 const TTL_NOT_FOUND: i64 = -1;

@@ -1,6 +1,11 @@
-//! Durations in etcd's settings.
+//! Durations, as etcd's settings and the reports write them.
 
 use std::time::Duration;
+
+/// Returns a duration in whole milliseconds.
+pub(crate) fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
 
 /// Parses a duration in Go's syntax, such as `1m30s`.
 #[must_use]

@@ -89,7 +89,7 @@ mod tests {
 
     #[test]
     fn the_console_uses_the_current_names() {
-        let script = include_str!("../status/assets/api.js");
+        let script = include_str!("../status/dashboard/assets/api.js");
         assert!(script.contains(ERROR_KIND));
 
         for kind in [

@@ -8,7 +8,7 @@ use quorate_state::Backups;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, watch};
 
-use crate::metrics::events::millis;
+use crate::common::duration::millis;
 
 /// The state that the thread of the backup shares with the rest of the member.
 #[derive(Debug)]

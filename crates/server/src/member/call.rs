@@ -20,7 +20,7 @@ use super::measurements::Measurements;
 use crate::common::Error;
 use crate::common::endpoints::Endpoint;
 use crate::limits::workers::Offload;
-use crate::metrics::load::prefix_of;
+use crate::requests::load::prefix_of;
 
 /// The parts of a call that exist before its route and its credentials are read.
 #[derive(Clone)]

@@ -19,8 +19,8 @@ use quorate_proto::etcdserverpb::TxnRequest;
 use quorate_proto::v1::TransactRequest;
 use tokio::time::Instant;
 
-use crate::metrics::keys::Keys;
-use crate::metrics::slow::{Outcome, Part, SlowLog, Trace};
+use crate::requests::keys::Keys;
+use crate::requests::slow::{Outcome, Part, SlowLog, Trace};
 
 /// The handle through which the steps of a call record its keys and durations.
 #[derive(Clone, Debug)]

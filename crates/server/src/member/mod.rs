@@ -40,8 +40,9 @@ use self::machine::MeasuredState;
 use self::parts::{Lifecycle, LocalData, MemberIdentity, Resources, Settings, Telemetry};
 use self::timers::{LeaseTimers, RETRY_PAUSE};
 use crate::common::Error;
+use crate::common::duration::millis;
 use crate::common::security::Security;
-use crate::metrics::events::{Observation, millis};
+use crate::events::Observation;
 
 /// The time for which a diagnostic request waits for another member.
 const PEER_TIMEOUT: Duration = Duration::from_secs(1);

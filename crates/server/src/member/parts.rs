@@ -19,18 +19,18 @@ use super::admission::Admission;
 use super::hashes::RecentHashes;
 use super::space::SharedSpace;
 use super::waiters::Waiters;
+use crate::events::EventLog;
+use crate::figures::Figures;
 use crate::limits::memory::Memory;
 use crate::limits::pool::ThreadPool;
 use crate::limits::scans::Scans;
 use crate::limits::workers::{Readers, Workers};
 use crate::metrics::ServerMetrics;
 use crate::metrics::calls::Calls;
-use crate::metrics::events::EventLog;
-use crate::metrics::figures::Figures;
-use crate::metrics::load::LoadMeter;
 use crate::metrics::probes::Probes;
-use crate::metrics::slow::SlowLog;
 use crate::metrics::syncs::RecentSyncs;
+use crate::requests::load::LoadMeter;
+use crate::requests::slow::SlowLog;
 
 /// The ids and the name of this member.
 #[derive(Debug)]

@@ -31,7 +31,7 @@ use crate::limits::inline::{
     INLINE_BLOCK_BYTES_MAX, INLINE_VALUE_BYTES_MAX, INTERRUPT_STEPS, ThreadWork, spend_steps,
 };
 use crate::limits::responses::bytes_of_pairs;
-use crate::metrics::slow::Part;
+use crate::requests::slow::Part;
 
 /// The pause between two checks whether a new voter counts.
 const VOTE_CHECK_INTERVAL: Duration = Duration::from_millis(20);

@@ -36,7 +36,7 @@ const CODES: [(Code, &str); 17] = [
 ];
 
 /// Returns the label for a code, spelled as in other implementations of these metrics.
-pub(super) fn code_name(code: Code) -> &'static str {
+pub(crate) fn code_name(code: Code) -> &'static str {
     let (_, name) = CODES[code_index(code)];
     name
 }

@@ -1,18 +1,12 @@
-//! The measurements of a member. `status/metrics.rs` joins them into the page of `GET /metrics`.
+//! The counters and histograms that a member updates. `status/scrape` serves them at `/metrics`.
 //!
 //! Metrics that etcd also has use etcd's names, so its dashboards and alerts work. Our own metrics
 //! begin with `quorate_`. docs/reference/metrics.md lists them all, and a test checks that list.
 
 pub(crate) mod calls;
 pub(crate) mod compaction;
-pub(crate) mod events;
-pub(crate) mod figures;
-pub(crate) mod keys;
-pub(crate) mod load;
 pub(crate) mod page;
 pub(crate) mod probes;
-pub(crate) mod process;
-pub(crate) mod slow;
 pub(crate) mod syncs;
 
 use quorate_node::internal::metric_table;

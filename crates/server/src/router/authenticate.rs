@@ -9,7 +9,7 @@ use quorate_auth::{Access, Error as Denial};
 use crate::common::Error;
 use crate::common::endpoints::Rule;
 use crate::member::Call;
-use crate::metrics::slow::Outcome;
+use crate::requests::slow::Outcome;
 
 /// Fails unless the call's rule allows its caller. Afterwards, the call's owner is the user.
 pub(super) async fn check(call: &Call) -> Result<(), Error> {

@@ -19,7 +19,8 @@ use crate::member::measurements::Measurements;
 use crate::member::{Arrival, Call, LocalMember};
 use crate::rest::error::{ApiError, with_denial_cause};
 use crate::rest::request::{check_unused_body, is_long_poll, parameters};
-use crate::status::{MayListTopics, Shared};
+use crate::status::Shared;
+use crate::status::scrape::MayListTopics;
 
 /// The size of a body that fits one frame of HTTP/2.
 const SHORT_BODY_BYTES_MAX: u64 = 16 * 1024;

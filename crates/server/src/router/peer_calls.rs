@@ -13,9 +13,9 @@ use crate::api::maintenance::leader::{self, MOVE_LEADER_CALL};
 use crate::member::auth::barrier::NO_USERS_CALL;
 use crate::member::clock::CLOCK_CALL;
 use crate::member::{Call, LocalMember};
-use crate::status::cluster::{self, STATUS_CALL};
-use crate::status::events::{self, EVENTS_CALL};
-use crate::status::figures::{self, FIGURES_CALL};
+use crate::status::gather::cluster::{self, STATUS_CALL};
+use crate::status::gather::events::{self, EVENTS_CALL};
+use crate::status::gather::figures::{self, FIGURES_CALL};
 
 /// Answers the calls of other members, each in its own task, until the node stops.
 pub(crate) async fn run(member: Arc<LocalMember>) {

@@ -14,7 +14,8 @@ use crate::common::endpoints::Size::{Data, Empty, Kib};
 use crate::rest::kv::{listing, txn, watch};
 use crate::rest::queue::{cleanup, deliveries, messages, topics};
 use crate::rest::{self, execute, kv, lease, lock, login};
-use crate::status::{self, cluster, dashboard, events, figures, health};
+use crate::status::gather::{cluster, events, figures};
+use crate::status::{self, dashboard, probes, scrape};
 
 /// Returns all routes. In a path, `{name}` is one segment, and `{*name}` is the rest.
 #[rustfmt::skip]
@@ -68,13 +69,13 @@ pub(super) fn table() -> Vec<Route> {
         Route::new("GET /events",                 Diagnostic, Empty,  Report,   events::show),
         Route::new("GET /figures",                Diagnostic, Empty,  Report,   figures::show),
 
-        Route::new("GET /version",                Public,     Empty,  Probe,    health::version),
-        Route::new("GET /health",                 Public,     Empty,  Probe,    health::health),
-        Route::new("GET /metrics",                Public,     Empty,  Probe,    health::metrics),
-        Route::new("GET /livez",                  Public,     Empty,  Probe,    health::livez),
-        Route::new("GET /livez/{check}",          Public,     Empty,  Probe,    health::livez),
-        Route::new("GET /readyz",                 Public,     Empty,  Probe,    health::readyz),
-        Route::new("GET /readyz/{check}",         Public,     Empty,  Probe,    health::readyz),
+        Route::new("GET /version",                Public,     Empty,  Probe,    probes::version),
+        Route::new("GET /health",                 Public,     Empty,  Probe,    probes::health),
+        Route::new("GET /metrics",                Public,     Empty,  Probe,    scrape::show),
+        Route::new("GET /livez",                  Public,     Empty,  Probe,    probes::livez),
+        Route::new("GET /livez/{check}",          Public,     Empty,  Probe,    probes::livez),
+        Route::new("GET /readyz",                 Public,     Empty,  Probe,    probes::readyz),
+        Route::new("GET /readyz/{check}",         Public,     Empty,  Probe,    probes::readyz),
     ]
 }
 

@@ -18,9 +18,9 @@ use super::model::{
 use super::topics::{Survey, Warning};
 use super::verdict::{Severity, findings_of};
 use super::{log_entries, redaction};
+use crate::common::duration::millis;
 use crate::common::{API_VERSION, Error, hex_id};
 use crate::member::LocalMember;
-use crate::metrics::events::millis;
 use crate::metrics::syncs::SyncCounts;
 use crate::rest::error::ApiError;
 

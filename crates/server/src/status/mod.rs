@@ -1,21 +1,27 @@
-//! The HTTP routes for operators: the status, the events, the probes, the metrics page and the
-//! dashboard.
+//! A member's reports to its operators.
 //!
-//! This file has the routes and `GET /status`.
+//! | subject | code |
+//! |---|---|
+//! | `GET /status`, the status of this member | this file, `model`, `collect`, `topics`, `log_entries` and `redaction` |
+//! | the reports of all members: `/cluster`, `/events` and `/figures` | `gather` |
+//! | the decision about a cluster's health | `verdict` |
+//! | the task that records events and figures | `recorder` |
+//! | `/health`, `/livez`, `/readyz` and `/version` | `probes` |
+//! | `/metrics` | `scrape` |
+//! | the pages for a browser | `dashboard` |
+//!
+//! Requests update the data behind these reports, so it lies below the member, in the modules
+//! `events`, `figures`, `requests` and `metrics`.
 
-pub(crate) mod cluster;
 mod collect;
 pub(crate) mod dashboard;
-pub(crate) mod events;
-pub(crate) mod figures;
-mod gather;
-pub(crate) mod health;
+pub(crate) mod gather;
 mod log_entries;
-mod metrics;
 pub(crate) mod model;
+pub(crate) mod probes;
 pub(crate) mod recorder;
 mod redaction;
-mod scrapes;
+pub(crate) mod scrape;
 mod topics;
 pub(crate) mod verdict;
 
@@ -26,9 +32,8 @@ use axum::extract::State;
 use axum::response::Response;
 use bytes::Bytes;
 
-use self::gather::Cache;
-pub(crate) use self::metrics::MayListTopics;
-use self::scrapes::Scrapes;
+use self::gather::{Cache, events};
+use self::scrape::Scrapes;
 use crate::member::{Call, LocalMember};
 use crate::rest::error::ApiError;
 use crate::rest::response;

@@ -27,7 +27,7 @@ use tokio::time::Instant;
 
 use crate::common::{Error, KeyRange, NO_END, prefix_range};
 use crate::member::{Call, LocalMember};
-use crate::metrics::load::LoadReport;
+use crate::requests::load::LoadReport;
 
 /// The peer call that requests a member's load. No protobuf message begins with a zero byte.
 pub(crate) const LOAD_CALL: Bytes = Bytes::from_static(b"\0load");

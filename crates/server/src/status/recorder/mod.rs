@@ -16,14 +16,15 @@ use tokio::time::{Instant, timeout};
 
 use self::outages::{Outages, PeerSample};
 use super::collect;
-use super::health::public_reason;
 use super::model::{Role, Status};
+use super::probes::public_reason;
 use super::topics::Survey;
 use super::verdict::{Check, Finding, Severity, findings_of};
+use crate::common::duration::millis;
+use crate::events::{Circumstance, EventKind, Observation};
+use crate::figures::{Buckets, Point, Sample, Space};
 use crate::member::LocalMember;
 use crate::member::clock::CLOCK_CALL;
-use crate::metrics::events::{Circumstance, EventKind, Observation, millis};
-use crate::metrics::figures::{Buckets, Point, Sample, Space};
 
 /// The longest time between two looks at the member.
 const INTERVAL: Duration = Duration::from_secs(1);

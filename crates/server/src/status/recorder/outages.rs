@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::metrics::events::{EventKind, Observation};
+use crate::events::{EventKind, Observation};
 
 /// The time in which a new peer must connect, in election timeouts.
 const CONNECT_TIMEOUTS: u32 = 5;

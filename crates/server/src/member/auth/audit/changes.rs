@@ -6,8 +6,8 @@ use quorate_auth::{Command, TOPIC_PREFIX};
 
 use super::Text;
 use crate::common::{Error, NO_END, prefix_range};
+use crate::events::{EventKind, Observation, ROOT_CREATED};
 use crate::member::Call;
-use crate::metrics::events::{EventKind, Observation, ROOT_CREATED};
 
 /// Proposes a change, and writes it to the member's log. Its line in the audit log is never
 /// displaced. The caller must have passed the rule of its call.

@@ -17,8 +17,8 @@ use quorate_node::internal::metrics::Histogram;
 use tokio::time::Instant;
 use tonic::{Code, Status};
 
-use super::calls::code_name;
 use super::keys::{Keys, Prefix};
+use crate::metrics::calls::code_name;
 
 /// The rate limit: at most `LINES_MAX` lines in each `WINDOW`.
 const LINES_MAX: u32 = 10;

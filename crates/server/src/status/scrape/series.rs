@@ -1,17 +1,11 @@
-//! `GET /metrics`: the tables of the node and of the server, and the metrics that a scrape
-//! computes.
-//!
-//! **Invariant:** a scrape neither waits for the node nor delays it. It reads only atomics, store
-//! statistics and the system, so it also works without a leader and after the member has stopped.
+//! The series of the metrics page: the tables of the node and of the server, and the values that a
+//! scrape computes.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 use std::time::UNIX_EPOCH;
 
-use axum::response::{IntoResponse, Response};
-use http::StatusCode;
-use http::header::CONTENT_TYPE;
 use quorate_backup::continuous::ArchiveConfig;
 use quorate_http::budget::{Budget, Budgets};
 use quorate_node::internal::metrics::{PeerMetrics, Sample};
@@ -21,48 +15,21 @@ use quorate_proto::v1::Topic;
 use quorate_state::space::{Resource, Space};
 use quorate_tls::Tls;
 
-use super::Shared;
-use super::topics::{Survey, max_bytes};
+use super::process;
 use crate::common::diagnostics::LOST_LOG_LINES;
 use crate::common::security::{Security, TlsPort};
 use crate::common::{API_VERSION, CLUSTER_VERSION, hex_id};
 use crate::member::LocalMember;
-use crate::metrics::page::{self, Page, counter, gauge};
-use crate::metrics::process;
+use crate::metrics::page::{Page, counter, gauge};
+use crate::status::topics::{Survey, max_bytes};
 
 /// The number of topics that have metrics of their own.
 const TOPICS_MAX: usize = 100;
 
 const MILLIS_PER_SECOND: f64 = 1e3;
 
-/// The extension of a scrape whose sender could also list the topics, unless users are enabled.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct MayListTopics;
-
-/// Returns the metrics page. It names topics only with `has_names`.
-pub(super) async fn answer(shared: &Shared, has_names: bool) -> Response {
-    let member = &shared.member;
-    let scrapes = if has_names { &shared.scrapes_with_names } else { &shared.scrapes };
-    let metrics = &member.telemetry.metrics;
-    let _active = metrics.scrapes_active.raise();
-
-    let member = member.clone();
-    let render = move || collect(&member, has_names).text().map_err(|error| error.to_string());
-
-    match scrapes.page(render).await {
-        Ok(text) => {
-            metrics.scrapes.increment();
-            ([(CONTENT_TYPE, page::FORMAT)], text).into_response()
-        }
-        Err(error) => {
-            metrics.failed_scrapes.increment();
-            (StatusCode::INTERNAL_SERVER_ERROR, error).into_response()
-        }
-    }
-}
-
 /// Collects all metrics, in the order in which the page lists them.
-fn collect(member: &LocalMember, has_names: bool) -> Page {
+pub(super) fn collect(member: &LocalMember, has_names: bool) -> Page {
     let mut page = Page::default();
 
     page.table(member.node.metrics(), &[]);
@@ -278,7 +245,7 @@ fn add_alarms(page: &mut Page, member: &LocalMember) {
 
 /// Adds the space of this member itself.
 fn add_capacity(page: &mut Page, space: &Space) {
-    let capacity = super::collect::capacity(space);
+    let capacity = crate::status::collect::capacity(space);
     let help = "The state that this member's memory can hold.";
     page.gauge("quorate_memory_capacity_bytes", help, capacity.memory);
     let help = "The stored data that this member can hold.";

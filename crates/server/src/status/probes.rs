@@ -1,17 +1,17 @@
-//! The monitoring endpoints: version, health, metrics, and the liveness and readiness probes.
+//! The probes: a member's version, health, liveness and readiness.
 //!
 //! They need no credentials. So a reason names at most a member, and quotes no error of a disk.
 
 use std::sync::Arc;
 
-use axum::extract::{Extension, State};
+use axum::extract::State;
 use axum::http::{StatusCode, Uri, header};
 use axum::response::{IntoResponse, Json, Response};
 use quorate_node::internal::{Availability, Impairment};
 use quorate_node::{Halted, MemberKind};
 use serde_json::json;
 
-use super::{MayListTopics, Shared};
+use super::Shared;
 use crate::common::advice::explain_halt;
 use crate::common::{API_VERSION, CLUSTER_VERSION};
 use crate::member::LocalMember;
@@ -98,14 +98,6 @@ async fn health_failure(member: &LocalMember, uri: &Uri) -> Option<String> {
     }
 
     None
-}
-
-/// Handles `GET /metrics`, regardless of the member's state.
-pub(crate) async fn metrics(
-    State(shared): State<Arc<Shared>>,
-    may_list_topics: Option<Extension<MayListTopics>>,
-) -> Response {
-    super::metrics::answer(&shared, may_list_topics.is_some()).await
 }
 
 /// A condition of a probe, under the name by which a request selects or excludes it.

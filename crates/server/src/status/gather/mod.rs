@@ -3,6 +3,10 @@
 //! The documents travel over the peer connections, so a member needs no client credentials. A
 //! [`Cache`] keeps the load on the other members from growing with the number of dashboards.
 
+pub(crate) mod cluster;
+pub(crate) mod events;
+pub(crate) mod figures;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -61,16 +65,16 @@ impl<T> Cache<T> {
 
 /// The documents of the members.
 #[derive(Debug)]
-pub(super) struct Gathered<T> {
+struct Gathered<T> {
     /// The documents with the names of their members, sorted by those names.
-    pub(super) documents: Vec<(String, T)>,
+    documents: Vec<(String, T)>,
     /// The sorted names of the members that have sent none.
-    pub(super) missing: Vec<String>,
+    missing: Vec<String>,
 }
 
 /// Sends `request` to all peers, and adds this member's `own` document to their answers. Fails
 /// only if the member has stopped.
-pub(super) async fn from_all<T: DeserializeOwned>(
+async fn from_all<T: DeserializeOwned>(
     member: &LocalMember,
     request: Bytes,
     own: T,
@@ -97,7 +101,7 @@ pub(super) async fn from_all<T: DeserializeOwned>(
 }
 
 /// Requests a JSON document from another member. Fails with the cause.
-pub(super) async fn ask<T: DeserializeOwned>(
+async fn ask<T: DeserializeOwned>(
     member: &LocalMember,
     id: u64,
     request: Bytes,

@@ -3,7 +3,7 @@
 use quorate_node::internal::metrics::Sample;
 use rustix::process::{Resource, getrlimit};
 
-use super::page::Page;
+use crate::metrics::page::Page;
 
 /// Adds the process metrics to the page.
 pub(crate) fn add(page: &mut Page) {

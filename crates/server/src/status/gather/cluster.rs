@@ -10,14 +10,14 @@ use quorate_node::internal::NodeId;
 use quorate_proto::etcdserverpb::Member as MemberRecord;
 use serde::Serialize;
 
-use super::collect::Extent;
-use super::model::{ClusterStatus, Member};
-use super::verdict::Verdict;
-use super::{Shared, collect, gather, redaction};
 use crate::common::hex_id;
 use crate::member::{Call, LocalMember};
 use crate::rest::error::ApiError;
 use crate::rest::response;
+use crate::status::collect::Extent;
+use crate::status::model::{ClusterStatus, Member};
+use crate::status::verdict::Verdict;
+use crate::status::{Shared, build_in_budget, collect, redaction};
 
 /// The peer call that requests a status. No protobuf message begins with a zero byte.
 pub(crate) const STATUS_CALL: Bytes = Bytes::from_static(b"\0status");
@@ -40,7 +40,7 @@ pub(crate) async fn show(
         Ok(Bytes::clone(&body))
     };
 
-    let body = super::build_in_budget(&call, &shared.cluster_bytes, build).await?;
+    let body = build_in_budget(&call, &shared.cluster_bytes, build).await?;
     redaction::redact(&call, body).await
 }
 
@@ -74,7 +74,7 @@ async fn row(member: &LocalMember, record: MemberRecord) -> Member {
     let status = if record.id == member.identity.id {
         collect::status(member, Extent::Bounded).await.map_err(ApiError::text)
     } else {
-        gather::ask(member, record.id, STATUS_CALL).await
+        super::ask(member, record.id, STATUS_CALL).await
     };
 
     Member {

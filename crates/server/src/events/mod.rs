@@ -6,6 +6,8 @@
 //! - The record has at most [`EVENTS_MAX`] events. A flood of one kind displaces only that kind.
 //! - The file is a diagnostic. A member starts and serves even if it is damaged or unwritable.
 
+pub(crate) mod merge;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -15,6 +17,8 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+
+use crate::common::duration::millis;
 
 /// The event of the first root password. Several members may record it, but it happens only once.
 pub(crate) const ROOT_CREATED: &str = "The cluster created user root and enabled users.";
@@ -231,11 +235,6 @@ impl EventLog {
         }
         result
     }
-}
-
-/// Returns a duration in whole milliseconds.
-pub(crate) fn millis(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
 fn remove_oldest_of_largest_kind(events: &mut VecDeque<Observation>) {

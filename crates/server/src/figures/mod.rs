@@ -3,6 +3,8 @@
 //! The member adds a [`Sample`] each second. The samples of ten seconds form a [`Point`]. The
 //! points of all members begin at the same times, so that a reader can combine them.
 
+pub(crate) mod combine;
+
 use std::collections::VecDeque;
 use std::time::Duration;
 
