@@ -10,8 +10,9 @@
 //!
 //! Settings that etcd also has use etcd's names and meanings.
 //!
-//! A new setting needs a field in [`Settings`], a field in the server's configuration, and a line
-//! in `plan/mod.rs` that converts the first into the second.
+//! A new setting needs a field with its default in one of the server's groups, such as
+//! [`quorate_server::MemberSettings`]. Its flag, and the line that sets the field, are both in
+//! `settings.rs`.
 
 pub mod duration;
 pub mod escape;

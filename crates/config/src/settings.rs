@@ -1,11 +1,17 @@
-//! The flags of `serve`, with their help texts.
+//! The flags of `serve`, with their help texts, and the field of the server that each one sets.
+//!
+//! A flag is `None` unless a source sets it. Its default lies with the group that reads it, such as
+//! [`MemberSettings`].
 
 use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
-use quorate_server::Password;
+use quorate_node::internal::NodeSettings;
+use quorate_server::{
+    ClientSettings, Limits, ListenerSettings, MemberSettings, Password, StartSettings,
+};
 
 use crate::{duration, units};
 
@@ -441,6 +447,89 @@ pub struct Settings {
     pub etcd_wal_dir: Option<PathBuf>,
 }
 
+/// The groups of the server's settings, with the flags that need no check beyond their parser.
+/// `plan/` sets the other fields.
+impl Settings {
+    pub(crate) fn for_start(&self) -> StartSettings {
+        StartSettings {
+            joins: self.join.is_some()
+                || self.initial_cluster_state == Some(ClusterState::Existing),
+            waits_if_removed: self.wait_if_removed == Some(true),
+            begins_new_archive: self.backup_new_archive == Some(true),
+            keeps_revision: self.bump_revision == Some(0),
+            keep_restored_members: self.keep_restored_members == Some(true),
+            ..StartSettings::default()
+        }
+    }
+
+    pub(crate) fn for_node(&self) -> NodeSettings {
+        let default = NodeSettings::default();
+
+        NodeSettings {
+            force_new_cluster: self.force_new_cluster == Some(true),
+            accept_data_loss: self.accept_data_loss == Some(true),
+            skip_client_san_verification: self.peer_skip_client_san_verification == Some(true),
+            leader_priority: self.leader_priority.unwrap_or(default.leader_priority),
+            ..default
+        }
+    }
+
+    pub(crate) fn for_member(&self) -> MemberSettings {
+        let default = MemberSettings::default();
+
+        // As in etcd, a threshold of 0 selects the default.
+        let slow_threshold = self.warning_unary_request_duration.filter(|given| !given.is_zero());
+
+        MemberSettings {
+            limits: Limits { txn_ops_max: self.max_txn_ops.unwrap_or(default.limits.txn_ops_max) },
+            slow_request_threshold: slow_threshold.unwrap_or(default.slow_request_threshold),
+            strict_reconfig_check: self
+                .strict_reconfig_check
+                .unwrap_or(default.strict_reconfig_check),
+            removal_delay: self.removal_delay.unwrap_or(default.removal_delay),
+            quota_bytes: self.quota_backend_bytes.and_then(quota),
+            enable_lease_checkpoints: self
+                .enable_lease_checkpoint
+                .unwrap_or(default.enable_lease_checkpoints),
+            audit_log: self.audit_log.clone(),
+            ..default
+        }
+    }
+
+    pub(crate) fn for_clients(&self) -> ClientSettings {
+        let default = ClientSettings::default();
+
+        ClientSettings {
+            http: self.for_listeners(),
+            enable_gateway: self.enable_grpc_gateway.unwrap_or(default.enable_gateway),
+            ..default
+        }
+    }
+
+    fn for_listeners(&self) -> ListenerSettings {
+        let default = ListenerSettings::default();
+
+        ListenerSettings {
+            streams_max: self.max_concurrent_streams.map_or(default.streams_max, streams),
+            ..default
+        }
+    }
+}
+
+/// Returns the maximum number of calls on one connection. As in etcd, 0 means no limit.
+fn streams(given: u32) -> u32 {
+    if given == 0 { u32::MAX } else { given }
+}
+
+/// Returns the quota. As in etcd, 0 selects the default, and a negative number disables the quota.
+fn quota(given: i64) -> Option<u64> {
+    match given {
+        ..0 => Some(u64::MAX),
+        0 => None,
+        bytes => Some(bytes.unsigned_abs()),
+    }
+}
+
 /// The values of `--auto-compaction-mode`.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 pub enum CompactionMode {
@@ -470,5 +559,23 @@ impl FromStr for Retention {
             return Ok(Self::Number(number));
         }
         duration::with_go_units(text).map(Self::Period).ok_or(RETENTION_FORM)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn zero_and_negative_numbers_have_the_meanings_of_etcd() {
+        assert_eq!([0, -1, 5].map(quota), [None, Some(u64::MAX), Some(5)]);
+        assert_eq!([0, 5].map(streams), [u32::MAX, 5]);
+
+        let threshold = |millis| {
+            let warning_unary_request_duration = Some(Duration::from_millis(millis));
+            let settings = Settings { warning_unary_request_duration, ..Settings::default() };
+            settings.for_member().slow_request_threshold
+        };
+        assert_eq!([0, 5].map(threshold), [300, 5].map(Duration::from_millis));
     }
 }

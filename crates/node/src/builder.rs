@@ -12,7 +12,7 @@ use quorate_replica::typed::{StateMachine, Typed};
 use quorate_replica::{RawStateMachine, SnapshotPolicy, UpgradePolicy};
 use quorate_tls::Tls;
 
-use crate::config::{Bootstrap, NodeConfig};
+use crate::config::{Bootstrap, NodeConfig, NodeSettings};
 use crate::error::StartError;
 use crate::handle::RawNode;
 use crate::handle::backup_file::{self, BackupError, RestoreTarget};
@@ -351,10 +351,10 @@ impl NodeBuilder {
         if matches!(config.platform, Platform::Real)
             && let Some(listener) = listen.into_listener(own_address).await?
         {
-            if config.tls.is_some() {
-                config.tls_listeners.push(listener.into());
+            if config.settings.tls.is_some() {
+                config.settings.tls_listeners.push(listener.into());
             } else {
-                config.listeners.push(listener.into());
+                config.settings.listeners.push(listener.into());
             }
         }
 
@@ -368,33 +368,34 @@ impl NodeBuilder {
 
         let cluster = self.cluster_id();
         let has_tls = self.tls.is_some();
-        Ok(NodeConfig {
-            token: cluster,
-            cluster,
-            member: self.id,
+        let peers = self.peers();
+        let settings = NodeSettings {
             urls: self.own_urls(),
-            url_aliases: Vec::new(),
-            peers: self.peers(),
-            bootstrap: Bootstrap::Founders,
-            contacts: self.contacts.iter().map(|address| peer_url(address, has_tls)).collect(),
             force_new_cluster: self.force_new_cluster,
             accept_data_loss: self.accept_data_loss,
-            listeners: Vec::new(),
-            tls_listeners: Vec::new(),
-            listens_without_peers: true,
-            shared_port: None,
             tls: self.tls,
-            local_address: None,
             skip_client_san_verification: self.skip_client_san_verification,
-            data_dir: self.data_dir,
             timing: self.timing,
             snapshots: self.snapshots,
             upgrades: self.upgrades,
             leader_priority: self.leader_priority,
             lease: self.lease,
+            ..NodeSettings::default()
+        };
+
+        Ok(NodeConfig {
+            token: cluster,
+            cluster,
+            member: self.id,
+            peers,
+            bootstrap: Bootstrap::Founders,
+            contacts: self.contacts.iter().map(|address| peer_url(address, has_tls)).collect(),
+            shared_port: None,
+            data_dir: self.data_dir,
             names: Names::default(),
             buffer_bytes_max: u64::MAX,
             platform: self.platform,
+            settings,
         })
     }
 }

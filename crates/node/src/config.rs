@@ -26,17 +26,35 @@ pub struct NodeConfig {
     pub token: u64,
     /// The number of this member. It must not be 0 and must never be reused.
     pub member: NodeId,
-    /// The peer URLs of this member, with the scheme `http`, `https`, `unix` or `unixs`.
-    pub urls: Vec<String>,
-    /// Another spelling of `urls`, such as addresses instead of names. If a cluster has added this
-    /// member with that spelling, the member joins it, and then uses these URLs.
-    pub url_aliases: Vec<String>,
     /// The other initial members. Once the log has data, the log determines the membership.
     pub peers: Vec<Peer>,
     /// The source of the membership before the first entry.
     pub bootstrap: Bootstrap,
     /// Further peer URLs of the cluster, for a member that joins it or has joined it.
     pub contacts: Vec<String>,
+    /// The routes on the application's server, which can replace the listeners.
+    pub shared_port: Option<SharedPort>,
+    /// The data directory, which is created if missing.
+    pub data_dir: PathBuf,
+    /// The member names, for log messages and for certificates that name a member.
+    pub names: Names,
+    /// A limit on the pending proposals, and separately on the log's cache. It can only lower their
+    /// standard sizes of 64 MiB and 32 MiB.
+    pub buffer_bytes_max: u64,
+    /// The file system and the peer network. Use the default.
+    pub platform: Platform,
+    /// The settings that an operator chooses.
+    pub settings: NodeSettings,
+}
+
+/// The settings of a node that an operator chooses. A server passes them on as a whole.
+#[derive(Clone, Debug)]
+pub struct NodeSettings {
+    /// The peer URLs of this member, with the scheme `http`, `https`, `unix` or `unixs`.
+    pub urls: Vec<String>,
+    /// Another spelling of `urls`, such as addresses instead of names. If a cluster has added this
+    /// member with that spelling, the member joins it, and then uses these URLs.
+    pub url_aliases: Vec<String>,
     /// If true, this member continues as the only member, with the data it has (see
     /// docs/recovering/lost-majority.md). For repeated starts, see docs/reference/start.md.
     pub force_new_cluster: bool,
@@ -49,16 +67,12 @@ pub struct NodeConfig {
     pub tls_listeners: Vec<Listener>,
     /// If false, a member closes its peer listeners if it is the only member at its start.
     pub listens_without_peers: bool,
-    /// The routes on the application's server, which can replace the listeners.
-    pub shared_port: Option<SharedPort>,
     /// The settings for `tls_listeners` and `https://` peers. They also let `listeners` accept TLS.
     pub tls: Option<Tls>,
     /// The source address of connections to peers. By default, the operating system chooses it.
     pub local_address: Option<IpAddr>,
     /// If true, a caller's address need not match a host of its certificate.
     pub skip_client_san_verification: bool,
-    /// The data directory, which is created if missing.
-    pub data_dir: PathBuf,
     /// The heartbeat interval and election timeouts.
     pub timing: Timing,
     /// The policy for snapshots and log compaction.
@@ -70,13 +84,28 @@ pub struct NodeConfig {
     /// The settings for lease reads, or `None` to disable them. All members must use the same
     /// value. docs/internals/raft.md, *Leases*, describes the assumptions about clocks.
     pub lease: Option<LeaseConfig>,
-    /// The member names, for log messages and for certificates that name a member.
-    pub names: Names,
-    /// A limit on the pending proposals, and separately on the log's cache. It can only lower their
-    /// standard sizes of 64 MiB and 32 MiB.
-    pub buffer_bytes_max: u64,
-    /// The file system and the peer network. Use the default.
-    pub platform: Platform,
+}
+
+impl Default for NodeSettings {
+    fn default() -> Self {
+        Self {
+            urls: Vec::new(),
+            url_aliases: Vec::new(),
+            force_new_cluster: false,
+            accept_data_loss: false,
+            listeners: Vec::new(),
+            tls_listeners: Vec::new(),
+            listens_without_peers: true,
+            tls: None,
+            local_address: None,
+            skip_client_san_verification: false,
+            timing: Timing::default(),
+            snapshots: SnapshotPolicy::default(),
+            upgrades: UpgradePolicy::default(),
+            leader_priority: 0,
+            lease: None,
+        }
+    }
 }
 
 /// The source of a member's membership before the first entry of its log.
@@ -106,20 +135,21 @@ impl NodeConfig {
     pub fn check(&self) -> Result<(), ConfigError> {
         self.check_members()?;
 
-        if !self.tls_listeners.is_empty() && self.tls.is_none() {
+        if !self.settings.tls_listeners.is_empty() && self.settings.tls.is_none() {
             return Err(ConfigError::TlsMissing);
         }
         if self.shared_port.as_ref().is_some_and(|port| port.secret.len() < SECRET_BYTES_MIN) {
             return Err(ConfigError::SecretTooShort);
         }
 
-        self.timing.check()
+        self.settings.timing.check()
     }
 
     /// Returns the settings for the connections that this member opens.
     pub(crate) fn dialer(&self) -> Dialer {
-        let mut dialer =
-            Dialer::new(self.tls.as_ref(), &self.urls, self.timing, self.local_address);
+        let NodeSettings { tls, urls, timing, local_address, .. } = &self.settings;
+
+        let mut dialer = Dialer::new(tls.as_ref(), urls, *timing, *local_address);
         dialer.requires_certificates = self.requires_certificates();
         dialer.configured_peers = self.peers.as_slice().into();
         dialer.names = self.names.clone();
@@ -135,10 +165,10 @@ impl NodeConfig {
     /// Returns the sockets at which peers connect.
     pub(crate) fn peer_listeners(&self) -> Listeners {
         Listeners {
-            clear: self.listeners.clone(),
-            tls: self.tls_listeners.clone(),
+            clear: self.settings.listeners.clone(),
+            tls: self.settings.tls_listeners.clone(),
             shared: self.shared_port.clone(),
-            checks_address: !self.skip_client_san_verification,
+            checks_address: !self.settings.skip_client_san_verification,
         }
     }
 
@@ -150,20 +180,23 @@ impl NodeConfig {
         for peer in &self.peers {
             urls.extend(dialer.select(&peer.urls));
         }
-        urls.retain(|url| !self.urls.contains(url));
+        urls.retain(|url| !self.settings.urls.contains(url));
         urls
     }
 
     /// Returns whether the member has only TLS listeners, and requires a certificate from each
     /// caller.
     pub(crate) fn requires_certificates(&self) -> bool {
-        let has_only_tls = self.listeners.is_empty() && !self.tls_listeners.is_empty();
-        has_only_tls && self.tls.as_ref().is_some_and(Tls::requires_client_certificate)
+        let NodeSettings { listeners, tls_listeners, tls, .. } = &self.settings;
+
+        let has_only_tls = listeners.is_empty() && !tls_listeners.is_empty();
+        has_only_tls && tls.as_ref().is_some_and(Tls::requires_client_certificate)
     }
 
     /// Returns whether each caller needs a certificate, or the secret of the shared port.
     pub(crate) fn authenticates_peers(&self) -> bool {
-        let has_listeners = !self.listeners.is_empty() || !self.tls_listeners.is_empty();
+        let has_listeners =
+            !self.settings.listeners.is_empty() || !self.settings.tls_listeners.is_empty();
         !has_listeners || self.requires_certificates()
     }
 
@@ -195,33 +228,25 @@ mod tests {
 
     /// Validates a configuration in which only the member and its peers can be wrong.
     fn check(member: u64, peers: Vec<Peer>) -> Result<(), ConfigError> {
+        let settings = NodeSettings {
+            urls: vec!["http://h:9".into()],
+            listeners: vec![std::net::TcpListener::bind("127.0.0.1:0").unwrap().into()],
+            ..NodeSettings::default()
+        };
+
         NodeConfig {
             token: 1,
             cluster: 1,
             member: NodeId::new(member),
-            urls: vec!["http://h:9".into()],
-            url_aliases: Vec::new(),
             peers,
             bootstrap: Bootstrap::Founders,
             contacts: Vec::new(),
             platform: Platform::Real,
-            force_new_cluster: false,
-            accept_data_loss: false,
-            listeners: vec![std::net::TcpListener::bind("127.0.0.1:0").unwrap().into()],
-            tls_listeners: Vec::new(),
-            listens_without_peers: true,
             shared_port: None,
-            tls: None,
-            local_address: None,
-            skip_client_san_verification: false,
             data_dir: PathBuf::new(),
-            timing: Timing::default(),
-            snapshots: SnapshotPolicy::default(),
-            upgrades: UpgradePolicy::default(),
-            leader_priority: 0,
-            lease: None,
             names: Names::default(),
             buffer_bytes_max: u64::MAX,
+            settings,
         }
         .check()
     }

@@ -11,7 +11,7 @@ pub use quorate_replica::{
     UnsupportedVersion, UpgradePolicy,
 };
 
-pub use crate::config::{Bootstrap, NodeConfig};
+pub use crate::config::{Bootstrap, NodeConfig, NodeSettings};
 pub use crate::driver::priority::probe_priorities;
 pub use crate::driver::timeline::Stages;
 pub use crate::error::{ForceError, JoinError};

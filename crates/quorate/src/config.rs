@@ -116,7 +116,7 @@ impl Report {
     /// Builds the report. `plans` must not be empty.
     fn new(file: &Path, plans: &[Plan]) -> Self {
         let first = &plans[0].config;
-        let timing = first.timing;
+        let timing = first.node.timing;
 
         Self {
             file: file.display().to_string(),
@@ -127,8 +127,8 @@ impl Report {
                 timing.election_timeout.as_millis(),
                 timing.election_timeout_max.as_millis(),
             ],
-            lease_duration_ms: first.lease.map(|lease| lease.duration.as_millis()),
-            client_timeout_ms: first.client_timeout.as_millis(),
+            lease_duration_ms: first.node.lease.map(|lease| lease.duration.as_millis()),
+            client_timeout_ms: first.member.request_timeout.as_millis(),
         }
     }
 

@@ -36,11 +36,13 @@ pub use limits::inline::{INLINE_BYTES_MAX, INLINE_STEPS_MAX, ThreadWork};
 pub use limits::memory::Memory;
 pub use member::auth::config::{AuthConfig, Password, TokenProvider};
 pub use member::parts::DevUrls;
-pub use quorate_http::listen::{ClientListener, Scope};
+pub use member::settings::MemberSettings;
+pub use quorate_http::listen::{ClientListener, Scope, Settings as ListenerSettings};
 pub use quorate_queue::check::MESSAGE_BYTES_MAX;
 pub use quorate_state::space::{MemoryLimit, Volume};
 pub use quorate_state::tasks::AutoCompaction;
 pub use quorate_state::time::CLOCK_TOLERANCE;
+pub use quorate_store::check::Limits;
 pub use router::cors::WebAccess;
 #[cfg(feature = "fuzzing")]
 #[doc(hidden)]
@@ -50,7 +52,7 @@ pub use router::listing::Route;
 pub use server::first_start::FirstStartError;
 pub use server::host::Host;
 pub use server::start::{InitialRestore, JoinClient};
-pub use server::{Server, ServerConfig, ServerError};
+pub use server::{ClientSettings, Server, ServerConfig, ServerError, StartSettings};
 pub use tasks::root_reset::{ResetError, reset_root};
 
 /// The reports of a member to its operators, and the verdict on a cluster's health.

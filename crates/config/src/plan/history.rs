@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quorate_backup::continuous::{ArchiveConfig, BackupConfig, Key, Location};
-use quorate_server::{AutoCompaction, ServerConfig};
+use quorate_server::{AutoCompaction, MemberSettings};
 
 use crate::{CompactionMode, Problem, Problems, Retention, Settings, duration};
 
@@ -88,8 +88,10 @@ fn parse_retention(text: &str) -> Result<Duration, Problem> {
 }
 
 /// Returns the time between progress notifications. Zero selects the default, as in etcd.
-pub(super) fn watch_progress_interval(millis: Option<u64>) -> Result<Duration, Problem> {
-    let Some(millis @ 1..) = millis else { return Ok(ServerConfig::WATCH_PROGRESS_INTERVAL) };
+pub(super) fn watch_progress_interval(millis: u64) -> Result<Duration, Problem> {
+    if millis == 0 {
+        return Ok(MemberSettings::default().watch_progress_interval);
+    }
 
     if millis > PROGRESS_INTERVAL_MS_MAX {
         return Err(Problem::new(
@@ -107,8 +109,8 @@ mod tests {
     use super::*;
     use crate::sources::tests::{settings, with_settings};
 
-    fn plan(text: &str) -> ServerConfig {
-        settings("q.toml", &with_settings(text), Some("n1")).unwrap().plan().unwrap().config
+    fn plan(text: &str) -> MemberSettings {
+        settings("q.toml", &with_settings(text), Some("n1")).unwrap().plan().unwrap().config.member
     }
 
     #[test]
@@ -137,7 +139,8 @@ mod tests {
     fn the_defaults_of_etcd_retain_all_history() {
         let auto_compaction = |text| {
             let given = settings("q.toml", &with_settings(text), Some("n1")).unwrap();
-            Settings { has_etcd_defaults: true, ..given }.plan().unwrap().config.auto_compaction
+            let plan = Settings { has_etcd_defaults: true, ..given }.plan().unwrap();
+            plan.config.member.auto_compaction
         };
         assert_eq!(auto_compaction(""), None);
         assert!(auto_compaction("auto-compaction-retention = 1").is_some());

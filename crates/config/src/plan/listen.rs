@@ -234,7 +234,7 @@ mod tests {
         ] {
             let plan = crate::sources::tests::run(&line).unwrap().plan().unwrap();
             assert_eq!(plan.peer_urls, [url], "{line}");
-            assert_eq!(plan.config.listens_without_peers, listens_without_peers, "{line}");
+            assert_eq!(plan.config.node.listens_without_peers, listens_without_peers, "{line}");
         }
     }
 

@@ -14,14 +14,13 @@ mod security;
 mod timers;
 pub(crate) mod web_access;
 
-use std::time::Duration;
-
 use quorate_backup::continuous::BackupConfig;
 use quorate_backup::data_dir::{has_served, is_empty};
 use quorate_net::is_tls_url;
-use quorate_node::SnapshotPolicy;
-use quorate_node::internal::UpgradePolicy;
-use quorate_server::{AuthConfig, AutoCompaction, Scope, ServerConfig, WebAccess};
+use quorate_node::internal::NodeSettings;
+use quorate_server::{
+    AuthConfig, ClientSettings, MemberSettings, Scope, ServerConfig, StartSettings,
+};
 use quorate_tls::TlsConfig;
 
 use self::cluster::{Identity, check_bump, check_first_start, check_restore, join_urls};
@@ -34,10 +33,10 @@ use self::listen::{Urls, bind, bind_clients, expects_peers, routable_address};
 pub(crate) use self::port::SELF_SIGNED_YEARS_MAX;
 use self::security::Security;
 pub(crate) use self::timers::ELECTION_TIMEOUT_MS;
-use self::timers::{Timers, ValidTimers};
+use self::timers::Timers;
 use crate::origin::Origins;
 use crate::sources::defaults::localhost;
-use crate::{ClusterState, Problems, Settings};
+use crate::{Problems, Settings};
 
 /// Validated settings. To start a member, call [`Self::bind`] and then [`Self::load`].
 #[derive(Debug)]
@@ -153,22 +152,22 @@ impl Plan {
             ("listen-client-http-urls", &self.http_urls, Scope::Http),
         ] {
             let label = self.origins.label(setting);
-            config.client_listeners.extend(bind_clients(&label, urls, scope)?);
+            config.clients.listeners.extend(bind_clients(&label, urls, scope)?);
         }
 
         for url in &self.peer_urls {
             let socket = bind(&self.origins.label("listen-peer-urls"), url)?;
             if is_tls_url(url) {
-                config.peer_tls_listeners.push(socket);
+                config.node.tls_listeners.push(socket);
             } else {
-                config.peer_listeners.push(socket);
+                config.node.listeners.push(socket);
             }
         }
 
         // A default gives way to the user's own ports, and to other members on the host's network.
         let label = self.origins.label("listen-metrics-urls");
         match bind_clients(&label, &self.metrics_urls, Scope::Probes) {
-            Ok(listeners) => config.client_listeners.extend(listeners),
+            Ok(listeners) => config.clients.listeners.extend(listeners),
             Err(error) if self.origins.is_default("listen-metrics-urls") => {
                 tracing::warn!("{} is not served: {}", error.url, error.cause);
             }
@@ -202,41 +201,57 @@ impl Plan {
     }
 }
 
-/// The settings that are independent of the URLs, the cluster and the files.
+/// The groups of settings, without the fields that depend on the URLs, the cluster or the files.
 struct Tuning {
-    timers: ValidTimers,
-    snapshots: SnapshotPolicy,
-    auto_compaction: Option<AutoCompaction>,
-    watch_progress_interval: Duration,
-    request_bytes_max: usize,
-    web_access: WebAccess,
-    upgrade_delay: Option<Duration>,
+    node: NodeSettings,
+    member: MemberSettings,
+    clients: ClientSettings,
     backup: BackupConfig,
 }
 
 impl Tuning {
-    /// Checks each setting, and replaces a faulty one with its default.
+    /// Completes the groups with the settings that need a check. A faulty one keeps its default.
     fn check(settings: &Settings, problems: &mut Problems) -> Self {
-        Self {
-            timers: Timers::of(settings).check(problems),
-            snapshots: problems.check(limits::snapshots(settings)).unwrap_or_default(),
-            auto_compaction: problems.check(history::auto_compaction(settings)).flatten(),
-            watch_progress_interval: problems
-                .check(history::watch_progress_interval(settings.watch_progress_notify_interval))
-                .unwrap_or(ServerConfig::WATCH_PROGRESS_INTERVAL),
-            request_bytes_max: problems
-                .check(limits::request_bytes(settings.max_request_bytes))
-                .unwrap_or(ServerConfig::REQUEST_BYTES_MAX),
-            web_access: web_access::check(settings, problems),
-            upgrade_delay: problems
-                .check(limits::upgrade_delay(settings.upgrade_delay.as_deref()))
-                .unwrap_or(UpgradePolicy::default().delay),
-            backup: history::backup(settings, problems).unwrap_or(BackupConfig::Unset),
+        let mut node = settings.for_node();
+        let mut member = settings.for_member();
+        let mut clients = settings.for_clients();
+
+        let timers = Timers::of(settings).check(problems);
+        node.timing = timers.timing;
+        node.lease = timers.lease;
+        member.request_timeout = timers.client_timeout;
+
+        if let Some(snapshots) = problems.check(limits::snapshots(settings)) {
+            node.snapshots = snapshots;
         }
+        member.auto_compaction = problems.check(history::auto_compaction(settings)).flatten();
+
+        if let Some(millis) = settings.watch_progress_notify_interval
+            && let Some(interval) = problems.check(history::watch_progress_interval(millis))
+        {
+            member.watch_progress_interval = interval;
+        }
+
+        if let Some(given) = settings.max_request_bytes
+            && let Some(bytes) = problems.check(limits::request_bytes(given))
+        {
+            member.request_bytes_max = bytes;
+        }
+        clients.web_access = web_access::check(settings, problems);
+
+        if let Some(text) = &settings.upgrade_delay
+            && let Some(delay) = problems.check(limits::upgrade_delay(text))
+        {
+            node.upgrades.delay = delay;
+        }
+
+        let backup = history::backup(settings, problems).unwrap_or(BackupConfig::Unset);
+        Self { node, member, clients, backup }
     }
 }
 
-/// Combines the checked settings with those that need no check.
+/// Adds the URLs, the cluster and the directories to the groups. [`Plan::bind`] and [`Plan::load`]
+/// later add the listeners, the certificates and the settings for users.
 fn server_config(
     settings: &Settings,
     urls: &Urls,
@@ -244,64 +259,29 @@ fn server_config(
     directories: Directories,
     tuning: Tuning,
 ) -> ServerConfig {
-    let mut web_access = tuning.web_access;
-    for url in urls.data() {
-        web_access.add_url(&url);
+    let Tuning { mut node, member, mut clients, backup } = tuning;
+
+    node.urls = identity.peer_urls;
+    node.url_aliases = identity.peer_url_aliases;
+    node.listens_without_peers = expects_peers(settings);
+    if settings.set_member_localaddr == Some(true) {
+        node.local_address = routable_address(&node.urls);
     }
 
-    let sets_local_address = settings.set_member_localaddr == Some(true);
-    let peer_local_address =
-        if sets_local_address { routable_address(&identity.peer_urls) } else { None };
+    clients.advertise_urls.clone_from(&urls.advertised_client);
+    for url in urls.data() {
+        clients.web_access.add_url(&url);
+    }
 
     ServerConfig {
         name: identity.name,
         cluster: identity.cluster,
         data_dir: directories.data,
-        etcd_wal_dir: directories.etcd_wal,
-        peer_local_address,
-        listens_without_peers: expects_peers(settings),
-        advertise_peer_urls: identity.peer_urls,
-        peer_url_aliases: identity.peer_url_aliases,
-        advertise_client_urls: urls.advertised_client.clone(),
-        joins: settings.join.is_some()
-            || settings.initial_cluster_state == Some(ClusterState::Existing),
-        rejoin_urls: Vec::new(),
-        join_client: None,
-        initial_restore: None,
-        waits_if_removed: settings.wait_if_removed == Some(true),
-        begins_new_archive: settings.backup_new_archive == Some(true),
-        force_new_cluster: settings.force_new_cluster.unwrap_or(false),
-        accept_data_loss: settings.accept_data_loss.unwrap_or(false),
-        keeps_revision: settings.bump_revision == Some(0),
-        keep_restored_members: settings.keep_restored_members.unwrap_or(false),
-        timing: tuning.timers.timing,
-        lease: tuning.timers.lease,
-        client_timeout: tuning.timers.client_timeout,
-        snapshots: tuning.snapshots,
-        auto_compaction: tuning.auto_compaction,
-        watch_progress_interval: tuning.watch_progress_interval,
-        request_bytes_max: tuning.request_bytes_max,
-        txn_ops_max: settings.max_txn_ops.unwrap_or_else(ServerConfig::default_txn_ops_max),
-        streams_max: limits::streams(settings.max_concurrent_streams),
-        quota_bytes: limits::quota(settings.quota_backend_bytes),
-        slow_request_threshold: limits::slow_threshold(settings.warning_unary_request_duration),
-        web_access,
-        strict_reconfig_check: settings.strict_reconfig_check.unwrap_or(true),
-        removal_delay: settings.removal_delay.unwrap_or_default(),
-        enable_lease_checkpoints: settings.enable_lease_checkpoint.unwrap_or(false),
-        upgrade_delay: tuning.upgrade_delay,
-        leader_priority: settings.leader_priority.unwrap_or(0),
-        enable_gateway: settings.enable_grpc_gateway.unwrap_or(true),
-        peer_skip_client_san_verification: settings.peer_skip_client_san_verification == Some(true),
-        audit_log: settings.audit_log.clone(),
-        backup: tuning.backup,
-        dev_urls: None,
-        // `Plan::bind` and `Plan::load` set the remaining fields.
-        client_listeners: Vec::new(),
-        peer_listeners: Vec::new(),
-        peer_tls_listeners: Vec::new(),
-        client_tls: None,
-        peer_tls: None,
+        start: StartSettings { etcd_wal_dir: directories.etcd_wal, ..settings.for_start() },
+        node,
+        member,
+        clients,
         auth: AuthConfig::default(),
+        backup,
     }
 }

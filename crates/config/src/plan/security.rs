@@ -128,8 +128,8 @@ impl Security {
             return;
         }
 
-        config.client_tls = problems.check(self.client.load(&config.data_dir)).flatten();
-        config.peer_tls = problems.check(self.load_peer(&config.name, &config.data_dir)).flatten();
+        config.clients.http.tls = problems.check(self.client.load(&config.data_dir)).flatten();
+        config.node.tls = problems.check(self.load_peer(&config.name, &config.data_dir)).flatten();
     }
 
     fn load_backup_key(&self) -> Result<Key, Problem> {

@@ -6,11 +6,9 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use quorate_node::{LeaseConfig, Timing};
+use quorate_server::MemberSettings;
 
 use crate::{Problem, Problems, Settings};
-
-const HEARTBEAT_INTERVAL_MS_DEFAULT: u64 = 100;
-const ELECTION_TIMEOUT_MS_DEFAULT: u64 = 1000;
 
 /// The valid range of `--election-timeout`.
 pub(crate) const ELECTION_TIMEOUT_MS: RangeInclusive<u64> = 10..=50_000;
@@ -28,9 +26,6 @@ const CLOCK_DRIFT_MAX: u32 = 1000;
 /// The valid range of `--client-timeout`. A value outside it was probably written in the wrong
 /// unit.
 const CLIENT_TIMEOUT_MS: RangeInclusive<u64> = 10..=3_600_000;
-
-/// The time that the default client timeout allows for the request itself, after an election.
-const REQUEST_TIME: Duration = Duration::from_secs(5);
 
 /// The timers as they were given. The durations are in milliseconds.
 #[derive(Clone, Copy, Default)]
@@ -75,14 +70,16 @@ impl Timers {
 
         let timing = timing.unwrap_or_default();
         let client_timeout = problems.check(self.client_timeout()).flatten();
-        let client_timeout = client_timeout.unwrap_or(REQUEST_TIME + timing.election_timeout_max);
+        let client_timeout =
+            client_timeout.unwrap_or(MemberSettings::REQUEST_TIME + timing.election_timeout_max);
 
         ValidTimers { timing, lease, client_timeout }
     }
 
     /// Returns the Raft timers, unless one of them is faulty.
     fn timing(&self, problems: &mut Problems) -> Option<Timing> {
-        let election = self.election_timeout.unwrap_or(ELECTION_TIMEOUT_MS_DEFAULT);
+        let election =
+            self.election_timeout.unwrap_or(in_millis(Timing::default().election_timeout));
         let election = problems.check(within("election-timeout", election, ELECTION_TIMEOUT_MS))?;
 
         let heartbeat = problems.check(self.heartbeat_interval(election));
@@ -97,7 +94,8 @@ impl Timers {
 
     /// Returns the heartbeat interval for an election timeout of `election` milliseconds.
     fn heartbeat_interval(&self, election: u64) -> Result<Duration, Problem> {
-        let heartbeat = self.heartbeat_interval.unwrap_or(HEARTBEAT_INTERVAL_MS_DEFAULT);
+        let default = in_millis(Timing::default().heartbeat_interval);
+        let heartbeat = self.heartbeat_interval.unwrap_or(default);
 
         if heartbeat == 0 {
             let cause = "--heartbeat-interval is 0";
@@ -215,6 +213,11 @@ impl Timers {
         let millis = within("client-timeout", millis, CLIENT_TIMEOUT_MS)?;
         Ok(Some(Duration::from_millis(millis)))
     }
+}
+
+/// Returns a default in the unit of the flags.
+fn in_millis(default: Duration) -> u64 {
+    u64::try_from(default.as_millis()).expect("a default timer is short")
 }
 
 /// Returns `millis` if it is in the valid `range` of the setting.

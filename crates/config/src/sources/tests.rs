@@ -168,7 +168,7 @@ fn a_join_contradicts_a_founding() {
 
     let joining = plan("--join http://a:1/,http://b:1 --initial-cluster-state existing").unwrap();
     assert_eq!(joining.join_urls, ["http://a:1", "http://b:1"]);
-    assert!(joining.config.joins && joining.config.listens_without_peers);
+    assert!(joining.config.start.joins && joining.config.node.listens_without_peers);
 
     for (flags, expected) in [
         ("--join ftp://a:1", "--join: 'ftp://a:1' is not a URL"),

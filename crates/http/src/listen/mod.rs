@@ -115,12 +115,23 @@ pub enum Scope {
 pub struct Settings {
     /// The TLS settings of the listeners that accept TLS.
     pub tls: Option<Tls>,
+    /// The maximum number of concurrent calls on one HTTP/2 connection. Clients queue further ones.
+    pub streams_max: u32,
+}
+
+impl Default for Settings {
+    fn default() -> Self {
+        Self { tls: None, streams_max: u32::MAX }
+    }
+}
+
+/// The parts of a running server that all its listeners use.
+#[derive(Clone, Debug)]
+pub struct Context {
     /// The tables of the open connections.
     pub connections: ConnectionTables,
     /// The memory for calls.
     pub budgets: Budgets,
-    /// The maximum number of concurrent calls on one HTTP/2 connection.
-    pub streams_max: u32,
     /// The time in which the handler answers a short call. The limits on waiting follow from it.
     pub request_timeout: Duration,
     /// The function that gives a request's body its error, if its unread data overflows.
@@ -134,15 +145,16 @@ pub struct Settings {
 pub fn serve(
     listener: ClientListener,
     settings: &Settings,
+    context: &Context,
     handler: Arc<dyn Handler>,
 ) -> io::Result<impl Future<Output = ()> + use<>> {
-    let Settings { tls, connections, budgets, streams_max, request_timeout, status_of } = settings;
+    let Context { connections, budgets, request_timeout, status_of } = context;
     let ClientListener { socket, scope, accepts_tls, accepts_clear_text } = listener;
-    let acceptor = if accepts_tls { Some(Acceptor::new(tls.as_ref())?) } else { None };
+    let acceptor = if accepts_tls { Some(Acceptor::new(settings.tls.as_ref())?) } else { None };
 
     // The metrics URLs need no login, so they have their own, smaller limits.
     let is_for_metrics = scope == Scope::Probes;
-    let streams_max = if is_for_metrics { METRICS_STREAMS_MAX } else { *streams_max };
+    let streams_max = if is_for_metrics { METRICS_STREAMS_MAX } else { settings.streams_max };
     let connections = if is_for_metrics { &connections.metrics } else { &connections.clients };
 
     // The future keeps this receiver, so a shutdown waits until the listener has stopped accepting.

@@ -213,7 +213,7 @@ impl<M: Machine> Driver<M> {
     fn on_disk(runtime: &Runtime, launch: Launch<M>) -> Result<Self, StartError> {
         let Launch { config, machine, shared, on_damage } = launch;
         let data_dir = config.data_dir.clone();
-        let check_interval = config.timing.election_timeout;
+        let check_interval = config.settings.timing.election_timeout;
         let unusable = StartError::of_data_dir(&data_dir);
 
         let parent = data_dir.parent().unwrap_or(Path::new(""));
@@ -245,11 +245,11 @@ impl<M: Machine> Driver<M> {
     ) -> Result<Self, StartError> {
         // Close the unneeded listeners of a single member. Only the log shows whether the member is
         // alone, because the settings may omit the others.
-        if !config.listens_without_peers && opened.is_only_member() {
-            config.listeners.clear();
-            config.tls_listeners.clear();
+        if !config.settings.listens_without_peers && opened.is_only_member() {
+            config.settings.listeners.clear();
+            config.settings.tls_listeners.clear();
             shared.peers.has_closed_listeners.store(true, Ordering::Relaxed);
-        } else if !config.listens_without_peers {
+        } else if !config.settings.listens_without_peers {
             tracing::warn!(
                 "this member has peers, but its settings name no peer URL. After the loss of its \
                  disk, it would bootstrap an empty cluster; set its advertised peer URL"
@@ -280,7 +280,7 @@ impl<M: Machine> Driver<M> {
         workers: Workers<M>,
     ) -> Self {
         let OpenedReplica { replica, disk, clock, initial_contexts } = opened;
-        let election_timeout = config.timing.election_timeout;
+        let election_timeout = config.settings.timing.election_timeout;
         let leadership = Leadership::new(clock.now(), election_timeout, replica.raft().is_blank());
 
         Self {
@@ -301,7 +301,7 @@ impl<M: Machine> Driver<M> {
             space: Space::default(),
             priorities: PriorityStatus::default(),
             peer_warnings: PeerWarnings::default(),
-            heartbeat_interval: config.timing.heartbeat_interval,
+            heartbeat_interval: config.settings.timing.heartbeat_interval,
             stop_at: None,
             is_stopping: false,
             reason: Halted::Requested,
@@ -421,7 +421,8 @@ pub(crate) fn local_identity(
     history: HistoryId,
 ) -> LocalIdentity {
     let peer_urls = config.peers.iter().flat_map(|peer| &peer.urls);
-    let mut founder_urls: Vec<_> = peer_urls.chain(&config.urls).map(String::as_str).collect();
+    let mut founder_urls: Vec<_> =
+        peer_urls.chain(&config.settings.urls).map(String::as_str).collect();
     founder_urls.sort_unstable();
 
     LocalIdentity {
@@ -471,13 +472,13 @@ fn setup(config: &NodeConfig, directory_id: u64) -> Setup {
         identity,
         raft: raft_config(config, identity.node()),
         log: log_options(config),
-        snapshots: config.snapshots,
+        snapshots: config.settings.snapshots,
         checks: CheckPolicy::default(),
-        upgrades: config.upgrades,
-        leader_priority: config.leader_priority,
+        upgrades: config.settings.upgrades,
+        leader_priority: config.settings.leader_priority,
         founders,
         bootstrap,
-        force_new_cluster: config.force_new_cluster,
+        force_new_cluster: config.settings.force_new_cluster,
         incarnation: u64::from_le_bytes(random_bytes()),
         proposals_max: PROPOSALS_MAX,
         proposal_bytes_max: PROPOSAL_BYTES_MAX.min(config.buffer_bytes_max),
@@ -490,15 +491,15 @@ fn setup(config: &NodeConfig, directory_id: u64) -> Setup {
 fn raft_config(config: &NodeConfig, id: NodeId) -> Config {
     Config {
         id,
-        election_timeout_min: config.timing.election_timeout,
-        election_timeout_max: config.timing.election_timeout_max,
-        heartbeat_interval: config.timing.heartbeat_interval,
+        election_timeout_min: config.settings.timing.election_timeout,
+        election_timeout_max: config.settings.timing.election_timeout_max,
+        heartbeat_interval: config.settings.timing.heartbeat_interval,
         append_bytes_max: APPEND_BYTES_MAX,
         append_entries_max: APPEND_ENTRIES_MAX,
-        linger: config.timing.heartbeat_interval.min(LINGER),
+        linger: config.settings.timing.heartbeat_interval.min(LINGER),
         inflight_appends_max: INFLIGHT_APPENDS_MAX,
         inflight_bytes_max: INFLIGHT_BYTES_MAX,
-        lease: config.lease,
+        lease: config.settings.lease,
         seed: u64::from_le_bytes(random_bytes()),
     }
 }
@@ -516,6 +517,6 @@ pub(crate) fn log_options(config: &NodeConfig) -> Options {
 /// Returns the configured members. Their ids contain only the member number, without a data
 /// directory id.
 fn configured_members(config: &NodeConfig) -> Members {
-    let own = Peer { id: config.member, urls: config.urls.clone() };
+    let own = Peer { id: config.member, urls: config.settings.urls.clone() };
     Peer::voters(config.peers.iter().cloned().chain([own]))
 }

@@ -418,8 +418,8 @@ where
         (!remaining.is_zero()).then_some(remaining)
     }
 
-    /// Returns whether this member closed its listeners, as [`NodeConfig::listens_without_peers`]
-    /// allows.
+    /// Returns whether this member closed its listeners, as
+    /// [`crate::config::NodeSettings::listens_without_peers`] allows.
     #[must_use]
     pub fn has_closed_listeners(&self) -> bool {
         self.inner.peers.has_closed_listeners.load(Ordering::Relaxed)

@@ -38,7 +38,7 @@ impl Outcome {
 
 /// Asks the other founders about their logs. Ends early if any member with data connects.
 pub(super) async fn survey(config: &NodeConfig) -> Result<Outcome, StartError> {
-    if config.peers.is_empty() && !config.listens_without_peers {
+    if config.peers.is_empty() && !config.settings.listens_without_peers {
         return Ok(Outcome::AllBlank);
     }
 

@@ -44,7 +44,7 @@ impl Contacts {
     /// Returns the peers and the contacts in `config`.
     #[must_use]
     pub fn of(config: &NodeConfig) -> Self {
-        let own_urls = [&config.urls[..], &config.url_aliases[..]].concat();
+        let own_urls = [&config.settings.urls[..], &config.settings.url_aliases[..]].concat();
         Self { dialer: config.dialer(), urls: config.contact_urls(), own_urls }
     }
 

@@ -139,7 +139,7 @@ async fn after_damage(config: NodeConfig, damage: Damage) -> Option<Members> {
 fn settings(config: &NodeConfig) -> Settings {
     Settings {
         mode: if config.contacts.is_empty() { Mode::New } else { Mode::Existing },
-        force: Force::new(config.force_new_cluster, config.accept_data_loss),
+        force: Force::new(config.settings.force_new_cluster, config.settings.accept_data_loss),
         is_listed: true,
         has_peers: !config.peers.is_empty(),
         restores: false,
@@ -273,8 +273,8 @@ impl<S: Steps> Start<S> {
         self.reset_directory(if is_trusted { urls.collect() } else { Vec::new() })?;
 
         // Use the cluster's spelling of this member's URLs, or the member would seem to have moved.
-        if listed_urls.iter().all(|url| self.config.url_aliases.contains(url)) {
-            self.config.urls = listed_urls;
+        if listed_urls.iter().all(|url| self.config.settings.url_aliases.contains(url)) {
+            self.config.settings.urls = listed_urls;
         }
 
         self.adopt(cluster, member);
@@ -417,7 +417,7 @@ impl<S: Steps> Start<S> {
 
     /// Fails with the stored reason if a marker file prevents the start.
     fn check_markers(&self) -> Result<(), StartError> {
-        Ok(check_markers(&self.disk()?, self.config.force_new_cluster)?)
+        Ok(check_markers(&self.disk()?, self.config.settings.force_new_cluster)?)
     }
 
     /// Adds peer URLs at which the cluster may answer.

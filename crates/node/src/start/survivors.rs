@@ -95,7 +95,7 @@ fn read(
 }
 
 fn duration(config: &NodeConfig) -> Duration {
-    ELECTION_TIMEOUTS_MAX * config.timing.election_timeout_max
+    ELECTION_TIMEOUTS_MAX * config.settings.timing.election_timeout_max
 }
 
 /// A running survey of the other members.

@@ -545,7 +545,7 @@ impl Dev {
         let mut plans = Vec::new();
         for member in members {
             let mut plan = self.settings(member, founders).plan()?;
-            plan.config.dev_urls = Some(DevUrls {
+            plan.config.member.dev_urls = Some(DevUrls {
                 member: member.client_url.clone(),
                 dashboard: self.dashboard_url.clone(),
                 controls: self.controls_url.clone(),

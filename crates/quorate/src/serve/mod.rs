@@ -18,8 +18,8 @@ pub(crate) use self::preparation::Refusal;
 use self::preparation::{Preparation, check_writable};
 use crate::supervisor::{self, ShutdownSignals};
 
-/// The variable that carries [`ServerConfig::rejoin_urls`] across a [`restart`]. Unlike a file, it
-/// ends with the process, so a forged URL affects no later start.
+/// The variable that carries [`quorate_server::StartSettings::rejoin_urls`] across a [`restart`].
+/// Unlike a file, it ends with the process, so a forged URL affects no later start.
 const REJOIN_VARIABLE: &str = "_QUORATE_REJOIN_URLS";
 
 /// Run one member of a Raft cluster.
@@ -98,7 +98,7 @@ impl Planned {
         check_writable(&plan.config.data_dir)?;
         plan.bind()?;
         let mut config = plan.load()?;
-        config.rejoin_urls = inherited_rejoin_urls();
+        config.start.rejoin_urls = inherited_rejoin_urls();
         warn_of_risky_settings(&config);
 
         let summary = Summary::new(&config, has_etcd_defaults);
@@ -164,10 +164,10 @@ impl Summary {
     fn new(config: &ServerConfig, has_etcd_defaults: bool) -> Self {
         Self {
             name: config.name.clone(),
-            client_urls: config.advertise_client_urls.join(","),
+            client_urls: config.clients.advertise_urls.join(","),
             listeners: listen_addresses(config),
-            has_client_tls: config.client_tls.is_some(),
-            leader_lease_ms: config.lease.map(|lease| lease.duration.as_millis()),
+            has_client_tls: config.clients.http.tls.is_some(),
+            leader_lease_ms: config.node.lease.map(|lease| lease.duration.as_millis()),
             has_etcd_defaults,
         }
     }
@@ -220,14 +220,14 @@ struct ListenAddress {
 fn listen_addresses(config: &ServerConfig) -> Vec<ListenAddress> {
     let mut addresses = Vec::new();
 
-    for listener in &config.client_listeners {
+    for listener in &config.clients.listeners {
         let serves = if listener.scope == Scope::Probes { "metrics" } else { "clients" };
         if let Some(address) = listener.socket.tcp_address() {
             addresses.push(ListenAddress { serves, address });
         }
     }
 
-    for socket in config.peer_listeners.iter().chain(&config.peer_tls_listeners) {
+    for socket in config.node.listeners.iter().chain(&config.node.tls_listeners) {
         if let Some(address) = socket.tcp_address() {
             addresses.push(ListenAddress { serves: PEERS, address });
         }
@@ -238,20 +238,20 @@ fn listen_addresses(config: &ServerConfig) -> Vec<ListenAddress> {
 
 /// Warns of settings that work now, but can cause harm later or on other hosts.
 fn warn_of_risky_settings(config: &ServerConfig) {
-    if config.begins_new_archive {
+    if config.start.begins_new_archive {
         tracing::warn!(
             "started with --backup-new-archive: remove this flag once the cluster runs, or a \
              member without its disk may bootstrap another cluster"
         );
     }
 
-    if config.force_new_cluster {
+    if config.node.force_new_cluster {
         tracing::warn!("started with --force-new-cluster: remove this flag before the next start");
-    } else if config.keeps_revision {
+    } else if config.start.keeps_revision {
         tracing::warn!("--bump-revision has no effect without --force-new-cluster; remove it");
     }
 
-    if let Some(url) = config.advertise_client_urls.iter().find(|url| has_wildcard_host(url)) {
+    if let Some(url) = config.clients.advertise_urls.iter().find(|url| has_wildcard_host(url)) {
         tracing::warn!(
             "the advertised client URL {url} works only on this host; set --advertise-client-urls \
              to an address that clients can reach"

@@ -39,13 +39,13 @@ pub(super) struct Preparation {
 impl Preparation {
     /// Completes the configuration, and starts the member.
     pub(super) async fn start(self, mut config: ServerConfig, host: Host) -> Result<Server> {
-        config.initial_restore = self.initial_restore()?;
+        config.start.initial_restore = self.initial_restore()?;
         if !self.join_urls.is_empty() {
             let token = self.settings.initial_cluster_token.unwrap_or("etcd-cluster".to_owned());
-            config.join_client = Some(Arc::new(Join { urls: self.join_urls, token }));
+            config.start.join_client = Some(Arc::new(Join { urls: self.join_urls, token }));
         }
 
-        let advertised = config.advertise_peer_urls.clone();
+        let advertised = config.node.urls.clone();
         let server = Server::start(config, host).await?;
 
         if self.settings.strict_peer_scheme == Some(true)

@@ -82,12 +82,12 @@ async fn forced_and_regrown(size: usize) -> Cluster {
     }
 
     let [first, others @ ..] = &mut cluster.members[..] else { unreachable!() };
-    first.configure = |config| config.force_new_cluster = true;
+    first.configure = |config| config.node.force_new_cluster = true;
     restart(first).await;
     first.wait_until_ready().await;
 
     for member in others {
-        let urls = member.config().advertise_peer_urls;
+        let urls = member.config().node.urls;
         first.client(WAIT_MAX).member_add(&urls, false).await.unwrap();
         member.start().await;
         member.wait_until_ready().await;
@@ -134,7 +134,7 @@ async fn one_of_three_voters_forces_again_only_after_a_start_without_the_flag() 
 
     first.configure = |_| {};
     restart(first).await;
-    first.configure = |config| config.force_new_cluster = true;
+    first.configure = |config| config.node.force_new_cluster = true;
     restart(first).await;
     assert_eq!(count_members(first).await, 1);
 }

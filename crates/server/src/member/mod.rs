@@ -13,6 +13,7 @@ pub(crate) mod measurements;
 pub(crate) mod parts;
 pub(crate) mod propose;
 pub(crate) mod read;
+pub(crate) mod settings;
 pub(crate) mod space;
 pub(crate) mod timers;
 pub(crate) mod waiters;
@@ -37,7 +38,8 @@ use self::backup_status::BackupState;
 pub(crate) use self::call::{Arrival, Call};
 use self::clock::SharedClock;
 use self::machine::MeasuredState;
-use self::parts::{Lifecycle, LocalData, MemberIdentity, Resources, Settings, Telemetry};
+use self::parts::{Lifecycle, LocalData, MemberIdentity, Resources, Telemetry};
+use self::settings::MemberSettings;
 use self::timers::{LeaseTimers, RETRY_PAUSE};
 use crate::common::Error;
 use crate::common::duration::millis;
@@ -55,7 +57,7 @@ const PEER_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) struct LocalMember {
     pub(crate) node: RawNode<MeasuredState>,
     pub(crate) identity: MemberIdentity,
-    pub(crate) settings: Settings,
+    pub(crate) settings: MemberSettings,
     pub(crate) data: LocalData,
     pub(crate) access: AccessControl,
     pub(crate) security: Arc<Security>,

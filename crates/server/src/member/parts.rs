@@ -11,7 +11,6 @@ use quorate_node::internal::{Availability, Names};
 use quorate_proto::entry::Publish;
 use quorate_state::Attributes;
 use quorate_store::Reader;
-use quorate_store::check::Limits;
 use tokio::sync::{OnceCell, SetOnce, watch};
 use tokio::time::Instant;
 
@@ -39,23 +38,6 @@ pub(crate) struct MemberIdentity {
     pub(crate) cluster: u64,
     pub(crate) id: u64,
     pub(crate) name: String,
-}
-
-/// The settings of [`crate::ServerConfig`] that apply to requests.
-#[derive(Debug)]
-pub(crate) struct Settings {
-    pub(crate) request_timeout: Duration,
-    pub(crate) election_timeout: Duration,
-    pub(crate) leader_lease: Option<Duration>,
-    pub(crate) watch_progress_interval: Duration,
-    pub(crate) strict_reconfig_check: bool,
-    pub(crate) removal_delay: Duration,
-    /// The peer URLs in the settings. The other members use those in the membership instead.
-    pub(crate) advertise_peer_urls: Vec<String>,
-    /// The maximum size of a request.
-    pub(crate) request_bytes_max: usize,
-    pub(crate) limits: Limits,
-    pub(crate) dev_urls: Option<DevUrls>,
 }
 
 /// The URLs that the dashboard of `quorate dev` needs. All have the host `127.0.0.1`.

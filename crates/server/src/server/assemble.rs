@@ -14,7 +14,6 @@ use quorate_queue::Topics;
 use quorate_state::space::{HostResources, Space};
 use quorate_state::{Attributes, ServerState};
 use quorate_store::Store;
-use quorate_store::check::Limits;
 use quorate_tls::Tls;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -33,11 +32,15 @@ use crate::member::backup_status::BackupState;
 use crate::member::clock::SharedClock;
 use crate::member::hashes::RecentHashes;
 use crate::member::machine::MeasuredState;
-use crate::member::parts::{Lifecycle, LocalData, MemberIdentity, Resources, Settings, Telemetry};
+use crate::member::parts::{Lifecycle, LocalData, MemberIdentity, Resources, Telemetry};
+use crate::member::settings::MemberSettings;
 use crate::member::timers::LeaseTimers;
 use crate::member::waiters::Waiters;
 use crate::member::{LocalMember, watches};
 use crate::metrics::calls::Calls;
+
+/// The size limit for a read response: 2 GiB, the most that etcd sends.
+const RANGE_BYTES_MAX: usize = 1 << 31;
 
 /// Starts the node, and returns the member around it. Adds the tasks of its parts to `tasks`.
 pub(super) async fn start_member(
@@ -53,27 +56,27 @@ pub(super) async fn start_member(
 
     // Two intervals of the log must leave most of a small volume to the data.
     let log_bytes_max = resources.volume.file_bytes_max();
-    node_config.snapshots.log_bytes = config.snapshots.log_bytes.min(log_bytes_max);
+    node_config.settings.snapshots.log_bytes = config.node.snapshots.log_bytes.min(log_bytes_max);
 
     // The node may close its peer port, which a second handle would keep open.
     let peer_exposures = peer_exposures(config);
-    config.peer_listeners.clear();
-    config.peer_tls_listeners.clear();
+    config.node.listeners.clear();
+    config.node.tls_listeners.clear();
 
     let store = Store::with_value_limits(resources.value_limits());
     let store = store.with_watch_limits(memory.watch_limits());
-    let lessor = store.lessor(config.timing.election_timeout);
-    let lessor = lessor.with_checkpoints(config.enable_lease_checkpoints);
+    let lessor = store.lessor(config.node.timing.election_timeout);
+    let lessor = lessor.with_checkpoints(config.member.enable_lease_checkpoints);
 
     // The node owns the state machine, so all handles to it are created first.
     let id = node_config.member.value();
-    let space = Space::new(id, config.quota_bytes, resources);
+    let space = Space::new(id, config.member.quota_bytes, resources);
     let EmptyState { machine, data, access } =
         EmptyState::new(config, memory, space, store, audit_log);
     let compaction_metrics = machine.compaction.metrics.clone();
     let backup = BackupState::new(
         config.backup.clone(),
-        config.begins_new_archive,
+        config.start.begins_new_archive,
         machine.backups.subscribe(),
     );
     let applied = machine.applied.clone();
@@ -90,7 +93,8 @@ pub(super) async fn start_member(
     if !node.has_closed_listeners() {
         exposures.extend(peer_exposures);
     }
-    let security = Security::new(config.client_tls.as_ref(), config.peer_tls.as_ref(), exposures);
+    let security =
+        Security::new(config.clients.http.tls.as_ref(), config.node.tls.as_ref(), exposures);
 
     tasks.spawn(watches::dispatch(data.reader.clone(), applied));
     let lease_timers = LeaseTimers::start(node.clone(), lessor, timers_changed, tasks);
@@ -107,7 +111,7 @@ pub(super) async fn start_member(
         telemetry: Telemetry::new(
             compaction_metrics,
             Calls::new(methods::all()),
-            config.slow_request_threshold,
+            config.member.slow_request_threshold,
             &directory,
         ),
         lifecycle: Lifecycle::default(),
@@ -137,7 +141,7 @@ impl EmptyState {
         store: Store,
         audit_log: Option<AuditLog>,
     ) -> Self {
-        let reader = store.reader().with_read_bytes_max(ServerConfig::RANGE_BYTES_MAX);
+        let reader = store.reader().with_read_bytes_max(RANGE_BYTES_MAX);
         let reader = reader.with_read_pairs_max(memory.pairs_max());
 
         // Apply wakes the waiting takes and updates the tokens through these observers.
@@ -151,7 +155,7 @@ impl EmptyState {
         let attributes = Attributes::default();
         let state =
             ServerState::new(store, topics, auth, attributes.clone()).with_loader(load_store);
-        let machine = MeasuredState::new(state, space, config.keeps_revision);
+        let machine = MeasuredState::new(state, space, config.start.keeps_revision);
 
         let data = LocalData {
             reader,
@@ -170,7 +174,7 @@ impl EmptyState {
             auth: machine.state.auth().reader(),
             auth_changes: machine.auth_changes.subscribe(),
             tokens,
-            passwords: Passwords::new(config.auth.bcrypt_cost, config.client_timeout),
+            passwords: Passwords::new(config.auth.bcrypt_cost, config.member.request_timeout),
             audit_log,
             expects_users: expects_users(config),
         };
@@ -184,18 +188,13 @@ fn expects_users(config: &ServerConfig) -> bool {
     config.auth.root_password.is_some() || marker::may_exist(&files(&config.data_dir))
 }
 
-fn settings(config: &ServerConfig) -> Settings {
-    Settings {
-        request_timeout: config.client_timeout,
-        election_timeout: config.timing.election_timeout,
-        leader_lease: config.lease.map(|lease| lease.duration),
-        watch_progress_interval: config.watch_progress_interval,
-        strict_reconfig_check: config.strict_reconfig_check,
-        removal_delay: config.removal_delay,
-        advertise_peer_urls: config.advertise_peer_urls.clone(),
-        request_bytes_max: config.request_bytes_max,
-        limits: Limits { txn_ops_max: config.txn_ops_max },
-        dev_urls: config.dev_urls.clone(),
+/// Returns the member's settings, with the values that it shares with its node.
+fn settings(config: &ServerConfig) -> MemberSettings {
+    MemberSettings {
+        election_timeout: config.node.timing.election_timeout,
+        leader_lease: config.node.lease.map(|lease| lease.duration),
+        advertise_peer_urls: config.node.urls.clone(),
+        ..config.member.clone()
     }
 }
 
@@ -204,7 +203,7 @@ fn client_exposures(config: &ServerConfig) -> Vec<String> {
     let mut warnings = Vec::new();
 
     // Metrics and probes reveal no keys, so their listeners need no protection.
-    for client in &config.client_listeners {
+    for client in &config.clients.listeners {
         if client.accepts_clear_text && client.scope != Scope::Probes {
             let risk = "serves clients in clear text; use an https client URL";
             warnings.extend(exposure(&client.socket, risk));
@@ -218,14 +217,14 @@ fn client_exposures(config: &ServerConfig) -> Vec<String> {
 fn peer_exposures(config: &ServerConfig) -> Vec<String> {
     let mut warnings = Vec::new();
 
-    for peer in &config.peer_listeners {
+    for peer in &config.node.listeners {
         let risk =
             "serves peers in clear text, so anyone can act as a member; use an https peer URL";
         warnings.extend(exposure(peer, risk));
     }
 
-    if !config.peer_tls.as_ref().is_some_and(Tls::requires_client_certificate) {
-        for peer in &config.peer_tls_listeners {
+    if !config.node.tls.as_ref().is_some_and(Tls::requires_client_certificate) {
+        for peer in &config.node.tls_listeners {
             let risk = "does not authenticate peers, so anyone can act as a member; use --certs \
                         or --peer-trusted-ca-file";
             warnings.extend(exposure(peer, risk));

@@ -149,7 +149,7 @@ pub(super) fn check_members(
     }
 
     let missing = missing(&restored.cluster, &config.cluster, &config.name);
-    if !missing.is_empty() && !config.keep_restored_members {
+    if !missing.is_empty() && !config.start.keep_restored_members {
         return Err(FirstStartError::MembersMissing {
             missing: missing.join(", "),
             restored: restored.cluster.list(),
@@ -186,7 +186,7 @@ fn is_restored(restored: &Cluster, configured: &InitialMember) -> bool {
 fn urls_to_adopt(config: &ServerConfig, restored: &InitialMember) -> Option<Vec<String>> {
     let urls = match config.cluster.member(&config.name) {
         Some(own) => &own.peer_urls,
-        None => &config.advertise_peer_urls,
+        None => &config.node.urls,
     };
 
     if has_moved(restored, urls) { Some(urls.clone()) } else { None }

@@ -1,7 +1,8 @@
-//! The configuration, startup and shutdown of a server.
+//! The startup and shutdown of a server.
 
 mod assemble;
 mod catch_up;
+mod config;
 pub(crate) mod first_start;
 mod health;
 pub(crate) mod host;
@@ -11,7 +12,6 @@ pub(crate) mod start;
 mod watchdog;
 
 use std::io;
-use std::net::IpAddr;
 use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -19,173 +19,33 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use quorate_backup::ImportError;
-use quorate_backup::continuous::BackupConfig;
 use quorate_backup::data_dir::files;
-use quorate_backup::initial_cluster::{Cluster, ClusterError};
-use quorate_http::listen::{self, ClientListener, Scope};
-use quorate_net::Listener;
+use quorate_backup::initial_cluster::ClusterError;
+use quorate_http::listen::{self, Scope};
 use quorate_node::internal::Impairment;
-use quorate_node::{
-    Halted, LeadershipTransferError, LeaseConfig, SnapshotPolicy, StartError, Timing,
-};
+use quorate_node::{Halted, LeadershipTransferError, StartError};
 use quorate_proto::entry::Publish;
 use quorate_raft::{NodeId, TransferError};
-use quorate_state::tasks::AutoCompaction;
-use quorate_tls::Tls;
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 use tokio::time::error::Elapsed;
 use tokio::time::timeout;
 
+pub use self::config::{ClientSettings, ServerConfig, StartSettings};
 use self::first_start::{AfterRestore, FirstStartError};
 use self::host::Host;
 use self::probes::ProbeThread;
-use self::start::{InitialRestore, JoinClient, Prepared, ProvisionalRestore};
+use self::start::{Prepared, ProvisionalRestore};
 use crate::common::advice::explain_start;
 use crate::common::status_of;
 use crate::member::auth::audit::AuditLog;
 use crate::member::auth::marker;
-use crate::member::parts::DevUrls;
+use crate::member::settings::MemberSettings;
 use crate::member::{LocalMember, availability};
-use crate::router::cors::WebAccess;
 use crate::router::handler::ClientHandler;
 use crate::router::{Router, peer_calls, peer_members};
 use crate::status::recorder;
-use crate::{AuthConfig, tasks};
-
-/// The settings of a server. The listeners are already bound, so a port conflict is detected before
-/// anything is written.
-#[derive(Debug)]
-pub struct ServerConfig {
-    /// The member's name, which must appear in `cluster`.
-    pub name: String,
-    /// The initial members. If this member [joins](Self::joins) a cluster, the list names this
-    /// member and running members. Ignored once the member has data.
-    pub cluster: Cluster,
-    /// The URLs that other members use to reach this member.
-    pub advertise_peer_urls: Vec<String>,
-    /// See [`quorate_node::internal::NodeConfig::url_aliases`].
-    pub peer_url_aliases: Vec<String>,
-    /// True if this member was added to a running cluster, and must request its id from the other
-    /// members. Ignored once the member has data.
-    pub joins: bool,
-    /// The URLs in [`Halted::MustRejoin`], if the previous run ended with that. A member without
-    /// data then joins through them.
-    pub rejoin_urls: Vec<String>,
-    /// The client with which a member without data adds itself to a cluster (`--join`).
-    pub join_client: Option<Arc<dyn JoinClient>>,
-    /// The backup from which a member without data founds its cluster.
-    pub initial_restore: Option<InitialRestore>,
-    /// True if a removed member waits until it is added again, and then deletes its data.
-    pub waits_if_removed: bool,
-    /// True to found a cluster even if the target of `backup` has another cluster's archive, and
-    /// to end the warning of a newer archive.
-    pub begins_new_archive: bool,
-    /// True to continue as a single-member cluster with the local data, after all other members
-    /// were permanently lost.
-    pub force_new_cluster: bool,
-    /// True to force a new cluster even if a reachable member has a newer log.
-    pub accept_data_loss: bool,
-    /// True to force a new cluster without raising the revision and the numbers of the topics.
-    pub keeps_revision: bool,
-    /// True to start a restored data directory even if `cluster` has members that it lacks.
-    pub keep_restored_members: bool,
-    /// The data directory, which is created if missing.
-    pub data_dir: PathBuf,
-    /// The directory of etcd's log, which is read only to import etcd's data.
-    pub etcd_wal_dir: PathBuf,
-    /// The listeners for client connections.
-    pub client_listeners: Vec<ClientListener>,
-    /// The URLs advertised to clients.
-    pub advertise_client_urls: Vec<String>,
-    /// The listeners for peer connections in clear text.
-    pub peer_listeners: Vec<Listener>,
-    /// The listeners for peer connections with TLS, which need `peer_tls`.
-    pub peer_tls_listeners: Vec<Listener>,
-    /// True to listen for peers even if this member starts as the only one.
-    pub listens_without_peers: bool,
-    /// True to accept a peer whose certificate does not name its address.
-    pub peer_skip_client_san_verification: bool,
-    /// The source address of connections to peers, if it is fixed.
-    pub peer_local_address: Option<IpAddr>,
-    /// True to refuse a new member unless the connected voters would be a quorum with it.
-    pub strict_reconfig_check: bool,
-    /// The time for which the member fails `/readyz`, and still serves, before it removes itself.
-    pub removal_delay: Duration,
-    /// The Raft timeouts.
-    pub timing: Timing,
-    /// The policy for snapshots and log retention.
-    pub snapshots: SnapshotPolicy,
-    /// The history that automatic compaction retains, if it is enabled.
-    pub auto_compaction: Option<AutoCompaction>,
-    /// The settings for lease reads, if enabled. They must be the same on all members.
-    pub lease: Option<LeaseConfig>,
-    /// The timeout for client requests.
-    pub client_timeout: Duration,
-    /// The maximum size of a request.
-    pub request_bytes_max: usize,
-    /// The maximum number of operations in a transaction.
-    pub txn_ops_max: usize,
-    /// The maximum number of concurrent calls on one HTTP/2 connection. Clients queue further ones.
-    pub streams_max: u32,
-    /// The interval between progress notifications for idle watchers.
-    pub watch_progress_interval: Duration,
-    /// The allowed origins and host names for browser requests.
-    pub web_access: WebAccess,
-    /// The quota of stored data. `None` derives it from the volume, and `u64::MAX` disables it.
-    pub quota_bytes: Option<u64>,
-    /// The URLs for the dashboard, if the member belongs to `quorate dev`.
-    pub dev_urls: Option<DevUrls>,
-    /// The duration above which a unary request is logged as slow.
-    pub slow_request_threshold: Duration,
-    /// True to replicate the remaining time of long leases, so that an election does not reset it.
-    pub enable_lease_checkpoints: bool,
-    /// See [`quorate_node::internal::UpgradePolicy::delay`].
-    pub upgrade_delay: Option<Duration>,
-    /// See [`quorate_node::NodeBuilder::leader_priority`].
-    pub leader_priority: u32,
-    /// True to serve etcd's JSON gateway under `/v3`.
-    pub enable_gateway: bool,
-    /// The TLS settings of the client listeners that use TLS.
-    pub client_tls: Option<Tls>,
-    /// The TLS settings for connections from and to other members.
-    pub peer_tls: Option<Tls>,
-    /// The settings for tokens and passwords.
-    pub auth: AuthConfig,
-    /// The file to which the audit log is appended, if it is enabled.
-    pub audit_log: Option<PathBuf>,
-    /// The continuous backup.
-    pub backup: BackupConfig,
-}
-
-impl ServerConfig {
-    /// The default threshold for slow requests, as in etcd.
-    pub const SLOW_REQUEST_THRESHOLD: Duration = Duration::from_millis(300);
-    /// The default interval between progress notifications, as in etcd.
-    pub const WATCH_PROGRESS_INTERVAL: Duration = Duration::from_mins(10);
-    /// The default request timeout, which allows for an election with the default Raft timeouts.
-    pub const CLIENT_TIMEOUT: Duration = Duration::from_secs(7);
-    /// The default request size limit: 1.5 MiB.
-    pub const REQUEST_BYTES_MAX: usize = quorate_state::REQUEST_BYTES_MAX;
-    /// The size limit for a read response: 2 GiB, the most that etcd sends.
-    pub const RANGE_BYTES_MAX: usize = 1 << 31;
-
-    /// Returns the default limit on operations in a transaction.
-    pub fn default_txn_ops_max() -> usize {
-        quorate_store::check::Limits::default().txn_ops_max
-    }
-
-    /// Runs the checks with which a start begins, and changes nothing.
-    ///
-    /// # Errors
-    /// Fails if root's password is invalid, or the settings conflict with those of a restore.
-    pub fn check(&self) -> Result<(), ServerError> {
-        if !self.auth.has_valid_root_password() {
-            return Err(ServerError::RootPassword);
-        }
-        start::check_restore(self)
-    }
-}
+use crate::tasks;
 
 /// An error from starting a server.
 #[derive(Debug, thiserror::Error)]
@@ -274,16 +134,15 @@ impl Server {
             assemble::start_member(&mut config, node, &host, audit_log, &mut tasks).await?;
         start::log_outcome(&config, rule, &member).await;
 
-        let stop_step_timeout = config.timing.election_timeout_max;
+        let stop_step_timeout = config.node.timing.election_timeout_max;
         let mut server =
             Self { member, tasks, probe_thread: None, provisional_restore, stop_step_timeout };
 
         server.spawn(recorder::run(server.member.clone(), start));
         server.start_catching_up(&mut config, first_start);
         server.start_tasks(&config)?;
-        let data_dir = config.data_dir.clone();
-        server.start_listeners(config, &host)?;
-        server.start_monitors(host, data_dir);
+        server.start_listeners(config.clients, &host)?;
+        server.start_monitors(host, config.data_dir);
         Ok(server)
     }
 
@@ -293,7 +152,7 @@ impl Server {
         self.member.data.own_attributes.send_replace(Publish {
             id: self.member.identity.id,
             name: config.name.clone(),
-            client_urls: config.advertise_client_urls.clone(),
+            client_urls: config.clients.advertise_urls.clone(),
             quota: None,
             disk_quota: None,
         });
@@ -310,7 +169,7 @@ impl Server {
         self.spawn(marker::maintain(member.clone(), directory.clone()));
         self.spawn(peer_calls::run(member.clone()));
         self.spawn(peer_members::run(member.clone()));
-        self.spawn(tasks::runner::run_all(member.clone(), config.auto_compaction));
+        self.spawn(tasks::runner::run_all(member.clone(), member.settings.auto_compaction));
         self.spawn(tasks::space::run(member.clone()));
         self.spawn(tasks::root_reset::run(member.clone(), directory.clone()));
 
@@ -325,7 +184,7 @@ impl Server {
     }
 
     /// Starts the client listeners, and the tasks that publish whether the member can serve.
-    fn start_listeners(&mut self, config: ServerConfig, host: &Host) -> Result<(), ServerError> {
+    fn start_listeners(&mut self, clients: ClientSettings, host: &Host) -> Result<(), ServerError> {
         let member = self.member.clone();
 
         let current = member.lifecycle.availability.clone();
@@ -335,32 +194,30 @@ impl Server {
         let (reporter, _) = tonic_health::server::health_reporter();
         self.spawn(health::report(member.clone(), reporter.clone()));
 
-        let mut web_access = config.web_access;
-        for url in &config.advertise_client_urls {
+        let mut web_access = clients.web_access;
+        for url in &clients.advertise_urls {
             web_access.add_url(url);
         }
         let new_handler = || {
             let access = web_access.clone();
-            let router = Router::new(&member, reporter.clone(), access, config.enable_gateway);
+            let router = Router::new(&member, reporter.clone(), access, clients.enable_gateway);
             Arc::new(ClientHandler { router })
         };
 
-        let settings = listen::Settings {
-            tls: config.client_tls,
+        let context = listen::Context {
             connections: host.connections.clone(),
             budgets: member.resources.budgets.clone(),
-            streams_max: config.streams_max,
             request_timeout: member.settings.request_timeout,
             status_of,
         };
 
-        let listeners = config.client_listeners.into_iter();
+        let listeners = clients.listeners.into_iter();
         let (for_probes, for_clients): (Vec<_>, Vec<_>) =
             listeners.partition(|listener| listener.scope == Scope::Probes);
 
         let handler = new_handler();
         for listener in for_clients {
-            self.spawn(listen::serve(listener, &settings, handler.clone())?);
+            self.spawn(listen::serve(listener, &clients.http, &context, handler.clone())?);
         }
         if for_probes.is_empty() {
             return Ok(());
@@ -374,7 +231,7 @@ impl Server {
         // With a router of their own, these scrapes do not queue behind those at the client URLs.
         let handler = new_handler();
         for listener in for_probes {
-            self.spawn(listen::serve(listener, &settings, handler.clone())?);
+            self.spawn(listen::serve(listener, &clients.http, &context, handler.clone())?);
         }
         Ok(())
     }
@@ -433,7 +290,7 @@ impl Server {
     }
 
     /// Completes if the cluster runs, although this member has nothing but its
-    /// [`ServerConfig::initial_restore`]. The member's next start then joins that cluster.
+    /// [`StartSettings::initial_restore`]. The member's next start then joins that cluster.
     pub async fn restore_is_obsolete(&self) {
         if let Some(restore) = &self.provisional_restore
             && restore.becomes_obsolete(&self.member).await
@@ -506,7 +363,8 @@ impl Server {
     /// Waits until all connections have closed, and then for the node's pending proposals.
     async fn finish_requests(&self) -> Result<(), Elapsed> {
         // As in etcd, an accepted call gets the time of a request.
-        timeout(ServerConfig::CLIENT_TIMEOUT, self.member.lifecycle.is_stopping.closed()).await?;
+        let request_timeout = MemberSettings::default().request_timeout;
+        timeout(request_timeout, self.member.lifecycle.is_stopping.closed()).await?;
         timeout(self.stop_step_timeout, self.member.node.flush()).await.map(drop)
     }
 
@@ -535,7 +393,7 @@ impl Server {
 }
 
 fn open_audit_log(config: &ServerConfig) -> Result<Option<AuditLog>, ServerError> {
-    let Some(path) = &config.audit_log else { return Ok(None) };
+    let Some(path) = &config.member.audit_log else { return Ok(None) };
 
     let log = AuditLog::open(path).map_err(|error| ServerError::AuditLog(path.clone(), error))?;
     Ok(Some(log))

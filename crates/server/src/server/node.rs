@@ -1,7 +1,7 @@
 //! The settings of a server's node.
 
 use quorate_backup::data_dir::files;
-use quorate_node::internal::{Bootstrap, NodeConfig, NodeId, Peer, Platform, UpgradePolicy};
+use quorate_node::internal::{Bootstrap, NodeConfig, NodeId, Peer, Platform};
 use quorate_state::Attributes;
 
 use super::ServerConfig;
@@ -17,34 +17,20 @@ pub(super) fn node_config(config: &ServerConfig, platform: Platform) -> NodeConf
         peers.push(Peer { id: NodeId::new(member.id), urls: member.peer_urls.clone() });
     }
 
-    let data_dir = files(&config.data_dir);
-    let upgrades = UpgradePolicy { delay: config.upgrade_delay, release: quorate_state::RELEASE };
+    let mut settings = config.node.clone();
+    settings.upgrades.release = quorate_state::RELEASE;
 
     NodeConfig {
         cluster: config.cluster.id,
         token: config.cluster.token,
         member: id,
-        urls: config.advertise_peer_urls.clone(),
-        url_aliases: config.peer_url_aliases.clone(),
         peers,
         bootstrap: Bootstrap::Founders,
-        contacts: config.rejoin_urls.clone(),
-        force_new_cluster: config.force_new_cluster,
-        accept_data_loss: config.accept_data_loss,
-        listeners: config.peer_listeners.clone(),
-        tls_listeners: config.peer_tls_listeners.clone(),
-        listens_without_peers: config.listens_without_peers,
+        contacts: config.start.rejoin_urls.clone(),
         shared_port: None,
-        tls: config.peer_tls.clone(),
-        local_address: config.peer_local_address,
-        skip_client_san_verification: config.peer_skip_client_san_verification,
-        data_dir,
-        timing: config.timing,
-        snapshots: config.snapshots,
-        upgrades,
-        leader_priority: config.leader_priority,
-        lease: config.lease,
+        data_dir: files(&config.data_dir),
         platform,
+        settings,
         // `start_member` completes these two.
         names: names(&Attributes::default(), &config.cluster),
         buffer_bytes_max: u64::MAX,

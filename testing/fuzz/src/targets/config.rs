@@ -23,7 +23,7 @@ pub(super) fn run(input: &[u8]) -> bool {
     let Ok(plan) = with_directory(|directory| plan(input, directory)) else {
         return false;
     };
-    let timing = plan.config.timing;
+    let timing = plan.config.node.timing;
     assert!(!timing.heartbeat_interval.is_zero(), "a timer never spins");
     assert!(timing.heartbeat_interval < timing.election_timeout, "a leader can stay in office");
     assert!(timing.election_timeout <= timing.election_timeout_max, "the range is not empty");

@@ -164,7 +164,7 @@ async fn forcing_a_new_cluster() {
     let mut cluster = filled(2).await;
     halt_all(&mut cluster).await;
     cluster.members.truncate(1);
-    cluster.members[0].configure = |config| config.force_new_cluster = true;
+    cluster.members[0].configure = |config| config.node.force_new_cluster = true;
     sweep(cluster, Command::Force).await;
 }
 
@@ -173,12 +173,12 @@ async fn forcing_a_second_cluster_on_one_of_two_voters() {
     let mut cluster = filled(2).await;
     halt_all(&mut cluster).await;
     let [first, second] = &mut cluster.members[..] else { unreachable!() };
-    first.configure = |config| config.force_new_cluster = true;
+    first.configure = |config| config.node.force_new_cluster = true;
     serve(first).await.unwrap();
 
     second.lose_disk().await;
     second.flags.push("--initial-cluster-state=existing".to_owned());
-    let urls = second.config().advertise_peer_urls;
+    let urls = second.config().node.urls;
     first.client(WAIT_MAX).member_add(&urls, false).await.unwrap();
     serve(second).await.unwrap();
 
@@ -263,7 +263,8 @@ fn backup_path(member: &Member) -> PathBuf {
 fn set_initial_restore(config: &mut ServerConfig) {
     let source = config.data_dir.with_file_name(BACKUP_FILE).display().to_string();
     let consent = Consent::CompleteOnly;
-    config.initial_restore = Some(InitialRestore { source, at: None, key_file: None, consent });
+    config.start.initial_restore =
+        Some(InitialRestore { source, at: None, key_file: None, consent });
 }
 
 fn restore(member: &Member) -> Result<(), String> {

@@ -490,14 +490,14 @@ client = '10.0.0.3:2379'
              lease-duration = 80\nclient-timeout = 900"
         );
         let plan = settings("c.toml", &text, Some("n1")).unwrap().plan().unwrap();
-        assert_eq!(plan.config.timing.election_timeout.as_millis(), 100);
-        assert_eq!(plan.config.timing.election_timeout_max.as_millis(), 150);
-        assert_eq!(plan.config.lease.unwrap().duration.as_millis(), 80);
-        assert_eq!(plan.config.client_timeout.as_millis(), 900);
+        assert_eq!(plan.config.node.timing.election_timeout.as_millis(), 100);
+        assert_eq!(plan.config.node.timing.election_timeout_max.as_millis(), 150);
+        assert_eq!(plan.config.node.lease.unwrap().duration.as_millis(), 80);
+        assert_eq!(plan.config.member.request_timeout.as_millis(), 900);
 
         let single = format!("{THREE}\n[timing]\nelection-timeout = 600");
         let plan = settings("c.toml", &single, Some("n1")).unwrap().plan().unwrap();
-        assert_eq!(plan.config.timing.election_timeout_max.as_millis(), 1200);
+        assert_eq!(plan.config.node.timing.election_timeout_max.as_millis(), 1200);
 
         for (timing, reason) in [
             ("heartbeat-interval = 500", "less than three times heartbeat-interval of 500 ms"),

@@ -43,7 +43,7 @@ const CREDENTIALS_HINT: &str = "a join needs the role root; set QUORATE_USER and
 /// Adds the member of `config` to the cluster at these client URLs, unless the cluster lists it.
 /// Returns all members in the format of `--initial-cluster`. Waits for an unavailable cluster.
 pub(crate) async fn join(urls: &[String], config: &ServerConfig) -> Result<String, String> {
-    let newcomer = Newcomer { name: &config.name, peer_urls: &config.advertise_peer_urls };
+    let newcomer = Newcomer { name: &config.name, peer_urls: &config.node.urls };
 
     let urls = without_own(urls, config);
     newcomer.check_reachable(&urls)?;
@@ -84,7 +84,7 @@ pub(crate) async fn peer_urls_at(
         match access.call(url, |options| list_members(url, options)).await {
             Ok(members) => {
                 let peer_urls = members.into_iter().flat_map(|member| member.peer_ur_ls);
-                let others = peer_urls.filter(|url| !config.advertise_peer_urls.contains(url));
+                let others = peer_urls.filter(|url| !config.node.urls.contains(url));
                 return Ok(others.collect());
             }
             Err(Obstacle::Call(error)) => reason = error.to_string(),
@@ -103,7 +103,7 @@ async fn list_members(url: &str, options: Options) -> Result<Vec<Member>, Obstac
 /// Omits this member's client URLs. All members may share one list, but this one does not answer
 /// before it has joined.
 fn without_own<'a>(urls: &'a [String], config: &ServerConfig) -> Vec<&'a String> {
-    urls.iter().filter(|url| !config.advertise_client_urls.contains(url)).collect()
+    urls.iter().filter(|url| !config.clients.advertise_urls.contains(url)).collect()
 }
 
 /// The CAs and the credentials with which a member calls the cluster.
@@ -138,7 +138,7 @@ impl<'a> Access<'a> {
             login: credentials.add_login(Options::new())?,
             root_password: config.auth.root_password.as_ref(),
             requires_tls,
-            allows_clear_text: !config.advertise_client_urls.iter().any(|url| is_tls_url(url)),
+            allows_clear_text: !config.clients.advertise_urls.iter().any(|url| is_tls_url(url)),
         })
     }
 
@@ -175,7 +175,7 @@ impl<'a> Access<'a> {
 /// Returns the TLS settings of the member's client port if they name a CA, or else of its peer
 /// port. A cluster whose clients need no certificates names its CA only for the peers.
 fn port_with_ca(config: &ServerConfig) -> Option<&TlsConfig> {
-    let ports = config.client_tls.iter().chain(&config.peer_tls);
+    let ports = config.clients.http.tls.iter().chain(&config.node.tls);
     ports.map(Tls::config).find(|port| port.trusted_ca_file.is_some())
 }
 

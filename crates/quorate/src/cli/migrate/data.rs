@@ -204,7 +204,7 @@ pub(super) async fn check(
         }
     };
 
-    let configured_quota = member.and_then(|member| member.config.quota_bytes);
+    let configured_quota = member.and_then(|member| member.config.member.quota_bytes);
     let capacity = Capacity { memory, configured_quota };
     describe_usage(&estimate, capacity, report);
     check_capacity(&estimate, capacity, report);
@@ -323,14 +323,14 @@ fn check_status_login(version: &str, report: &mut Report) {
 fn check_settings(backup: &Backup, estimate: &Estimate, member: &Member, report: &mut Report) {
     let Member { config, has_jwt } = member;
 
-    if estimate.pair_bytes_max > config.request_bytes_max {
+    if estimate.pair_bytes_max > config.member.request_bytes_max {
         let largest = size(estimate.pair_bytes_max as u64);
         let cause = format!("a value of {largest} exceeds the limit of a request");
         let remedy = "it stays readable, but split it before you write it again";
         report.add(Differs, "limits", cause, remedy);
     }
 
-    if config.auto_compaction.is_none() && !estimate.is_compacted {
+    if config.member.auto_compaction.is_none() && !estimate.is_compacted {
         let cause = "the history was never compacted, and would grow up to the quota";
         let remedy = "set --auto-compaction-retention, unless a client compacts it";
         report.add(Differs, "history", cause, remedy);

@@ -118,7 +118,7 @@ fn check_start(config: &ServerConfig, members: Option<String>, report: &mut Repo
         }
     }
 
-    if config.force_new_cluster {
+    if config.node.force_new_cluster {
         let text = "--force-new-cluster would remove the other members at each start";
         report.add(Differs, "flags", text, "remove it");
     }
@@ -126,7 +126,7 @@ fn check_start(config: &ServerConfig, members: Option<String>, report: &mut Repo
 
 /// Reports the certificates about whose expiry a member would warn.
 fn check_expiries(config: &ServerConfig, report: &mut Report) {
-    let expiries = config.client_tls.iter().chain(&config.peer_tls).flat_map(Tls::expiries);
+    let expiries = config.clients.http.tls.iter().chain(&config.node.tls).flat_map(Tls::expiries);
 
     for expiry in expiries {
         if let Some(warning) = expiry.warning(SystemTime::now()) {
@@ -142,7 +142,7 @@ fn check_client_certificates(
     running: Option<&Running>,
     report: &mut Report,
 ) {
-    let verifier = config.client_tls.as_ref().filter(|tls| tls.requires_client_certificate());
+    let verifier = config.clients.http.tls.as_ref().filter(|tls| tls.requires_client_certificate());
     let Some(verifier) = verifier else {
         if !check.client_cert_files.is_empty() {
             let remedy = "fix etcd's TLS flags, or omit --client-cert";
@@ -169,13 +169,13 @@ async fn check_peer_handshakes(
     running: Option<&Running>,
     report: &mut Report,
 ) {
-    let Some(tls) = &config.peer_tls else { return };
+    let Some(tls) = &config.node.tls else { return };
 
     // A single member has no peers, so it would work despite a failed handshake.
     let is_only_member = running.is_some_and(|running| running.members.len() == 1);
     let level = if is_only_member { Differs } else { Refused };
 
-    for url in config.advertise_peer_urls.iter().filter(|url| is_tls_url(url)) {
+    for url in config.node.urls.iter().filter(|url| is_tls_url(url)) {
         // The check of the flags has already validated the URLs.
         let Ok(parsed) = Url::parse(url) else { continue };
 

@@ -26,7 +26,7 @@ const UNCERTAIN: &str = "starting without knowing whether --backup-url has a new
 pub(super) async fn find_newer(config: &ServerConfig) -> Option<String> {
     let BackupConfig::On(own) = &config.backup else { return None };
 
-    let comparison = match (has_archive(&own.location).await, &config.initial_restore) {
+    let comparison = match (has_archive(&own.location).await, &config.start.initial_restore) {
         (Ok(false), _) => return None,
         (Ok(true), None) => return Some(advice_for_empty_cluster(own.location.url())),
         (Ok(true), Some(restore)) => {

@@ -68,7 +68,7 @@ pub(super) async fn prepare(
     let node = node_config(config, platform.clone());
     let settings = settings(config);
     let name = config.name.clone();
-    let trusts_contacts = config.rejoin_urls.is_empty();
+    let trusts_contacts = config.start.rejoin_urls.is_empty();
 
     let steps = ServerSteps { config, platform, list_at: Instant::now() };
     let mut start = Start::new(node, settings, Ids::Derived, name, steps);
@@ -92,7 +92,7 @@ pub(super) async fn prepare(
 
     let was_forced = matches!(directory, Directory::Data { markers, .. } if markers.is_forced);
     let forces_new_cluster =
-        config.force_new_cluster && (!was_forced || rule.action == Action::ForceAgain);
+        config.node.force_new_cluster && (!was_forced || rule.action == Action::ForceAgain);
 
     Ok(Prepared { node, first_start, provisional_restore, rule, forces_new_cluster })
 }
@@ -114,7 +114,10 @@ pub(super) async fn log_outcome(config: &ServerConfig, rule: Rule, member: &Loca
 
     // Warn if the member has `--join`, but resumes a cluster in which it is alone. The operator has
     // probably forgotten the flag at the first start, and so has founded a separate cluster.
-    if rule.action != Action::Resume || config.join_client.is_none() || config.force_new_cluster {
+    if rule.action != Action::Resume
+        || config.start.join_client.is_none()
+        || config.node.force_new_cluster
+    {
         return;
     }
     if let Ok([only]) = member.node.members().await.as_deref()
@@ -138,9 +141,9 @@ pub(super) fn check_restore(config: &ServerConfig) -> Result<(), ServerError> {
 }
 
 fn settings(config: &ServerConfig) -> Settings {
-    let mode = if config.join_client.is_some() {
+    let mode = if config.start.join_client.is_some() {
         Mode::Join
-    } else if config.joins || !config.rejoin_urls.is_empty() {
+    } else if config.start.joins || !config.start.rejoin_urls.is_empty() {
         Mode::Existing
     } else {
         Mode::New
@@ -148,12 +151,13 @@ fn settings(config: &ServerConfig) -> Settings {
 
     Settings {
         mode,
-        force: Force::new(config.force_new_cluster, config.accept_data_loss),
+        force: Force::new(config.node.force_new_cluster, config.node.accept_data_loss),
         is_listed: config.cluster.member(&config.name).is_some(),
         has_peers: config.cluster.members.iter().any(|member| member.name != config.name),
-        restores: config.initial_restore.is_some(),
-        waits_if_removed: config.waits_if_removed,
-        checks_archive: matches!(config.backup, BackupConfig::On(_)) && !config.begins_new_archive,
+        restores: config.start.initial_restore.is_some(),
+        waits_if_removed: config.start.waits_if_removed,
+        checks_archive: matches!(config.backup, BackupConfig::On(_))
+            && !config.start.begins_new_archive,
     }
 }
 
@@ -188,7 +192,7 @@ impl ServerSteps<'_> {
 
     /// Returns the error that names the remains of other data, if there are any.
     fn find_remains(&self) -> Result<Option<ServerError>, ServerError> {
-        let remains = self.data_dir().remains(&self.config.etcd_wal_dir);
+        let remains = self.data_dir().remains(&self.config.start.etcd_wal_dir);
         Ok(match remains.map_err(|error| self.unusable(error))? {
             Some(Remains::Restore(path)) => Some(FirstStartError::UnfinishedRestore(path).into()),
             Some(Remains::Etcd(path)) => Some(FirstStartError::EtcdRemains(path).into()),
@@ -241,7 +245,7 @@ impl Steps for ServerSteps<'_> {
     }
 
     async fn add_member(&mut self) -> Result<NodeConfig, ServerError> {
-        let client = self.config.join_client.clone().expect("only --join adds a member");
+        let client = self.config.start.join_client.clone().expect("only --join adds a member");
         self.config.cluster = client.add(self.config).await.map_err(FirstStartError::Join)?;
         Ok(node_config(self.config, self.platform.clone()))
     }
@@ -249,7 +253,7 @@ impl Steps for ServerSteps<'_> {
     /// Lists the current members at `--join`. A removed member needs that, because all peers from
     /// the time of its join may have left.
     async fn find_contacts(&mut self) -> Vec<String> {
-        let Some(client) = &self.config.join_client else { return Vec::new() };
+        let Some(client) = &self.config.start.join_client else { return Vec::new() };
         if Instant::now() < self.list_at {
             return Vec::new();
         }
@@ -269,7 +273,8 @@ impl Steps for ServerSteps<'_> {
     }
 
     async fn restore(&self) -> Result<(), ServerError> {
-        let restore = self.config.initial_restore.clone().expect("only --initial-restore restores");
+        let restore =
+            self.config.start.initial_restore.clone().expect("only --initial-restore restores");
         let restored = restore.run(self.config, self.platform.clone()).await;
         Ok(restored.map_err(FirstStartError::InitialRestore)?)
     }
@@ -277,7 +282,7 @@ impl Steps for ServerSteps<'_> {
     async fn import(&self) -> Result<(), ServerError> {
         let platform = self.platform.clone();
         let path = self.config.data_dir.clone();
-        let wal_dir = self.config.etcd_wal_dir.clone();
+        let wal_dir = self.config.start.etcd_wal_dir.clone();
 
         let import =
             move || import_directory(DataDir { platform: &platform, path: &path }, &wal_dir);

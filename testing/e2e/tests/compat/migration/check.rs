@@ -200,7 +200,7 @@ fn the_files_of_a_container_are_found_below_its_root() {
     let mut configuration = Configuration::of_etcd(&invoked).unwrap();
     let config = configuration.rehearse(data_dir.path());
     assert!(configuration.problems.is_empty(), "{}", configuration.problems);
-    assert!(config.unwrap().client_tls.is_some());
+    assert!(config.unwrap().clients.http.tls.is_some());
 }
 
 #[test]
