@@ -35,4 +35,5 @@ pub use restore::{
 pub use target::{Entry, Error, Key, LISTING_MAX, Target};
 pub use upload::lead;
 pub use upload::member::{Limits, Member, NewerArchive, Notice, Progress, Settings, Task, View};
+pub use upload::retention::RETENTION_DEFAULT;
 pub use upload::values::{Gap, Values};

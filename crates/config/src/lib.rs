@@ -16,6 +16,7 @@
 
 pub mod duration;
 pub mod escape;
+pub mod help;
 pub mod log;
 mod origin;
 mod plan;

@@ -1,18 +1,23 @@
 //! The flags of `serve`, with their help texts, and the field of the server that each one sets.
 //!
 //! A flag is `None` unless a source sets it. Its default lies with the group that reads it, such as
-//! [`MemberSettings`].
+//! [`MemberSettings`], and `show_default` adds that value to the help text. Only a default that is
+//! a rule, and not a value, is written into the comment.
 
 use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
-use quorate_node::internal::NodeSettings;
+use quorate_node::internal::{NodeSettings, UpgradePolicy};
+use quorate_node::{SnapshotPolicy, Timing};
 use quorate_server::{
-    ClientSettings, Limits, ListenerSettings, MemberSettings, Password, StartSettings,
+    AuthConfig, AutoCompaction, BACKUP_RETENTION_DEFAULT, ClientSettings, Limits, ListenerSettings,
+    MemberSettings, Password, StartSettings,
 };
+use quorate_tls::Version;
 
+use crate::help::{self, ShowDefault};
 use crate::{duration, units};
 
 /// The headings in the help.
@@ -21,9 +26,10 @@ const BACKUP: &str = "Continuous backup (docs/operating/continuous-backup.md)";
 const USERS: &str = "Users (docs/operating/users.md)";
 
 /// The values of `--initial-cluster-state`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum ClusterState {
     /// Found a new cluster.
+    #[default]
     New,
     /// Join a running cluster that has added this member.
     Existing,
@@ -32,16 +38,18 @@ pub enum ClusterState {
 /// The flags of `serve`. Each is also a `QUORATE_…` environment variable and a file key.
 #[derive(Args, Clone, Debug, Default)]
 pub struct Settings {
-    /// Name of this member, as listed in --initial-cluster [default: default]
+    /// Name of this member, as listed in --initial-cluster
     #[arg(long, env = "QUORATE_NAME")]
+    #[arg(show_default = Self::NAME_DEFAULT)]
     pub name: Option<String>,
 
     /// Data directory; created if missing [default: NAME.quorate; NAME.etcd if started as etcd]
     #[arg(long, value_name = "DIR", env = "QUORATE_DATA_DIR")]
     pub data_dir: Option<PathBuf>,
 
-    /// URLs to listen on for clients, comma-separated [default: http://localhost:2379]
+    /// URLs to listen on for clients, comma-separated
     #[arg(long, value_name = "URLS", env = "QUORATE_LISTEN_CLIENT_URLS")]
+    #[arg(show_default = local_url("http", Self::CLIENT_PORT_DEFAULT))]
     pub listen_client_urls: Option<String>,
 
     /// URLs to listen on for HTTP clients; if set, --listen-client-urls serves only gRPC
@@ -56,13 +64,15 @@ pub struct Settings {
     #[arg(long, value_name = "URLS", env = "QUORATE_ADVERTISE_CLIENT_URLS")]
     pub advertise_client_urls: Option<String>,
 
-    /// URLs to listen on for peers, comma-separated [default: http://localhost:2380]
+    /// URLs to listen on for peers, comma-separated
     #[arg(long, value_name = "URLS", env = "QUORATE_LISTEN_PEER_URLS")]
+    #[arg(show_default = local_url("http", Self::PEER_PORT_DEFAULT))]
     pub listen_peer_urls: Option<String>,
 
     /// URLs to listen on only if the member has peers, --initial-cluster or
-    /// --initial-advertise-peer-urls [default: http://localhost:2380]
+    /// --initial-advertise-peer-urls
     #[arg(long, value_name = "URLS", env = "QUORATE_LISTEN_PEER_URLS_DEFAULT", hide = true)]
+    #[arg(show_default = local_url("http", Self::PEER_PORT_DEFAULT))]
     pub listen_peer_urls_default: Option<String>,
 
     /// URLs to advertise to peers [default: the listen URLs]
@@ -74,8 +84,9 @@ pub struct Settings {
     #[arg(long, value_name = "MEMBERS", env = "QUORATE_INITIAL_CLUSTER")]
     pub initial_cluster: Option<String>,
 
-    /// Start a new cluster, or join an existing one [default: new]
+    /// Start a new cluster, or join an existing one
     #[arg(long, value_enum, env = "QUORATE_INITIAL_CLUSTER_STATE")]
+    #[arg(show_default = help::choice(ClusterState::default()))]
     pub initial_cluster_state: Option<ClusterState>,
 
     /// Client URLs of a running cluster, comma-separated. A member without data adds itself to it,
@@ -106,9 +117,10 @@ pub struct Settings {
     pub wait_if_removed: Option<bool>,
 
     /// Time for which a member that is asked to remove itself first fails /readyz and still serves,
-    /// so that a load balancer stops routing to it [default: none]
+    /// so that a load balancer stops routing to it
     #[arg(long, value_name = "DURATION", env = "QUORATE_REMOVAL_DELAY",
           value_parser = duration::parse_go, hide = true)]
+    #[arg(show_default = help::duration(MemberSettings::default().removal_delay))]
     pub removal_delay: Option<Duration>,
 
     /// Refuse to start if the member's data lists it with http and it advertises https, or the
@@ -139,31 +151,35 @@ pub struct Settings {
           require_equals = true, default_missing_value = "true")]
     pub keep_restored_members: Option<bool>,
 
-    /// Refuse to add a member unless the connected voters would be a quorum with it [default: true]
+    /// Refuse to add a member unless the connected voters would be a quorum with it
     #[arg(long, value_name = "BOOL", env = "QUORATE_STRICT_RECONFIG_CHECK", num_args = 0..=1,
           require_equals = true, default_missing_value = "true")]
+    #[arg(show_default = MemberSettings::default().strict_reconfig_check)]
     pub strict_reconfig_check: Option<bool>,
 
-    /// Token that distinguishes clusters with the same URLs [default: etcd-cluster]
+    /// Token that distinguishes clusters with the same URLs
     #[arg(long, value_name = "TOKEN", env = "QUORATE_INITIAL_CLUSTER_TOKEN")]
+    #[arg(show_default = Self::CLUSTER_TOKEN_DEFAULT)]
     pub initial_cluster_token: Option<String>,
 
     /// Preference for this member as the leader. The leadership moves to the healthy voter with the
-    /// highest priority; elections ignore it [default: 0]
+    /// highest priority; elections ignore it
     #[arg(long, value_name = "NUMBER", env = "QUORATE_LEADER_PRIORITY",
           value_parser = units::parse_priority)]
+    #[arg(show_default = NodeSettings::default().leader_priority)]
     pub leader_priority: Option<u32>,
 
-    /// Time between the leader's heartbeats; durations without a unit are in milliseconds [default:
-    /// 100ms]
+    /// Time between the leader's heartbeats; durations without a unit are in milliseconds
     #[arg(long, value_name = "DURATION", env = "QUORATE_HEARTBEAT_INTERVAL",
           value_parser = duration::parse_millis)]
+    #[arg(show_default = help::duration(Timing::default().heartbeat_interval))]
     pub heartbeat_interval: Option<u64>,
 
     /// Minimum time without a leader before a member starts an election. The actual timeout is
-    /// random, up to --election-timeout-max [default: 1s]
+    /// random, up to --election-timeout-max
     #[arg(long, value_name = "DURATION", env = "QUORATE_ELECTION_TIMEOUT",
           value_parser = duration::parse_millis)]
+    #[arg(show_default = help::duration(Timing::default().election_timeout))]
     pub election_timeout: Option<u64>,
 
     /// Maximum election timeout [default: twice --election-timeout]
@@ -171,9 +187,11 @@ pub struct Settings {
           value_parser = duration::parse_millis)]
     pub election_timeout_max: Option<u64>,
 
-    /// Timeout for client requests [default: 5s plus --election-timeout-max]
+    /// Timeout for client requests
     #[arg(long, value_name = "DURATION", env = "QUORATE_CLIENT_TIMEOUT",
           value_parser = duration::parse_millis)]
+    #[arg(show_default = format!("{} plus --election-timeout-max",
+                                 help::duration(MemberSettings::REQUEST_TIME)))]
     pub client_timeout: Option<u64>,
 
     /// Let the leader serve reads locally for this long after a heartbeat that a quorum
@@ -184,53 +202,60 @@ pub struct Settings {
     pub lease_duration: Option<u64>,
 
     /// Maximum difference between the members' clock rates, in thousandths; used with
-    /// --lease-duration [default: 100]
+    /// --lease-duration
     #[arg(long, value_name = "THOUSANDTHS", env = "QUORATE_CLOCK_DRIFT_MAX",
           value_parser = units::number_of::<u32>("thousandths"))]
+    #[arg(show_default = Self::CLOCK_DRIFT_DEFAULT)]
     pub clock_drift_max: Option<u32>,
 
-    /// Maximum size of a request [default: 1572864]
+    /// Maximum size of a request
     #[arg(long, value_name = "BYTES", env = "QUORATE_MAX_REQUEST_BYTES",
           value_parser = units::parse_size::<usize>)]
+    #[arg(show_default = MemberSettings::default().request_bytes_max)]
     pub max_request_bytes: Option<usize>,
 
     /// Maximum number of operations in a transaction; each nested one may use the rest
-    /// [default: 128]
     #[arg(long, value_name = "COUNT", env = "QUORATE_MAX_TXN_OPS",
           value_parser = units::number_of::<usize>("operations"))]
+    #[arg(show_default = MemberSettings::default().limits.txn_ops_max)]
     pub max_txn_ops: Option<usize>,
 
-    /// Maximum number of concurrent calls on one client connection; 0 means no limit [default:
-    /// 4294967295]
+    /// Maximum number of concurrent calls on one client connection; 0 means no limit
     #[arg(long, value_name = "COUNT", env = "QUORATE_MAX_CONCURRENT_STREAMS",
           value_parser = units::number_of::<u32>("calls"))]
+    #[arg(show_default = ListenerSettings::default().streams_max)]
     pub max_concurrent_streams: Option<u32>,
 
     /// Log growth that triggers a checkpoint; half the size of the topics and sessions is used if
-    /// that is larger [default: 67108864]
+    /// that is larger
     #[arg(long, value_name = "BYTES", env = "QUORATE_SNAPSHOT_LOG_BYTES",
           value_parser = units::parse_size::<u64>)]
+    #[arg(show_default = SnapshotPolicy::default().log_bytes)]
     pub snapshot_log_bytes: Option<u64>,
 
     /// Amount of log to retain after compaction, so that slow followers can catch up without
-    /// receiving a checkpoint [default: 16777216]
+    /// receiving a checkpoint
     #[arg(long, value_name = "BYTES", env = "QUORATE_SNAPSHOT_TRAILING_BYTES",
           value_parser = units::parse_size::<u64>)]
+    #[arg(show_default = SnapshotPolicy::default().trailing_bytes)]
     pub snapshot_trailing_bytes: Option<u64>,
 
-    /// Unit of --auto-compaction-retention [default: periodic]
+    /// Unit of --auto-compaction-retention
     #[arg(long, value_enum, value_name = "MODE", env = "QUORATE_AUTO_COMPACTION_MODE")]
+    #[arg(show_default = help::choice(CompactionMode::default()))]
     pub auto_compaction_mode: Option<CompactionMode>,
 
     /// History to retain: a duration or a number of hours, or in revision mode a number of
-    /// revisions; 0 disables automatic compaction [default: 1h, or less if the quota fills; 0 if
-    /// started as etcd]
+    /// revisions; 0 disables automatic compaction
     #[arg(long, value_name = "AMOUNT", env = "QUORATE_AUTO_COMPACTION_RETENTION")]
+    #[arg(show_default = format!("{}; 0 if started as etcd",
+                                 help::retention(AutoCompaction::default())))]
     pub auto_compaction_retention: Option<Retention>,
 
-    /// Time between progress notifications to idle watchers that request them [default: 10m]
+    /// Time between progress notifications to idle watchers that request them
     #[arg(long, value_name = "DURATION", env = "QUORATE_WATCH_PROGRESS_NOTIFY_INTERVAL",
           value_parser = duration::parse_go_millis)]
+    #[arg(show_default = help::duration(MemberSettings::default().watch_progress_interval))]
     pub watch_progress_notify_interval: Option<u64>,
 
     /// Host names allowed in HTTP requests, comma-separated; * allows all. IP addresses, private
@@ -250,25 +275,29 @@ pub struct Settings {
           value_parser = units::parse_quota)]
     pub quota_backend_bytes: Option<i64>,
 
-    /// Duration above which a request is logged as slow [default: 300ms]
+    /// Duration above which a request is logged as slow
     #[arg(long, value_name = "DURATION", env = "QUORATE_WARNING_UNARY_REQUEST_DURATION",
           value_parser = duration::parse_go)]
+    #[arg(show_default = help::duration(MemberSettings::default().slow_request_threshold))]
     pub warning_unary_request_duration: Option<Duration>,
 
     /// Replicate the remaining time of long leases every 5 minutes, so that a new leader does not
-    /// restart them [default: false]
+    /// restart them
     #[arg(long, value_name = "BOOL", env = "QUORATE_ENABLE_LEASE_CHECKPOINT", num_args = 0..=1,
           require_equals = true, default_missing_value = "true")]
+    #[arg(show_default = MemberSettings::default().enable_lease_checkpoints)]
     pub enable_lease_checkpoint: Option<bool>,
 
-    /// Time for which this member runs a new release before the cluster may finalize the upgrade;
-    /// a clean restart keeps it. 'never' waits for 'quorate upgrade finalize' [default: 24h]
+    /// Time for which this member runs a new release before the cluster may finalize the upgrade; a
+    /// clean restart keeps it. 'never' waits for 'quorate upgrade finalize'
     #[arg(long, value_name = "DURATION", env = "QUORATE_UPGRADE_DELAY")]
+    #[arg(show_default = UpgradePolicy::default().delay.map_or("never".into(), help::duration))]
     pub upgrade_delay: Option<String>,
 
-    /// Serve etcd's JSON gateway under /v3 [default: true]
+    /// Serve etcd's JSON gateway under /v3
     #[arg(long, value_name = "BOOL", env = "QUORATE_ENABLE_GRPC_GATEWAY", num_args = 0..=1,
           require_equals = true, default_missing_value = "true")]
+    #[arg(show_default = ClientSettings::default().enable_gateway)]
     pub enable_grpc_gateway: Option<bool>,
 
     /// This member's folder from 'quorate certs'; enables mutual TLS for clients and peers, and
@@ -365,35 +394,41 @@ pub struct Settings {
           num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub peer_auto_tls: Option<bool>,
 
-    /// Lifetime of self-signed certificates [default: 1]
+    /// Lifetime of self-signed certificates
     #[arg(long, value_name = "YEARS", env = "QUORATE_SELF_SIGNED_CERT_VALIDITY",
           help_heading = TLS, value_parser = units::number_of::<u32>("years"))]
+    #[arg(show_default = Self::SELF_SIGNED_YEARS_DEFAULT)]
     pub self_signed_cert_validity: Option<u32>,
 
-    /// Oldest allowed version: TLS1.2 or TLS1.3 [default: TLS1.2]
+    /// Oldest allowed version: TLS1.2 or TLS1.3
     #[arg(long, value_name = "VERSION", env = "QUORATE_TLS_MIN_VERSION", help_heading = TLS)]
+    #[arg(show_default = Version::Tls12)]
     pub tls_min_version: Option<String>,
 
-    /// Newest allowed version [default: TLS1.3]
+    /// Newest allowed version
     #[arg(long, value_name = "VERSION", env = "QUORATE_TLS_MAX_VERSION", help_heading = TLS)]
+    #[arg(show_default = Version::Tls13)]
     pub tls_max_version: Option<String>,
 
     /// Allowed cipher suites of TLS 1.2, comma-separated [default: all supported ones]
     #[arg(long, value_name = "NAMES", env = "QUORATE_CIPHER_SUITES", help_heading = TLS)]
     pub cipher_suites: Option<String>,
 
-    /// Kind of tokens: simple, or jwt,sign-method=METHOD,priv-key=FILE,… [default: simple]
+    /// Kind of tokens: simple, or jwt,sign-method=METHOD,priv-key=FILE,…
     #[arg(long, value_name = "PROVIDER", env = "QUORATE_AUTH_TOKEN", help_heading = USERS)]
+    #[arg(show_default = Self::AUTH_TOKEN_DEFAULT)]
     pub auth_token: Option<String>,
 
-    /// Time after which an unused simple token expires [default: 300]
+    /// Time after which an unused simple token expires
     #[arg(long, value_name = "SECONDS", env = "QUORATE_AUTH_TOKEN_TTL", help_heading = USERS,
           value_parser = units::number_of::<u32>("seconds"))]
+    #[arg(show_default = AuthConfig::TOKEN_TTL.as_secs())]
     pub auth_token_ttl: Option<u32>,
 
-    /// Cost of new password hashes, from 4 to 31 [default: 10]
+    /// Cost of new password hashes, from 4 to 31
     #[arg(long, value_name = "COST", env = "QUORATE_BCRYPT_COST", help_heading = USERS,
           value_parser = units::parse_cost)]
+    #[arg(show_default = AuthConfig::BCRYPT_COST)]
     pub bcrypt_cost: Option<u32>,
 
     /// File to which the user, address, keys and result of each call are appended
@@ -410,8 +445,10 @@ pub struct Settings {
     pub backup_key_file: Option<PathBuf>,
 
     /// Period within which every point stays restorable, such as 36h. The longest one of all
-    /// members applies [default: the cluster's current one, initially 7d]
+    /// members applies
     #[arg(long, value_name = "DURATION", env = "QUORATE_BACKUP_RETENTION", help_heading = BACKUP)]
+    #[arg(show_default = format!("the cluster's current one, initially {}",
+                                 help::period(BACKUP_RETENTION_DEFAULT)))]
     pub backup_retention: Option<String>,
 
     /// Bootstrap a cluster even if --backup-url holds another cluster's archive, and begin a new
@@ -447,13 +484,32 @@ pub struct Settings {
     pub etcd_wal_dir: Option<PathBuf>,
 }
 
+/// The defaults of the flags that have no field of their own in a group.
+impl Settings {
+    /// The default of `--name`.
+    pub const NAME_DEFAULT: &str = "default";
+
+    /// The default of `--initial-cluster-token`, as in etcd.
+    pub const CLUSTER_TOKEN_DEFAULT: &str = "etcd-cluster";
+
+    /// The default of `--clock-drift-max`, in thousandths, so 10 %. Real clocks drift far less,
+    /// even while NTP adjusts them. The resulting margin on a lease is still too small to delay an
+    /// election.
+    pub const CLOCK_DRIFT_DEFAULT: u32 = 100;
+
+    pub(crate) const CLIENT_PORT_DEFAULT: u16 = 2379;
+    pub(crate) const PEER_PORT_DEFAULT: u16 = 2380;
+    pub(crate) const SELF_SIGNED_YEARS_DEFAULT: u32 = 1;
+    pub(crate) const AUTH_TOKEN_DEFAULT: &str = "simple";
+}
+
 /// The groups of the server's settings, with the flags that need no check beyond their parser.
 /// `plan/` sets the other fields.
 impl Settings {
     pub(crate) fn for_start(&self) -> StartSettings {
         StartSettings {
             joins: self.join.is_some()
-                || self.initial_cluster_state == Some(ClusterState::Existing),
+                || self.initial_cluster_state.unwrap_or_default() == ClusterState::Existing,
             waits_if_removed: self.wait_if_removed == Some(true),
             begins_new_archive: self.backup_new_archive == Some(true),
             keeps_revision: self.bump_revision == Some(0),
@@ -516,6 +572,11 @@ impl Settings {
     }
 }
 
+/// Returns the default URL for a port.
+pub(crate) fn local_url(scheme: &str, port: u16) -> String {
+    format!("{scheme}://localhost:{port}")
+}
+
 /// Returns the maximum number of calls on one connection. As in etcd, 0 means no limit.
 fn streams(given: u32) -> u32 {
     if given == 0 { u32::MAX } else { given }
@@ -531,9 +592,10 @@ fn quota(given: i64) -> Option<u64> {
 }
 
 /// The values of `--auto-compaction-mode`.
-#[derive(Clone, Copy, Debug, ValueEnum)]
+#[derive(Clone, Copy, Debug, Default, ValueEnum)]
 pub enum CompactionMode {
     /// Retain the history of a period.
+    #[default]
     Periodic,
     /// Retain a number of revisions.
     Revision,

@@ -37,6 +37,7 @@ pub use limits::memory::Memory;
 pub use member::auth::config::{AuthConfig, Password, TokenProvider};
 pub use member::parts::DevUrls;
 pub use member::settings::MemberSettings;
+pub use quorate_archive::RETENTION_DEFAULT as BACKUP_RETENTION_DEFAULT;
 pub use quorate_http::listen::{ClientListener, Scope, Settings as ListenerSettings};
 pub use quorate_queue::check::MESSAGE_BYTES_MAX;
 pub use quorate_state::space::{MemoryLimit, Volume};

@@ -12,7 +12,7 @@ mod log;
 pub(crate) mod member;
 mod newer;
 mod open;
-mod retention;
+pub(crate) mod retention;
 mod unreadable;
 pub(crate) mod values;
 

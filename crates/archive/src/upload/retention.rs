@@ -25,7 +25,7 @@ use crate::objects::names::Folder;
 use crate::{Error, Target};
 
 /// The retention of a cluster in which no member has ever had that setting.
-pub(super) const RETENTION_DEFAULT: Duration = Duration::from_hours(7 * 24);
+pub const RETENTION_DEFAULT: Duration = Duration::from_hours(7 * 24);
 
 /// The number of times in one retention that a leader examines the same checkpoint, at most.
 const EXAMINATIONS_MAX: u32 = 4;

@@ -20,6 +20,9 @@ use self::json::{FATAL, JsonLog};
 use self::output::Output;
 use crate::{Problem, Problems, escape};
 
+/// The default of `--log-outputs`.
+pub(crate) const OUTPUT_DEFAULT: &str = "stderr";
+
 /// The outputs that mean standard error. Under systemd, standard error goes to the journal.
 const STDERR_NAMES: [&str; 3] = ["stderr", "default", "systemd/journal"];
 
@@ -80,7 +83,7 @@ impl Logging {
     /// # Errors
     /// Fails if the level is invalid, or an output cannot be opened.
     pub fn start(&self, level: &str, outputs: &[String]) -> Result<(), Problem> {
-        let mut writer = open_output(outputs.first().map_or("stderr", String::as_str))?;
+        let mut writer = open_output(outputs.first().map_or(OUTPUT_DEFAULT, String::as_str))?;
         for output in outputs.iter().skip(1) {
             writer = BoxMakeWriter::new(writer.and(open_output(output)?));
         }

@@ -36,7 +36,8 @@ impl Identity {
             Some(members) => members.clone(),
             None => only_member(name, &peer_urls),
         };
-        let token = settings.initial_cluster_token.as_deref().unwrap_or("etcd-cluster");
+        let token =
+            settings.initial_cluster_token.as_deref().unwrap_or(Settings::CLUSTER_TOKEN_DEFAULT);
         let cluster = Cluster::parse(&members, token)
             .map_err(|error| Problem::from_error(error).of("initial-cluster"))?;
 
@@ -88,7 +89,7 @@ pub(super) fn check_first_start(
         return Err(Problem::new("force-new-cluster", cause, remedy));
     }
 
-    let joins = settings.initial_cluster_state == Some(ClusterState::Existing);
+    let joins = settings.initial_cluster_state.unwrap_or_default() == ClusterState::Existing;
     let needs_list = joins && settings.join.is_none();
     if needs_list && identity.is_some_and(|identity| !identity.has_other_members()) {
         let cause = format!(

@@ -24,7 +24,7 @@ pub(super) fn auto_compaction(settings: &Settings) -> Result<Option<AutoCompacti
         return Ok(None);
     }
 
-    let mode = settings.auto_compaction_mode.unwrap_or(Periodic);
+    let mode = settings.auto_compaction_mode.unwrap_or_default();
     let compaction = match (mode, settings.auto_compaction_retention) {
         (_, Some(Retention::Number(0) | Retention::Period(Duration::ZERO))) => return Ok(None),
         (Periodic, None) => AutoCompaction::default(),

@@ -9,10 +9,8 @@ use quorate_backup::initial_cluster::check_url;
 use quorate_net::{Address, Listener, Url, is_tls_url};
 use quorate_server::{ClientListener, Scope};
 
+use crate::settings::local_url;
 use crate::{Problem, Problems, Settings};
-
-const CLIENT_PORT_DEFAULT: u16 = 2379;
-const PEER_PORT_DEFAULT: u16 = 2380;
 
 /// A port that cannot be bound.
 #[derive(Debug)]
@@ -59,8 +57,8 @@ impl Urls {
     /// Checks each list. Returns `None` if one of them is faulty.
     pub(super) fn check(settings: &Settings, problems: &mut Problems) -> Option<Self> {
         let scheme = if settings.certs.is_some() { "https" } else { "http" };
-        let default_client = format!("{scheme}://localhost:{CLIENT_PORT_DEFAULT}");
-        let default_peer = format!("{scheme}://localhost:{PEER_PORT_DEFAULT}");
+        let default_client = local_url(scheme, Settings::CLIENT_PORT_DEFAULT);
+        let default_peer = local_url(scheme, Settings::PEER_PORT_DEFAULT);
 
         let client = settings.listen_client_urls.as_deref().unwrap_or(&default_client);
         let client = problems.check(required_urls("listen-client-urls", client));

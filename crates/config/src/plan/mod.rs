@@ -78,7 +78,7 @@ impl Plan {
         origins: Origins,
         problems: &mut Problems,
     ) -> Option<Self> {
-        let name = settings.name.as_deref().unwrap_or("default");
+        let name = settings.name.as_deref().unwrap_or(Settings::NAME_DEFAULT);
         let urls = Urls::check(settings, problems);
 
         let directories = Directories::choose(settings, name);

@@ -11,7 +11,6 @@ use super::web_access::items;
 use crate::{Problem, Problems, Settings};
 
 const YEAR: Duration = Duration::from_hours(365 * 24);
-const SELF_SIGNED_YEARS_DEFAULT: u32 = 1;
 pub(crate) const SELF_SIGNED_YEARS_MAX: u32 = 1000;
 
 /// The callers of a port.
@@ -321,7 +320,8 @@ impl SelfSigned {
             return Ok(None);
         }
 
-        let years = settings.self_signed_cert_validity.unwrap_or(SELF_SIGNED_YEARS_DEFAULT);
+        let years =
+            settings.self_signed_cert_validity.unwrap_or(Settings::SELF_SIGNED_YEARS_DEFAULT);
         if !(1..=SELF_SIGNED_YEARS_MAX).contains(&years) {
             return Err(Problem::new(
                 "self-signed-cert-validity",

@@ -188,7 +188,7 @@ impl Security {
             None => settings.root_password.clone(),
         };
 
-        let provider = settings.auth_token.as_deref().unwrap_or("simple");
+        let provider = settings.auth_token.as_deref().unwrap_or(Settings::AUTH_TOKEN_DEFAULT);
         let provider = provider
             .parse::<TokenProvider>()
             .map_err(|error| Problem::from_error(error).at_flag("auth-token"));

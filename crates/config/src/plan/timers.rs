@@ -16,10 +16,6 @@ pub(crate) const ELECTION_TIMEOUT_MS: RangeInclusive<u64> = 10..=50_000;
 /// The highest `--election-timeout-max`, which is the default for the highest `--election-timeout`.
 const ELECTION_TIMEOUT_MAX_MS_MAX: u64 = 2 * *ELECTION_TIMEOUT_MS.end();
 
-/// The default of `--clock-drift-max`, in thousandths, so 10 %. Real clocks drift far less, even
-/// while NTP adjusts them. The resulting margin on a lease is still too small to delay an election.
-const CLOCK_DRIFT_DEFAULT: u32 = 100;
-
 /// The maximum of `--clock-drift-max`, in thousandths.
 const CLOCK_DRIFT_MAX: u32 = 1000;
 
@@ -161,7 +157,7 @@ impl Timers {
             .involving("clock-drift-max"));
         };
 
-        let clock_drift_max = self.clock_drift_max.unwrap_or(CLOCK_DRIFT_DEFAULT);
+        let clock_drift_max = self.clock_drift_max.unwrap_or(Settings::CLOCK_DRIFT_DEFAULT);
         if clock_drift_max > CLOCK_DRIFT_MAX {
             return Err(Problem::new(
                 "clock-drift-max",

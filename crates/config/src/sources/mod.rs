@@ -28,7 +28,8 @@ pub use self::etcd::parse_boolean;
 use self::file::ClusterFile;
 pub use self::inspection::Invoked;
 use self::setting::Setting;
-use crate::log::Logging;
+use crate::help::ShowDefault;
+use crate::log::{Logging, OUTPUT_DEFAULT};
 use crate::origin::{Origin, Origins};
 use crate::{Plan, Problem, Problems, Settings, url_password};
 
@@ -47,8 +48,9 @@ pub struct ServeFlags {
     #[arg(long, value_name = "NAME|INDEX", env = "QUORATE_MEMBER", requires = "config")]
     member: Option<String>,
 
-    /// Log destinations, comma-separated: stderr, stdout or files [default: stderr]
+    /// Log destinations, comma-separated: stderr, stdout or files
     #[arg(long, value_name = "OUTPUTS", env = "QUORATE_LOG_OUTPUTS", value_delimiter = ',')]
+    #[arg(show_default = OUTPUT_DEFAULT)]
     pub log_outputs: Vec<String>,
 
     /// The settings that a file can also have.

@@ -13,10 +13,12 @@ use anyhow::{Context, Result, anyhow, bail, ensure};
 use clap::Args;
 use futures_util::future::{select_all, try_join_all};
 use quorate_backup::initial_cluster::Cluster;
+use quorate_config::help::{self, ShowDefault};
 use quorate_config::{BindError, CompactionMode, Plan, Retention, Settings, address_of, duration};
-use quorate_node::Halted;
+use quorate_node::{Halted, Timing};
 use quorate_server::{
-    DevUrls, FirstStartError, Host, Server, ServerConfig, ServerError, explain_halt,
+    AutoCompaction, DevUrls, FirstStartError, Host, MemberSettings, Server, ServerConfig,
+    ServerError, explain_halt,
 };
 use quorate_tls::pki::{Directory, LIFETIME, ROOT};
 use tokio::sync::mpsc::Receiver;
@@ -92,14 +94,16 @@ pub(crate) struct Dev {
     #[arg(value_parser = clap::value_parser!(u16).range(1..))]
     client_ports: Vec<u16>,
 
-    /// Time between the leader's heartbeats [default: 100ms]
+    /// Time between the leader's heartbeats
     #[arg(long, value_name = "DURATION", env = "QUORATE_HEARTBEAT_INTERVAL",
           value_parser = duration::parse_millis)]
+    #[arg(show_default = help::duration(Timing::default().heartbeat_interval))]
     heartbeat_interval: Option<u64>,
 
-    /// Minimum time without a leader before a member starts an election [default: 1s]
+    /// Minimum time without a leader before a member starts an election
     #[arg(long, value_name = "DURATION", env = "QUORATE_ELECTION_TIMEOUT",
           value_parser = duration::parse_millis)]
+    #[arg(show_default = help::duration(Timing::default().election_timeout))]
     election_timeout: Option<u64>,
 
     /// Maximum election timeout [default: twice --election-timeout]
@@ -114,23 +118,27 @@ pub(crate) struct Dev {
     lease_duration: Option<u64>,
 
     /// Maximum difference between the members' clock rates, in thousandths; used with
-    /// --lease-duration [default: 100]
+    /// --lease-duration
     #[arg(long, value_name = "THOUSANDTHS", env = "QUORATE_CLOCK_DRIFT_MAX")]
+    #[arg(show_default = Settings::CLOCK_DRIFT_DEFAULT)]
     clock_drift_max: Option<u32>,
 
-    /// Unit of --auto-compaction-retention [default: periodic]
+    /// Unit of --auto-compaction-retention
     #[arg(long, value_enum, value_name = "MODE", env = "QUORATE_AUTO_COMPACTION_MODE")]
+    #[arg(show_default = help::choice(CompactionMode::default()))]
     auto_compaction_mode: Option<CompactionMode>,
 
     /// History to retain: a duration or a number of hours, or in revision mode a number of
-    /// revisions; 0 disables automatic compaction [default: 1h, or less if the quota fills]
+    /// revisions; 0 disables automatic compaction
     #[arg(long, value_name = "AMOUNT", env = "QUORATE_AUTO_COMPACTION_RETENTION")]
+    #[arg(show_default = help::retention(AutoCompaction::default()))]
     auto_compaction_retention: Option<Retention>,
 
-    /// Time between progress notifications to idle watchers that request them [default: 10m]
+    /// Time between progress notifications to idle watchers that request them
     #[arg(long, value_name = "DURATION", env = "QUORATE_WATCH_PROGRESS_NOTIFY_INTERVAL",
           alias = "experimental-watch-progress-notify-interval",
           value_parser = duration::parse_go_millis)]
+    #[arg(show_default = help::duration(MemberSettings::default().watch_progress_interval))]
     watch_progress_notify_interval: Option<u64>,
 
     /// Directory or s3://BUCKET/PATH that receives a continuous backup

@@ -41,7 +41,8 @@ impl Preparation {
     pub(super) async fn start(self, mut config: ServerConfig, host: Host) -> Result<Server> {
         config.start.initial_restore = self.initial_restore()?;
         if !self.join_urls.is_empty() {
-            let token = self.settings.initial_cluster_token.unwrap_or("etcd-cluster".to_owned());
+            let token = self.settings.initial_cluster_token;
+            let token = token.unwrap_or(Settings::CLUSTER_TOKEN_DEFAULT.to_owned());
             config.start.join_client = Some(Arc::new(Join { urls: self.join_urls, token }));
         }
 

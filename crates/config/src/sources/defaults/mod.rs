@@ -74,7 +74,7 @@ impl Configuration {
     /// Selects the data directory, because images keep their data at different paths.
     fn choose_directory(&mut self, defaults: &[PathBuf]) {
         let Settings { data_dir, name, .. } = &self.flags.settings;
-        let name = name.as_deref().unwrap_or("default");
+        let name = name.as_deref().unwrap_or(Settings::NAME_DEFAULT);
         let Some(candidates) = Candidates::new(defaults, data_dir.as_deref(), name) else { return };
 
         let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
