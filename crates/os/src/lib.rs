@@ -2,6 +2,9 @@
 //!
 //! A sync of a local disk needs no call here. On macOS, `File::sync_data` and `File::sync_all` use
 //! `F_FULLFSYNC`, which also flushes the drive's cache. The `fsync` of other crates does not.
+//!
+//! This crate uses `unsafe` only for system calls that have no safe form. The only other `unsafe`
+//! code of the product controls the allocator, in `crates/quorate/src/allocator.rs`.
 
 #[cfg(target_os = "linux")]
 mod linux;

@@ -1,4 +1,7 @@
 //! The state machine.
+//!
+//! A transaction over keys and topics is one entry, and is atomic. [`Topics::transact`] checks the
+//! operations on topics, then lets the keys change, and only then changes the topics.
 
 use std::sync::Arc;
 

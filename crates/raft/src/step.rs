@@ -2,6 +2,9 @@
 //!
 //! Role handlers see only messages of the current term, and return the [`Transition`] that they
 //! request. Votes and pre-votes have their own term rules, in `election/vote.rs`.
+//!
+//! **Invariant:** no single message stops the core. It ignores one that contradicts committed
+//! entries, and adopts a very large term only if a quorum confirms it (`election/term_jump.rs`).
 
 use crate::core::Core;
 use crate::roles::follower::Follower;

@@ -1,4 +1,9 @@
 //! The replicated `NOSPACE` alarms (`docs/reference/quota.md`).
+//!
+//! **Invariant:** each member computes the quota by itself, but apply rejects new data only because
+//! of an alarm. Members with different limits therefore agree on the result of every entry. For the
+//! same reason, an entry that appends messages carries the limit for all topics in
+//! `topics_usage_max`, which its proposer computes from the quotas.
 
 use std::collections::BTreeMap;
 

@@ -3,6 +3,9 @@
 //! A member estimates the cost by its own state, before it proposes the entry. Admission charges it
 //! together with the entry's size and [growth](crate::growth), and so lets the clients take turns.
 //!
+//! A retry in a session is charged too. Apply decodes its saved reply only at the proposer, and
+//! only if the entry has reserved the size of that reply.
+//!
 //! **Invariant:** [`Entry::cost`] names every operation, so that none is free by omission.
 
 use quorate_proto::entry::LeasedTxn;

@@ -1,7 +1,8 @@
 //! The low scheduling priority of the threads for checkpoints.
 //!
 //! **Invariant:** the request never ends the process. A seccomp filter may answer it with `SIGSYS`,
-//! as systemd's `SystemCallFilter=~@resources` does, and no handler can catch that signal.
+//! as systemd's `SystemCallFilter=~@resources` does, and no handler can catch that signal. Under
+//! a filter, the request therefore needs a probe, for which the server uses a child process.
 
 use std::fs;
 use std::sync::OnceLock;

@@ -2,6 +2,9 @@
 //!
 //! A dead message stays in its topic, as in Oban and River. It thus keeps its ID, its permissions
 //! and its share of the topic's space.
+//!
+//! **Invariant:** no setting connects two topics. Messages could otherwise keep flowing into a
+//! topic after the permission for it was revoked.
 
 use quorate_proto::v1::{DeadReason, MessageState, RedriveRequest, RedriveResponse};
 

@@ -13,6 +13,9 @@
 //! A member is also impaired if entries wait and none is committed for the same time. That wait is
 //! not part of the lag, because every member depends on the same quorum. It never causes draining.
 //!
+//! A voter reports that it is ready only if its vote counts. A member with a new disk is therefore
+//! impaired until a committed membership names that disk ([`crate::Replica::awaits_vote`]).
+//!
 //! # Draining
 //!
 //! A lagging member reports its lag to its peers, which reply with their own. An impaired member

@@ -1,5 +1,8 @@
 //! The owner of the state machine. It knows where the state machine is, and whether it is usable.
 //!
+//! The state machine has one owner at a time. It moves between [`Machine`] and an apply job, so two
+//! jobs cannot overlap.
+//!
 //! **Invariant.** Entries are recorded as applied only when their job has finished. Whenever the
 //! state machine is idle and not discarded, its state therefore reflects exactly `applied`. The
 //! only exception is a state on disk, which a start may find *ahead* of its checkpoint.

@@ -13,7 +13,9 @@
 //! names the size that was charged. If the saved reply is larger, apply returns only its size, and
 //! the entry is admitted again.
 //!
-//! **Invariant:** a charge lasts as long as its proposal, even if the request is cancelled.
+//! **Invariants**
+//! - A charge lasts as long as its proposal, even if the request is cancelled.
+//! - The member's own proposals skip the admission, so they never wait for the clients' turns.
 
 use std::sync::Arc;
 

@@ -5,6 +5,9 @@
 //!
 //! The clients take turns in filling a batch. In the order of arrival, a renewal could wait behind
 //! thousands of another client's streams, and its lease would expire.
+//!
+//! **Invariant:** an expiry does not wait for the queue of renewals. A renewal therefore takes
+//! effect when it arrives at the leader, and not only when its turn comes.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};

@@ -1,8 +1,8 @@
 //! The runner of the continuous backup, whose decisions are in [`quorate_archive`].
 //!
-//! **Invariant:** the target affects only this module's threads. They contain their panics. Each
-//! part of a checkpoint is first written to the local disk, so a slow target retains no memory of
-//! the store.
+//! **Invariant:** the target is untrusted, and none of its answers stops the member. It affects
+//! only this module's threads, which contain their panics. Each part of a checkpoint is first
+//! written to the local disk, so a slow target retains no memory of the store.
 
 use std::future::pending;
 use std::io::{self, BufWriter, Read};

@@ -3,6 +3,9 @@
 //! Each member publishes its *capacity*, which is the usage that it can hold. The *quota* is the
 //! capacity that a majority of the voters has. Keys, topics, sessions and the history all follow
 //! that quota. A member that cannot hold the data is impaired, and limits no other member.
+//!
+//! **Invariant:** one small member does not limit how much the cluster stores. Each proposal that
+//! depends on space uses the capacity of a majority, or an explicit quota.
 
 /// The divisor of a capacity that yields the distance to the quota within which both are similar.
 const SIMILAR_DIVISOR: u64 = 8;

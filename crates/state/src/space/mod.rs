@@ -8,7 +8,8 @@
 //! - A *pause* is a member's request that all members delay their writes (`throttle.rs`).
 //!
 //! [`Space`] holds these facts. It has no lock and no clock, so the server and the simulator run
-//! the same decisions. Each `on_` method passes it a measurement.
+//! the same decisions. Each `on_` method passes it a measurement. The server only measures the
+//! host, holds one lock around this value, and wakes the writes that wait.
 //!
 //! **Invariant:** these facts are local, so they never influence the result of an entry. They only
 //! decide which entries a member proposes, and when it applies them.

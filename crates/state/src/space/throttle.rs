@@ -6,7 +6,8 @@
 //! itself before the margin ends, and still lets smaller ones pass.
 //!
 //! A member's own checkpoints delay only its own clients. If the other members keep admitting
-//! writes, it stops applying them at the end of its margin, and falls behind.
+//! writes, it stops applying them at the end of its margin, and falls behind. Apply waits only
+//! then, when the member's memory or its backlog of values is full.
 //!
 //! As the last resort, a member that is about to exceed its memory limit refuses new data.
 

@@ -19,7 +19,8 @@
 //!
 //! - **All members have the same count.** It depends only on the request, the live keys, and the
 //!   keys that changed after a readable revision. It never depends on the shape of the tree, on
-//!   unfreed versions, on the layout of a version, or on whether this member builds the reply.
+//!   unfreed versions, on the cache, on the layout of a version, or on whether this member builds
+//!   the reply.
 //! - **The count is a format.** A change to it needs a new cluster version.
 //! - **The count bounds the work of every member**, including that of the counting. A member may
 //!   need a constant factor more, because a scan passes the empty leaves beside each key.

@@ -7,7 +7,9 @@
 //! Invariants:
 //! - [`quorate_auth::View::check`] makes every decision.
 //! - The member's own calls are anonymous.
-//! - Data is checked after it is read, so the permissions are at least as new as the data.
+//! - No read begins before its permission is checked, so the time until a denial reveals nothing.
+//!   A list of topics or leases needs a user first, and is then checked element by element.
+//! - Data is checked again after it is read, so the permissions are at least as new as the data.
 //! - Without users, credentials and an audit log, a check neither allocates nor locks.
 
 pub(crate) mod audit;
