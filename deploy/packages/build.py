@@ -83,7 +83,7 @@ def run(*command, **options):
 def require(*programs):
     missing = [program for program in programs if not shutil.which(program)]
     if missing:
-        sys.exit(f"Error: install {', '.join(missing)}; see 'Releases' in CONTRIBUTING.md")
+        sys.exit(f"Error: install {', '.join(missing)}; see docs/internals/releases.md")
 
 
 def say(text):

@@ -1,6 +1,6 @@
 //! Runs the commands of the documentation, and compares its reference pages with the program.
 //!
-//! The section "Documentation" of `CONTRIBUTING.md` is the manual. Each page with a comment
+//! The manual is in `docs/testing/writing-tests.md`. Each page with a comment
 //! `<!-- test: … -->` is a test, which has the name of the page's path.
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 

@@ -240,7 +240,9 @@ impl StepReader {
             "file" if !argument.is_empty() => self.pending.file = Some(argument),
             "untested" if !argument.is_empty() => self.pending.is_untested = true,
             _ => {
-                let reason = format!("the comment '{comment}' is unknown; see CONTRIBUTING.md");
+                let reason = format!(
+                    "the comment '{comment}' is unknown; see docs/testing/writing-tests.md"
+                );
                 return Err(Failure::new(line, reason));
             }
         }
