@@ -20,7 +20,7 @@ Usage: cargo xtask <COMMAND>
 
 Commands:
   ci       the lints: fmt, clippy, doc, tidy, features and package; stops at the first failure
-  tidy     checks crate dependencies, names, comments and links
+  tidy     checks layers, determinism, dependencies and links
   features checks that the tests reuse the build, and the libraries as their users build them
   site     checks the links, and builds the documentation site in target/site/html; needs mdbook
   pictures renews the screenshots in docs/images; needs Chromium

@@ -5,16 +5,16 @@
 
 mod actions;
 mod crates;
-mod glossary;
+mod determinism;
+mod ignored;
 mod layers;
 mod layout;
 mod library;
 mod links;
 mod manifest;
-mod names;
+mod paths;
 mod source;
 mod tree;
-mod words;
 
 use std::fmt;
 use std::path::Path;
@@ -83,20 +83,16 @@ fn check(tree: &Tree) -> Vec<Finding> {
         crates::reasons,
         crates::bare_core,
         crates::lints,
-        glossary::synonyms,
+        determinism::impure,
+        ignored::without_need,
         layers::upward,
         library::server_names,
-        words::forbidden,
-        words::ignored_tests,
-        words::impure,
-        names::identifiers,
-        names::paths,
-        names::comments,
         layout::lines,
         layout::long_files,
         links::broken,
         links::missing_in_code,
         links::unlisted,
+        paths::local,
     ];
     let mut findings: Vec<Finding> = checks.iter().flat_map(|check| check(tree)).collect();
     findings.sort();
@@ -124,8 +120,8 @@ mod tests {
             ("README.md", "[gone](gone.md)\n"),
             (".github/workflows/ci.yml", "- uses: a/b@v1\n"),
             ("docs/README.md", ""),
-            ("docs/unlisted.md", "A dead job.\n"),
-            ("crates/raft/src/trail.rs", "/// What it is.\nstruct Roster;\n"),
+            ("docs/unlisted.md", concat!("See /ho", "me/me.\n")),
+            ("crates/raft/tests/it.rs", "#[ignore]\n"),
         ]);
         let text: String = check(&tree).iter().map(|finding| format!("{finding}\n")).collect();
         for part in [
@@ -140,10 +136,8 @@ mod tests {
             "a/b@v1 can change",
             "gone.md",
             "unlisted.md",
-            "\"dead job\"",
-            "`trail`",
-            "`roster`",
-            "begins with \"What\"",
+            "the test is ignored",
+            "on one machine only",
         ] {
             assert!(text.contains(part), "{part} is missing in:\n{text}");
         }
