@@ -2,13 +2,7 @@
 
 pub(crate) mod file;
 #[cfg(test)]
-mod fixture;
-#[cfg(test)]
-mod forgery;
-#[cfg(test)]
 mod tests;
-#[cfg(test)]
-mod workload;
 
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};

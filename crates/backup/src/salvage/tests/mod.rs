@@ -3,6 +3,10 @@
 //!
 //! Each block of a stopped member, a backup and an archive gets each kind of damage.
 
+mod fixture;
+mod forgery;
+mod workload;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read, Seek, SeekFrom};
 use std::path::Path;
@@ -23,13 +27,13 @@ use quorate_state::salvage::Loss;
 use quorate_state::{Entry, ServerState};
 use quorate_store::{MemorySpool, Spool};
 
-use super::Salvage;
-use super::fixture::{
+use self::fixture::{
     Bucket, Data, Fixture, UNLISTABLE, add_checkpoint, diverge, expire_together_and_bump,
     index_of_checkpoint, upload, write_to_unwritable_segment,
 };
-use super::forgery::{self, FORGED_KEY, FRAME_MAGIC, RECORD_MAGIC, SEGMENT};
-use super::workload::Step;
+use self::forgery::{FORGED_KEY, FRAME_MAGIC, RECORD_MAGIC, SEGMENT};
+use self::workload::Step;
+use super::Salvage;
 use crate::continuous::Key;
 use crate::tests::NoWait;
 use crate::{Backup, BackupError, HashCheck, Scratch};
