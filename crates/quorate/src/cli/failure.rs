@@ -1,8 +1,9 @@
 //! Errors of client commands.
 
-use std::fmt;
+use std::ffi::OsStr;
 use std::process::ExitCode;
 use std::time::Duration;
+use std::{fmt, io};
 
 use quorate_client::{Client, Code, Error, ErrorKind, Loss};
 use quorate_server::report::{Check, Finding, Severity, Verdict};
@@ -13,6 +14,12 @@ use crate::output::note;
 
 /// The time for which a failed command looks for the cause. A member waits a second for its peers.
 const DIAGNOSIS_TIMEOUT: Duration = Duration::from_millis(1500);
+
+/// The exit code of a shell for a command that exists, but cannot start.
+const NOT_EXECUTABLE: u8 = 126;
+
+/// The exit code of a shell for a command that does not exist.
+const NOT_FOUND: u8 = 127;
 
 pub(super) const TLS_HINT: &str = "check --certs, or --cacert, --cert and --key";
 
@@ -219,6 +226,12 @@ impl From<Error> for Failure {
         let kept = if error.is_outcome_unknown() { text.clone() } else { error.to_string() };
         Self { symptom: symptom.map(|symptom| (symptom, kept)), ..Self::new(text) }
     }
+}
+
+/// Returns the failure for a command that cannot start, with the exit code of a shell.
+pub(super) fn cannot_run(program: &OsStr, error: &io::Error) -> Failure {
+    let code = if error.kind() == io::ErrorKind::NotFound { NOT_FOUND } else { NOT_EXECUTABLE };
+    Failure::new(format!("cannot run '{}': {error}", program.display())).with_code(code)
 }
 
 /// Returns a suggested fix for an error whose message does not include one.

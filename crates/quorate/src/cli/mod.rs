@@ -6,17 +6,25 @@
 //! `main` flattens [`ClientOptions`] into its arguments and [`ClientCommand`] into its subcommands,
 //! and calls [`run`].
 
+mod argument;
+mod backup;
 mod cluster;
 mod coordination;
+mod credentials;
+mod environment;
 mod failure;
 mod input;
 mod kv;
 mod migrate;
+mod moment;
 mod options;
 mod output;
 mod queue;
 mod security;
+mod session;
+mod signals;
 mod snapshot;
+mod txn_error;
 
 use std::process::ExitCode;
 use std::sync::OnceLock;
@@ -30,12 +38,12 @@ pub(crate) use coordination::launcher::launch_if_requested;
 use coordination::{elect, lease, lock, locks};
 use failure::Failure;
 use kv::bulk::{export, import, revert};
-pub(crate) use kv::moment::Moment;
 use kv::{compact, delete, get, put};
+pub(crate) use moment::Moment;
 pub(crate) use options::ClientOptions;
 use options::{WithOptions, WithSubcommand};
-use output::{Printer, Report};
-pub(crate) use queue::txn_error::presume_invalid as presume_invalid_txn;
+use session::Session;
+pub(crate) use txn_error::presume_invalid as presume_invalid_txn;
 
 /// The commands that talk to running members.
 #[derive(Debug, Subcommand)]
@@ -199,20 +207,6 @@ async fn try_run(
         ClientCommand::Migrate(migrate) => migrate.run(before).await,
         ClientCommand::Certs(certs) => certs.run(before),
         ClientCommand::Probe(probe) => probe.run().await,
-    }
-}
-
-/// The client and the printer that a command runs with.
-struct Session {
-    client: Client,
-    printer: Printer,
-    /// True under the name `etcdctl`, where no guard may stop a script that was written for etcd.
-    is_etcdctl: bool,
-}
-
-impl Session {
-    fn print(&self, report: &impl Report) -> Result<(), Failure> {
-        self.printer.print(report)
     }
 }
 

@@ -11,13 +11,11 @@ use clap::{Args, Subcommand};
 use quorate_client::{Client, Options};
 use quorate_config::{duration, url_password};
 
-use super::Session;
+use super::credentials::Credentials;
+use super::environment::{VARIABLE_PREFIXES, variable};
 use super::failure::Failure;
 use super::output::{Format, Printer, Style};
-use super::security::credentials::Credentials;
-
-/// The prefixes of the environment variables, in descending order of precedence.
-pub(super) const VARIABLE_PREFIXES: [&str; 2] = ["QUORATE_", "ETCDCTL_"];
+use super::session::Session;
 
 /// The default client address of a member.
 const ENDPOINTS_DEFAULT: &str = "127.0.0.1:2379";
@@ -161,18 +159,6 @@ fn endpoints_variable() -> Result<Option<String>, Failure> {
     }
 
     Ok(first)
-}
-
-/// Returns the value of an environment variable, unless it is unset or empty.
-pub(super) fn variable(name: &str) -> Result<Option<String>, Failure> {
-    let Some(value) = std::env::var_os(name).filter(|value| !value.is_empty()) else {
-        return Ok(None);
-    };
-
-    match value.into_string() {
-        Ok(text) => Ok(Some(text)),
-        Err(_) => Err(Failure::new(format!("{name} is not UTF-8; correct or remove it"))),
-    }
 }
 
 #[cfg(test)]

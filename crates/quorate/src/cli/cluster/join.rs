@@ -20,8 +20,8 @@ use quorate_node::internal::EARLIER_RELEASE;
 use quorate_server::{Password, ServerConfig};
 use tokio::time::sleep;
 
+use crate::cli::credentials::Credentials;
 use crate::cli::failure::Failure;
-use crate::cli::security::credentials::Credentials;
 
 /// The pause after all URLs have failed.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);

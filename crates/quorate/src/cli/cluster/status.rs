@@ -22,7 +22,7 @@ use super::{display, doctor};
 use crate::cli::Session;
 use crate::cli::failure::{Failure, TLS_HINT};
 use crate::cli::output::json::Object;
-use crate::cli::output::{Format, Printer, Report, Style, Table, text};
+use crate::cli::output::{Format, Printer, Report, Style, Table, quantity, text};
 use crate::output::note;
 
 const EXAMPLES: &str = "\
@@ -522,7 +522,7 @@ impl State {
             self.endpoint.as_given().to_owned(),
             format!("{:x}", self.id()),
             status.version.clone(),
-            self.data_size(size),
+            self.data_size(quantity::size),
             self.is_leader().to_string(),
             status.is_learner.to_string(),
             status.raft_term.to_string(),
@@ -610,37 +610,11 @@ impl Report for Rows {
     }
 }
 
-/// Formats a size in powers of 1000, as etcdctl does: `25 kB`, `2.1 MB`.
-pub(in crate::cli) fn size(bytes: u64) -> String {
-    const UNITS: [&str; 7] = ["B", "kB", "MB", "GB", "TB", "PB", "EB"];
-
-    if bytes < 1000 {
-        return format!("{bytes} B");
-    }
-
-    let power = bytes.ilog(1000);
-    let scale = 1000_u64.pow(power);
-    let unit = UNITS[power as usize];
-
-    // Only a value below ten has a decimal digit.
-    let tenths = divide_rounded(bytes, scale / 10);
-    if tenths < 100 {
-        format!("{}.{} {unit}", tenths / 10, tenths % 10)
-    } else {
-        format!("{} {unit}", divide_rounded(bytes, scale))
-    }
-}
-
-/// Divides, and rounds to the nearest integer.
-fn divide_rounded(dividend: u64, divisor: u64) -> u64 {
-    dividend.saturating_add(divisor / 2) / divisor
-}
-
 #[cfg(test)]
 mod tests {
     use quorate_client::message::StatusResponse;
 
-    use super::{Rows, State, size};
+    use super::{Rows, State};
     use crate::cli::output::{Format, Printer, Style};
 
     /// Scripts rely on the field positions of the simple format, so that format must not gain a
@@ -663,17 +637,5 @@ mod tests {
         assert_eq!(shown(Format::Simple), "h:1, 0, 3.6.4, 0 B, false, false, 0, 0, 0, \n");
         let table = shown(Format::Table);
         assert!(table.contains("| 0/0        | 0       | 0 B  | 0.1.0 (0.1) |"), "{table}");
-    }
-
-    #[test]
-    fn sizes_are_short() {
-        assert_eq!(size(0), "0 B");
-        assert_eq!(size(999), "999 B");
-        assert_eq!(size(1000), "1.0 kB");
-        assert_eq!(size(20_480), "20 kB");
-        assert_eq!(size(45_056), "45 kB");
-        assert_eq!(size(2_097_152), "2.1 MB");
-        assert_eq!(size(9_960_000), "10 MB");
-        assert_eq!(size(1 << 63), "9.2 EB");
     }
 }

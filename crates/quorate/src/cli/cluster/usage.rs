@@ -18,9 +18,8 @@ use super::move_leader;
 use super::status::{cause, valid_endpoints};
 use crate::cli::failure::Failure;
 use crate::cli::output::json::Object;
-use crate::cli::output::{Format, Report, Style, Table, cell, text};
-use crate::cli::queue;
-use crate::cli::{Session, kv};
+use crate::cli::output::{Format, Report, Style, Table, cell, quantity, text};
+use crate::cli::{Session, argument};
 use crate::output::note;
 
 const DU_EXAMPLES: &str = "\
@@ -71,7 +70,7 @@ pub(crate) struct Du {
 
 impl Du {
     pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
-        let prefix = kv::bytes(self.prefix.unwrap_or_default());
+        let prefix = argument::bytes(self.prefix.unwrap_or_default());
         let usage = session.client.usage(prefix, self.depth, self.limit).await?;
         session.print(&usage)?;
 
@@ -197,7 +196,7 @@ impl Report for UsageResponse {
             [name, usage.keys.to_string(), size(usage.live_bytes), size(usage.history_bytes)]
         });
         let topics = named_topics(self, style).into_iter().map(|NamedTopic { name, topic }| {
-            [name, queue::in_words(topic.messages), size(topic.usage), "-".to_owned()]
+            [name, quantity::messages(topic.messages), size(topic.usage), "-".to_owned()]
         });
 
         Some(Table::new(["PREFIX", "KEYS", "LIVE", "HISTORY"], rows.chain(topics)))

@@ -8,10 +8,10 @@ use clap::builder::NonEmptyStringValueParser;
 use quorate_client::message::KeyValue;
 use quorate_client::{Election, Lock};
 
-use super::signals::Signals;
-use super::{Holder, hold, lease, lost, pair_of};
+use super::{Holder, hold, lost, pair_of};
 use crate::cli::failure::Failure;
-use crate::cli::{Session, kv};
+use crate::cli::signals::Signals;
+use crate::cli::{Session, argument};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -39,7 +39,7 @@ pub(crate) struct Elect {
     listen: bool,
 
     /// Time after which an unreachable leader is replaced, in seconds or with a unit
-    #[arg(long, value_parser = lease::parse_ttl, default_value_t = Lock::TTL_DEFAULT)]
+    #[arg(long, value_parser = argument::parse_ttl, default_value_t = Lock::TTL_DEFAULT)]
     ttl: i64,
 }
 
@@ -51,7 +51,7 @@ impl Elect {
         }
 
         if let Some(value) = self.value {
-            return campaign(session, &election, kv::bytes(value)).await;
+            return campaign(session, &election, argument::bytes(value)).await;
         }
 
         let mut observer = election.observe().await?;

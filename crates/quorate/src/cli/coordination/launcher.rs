@@ -9,7 +9,6 @@
 
 use std::env;
 use std::ffi::{OsStr, OsString};
-use std::io::{self, ErrorKind};
 use std::os::unix::process::{CommandExt, parent_id};
 use std::process::{self, Command, ExitCode};
 
@@ -18,20 +17,14 @@ use tokio::runtime::Builder;
 
 use super::LOST;
 use super::process::{ProcessTree, Root};
-use super::signals::{self, Signals};
-use crate::cli::failure::Failure;
+use crate::cli::failure::{Failure, cannot_run};
+use crate::cli::signals::{self, Signals};
 
 /// The launcher's first argument. The parent's process id and the command follow it.
 const GUARD_FLAG: &str = "--launch-for-lock";
 
 /// The same for the copy that becomes the command.
 const EXEC_FLAG: &str = "--exec-for-lock";
-
-/// The exit code of a shell for a command that exists, but cannot start.
-const NOT_EXECUTABLE: u8 = 126;
-
-/// The exit code of a shell for a command that does not exist.
-const NOT_FOUND: u8 = 127;
 
 /// The signal that announces the parent's end. It also wakes a launcher that was suspended.
 const PARENT_DEATH: Signal = Signal::CONT;
@@ -140,10 +133,4 @@ async fn guard(parent: u32, program: &OsStr, arguments: &[OsString]) -> Result<u
 
     processes.kill().await;
     Ok(LOST)
-}
-
-/// Returns the failure for a command that cannot start, with the exit code of a shell.
-pub(in crate::cli) fn cannot_run(program: &OsStr, error: &io::Error) -> Failure {
-    let code = if error.kind() == ErrorKind::NotFound { NOT_FOUND } else { NOT_EXECUTABLE };
-    Failure::new(format!("cannot run '{}': {error}", program.display())).with_code(code)
 }

@@ -3,9 +3,9 @@
 use clap::{Args, Subcommand};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use quorate_client::message::{LeaseGrantResponse, LeaseStatus, LeaseTimeToLiveResponse};
-use quorate_config::duration;
 
 use crate::cli::Session;
+use crate::cli::argument::{parse_lease_id, parse_ttl};
 use crate::cli::failure::Failure;
 use crate::cli::output::json::{self, List, Object, base64};
 use crate::cli::output::{Format, Outcome, Printer, Style, Table, cell};
@@ -61,7 +61,7 @@ pub(crate) enum Lease {
 #[derive(Args, Debug)]
 pub(crate) struct Target {
     /// The id of the lease, in hexadecimal
-    #[arg(value_parser = parse_id)]
+    #[arg(value_parser = parse_lease_id)]
     id: i64,
 }
 
@@ -179,46 +179,6 @@ fn ttl_outcome(lease: &LeaseTimeToLiveResponse, shows_keys: bool, style: Style) 
         .field("ttl", ttl)
 }
 
-/// Parses a hexadecimal lease id.
-pub(in crate::cli) fn parse_id(text: &str) -> Result<i64, String> {
-    let form = "a lease id has up to 16 hexadecimal digits; see 'quorate lease list'";
-    u64::from_str_radix(text, 16).map(u64::cast_signed).map_err(|_| form.to_owned())
-}
-
 pub(super) fn format_id(id: i64) -> String {
     format!("{id:016x}")
-}
-
-/// Parses a time to live into seconds. As in etcdctl, a plain number means seconds.
-pub(in crate::cli) fn parse_ttl(text: &str) -> Result<i64, String> {
-    let seconds = text.parse().ok().or_else(|| parse_whole_seconds(text));
-    match seconds {
-        Some(seconds) if seconds > 0 => Ok(seconds),
-        Some(_) | None => {
-            Err("use a positive number of whole seconds, such as 30, 30s or 5m".into())
-        }
-    }
-}
-
-/// Parses a duration with a unit into seconds, unless it has a fraction of a second.
-fn parse_whole_seconds(text: &str) -> Option<i64> {
-    let ttl = duration::parse(text).ok()?;
-    if ttl.subsec_nanos() != 0 {
-        return None;
-    }
-
-    i64::try_from(ttl.as_secs()).ok()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_ttl_is_a_positive_number_of_whole_seconds() {
-        assert_eq!(["5000", "2m", "3000ms"].map(parse_ttl), [Ok(5000), Ok(120), Ok(3)]);
-        for bad in ["", "0", "-1", "1500ms", "soon", "9223372036854776000"] {
-            assert!(parse_ttl(bad).is_err(), "'{bad}' was accepted");
-        }
-    }
 }

@@ -13,10 +13,10 @@ use tokio::time::sleep;
 
 use super::launcher::Launch;
 use super::process::ProcessTree;
-use super::signals::{Signals, interrupted_by};
 use super::{Holder, LOST, hold, launcher, lease, lost, pair_of};
-use crate::cli::Session;
 use crate::cli::failure::Failure;
+use crate::cli::signals::{Signals, interrupted_by};
+use crate::cli::{Session, argument};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -55,7 +55,7 @@ pub(crate) struct Lock {
     command: Vec<OsString>,
 
     /// Time after which an unreachable holder loses the lock, in seconds or with a unit
-    #[arg(long, value_parser = lease::parse_ttl,
+    #[arg(long, value_parser = argument::parse_ttl,
           default_value_t = quorate_client::Lock::TTL_DEFAULT)]
     ttl: i64,
 

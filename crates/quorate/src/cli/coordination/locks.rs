@@ -9,7 +9,7 @@ use serde::Serialize;
 use crate::cli::failure::Failure;
 use crate::cli::output::json::Object;
 use crate::cli::output::{Report, Style, Table, cell, text};
-use crate::cli::{Session, kv};
+use crate::cli::{Session, argument};
 use crate::output::note;
 
 const EXAMPLES: &str = "\
@@ -30,7 +30,7 @@ pub(crate) struct Locks {
 
 impl Locks {
     pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
-        let prefix = kv::bytes(self.prefix.unwrap_or_default());
+        let prefix = argument::bytes(self.prefix.unwrap_or_default());
         let found = session.client.locks(prefix).await?;
         if found.more {
             note("There are more locks; use a longer prefix.");

@@ -6,7 +6,6 @@ pub(super) mod lease;
 pub(super) mod lock;
 pub(super) mod locks;
 mod process;
-pub(super) mod signals;
 
 use quorate_client::message::KeyValue;
 use quorate_client::{LockGuard, Loss};
@@ -14,7 +13,7 @@ use serde::Serialize;
 
 use super::failure::Failure;
 use super::output::{Report, Style, json, line, pair};
-use signals::Signals;
+use super::signals::Signals;
 
 /// The exit code after the loss of a lock or a leadership.
 const LOST: u8 = 125;

@@ -11,8 +11,9 @@ use rustix::process::{Pid, Signal, WaitOptions, getpgid, getpgrp, kill_process, 
 use tokio::signal::unix;
 use tokio::time::{sleep, timeout};
 
-use super::{launcher, signals};
-use crate::cli::failure::Failure;
+use super::launcher;
+use crate::cli::failure::{Failure, cannot_run};
+use crate::cli::signals;
 
 /// The time after which SIGKILL is repeated, for processes that were forked in the meantime.
 const KILL_INTERVAL: Duration = Duration::from_millis(10);
@@ -59,8 +60,7 @@ impl ProcessTree {
         }
         let descendants = Descendants::from_now();
 
-        let child =
-            command.spawn().map_err(|error| launcher::cannot_run(command.get_program(), &error))?;
+        let child = command.spawn().map_err(|error| cannot_run(command.get_program(), &error))?;
         let root = Pid::from_child(&child);
 
         Ok(Self {

@@ -14,7 +14,7 @@ use crate::cli::output::json::{Pairs, Response, is_default};
 use crate::cli::output::{
     Report, Style, Table, cell, confirm, is_interactive, pair, pairs_table, text,
 };
-use crate::cli::{Session, kv};
+use crate::cli::{Session, argument, kv};
 use crate::output::note;
 
 const EXAMPLES: &str = "\
@@ -86,7 +86,7 @@ impl Delete {
         self.check_range(session).await?;
         self.check_everything(session).await?;
 
-        let key = kv::bytes(self.key.clone());
+        let key = argument::bytes(self.key.clone());
         let response = session.client.delete(key, self.delete_options()).await?;
         session.print(&response)
     }
@@ -126,7 +126,7 @@ impl Delete {
 
     /// Prints the number and the names of the keys that the command would delete.
     async fn list_keys(&self, session: &Session) -> Result<(), Failure> {
-        let key = kv::bytes(self.key.clone());
+        let key = argument::bytes(self.key.clone());
         let found = session.client.get(key, self.range_options().keys_only()).await?;
         session.print(&Selected(found))
     }

@@ -10,11 +10,11 @@ use quorate_client::{RangeOptions, SortBy, SortOrder};
 use quorate_config::duration;
 use serde::Serialize;
 
-use super::moment::{DatedRevision, Moment};
 use crate::cli::failure::Failure;
+use crate::cli::moment::{DatedRevision, Moment};
 use crate::cli::output::json::{Pairs, Response, is_default};
 use crate::cli::output::{Report, Style, Table, line, pair, pairs_table, text};
-use crate::cli::{Session, kv};
+use crate::cli::{Session, argument, kv};
 use crate::output::note;
 
 const EXAMPLES: &str = "\
@@ -146,7 +146,7 @@ impl Get {
 
         let options = self.range_options();
         let show = self.show();
-        let response = session.client.get(kv::bytes(self.key), options).await?;
+        let response = session.client.get(argument::bytes(self.key), options).await?;
 
         // The hint is for interactive use. Scripts get no output, as with etcdctl.
         let has_no_output = response.kvs.is_empty() && !self.count_only;

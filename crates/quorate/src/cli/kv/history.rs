@@ -12,7 +12,7 @@ use serde::Serialize;
 use crate::cli::failure::Failure;
 use crate::cli::output::json::{List, Object};
 use crate::cli::output::{Format, Report, Style, Table, cell, text};
-use crate::cli::{Session, kv};
+use crate::cli::{Session, argument};
 use crate::output::note;
 
 const EXAMPLES: &str = "\
@@ -48,7 +48,7 @@ impl History {
             return Err(Failure::new("the key is empty; use a key of at least one byte"));
         }
 
-        let (events, compacted) = session.client.history(kv::bytes(self.key)).await?;
+        let (events, compacted) = session.client.history(argument::bytes(self.key)).await?;
         if compacted > 0 {
             note(&format!("The history before revision {compacted} is compacted."));
         }

@@ -5,7 +5,6 @@ pub(super) mod compact;
 pub(super) mod delete;
 pub(super) mod get;
 pub(super) mod history;
-pub(super) mod moment;
 pub(super) mod put;
 pub(super) mod repl;
 pub(super) mod txn;
@@ -15,12 +14,9 @@ use std::ffi::OsString;
 
 use bytes::Bytes;
 
-/// Returns the end of a range. The empty end selects a single key.
-fn range_end(argument: Option<OsString>) -> Bytes {
-    argument.map(bytes).unwrap_or_default()
-}
+use super::argument;
 
-/// Returns the raw bytes of an argument. Keys and values need not be UTF-8.
-pub(super) fn bytes(argument: OsString) -> Bytes {
-    argument.into_encoded_bytes().into()
+/// Returns the end of a range. The empty end selects a single key.
+fn range_end(end: Option<OsString>) -> Bytes {
+    end.map(argument::bytes).unwrap_or_default()
 }

@@ -8,12 +8,11 @@ use quorate_client::{Operation, PutOptions, Txn};
 use quorate_command::json::{self, JsonError};
 use serde::Serialize;
 
-use crate::cli::coordination::lease;
 use crate::cli::failure::Failure;
 use crate::cli::input::{self, REQUEST_BYTES_MAX};
 use crate::cli::output::json::Object;
 use crate::cli::output::{self, Report, Style, Table, pair, pairs_table, text};
-use crate::cli::{Session, kv};
+use crate::cli::{Session, argument};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -51,11 +50,11 @@ pub(crate) struct Put {
     prev_kv: bool,
 
     /// Delete the key when this lease ends; the id is hexadecimal
-    #[arg(long, value_name = "ID", value_parser = lease::parse_id)]
+    #[arg(long, value_name = "ID", value_parser = argument::parse_lease_id)]
     lease: Option<i64>,
 
     /// Attach the key to a new lease with this time to live, in seconds or with a unit
-    #[arg(long, value_parser = lease::parse_ttl, conflicts_with = "lease")]
+    #[arg(long, value_parser = argument::parse_ttl, conflicts_with = "lease")]
     ttl: Option<i64>,
 }
 
@@ -65,12 +64,12 @@ impl Put {
             return self.put_all(session, json).await;
         }
 
-        let key = kv::bytes(self.key.clone().unwrap_or_default());
+        let key = argument::bytes(self.key.clone().unwrap_or_default());
         if key.is_empty() {
             return Err(Failure::new("the key is empty; use a key of at least one byte"));
         }
         let value = match self.value.clone() {
-            Some(value) => kv::bytes(value),
+            Some(value) => argument::bytes(value),
             None => input::not_empty("value", "put KEY", REQUEST_BYTES_MAX)?,
         };
 

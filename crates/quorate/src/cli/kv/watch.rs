@@ -14,7 +14,7 @@ use tokio::task::spawn_blocking;
 use crate::cli::failure::Failure;
 use crate::cli::output::json::{self, List, Object, Pair, is_default};
 use crate::cli::output::{Report, Style, pair, text};
-use crate::cli::{Session, kv};
+use crate::cli::{Session, argument, kv};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -81,7 +81,7 @@ impl Watch {
             options = options.prev_kv();
         }
 
-        let mut watch = session.client.watch(kv::bytes(self.key), options).await?;
+        let mut watch = session.client.watch(argument::bytes(self.key), options).await?;
         loop {
             let changes = watch.next().await?;
             match &self.exec {

@@ -21,7 +21,7 @@ use crate::cli::Session;
 use crate::cli::cluster::status::{State, Statuses, fetch_statuses};
 use crate::cli::failure::Failure;
 use crate::cli::options::ClientOptions;
-use crate::cli::snapshot::progress_bar;
+use crate::cli::output::progress::progress_bar;
 use crate::output::note;
 
 /// The disk space that a download leaves free, because etcd may write to the same disk.

@@ -5,6 +5,8 @@
 //! written while it is serialized.
 
 pub(super) mod json;
+pub(super) mod progress;
+pub(super) mod quantity;
 mod table;
 
 use std::io::{self, IsTerminal, Write};

@@ -6,10 +6,10 @@ use clap::Args;
 use quorate_client::NackOptions;
 use quorate_config::duration;
 
-use super::txn_error::Reporter;
 use crate::cli::Session;
 use crate::cli::failure::Failure;
 use crate::cli::output::Outcome;
+use crate::cli::txn_error::Reporter;
 
 const ACK_EXAMPLES: &str = "\
 Examples:

@@ -12,9 +12,9 @@ use tokio::sync::Notify;
 
 use super::program::Program;
 use crate::cli::Session;
-use crate::cli::coordination::signals::{self, Signals};
 use crate::cli::failure::Failure;
 use crate::cli::output::Outcome;
+use crate::cli::signals::{self, Signals};
 use crate::output::note;
 
 /// The number of programs whose open files fit into the lowest usual limit, which is 256.

@@ -12,7 +12,6 @@ mod send;
 mod settings;
 mod take;
 mod topic;
-pub(crate) mod txn_error;
 
 use super::output::{Outcome, Table};
 pub(super) use deliveries::{Ack, Extend, Nack};
@@ -28,9 +27,4 @@ fn count_outcome(field: &'static str, heading: &str, count: u64) -> Outcome {
     Outcome::new(None, [count.to_string()])
         .field(field, count)
         .with_table(Table::single(heading, count))
-}
-
-/// Returns a number of messages in words, such as `1 message`.
-pub(super) fn in_words(count: u64) -> String {
-    if count == 1 { "1 message".to_owned() } else { format!("{count} messages") }
 }

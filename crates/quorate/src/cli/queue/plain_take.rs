@@ -13,9 +13,9 @@ use quorate_client::{Client, Worker};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
-use crate::cli::coordination::signals::{Signals, interrupted_by};
 use crate::cli::failure::Failure;
 use crate::cli::output::write;
+use crate::cli::signals::{Signals, interrupted_by};
 use crate::output::note;
 
 /// The visibility timeout of the messages. If the command is killed, they return after this time.

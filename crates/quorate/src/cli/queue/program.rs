@@ -18,10 +18,8 @@ use tokio::signal::unix;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use super::txn_error;
-use crate::cli::coordination::launcher::cannot_run;
-use crate::cli::coordination::signals;
-use crate::cli::failure::Failure;
+use crate::cli::failure::{Failure, cannot_run};
+use crate::cli::{signals, txn_error};
 
 /// The exit status of a permanent failure, which is `EX_DATAERR` in `sysexits.h`.
 const PERMANENT_FAILURE: i32 = 65;

@@ -5,9 +5,10 @@ use indicatif::{ProgressBar, ProgressStyle};
 use quorate_client::Client;
 use quorate_client::message::RedriveResponse;
 
-use super::{MESSAGES_MAX, count_outcome, in_words};
+use super::{MESSAGES_MAX, count_outcome};
 use crate::cli::Session;
 use crate::cli::failure::Failure;
+use crate::cli::output::quantity;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -58,7 +59,10 @@ impl Redrive {
 
             let size = batch_size(total - sum.moved);
             let batch = client.redrive(&self.topic, sum.last_id, size).await.map_err(|cause| {
-                Failure::new(format!("the command stopped after {}: {cause}", in_words(sum.moved)))
+                Failure::new(format!(
+                    "the command stopped after {}: {cause}",
+                    quantity::messages(sum.moved)
+                ))
             })?;
             sum = RedriveResponse { moved: sum.moved + batch.moved, ..batch };
         }

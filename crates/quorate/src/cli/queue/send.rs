@@ -11,7 +11,7 @@ use quorate_server::MESSAGE_BYTES_MAX;
 
 use crate::cli::failure::Failure;
 use crate::cli::output::{Outcome, Table};
-use crate::cli::{Session, input, kv};
+use crate::cli::{Session, argument, input};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -73,5 +73,5 @@ fn read_messages(arguments: Vec<OsString>) -> Result<Vec<Bytes>, Failure> {
         return Ok(vec![input::not_empty("message", "send TOPIC", MESSAGE_BYTES_MAX)?]);
     }
 
-    Ok(arguments.into_iter().map(kv::bytes).collect())
+    Ok(arguments.into_iter().map(argument::bytes).collect())
 }

@@ -2,14 +2,14 @@
 
 use clap::{Args, Subcommand};
 
+use super::count_outcome;
 use super::list::List;
 use super::purge::Purge;
 use super::redrive::Redrive;
 use super::settings::{Create, Update};
-use super::{count_outcome, in_words};
 use crate::cli::Session;
 use crate::cli::failure::Failure;
-use crate::cli::output::{confirm, is_interactive};
+use crate::cli::output::{confirm, is_interactive, quantity};
 
 const DELETE_EXAMPLES: &str = "\
 Examples:
@@ -81,6 +81,6 @@ impl Delete {
         };
 
         let count = topic.length + topic.delayed + topic.in_flight + topic.dead;
-        Ok(format!("Delete the topic '{name}', which has {}?", in_words(count)))
+        Ok(format!("Delete the topic '{name}', which has {}?", quantity::messages(count)))
     }
 }

@@ -1,8 +1,7 @@
-//! Certificates, users and roles, and the credentials of the client commands.
+//! The commands for certificates, users and roles.
 
 pub(super) mod auth;
 pub(super) mod certs;
-pub(super) mod credentials;
 pub(super) mod role;
 pub(super) mod user;
 

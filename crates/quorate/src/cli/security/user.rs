@@ -5,8 +5,8 @@ use quorate_client::Client;
 use quorate_client::message::Permission;
 
 use super::EXIT_CODES;
-use super::credentials::{Secret, parse_boolean, prompt};
 use super::role;
+use crate::cli::credentials::{Secret, parse_boolean, prompt};
 use crate::cli::failure::Failure;
 use crate::cli::output::Outcome;
 use crate::cli::output::json::Object;

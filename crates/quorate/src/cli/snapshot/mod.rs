@@ -1,30 +1,24 @@
 //! `snapshot`: backup and restore.
 
-mod keep;
-mod part;
-pub(super) mod replay;
 mod restore;
 mod salvage;
-pub(super) mod save;
+mod save;
 mod status;
+mod verify;
 
-use std::fs::File;
-use std::io::{self, Read, Seek, SeekFrom};
 use std::path::Path;
-use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use indicatif::{ProgressBar, ProgressStyle};
+use quorate_backup::HashCheck;
 use quorate_backup::continuous::is_archive;
 use quorate_backup::data_dir::reject_member_directory;
-use quorate_backup::{Backup, HashCheck, Scratch};
 use quorate_os::MEMORY_LIMIT_VARIABLE;
 use quorate_server::Memory;
-pub(super) use save::progress_bar;
 
-use self::replay::KeyFile;
+use super::backup::archive::KeyFile;
+use super::environment::variable;
 use super::failure::Failure;
-use super::options::{ClientOptions, WithOptions, variable};
+use super::options::{ClientOptions, WithOptions};
 
 /// Back up and restore the cluster
 #[derive(Debug, Subcommand)]
@@ -94,61 +88,6 @@ impl ReadOptions {
         let check = if skips_hash { HashCheck::Skip } else { HashCheck::Verify };
         Ok(Source::File { path: location, check })
     }
-}
-
-/// Reads and verifies a backup, and shows the progress. Fails if any of its data is missing.
-pub(super) fn load_file(
-    path: &Path,
-    check: HashCheck,
-    scratch: &Scratch,
-) -> Result<Backup, Failure> {
-    let backup = load_remains(path, check, scratch)?;
-    backup
-        .check_complete()
-        .map_err(|error| Failure::new(format!("{}: {error}", path.display())))?;
-    Ok(backup)
-}
-
-/// Works like [`load_file`], but the result may be incomplete.
-fn load_remains(path: &Path, check: HashCheck, scratch: &Scratch) -> Result<Backup, Failure> {
-    let bar = progress_bar();
-    let loaded = Backup::load_with(path, check, scratch, |file, bytes| {
-        bar.set_length(bytes);
-        WithProgress { file, bar: bar.clone() }
-    });
-
-    bar.finish_and_clear();
-    loaded.map_err(Failure::new)
-}
-
-/// A file whose offset is the position of a progress bar. indicatif's own reader never moves the
-/// bar back, but the load begins with the end of the file.
-struct WithProgress {
-    file: File,
-    bar: ProgressBar,
-}
-
-impl Read for WithProgress {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        self.file.read(buffer).inspect(|count| self.bar.inc(*count as u64))
-    }
-}
-
-impl Seek for WithProgress {
-    fn seek(&mut self, target: SeekFrom) -> io::Result<u64> {
-        self.file.seek(target).inspect(|offset| self.bar.set_position(*offset))
-    }
-}
-
-/// Runs work of unknown length, and shows its time if stderr is a terminal.
-fn with_spinner<T>(activity: &'static str, work: impl FnOnce() -> T) -> T {
-    let style = ProgressStyle::with_template("{msg}, {elapsed}").expect("the template is valid");
-    let spinner = ProgressBar::new_spinner().with_style(style).with_message(activity);
-    spinner.enable_steady_tick(Duration::from_secs(1));
-
-    let result = work();
-    spinner.finish_and_clear();
-    result
 }
 
 impl Snapshot {

@@ -12,10 +12,12 @@ use quorate_config::Configuration;
 use quorate_node::internal::Platform;
 use quorate_server::ServerConfig;
 
-use super::{BACKUP_HELP, ReadOptions, Source, load_remains, with_spinner};
+use super::{BACKUP_HELP, ReadOptions, Source};
+use crate::cli::backup::load::load_remains;
 use crate::cli::failure::Failure;
-use crate::cli::kv::moment::{DatedRevision, Moment};
+use crate::cli::moment::{DatedRevision, Moment};
 use crate::cli::output::Outcome;
+use crate::cli::output::progress::with_spinner;
 
 const EXAMPLES: &str = "\
 Examples:

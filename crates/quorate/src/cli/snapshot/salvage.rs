@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use quorate_backup::data_dir::find_files;
 
-use super::part::PartFile;
+use crate::cli::backup::part::PartFile;
 use crate::cli::failure::Failure;
 use crate::cli::output::{Outcome, Printer};
 

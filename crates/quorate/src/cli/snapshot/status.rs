@@ -7,9 +7,11 @@ use clap::Args;
 use quorate_backup::{Backup, BackupInfo, Scratch, hash_kv};
 use quorate_config::duration;
 
-use super::{BACKUP_HELP, ReadOptions, Source, load_file};
-use crate::cli::cluster::status::size;
+use super::verify::verify;
+use super::{BACKUP_HELP, ReadOptions, Source};
+use crate::cli::backup::load::load_file;
 use crate::cli::failure::Failure;
+use crate::cli::output::quantity::size;
 use crate::cli::output::{Outcome, Printer, Table};
 use crate::output::note;
 
@@ -60,7 +62,7 @@ impl Status {
                 }
                 printer.print(&summarize(&backup)?)
             }
-            Source::Archive { url } => self.read.key.verify(url, self.max_age, printer).await,
+            Source::Archive { url } => verify(url, &self.read.key, self.max_age, printer).await,
         }
     }
 }

@@ -11,7 +11,7 @@ use super::{keys, progress};
 use crate::cli::failure::Failure;
 use crate::cli::output;
 use crate::cli::output::json::{self, Object};
-use crate::cli::{Session, kv};
+use crate::cli::{Session, argument};
 use crate::output::note;
 
 const EXAMPLES: &str = r#"Examples:
@@ -49,7 +49,7 @@ pub(crate) struct Export {
 
 impl Export {
     pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
-        let prefix = kv::bytes(self.prefix.unwrap_or_default());
+        let prefix = argument::bytes(self.prefix.unwrap_or_default());
         let stripped_bytes = if self.strip_prefix { prefix.len() } else { 0 };
         let mut pairs = Pairs::of_prefix(&session.client, &prefix, self.rev);
 

@@ -25,13 +25,14 @@ use super::pairs::{Comparison, Pairs, ReadError, Versions};
 use super::stash::Stash;
 use super::write::{LISTED_MAX, Skipped, Write, Writer};
 use super::{keys, progress};
+use crate::cli::backup::archive::KeyFile;
+use crate::cli::backup::download;
+use crate::cli::backup::load::load_file;
 use crate::cli::failure::Failure;
-use crate::cli::kv::moment::{DatedRevision, Moment, Selected};
+use crate::cli::moment::{DatedRevision, Moment, Selected};
 use crate::cli::output::json::{List, Object};
 use crate::cli::output::{Outcome, Style, cell, confirm};
-use crate::cli::snapshot::replay::KeyFile;
-use crate::cli::snapshot::{load_file, save};
-use crate::cli::{Session, kv};
+use crate::cli::{Session, argument};
 use crate::output::note;
 
 const EXAMPLES: &str = "\
@@ -390,7 +391,7 @@ impl Revert {
         client: &'a Client,
         revision: i64,
     ) -> Result<Comparison<'a>, Failure> {
-        let key = kv::bytes(self.key.clone());
+        let key = argument::bytes(self.key.clone());
 
         let source = if self.from.is_some() {
             Pairs::loaded(client, Vec::new())
@@ -443,7 +444,7 @@ impl Revert {
     /// Loads the archive or the backup file that has the old state, if one does.
     async fn read_backup(&self) -> Result<Option<BackupRange>, Failure> {
         let Some(from) = &self.from else { return Ok(None) };
-        let key = &kv::bytes(self.key.clone());
+        let key = &argument::bytes(self.key.clone());
 
         if is_archive(from) {
             // The restore ends at the requested moment, so its latest revision has the old state.
@@ -569,7 +570,7 @@ fn unused_name(revision: i64) -> String {
 }
 
 async fn save_backup(session: &Session, file: &Path) -> Result<(), Failure> {
-    save::to_file(session, file).await.map_err(|cause| {
+    download::to_file(session, file).await.map_err(|cause| {
         Failure::new(format!(
             "nothing was changed, because the snapshot failed: {cause}. Choose another file with \
              --backup, or continue without one with --no-backup"

@@ -10,11 +10,10 @@ use clap::Args;
 use quorate_client::{Condition, PutOptions, QueueTxn, TxnFailure};
 
 use self::steps::Steps;
-use crate::cli::coordination::lease;
 use crate::cli::failure::Failure;
 use crate::cli::input::{self, REQUEST_BYTES_MAX};
-use crate::cli::queue::txn_error::Reporter;
-use crate::cli::{Session, kv};
+use crate::cli::txn_error::Reporter;
+use crate::cli::{Session, argument};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -57,7 +56,7 @@ pub(crate) struct Txn {
     success: Steps,
 
     /// Attach the keys of --put to this lease; the id is hexadecimal
-    #[arg(long, value_name = "ID", value_parser = lease::parse_id, requires = "put")]
+    #[arg(long, value_name = "ID", value_parser = argument::parse_lease_id, requires = "put")]
     lease: Option<i64>,
 
     /// An operation that runs otherwise; may be repeated
@@ -109,7 +108,8 @@ impl Txn {
         let failure: Vec<_> =
             self.failure.iter().map(|text| parse(text)).collect::<Result<_, _>>()?;
 
-        let missing = self.if_missing.iter().cloned().map(kv::bytes).map(Condition::is_missing);
+        let missing =
+            self.if_missing.iter().cloned().map(argument::bytes).map(Condition::is_missing);
         let txn = quorate_client::Txn::new().when(self.conditions.clone()).when(missing);
         Ok(txn.and_then(success).or_else(failure))
     }
@@ -136,7 +136,7 @@ impl Txn {
             let topic = topic.to_str().ok_or_else(|| {
                 Failure::usage("the topic of --send is not UTF-8; use --send TOPIC MESSAGE")
             })?;
-            txn = txn.append(topic, [kv::bytes(message.clone())]);
+            txn = txn.append(topic, [argument::bytes(message.clone())]);
         }
 
         Ok(txn)

@@ -7,8 +7,8 @@ use bytes::Bytes;
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches, value_parser};
 use quorate_client::{Operation, PutOptions};
 
+use crate::cli::argument;
 use crate::cli::failure::Failure;
-use crate::cli::kv;
 
 /// The operations that run if all conditions hold, by their positions on the command line.
 ///
@@ -72,7 +72,10 @@ impl FromArgMatches for Steps {
             steps.insert(position, Step::Then(text));
         }
         for [(position, key), (_, value)] in values::<OsString>(matches, "put").as_chunks().0 {
-            let put = Step::Put { key: kv::bytes(key.clone()), value: kv::bytes(value.clone()) };
+            let put = Step::Put {
+                key: argument::bytes(key.clone()),
+                value: argument::bytes(value.clone()),
+            };
             steps.insert(*position, put);
         }
 

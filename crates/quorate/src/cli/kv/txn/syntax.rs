@@ -6,7 +6,7 @@ use quorate_client::{
 };
 use quorate_command::{Token, quoted, words};
 
-use crate::cli::coordination::lease;
+use crate::cli::argument;
 use crate::cli::failure::Failure;
 use crate::cli::kv::delete::{EVERYTHING_NEEDS_FLAG, RANGE_NEEDS_FLAG};
 
@@ -86,7 +86,7 @@ fn parse_operand(field: &str, value: &str) -> Result<Operand, String> {
         "version" | "ver" => Ok(Operand::Version(number()?)),
         "create" | "c" => Ok(Operand::CreateRevision(number()?)),
         "mod" | "m" => Ok(Operand::ModRevision(number()?)),
-        "lease" => Ok(Operand::Lease(lease::parse_id(value)?)),
+        "lease" => Ok(Operand::Lease(argument::parse_lease_id(value)?)),
         other => Err(format!("'{other}' is unknown; use value, version, create, mod or lease")),
     }
 }
@@ -99,7 +99,7 @@ enum Syntax {
     Put {
         key: String,
         value: String,
-        #[arg(long, default_value = "0", value_parser = lease::parse_id)]
+        #[arg(long, default_value = "0", value_parser = argument::parse_lease_id)]
         lease: i64,
     },
     Get(Keys),

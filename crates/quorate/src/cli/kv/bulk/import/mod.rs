@@ -18,7 +18,7 @@ use super::keys;
 use super::write::{Write, Writer};
 use crate::cli::failure::Failure;
 use crate::cli::output::Outcome;
-use crate::cli::{Session, kv};
+use crate::cli::{Session, argument};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -57,7 +57,7 @@ impl Import {
     pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
         let is_piped = self.file.as_os_str() == "-";
         let name = if is_piped { "standard input".into() } else { self.file.to_string_lossy() };
-        let prefix = kv::bytes(self.prefix.unwrap_or_default());
+        let prefix = argument::bytes(self.prefix.unwrap_or_default());
         let source = Source::check(&self.file, prefix).map_err(|cause| {
             Failure::new(format!(
                 "{name}: {cause}; nothing was imported. See 'quorate export --help'"

@@ -13,7 +13,7 @@ use serde::Serialize;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-use crate::cli::failure::Failure;
+use super::failure::Failure;
 use crate::output::note;
 
 /// The error for a text that is no moment.
@@ -33,7 +33,7 @@ pub(crate) enum Moment {
 
 /// A revision with its recorded time. Commands print it, so that a user can notice a wrong clock.
 #[derive(Clone, Debug, Serialize)]
-pub(in crate::cli) struct DatedRevision {
+pub(super) struct DatedRevision {
     revision: i64,
     time: Option<String>,
 }
@@ -61,10 +61,10 @@ impl fmt::Display for DatedRevision {
 
 /// The revision of a moment in a running cluster.
 #[derive(Debug, Default)]
-pub(in crate::cli) struct Selected {
-    pub(in crate::cli) revision: i64,
+pub(super) struct Selected {
+    pub(super) revision: i64,
     /// The same revision with its time, if the moment is a time.
-    pub(in crate::cli) point: Option<DatedRevision>,
+    pub(super) point: Option<DatedRevision>,
 }
 
 impl FromStr for Moment {
@@ -92,7 +92,7 @@ impl Moment {
 
     /// Returns the revision of this moment in a running cluster, and prints the choice for a time.
     /// Fails if a time is ambiguous, or lies before the cluster's history.
-    pub(in crate::cli) async fn select(self, client: &Client) -> Result<Selected, Failure> {
+    pub(super) async fn select(self, client: &Client) -> Result<Selected, Failure> {
         let time = match self {
             Self::Revision(revision) => return Ok(Selected { revision, point: None }),
             Self::Time(time) => time,

@@ -21,7 +21,7 @@ const OWNER_ONLY: u32 = 0o600;
 
 /// A partial backup. Dropping it without [`Self::finish`] removes its file.
 #[derive(Debug)]
-pub(super) struct PartFile {
+pub(in crate::cli) struct PartFile {
     file: File,
     part: PathBuf,
     target: PathBuf,
@@ -31,7 +31,7 @@ pub(super) struct PartFile {
 impl PartFile {
     /// Creates the partial file for `target`, which may exist only with `overwrites`. Fails if
     /// another command is writing to the same target.
-    pub(super) fn create(target: &Path, overwrites: bool) -> Result<Self, Failure> {
+    pub(in crate::cli) fn create(target: &Path, overwrites: bool) -> Result<Self, Failure> {
         check_target(target, overwrites)?;
 
         let shown = target.display();
@@ -51,18 +51,18 @@ impl PartFile {
         }
     }
 
-    pub(super) const fn file(&self) -> &File {
+    pub(in crate::cli) const fn file(&self) -> &File {
         &self.file
     }
 
     /// Describes a failed write.
-    pub(super) fn failure(&self, error: &io::Error) -> Failure {
+    pub(in crate::cli) fn failure(&self, error: &io::Error) -> Failure {
         failure(&self.part, error)
     }
 
     /// Makes the backup durable under its final name. If the file with that name is kept instead
     /// of being replaced, returns its new name.
-    pub(super) fn finish(self) -> Result<Option<String>, Failure> {
+    pub(in crate::cli) fn finish(self) -> Result<Option<String>, Failure> {
         sync_shared_file(&self.file).map_err(|error| self.failure(&error))?;
 
         // The target may have appeared during the download.

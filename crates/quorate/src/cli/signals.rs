@@ -6,7 +6,7 @@ use std::task::Poll;
 use rustix::process::Signal;
 use tokio::signal::unix::{self, SignalKind};
 
-use crate::cli::failure::Failure;
+use super::failure::Failure;
 
 /// The signals that users and supervisors send, and that end a process by default.
 const CAUGHT: [Signal; 6] =
@@ -16,7 +16,7 @@ const CAUGHT: [Signal; 6] =
 const EXIT_CODE_BASE: i32 = 128;
 
 /// The installed handlers. A signal that arrives between two calls of [`Self::next`] is kept.
-pub(in crate::cli) struct Signals {
+pub(super) struct Signals {
     handlers: Vec<Handler>,
 }
 
@@ -28,7 +28,7 @@ struct Handler {
 
 impl Signals {
     /// Installs the handlers. Ignored signals remain ignored, which `nohup` relies on.
-    pub(in crate::cli) fn catch() -> Result<Self, Failure> {
+    pub(super) fn catch() -> Result<Self, Failure> {
         let mut handlers = Vec::new();
         for signal in CAUGHT {
             if !quorate_os::is_ignored(signal) {
@@ -40,7 +40,7 @@ impl Signals {
     }
 
     /// Waits for the next signal. If the call is cancelled, no signal is lost.
-    pub(in crate::cli) async fn next(&mut self) -> Signal {
+    pub(super) async fn next(&mut self) -> Signal {
         poll_fn(|context| {
             for handler in &mut self.handlers {
                 if handler.stream.poll_recv(context).is_ready() {
@@ -55,17 +55,17 @@ impl Signals {
 }
 
 /// Installs the handler for one signal, which replaces its default action.
-pub(in crate::cli) fn catch(signal: Signal) -> Result<unix::Signal, Failure> {
+pub(super) fn catch(signal: Signal) -> Result<unix::Signal, Failure> {
     unix::signal(SignalKind::from_raw(signal.as_raw()))
         .map_err(|error| Failure::new(format!("cannot install a signal handler: {error}")))
 }
 
 /// Returns the failure that ends a command as if this signal had ended it.
-pub(in crate::cli) fn interrupted_by(signal: Signal) -> Failure {
+pub(super) fn interrupted_by(signal: Signal) -> Failure {
     Failure::silent(exit_code(signal.as_raw()))
 }
 
 /// Returns the exit code that a shell reports for a process that this signal has ended.
-pub(in crate::cli) fn exit_code(signal: i32) -> u8 {
+pub(super) fn exit_code(signal: i32) -> u8 {
     u8::try_from(EXIT_CODE_BASE + signal).unwrap_or(u8::MAX)
 }

@@ -9,12 +9,12 @@ use std::path::PathBuf;
 use clap::Args;
 use quorate_client::{Options, Tls, TlsConfig};
 
-use crate::cli::failure::Failure;
-use crate::cli::options::{VARIABLE_PREFIXES, variable};
+use super::environment::{VARIABLE_PREFIXES, variable};
+use super::failure::Failure;
 
 /// A text that `Debug` hides.
 #[derive(Clone)]
-pub(in crate::cli) struct Secret(String);
+pub(super) struct Secret(String);
 
 impl Secret {
     pub(super) fn as_str(&self) -> &str {
@@ -37,10 +37,10 @@ impl fmt::Debug for Secret {
 // Explicit ids keep these flags apart from the commands' own arguments.
 #[derive(Args, Clone, Debug, Default)]
 #[command(next_help_heading = "TLS and login (etcdctl's ETCDCTL_… variables also work)")]
-pub(in crate::cli) struct Credentials {
+pub(super) struct Credentials {
     /// A client's folder from 'quorate certs' [env: QUORATE_CLIENT_CERTS]
     #[arg(id = "client_certs", long = "certs", value_name = "DIR")]
-    pub(in crate::cli) certs: Option<PathBuf>,
+    pub(super) certs: Option<PathBuf>,
 
     /// CAs that verify the members [env: QUORATE_CACERT] [default: the system's CAs]
     #[arg(long, value_name = "FILE")]
@@ -81,7 +81,7 @@ pub(in crate::cli) struct Credentials {
 impl Credentials {
     /// Fills unset options from `other`. A folder replaces the files of `other`, and a user or a
     /// token replaces both its user and its token.
-    pub(in crate::cli) fn or(self, mut other: Self) -> Self {
+    pub(super) fn or(self, mut other: Self) -> Self {
         if self.certs.is_some() {
             other.cacert = None;
             other.cert = None;
@@ -116,7 +116,7 @@ impl Credentials {
     }
 
     /// Reads the variables, the files and a missing password, and adds the result to `options`.
-    pub(in crate::cli) fn apply(self, mut options: Options) -> Result<Options, Failure> {
+    pub(super) fn apply(self, mut options: Options) -> Result<Options, Failure> {
         let credentials = self.or_variables()?;
 
         if let Some(config) = credentials.tls_config()? {
@@ -128,7 +128,7 @@ impl Credentials {
     }
 
     /// Fills unset options from the variables. Each prefix takes precedence over the later ones.
-    pub(in crate::cli) fn or_variables(mut self) -> Result<Self, Failure> {
+    pub(super) fn or_variables(mut self) -> Result<Self, Failure> {
         for prefix in VARIABLE_PREFIXES {
             let variables = Self::from_variables(prefix)?;
             self = self.or(variables);
@@ -137,7 +137,7 @@ impl Credentials {
     }
 
     /// Adds the user or the token to `options`, and prompts for a missing password.
-    pub(in crate::cli) fn add_login(self, options: Options) -> Result<Options, Failure> {
+    pub(super) fn add_login(self, options: Options) -> Result<Options, Failure> {
         if let Some(Secret(token)) = self.auth_jwt_token {
             if self.user.is_some() || self.password.is_some() {
                 return Err(Failure::usage(
@@ -187,7 +187,7 @@ impl Credentials {
     }
 
     /// Returns the TLS settings, if any option requests TLS.
-    pub(in crate::cli) fn tls_config(&self) -> Result<Option<TlsConfig>, Failure> {
+    pub(super) fn tls_config(&self) -> Result<Option<TlsConfig>, Failure> {
         if self.cert.is_some() != self.key.is_some() {
             return Err(Failure::usage("only one of --cert and --key is set; set both"));
         }

@@ -42,7 +42,7 @@ pub(crate) fn presume_invalid() {
 }
 
 /// The writer of the file, in a process that a job has started.
-pub(in crate::cli) struct Reporter {
+pub(super) struct Reporter {
     path: PathBuf,
     topic: OsString,
     delivery: OsString,
@@ -58,7 +58,7 @@ impl Reporter {
     }
 
     /// Returns `None` unless this process is a transaction that should acknowledge its job.
-    pub(in crate::cli) fn for_txn() -> Option<Self> {
+    pub(super) fn for_txn() -> Option<Self> {
         let reporter = Self::of_job()?;
         let arguments = Vec::from_iter(env::args_os());
         reporter.is_meant_by(&arguments).then_some(reporter)
@@ -88,7 +88,7 @@ impl Reporter {
     }
 
     /// Replaces the content of the file. `None` means that the job is acknowledged.
-    pub(in crate::cli) fn report(&self, failure: Option<&TxnFailure>) {
+    pub(super) fn report(&self, failure: Option<&TxnFailure>) {
         let text = match failure {
             Some(TxnFailure::Rejected(cause)) => format!("{REJECTED_MARK}{cause}"),
             Some(TxnFailure::Unconfirmed(cause)) => cause.clone(),
