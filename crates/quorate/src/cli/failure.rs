@@ -2,18 +2,11 @@
 
 use std::ffi::OsStr;
 use std::process::ExitCode;
-use std::time::Duration;
 use std::{fmt, io};
 
-use quorate_client::{Client, Code, Error, ErrorKind, Loss};
-use quorate_server::report::{Check, Finding, Severity, Verdict};
-use tokio::time::timeout;
+use quorate_client::{Code, Error, ErrorKind, Loss};
 
-use super::cluster::survey;
 use crate::output::note;
-
-/// The time for which a failed command looks for the cause. A member waits a second for its peers.
-const DIAGNOSIS_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// The exit code of a shell for a command that exists, but cannot start.
 const NOT_EXECUTABLE: u8 = 126;
@@ -21,7 +14,7 @@ const NOT_EXECUTABLE: u8 = 126;
 /// The exit code of a shell for a command that does not exist.
 const NOT_FOUND: u8 = 127;
 
-pub(super) const TLS_HINT: &str = "check --certs, or --cacert, --cert and --key";
+const TLS_HINT: &str = "check --certs, or --cacert, --cert and --key";
 
 /// A full disk and an exceeded quota have the same error and alarm, but need different fixes.
 const NO_SPACE_HINT: &str = "if a quota is exceeded, delete keys and run 'quorate \
@@ -90,7 +83,7 @@ pub(super) struct Failure {
 
 /// A kind of failure whose cause the members know, but etcd's texts cannot express.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Symptom {
+pub(super) enum Symptom {
     /// A request has received no result.
     Unavailable,
     /// A write was rejected because of an alarm or a full disk.
@@ -110,27 +103,6 @@ impl Symptom {
         } else {
             (has_no_result || error.kind() == Some(ErrorKind::NoLeader))
                 .then_some(Self::Unavailable)
-        }
-    }
-
-    /// Returns the sentences that a finding adds to the failure, if it explains this symptom.
-    fn explain(self, finding: &Finding) -> Option<String> {
-        let is_failure = finding.severity == Severity::Failure;
-        let is_about = |checks: [Check; 2]| checks.contains(&finding.check);
-
-        match self {
-            Self::Unavailable if is_failure && is_about([Check::Quorum, Check::Members]) => {
-                Some(finding.to_string())
-            }
-            Self::NoSpace if is_failure && is_about([Check::Quota, Check::Members]) => {
-                Some(finding.to_string())
-            }
-            Self::Unhealthy
-                if finding.severity > Severity::Advice && finding.check == Check::Members =>
-            {
-                Some(format!("{} Start or remove that member first.", finding.cause))
-            }
-            Self::Unavailable | Self::NoSpace | Self::Unhealthy => None,
         }
     }
 }
@@ -163,19 +135,14 @@ impl Failure {
         Self { code, ..self }
     }
 
-    /// Replaces a general hint by the cause that the cluster's verdict names, if there is one.
-    pub(super) async fn diagnose(self, client: &Client) -> Self {
-        let Some((symptom, text)) = &self.symptom else { return self };
-        let Ok(Ok(survey)) = timeout(DIAGNOSIS_TIMEOUT, survey::cluster_at_endpoints(client)).await
-        else {
-            return self;
-        };
+    pub(super) fn symptom(&self) -> Option<Symptom> {
+        self.symptom.as_ref().map(|(symptom, _)| *symptom)
+    }
 
-        let findings = Verdict::of(&survey.cluster).findings;
-        match findings.iter().find_map(|finding| symptom.explain(finding)) {
-            Some(cause) => Self::new(format!("{text}. {cause}")).with_code(self.code),
-            None => self,
-        }
+    /// Replaces the general hint for a symptom by its cause.
+    pub(super) fn with_cause(self, cause: &str) -> Self {
+        let Some((_, text)) = &self.symptom else { return self };
+        Self::new(format!("{text}. {cause}")).with_code(self.code)
     }
 
     /// Prints the message, if there is one, and returns the exit code.
@@ -225,6 +192,29 @@ impl From<Error> for Failure {
         // A diagnosis never replaces the warning about an unknown outcome.
         let kept = if error.is_outcome_unknown() { text.clone() } else { error.to_string() };
         Self { symptom: symptom.map(|symptom| (symptom, kept)), ..Self::new(text) }
+    }
+}
+
+/// Formats the error of one endpoint, without the prefix "cannot connect to any endpoint".
+pub(super) fn cause(error: &Error) -> String {
+    match error {
+        Error::NotConnected { attempts } if attempts.len() == 1 => {
+            let attempt = &attempts[0];
+            if attempt.is_tls_failure {
+                format!("{attempt}; {TLS_HINT}")
+            } else {
+                attempt.to_string()
+            }
+        }
+        // The conversion adds the suggested fix.
+        Error::Rejected { .. } => Failure::from(error.clone()).to_string(),
+        Error::NotConnected { .. }
+        | Error::Endpoint(_)
+        | Error::Compacted { .. }
+        | Error::Lost(_)
+        | Error::Blocked { .. }
+        | Error::NoAnswer { .. }
+        | Error::OutcomeUnknown { .. } => error.to_string(),
     }
 }
 

@@ -3,6 +3,10 @@
 //! A command sends its requests through a [`Session`] and passes the result to [`Session::print`].
 //! The [`output`] module renders it in one of etcdctl's three formats.
 //!
+//! The commands are in the folders `cluster`, `coordination`, `kv`, `migrate`, `queue`, `security`
+//! and `snapshot`. None of these imports another. The other modules are the helpers that they
+//! share, and import no command.
+//!
 //! `main` flattens [`ClientOptions`] into its arguments and [`ClientCommand`] into its subcommands,
 //! and calls [`run`].
 
@@ -11,6 +15,7 @@ mod backup;
 mod cluster;
 mod coordination;
 mod credentials;
+mod diagnosis;
 mod environment;
 mod failure;
 mod input;
@@ -24,6 +29,7 @@ mod security;
 mod session;
 mod signals;
 mod snapshot;
+mod survey;
 mod txn_error;
 
 use std::process::ExitCode;
@@ -138,7 +144,7 @@ pub(crate) async fn run(before: ClientOptions, command: ClientCommand) -> ExitCo
     let Err(failure) = try_run(before, command, &client).await else { return ExitCode::SUCCESS };
 
     match client.get() {
-        Some(client) => failure.diagnose(client).await.report(),
+        Some(client) => diagnosis::diagnose(failure, client).await.report(),
         None => failure.report(),
     }
 }

@@ -9,10 +9,10 @@ use sha2::{Digest, Sha256};
 
 use super::part::PartFile;
 use crate::cli::Session;
-use crate::cli::cluster::status::{State, cause, fetch_statuses};
-use crate::cli::failure::Failure;
+use crate::cli::failure::{Failure, cause};
 use crate::cli::output::Outcome;
 use crate::cli::output::progress::progress_bar;
+use crate::cli::survey::statuses::{State, fetch_statuses};
 use crate::output::note;
 
 /// Saves a current backup to a new file.

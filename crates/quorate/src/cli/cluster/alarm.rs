@@ -4,7 +4,7 @@ use clap::Subcommand;
 use quorate_client::MemberListOptions;
 use quorate_client::message::{AlarmMember, AlarmResponse, Member};
 
-use super::move_leader::name;
+use super::lookup::name;
 use crate::cli::Session;
 use crate::cli::failure::Failure;
 use crate::cli::output::json::Object;

@@ -14,10 +14,9 @@ use quorate_server::report::{ClusterStatus, Verdict};
 use serde::Serialize;
 use serde_json::Value;
 
-use super::split::{self, Split};
-use super::status::cause;
-use super::survey;
-use crate::cli::failure::Failure;
+use crate::cli::failure::{Failure, cause};
+use crate::cli::survey;
+use crate::cli::survey::split::{self, Split};
 use crate::output::note;
 
 /// The content of the file.

@@ -11,12 +11,12 @@ use quorate_server::report::{
     Check, ClusterStatus, Finding, Quota, Quotas, Severity, Status, Verdict, size,
 };
 
-use super::status::fetch_statuses;
-use super::survey::{self, Survey};
-use super::{bundle, split};
+use super::bundle;
 use crate::cli::Session;
 use crate::cli::failure::Failure;
 use crate::cli::output::Outcome;
+use crate::cli::survey::statuses::fetch_statuses;
+use crate::cli::survey::{self, Survey, split};
 
 const EXAMPLES: &str = "\
 Examples:

@@ -6,10 +6,9 @@ use clap::Args;
 use quorate_config::duration;
 use quorate_server::report::{Event, Events};
 
-use super::survey;
-use crate::cli::Session;
 use crate::cli::failure::Failure;
 use crate::cli::output::Outcome;
+use crate::cli::{Session, survey};
 use crate::output::note;
 
 const EXAMPLES: &str = "\

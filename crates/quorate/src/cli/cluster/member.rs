@@ -8,7 +8,7 @@ use quorate_client::{Client, MemberListOptions};
 use quorate_net::is_tls_url;
 use serde::Serialize;
 
-use super::move_leader::{self, find};
+use super::lookup::{self, find};
 use crate::cli::Session;
 use crate::cli::failure::Failure;
 use crate::cli::output::json::Object;
@@ -219,7 +219,7 @@ fn describe(id: u64, change: &str, header: Option<ResponseHeader>) -> String {
 fn start_variables(name: &str, new: &ApiMember, members: &[ApiMember]) -> String {
     let mut cluster = Vec::new();
     for member in members.iter().filter(|member| member.id != new.id) {
-        let member_name = move_leader::name(members, member.id);
+        let member_name = lookup::name(members, member.id);
         cluster.extend(member.peer_ur_ls.iter().map(|url| format!("{member_name}={url}")));
     }
 

@@ -7,22 +7,22 @@
 use std::time::Duration;
 
 use clap::Args;
-use futures_util::future::join_all;
-use quorate_client::message::{AlarmMember, Member, ResponseHeader, StatusResponse};
-use quorate_client::{Client, Endpoint, Error, MemberListOptions};
+use quorate_client::message::{AlarmMember, Member};
+use quorate_client::{Endpoint, Error, MemberListOptions};
 use quorate_config::duration;
 use quorate_proto::etcdserverpb::AlarmType;
-use quorate_server::report::{self, Check, ClusterStatus, Health, Lineage, Severity};
+use quorate_server::report::{self, Check, ClusterStatus, Health, Severity};
 use serde::Serialize;
 
-use super::move_leader::name;
-use super::split::{self, Responder, Split};
-use super::survey::{self, Survey};
+use super::lookup::{name, valid_endpoints};
 use super::{display, doctor};
 use crate::cli::Session;
-use crate::cli::failure::{Failure, TLS_HINT};
+use crate::cli::failure::{Failure, cause};
 use crate::cli::output::json::Object;
 use crate::cli::output::{Format, Printer, Report, Style, Table, quantity, text};
+use crate::cli::survey::split::{self, Responder, Split};
+use crate::cli::survey::statuses::{State, Statuses, fetch_statuses};
+use crate::cli::survey::{self, Survey};
 use crate::output::note;
 
 const EXAMPLES: &str = "\
@@ -172,29 +172,6 @@ fn summarize_errors(errors: &[Error], total: usize) -> Failure {
     Failure::new(format!("{count} of {total} endpoints failed: {causes}{hint}"))
 }
 
-/// Formats the error of one endpoint, without the prefix "cannot connect to any endpoint".
-pub(in crate::cli) fn cause(error: &Error) -> String {
-    match error {
-        Error::NotConnected { attempts } if attempts.len() == 1 => {
-            let attempt = &attempts[0];
-            if attempt.is_tls_failure {
-                format!("{attempt}; {TLS_HINT}")
-            } else {
-                attempt.to_string()
-            }
-        }
-        // The conversion adds the suggested fix.
-        Error::Rejected { .. } => Failure::from(error.clone()).to_string(),
-        Error::NotConnected { .. }
-        | Error::Endpoint(_)
-        | Error::Compacted { .. }
-        | Error::Lost(_)
-        | Error::Blocked { .. }
-        | Error::NoAnswer { .. }
-        | Error::OutcomeUnknown { .. } => error.to_string(),
-    }
-}
-
 /// Returns the client addresses of all members that have started, in the order of their names. The
 /// read is serializable, because `status` must also work without a quorum.
 async fn cluster_endpoints(session: &Session) -> Result<Vec<Endpoint>, Failure> {
@@ -228,87 +205,6 @@ async fn cluster_endpoints(session: &Session) -> Result<Vec<Endpoint>, Failure> 
 fn endpoints_of(members: &[Member]) -> Result<Vec<Endpoint>, Failure> {
     let urls = members.iter().flat_map(|member| &member.client_ur_ls);
     urls.map(|url| url.parse().map_err(|error| Error::Endpoint(error).into())).collect()
-}
-
-/// Returns the client addresses of one member, and skips the URLs that are invalid.
-pub(super) fn valid_endpoints(member: &Member) -> impl Iterator<Item = Endpoint> {
-    member.client_ur_ls.iter().filter_map(|url| url.parse().ok())
-}
-
-/// The responses of several endpoints. Each endpoint is in one of the lists, in the original order.
-#[derive(Default)]
-pub(in crate::cli) struct Statuses {
-    pub(in crate::cli) states: Vec<State>,
-    pub(in crate::cli) errors: Vec<Error>,
-}
-
-impl Statuses {
-    /// Compares all endpoints that have sent a status, or are among the `responders` of a survey.
-    pub(super) fn find_split(&self, responders: &[Responder]) -> Option<Split> {
-        let mut all = Vec::from_iter(self.states.iter().map(State::responder));
-        all.extend_from_slice(responders);
-        Split::find(&all)
-    }
-
-    /// Returns the endpoints that run, but refuse the caller, and so cannot be compared.
-    pub(super) fn refusals<'a>(
-        &'a self,
-        client: &'a Client,
-        responders: &[Responder],
-    ) -> Vec<(&'a Endpoint, &'a Error)> {
-        let has_status =
-            |endpoint: &Endpoint| self.states.iter().any(|state| state.endpoint == *endpoint);
-        let has_report =
-            |endpoint: &Endpoint| responders.iter().any(|known| known.endpoint == *endpoint);
-
-        let failed = client.endpoints().filter(|endpoint| !has_status(endpoint)).zip(&self.errors);
-        failed
-            .filter(|(endpoint, error)| error.is_access_denied() && !has_report(endpoint))
-            .collect()
-    }
-
-    /// Replaces the error of each `requested` endpoint by the status that another member relays.
-    fn add_relayed(&mut self, requested: &[Endpoint], cluster: &ClusterStatus) {
-        let has_failed =
-            |endpoint: &&Endpoint| self.states.iter().all(|state| state.endpoint != **endpoint);
-        let failed: Vec<_> = requested.iter().filter(has_failed).collect();
-
-        for (endpoint, error) in failed.into_iter().zip(std::mem::take(&mut self.errors)) {
-            let advertises = |member: &&report::Member| {
-                member
-                    .client_urls
-                    .iter()
-                    .any(|url| url.parse::<Endpoint>().is_ok_and(|own| own == *endpoint))
-            };
-
-            match cluster.members.iter().find(advertises).and_then(report::Member::status) {
-                Some(status) => self.states.push(State::relayed(endpoint.clone(), status)),
-                None => self.errors.push(error),
-            }
-        }
-
-        // The relayed statuses were appended, so the order must be restored.
-        self.states.sort_by_key(|state| requested.iter().position(|own| *own == state.endpoint));
-    }
-}
-
-/// Requests the status of all endpoints concurrently.
-pub(in crate::cli) async fn fetch_statuses(
-    session: &Session,
-    endpoints: Vec<Endpoint>,
-) -> Statuses {
-    let responses =
-        join_all(endpoints.iter().map(|endpoint| session.client.status(endpoint))).await;
-
-    let mut statuses = Statuses::default();
-    for (endpoint, response) in endpoints.into_iter().zip(responses) {
-        match response {
-            Ok(status) => statuses.states.push(State { endpoint, status }),
-            Err(error) => statuses.errors.push(error),
-        }
-    }
-
-    statuses
 }
 
 /// The result of `status`.
@@ -409,201 +305,126 @@ fn describe(error: &str) -> String {
     }
 }
 
-/// An endpoint and its status.
-pub(in crate::cli) struct State {
-    pub(in crate::cli) endpoint: Endpoint,
-    pub(in crate::cli) status: StatusResponse,
+/// Returns the index of the last log entry. An etcd server reports only its commit index.
+fn last_index(state: &State) -> u64 {
+    state.status.quorate_last_index.max(state.status.raft_index)
 }
 
-impl State {
-    /// Converts the status that another member has collected from the member at `endpoint`.
-    fn relayed(endpoint: Endpoint, status: &report::Status) -> Self {
-        let number = |id: &str| u64::from_str_radix(id, 16).unwrap_or(0);
-        let signed = |bytes: u64| i64::try_from(bytes).unwrap_or(i64::MAX);
-
-        let header = ResponseHeader {
-            cluster_id: number(&status.cluster),
-            member_id: number(&status.id),
-            revision: status.revision.unwrap_or(0),
-            raft_term: status.term,
-        };
-        let used = status.quotas.map_or(0, |quotas| signed(quotas.disk.used));
-
-        let status = StatusResponse {
-            header: Some(header),
-            version: status.etcd_version.clone(),
-            errors: status.problems.clone(),
-            leader: status.leader.as_deref().map_or(0, number),
-            is_learner: status.is_learner,
-            raft_index: status.commit_index,
-            raft_term: status.term,
-            raft_applied_index: status.applied_index,
-            db_size: used,
-            db_size_in_use: used,
-            db_size_quota: status.quotas.map_or(0, |quotas| signed(quotas.database_limit())),
-            quorate_version: status.version.clone(),
-            quorate_cluster_version: status.cluster_version.clone(),
-            quorate_upgrade: status.upgrade.clone().unwrap_or_default(),
-            quorate_warnings: status.warnings.clone(),
-            quorate_last_term: status.last_term,
-            quorate_last_index: status.last_index,
-            quorate_is_stale: status.revision.is_none(),
-            quorate_history: status.history.as_deref().map_or(0, number),
-            ..StatusResponse::default()
-        };
-        Self { endpoint, status }
+/// Formats the size of the data, which is unknown until a restarted member has caught up.
+fn data_size(state: &State, format: fn(u64) -> String) -> String {
+    if state.status.quorate_is_stale {
+        return "-".to_owned();
     }
 
-    /// Returns the member's id, or 0 if the response has no header.
-    pub(super) fn id(&self) -> u64 {
-        self.status.header.map_or(0, |header| header.member_id)
+    format(state.status.db_size.unsigned_abs())
+}
+
+fn role(state: &State) -> &'static str {
+    if state.is_leader() {
+        "leader"
+    } else if state.status.is_learner && state.status.leader == 0 && last_index(state) == 0 {
+        // Before its cluster is founded, a member has neither a vote nor a log.
+        "waiting"
+    } else if state.status.is_learner {
+        "learner"
+    } else if state.status.leader == 0 {
+        // etcd's status does not tell a follower from a candidate.
+        "no leader"
+    } else {
+        "follower"
     }
+}
 
-    fn cluster_id(&self) -> u64 {
-        self.status.header.map_or(0, |header| header.cluster_id)
-    }
+/// Returns the fields of a plain line, in etcdctl's order.
+fn cells(state: &State) -> [String; 10] {
+    let status = &state.status;
+    let errors: Vec<String> = status.errors.iter().map(|error| describe(error)).collect();
 
-    pub(super) fn is_leader(&self) -> bool {
-        self.id() != 0 && self.status.leader == self.id()
-    }
+    [
+        state.endpoint.as_given().to_owned(),
+        format!("{:x}", state.id()),
+        status.version.clone(),
+        data_size(state, quantity::size),
+        state.is_leader().to_string(),
+        status.is_learner.to_string(),
+        status.raft_term.to_string(),
+        last_index(state).to_string(),
+        status.raft_applied_index.to_string(),
+        errors.join(", "),
+    ]
+}
 
-    /// Returns the part of the status that shows to which cluster the endpoint belongs.
-    fn responder(&self) -> Responder {
-        // A member that reports no history, such as an etcd, has the value 0.
-        let history = Some(self.status.quorate_history).filter(|history| *history != 0);
+/// Returns etcdctl's endpoint status. The fields `quorate…` are extensions.
+fn status_json(state: &State, style: Style) -> Object {
+    let status = &state.status;
+    let status = Object::response(status.header, style)
+        .optional("version", &status.version)
+        .optional("dbSize", status.db_size)
+        .id("leader", status.leader, style)
+        .optional("raftIndex", status.raft_index)
+        .optional("raftTerm", status.raft_term)
+        .optional("raftAppliedIndex", status.raft_applied_index)
+        .optional("errors", &status.errors)
+        .optional("dbSizeInUse", status.db_size_in_use)
+        .optional("isLearner", status.is_learner)
+        .optional("storageVersion", &status.storage_version)
+        .optional("dbSizeQuota", status.db_size_quota)
+        .optional("quorateVersion", &status.quorate_version)
+        .optional("quorateClusterVersion", &status.quorate_cluster_version)
+        .optional("quorateUpgrade", &status.quorate_upgrade)
+        .optional("quorateWarnings", &status.quorate_warnings)
+        .optional("quorateLastTerm", status.quorate_last_term)
+        .optional("quorateLastIndex", status.quorate_last_index)
+        .optional("quorateIsStale", status.quorate_is_stale)
+        .id("quorateHistory", status.quorate_history, style);
 
-        let lineage = Lineage {
-            cluster: format!("{:x}", self.cluster_id()),
-            history: history.map(|history| format!("{history:016x}")),
-            id: format!("{:x}", self.id()),
-            name: None,
-            run_id: None,
-            leader_term: self.is_leader().then_some(self.status.raft_term),
-        };
-        Responder { endpoint: self.endpoint.clone(), lineage }
-    }
+    Object::new().field("Endpoint", state.endpoint.as_given()).field("Status", status)
+}
 
-    /// Returns the index of the last log entry. An etcd server reports only its commit index.
-    fn last_index(&self) -> u64 {
-        self.status.quorate_last_index.max(self.status.raft_index)
-    }
+/// Returns the cells of the table's row, in column order.
+fn table_cells(state: &State, name: String) -> [String; 8] {
+    let status = &state.status;
 
-    /// Formats the size of the data, which is unknown until a restarted member has caught up.
-    fn data_size(&self, format: fn(u64) -> String) -> String {
-        if self.status.quorate_is_stale {
-            return "-".to_owned();
-        }
+    // An etcd server reports neither a release of quorate nor the term of its last entry.
+    let is_etcd = status.quorate_version.is_empty();
+    let last_entry = if is_etcd {
+        last_index(state).to_string()
+    } else {
+        format!("{}/{}", status.quorate_last_term, last_index(state))
+    };
+    let version = if is_etcd {
+        format!("etcd {}", status.version)
+    } else {
+        format!("{} ({})", status.quorate_version, status.quorate_cluster_version)
+    };
 
-        format(self.status.db_size.unsigned_abs())
-    }
-
-    fn role(&self) -> &'static str {
-        if self.is_leader() {
-            "leader"
-        } else if self.status.is_learner && self.status.leader == 0 && self.last_index() == 0 {
-            // Before its cluster is founded, a member has neither a vote nor a log.
-            "waiting"
-        } else if self.status.is_learner {
-            "learner"
-        } else if self.status.leader == 0 {
-            // etcd's status does not tell a follower from a candidate.
-            "no leader"
-        } else {
-            "follower"
-        }
-    }
-
-    /// Returns the fields of a plain line, in etcdctl's order.
-    fn cells(&self) -> [String; 10] {
-        let status = &self.status;
-        let errors: Vec<String> = status.errors.iter().map(|error| describe(error)).collect();
-
-        [
-            self.endpoint.as_given().to_owned(),
-            format!("{:x}", self.id()),
-            status.version.clone(),
-            self.data_size(quantity::size),
-            self.is_leader().to_string(),
-            status.is_learner.to_string(),
-            status.raft_term.to_string(),
-            self.last_index().to_string(),
-            status.raft_applied_index.to_string(),
-            errors.join(", "),
-        ]
-    }
-
-    /// Returns etcdctl's endpoint status. The fields `quorate…` are extensions.
-    fn json(&self, style: Style) -> Object {
-        let status = &self.status;
-        let status = Object::response(status.header, style)
-            .optional("version", &status.version)
-            .optional("dbSize", status.db_size)
-            .id("leader", status.leader, style)
-            .optional("raftIndex", status.raft_index)
-            .optional("raftTerm", status.raft_term)
-            .optional("raftAppliedIndex", status.raft_applied_index)
-            .optional("errors", &status.errors)
-            .optional("dbSizeInUse", status.db_size_in_use)
-            .optional("isLearner", status.is_learner)
-            .optional("storageVersion", &status.storage_version)
-            .optional("dbSizeQuota", status.db_size_quota)
-            .optional("quorateVersion", &status.quorate_version)
-            .optional("quorateClusterVersion", &status.quorate_cluster_version)
-            .optional("quorateUpgrade", &status.quorate_upgrade)
-            .optional("quorateWarnings", &status.quorate_warnings)
-            .optional("quorateLastTerm", status.quorate_last_term)
-            .optional("quorateLastIndex", status.quorate_last_index)
-            .optional("quorateIsStale", status.quorate_is_stale)
-            .id("quorateHistory", status.quorate_history, style);
-
-        Object::new().field("Endpoint", self.endpoint.as_given()).field("Status", status)
-    }
-
-    /// Returns the cells of the table's row, in column order.
-    fn table_cells(&self, name: String) -> [String; 8] {
-        let status = &self.status;
-
-        // An etcd server reports neither a release of quorate nor the term of its last entry.
-        let is_etcd = status.quorate_version.is_empty();
-        let last_entry = if is_etcd {
-            self.last_index().to_string()
-        } else {
-            format!("{}/{}", status.quorate_last_term, self.last_index())
-        };
-        let version = if is_etcd {
-            format!("etcd {}", status.version)
-        } else {
-            format!("{} ({})", status.quorate_version, status.quorate_cluster_version)
-        };
-
-        [
-            name,
-            self.endpoint.to_string(),
-            self.role().to_owned(),
-            status.raft_term.to_string(),
-            last_entry,
-            status.raft_applied_index.to_string(),
-            self.data_size(report::size),
-            version,
-        ]
-    }
+    [
+        name,
+        state.endpoint.to_string(),
+        role(state).to_owned(),
+        status.raft_term.to_string(),
+        last_entry,
+        status.raft_applied_index.to_string(),
+        data_size(state, report::size),
+        version,
+    ]
 }
 
 impl Report for Rows {
     fn simple(&self, _: Style, out: &mut Vec<u8>) {
         for state in &self.states {
-            text(out, state.cells().join(", "));
+            text(out, cells(state).join(", "));
         }
     }
 
     fn json(&self, style: Style) -> impl Serialize {
-        self.states.iter().map(|state| state.json(style)).collect::<Vec<_>>()
+        self.states.iter().map(|state| status_json(state, style)).collect::<Vec<_>>()
     }
 
     fn table(&self, _: Style) -> Option<Table> {
         let heading =
             ["MEMBER", "ENDPOINT", "ROLE", "TERM", "LAST ENTRY", "APPLIED", "SIZE", "VERSION"];
-        let responding = self.states.iter().map(|state| state.table_cells(self.name_of(state)));
+        let responding = self.states.iter().map(|state| table_cells(state, self.name_of(state)));
         let absent = self.absent.iter().map(Absent::table_cells);
 
         Some(Table::new(heading, responding.chain(absent)))

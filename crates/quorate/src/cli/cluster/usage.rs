@@ -14,9 +14,8 @@ use quorate_client::{Client, MemberListOptions};
 use quorate_server::report::size;
 use serde::Serialize;
 
-use super::move_leader;
-use super::status::{cause, valid_endpoints};
-use crate::cli::failure::Failure;
+use super::lookup::{self, valid_endpoints};
+use crate::cli::failure::{Failure, cause};
 use crate::cli::output::json::Object;
 use crate::cli::output::{Format, Report, Style, Table, cell, quantity, text};
 use crate::cli::{Session, argument};
@@ -227,7 +226,7 @@ impl Top {
 
         let mut sums = Sums::default();
         for (member, response) in members.iter().zip(responses) {
-            let name = move_leader::name(&members, member.id);
+            let name = lookup::name(&members, member.id);
             match response {
                 Ok(response) => sums.add(&name, response),
                 Err(cause) => note(&format!("The load on {name} is missing: {cause}.")),

@@ -18,10 +18,10 @@ use super::member::Member;
 use super::process::Etcd;
 use super::{Check, Report};
 use crate::cli::Session;
-use crate::cli::cluster::status::{State, Statuses, fetch_statuses};
 use crate::cli::failure::Failure;
 use crate::cli::options::ClientOptions;
 use crate::cli::output::progress::progress_bar;
+use crate::cli::survey::statuses::{State, Statuses, fetch_statuses};
 use crate::output::note;
 
 /// The disk space that a download leaves free, because etcd may write to the same disk.

@@ -16,8 +16,8 @@ use tokio::sync::mpsc::{Receiver, Sender, channel};
 
 use super::model::{Direction, Model, PollResult, Sample};
 use super::view;
-use crate::cli::cluster::survey::{FetchError, fetch};
 use crate::cli::failure::Failure;
+use crate::cli::survey::{FetchError, fetch};
 use crate::supervisor::ShutdownSignals;
 
 /// The capacity of the input queue.

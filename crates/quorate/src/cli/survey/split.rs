@@ -9,14 +9,14 @@ use quorate_server::report::{ClusterStatus, Lineage, Verdict};
 
 /// An endpoint, and the lineage that it reports of itself.
 #[derive(Clone, Debug)]
-pub(super) struct Responder {
-    pub(super) endpoint: Endpoint,
-    pub(super) lineage: Lineage,
+pub(in crate::cli) struct Responder {
+    pub(in crate::cli) endpoint: Endpoint,
+    pub(in crate::cli) lineage: Lineage,
 }
 
 /// Two endpoints that cannot belong to one cluster.
 #[derive(Debug)]
-pub(super) struct Split {
+pub(in crate::cli) struct Split {
     first: String,
     second: String,
     reason: String,
@@ -24,7 +24,7 @@ pub(super) struct Split {
 
 impl Split {
     /// Returns the first pair of `responders` that has a conflict.
-    pub(super) fn find(responders: &[Responder]) -> Option<Self> {
+    pub(in crate::cli) fn find(responders: &[Responder]) -> Option<Self> {
         for (position, first) in responders.iter().enumerate() {
             for second in &responders[position + 1..] {
                 let Some(reason) = first.lineage.conflict(&second.lineage) else { continue };
@@ -51,7 +51,7 @@ impl fmt::Display for Split {
 }
 
 /// Returns the verdict on a cluster, which includes the `split` of its endpoints.
-pub(super) fn verdict(cluster: &ClusterStatus, split: Option<&Split>) -> Verdict {
+pub(in crate::cli) fn verdict(cluster: &ClusterStatus, split: Option<&Split>) -> Verdict {
     let mut verdict = Verdict::of(cluster);
     if let Some(Split { first, second, reason }) = split {
         verdict.add_split(first, second, reason);

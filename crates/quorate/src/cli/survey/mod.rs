@@ -3,6 +3,9 @@
 //! One reachable member is enough, such as the one behind a port-forward. A URL that this client
 //! cannot reach therefore proves nothing about its member.
 
+pub(super) mod split;
+pub(super) mod statuses;
+
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -11,9 +14,8 @@ use quorate_server::report::{ClusterStatus, Lineage};
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
-use super::split::Responder;
-use super::status::cause;
-use crate::cli::failure::Failure;
+use self::split::Responder;
+use super::failure::{Failure, cause};
 
 /// The time for a member that its peers cannot reach. If it runs, it waits a second for them.
 const MISSING_MEMBER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -94,15 +96,15 @@ async fn fetch_by_endpoint<'a, T: DeserializeOwned>(
 }
 
 /// The reports of all endpoints.
-pub(in crate::cli) struct Survey {
+pub(super) struct Survey {
     /// The statuses that the endpoints know together.
-    pub(in crate::cli) cluster: ClusterStatus,
+    pub(super) cluster: ClusterStatus,
     /// The endpoints that have sent their own status. `cluster` has only one for each member id.
     pub(super) responders: Vec<Responder>,
 }
 
 /// Fetches and merges the reports of all endpoints.
-pub(in crate::cli) async fn cluster_at_endpoints(client: &Client) -> Result<Survey, Failure> {
+pub(super) async fn cluster_at_endpoints(client: &Client) -> Result<Survey, Failure> {
     let mut views = Vec::new();
     let mut responders = Vec::new();
     for (endpoint, view) in fetch_by_endpoint::<ClusterStatus>(client, "/cluster").await? {
