@@ -8,9 +8,10 @@ use super::Finding;
 use super::source::{is_test_file, product_lines};
 use super::tree::Tree;
 
-/// The rows of one crate. A file beside the folders counts as a folder. Tests may use any folder.
+/// The rows of one crate, or of one module. A file beside the folders counts as a folder. The
+/// root's own file and tests may use any folder.
 struct Layers {
-    /// The folder of the crate's sources.
+    /// The folder of the sources.
     root: &'static str,
     /// The folders from top to bottom.
     rows: &'static [&'static [&'static str]],
@@ -84,20 +85,37 @@ const REPLICA: Layers = Layers {
     ],
 };
 
+/// The top row has the commands, and the other rows have the helpers that they share.
+const CLI: Layers = Layers {
+    root: "crates/quorate/src/cli",
+    rows: &[
+        &["cluster", "coordination", "kv", "migrate", "queue", "security", "snapshot"],
+        &["backup", "diagnosis"],
+        &["options", "survey"],
+        &["credentials", "session"],
+        &["environment", "input", "moment", "output", "signals"],
+        &["argument", "failure", "txn_error"],
+    ],
+};
+
 /// The path of this file, for messages.
 const HERE: &str = "xtask/src/tidy/layers.rs";
 
 /// Finds uses of a folder in the same row or a higher one, and folders without a row.
 pub(super) fn upward(tree: &Tree) -> Vec<Finding> {
-    [STORE, SERVER, NODE, REPLICA].iter().flat_map(|layers| layers.upward(tree)).collect()
+    [STORE, SERVER, NODE, REPLICA, CLI].iter().flat_map(|layers| layers.upward(tree)).collect()
 }
 
 impl Layers {
     fn upward(&self, tree: &Tree) -> Vec<Finding> {
-        let exports = self.exports(tree.text(&format!("{}/lib.rs", self.root)).unwrap_or_default());
+        let root_module = self.root_module();
+        let root_name = if root_module.is_empty() { "lib" } else { "mod" };
+        let root_text = tree.text(&format!("{}/{root_name}.rs", self.root));
+        let exports = self.exports(root_text.unwrap_or_default());
+
         let mut findings = Vec::new();
         for (path, text) in tree.ending(".rs").filter(|(path, _)| !is_test_file(path)) {
-            let Some(module) = self.module_of(path).filter(|module| module != &["lib"]) else {
+            let Some(module) = self.module_of(path).filter(|module| module != &[root_name]) else {
                 continue;
             };
             let folder = module[0];
@@ -106,10 +124,10 @@ impl Layers {
                 findings.push(Finding::new(path, 0, format!("{folder} is in no layer"), fix));
                 continue;
             };
-            for (line, name) in root_names(text, module.len()) {
+            for (line, name) in root_names(text, module.len(), &root_module) {
                 let used = exports.get(name).copied().unwrap_or(name);
                 if matches!(name, "*" | "self") {
-                    let cause = "the import of the crate's root hides which folders are used";
+                    let cause = "the import of the whole root hides which folders are used";
                     findings.push(Finding::new(path, line, cause, "import each item by name"));
                 } else if used != folder && self.row_of(used).is_some_and(|other| other <= row) {
                     let cause = format!("{folder} uses {used}, which is not below it");
@@ -125,35 +143,47 @@ impl Layers {
         self.rows.iter().position(|row| row.contains(&folder))
     }
 
-    /// Returns the module path of a file of this crate.
+    /// Returns the module path of the root within its crate. It is empty for the crate's own root.
+    fn root_module(&self) -> Vec<&'static str> {
+        self.root.split('/').skip_while(|name| *name != "src").skip(1).collect()
+    }
+
+    /// Returns the module path of a file, from the root.
     fn module_of<'a>(&self, path: &'a str) -> Option<Vec<&'a str>> {
         let file = path.strip_prefix(self.root)?.strip_prefix('/')?.strip_suffix(".rs")?;
         Some(file.strip_suffix("/mod").unwrap_or(file).split('/').collect())
     }
 
-    /// Returns the folder of each name that `lib.rs` imports or re-exports.
-    fn exports<'a>(&self, lib: &'a str) -> BTreeMap<&'a str, &'a str> {
-        let named = paths(lib, 0).into_iter().filter_map(|Path { segments, alias, .. }| {
-            let folder = segments.iter().find(|name| !matches!(**name, "crate" | "self"))?;
-            Some((alias.or(segments.last().copied())?, *folder))
-        });
+    /// Returns the folder of each name that the root's file imports or re-exports.
+    fn exports<'a>(&self, root_text: &'a str) -> BTreeMap<&'a str, &'a str> {
+        let named =
+            paths(root_text, 0).into_iter().filter_map(|Path { segments, alias, .. }| {
+                let folder = segments.iter().find(|name| !matches!(**name, "crate" | "self"))?;
+                Some((alias.or(segments.last().copied())?, *folder))
+            });
         named.filter(|(_, folder)| self.row_of(folder).is_some()).collect()
     }
 }
 
-/// Returns each name that a file takes from the crate's root, with its line. `depth` is the number
-/// of modules between the root and the file's items.
-fn root_names(text: &str, depth: usize) -> Vec<(usize, &str)> {
+/// Returns each name that a file takes from the root, with its line. `depth` is the number of
+/// modules between the root and the file's items.
+fn root_names<'a>(text: &'a str, depth: usize, root_module: &[&'a str]) -> Vec<(usize, &'a str)> {
     let mut names = Vec::new();
     for Path { line, depth, segments, .. } in paths(text, depth) {
         let segments = segments.strip_prefix(&["self"]).unwrap_or(&segments);
         let parents = segments.iter().take_while(|name| **name == "super").count();
         let rest = match segments {
-            ["crate", rest @ ..] => rest,
-            _ if parents == depth => &segments[parents..],
-            _ => continue,
+            ["crate", rest @ ..] => rest.strip_prefix(root_module),
+            _ if parents == depth => Some(&segments[parents..]),
+            // The path climbs to the crate's root, from where it may descend again.
+            _ if parents == depth + root_module.len() => {
+                segments[parents..].strip_prefix(root_module)
+            }
+            _ => None,
         };
-        names.push((line, rest.first().copied().unwrap_or("self")));
+        if let Some(rest) = rest {
+            names.push((line, rest.first().copied().unwrap_or("self")));
+        }
     }
     names
 }
@@ -178,6 +208,11 @@ fn paths(text: &str, depth: usize) -> Vec<Path<'_>> {
     while let Some((line, depth, word)) = tokens.next() {
         let segments = match word {
             "use" => Vec::new(),
+            // The path in a visibility, such as `pub(in crate::cli)`, imports nothing.
+            "pub" if take(&mut tokens, "(") => {
+                tokens.find(|(_, _, word)| *word == ")");
+                continue;
+            }
             "crate" | "super" if take(&mut tokens, "::") => vec![word],
             _ => continue,
         };
@@ -350,6 +385,35 @@ mod tests {
             let path = format!("{}/{part}/mod.rs", NODE.root);
             let tree = Tree::sample([(path.as_str(), "use crate::internal::Storage;")]);
             assert_eq!(upward(&tree).len(), 1, "{part}");
+        }
+    }
+
+    /// Returns the cause of each finding in one file of the command line.
+    fn found_in_cli(file: &str, text: &str) -> Vec<String> {
+        let root = ("crates/quorate/src/cli/mod.rs", "use kv::put;\nuse session::Session;\n");
+        let path = format!("{}/{file}", CLI.root);
+        let findings = upward(&Tree::sample([root, (path.as_str(), text)]));
+        findings.into_iter().map(|finding| finding.cause).collect()
+    }
+
+    #[test]
+    fn neither_a_helper_nor_another_command_may_use_a_command() {
+        for (file, folder, text) in [
+            ("queue/send.rs", "queue", "use crate::cli::{Session, kv};"),
+            ("queue/send.rs", "queue", "use crate::cli::put;"),
+            ("queue/send.rs", "queue", "use super::super::super::cli::kv;"),
+            ("queue/mod.rs", "queue", "pub(in crate::cli) use super::kv::get;"),
+            ("failure.rs", "failure", "use super::kv;"),
+        ] {
+            let cause = format!("{folder} uses kv, which is not below it");
+            assert_eq!(found_in_cli(file, text), [cause], "{text}");
+        }
+    }
+
+    #[test]
+    fn a_visibility_and_a_path_outside_the_root_use_no_row() {
+        for text in ["pub(in crate::cli) fn f() {}", "use crate::output::note;"] {
+            assert_eq!(found_in_cli("failure.rs", text), [""; 0], "{text}");
         }
     }
 
