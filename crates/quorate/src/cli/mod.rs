@@ -1,6 +1,6 @@
 //! The client commands, which [`ClientCommand`] lists.
 //!
-//! A command sends its requests through a [`Session`] and passes the result to [`Session::print`].
+//! A command sends its requests through a [`session::Session`], which also prints the result.
 //! The [`output`] module renders it in one of etcdctl's three formats.
 //!
 //! The commands are in the folders `cluster`, `coordination`, `kv`, `migrate`, `queue`, `security`
@@ -48,7 +48,6 @@ use kv::{compact, delete, get, put};
 pub(crate) use moment::Moment;
 pub(crate) use options::ClientOptions;
 use options::{WithOptions, WithSubcommand};
-use session::Session;
 pub(crate) use txn_error::presume_invalid as presume_invalid_txn;
 
 /// The commands that talk to running members.

@@ -1,4 +1,4 @@
-//! A command's way to the cluster, and to its output.
+//! The connection of a command to the cluster, and the format of its output.
 
 use quorate_client::Client;
 

@@ -8,10 +8,10 @@ use quorate_server::report::size;
 use sha2::{Digest, Sha256};
 
 use super::part::PartFile;
-use crate::cli::Session;
 use crate::cli::failure::{Failure, cause};
 use crate::cli::output::Outcome;
 use crate::cli::output::progress::progress_bar;
+use crate::cli::session::Session;
 use crate::cli::survey::statuses::{State, fetch_statuses};
 use crate::output::note;
 

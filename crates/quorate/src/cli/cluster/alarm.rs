@@ -5,10 +5,10 @@ use quorate_client::MemberListOptions;
 use quorate_client::message::{AlarmMember, AlarmResponse, Member};
 
 use super::lookup::name;
-use crate::cli::Session;
 use crate::cli::failure::Failure;
 use crate::cli::output::json::Object;
 use crate::cli::output::{Outcome, Style, Table};
+use crate::cli::session::Session;
 
 const EXAMPLES: &str = "\
 Examples:

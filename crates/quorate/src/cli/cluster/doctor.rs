@@ -12,9 +12,9 @@ use quorate_server::report::{
 };
 
 use super::bundle;
-use crate::cli::Session;
 use crate::cli::failure::Failure;
 use crate::cli::output::Outcome;
+use crate::cli::session::Session;
 use crate::cli::survey::statuses::fetch_statuses;
 use crate::cli::survey::{self, Survey, split};
 

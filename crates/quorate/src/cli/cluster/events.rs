@@ -8,7 +8,8 @@ use quorate_server::report::{Event, Events};
 
 use crate::cli::failure::Failure;
 use crate::cli::output::Outcome;
-use crate::cli::{Session, survey};
+use crate::cli::session::Session;
+use crate::cli::survey;
 use crate::output::note;
 
 const EXAMPLES: &str = "\

@@ -9,10 +9,10 @@ use quorate_net::is_tls_url;
 use serde::Serialize;
 
 use super::lookup::{self, find};
-use crate::cli::Session;
 use crate::cli::failure::Failure;
 use crate::cli::output::json::Object;
 use crate::cli::output::{Outcome, Report, Style, Table, text};
+use crate::cli::session::Session;
 use crate::output::note;
 
 const EXAMPLES: &str = "\

@@ -12,9 +12,9 @@ use quorate_client::{Error, ErrorKind, LeaderMove, LeaderMoved, MemberListOption
 use quorate_config::duration;
 
 use super::lookup::{find, name};
-use crate::cli::Session;
 use crate::cli::failure::Failure;
 use crate::cli::output::Outcome;
+use crate::cli::session::Session;
 use crate::cli::survey::statuses::{State, Statuses, fetch_statuses};
 
 const EXAMPLES: &str = "\

@@ -10,9 +10,9 @@ use quorate_config::{CommandLine, Configuration, Environment, Invocation, durati
 use quorate_net::is_tls_url;
 
 use super::status::Status;
-use crate::cli::Session;
 use crate::cli::failure::Failure;
 use crate::cli::output::{Format, Outcome};
+use crate::cli::session::Session;
 
 const EXAMPLES: &str = "\
 Examples:

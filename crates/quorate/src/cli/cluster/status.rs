@@ -16,10 +16,10 @@ use serde::Serialize;
 
 use super::lookup::{name, valid_endpoints};
 use super::{display, doctor};
-use crate::cli::Session;
 use crate::cli::failure::{Failure, cause};
 use crate::cli::output::json::Object;
 use crate::cli::output::{Format, Printer, Report, Style, Table, quantity, text};
+use crate::cli::session::Session;
 use crate::cli::survey::split::{self, Responder, Split};
 use crate::cli::survey::statuses::{State, Statuses, fetch_statuses};
 use crate::cli::survey::{self, Survey};

@@ -3,9 +3,9 @@
 use clap::Subcommand;
 use quorate_client::message::FinalizeResponse;
 
-use crate::cli::Session;
 use crate::cli::failure::Failure;
 use crate::cli::output::Outcome;
+use crate::cli::session::Session;
 
 const EXAMPLES: &str = "\
 Examples:

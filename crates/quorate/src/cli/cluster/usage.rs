@@ -15,10 +15,11 @@ use quorate_server::report::size;
 use serde::Serialize;
 
 use super::lookup::{self, valid_endpoints};
+use crate::cli::argument;
 use crate::cli::failure::{Failure, cause};
 use crate::cli::output::json::Object;
 use crate::cli::output::{Format, Report, Style, Table, cell, quantity, text};
-use crate::cli::{Session, argument};
+use crate::cli::session::Session;
 use crate::output::note;
 
 const DU_EXAMPLES: &str = "\

@@ -9,9 +9,10 @@ use quorate_client::message::KeyValue;
 use quorate_client::{Election, Lock};
 
 use super::{Holder, hold, lost, pair_of};
+use crate::cli::argument;
 use crate::cli::failure::Failure;
+use crate::cli::session::Session;
 use crate::cli::signals::Signals;
-use crate::cli::{Session, argument};
 
 const EXAMPLES: &str = "\
 Examples:

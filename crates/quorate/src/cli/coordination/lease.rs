@@ -4,11 +4,11 @@ use clap::{Args, Subcommand};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use quorate_client::message::{LeaseGrantResponse, LeaseStatus, LeaseTimeToLiveResponse};
 
-use crate::cli::Session;
 use crate::cli::argument::{parse_lease_id, parse_ttl};
 use crate::cli::failure::Failure;
 use crate::cli::output::json::{self, List, Object, base64};
 use crate::cli::output::{Format, Outcome, Printer, Style, Table, cell};
+use crate::cli::session::Session;
 
 const EXAMPLES: &str = "\
 Examples:

@@ -14,9 +14,10 @@ use tokio::time::sleep;
 use super::launcher::Launch;
 use super::process::ProcessTree;
 use super::{Holder, LOST, hold, launcher, lease, lost, pair_of};
+use crate::cli::argument;
 use crate::cli::failure::Failure;
+use crate::cli::session::Session;
 use crate::cli::signals::{Signals, interrupted_by};
-use crate::cli::{Session, argument};
 
 const EXAMPLES: &str = "\
 Examples:

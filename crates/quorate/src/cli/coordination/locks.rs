@@ -6,10 +6,11 @@ use clap::Args;
 use quorate_client::message::{Claim, LockStatus, LocksResponse};
 use serde::Serialize;
 
+use crate::cli::argument;
 use crate::cli::failure::Failure;
 use crate::cli::output::json::Object;
 use crate::cli::output::{Report, Style, Table, cell, text};
-use crate::cli::{Session, argument};
+use crate::cli::session::Session;
 use crate::output::note;
 
 const EXAMPLES: &str = "\

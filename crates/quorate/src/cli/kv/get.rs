@@ -14,7 +14,8 @@ use crate::cli::failure::Failure;
 use crate::cli::moment::{DatedRevision, Moment};
 use crate::cli::output::json::{Pairs, Response, is_default};
 use crate::cli::output::{Report, Style, Table, line, pair, pairs_table, text};
-use crate::cli::{Session, argument, kv};
+use crate::cli::session::Session;
+use crate::cli::{argument, kv};
 use crate::output::note;
 
 const EXAMPLES: &str = "\

@@ -9,10 +9,11 @@ use quorate_client::message::{Event, EventType, KeyValue};
 use quorate_client::{Client, Code};
 use serde::Serialize;
 
+use crate::cli::argument;
 use crate::cli::failure::Failure;
 use crate::cli::output::json::{List, Object};
 use crate::cli::output::{Format, Report, Style, Table, cell, text};
-use crate::cli::{Session, argument};
+use crate::cli::session::Session;
 use crate::output::note;
 
 const EXAMPLES: &str = "\

@@ -8,11 +8,12 @@ use quorate_client::{Operation, PutOptions, Txn};
 use quorate_command::json::{self, JsonError};
 use serde::Serialize;
 
+use crate::cli::argument;
 use crate::cli::failure::Failure;
 use crate::cli::input::{self, REQUEST_BYTES_MAX};
 use crate::cli::output::json::Object;
 use crate::cli::output::{self, Report, Style, Table, pair, pairs_table, text};
-use crate::cli::{Session, argument};
+use crate::cli::session::Session;
 
 const EXAMPLES: &str = "\
 Examples:

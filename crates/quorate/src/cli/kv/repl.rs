@@ -17,8 +17,9 @@ use tokio::runtime::Handle;
 use tokio::task::spawn_blocking;
 
 use crate::cli::failure::Failure;
+use crate::cli::input;
 use crate::cli::output::write;
-use crate::cli::{Session, input};
+use crate::cli::session::Session;
 use crate::output::note;
 
 const EXAMPLES: &str = "\

@@ -14,7 +14,8 @@ use tokio::task::spawn_blocking;
 use crate::cli::failure::Failure;
 use crate::cli::output::json::{self, List, Object, Pair, is_default};
 use crate::cli::output::{Report, Style, pair, text};
-use crate::cli::{Session, argument, kv};
+use crate::cli::session::Session;
+use crate::cli::{argument, kv};
 
 const EXAMPLES: &str = "\
 Examples:

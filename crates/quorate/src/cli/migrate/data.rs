@@ -17,10 +17,10 @@ use super::Level::{Differs, Refused};
 use super::member::Member;
 use super::process::Etcd;
 use super::{Check, Report};
-use crate::cli::Session;
 use crate::cli::failure::Failure;
 use crate::cli::options::ClientOptions;
 use crate::cli::output::progress::progress_bar;
+use crate::cli::session::Session;
 use crate::cli::survey::statuses::{State, Statuses, fetch_statuses};
 use crate::output::note;
 

@@ -6,9 +6,9 @@ use clap::Args;
 use quorate_client::NackOptions;
 use quorate_config::duration;
 
-use crate::cli::Session;
 use crate::cli::failure::Failure;
 use crate::cli::output::Outcome;
+use crate::cli::session::Session;
 use crate::cli::txn_error::Reporter;
 
 const ACK_EXAMPLES: &str = "\

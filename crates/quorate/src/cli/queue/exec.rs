@@ -11,9 +11,9 @@ use rustix::process::Signal;
 use tokio::sync::Notify;
 
 use super::program::Program;
-use crate::cli::Session;
 use crate::cli::failure::Failure;
 use crate::cli::output::Outcome;
+use crate::cli::session::Session;
 use crate::cli::signals::{self, Signals};
 use crate::output::note;
 

@@ -8,10 +8,10 @@ use quorate_client::message::{ListTopicsResponse, Topic};
 use serde::Serialize;
 
 use super::settings;
-use crate::cli::Session;
 use crate::cli::failure::Failure;
 use crate::cli::output::json::Object;
 use crate::cli::output::{Report, Style, Table, cell, line, text};
+use crate::cli::session::Session;
 
 const EXAMPLES: &str = "\
 Examples:

@@ -5,9 +5,9 @@ use quorate_client::PurgeOptions;
 
 use super::count_outcome;
 use super::messages::{State, state_name};
-use crate::cli::Session;
 use crate::cli::failure::Failure;
 use crate::cli::output::{confirm, is_interactive};
+use crate::cli::session::Session;
 
 const EXAMPLES: &str = "\
 Examples:

@@ -6,9 +6,9 @@ use quorate_client::Client;
 use quorate_client::message::RedriveResponse;
 
 use super::{MESSAGES_MAX, count_outcome};
-use crate::cli::Session;
 use crate::cli::failure::Failure;
 use crate::cli::output::quantity;
+use crate::cli::session::Session;
 
 const EXAMPLES: &str = "\
 Examples:

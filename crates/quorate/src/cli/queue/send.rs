@@ -11,7 +11,8 @@ use quorate_server::MESSAGE_BYTES_MAX;
 
 use crate::cli::failure::Failure;
 use crate::cli::output::{Outcome, Table};
-use crate::cli::{Session, argument, input};
+use crate::cli::session::Session;
+use crate::cli::{argument, input};
 
 const EXAMPLES: &str = "\
 Examples:

@@ -8,10 +8,10 @@ use quorate_client::TopicOptions;
 use quorate_client::message::TopicSettings;
 use quorate_config::{duration, parse_size};
 
-use crate::cli::Session;
 use crate::cli::failure::Failure;
 use crate::cli::output::Outcome;
 use crate::cli::output::json::Object;
+use crate::cli::session::Session;
 
 const CREATE_EXAMPLES: &str = "\
 Examples:

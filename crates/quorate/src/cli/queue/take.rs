@@ -10,9 +10,9 @@ use super::MESSAGES_MAX;
 use super::exec::Exec;
 use super::messages::{Detail, Messages, State};
 use super::plain_take::{Piece, PlainTake};
-use crate::cli::Session;
 use crate::cli::failure::Failure;
 use crate::cli::output::{Format, Printer, Style, write};
+use crate::cli::session::Session;
 use crate::output::note;
 
 const TAKE_EXAMPLES: &str = "\

@@ -7,9 +7,9 @@ use super::list::List;
 use super::purge::Purge;
 use super::redrive::Redrive;
 use super::settings::{Create, Update};
-use crate::cli::Session;
 use crate::cli::failure::Failure;
 use crate::cli::output::{confirm, is_interactive, quantity};
+use crate::cli::session::Session;
 
 const DELETE_EXAMPLES: &str = "\
 Examples:

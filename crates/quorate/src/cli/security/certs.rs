@@ -8,8 +8,8 @@ use quorate_tls::pki::{Directory, Listing, ROOT, Step};
 use quorate_tls::{EXPIRY_WARNING, Error};
 use serde::Serialize;
 
-use crate::cli::ClientOptions;
 use crate::cli::failure::Failure;
+use crate::cli::options::ClientOptions;
 use crate::cli::output::{Report, Style, Table, text};
 
 /// The next step after a change of existing folders.

@@ -8,10 +8,10 @@ use quorate_client::message::Permission;
 use quorate_client::{Keys, PermissionType, prefix_end};
 
 use super::EXIT_CODES;
-use crate::cli::Session;
 use crate::cli::failure::Failure;
 use crate::cli::output::json::{Object, base64};
 use crate::cli::output::{Outcome, Style, cell};
+use crate::cli::session::Session;
 
 const EXAMPLES: &str = "\
 Examples:

@@ -8,9 +8,10 @@ use super::EXIT_CODES;
 use super::role;
 use crate::cli::credentials::{Secret, parse_boolean, prompt};
 use crate::cli::failure::Failure;
+use crate::cli::input;
 use crate::cli::output::Outcome;
 use crate::cli::output::json::Object;
-use crate::cli::{Session, input};
+use crate::cli::session::Session;
 
 const EXAMPLES: &str = "\
 Examples:

@@ -5,9 +5,9 @@ use std::path::PathBuf;
 use clap::{Args, ValueEnum};
 use quorate_client::SnapshotFormat;
 
-use crate::cli::Session;
 use crate::cli::backup::download::Request;
 use crate::cli::failure::Failure;
+use crate::cli::session::Session;
 use crate::output::note;
 
 const EXAMPLES: &str = "\

@@ -6,7 +6,7 @@ use quorate_client::{Client, Endpoint, Error};
 use quorate_server::report::{self, ClusterStatus, Lineage};
 
 use super::split::{Responder, Split};
-use crate::cli::Session;
+use crate::cli::session::Session;
 
 /// The responses of several endpoints. Each endpoint is in one of the lists, in the original order.
 #[derive(Default)]

@@ -8,10 +8,11 @@ use clap::Args;
 
 use super::pairs::Pairs;
 use super::{keys, progress};
+use crate::cli::argument;
 use crate::cli::failure::Failure;
 use crate::cli::output;
 use crate::cli::output::json::{self, Object};
-use crate::cli::{Session, argument};
+use crate::cli::session::Session;
 use crate::output::note;
 
 const EXAMPLES: &str = r#"Examples:

@@ -25,6 +25,7 @@ use super::pairs::{Comparison, Pairs, ReadError, Versions};
 use super::stash::Stash;
 use super::write::{LISTED_MAX, Skipped, Write, Writer};
 use super::{keys, progress};
+use crate::cli::argument;
 use crate::cli::backup::archive::KeyFile;
 use crate::cli::backup::download;
 use crate::cli::backup::load::load_file;
@@ -32,7 +33,7 @@ use crate::cli::failure::Failure;
 use crate::cli::moment::{DatedRevision, Moment, Selected};
 use crate::cli::output::json::{List, Object};
 use crate::cli::output::{Outcome, Style, cell, confirm};
-use crate::cli::{Session, argument};
+use crate::cli::session::Session;
 use crate::output::note;
 
 const EXAMPLES: &str = "\

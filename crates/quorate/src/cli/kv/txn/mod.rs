@@ -10,10 +10,11 @@ use clap::Args;
 use quorate_client::{Condition, PutOptions, QueueTxn, TxnFailure};
 
 use self::steps::Steps;
+use crate::cli::argument;
 use crate::cli::failure::Failure;
 use crate::cli::input::{self, REQUEST_BYTES_MAX};
+use crate::cli::session::Session;
 use crate::cli::txn_error::Reporter;
-use crate::cli::{Session, argument};
 
 const EXAMPLES: &str = "\
 Examples:

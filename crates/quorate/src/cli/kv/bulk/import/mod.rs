@@ -16,9 +16,10 @@ use tokio::task::spawn_blocking;
 use self::source::Source;
 use super::keys;
 use super::write::{Write, Writer};
+use crate::cli::argument;
 use crate::cli::failure::Failure;
 use crate::cli::output::Outcome;
-use crate::cli::{Session, argument};
+use crate::cli::session::Session;
 
 const EXAMPLES: &str = "\
 Examples:
