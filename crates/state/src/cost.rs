@@ -15,7 +15,7 @@ use quorate_proto::v1::{TakeRequest, TransactRequest};
 use quorate_queue::check::MESSAGES_MAX;
 use quorate_store::{Cost, Reader, WorkLimit, Write, is_short_txn};
 
-use crate::{Entry, Operation};
+use crate::{Entry, Operation, TopicChange};
 
 /// The steps that are added for each range of a transaction. Pending writes may fill a range after
 /// it was measured, so few ranges may be pending at once, even if they are empty.
@@ -111,7 +111,7 @@ impl Entry {
         let bytes = self.saved_bytes_max.unwrap_or(0);
 
         let mut pairs = bytes / ENCODED_PAIR_BYTES_MIN;
-        if let Operation::Take(take) | Operation::TakeWait(take) = &self.operation {
+        if let Some(TopicChange::Take(take)) = self.topic_change() {
             pairs = pairs.min(u64::from(take.max).clamp(1, MESSAGES_MAX as u64));
         }
         Cost { steps: pairs + bytes / STEP_BYTES, pairs, copied_bytes: bytes, ..SMALL }

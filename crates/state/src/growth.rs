@@ -82,23 +82,12 @@ impl Entry {
             if inline_bytes_max < bytes { bytes } else { 0 }
         };
 
-        let large_values = if let Operation::Put(put) = &self.operation {
-            large_bytes(put)
-        } else {
-            self.txn().map_or(0, |txn| sum_of_puts(txn, &large_bytes))
+        let large_values = match self.write() {
+            Some(Write::Put(put)) => large_bytes(put),
+            Some(Write::Txn(txn)) => sum_of_puts(txn, &large_bytes),
+            Some(Write::DeleteRange(_)) | None => 0,
         };
         WriteSize { growth: self.growth() as u64, large_values: large_values as u64 }
-    }
-
-    /// Returns the entry's change to the keys, if that may need their values.
-    #[must_use]
-    #[expect(clippy::wildcard_enum_match_arm, reason = "no other operation uses a value")]
-    pub fn write(&self) -> Option<Write<'_>> {
-        match &self.operation {
-            Operation::Put(put) => Some(Write::Put(put)),
-            Operation::DeleteRange(deletion) => Some(Write::DeleteRange(deletion)),
-            _ => self.txn().map(Write::Txn),
-        }
     }
 
     /// Returns whether the entry may need a value that is in a file.
@@ -111,12 +100,6 @@ impl Entry {
     #[must_use]
     pub fn copies_values(&self) -> bool {
         self.client_txn().is_some_and(|txn| 1 < count_kept_values(txn))
-    }
-
-    /// Returns the entry's transaction if a client has composed it, so that it may have any shape.
-    #[must_use]
-    pub fn client_txn(&self) -> Option<&TxnRequest> {
-        if matches!(self.operation, Operation::LeasedTxn(_)) { None } else { self.txn() }
     }
 }
 

@@ -3,7 +3,7 @@
 //! Every change is one [`Entry`] in the log: a caller, an optional session, and an [`Operation`].
 //! [`ServerState`] applies it in five steps. It decodes the entry, checks the access, looks up the
 //! session, checks the alarms, and executes the operation. The trait [`Request`] gives each kind
-//! of operation its type of response.
+//! of operation its type of response, and [`Subject`] names the part of the state that it concerns.
 //!
 //! [`tasks`] and [`locks`] decide which entries a member proposes on its own. [`space`] decides
 //! which writes of its clients it admits.
@@ -43,6 +43,7 @@ pub use backups::{
 };
 pub use entry::reply::{Error, Reply, Saved};
 pub use entry::request::{Request, TakeWait};
+pub use entry::subject::{LeaseId, Subject, TopicChange};
 pub use entry::{Entry, Principal};
 pub use growth::REQUEST_BYTES_MAX;
 pub use machine::{Attributes, Changes, ServerState};

@@ -515,8 +515,9 @@ impl Data {
             return Err(if exists { quorate_queue::Error::Exists.into() } else { Error::NoSpace });
         }
 
+        let is_grant = entry.grant().is_some();
         let reply = self.execute(entry.operation, &entry.principal, execution);
-        self.changes.grant |= matches!(reply, Ok(Response::LeaseGrant(_) | Response::LeasedTxn(_)));
+        self.changes.grant |= is_grant && reply.is_ok();
 
         // Each user's leases without keys are limited, so the store must know their user.
         if let Ok(Response::LeaseGrant(granted)) = &reply

@@ -22,12 +22,11 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use quorate_http::budget::{Budget, Charge, Owner};
 use quorate_http::delivery::{FLIGHT_BYTES, PREPAID_BYTES};
-use quorate_proto::entry::NewLease;
 use quorate_proto::etcdserverpb::TxnRequest;
 use quorate_proto::v1::TakeResponse;
 use quorate_queue::check::REPLY_BYTES_MAX;
 use quorate_state::space::{Refusal, Verdict};
-use quorate_state::{Entry, Operation, Reply, Response};
+use quorate_state::{Entry, Reply, Response, TopicChange};
 use quorate_store::{Cost, Grantee, Interrupt, Reader, ReplyMode, TXN_STEPS_MAX, WorkLimit};
 use tokio::sync::Notify;
 use tokio::task::spawn_blocking;
@@ -181,7 +180,7 @@ impl Demand {
 
         // A take may find messages that arrive after its estimate, and `charge_taken` must then
         // hold them while it waits. Further takes must not add to that memory.
-        let is_take = matches!(entry.operation, Operation::Take(_) | Operation::TakeWait(_));
+        let is_take = matches!(entry.topic_change(), Some(TopicChange::Take(_)));
         if is_take && member.resources.admission.has_waiting_takes() {
             reply = reply.max(REPLY_BYTES_MAX);
         }
@@ -421,13 +420,8 @@ async fn wait(
 }
 
 /// Returns whether the entry grants a lease, although the grantee has too many without keys.
-#[expect(clippy::wildcard_enum_match_arm, reason = "only a grant creates a lease without keys")]
 fn has_too_many_leases(member: &LocalMember, entry: &Entry) -> bool {
-    let id = match entry.operation {
-        Operation::LeaseGrant(grant) => grant.id,
-        Operation::NewLease(NewLease { random, .. }) => random.cast_signed() & i64::MAX,
-        _ => return false,
-    };
+    let Some(id) = entry.empty_lease_id() else { return false };
 
     let user = entry.principal.number(|| member.access.auth.view());
     let grantee = Grantee::of(id, user);

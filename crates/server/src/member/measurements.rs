@@ -16,7 +16,8 @@ use parking_lot::Mutex;
 use quorate_net::RemoteAddress;
 use quorate_node::internal::Stages;
 use quorate_proto::etcdserverpb::TxnRequest;
-use quorate_proto::v1::TransactRequest;
+use quorate_state::Subject;
+use quorate_store::Write;
 use tokio::time::Instant;
 
 use crate::requests::keys::Keys;
@@ -77,7 +78,7 @@ impl Measurements {
     }
 
     /// Records a topic, like [`Self::record_key`].
-    pub(crate) fn record_topic(&self, topic: &str) {
+    fn record_topic(&self, topic: &str) {
         self.record_keys(|keys| keys.add_topic(topic));
     }
 
@@ -86,9 +87,23 @@ impl Measurements {
         self.record_keys(|keys| keys.add_txn(txn));
     }
 
-    /// Records the keys and the topics of a transaction, like [`Self::record_key`].
-    pub(crate) fn record_transact(&self, request: &TransactRequest) {
-        self.record_keys(|keys| keys.add_transact(request));
+    /// Records the keys and the topics of a write, like [`Self::record_key`].
+    pub(super) fn record_subject(&self, subject: Subject<'_>) {
+        match subject {
+            Subject::Keys(write) | Subject::LeasedKeys(write) => match write {
+                Write::Put(put) => self.record_key(&put.key, &[]),
+                Write::DeleteRange(range) => self.record_key(&range.key, &range.range_end),
+                Write::Txn(txn) => self.record_txn(txn),
+            },
+            Subject::KeysAndTopics(request) => self.record_keys(|keys| keys.add_transact(request)),
+            Subject::Topic(name, _) => self.record_topic(name),
+            Subject::History
+            | Subject::EmptyLease(_)
+            | Subject::Leases
+            | Subject::DueMessages
+            | Subject::Users
+            | Subject::Member => {}
+        }
     }
 
     /// Passes the start of the first key to `read`, if the call has recorded one.

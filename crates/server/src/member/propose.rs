@@ -1,10 +1,9 @@
 //! The path of a write: check the caller, admit the request, and wait until its entry is applied.
 
 use bytes::Bytes;
-use quorate_proto::entry::LeasedTxn;
 use quorate_replica::sessions::RequestHeader;
 use quorate_state::space::WAIT_MAX;
-use quorate_state::{Entry, Error as Rejection, Operation, Principal, Reply, Request, Response};
+use quorate_state::{Entry, Error as Rejection, Principal, Reply, Request, Response};
 use tokio::sync::SetOnce;
 use tokio::time::{Instant, timeout_at};
 
@@ -70,7 +69,7 @@ impl Call {
         mut entry: Entry,
         cancellation: Option<&Cancellation>,
     ) -> Result<Reply, Error> {
-        record_keys(&self.measurements, &entry.operation);
+        self.measurements.record_subject(entry.subject());
 
         let mut has_retried = false;
         let mut is_applied = false;
@@ -227,29 +226,5 @@ async fn cancelled(cancellation: Option<&Cancellation>) {
         // The box keeps the future of every other write small.
         Some(cancellation) => *Box::pin(cancellation.wait()).await,
         None => std::future::pending().await,
-    }
-}
-
-/// Records the keys or the topic for the log of slow requests and the load.
-#[expect(clippy::wildcard_enum_match_arm, reason = "only keys and topics are measured")]
-fn record_keys(measurements: &Measurements, operation: &Operation) {
-    match operation {
-        Operation::Put(put) => measurements.record_key(&put.key, &[]),
-        Operation::DeleteRange(range) => measurements.record_key(&range.key, &range.range_end),
-        Operation::Txn(txn) | Operation::LeasedTxn(LeasedTxn { txn, .. }) => {
-            measurements.record_txn(txn)
-        }
-        Operation::CreateTopic(create) => measurements.record_topic(&create.topic),
-        Operation::DeleteTopic(delete) => measurements.record_topic(&delete.topic),
-        Operation::Append(append) => measurements.record_topic(&append.topic),
-        Operation::Take(take) | Operation::TakeWait(take) => measurements.record_topic(&take.topic),
-        Operation::Ack(ack) => measurements.record_topic(&ack.topic),
-        Operation::UpdateTopic(update) => measurements.record_topic(&update.topic),
-        Operation::Extend(extend) => measurements.record_topic(&extend.topic),
-        Operation::Nack(nack) => measurements.record_topic(&nack.topic),
-        Operation::Redrive(redrive) => measurements.record_topic(&redrive.topic),
-        Operation::Purge(purge) => measurements.record_topic(&purge.topic),
-        Operation::Transact(request) => measurements.record_transact(request),
-        _ => {}
     }
 }

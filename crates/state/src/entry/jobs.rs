@@ -6,7 +6,7 @@ use quorate_proto::v1::{TakeRequest, TransactRequest};
 use quorate_queue::{Proposal, Topics};
 use quorate_store::is_short_txn;
 
-use crate::{Entry, Operation};
+use crate::{Entry, Subject, TopicChange};
 
 /// The number of messages that a short operation may append, take, acknowledge or extend.
 pub(crate) const SHORT_MESSAGES_MAX: usize = 8;
@@ -20,30 +20,18 @@ const SHORT_TAKE_AGING_MAX: u64 = 1024;
 impl Entry {
     /// Returns whether the entry adds data to a topic, and so needs [`Self::topics_usage_max`].
     #[must_use]
-    #[expect(clippy::wildcard_enum_match_arm, reason = "no other operation adds to a topic")]
     pub fn grows_topics(&self) -> bool {
-        match &self.operation {
-            Operation::Append(_) => true,
-            Operation::Transact(request) => !request.appends.is_empty(),
-            Operation::Nack(nack) => !nack.error.is_empty(),
-            _ => false,
-        }
+        matches!(self.topic_change(), Some(TopicChange::Grow))
     }
 
     /// Sets [`Self::topics_time_ms`] to the `time` since 1970, if the operation needs it.
     pub fn set_topics_time(&mut self, time: impl FnOnce() -> Duration) {
-        let needs_time = matches!(
-            self.operation,
-            Operation::Append(_)
-                | Operation::Take(_)
-                | Operation::TakeWait(_)
-                | Operation::Extend(_)
-                | Operation::Nack(_)
-                | Operation::Redrive(_)
-                | Operation::Transact(_)
-                | Operation::Redeliver(_)
-                | Operation::Tick(_)
-        );
+        let needs_time = match self.topic_change() {
+            Some(TopicChange::Grow | TopicChange::Take(_) | TopicChange::Schedule) => true,
+            Some(TopicChange::Create | TopicChange::Configure | TopicChange::Remove) | None => {
+                false
+            }
+        };
         self.topics_time_ms = needs_time.then(|| time().as_millis().try_into().unwrap_or(u64::MAX));
     }
 
@@ -60,8 +48,8 @@ impl Entry {
     /// error, because many consumers first create their topic.
     #[must_use]
     pub fn creates_existing_topic(&self, topics: &quorate_queue::Reader) -> bool {
-        let Operation::CreateTopic(create) = &self.operation else { return false };
-        topics.length(&create.topic).is_ok()
+        let Subject::Topic(name, TopicChange::Create) = self.subject() else { return false };
+        topics.length(name).is_ok()
     }
 }
 

@@ -6,6 +6,7 @@
 mod jobs;
 pub(crate) mod reply;
 pub(crate) mod request;
+pub(crate) mod subject;
 
 use std::num::NonZeroU32;
 use std::sync::Arc;
@@ -15,13 +16,13 @@ use prost::Message;
 use quorate_auth::{Access, Identity, User, View};
 use quorate_proto::entry::entry::Caller;
 use quorate_proto::entry::{self as proto, Empty, Session};
-use quorate_proto::etcdserverpb::TxnRequest;
 use quorate_queue::Topics;
 use quorate_raft::Index;
 use quorate_replica::sessions::{ClientId, RequestHeader};
 use quorate_store::{Store, is_short_txn};
 
 use self::jobs::{SHORT_MESSAGES_MAX, is_short_take, is_short_transact};
+use self::subject::{Grant, LeaseId};
 use crate::{Error, Operation, Request};
 
 /// The first byte of an encoded put: field 4, which has a length. The fields of the caller and the
@@ -40,8 +41,8 @@ const TIME_KEY: &[u8] = &[15 << 3];
 /// The first bytes of the topics' time: field 16, which is a varint.
 const TOPICS_TIME_KEY: &[u8] = &[16 << 3, 1];
 
-/// One change to the state. Its estimates are in `cost.rs` and `growth.rs`, and its rules for
-/// topics in `jobs.rs`.
+/// One change to the state. Its subject is in `subject.rs`, its estimates are in `cost.rs` and
+/// `growth.rs`, and its rules for topics are in `jobs.rs`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Entry {
     /// The caller, whose rights apply checks.
@@ -215,17 +216,6 @@ impl Entry {
         split(bytes).time
     }
 
-    /// Returns the entry's transaction over keys, if it has one.
-    #[must_use]
-    #[expect(clippy::wildcard_enum_match_arm, reason = "no other operation has a transaction")]
-    pub fn txn(&self) -> Option<&TxnRequest> {
-        match &self.operation {
-            Operation::Txn(txn) | Operation::LeasedTxn(proto::LeasedTxn { txn, .. }) => Some(txn),
-            Operation::Transact(request) => request.txn.as_ref(),
-            _ => None,
-        }
-    }
-
     /// Returns the rights that the caller needs. An operation that no client can request is public.
     #[must_use]
     pub fn access(&self) -> Access<'_> {
@@ -279,9 +269,12 @@ impl Entry {
     pub(crate) fn repeated_part<'a>(&self, bytes: &'a [u8]) -> &'a [u8] {
         let operation = split(bytes).operation;
 
-        // These operations end with a random number, from which apply derives the id of a lease.
-        // Each attempt draws another one.
-        let has_random = matches!(self.operation, Operation::NewLease(_) | Operation::LeasedTxn(_));
+        // Apply derives the id of a lease from a random number at the end of the operation. Each
+        // attempt draws another one.
+        let has_random = match self.grant() {
+            Some(Grant::Empty(LeaseId::Random(_)) | Grant::ForKeys) => true,
+            Some(Grant::Empty(LeaseId::Chosen(_))) | None => false,
+        };
         match operation.split_last_chunk::<{ size_of::<u64>() }>() {
             Some((repeated, _random)) if has_random => repeated,
             Some(_) | None => operation,
@@ -305,7 +298,7 @@ pub(crate) fn is_short(bytes: &Bytes, store: &Store, topics: &Topics) -> bool {
         && !(store.has_files() && entry.may_read_files(&store.reader()))
 }
 
-#[expect(clippy::wildcard_enum_match_arm, reason = "an operation is long unless it is listed")]
+/// Returns whether an operation accesses only a few keys and messages, whatever the store holds.
 fn is_short_operation(operation: &Operation, topics: &Topics) -> bool {
     match operation {
         Operation::Put(_) | Operation::LeaseGrant(_) | Operation::NewLease(_) => true,
@@ -318,7 +311,30 @@ fn is_short_operation(operation: &Operation, topics: &Topics) -> bool {
         Operation::Ack(ack) => ack.deliveries.len() <= SHORT_MESSAGES_MAX,
         Operation::Extend(extend) => extend.deliveries.len() <= SHORT_MESSAGES_MAX,
         Operation::Transact(request) => is_short_transact(request),
-        _ => false,
+
+        // These are rare, or their work depends on the state.
+        Operation::Compact(_)
+        | Operation::LeaseRevoke(_)
+        | Operation::Expire(_)
+        | Operation::CreateTopic(_)
+        | Operation::UpdateTopic(_)
+        | Operation::DeleteTopic(_)
+        | Operation::Nack(_)
+        | Operation::Redrive(_)
+        | Operation::Purge(_)
+        | Operation::Redeliver(_)
+        | Operation::Tick(_)
+        | Operation::Auth(_)
+        | Operation::Publish(_)
+        | Operation::RaiseAlarm(_)
+        | Operation::ClearAlarm(_)
+        | Operation::ActivateAlarm(_)
+        | Operation::DeactivateAlarm(_)
+        | Operation::TrimSessions(_)
+        | Operation::PauseWrites(_)
+        | Operation::BackupSettings(_)
+        | Operation::BackupProgress(_)
+        | Operation::BumpRevision(_) => false,
     }
 }
 
