@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use quorate_replica::sessions::RequestHeader;
+use quorate_replica::{Release, Version};
 use quorate_state::space::WAIT_MAX;
 use quorate_state::{Entry, Error as Rejection, Principal, Reply, Request, Response};
 use tokio::sync::SetOnce;
@@ -186,6 +187,13 @@ impl LocalMember {
         cancellation: Option<&Cancellation>,
         measurements: &Measurements,
     ) -> Result<Reply, Error> {
+        if Release::FIRST < entry.release() {
+            let needed = Version { release: entry.release(), ..Version::FIRST };
+
+            // The box keeps the future of every other write small.
+            Box::pin(self.node.require_version(needed)).await?;
+        }
+
         // The caller has left during the admission, so the entry need not be proposed.
         if is_cancelled(cancellation) {
             return Err(Error::TimedOut);

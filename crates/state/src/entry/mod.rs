@@ -18,6 +18,7 @@ use quorate_proto::entry::entry::Caller;
 use quorate_proto::entry::{self as proto, Empty, Session};
 use quorate_queue::Topics;
 use quorate_raft::Index;
+use quorate_replica::Release;
 use quorate_replica::sessions::{ClientId, RequestHeader};
 use quorate_store::{Store, is_short_txn};
 
@@ -262,6 +263,48 @@ impl Entry {
             | Operation::BumpRevision(_)
             | Operation::PauseWrites(_)
             | Operation::TrimSessions(_) => Access::Public,
+        }
+    }
+
+    /// Returns the release that has introduced the operation. A member proposes the entry only once
+    /// the cluster version has that release, because older members would stop at it.
+    #[must_use]
+    pub fn release(&self) -> Release {
+        match self.operation {
+            Operation::Put(_)
+            | Operation::DeleteRange(_)
+            | Operation::Txn(_)
+            | Operation::Compact(_)
+            | Operation::LeaseGrant(_)
+            | Operation::NewLease(_)
+            | Operation::LeasedTxn(_)
+            | Operation::LeaseRevoke(_)
+            | Operation::Expire(_)
+            | Operation::CreateTopic(_)
+            | Operation::UpdateTopic(_)
+            | Operation::DeleteTopic(_)
+            | Operation::Append(_)
+            | Operation::Take(_)
+            | Operation::TakeWait(_)
+            | Operation::Ack(_)
+            | Operation::Extend(_)
+            | Operation::Nack(_)
+            | Operation::Redrive(_)
+            | Operation::Purge(_)
+            | Operation::Transact(_)
+            | Operation::Redeliver(_)
+            | Operation::Tick(_)
+            | Operation::Auth(_)
+            | Operation::Publish(_)
+            | Operation::RaiseAlarm(_)
+            | Operation::ClearAlarm(_)
+            | Operation::ActivateAlarm(_)
+            | Operation::DeactivateAlarm(_)
+            | Operation::TrimSessions(_)
+            | Operation::PauseWrites(_)
+            | Operation::BackupSettings(_)
+            | Operation::BackupProgress(_)
+            | Operation::BumpRevision(_) => Release::FIRST,
         }
     }
 
