@@ -6,7 +6,7 @@
 //! of operation its type of response, and [`Subject`] names the part of the state that it concerns.
 //!
 //! [`tasks`] and [`locks`] decide which entries a member proposes on its own. [`space`] decides
-//! which writes of its clients it admits.
+//! which writes of its clients it admits, and [`retry`] decides which of them it proposes again.
 //!
 //! # Invariants
 //!
@@ -31,6 +31,7 @@ pub mod locks;
 mod machine;
 #[cfg_attr(not(feature = "next-release"), path = "next_release_stub.rs")]
 pub mod next_release;
+pub mod retry;
 pub mod salvage;
 pub mod snapshot;
 pub mod space;

@@ -1,10 +1,17 @@
-//! The path of a write: check the caller, admit the request, and wait until its entry is applied.
+//! The path of a write, in the order of this file:
+//!
+//! 1. `propose` turns the request into an entry, and the entry's reply into the response.
+//! 2. `propose_for_caller` checks the caller. [`Retries`] decides whether it makes another attempt.
+//! 3. `propose_with_space` waits while the entry is delayed for lack of space.
+//! 4. `try_propose` waits for the entry's [admission], and holds its charges.
+//! 5. `submit` passes the entry to the node, and waits until it is applied.
 
 use bytes::Bytes;
 use quorate_replica::sessions::RequestHeader;
 use quorate_replica::{Release, Version};
+use quorate_state::retry::{Attempt, NextStep, Retries};
 use quorate_state::space::WAIT_MAX;
-use quorate_state::{Entry, Error as Rejection, Principal, Reply, Request, Response};
+use quorate_state::{Entry, Principal, Reply, Request, Response};
 use tokio::sync::SetOnce;
 use tokio::time::{Instant, timeout_at};
 
@@ -62,9 +69,7 @@ impl Call {
         reply.and_then(R::response).map_err(|rejection| Error::of_apply(rejection, session))
     }
 
-    /// Authorizes the caller, and proposes the entry on its behalf. If apply denies an anonymous
-    /// entry, finds a reservation too small, or needs the first comparison of the clocks,
-    /// authorizes and proposes it again.
+    /// Authorizes the caller, and proposes the entry on its behalf, until its reply is final.
     async fn propose_for_caller(
         &self,
         mut entry: Entry,
@@ -72,54 +77,39 @@ impl Call {
     ) -> Result<Reply, Error> {
         self.measurements.record_subject(entry.subject());
 
-        let mut has_retried = false;
-        let mut is_applied = false;
+        let mut retries = Retries::default();
         loop {
             let identity = self.authorize(entry.access()).await?;
             entry.principal = identity.map_or(Principal::Anonymous, Principal::User);
 
-            let has_compared = self.member.clock.compared.initialized();
-            let reply = match self.propose_entry(&mut entry, cancellation).await {
+            let has_compared_clocks = self.member.clock.compared.initialized();
+            let reply = match self.propose_with_space(&mut entry, cancellation).await {
                 // The usual error claims that nothing was changed.
-                Err(Error::Exhausted(_)) if is_applied => {
+                Err(Error::Exhausted(_)) if retries.is_applied() => {
                     return Err(Error::Unavailable(SAVED_REPLY_TOO_LARGE.into()));
                 }
                 proposed => proposed?,
             };
             self.await_vote().await?;
 
-            // Just after a start, the time may be unknown only because no voter has answered yet.
-            let lacks_time =
-                matches!(reply, Err(Rejection::Queue(quorate_queue::Error::NoAgreedTime)));
-            if lacks_time && !has_compared {
-                // The box keeps the future of every other write small.
-                let comparison = Box::pin(self.member.clock.compared.wait());
-                let Ok(_) = self.member.in_time(comparison).await else { return Ok(reply) };
-                continue;
+            let attempt = Attempt { principal: &entry.principal, has_compared_clocks };
+            match retries.on_reply(attempt, &reply) {
+                NextStep::Answer => return Ok(reply),
+                NextStep::Deny(denial) => return Err(self.caller.denial(denial)),
+                NextStep::RetryWithTime => {
+                    // The box keeps the future of every other write small.
+                    let comparison = Box::pin(self.member.clock.compared.wait());
+                    let Ok(_) = self.member.in_time(comparison).await else { return Ok(reply) };
+                }
+                NextStep::RetryWithSavedBytes(bytes) => entry.saved_bytes_max = Some(bytes),
+                // Each attempt identifies the caller again, and its admission reserves more steps.
+                NextStep::RetryWithCredentials | NextStep::RetryWithMoreSteps => {}
             }
-
-            // Each attempt reserves more, and the last one has no reservation to exceed.
-            if matches!(reply, Err(Rejection::Store(quorate_store::Error::Underestimated))) {
-                continue;
-            }
-            if let Err(Rejection::LargeSavedReply { bytes }) = reply {
-                entry.saved_bytes_max = Some(bytes);
-                is_applied = true;
-                continue;
-            }
-            let Err(Rejection::Denied(denial)) = reply else { return Ok(reply) };
-
-            // If users were enabled after the check, the caller's credentials now matter.
-            let can_retry = entry.principal == Principal::Anonymous && !has_retried;
-            if !can_retry {
-                return Err(self.caller.denial(denial));
-            }
-            has_retried = true;
         }
     }
 
     /// Proposes an entry once it has space, and waits for its reply.
-    async fn propose_entry(
+    async fn propose_with_space(
         &self,
         entry: &mut Entry,
         cancellation: Option<&Cancellation>,

@@ -10,6 +10,7 @@ mod fixture;
 mod format;
 mod jobs;
 mod lost_values;
+mod retry;
 mod salvage;
 mod schema;
 mod snapshot;
