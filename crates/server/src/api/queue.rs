@@ -118,7 +118,7 @@ pub(crate) async fn take(
     request: TakeRequest,
 ) -> Result<TakeResponse, Error> {
     check::take(&request)?;
-    call.propose(session, request).await
+    call.propose_take(session, request).await
 }
 
 /// Removes and returns the oldest messages. If the topic is empty, waits for up to `wait_ms`.
@@ -153,12 +153,12 @@ pub(crate) async fn take_wait(
         let is_first_check = woken_by.is_none();
         if may_be_retry || !is_empty(call, &request.topic, is_first_check).await? {
             has_proposed = true;
-            taken = match call.propose(session, TakeWait(request.clone())).await {
+            taken = match call.propose_take(session, TakeWait(request.clone())).await {
                 Ok(taken) => taken,
                 // An earlier attempt reached its deadline and proposed a plain `Take`. Fetch the
                 // saved reply of that command.
                 Err(Error::Session(SessionError::Reused { .. })) => {
-                    return call.propose(session, request.clone()).await;
+                    return call.propose_take(session, request.clone()).await;
                 }
                 Err(error) => return Err(error),
             };
@@ -268,10 +268,10 @@ async fn close(
         return Ok(TakeResponse::default());
     }
 
-    match call.propose(session, request.clone()).await {
+    match call.propose_take(session, request.clone()).await {
         // Another attempt consumed messages first; fetch its saved reply.
         Err(Error::Session(SessionError::Reused { .. })) => {
-            call.propose(session, TakeWait(request)).await
+            call.propose_take(session, TakeWait(request)).await
         }
         closed => closed,
     }

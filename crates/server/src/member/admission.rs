@@ -17,21 +17,18 @@
 //! - A charge lasts as long as its proposal, even if the request is cancelled.
 //! - The member's own proposals skip the admission, so they never wait for the clients' turns.
 
-use std::sync::Arc;
-
 use parking_lot::Mutex;
 use quorate_http::budget::{Budget, Charge, Owner};
 use quorate_http::delivery::{FLIGHT_BYTES, PREPAID_BYTES};
 use quorate_proto::etcdserverpb::TxnRequest;
-use quorate_proto::v1::TakeResponse;
-use quorate_queue::check::REPLY_BYTES_MAX;
 use quorate_state::space::{Refusal, Verdict};
-use quorate_state::{Entry, Reply, Response, TopicChange};
+use quorate_state::{Entry, Reply};
 use quorate_store::{Cost, Grantee, Interrupt, Reader, ReplyMode, TXN_STEPS_MAX, WorkLimit};
 use tokio::sync::Notify;
 use tokio::task::spawn_blocking;
 
 use super::space::writes::verdict_on;
+use super::takes::{WaitingTakes, continues_waiting};
 use super::{Call, LocalMember};
 use crate::common::Error;
 use crate::limits::memory::Memory;
@@ -70,8 +67,7 @@ pub(crate) struct Admission {
     /// The charges of the proposals that lost their callers.
     abandoned: Mutex<Vec<Charges>>,
     has_abandoned: Notify,
-    /// A token of which each take holds a clone while its messages wait for their memory.
-    waiting_takes: Arc<()>,
+    pub(super) waiting_takes: WaitingTakes,
 }
 
 /// The charges of one proposal.
@@ -92,12 +88,8 @@ impl Admission {
             bytes_max: memory.node_buffers().min(BYTES_MAX),
             abandoned: Mutex::default(),
             has_abandoned: Notify::new(),
-            waiting_takes: Arc::default(),
+            waiting_takes: WaitingTakes::default(),
         }
-    }
-
-    fn has_waiting_takes(&self) -> bool {
-        1 < Arc::strong_count(&self.waiting_takes)
     }
 
     /// Returns the sum of the shares of all proposals until now. The whole budget is 1.
@@ -137,8 +129,7 @@ impl Pending<'_> {
         let charge = self.charges.take()?.reply?;
 
         let Some(Ok(response)) = reply else { return None };
-        let is_empty = matches!(response, Response::TakeWait(taken) if taken.messages.is_empty());
-        if is_empty { None } else { Some(charge) }
+        if continues_waiting(response) { None } else { Some(charge) }
     }
 }
 
@@ -176,14 +167,8 @@ impl Demand {
         let share = dominant_share(member, entry, cost).max(share(steps, TXN_STEPS_MAX));
         let steps_reserved = (1..=STEPS_RESERVED_MAX).contains(&steps).then_some(steps);
 
-        let mut reply = usize::try_from(reply_bytes(cost)).unwrap_or(usize::MAX);
-
-        // A take may find messages that arrive after its estimate, and `charge_taken` must then
-        // hold them while it waits. Further takes must not add to that memory.
-        let is_take = matches!(entry.topic_change(), Some(TopicChange::Take(_)));
-        if is_take && member.resources.admission.has_waiting_takes() {
-            reply = reply.max(REPLY_BYTES_MAX);
-        }
+        let reply = usize::try_from(reply_bytes(cost)).unwrap_or(usize::MAX);
+        let reply = reply.max(member.resources.admission.waiting_takes.reply_bytes_min(entry));
 
         Ok(Self { share, reply: if reply <= PREPAID_BYTES { 0 } else { reply }, steps_reserved })
     }
@@ -345,21 +330,6 @@ pub(super) async fn admit(call: &Call, entry: &mut Entry) -> Result<Option<Charg
     entry.topics_usage_max = entry.grows_topics().then(|| member.data.space.topics_usage_max());
     entry.steps_reserved = charges.steps_reserved;
     Ok(Some(charges))
-}
-
-/// Adjusts the charge for the reply to a take to the messages that it has found.
-pub(super) async fn charge_taken(call: &Call, taken: &TakeResponse) {
-    let mut bytes = 0;
-    for message in &taken.messages {
-        bytes += PAIR_BYTES + message.body.len() + message.last_error.len();
-    }
-
-    let delivery = call.delivery();
-    delivery.shrink_to(bytes);
-    if !delivery.try_reserve(bytes) {
-        let _waiting = call.member.resources.admission.waiting_takes.clone();
-        delivery.reserve(bytes).await;
-    }
 }
 
 /// Loads the values that an entry needs into the cache. Fails if one is lost, because this member

@@ -32,8 +32,8 @@ pub(crate) struct Arrival {
 
 /// One request at the local member. Cloning it does not allocate.
 ///
-/// It has further methods in `propose.rs`, `read.rs`, `auth/mod.rs`, `auth/barrier.rs` and
-/// `auth/caller.rs`.
+/// It has further methods in `propose.rs`, `takes.rs`, `read.rs`, `auth/mod.rs`, `auth/barrier.rs`
+/// and `auth/caller.rs`.
 #[derive(Clone)]
 pub(crate) struct Call {
     pub(crate) member: Arc<LocalMember>,

@@ -15,6 +15,7 @@ pub(crate) mod propose;
 pub(crate) mod read;
 pub(crate) mod settings;
 pub(crate) mod space;
+mod takes;
 pub(crate) mod timers;
 pub(crate) mod waiters;
 pub(crate) mod watches;

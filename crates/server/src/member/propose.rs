@@ -11,7 +11,7 @@ use quorate_replica::sessions::RequestHeader;
 use quorate_replica::{Release, Version};
 use quorate_state::retry::{Attempt, NextStep, Retries};
 use quorate_state::space::WAIT_MAX;
-use quorate_state::{Entry, Principal, Reply, Request, Response};
+use quorate_state::{Entry, Principal, Reply, Request};
 use tokio::sync::SetOnce;
 use tokio::time::{Instant, timeout_at};
 
@@ -32,7 +32,8 @@ pub(crate) type Cancellation = SetOnce<()>;
 
 impl Call {
     /// Proposes a request and waits until it is applied. In a session, the request is applied at
-    /// most once across retries. The caller is checked now, and again in apply.
+    /// most once across retries. The caller is checked now, and again in apply. A take needs
+    /// [`Self::propose_take`] instead.
     ///
     /// Dropping the future abandons the request, as in [`quorate_node::Node::propose`].
     pub(crate) fn propose<R: Request>(
@@ -60,11 +61,6 @@ impl Call {
         let entry = Entry { session, saved_bytes_max, ..Entry::new(request) };
         let reply = self.propose_for_caller(entry, cancellation).await?;
         self.record_load(true, bytes);
-
-        // This wait has no timeout, because the messages have already left their topic.
-        if let Ok(Response::Take(taken) | Response::TakeWait(taken)) = &reply {
-            admission::charge_taken(self, taken).await;
-        }
 
         reply.and_then(R::response).map_err(|rejection| Error::of_apply(rejection, session))
     }
