@@ -32,7 +32,7 @@ pub(crate) struct Arrival {
 
 /// One request at the local member. Cloning it does not allocate.
 ///
-/// It has further methods in `propose.rs`, `takes.rs`, `read.rs`, `auth/mod.rs`, `auth/barrier.rs`
+/// It has further methods in `propose.rs`, `takes.rs`, `read/`, `auth/mod.rs`, `auth/barrier.rs`
 /// and `auth/caller.rs`.
 #[derive(Clone)]
 pub(crate) struct Call {

@@ -52,7 +52,7 @@ const PEER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The local member, shared by all calls and tasks. Work for a caller is a method of [`Call`].
 ///
-/// It has further methods in `propose.rs`, `read.rs`, `space/mod.rs`, `space/texts.rs`,
+/// It has further methods in `propose.rs`, `read/`, `space/mod.rs`, `space/texts.rs`,
 /// `availability.rs`, `clock.rs`, `defragment.rs`, `auth/mod.rs` and `auth/barrier.rs`.
 #[derive(Debug)]
 pub(crate) struct LocalMember {
