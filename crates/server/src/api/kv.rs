@@ -93,8 +93,10 @@ pub(super) async fn read_or_write(
     call.measurements.record_txn(&request);
 
     call.await_read(consistency.staleness, consistency.is_serializable).await?;
-    let read = call.read_txn(request).await?;
-    let mut response = read.map_err(|error| Error::Store(error).saved_in(session))?;
+    let mut response = match call.read_txn(request).await {
+        Err(rejection @ Error::Store(_)) => return Err(rejection.saved_in(session)),
+        read => read?,
+    };
 
     call.member.complete(&mut response.header);
     Ok(response)
@@ -141,7 +143,7 @@ pub(crate) async fn range(
     call.measurements.record_key(&request.key, &request.range_end);
 
     call.await_read(staleness, request.serializable).await?;
-    let mut response = call.range(request).await?;
+    let mut response = call.range(&call.member.data.reader, request).await?;
 
     call.member.complete(&mut response.header);
     Ok(response)
@@ -159,6 +161,7 @@ pub(crate) async fn page(
 ) -> Result<RangeResponse, Error> {
     check::range(&request)?;
     call.linearize().await?;
+    call.measurements.record_key(&request.key, &request.range_end);
 
     let reader = &call.member.data.reader;
     let Some(count) = count.filter(|_| !request.count_only) else {
@@ -183,7 +186,7 @@ async fn page_in(
 ) -> Result<RangeResponse, Error> {
     let limited = reader.clone().with_read_bytes_max(bytes_max);
     while request.limit > 1 {
-        match call.range_in(&limited, request.clone()).await {
+        match call.range(&limited, request.clone()).await {
             Err(Error::Store(quorate_store::Error::ReadTooLarge { .. })) => {
                 request.limit = (request.limit / PAGE_LIMIT_DIVISOR).max(1);
             }
@@ -191,7 +194,7 @@ async fn page_in(
         }
     }
 
-    call.range_in(reader, request).await
+    call.range(reader, request).await
 }
 
 /// Streams a range of any size. Each chunk is read only after the previous one was sent. Sorting
@@ -259,7 +262,7 @@ impl ChunkReader {
         // Only the last value of a chunk can exceed the charge.
         let list_bytes = unloaded.peek().kvs.capacity() * PAIR_BYTES;
         self.delivery.shrink_to(list_bytes + unloaded.bytes() + FLIGHT_BYTES);
-        let mut chunk = self.member.load(self.owner, self.delivery.clone(), unloaded).await??;
+        let mut chunk = self.member.load(self.owner, self.delivery.clone(), unloaded).await?;
 
         // Only the last chunk has a header.
         if rest.is_none() {

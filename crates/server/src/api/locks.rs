@@ -60,7 +60,7 @@ pub(crate) async fn find(call: &Call, name: &[u8], lease: i64) -> Result<Option<
     let key = locks::key(name, lease);
     call.authorize_read(Access::Write(&key, &[])).await?;
 
-    let found = call.range(RangeRequest { key, ..RangeRequest::default() }).await?;
+    let found = read_claims(call, RangeRequest { key, ..RangeRequest::default() }).await?;
     Ok(found.kvs.into_iter().next().map(|pair| Claim::of_pair(name, pair)))
 }
 
@@ -84,9 +84,9 @@ async fn wait_in_queue(call: &Call, claim: &Claim) -> Result<Option<i64>, Error>
         let [predecessor_read, own_read] = claim.reads();
         let predecessor = match read_older_waiter(call, claim).await? {
             Some(response) => response,
-            None => call.range(predecessor_read).await?,
+            None => read_claims(call, predecessor_read).await?,
         };
-        let own = call.range(own_read).await?;
+        let own = read_claims(call, own_read).await?;
 
         let watchers = match claim.position([predecessor, own]) {
             Position::Holding(revision) => return Ok(Some(revision)),
@@ -107,8 +107,17 @@ async fn read_older_waiter(call: &Call, claim: &Claim) -> Result<Option<RangeRes
         return Ok(None);
     };
 
-    let response = call.range(request).await?;
+    let response = read_claims(call, request).await?;
     Ok(Some(response).filter(|response| !response.kvs.is_empty()))
+}
+
+/// Reads one claim, or a range of them, from the local state.
+fn read_claims(
+    call: &Call,
+    request: RangeRequest,
+) -> impl Future<Output = Result<RangeResponse, Error>> {
+    call.measurements.record_key(&request.key, &request.range_end);
+    call.range(&call.member.data.reader, request)
 }
 
 /// A guard that keeps a claim among the member's waiting claims.
@@ -362,7 +371,7 @@ impl Observer {
 
 /// Reads the first claim of a queue from the local state.
 async fn read_holder(call: &Call, request: RangeRequest) -> Result<LockState, Error> {
-    let response = call.range(request).await?;
+    let response = read_claims(call, request).await?;
     let (revision, holder) = first_pair(response);
     Ok(LockState { revision, holder })
 }

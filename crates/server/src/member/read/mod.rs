@@ -1,4 +1,14 @@
-//! The path of a read: wait until the local state is recent enough, check the caller, and read.
+//! The path of a read, once its caller has waited for a recent state with [`Call::await_read`]:
+//!
+//! 1. Check the caller.
+//! 2. *Find* the pairs: charge their list ([`memory`]), and read them inline or on one of the
+//!    [`threads`].
+//! 3. *Load* the values that are in files, once they are charged too.
+//! 4. Check the caller again.
+//!
+//! Without the first check, the time until a denial would reveal the size of the data. The second
+//! one is needed because the data may be newer than the permissions of the first. It also precedes
+//! the store's rejection of a request, which is an [`Error::Store`].
 
 mod consistency;
 mod memory;
@@ -8,33 +18,52 @@ use std::sync::Arc;
 
 use prost::Message;
 use quorate_auth::Access;
+use quorate_http::delivery::Delivery;
 use quorate_proto::etcdserverpb::{RangeRequest, RangeResponse, TxnRequest, TxnResponse};
 use quorate_store::{HasPairs, Reader, Unloaded};
 
 use self::memory::with_values;
 use self::threads::try_inline;
 use super::Call;
+use super::measurements::Span;
 use crate::common::Error;
 use crate::limits::responses::bytes_of_pairs;
 use crate::requests::slow::Part;
 
-/// Returns the size of the keys and values in a response.
-fn bytes_of(response: &RangeResponse) -> usize {
-    response.kvs.iter().map(|pair| pair.key.len() + pair.value.len()).sum()
-}
-
-/// The result of a read before its values are loaded.
-struct Found<T> {
-    response: Result<Unloaded<T>, quorate_store::Error>,
-    /// The charge for its pairs.
-    list_bytes: usize,
-}
-
 impl Call {
-    /// Runs `read` if the caller has `access`, both before and after it.
-    ///
-    /// Without the first check, the time until a denial would reveal the size of the data. The
-    /// second one is needed because the data may be newer than the permissions of the first.
+    /// Reads a range from the local state, with the limits of `reader`. The caller records the key.
+    pub(crate) async fn range(
+        &self,
+        reader: &Reader,
+        request: RangeRequest,
+    ) -> Result<RangeResponse, Error> {
+        self.authorize_read(Access::Read(&request.key, &request.range_end)).await?;
+
+        let span = self.measurements.span(Part::Apply);
+        let response = self.find_and_load_range(reader, &request).await;
+        self.record_range(span, &response);
+
+        self.authorize_read(Access::Read(&request.key, &request.range_end)).await?;
+        self.record_read(&response, bytes_of);
+        response
+    }
+
+    /// Executes a read-only transaction on the local state. The caller records the keys.
+    pub(crate) async fn read_txn(&self, request: TxnRequest) -> Result<TxnResponse, Error> {
+        // A long read shares the request with its thread, because the last check needs it.
+        let request = Arc::new(request);
+        self.authorize_read(Access::Txn(&request)).await?;
+
+        let span = self.measurements.span(Part::Apply);
+        let response = self.find_and_load_txn(&request).await;
+        drop(span);
+
+        self.authorize_read(Access::Txn(&request)).await?;
+        self.record_read(&response, Message::encoded_len);
+        response
+    }
+
+    /// Runs any other `read` between the same two checks for `access`.
     pub(crate) async fn read<F: Future>(
         &self,
         access: Access<'_>,
@@ -46,56 +75,26 @@ impl Call {
         Ok(result)
     }
 
-    /// Reads a range of keys from the local state.
-    pub(crate) fn range(
-        &self,
-        request: RangeRequest,
-    ) -> impl Future<Output = Result<RangeResponse, Error>> {
-        self.range_in(&self.member.data.reader, request)
-    }
-
-    /// Reads a range from the local state, with the limits of `reader`. Also checks the caller's
-    /// permission, charges the memory of the response, and records the metrics.
-    pub(crate) async fn range_in(
+    async fn find_and_load_range(
         &self,
         reader: &Reader,
-        request: RangeRequest,
+        request: &RangeRequest,
     ) -> Result<RangeResponse, Error> {
-        self.measurements.record_key(&request.key, &request.range_end);
-
-        let read = || async {
-            let span = self.measurements.span(Part::Apply);
-            let response = self.load(|| self.find_range(reader, &request)).await;
-
-            match &response {
-                Ok(Ok(_)) => self.member.telemetry.metrics.ranges.record(span.elapsed()),
-                Ok(Err(_)) => self.member.telemetry.metrics.failed_ranges.record(span.elapsed()),
-                Err(_) => {}
+        loop {
+            let found = self.find_range(reader, request).await?;
+            if let Some(response) = self.load(found).await? {
+                return Ok(response);
             }
-            response
-        };
-        let response = self.read(Access::Read(&request.key, &request.range_end), read).await??;
-
-        let is_write = false;
-        self.record_load(is_write, response.as_ref().map_or(0, bytes_of));
-        Ok(response?)
+        }
     }
 
-    /// Executes a read-only transaction. The inner error is the store's rejection of it.
-    pub(crate) async fn read_txn(
-        &self,
-        request: TxnRequest,
-    ) -> Result<Result<TxnResponse, quorate_store::Error>, Error> {
-        // A long read shares the request with its thread, because the last check needs it.
-        let request = Arc::new(request);
-        let read = || async {
-            let _span = self.measurements.span(Part::Apply);
-            self.load(|| self.find_txn(&request)).await
-        };
-        let response = self.read(Access::Txn(&request), read).await??;
-
-        self.record_load(false, response.as_ref().map_or(0, Message::encoded_len));
-        Ok(response)
+    async fn find_and_load_txn(&self, request: &Arc<TxnRequest>) -> Result<TxnResponse, Error> {
+        loop {
+            let found = self.find_txn(request).await?;
+            if let Some(response) = self.load(found).await? {
+                return Ok(response);
+            }
+        }
     }
 
     /// Finds the pairs of a range, and charges their list.
@@ -106,7 +105,7 @@ impl Call {
     ) -> Result<Found<RangeResponse>, Error> {
         // A single key is at most one pair, which needs no charge.
         if request.range_end.is_empty() && reader.is_short(request) {
-            return Ok(Found { response: reader.range_unloaded(request), list_bytes: 0 });
+            return Ok(Found { unloaded: reader.range_unloaded(request)?, list_bytes: 0 });
         }
 
         let delivery = self.reserve_pairs(|| reader.cost_of_range(request)).await?;
@@ -126,11 +125,8 @@ impl Call {
         // Filters may have left fewer pairs than the estimate, and a sort has freed its values.
         let pairs = response.as_ref().map_or(0, |range| range.peek().kvs.capacity());
         let list_bytes = bytes_of_pairs(pairs);
-        if let Some(delivery) = delivery {
-            let value_bytes = response.as_ref().map_or(0, Unloaded::bytes);
-            delivery.shrink_to(with_values(list_bytes, value_bytes));
-        }
-        Ok(Found { response, list_bytes })
+        shrink_charge(delivery, list_bytes, response.as_ref().ok());
+        Ok(Found { unloaded: response?, list_bytes })
     }
 
     /// Finds the pairs of a read-only transaction, and charges their lists.
@@ -143,7 +139,7 @@ impl Call {
         if reader.is_short_txn(request)
             && let Some(response) = try_inline(reader, |reader| reader.txn_unloaded(request))
         {
-            return Ok(Found { response, list_bytes });
+            return Ok(Found { unloaded: response?, list_bytes });
         }
 
         // Only a transaction can read for minutes, so an operator must be able to end it.
@@ -156,36 +152,74 @@ impl Call {
         };
 
         // The sorts have freed their values.
-        if let Some(delivery) = delivery {
-            let value_bytes = response.as_ref().map_or(0, Unloaded::bytes);
-            delivery.shrink_to(with_values(list_bytes, value_bytes));
-        }
-        Ok(Found { response, list_bytes })
+        shrink_charge(delivery, list_bytes, response.as_ref().ok());
+        Ok(Found { unloaded: response?, list_bytes })
     }
 
-    /// Completes the response that `find` returns with its values from files, and charges their
-    /// memory. If that needs a wait, the response is dropped meanwhile, and is then found again.
-    async fn load<T: HasPairs + Send + 'static, F: Future<Output = Result<Found<T>, Error>>>(
+    /// Completes a response with its values from files, and charges their memory. If that needs a
+    /// wait, drops the response meanwhile and returns `None`. The caller then finds it again.
+    async fn load<T: HasPairs + Send + 'static>(
         &self,
-        find: impl Fn() -> F,
-    ) -> Result<Result<T, quorate_store::Error>, Error> {
-        loop {
-            let Found { response, list_bytes } = find().await?;
-            let unloaded = match response {
-                Ok(unloaded) if 0 < unloaded.bytes() => unloaded,
-                complete => return Ok(complete.and_then(Unloaded::load)),
-            };
+        found: Found<T>,
+    ) -> Result<Option<T>, Error> {
+        let Found { unloaded, list_bytes } = found;
+        if unloaded.bytes() == 0 {
+            return Ok(Some(unloaded.load()?));
+        }
 
-            // The boxes keep the future of every other read small.
-            let delivery = self.delivery();
-            let needed = with_values(list_bytes, unloaded.bytes());
-            if delivery.try_reserve(needed) {
-                return Box::pin(self.member.load(self.owner(), delivery, unloaded)).await;
-            }
+        // The boxes keep the future of every other read small.
+        let delivery = self.delivery();
+        let needed = with_values(list_bytes, unloaded.bytes());
+        if delivery.try_reserve(needed) {
+            return Box::pin(self.member.load(self.owner(), delivery, unloaded)).await.map(Some);
+        }
 
-            drop(unloaded);
-            let amount = needed + needed / 8;
-            Box::pin(self.member.while_it_may_fit(amount, delivery.reserve(amount))).await?;
+        drop(unloaded);
+        let amount = needed + needed / 8;
+        Box::pin(self.member.while_it_may_fit(amount, delivery.reserve(amount))).await?;
+        Ok(None)
+    }
+
+    /// Ends the span of a range, and records its duration if the store has answered.
+    fn record_range(&self, span: Span<'_>, response: &Result<RangeResponse, Error>) {
+        let metrics = &self.member.telemetry.metrics;
+        match response {
+            Ok(_) => metrics.ranges.record(span.elapsed()),
+            Err(Error::Store(_)) => metrics.failed_ranges.record(span.elapsed()),
+            Err(_) => {}
         }
     }
+
+    /// Adds a read to the member's load if the store has answered.
+    fn record_read<T>(&self, response: &Result<T, Error>, bytes: impl FnOnce(&T) -> usize) {
+        let is_write = false;
+        match response {
+            Ok(response) => self.record_load(is_write, bytes(response)),
+            Err(Error::Store(_)) => self.record_load(is_write, 0),
+            Err(_) => {}
+        }
+    }
+}
+
+/// The response to a read before its values are loaded.
+struct Found<T> {
+    unloaded: Unloaded<T>,
+    /// The charge for its pairs.
+    list_bytes: usize,
+}
+
+/// Lowers the charge for a read's estimate to the memory of its lists and of the values in `found`.
+fn shrink_charge<T: HasPairs>(
+    delivery: Option<Delivery>,
+    list_bytes: usize,
+    found: Option<&Unloaded<T>>,
+) {
+    if let Some(delivery) = delivery {
+        delivery.shrink_to(with_values(list_bytes, found.map_or(0, Unloaded::bytes)));
+    }
+}
+
+/// Returns the size of the keys and values in a response.
+fn bytes_of(response: &RangeResponse) -> usize {
+    response.kvs.iter().map(|pair| pair.key.len() + pair.value.len()).sum()
 }

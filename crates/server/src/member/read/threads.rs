@@ -56,15 +56,15 @@ impl Call {
 
 impl LocalMember {
     /// Reads the values of a response in the owner's turn, unless a few are all in memory.
-    /// `delivery` must have their charge. The inner error is the store's.
+    /// `delivery` must have their charge.
     pub(crate) async fn load<T: HasPairs + Send + 'static>(
         &self,
         owner: Owner,
         delivery: Delivery,
         mut unloaded: Unloaded<T>,
-    ) -> Result<Result<T, quorate_store::Error>, Error> {
+    ) -> Result<T, Error> {
         if unloaded.bytes() <= INLINE_VALUE_BYTES_MAX && unloaded.try_load(INLINE_BLOCK_BYTES_MAX) {
-            return Ok(unloaded.load());
+            return Ok(unloaded.load()?);
         }
 
         // The thread holds the handle, because it may end after the call.
@@ -72,7 +72,8 @@ impl LocalMember {
             let _delivery = delivery;
             unloaded.load()
         };
-        self.resources.loaders.run(owner, load).await
+        let loaded = self.resources.loaders.run(owner, load).await?;
+        Ok(loaded?)
     }
 
     /// Runs a long read on a blocking thread, in the owner's turn. Dropping the future ends it. The
