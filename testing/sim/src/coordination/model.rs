@@ -22,6 +22,7 @@ use super::lifetimes::{End, Lifetimes};
 use super::requests::{GUARDED, LOCK, range};
 use super::{Call, Moment};
 use crate::checkers::ensure;
+use crate::operations::{on_cluster, on_topics};
 use crate::runner::{Mark, Marks};
 use crate::workloads::is_unavailable;
 use crate::world::Time;
@@ -95,7 +96,23 @@ impl Answer {
                 }
                 txn.header
             }
-            Ok(_) | Err(StateError::Queue(_)) => return None,
+            Ok(
+                Response::LeasedTxn(_)
+                | Response::CreateTopic(_)
+                | Response::UpdateTopic(_)
+                | Response::DeleteTopic(_)
+                | Response::Append(_)
+                | Response::Take(_)
+                | Response::TakeWait(_)
+                | Response::Ack(_)
+                | Response::Extend(_)
+                | Response::Nack(_)
+                | Response::Redrive(_)
+                | Response::Purge(_)
+                | Response::Transact(_)
+                | Response::Done(_),
+            )
+            | Err(StateError::Queue(_)) => return None,
             Err(error) => return Some(Err(error)),
         };
 
@@ -234,14 +251,21 @@ impl Model {
                 self.check_lease(revoke.id)?;
                 self.end_lease(revoke.id, None);
             }
-            (operation, None) => unreachable!("no client sends {operation:?}"),
+            (
+                Operation::NewLease(_)
+                | Operation::LeasedTxn(_)
+                | Operation::Expire(_)
+                | Operation::TakeWait(_)
+                | Operation::Transact(_)
+                | on_cluster!(),
+                None,
+            ) => unreachable!("no client sends {:?}", call.operation),
         }
 
         Ok(answer)
     }
 
     /// Applies an operation that a background task decided at `moment`, and checks its timing.
-    #[expect(clippy::wildcard_enum_match_arm, reason = "the tasks propose few operations")]
     fn decide(
         &mut self,
         operation: &Operation,
@@ -279,7 +303,21 @@ impl Model {
                     marks.hit(Mark::QuotaFreed);
                 }
             }
-            _ => unreachable!("no task of member {number} decides {operation:?}"),
+            Operation::Put(_)
+            | Operation::DeleteRange(_)
+            | Operation::Txn(_)
+            | Operation::LeaseGrant(_)
+            | Operation::NewLease(_)
+            | Operation::LeasedTxn(_)
+            | Operation::LeaseRevoke(_)
+            | Operation::Auth(_)
+            | Operation::Publish(_)
+            | Operation::ActivateAlarm(_)
+            | Operation::DeactivateAlarm(_)
+            | Operation::BackupSettings(_)
+            | Operation::BackupProgress(_)
+            | Operation::BumpRevision(_)
+            | on_topics!() => unreachable!("no task of member {number} decides {operation:?}"),
         }
 
         Ok(())

@@ -8,6 +8,7 @@ use quorate_proto::v1::{AckRequest, AppendRequest, Message};
 use quorate_state::{Operation, Response};
 
 use crate::checkers::ensure;
+use crate::operations::{on_cluster, on_keys, on_leases};
 
 /// The facts in the replies so far. Each job has a body of its own, which identifies it here.
 #[derive(Debug, Default)]
@@ -41,7 +42,26 @@ impl Ledger {
                     self.on_sent(append, sent.first_id);
                 }
             }
-            _ => {}
+            (
+                Operation::CreateTopic(_)
+                | Operation::UpdateTopic(_)
+                | Operation::DeleteTopic(_)
+                | Operation::Append(_)
+                | Operation::Take(_)
+                | Operation::TakeWait(_)
+                | Operation::Ack(_)
+                | Operation::Extend(_)
+                | Operation::Nack(_)
+                | Operation::Redrive(_)
+                | Operation::Purge(_)
+                | Operation::Transact(_)
+                | Operation::Redeliver(_)
+                | Operation::Tick(_)
+                | on_keys!()
+                | on_leases!()
+                | on_cluster!(),
+                _,
+            ) => {}
         }
     }
 

@@ -23,6 +23,7 @@ use self::ledger::Ledger;
 pub(super) use self::requests::call_random;
 use super::{Call, Moment, Timestamp};
 use crate::checkers::ensure;
+use crate::operations::{on_cluster, on_keys, on_leases};
 use crate::runner::{Mark, Marks};
 use crate::workloads::topics::{self, DeliveryState, Model, Wait, WaitKind, all_messages};
 use crate::world::Time;
@@ -167,7 +168,25 @@ impl Jobs {
             {
                 &request.appends
             }
-            _ => return,
+            (
+                Operation::CreateTopic(_)
+                | Operation::UpdateTopic(_)
+                | Operation::DeleteTopic(_)
+                | Operation::Take(_)
+                | Operation::TakeWait(_)
+                | Operation::Ack(_)
+                | Operation::Extend(_)
+                | Operation::Nack(_)
+                | Operation::Redrive(_)
+                | Operation::Purge(_)
+                | Operation::Transact(_)
+                | Operation::Redeliver(_)
+                | Operation::Tick(_)
+                | on_keys!()
+                | on_leases!()
+                | on_cluster!(),
+                _,
+            ) => return,
         };
 
         let needs_date = appends.iter().any(|append| self.model.needs_date(append));

@@ -12,6 +12,7 @@ use quorate_proto::etcdserverpb::{RangeRequest, RangeResponse, TxnRequest, TxnRe
 use quorate_state::Operation;
 use quorate_store::{Error, Store, check};
 
+use crate::operations::{on_cluster, on_leases, on_topics};
 use crate::runner::Mark;
 use crate::schedule::Limits;
 
@@ -60,14 +61,13 @@ impl Answer {
 }
 
 /// Validates a command as a server does.
-#[expect(clippy::wildcard_enum_match_arm, reason = "the store validates no other operation")]
 fn check_command(command: &Operation, limits: &Limits) -> Result<(), Error> {
     match command {
         Operation::Put(request) => check::put(request),
         Operation::DeleteRange(request) => check::delete_range(request),
         Operation::Txn(request) => check_txn(request, limits),
         Operation::Compact(request) => check::compact(request),
-        _ => Ok(()),
+        on_leases!() | on_topics!() | on_cluster!() => Ok(()),
     }
 }
 

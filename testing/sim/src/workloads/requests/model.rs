@@ -21,6 +21,7 @@ use quorate_store::{Error, LEASE_TTL_MAX, Reader};
 
 use super::validate::{self, require};
 use super::{Answer, Query};
+use crate::operations::{on_cluster, on_topics};
 use crate::schedule::Limits;
 
 #[derive(Debug)]
@@ -94,7 +95,6 @@ impl Model {
         answer.unwrap_or_else(Answer::Error)
     }
 
-    #[expect(clippy::wildcard_enum_match_arm, reason = "the clients send no other operation")]
     fn run(&mut self, operation: &Operation) -> Result<Applied, Error> {
         Ok(match operation {
             Operation::Put(request) => {
@@ -127,7 +127,11 @@ impl Model {
                 }
                 Applied::LeaseRevoke(LeaseRevokeResponse { header: self.header() })
             }
-            _ => unreachable!("no client sends {operation:?}"),
+            Operation::NewLease(_)
+            | Operation::LeasedTxn(_)
+            | Operation::Expire(_)
+            | on_topics!()
+            | on_cluster!() => unreachable!("no client sends {operation:?}"),
         })
     }
 

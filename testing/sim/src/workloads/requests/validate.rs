@@ -6,18 +6,18 @@ use quorate_proto::etcdserverpb::{PutRequest, RangeRequest, RequestOp, TxnReques
 use quorate_state::Operation;
 use quorate_store::Error;
 
+use crate::operations::{on_cluster, on_leases, on_topics};
 use crate::schedule::Limits;
 
 /// The documented limit on nested transactions.
 pub(super) const DEPTH_MAX: usize = 32;
 
-#[expect(clippy::wildcard_enum_match_arm, reason = "all other operations are valid")]
 pub(super) fn command(command: &Operation, limits: &Limits) -> Result<(), Error> {
     match command {
         Operation::Put(request) => put(request),
         Operation::DeleteRange(request) => require(!request.key.is_empty(), Error::EmptyKey),
         Operation::Txn(request) => txn(request, limits),
-        _ => Ok(()),
+        Operation::Compact(_) | on_leases!() | on_topics!() | on_cluster!() => Ok(()),
     }
 }
 

@@ -13,6 +13,7 @@ use quorate_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, TxnRequest};
 use quorate_state::{Cause, Entry, Error, Operation, Principal, Reply, Response};
 
 use super::{Answer, Query};
+use crate::operations::on_cluster;
 use crate::workloads::users::{Mode, Need};
 use crate::workloads::{requests, topics, users};
 
@@ -290,14 +291,30 @@ fn adds_data(operation: &Operation) -> bool {
         })
     }
 
-    matches!(operation, Operation::Txn(txn) if has_put(txn))
-        || matches!(
-            operation,
-            Operation::Put(_)
-                | Operation::LeaseGrant(_)
-                | Operation::NewLease(_)
-                | Operation::LeasedTxn(_)
-                | Operation::CreateTopic(_)
-                | Operation::Append(_)
-        )
+    match operation {
+        Operation::Txn(txn) => has_put(txn),
+        Operation::Put(_)
+        | Operation::LeaseGrant(_)
+        | Operation::NewLease(_)
+        | Operation::LeasedTxn(_)
+        | Operation::CreateTopic(_)
+        | Operation::Append(_) => true,
+        Operation::DeleteRange(_)
+        | Operation::Compact(_)
+        | Operation::LeaseRevoke(_)
+        | Operation::Expire(_)
+        | Operation::UpdateTopic(_)
+        | Operation::DeleteTopic(_)
+        | Operation::Take(_)
+        | Operation::TakeWait(_)
+        | Operation::Ack(_)
+        | Operation::Extend(_)
+        | Operation::Nack(_)
+        | Operation::Redrive(_)
+        | Operation::Purge(_)
+        | Operation::Transact(_)
+        | Operation::Redeliver(_)
+        | Operation::Tick(_)
+        | on_cluster!() => false,
+    }
 }

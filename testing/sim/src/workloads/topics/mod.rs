@@ -16,6 +16,7 @@ use quorate_proto::v1::{
 use quorate_queue::{Error, Topics};
 use quorate_state::{Operation, Response};
 
+use crate::operations::{on_cluster, on_keys, on_leases};
 use crate::runner::Mark;
 use crate::schedule::Random;
 use crate::workload::{Request, Turn};
@@ -159,7 +160,6 @@ pub(super) fn expected_answer(model: &Model, query: &Query) -> Answer {
 
 /// Applies an operation to the model. `has_succeeded` is the result of the comparisons of a
 /// transaction, whose response lacks the part about keys.
-#[expect(clippy::wildcard_enum_match_arm, reason = "the others concern no topic")]
 pub(crate) fn apply(
     model: &mut Model,
     operation: &Operation,
@@ -189,7 +189,9 @@ pub(crate) fn apply(
             model.tick();
             Response::Done(Empty {})
         }
-        _ => unreachable!("{operation:?} concerns no topic"),
+        on_keys!() | on_leases!() | on_cluster!() => {
+            unreachable!("{operation:?} concerns no topic")
+        }
     })
 }
 

@@ -11,6 +11,7 @@ use quorate_proto::entry::{ActivateAlarm, ClearAlarm, DeactivateAlarm, RaiseAlar
 use quorate_replica::sessions::{ClientId, RequestHeader};
 use quorate_state::{Entry, Operation, Principal, Request};
 
+use crate::operations::{on_keys, on_leases};
 use crate::runner::Mark;
 use crate::schedule::Random;
 use crate::workload::Turn;
@@ -82,14 +83,7 @@ impl Generator {
         operation: Operation,
         turn: &mut Turn<'_>,
     ) -> Entry {
-        let is_of_member = matches!(
-            operation,
-            Operation::RaiseAlarm(_)
-                | Operation::ClearAlarm(_)
-                | Operation::TrimSessions(_)
-                | Operation::Redeliver(_)
-        );
-        let principal = if is_of_member { Principal::System } else { principal };
+        let principal = if is_of_member(&operation) { Principal::System } else { principal };
         if principal == Principal::System || turn.random.below(3) > 0 {
             return Entry { principal, ..operation.into() };
         }
@@ -185,6 +179,39 @@ fn range(random: &mut Random, keys: u64) -> (Bytes, Bytes) {
         _ => (topic("t1"), topic("u")),
     };
     (first.into(), end.into())
+}
+
+/// Returns whether the workload proposes an operation as a member, and not as a client.
+fn is_of_member(operation: &Operation) -> bool {
+    match operation {
+        Operation::RaiseAlarm(_)
+        | Operation::ClearAlarm(_)
+        | Operation::TrimSessions(_)
+        | Operation::Redeliver(_) => true,
+        Operation::CreateTopic(_)
+        | Operation::UpdateTopic(_)
+        | Operation::DeleteTopic(_)
+        | Operation::Append(_)
+        | Operation::Take(_)
+        | Operation::TakeWait(_)
+        | Operation::Ack(_)
+        | Operation::Extend(_)
+        | Operation::Nack(_)
+        | Operation::Redrive(_)
+        | Operation::Purge(_)
+        | Operation::Transact(_)
+        | Operation::Tick(_)
+        | Operation::Auth(_)
+        | Operation::Publish(_)
+        | Operation::ActivateAlarm(_)
+        | Operation::DeactivateAlarm(_)
+        | Operation::PauseWrites(_)
+        | Operation::BackupSettings(_)
+        | Operation::BackupProgress(_)
+        | Operation::BumpRevision(_)
+        | on_keys!()
+        | on_leases!() => false,
+    }
 }
 
 /// Returns a change to the alarms. Most changes remove one, so that most writes are accepted.
