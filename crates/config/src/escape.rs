@@ -1,7 +1,8 @@
 //! The escaping of text for a terminal.
 //!
-//! Errors, reports and log lines quote files, servers and peers, which must not control a terminal.
-//! So the functions that print such text escape all of it, and the code that builds it need not.
+//! Errors, reports, stored data and log lines contain text from files, servers, peers and other
+//! users, which must never control a terminal. So the functions that print such text escape all of
+//! it, and the code that builds it need not.
 
 use std::borrow::Cow;
 
