@@ -8,7 +8,6 @@ mod features;
 mod fuzz;
 mod mutants;
 mod playground;
-mod sweep;
 mod tidy;
 
 use std::io::Write;
@@ -28,7 +27,6 @@ Commands:
   faults   injects faults into real members under load, and checks the history; see --help
   fuzz     searches for inputs that break a decoder; see --help
   mutants  plants known bugs in a copy and checks that each is caught; see --help
-  sweep    runs generated mutants against the tests and the simulator; see --help
 ";
 
 fn main() -> ExitCode {
@@ -47,8 +45,6 @@ fn main() -> ExitCode {
         ["mutants", "help" | "--help" | "-h"] => print(mutants::USAGE),
         ["mutants", ref rest @ ..] => mutants::run(&root(), rest),
         ["playground", ref rest @ ..] => playground::run(&root(), rest),
-        ["sweep", "help" | "--help" | "-h"] => print(sweep::USAGE),
-        ["sweep", ref rest @ ..] => sweep::run(&root(), rest),
         ["help" | "--help" | "-h"] => print(USAGE),
         [] | [..] => {
             drop(write!(std::io::stderr().lock(), "{USAGE}"));

@@ -28,7 +28,7 @@ pub mod mutant_switch {
     extern crate std;
     std::thread_local!(pub static ACTIVE: std::cell::Cell<usize> = const { std::cell::Cell::new(0) \
                        });
-    pub(crate) fn active(_: usize) -> usize { ACTIVE.get() }
+    pub(crate) fn active() -> usize { ACTIVE.get() }
 }
 ";
 

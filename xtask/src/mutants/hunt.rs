@@ -97,7 +97,7 @@ pub(super) struct Hunter {
 
 impl Hunter {
     pub(super) fn new(tree: &Path, root: &Path) -> Self {
-        let runner = Runner { folder: root.join("target/mutants"), deadline: None };
+        let runner = Runner { folder: root.join("target/mutants") };
         let batch_program = root.join(BATCH_PROGRAM);
         Self { tree: tree.to_owned(), batch_program, runner, pace: Duration::ZERO }
     }

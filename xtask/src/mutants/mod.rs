@@ -11,7 +11,7 @@ pub(crate) mod bodies;
 pub(crate) mod copy;
 mod hunt;
 pub(crate) mod patch;
-pub(crate) mod process;
+mod process;
 mod report;
 pub(crate) mod switches;
 #[cfg(test)]
@@ -141,7 +141,7 @@ fn build_batch(
         let shared = batch.len();
         let own = total - batch.len();
         print(&format!("building {judge} with {shared} mutants; {own} need their own build\n"))?;
-        let switches = Switches::new(copy.root(), total + 1, &changes)?;
+        let switches = Switches::new(copy.root(), &changes)?;
         let patched = copy.replace(&switches.files)?;
         let Build::Errors(errors) = hunter.build(package)? else {
             print(&format!("built in {:.1} s\n", began.elapsed().as_secs_f32()))?;

@@ -1,8 +1,7 @@
 //! Child processes with limits on time and memory.
 
-use std::fmt;
 use std::fs::{self, File};
-use std::os::unix::process::{CommandExt, ExitStatusExt};
+use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus, Stdio};
 use std::thread;
@@ -17,18 +16,6 @@ pub(crate) const MEMORY_KIB_MAX: usize = 2 << 20;
 /// The signals with which a user stops a program: SIGHUP, SIGINT and SIGTERM.
 const STOPPING: [i32; 3] = [1, 2, 15];
 
-/// The error that ends a sweep at its time limit. The command does not fail because of it.
-#[derive(Debug)]
-pub(crate) struct OutOfTime;
-
-impl fmt::Display for OutOfTime {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("the time limit is reached")
-    }
-}
-
-impl std::error::Error for OutOfTime {}
-
 /// The result of a build.
 #[derive(Debug)]
 pub(crate) enum Build {
@@ -42,7 +29,6 @@ pub(crate) enum Build {
 pub(crate) struct Runner {
     /// The folder for the output of the latest process.
     pub(crate) folder: PathBuf,
-    pub(crate) deadline: Option<Instant>,
 }
 
 impl Runner {
@@ -53,20 +39,13 @@ impl Runner {
         timeout: Option<Duration>,
     ) -> Result<Option<ExitStatus>> {
         let began = Instant::now();
-        let is_late = || self.deadline.is_some_and(|deadline| deadline <= Instant::now());
-        ensure!(!is_late(), OutOfTime);
-        if self.deadline.is_some() {
-            // The deadline must also stop cargo's compilers. Without a deadline, the child stays
-            // in the terminal's process group, so that it receives Ctrl-C.
-            command.process_group(0);
-        }
         let mut child = command
             .stdin(Stdio::null())
             .stdout(File::create(self.folder.join("stdout"))?)
             .stderr(File::create(self.folder.join("stderr"))?)
             .spawn()
             .with_context(|| format!("cannot start {}", command.get_program().display()))?;
-        while !is_late() && timeout.is_none_or(|timeout| began.elapsed() < timeout) {
+        while timeout.is_none_or(|timeout| began.elapsed() < timeout) {
             if let Some(status) = child.try_wait()? {
                 if status.signal().is_some_and(|signal| STOPPING.contains(&signal)) {
                     bail!("a process was interrupted ({status}); repeat the command");
@@ -76,24 +55,9 @@ impl Runner {
             let pause = began.elapsed() / 8;
             thread::sleep(pause.clamp(Duration::from_micros(500), Duration::from_millis(50)));
         }
-        if self.deadline.is_some() {
-            Command::new("sh")
-                .arg("-c")
-                .arg(format!("kill -s KILL -- -{}", child.id()))
-                .output()?;
-        }
         child.kill()?;
         child.wait()?;
-        ensure!(!is_late(), OutOfTime);
         Ok(None)
-    }
-
-    /// Runs a command that must succeed, and returns its standard output.
-    pub(crate) fn output(&self, command: &mut Command) -> Result<String> {
-        if !self.run(command, None)?.is_some_and(|status| status.success()) {
-            bail!("{command:?} failed: {}", self.stderr()?.trim());
-        }
-        self.stdout()
     }
 
     /// Runs a cargo command that compiles.
@@ -142,21 +106,18 @@ pub(crate) fn limited(program: &Path, seconds: &str, memory_kib: usize) -> Comma
 mod tests {
     use super::*;
 
-    fn run(script: &str, deadline: Option<Instant>, timeout: Option<Duration>) -> Result<bool> {
-        let folder = crate::root().join("target/sweep/tests/process");
+    fn run(script: &str, timeout: Option<Duration>) -> Result<bool> {
+        let folder = crate::root().join("target/mutants/tests/process");
         fs::create_dir_all(&folder)?;
-        let status =
-            Runner { folder, deadline }.run(Command::new("sh").args(["-c", script]), timeout)?;
+        let status = Runner { folder }.run(Command::new("sh").args(["-c", script]), timeout)?;
         Ok(status.is_some())
     }
 
     #[test]
     fn only_a_timeout_counts_as_a_hang() {
         let short = Duration::from_millis(30);
-        assert!(run("exit 3", None, None).unwrap());
-        assert!(!run("exec sleep 60", None, Some(short)).unwrap());
-        let late = run("sleep 60; exit", Some(Instant::now() + short), None).unwrap_err();
-        assert!(late.is::<OutOfTime>());
-        assert!(!run("kill -s TERM $$", None, None).unwrap_err().is::<OutOfTime>());
+        assert!(run("exit 3", None).unwrap());
+        assert!(!run("exec sleep 60", Some(short)).unwrap());
+        assert!(run("kill -s TERM $$", None).is_err());
     }
 }

@@ -14,28 +14,18 @@ use serde_json::Value;
 /// The variable with the number of the active mutant.
 pub(crate) const ACTIVE_VARIABLE: &str = "QUORATE_MUTANT";
 
-/// The variable with the file to which a process appends the mutants whose functions it called.
-pub(crate) const REACHED_VARIABLE: &str = "QUORATE_SWEEP_REACHED";
-
 /// The module that is appended to a mutated crate. A `const fn` can use neither atomics nor the
-/// environment, so the module sets plain statics before `main`.
+/// environment, so the module sets a plain static before `main`.
 const RUNTIME: &str = r#"
 #[allow(unsafe_code)]
 mod mutant_switch {
     extern crate std;
-    use std::io::Write;
 
     static mut ACTIVE: usize = usize::MAX;
-    static mut REACHED: [bool; $COUNT] = [false; $COUNT];
 
     #[inline(always)]
-    pub(crate) const fn active(function: usize) -> usize {
-        unsafe {
-            if ACTIVE == usize::MAX {
-                REACHED[function] = true;
-            }
-            ACTIVE
-        }
+    pub(crate) const fn active() -> usize {
+        unsafe { ACTIVE }
     }
 
     #[used]
@@ -43,22 +33,9 @@ mod mutant_switch {
     #[cfg_attr(not(target_vendor = "apple"), unsafe(link_section = ".init_array"))]
     static START: extern "C" fn() = start;
 
-    unsafe extern "C" {
-        safe fn atexit(callback: extern "C" fn()) -> i32;
-    }
-
     extern "C" fn start() {
-        match std::env::var("$ACTIVE") {
-            Ok(number) => unsafe { ACTIVE = number.parse().unwrap() },
-            Err(_) => assert_eq!(atexit(report), 0),
-        }
-    }
-
-    extern "C" fn report() {
-        let Some(path) = std::env::var_os("$REACHED") else { return };
-        let mut file = std::fs::File::options().append(true).open(path).unwrap();
-        for function in (0..$COUNT).filter(|function| unsafe { REACHED[*function] }) {
-            writeln!(file, "{function}").unwrap();
+        if let Ok(number) = std::env::var("$ACTIVE") {
+            unsafe { ACTIVE = number.parse().unwrap() };
         }
     }
 }
@@ -90,8 +67,6 @@ pub(crate) struct Switches {
 struct Arm {
     mutant: usize,
     file: String,
-    /// The number of the first mutant of the same function.
-    function: usize,
     /// The bytes that read the active mutant.
     head: Range<usize>,
     /// The bytes of the changed body.
@@ -108,12 +83,9 @@ pub(crate) enum Blame {
 }
 
 impl Switches {
-    /// Inserts the changes into the sources below `root`. All mutant numbers are less than `count`.
-    pub(crate) fn new(root: &Path, count: usize, changes: &[Change]) -> Result<Self> {
-        let runtime = RUNTIME
-            .replace("$COUNT", &count.to_string())
-            .replace("$ACTIVE", ACTIVE_VARIABLE)
-            .replace("$REACHED", REACHED_VARIABLE);
+    /// Inserts the changes into the sources below `root`.
+    pub(crate) fn new(root: &Path, changes: &[Change]) -> Result<Self> {
+        let runtime = RUNTIME.replace("$ACTIVE", ACTIVE_VARIABLE);
         Self::with_runtime(root, &runtime, changes)
     }
 
@@ -155,21 +127,15 @@ impl Switches {
             *text += part;
             text.len() - part.len()..text.len()
         };
-        let function = arms[0].mutant;
-        let head = append(&format!("\nmatch crate::mutant_switch::active({function}) {{\n"));
+        let head = append("\nmatch crate::mutant_switch::active() {\n");
         for Change { mutant, body, .. } in arms {
             let body = append(&format!("{mutant} => return {body},\n"));
             let mutant = *mutant;
             let file = file.to_owned();
             let head = head.clone();
-            self.arms.push(Arm { mutant, file, function, head, body });
+            self.arms.push(Arm { mutant, file, head, body });
         }
         append("_ => {}\n};");
-    }
-
-    /// Returns the number under which a process reports that it reached the mutant.
-    pub(crate) fn function(&self, mutant: usize) -> Option<usize> {
-        self.arms.iter().find(|arm| arm.mutant == mutant).map(|arm| arm.function)
     }
 
     /// Returns the causes of compiler errors. Fails if all errors are outside of the switches.
