@@ -189,4 +189,38 @@ mod tests {
         let message = outcome.unwrap_err().downcast::<String>().unwrap();
         assert!(message.contains("restored from a snapshot has a different state"), "{message}");
     }
+
+    /// A state whose snapshot has a statistic, which a restore ignores.
+    struct Counting {
+        commands: u8,
+    }
+
+    impl StateMachine for Counting {
+        type Command = ();
+        type Reply = ();
+
+        fn apply(&mut self, (): ()) {
+            self.commands += 1;
+        }
+    }
+
+    impl Snapshot for Counting {
+        fn snapshot(&self) -> WriteSnapshot {
+            let bytes = [self.commands];
+            Box::new(move |out| out.write_all(&bytes))
+        }
+
+        fn restore(&mut self, _: &mut dyn Read) -> io::Result<()> {
+            unreachable!("an audit uses the decoder")
+        }
+
+        fn decoder() -> Option<Decoder<Self>> {
+            Some(|_| Ok(Self { commands: 0 }))
+        }
+    }
+
+    #[test]
+    fn states_do_not_differ_in_a_value_that_a_restore_ignores() {
+        assert!(!states_differ(&Counting { commands: 6 }, &Counting { commands: 1 }));
+    }
 }

@@ -3,6 +3,7 @@
 mod catch_up;
 mod cluster;
 mod digests;
+mod directory;
 mod faults;
 mod fetch;
 mod force_new_cluster;

@@ -179,6 +179,38 @@ fn the_new_directory_inherits_the_vote_and_context() {
     assert_eq!(members.contexts.get(&member(3, 2)), Some(&context(3)));
 }
 
+#[test]
+fn only_a_member_that_has_lost_its_directory_reports_another_one() {
+    let mut cluster = Cluster::founded(3);
+    cluster.stop(member(3, 1));
+    cluster.start(member(3, 2));
+
+    cluster.await_voters([member(1, 1), member(2, 1), member(3, 2)]);
+
+    assert!(cluster.members[&member(3, 2)].has_other_directory());
+    assert!(!cluster.members[&member(1, 1)].has_other_directory());
+}
+
+#[test]
+fn a_new_directory_of_a_voter_awaits_its_vote_but_a_learner_does_not() {
+    let mut cluster = Cluster::founded(3);
+    cluster.step_times(50);
+    let learner = member(4, 1);
+    cluster.set_learners(&[learner]).expect("the learner can be added");
+    cluster.start(learner);
+    cluster.step_times(200);
+    assert!(!cluster.members[&learner].awaits_vote());
+
+    let next = member(3, 2);
+    cluster.stop(member(3, 1));
+    cluster.start(next);
+    cluster.await_membership(|membership| membership.incoming.contains(&next));
+    assert!(cluster.members[&next].awaits_vote(), "the change is not committed");
+
+    cluster.step_times(200);
+    assert!(!cluster.members[&next].awaits_vote());
+}
+
 /// A second process starts with the number of a running member and a new data directory. The
 /// membership must not change.
 #[test]

@@ -29,7 +29,7 @@ fn setup() -> Setup {
 }
 
 /// Returns a disk whose log has the entries 1 to 20 of term 1, in several segments.
-fn disk_with_log() -> MemDisk {
+pub(crate) fn disk_with_log() -> MemDisk {
     let disk = MemDisk::new();
     let (mut log, _) = Log::open(disk.clone(), IDENTITY, options()).expect("a new log");
     for index in 1..=20 {

@@ -35,6 +35,19 @@ fn the_usage_covers_sessions_keys_and_replies() {
 }
 
 #[test]
+fn a_table_knows_the_size_of_each_saved_reply() {
+    let mut rig = filled(1, 1);
+    let table = rig.machine.table_mut();
+
+    for saved in [Client(1).request(1), keyed(101)] {
+        assert_eq!(table.saved_bytes(saved), REPLY_BYTES, "{saved:?}");
+    }
+    for unknown in [Client(1).request(2), Client(2).request(1), keyed(102)] {
+        assert_eq!(table.saved_bytes(unknown), 0, "{unknown:?}");
+    }
+}
+
+#[test]
 fn trimming_shares_the_limit_between_sessions_and_keys() {
     #[derive(Clone, Copy, Debug, PartialEq, Eq)]
     struct Size {

@@ -41,6 +41,23 @@ fn the_deltas_of_unfinished_checkpoints_are_not_pruned() {
     assert!(keeps_unlisted_delta(&mut replica), "a checkpoint is being fetched");
 }
 
+/// A prune that is queued behind another one would not know of a checkpoint that begins between
+/// the two, and would remove its deltas.
+#[test]
+fn a_prune_is_not_queued_while_another_one_runs() {
+    let now = Instant::default();
+    let mut replica = fetching_follower(now);
+    replica.checkpoints.prune();
+    let running = replica.poll_blocking(now).unwrap().checkpoint_jobs.pop().unwrap();
+
+    replica.checkpoints.prune();
+    assert!(replica.poll_blocking(now).unwrap().checkpoint_jobs.is_empty());
+
+    replica.checkpoint_done(now, running.run());
+    replica.checkpoints.set_writing(Some(Index::ZERO));
+    assert!(keeps_unlisted_delta(&mut replica));
+}
+
 #[test]
 fn a_checkpoint_does_not_reuse_a_deleted_delta() {
     let disk = MemDisk::new();

@@ -1,8 +1,8 @@
 //! Tests of a state that has its own files, and so survives a restart.
 
-use quorate_raft::{Index, Term};
+use quorate_raft::{EntryId, Index, Term};
 use quorate_replica::sessions::Sessions;
-use quorate_replica::{Notice, OnDiskStatus, RawStateMachine};
+use quorate_replica::{Body, Notice, OnDiskStatus, RawStateMachine};
 
 use super::{Journal, Member, PEER_INCARNATION, three_voters};
 
@@ -48,6 +48,29 @@ fn a_state_on_disk_whose_last_command_is_not_in_the_log_is_discarded() {
         let notices = &member.notices;
         assert!(matches!(notices[..], [Notice::SnapshotUnusable { .. }, ..]), "{notices:?}");
     }
+}
+
+/// An ordinary checkpoint of a state on disk only refers to files that the peer does not have.
+#[test]
+fn a_waiting_peer_receives_a_complete_checkpoint_without_a_second_request() {
+    let empty = OnDiskStatus {
+        last_index: Index::ZERO,
+        last_term: Term::ZERO,
+        last_incarnation: 0,
+        ..STATUS
+    };
+    let mut sender = Member::follower_with(three_voters(), journal_with(empty));
+    sender.checkpoint("a");
+
+    let last_included = EntryId::ZERO;
+    let accepts_damage = false;
+    sender.receive(3, Body::SnapshotRequest { last_included, delta: 0, offset: 0, accepts_damage });
+
+    let chunks = sender.chunks();
+    let [(3, preparing), (3, first_part)] = &chunks[..] else { panic!("{chunks:?}") };
+    assert!(preparing.bytes.is_empty());
+    assert!(!first_part.bytes.is_empty());
+    assert_eq!(first_part.last_included, sender.replica.last_included());
 }
 
 #[test]

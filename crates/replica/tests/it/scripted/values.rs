@@ -65,6 +65,28 @@ fn a_sole_member_stops_at_a_command_whose_value_it_cannot_repair() {
     assert_eq!(failure.index.value(), member.last());
 }
 
+/// The installed checkpoint replaces all files, so copies of the lost values would be useless.
+#[test]
+fn no_repair_is_fetched_while_a_checkpoint_is_installed() {
+    let mut receiver = Member::follower(three_voters());
+    receiver.checkpoint("value");
+    receiver.journal().damage_values();
+    receiver.wait(REPAIR_MILLIS);
+
+    let mut sender = Member::follower(three_voters());
+    for body in ["value", "a", "b"] {
+        sender.checkpoint(body);
+    }
+    receiver.holds_apply_job = true;
+    receiver.fetch(&mut sender);
+    assert!(receiver.apply_job.is_some(), "the restore has begun");
+
+    receiver.wait(10 * REPAIR_MILLIS);
+
+    let is_request = |body| matches!(body, Body::SnapshotRequest { .. }).then_some(());
+    assert_eq!(receiver.sent(is_request), []);
+}
+
 /// Requests the start of a damaged value file from a member, and returns its response.
 fn request_damaged_value_file(accepts_damage: bool) -> SnapshotChunk {
     // The snapshot file has the number 0, and the only delta has the number 1.
