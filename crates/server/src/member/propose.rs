@@ -141,6 +141,8 @@ impl Call {
             Box::pin(self.member.lifecycle.has_time_and_revision.wait()).await;
         }
 
+        self.member.require_release(entry.release()).await?;
+
         // If the caller leaves, the proposal continues, so the guard keeps its charges.
         let Some(charges) = admission::admit(self, entry).await? else { return Ok(None) };
         let pending = self.member.resources.admission.guard(charges);
@@ -162,8 +164,21 @@ impl LocalMember {
         request: R,
     ) -> Result<R::Response, Error> {
         let mut entry = Entry { principal: Principal::System, ..Entry::new(request) };
+        self.require_release(entry.release()).await?;
+
         let reply = self.in_time(self.submit(&mut entry, None, &Measurements::NONE)).await??;
         reply.and_then(R::response).map_err(|rejection| Error::of_apply(rejection, None))
+    }
+
+    /// Fails unless the cluster version has `release`, so that all members know its operations.
+    async fn require_release(&self, release: Release) -> Result<(), Error> {
+        if release == Release::FIRST {
+            return Ok(());
+        }
+
+        // The box keeps the future of every other write small.
+        let needed = Version { release, ..Version::FIRST };
+        Ok(Box::pin(self.in_time(self.node.require_version(needed))).await??)
     }
 
     /// Passes the entry to the node, and waits until it is applied. The caller sets the timeout.
@@ -173,13 +188,6 @@ impl LocalMember {
         cancellation: Option<&Cancellation>,
         measurements: &Measurements,
     ) -> Result<Reply, Error> {
-        if Release::FIRST < entry.release() {
-            let needed = Version { release: entry.release(), ..Version::FIRST };
-
-            // The box keeps the future of every other write small.
-            Box::pin(self.node.require_version(needed)).await?;
-        }
-
         // The caller has left during the admission, so the entry need not be proposed.
         if is_cancelled(cancellation) {
             return Err(Error::TimedOut);
