@@ -25,6 +25,7 @@ const SOURCES: &[&str] = &[
     "quorate/backup.proto",
     "quorate/entry.proto",
     PEER,
+    "quorate/counter.proto",
     "quorate/inspect.proto",
     "quorate/queue.proto",
     "quorate/upgrade.proto",

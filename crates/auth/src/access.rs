@@ -41,6 +41,8 @@ pub enum Access<'a> {
     Read(&'a [u8], &'a [u8]),
     /// Write permission for a key and a range end.
     Write(&'a [u8], &'a [u8]),
+    /// Read and write permission for one key.
+    ReadWrite(&'a [u8]),
     /// Write permission for the key and for all keys of the lease. `prev_kv` also reads the key.
     Put(&'a PutRequest),
     /// Write permission for the range. `prev_kv` also reads it.
@@ -188,6 +190,7 @@ impl Rights<'_> {
             Access::Admin => false,
             Access::Read(key, range_end) => self.has_range(Mode::Read, key, range_end),
             Access::Write(key, range_end) => self.has_range(Mode::Write, key, range_end),
+            Access::ReadWrite(key) => self.can_change(key, &[], true),
             Access::Put(PutRequest { key, lease, prev_kv, .. }) => {
                 self.can_change(key, &[], *prev_kv) && self.has_lease(Mode::Write, *lease)
             }

@@ -21,12 +21,16 @@ pub struct Entry {
     /// not know the time, this is the earliest clock that it has read.
     #[prost(uint64, optional, tag = "16")]
     pub topics_time_ms: ::core::option::Option<u64>,
+    /// The cluster's time in milliseconds, if the lease that the operation creates has a deadline. The
+    /// deadline is the lease's time to live after it. Since 0.5.
+    #[prost(uint64, optional, tag = "17")]
+    pub lease_start_ms: ::core::option::Option<u64>,
     /// The caller. It is absent for a client without credentials.
     #[prost(oneof = "entry::Caller", tags = "1, 2")]
     pub caller: ::core::option::Option<entry::Caller>,
     #[prost(
         oneof = "entry::Operation",
-        tags = "4, 5, 6, 7, 8, 9, 10, 11, 12, 20, 21, 22, 23, 24, 25, 26, 30, 40, 41, 42, 43, 44, 45, 46, 48, 49, 50, 51, 52, 53, 54, 55, 56, 57"
+        tags = "4, 5, 6, 7, 8, 9, 10, 11, 12, 20, 21, 22, 23, 24, 25, 26, 30, 40, 41, 42, 43, 44, 45, 46, 48, 49, 50, 51, 52, 53, 54, 55, 56, 57, 58"
     )]
     pub operation: ::core::option::Option<entry::Operation>,
 }
@@ -113,6 +117,9 @@ pub mod entry {
         Tick(super::super::quorate::v1::Tick),
         #[prost(message, tag = "57")]
         Purge(super::super::quorate::v1::PurgeRequest),
+        /// Since 0.5.
+        #[prost(message, tag = "58")]
+        Increment(super::Increment),
     }
 }
 /// The result of an entry, as a session saves it. It has either a response or a failure.
@@ -120,7 +127,7 @@ pub mod entry {
 pub struct Reply {
     #[prost(
         oneof = "reply::Response",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 25"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 25, 26"
     )]
     pub response: ::core::option::Option<reply::Response>,
     /// A number is a position in the list `Error::ALL` of the crate that rejected the operation.
@@ -172,6 +179,8 @@ pub mod reply {
         Transact(super::super::quorate::v1::TransactResponse),
         #[prost(message, tag = "25")]
         Purge(super::super::quorate::v1::PurgeResponse),
+        #[prost(message, tag = "26")]
+        Increment(super::super::quorate::v1::IncrementResponse),
     }
     /// A number is a position in the list `Error::ALL` of the crate that rejected the operation.
     #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]
@@ -258,6 +267,17 @@ pub struct LeasedTxnResponse {
     pub lease: i64,
     #[prost(message, required, tag = "2")]
     pub txn: super::etcdserverpb::TxnResponse,
+}
+/// An addition to a counter. If it creates a lease, that lease exists only while it has keys.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Increment {
+    /// The request. The proposer has raised a time to live to its minimum.
+    #[prost(message, required, tag = "1")]
+    pub request: super::quorate::v1::IncrementRequest,
+    /// The random bits of the lease's id, or 0 without a time to live. Each attempt has its own, so
+    /// they must end the encoding.
+    #[prost(fixed64, required, tag = "15")]
+    pub random: u64,
 }
 /// A change to the users and roles. Each kind uses only some of the fields.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -21,7 +21,7 @@ pub struct LeaseCheckpoint {
     /// The generation of the lease, which the checkpoint changes.
     #[prost(fixed64, tag = "2")]
     pub generation: u64,
-    /// The time in seconds, from 1 to the time to live.
+    /// The time in seconds, from 1 to the time to live. The latter also removes a deadline.
     #[prost(int64, tag = "3")]
     pub remaining: i64,
 }

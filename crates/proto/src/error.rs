@@ -70,6 +70,12 @@ error_kinds! {
     InvalidSortOption: InvalidArgument, "etcdserver: invalid sort option";
     Compacted: OutOfRange, "etcdserver: mvcc: required revision has been compacted";
     FutureRevision: OutOfRange, "etcdserver: mvcc: required revision is a future revision";
+    NotAnInteger: FailedPrecondition,
+        "quorate: the key's value is not a decimal 64-bit integer, so nothing was added; set it \
+         to one such as 0, or delete it";
+    Overflow: OutOfRange,
+        "quorate: the sum does not fit into a signed 64-bit integer, so nothing was added; set \
+         the key to a number that is closer to 0";
     NoSpace: ResourceExhausted, "etcdserver: mvcc: database space exceeded";
     ReadTooLarge: ResourceExhausted,
         "quorate: the response has more than {} bytes; read in pages with a limit, resuming after \

@@ -79,7 +79,7 @@ package! {
 /// The path at which generated code expects the package `quorate.v1`.
 mod quorate {
     package! {
-        /// quorate's own API: topics and upgrades.
+        /// quorate's own API: topics, counters and upgrades.
         v1, "/quorate.v1.rs"
     }
 }

@@ -15,8 +15,11 @@ impl Release {
     /// The oldest release that this build supports.
     pub const FIRST: Self = Self { major: 0, minor: 4 };
 
+    /// The release that adds increments, and the deadlines of leases.
+    pub const V0_5: Self = Self { major: 0, minor: 5 };
+
     /// The newest release that this build supports.
-    pub const CURRENT: Self = Self { major: 0, minor: 4 };
+    pub const CURRENT: Self = Self::V0_5;
 
     /// Returns the next minor release.
     #[must_use]

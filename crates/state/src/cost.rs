@@ -56,6 +56,7 @@ impl Entry {
             Operation::Txn(txn) | Operation::LeasedTxn(LeasedTxn { txn, .. }) => {
                 cost_of_write(Write::Txn(txn), store)
             }
+            Operation::Increment(increment) => cost_of_write(Write::Increment(&increment.request), store),
             Operation::LeaseRevoke(revoke) => store.cost_of_revoke(revoke.id),
 
             Operation::Append(append) => cost_of_messages(append.messages.len()),
@@ -132,7 +133,7 @@ impl Entry {
 /// Returns the cost of a change to the keys.
 fn cost_of_write(write: Write<'_>, store: &Reader) -> Cost {
     let is_short = match write {
-        Write::Put(_) => true,
+        Write::Put(_) | Write::Increment(_) => true,
         Write::DeleteRange(deletion) => deletion.range_end.is_empty(),
         Write::Txn(txn) => is_short_txn(txn),
     };
@@ -147,6 +148,8 @@ fn cost_of_write(write: Write<'_>, store: &Reader) -> Cost {
         Write::Put(put) => store.cost_of_put(put),
         Write::DeleteRange(deletion) => store.cost_of_delete_range(deletion),
         Write::Txn(txn) => cost_of_txn(txn, store),
+        // An increment loads no value that is longer than a number.
+        Write::Increment(_) => SMALL,
     }
 }
 

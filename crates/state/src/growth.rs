@@ -5,8 +5,8 @@
 
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::{PutRequest, RequestOp, TxnRequest};
-use quorate_proto::v1::AppendRequest;
-use quorate_store::{Reader, Write};
+use quorate_proto::v1::{AppendRequest, IncrementRequest};
+use quorate_store::{COUNTER_BYTES_MAX, Reader, Write};
 
 use crate::space::WriteSize;
 use crate::{Entry, Operation};
@@ -34,6 +34,7 @@ impl Entry {
                 CONTAINER_BYTES
             }
             Operation::LeasedTxn(leased) => CONTAINER_BYTES + txn_growth(&leased.txn),
+            Operation::Increment(increment) => increment_growth(&increment.request),
             Operation::Append(append) => append_growth(append),
             Operation::Transact(request) => {
                 let of_keys = request.txn.as_ref().map_or(0, txn_growth);
@@ -85,7 +86,7 @@ impl Entry {
         let large_values = match self.write() {
             Some(Write::Put(put)) => large_bytes(put),
             Some(Write::Txn(txn)) => sum_of_puts(txn, &large_bytes),
-            Some(Write::DeleteRange(_)) | None => 0,
+            Some(Write::DeleteRange(_) | Write::Increment(_)) | None => 0,
         };
         WriteSize { growth: self.growth() as u64, large_values: large_values as u64 }
     }
@@ -113,10 +114,19 @@ fn value_bytes(put: &PutRequest) -> usize {
 }
 
 fn put_growth(put: &PutRequest) -> usize {
-    // The version, the leaf, a fence and a lease can each hold the key.
-    let key_bytes = 4 * put.key.len();
+    version_growth(&put.key, value_bytes(put))
+}
 
-    VERSION_BYTES + key_bytes + value_bytes(put)
+fn increment_growth(increment: &IncrementRequest) -> usize {
+    let lease_bytes = if increment.ttl == 0 { 0 } else { CONTAINER_BYTES };
+    version_growth(&increment.key, COUNTER_BYTES_MAX) + lease_bytes
+}
+
+fn version_growth(key: &[u8], value_bytes: usize) -> usize {
+    // The version, the leaf, a fence and a lease can each hold the key.
+    let key_bytes = 4 * key.len();
+
+    VERSION_BYTES + key_bytes + value_bytes
 }
 
 fn txn_growth(txn: &TxnRequest) -> usize {

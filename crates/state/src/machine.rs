@@ -107,6 +107,8 @@ struct Execution {
     is_saved: bool,
     work_limit: WorkLimit,
     proposal: Proposal,
+    /// The start of a new lease that has a deadline.
+    lease_start_ms: Option<u64>,
 }
 
 impl ServerState {
@@ -363,6 +365,7 @@ impl ServerState {
             is_saved: session.is_some(),
             work_limit: entry.work_limit(),
             proposal: entry.proposal(),
+            lease_start_ms: entry.lease_start_ms,
         };
         let Some(header) = session else {
             let reply = data.run(entry, denial, execution).into_reply();
@@ -537,6 +540,7 @@ impl Data {
     ) -> Reply {
         let Execution { term, reply_mode, pairs_max, work_limit, proposal, .. } = execution;
         let Self { store, topics, auth, .. } = self;
+        let start_ms = execution.lease_start_ms;
         let caller = || principal.topic_caller(&auth.view());
 
         let response = match operation {
@@ -545,12 +549,13 @@ impl Data {
                 Response::DeleteRange(store.delete_range_within(&range, pairs_max))
             }
             Operation::Txn(txn) => Response::Txn(store.txn_within(&txn, pairs_max, work_limit)?),
+            Operation::Increment(add) => Response::Increment(store.increment(add, start_ms)?),
             Operation::Compact(compact) => Response::Compact(store.compact(compact)?),
 
             Operation::LeaseGrant(grant) => Response::LeaseGrant(store.grant_lease(grant)?),
-            Operation::NewLease(new) => Response::LeaseGrant(store.new_lease(new)?),
+            Operation::NewLease(new) => Response::LeaseGrant(store.new_lease(new, start_ms)?),
             Operation::LeasedTxn(leased) => {
-                Response::LeasedTxn(store.leased_txn(leased, work_limit)?)
+                Response::LeasedTxn(store.leased_txn(leased, start_ms, work_limit)?)
             }
             Operation::LeaseRevoke(lease) => Response::LeaseRevoke(store.revoke_lease(lease.id)?),
             Operation::Expire(expiry) => {

@@ -9,8 +9,10 @@ use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
+use quorate_proto::v1::IncrementRequest;
 
 use crate::Error;
+use crate::lease::LEASE_TTL_MAX;
 pub use crate::limits::TXN_DEPTH_MAX;
 use crate::ops::range::sorting;
 
@@ -49,6 +51,20 @@ pub fn put(request: &PutRequest) -> Result<(), Error> {
     }
     if request.ignore_lease && request.lease != 0 {
         return Err(Error::LeaseProvided);
+    }
+    Ok(())
+}
+
+/// Checks an increment.
+///
+/// # Errors
+/// Fails if the key is empty, or if the time to live is too large.
+pub fn increment(request: &IncrementRequest) -> Result<(), Error> {
+    require_key(&request.key)?;
+
+    // Apply would notice this only while the key is missing.
+    if LEASE_TTL_MAX < request.ttl {
+        return Err(Error::LeaseTtlTooLarge);
     }
     Ok(())
 }

@@ -50,6 +50,10 @@ pub enum Error {
     /// The command has a field that a correct member never proposes, such as the lease id 0. etcd
     /// has no such error.
     Malformed,
+    /// The value of an incremented key is not a decimal integer.
+    NotAnInteger,
+    /// The sum of an increment does not fit into an `i64`.
+    Overflow,
     /// The reads of a transaction repeat too many pairs. etcd has no such limit.
     #[error("{}", self.kind().text_with(&[REPEATED_PAIRS_MAX]))]
     ReplyTooLarge,
@@ -77,7 +81,7 @@ pub enum Error {
 impl Error {
     /// All final errors of writes. A session saves an error as its index in this list, so new
     /// errors must be appended.
-    pub const ALL: [Self; 17] = [
+    pub const ALL: [Self; 19] = [
         Self::Compacted,
         Self::DuplicateKey,
         Self::EmptyKey,
@@ -95,6 +99,8 @@ impl Error {
         Self::LeaseExists,
         Self::LeaseTtlTooLarge,
         Self::TooCostly,
+        Self::NotAnInteger,
+        Self::Overflow,
     ];
 
     /// Returns the kind, which determines the text and the code.
@@ -114,6 +120,8 @@ impl Error {
             Self::LeaseNotFound => ErrorKind::LeaseNotFound,
             Self::LeaseProvided => ErrorKind::LeaseProvided,
             Self::Malformed => ErrorKind::MalformedCommand,
+            Self::NotAnInteger => ErrorKind::NotAnInteger,
+            Self::Overflow => ErrorKind::Overflow,
             Self::ReplyTooLarge => ErrorKind::TxnReplyTooLarge,
             Self::TooCostly => ErrorKind::TxnTooCostly,
             Self::TooDeep => ErrorKind::TxnTooDeep,

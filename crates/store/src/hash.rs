@@ -60,6 +60,12 @@ impl StateHash {
         self.number(KIND_NEEDS_KEYS, id);
     }
 
+    /// Hashes the deadline of a new lease.
+    pub(crate) fn deadline(&mut self, id: i64, deadline_ms: u64) {
+        self.number(KIND_DEADLINE, id);
+        self.number(0, deadline_ms.cast_signed());
+    }
+
     /// Hashes the new remaining time of a lease.
     pub(crate) fn checkpoint(&mut self, id: i64, remaining: i64) {
         self.number(KIND_CHECKPOINT, id);
@@ -119,6 +125,7 @@ const KIND_GRANT: u64 = 5;
 const KIND_REVOKE: u64 = 6;
 const KIND_NEEDS_KEYS: u64 = 7;
 const KIND_CHECKPOINT: u64 = 8;
+const KIND_DEADLINE: u64 = 9;
 
 /// Hash seeds: the fractional bits of the square roots of the primes from 2 to 19, made odd.
 const SEEDS: [u64; 8] = [

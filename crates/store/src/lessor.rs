@@ -51,6 +51,13 @@ impl Lessor {
         leases.answer(term, clock(), self.grace, queries)
     }
 
+    /// Lets the leases from before `term` end at their deadlines. Call this after the first
+    /// [`Self::answer`] of that term, once the members agree on the `cluster_time`.
+    pub fn follow_deadlines(&self, term: u64, cluster_time: Duration, clock: impl FnOnce() -> Duration) {
+        let leases = &mut self.shared.write().leases;
+        leases.follow_deadlines(term, cluster_time, clock());
+    }
+
     /// Starts the timers of new leases. If a timer is due, returns the time for [`Self::expire`].
     /// The caller should first pass the renewals that have arrived to [`Self::on_received`].
     pub fn tick(&self, clock: impl FnOnce() -> Duration) -> Option<Duration> {
@@ -58,7 +65,8 @@ impl Lessor {
     }
 
     /// Returns the time from which [`Self::tick`] has work, or `None` if no timer is running. Only
-    /// a grant, or an answer with `is_expiring`, can bring that time forward.
+    /// a grant, an answer with `is_expiring` or [`Self::follow_deadlines`] can bring that time
+    /// forward.
     #[must_use]
     pub fn deadline(&self) -> Option<Duration> {
         self.shared.read().leases.deadline(self.has_checkpoints)

@@ -61,6 +61,7 @@ pub use lease::{Grantee, LEASE_TTL_MAX, LeaseDefragmentation, LeaseStatus, set_l
 pub use lessor::Lessor;
 pub use limits::TXN_STEPS_MAX;
 pub use mvcc::usage::Usage;
+pub use ops::counter::COUNTER_BYTES_MAX;
 pub use ops::range::has_filter;
 pub use ops::txn::{is_read_only, is_short_txn};
 pub use ops::work::WorkLimit;

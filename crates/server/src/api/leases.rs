@@ -60,7 +60,27 @@ pub(crate) async fn grant(
     Ok(response)
 }
 
-/// Creates a lease, and executes a transaction whose puts use that lease.
+/// Creates a lease that no election extends, until it is renewed.
+pub(crate) async fn grant_with_deadline(
+    call: &Call,
+    session: Option<RequestHeader>,
+    LeaseGrantRequest { id, ttl }: LeaseGrantRequest,
+) -> Result<LeaseGrantResponse, Error> {
+    if id != 0 {
+        let problem = "quorate: the cluster chooses the id of a lease with a deadline; send the id 0";
+        return Err(Error::Invalid(problem.into()));
+    }
+
+    let ttl = granted_ttl(&call.member, ttl);
+    let request = NewLease { ttl, random: random(call.owner()) };
+    let mut response = call.propose_with_deadline(session, request).await?;
+
+    record_grant(&call.member, ttl);
+    call.member.complete(&mut response.header);
+    Ok(response)
+}
+
+/// Creates a lease with a deadline, and executes a transaction whose puts use that lease.
 pub(crate) async fn grant_for_txn(
     call: &Call,
     session: Option<RequestHeader>,
@@ -71,7 +91,7 @@ pub(crate) async fn grant_for_txn(
 
     let ttl = granted_ttl(&call.member, ttl);
     let request = LeasedTxn { ttl, txn, random: random(call.owner()) };
-    let response = call.propose(session, request).await?;
+    let response = call.propose_with_deadline(session, request).await?;
 
     record_grant(&call.member, ttl);
     Ok(response)
@@ -81,7 +101,7 @@ pub(crate) async fn grant_for_txn(
 /// retry in a session draws another id, but receives the saved reply with the first one.
 ///
 /// Without users, the ids of a connection share a prefix, which identifies their [`Grantee`].
-fn random(owner: Owner) -> u64 {
+pub(super) fn random(owner: Owner) -> u64 {
     let random = u64::from_le_bytes(quorate_node::internal::random_bytes());
     let suffix_mask = (1 << Grantee::SUFFIX_BITS) - 1;
 
@@ -96,7 +116,7 @@ fn record_grant(member: &LocalMember, ttl: i64) {
 }
 
 /// Raises a time to live, in seconds, to at least one and a half election timeouts, as in etcd.
-fn granted_ttl(member: &LocalMember, ttl: i64) -> i64 {
+pub(super) fn granted_ttl(member: &LocalMember, ttl: i64) -> i64 {
     let duration_min = member.settings.election_timeout * 3 / 2;
     let seconds_min = duration_min.as_nanos().div_ceil(NANOS_PER_SECOND);
     ttl.max(seconds_min.try_into().expect("the election timeout is limited"))

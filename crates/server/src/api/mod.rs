@@ -5,6 +5,7 @@
 //! REST call the same functions.
 
 pub(crate) mod cluster;
+pub(crate) mod counters;
 pub(crate) mod elections;
 pub(crate) mod keep_alive;
 pub(crate) mod kv;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quorate_backup::etcd::STORAGE_VERSION;
 use quorate_proto::etcdserverpb::{
-    MemberAddRequest, MemberAddResponse, MoveLeaderRequest, MoveLeaderResponse, RangeRequest,
+    LeaseGrantRequest, LeaseGrantResponse, MemberAddRequest, MemberAddResponse, MoveLeaderRequest, MoveLeaderResponse, RangeRequest,
     RangeResponse, RangeStreamResponse, SnapshotRequest, SnapshotResponse, StatusRequest,
     StatusResponse, TxnRequest, TxnResponse,
 };
@@ -17,7 +17,7 @@ use tonic::{Request, Response};
 
 use crate::api::maintenance::leader::{self, Move};
 use crate::api::maintenance::snapshot::{self, Format};
-use crate::api::{Responses, cluster, elections, kv, maintenance};
+use crate::api::{Responses, cluster, elections, kv, leases, maintenance};
 use crate::common::{CLUSTER_VERSION, Error, session};
 use crate::member::Call;
 
@@ -30,6 +30,9 @@ const STALENESS: &str = "quorate-max-staleness";
 
 /// The mark of a client that understands the status of a member that has not caught up.
 const ALLOW_STALE: &str = "quorate-allow-stale";
+
+/// The mark of a grant whose lease no election may extend, until it is renewed.
+const DEADLINE: &str = "quorate-deadline";
 
 /// The file format of a backup.
 const FORMAT: &str = "quorate-snapshot-format";
@@ -51,6 +54,20 @@ pub(super) async fn range(
 ) -> Result<Response<RangeResponse>, Error> {
     let staleness = staleness(request.metadata())?;
     kv::range(call, staleness, request.into_inner()).await.map(Response::new)
+}
+
+pub(super) async fn grant(
+    call: &Call,
+    request: Request<LeaseGrantRequest>,
+) -> Result<Response<LeaseGrantResponse>, Error> {
+    let session = session::of(request.metadata().as_ref())?;
+
+    let response = if request.metadata().contains_key(DEADLINE) {
+        leases::grant_with_deadline(call, session, request.into_inner()).await?
+    } else {
+        leases::grant(call, session, request.into_inner()).await?
+    };
+    Ok(Response::new(response))
 }
 
 pub(super) async fn range_stream(

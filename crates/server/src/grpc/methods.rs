@@ -12,7 +12,7 @@ use std::sync::LazyLock;
 use super::row::{Adapter, Row};
 use super::{keep_alive, metadata, watch};
 use crate::api::maintenance::inspect;
-use crate::api::{cluster, elections, kv, leases, maintenance, queue, users};
+use crate::api::{cluster, counters, elections, kv, leases, maintenance, queue, users};
 use crate::common::endpoints::Class::{Operator, Plain, Waiting};
 use crate::common::endpoints::Method;
 use crate::common::endpoints::Rule::{Admin, Diagnostic, Login, Optional, User, Watchers};
@@ -32,6 +32,7 @@ const SERVICES: &[(&str, &[Row])] = &[
     ("quorate.v1.Upgrade", UPGRADE),
     ("quorate.v1.Inspect", INSPECT),
     ("quorate.v1.Queue", QUEUE),
+    ("quorate.v1.Counter", COUNTER),
 ];
 
 const KV: &[Row] = &[
@@ -59,7 +60,7 @@ const WATCH: &[Row] =
     &[Row::stream("Watch", Watchers, Data, Plain, watch::open).gateway(&["watch"])];
 
 const LEASE: &[Row] = &[
-    Row::new("LeaseGrant", User, Kib(1), Plain, |raw| raw.write(leases::grant))
+    Row::new("LeaseGrant", User, Kib(1), Plain, |raw| raw.with_metadata(metadata::grant))
         .gateway(&["lease/grant"]),
     Row::new("LeaseRevoke", User, Kib(1), Plain, |raw| raw.write(leases::revoke))
         .gateway(&["lease/revoke", "kv/lease/revoke"]),
@@ -205,6 +206,8 @@ const QUEUE: &[Row] = &[
     Row::new("Peek", User, Data, Plain, |raw| raw.unary(queue::peek)),
     Row::new("Len", User, Data, Plain, |raw| raw.unary(queue::length)),
 ];
+
+const COUNTER: &[Row] = &[Row::new("Increment", User, Data, Plain, |raw| raw.write(counters::increment))];
 
 /// The rows of all services, as two lists in the order of [`Method::index`].
 struct Table {

@@ -93,6 +93,7 @@ impl Measurements {
             Subject::Keys(write) | Subject::LeasedKeys(write) => match write {
                 Write::Put(put) => self.record_key(&put.key, &[]),
                 Write::DeleteRange(range) => self.record_key(&range.key, &range.range_end),
+                Write::Increment(increment) => self.record_key(&increment.key, &[]),
                 Write::Txn(txn) => self.record_txn(txn),
             },
             Subject::KeysAndTopics(request) => self.record_keys(|keys| keys.add_transact(request)),

@@ -19,6 +19,7 @@ use super::measurements::Measurements;
 use super::space::writes::while_delayed;
 use super::{Call, LocalMember, admission};
 use crate::common::Error;
+use crate::common::duration::millis;
 
 /// The size of the saved reply that each request in a session may receive. Its memory is prepaid.
 const SAVED_BYTES_PREPAID: u64 = 128;
@@ -46,10 +47,36 @@ impl Call {
 
     /// Like [`Self::propose`]. A cancelled request is abandoned, but still returns its response if
     /// it is applied.
-    pub(crate) async fn propose_cancellable<R: Request>(
+    pub(crate) fn propose_cancellable<R: Request>(
         &self,
         session: Option<RequestHeader>,
         request: R,
+        cancellation: Option<&Cancellation>,
+    ) -> impl Future<Output = Result<R::Response, Error>> {
+        self.propose_request(session, request, None, cancellation)
+    }
+
+    /// Like [`Self::propose`], for a request that creates a lease with a generated id. The lease
+    /// gets a deadline, unless the cluster has an older version or no agreed time.
+    pub(crate) async fn propose_with_deadline<R: Request>(
+        &self,
+        session: Option<RequestHeader>,
+        request: R,
+    ) -> Result<R::Response, Error> {
+        // A starting member knows neither the time nor the version.
+        let member = &self.member;
+        member.in_time(member.lifecycle.has_time_and_revision.wait()).await?;
+
+        let has_deadlines = Release::V0_5 <= member.node.status().cluster_version.release;
+        let lease_start_ms = member.clock.now().filter(|_| has_deadlines).map(millis);
+        self.propose_request(session, request, lease_start_ms, None).await
+    }
+
+    async fn propose_request<R: Request>(
+        &self,
+        session: Option<RequestHeader>,
+        request: R,
+        lease_start_ms: Option<u64>,
         cancellation: Option<&Cancellation>,
     ) -> Result<R::Response, Error> {
         let bytes = request.size();
@@ -58,7 +85,7 @@ impl Call {
         }
 
         let saved_bytes_max = session.map(|_| SAVED_BYTES_PREPAID);
-        let entry = Entry { session, saved_bytes_max, ..Entry::new(request) };
+        let entry = Entry { session, saved_bytes_max, lease_start_ms, ..Entry::new(request) };
         let reply = self.propose_for_caller(entry, cancellation).await?;
         self.record_load(true, bytes);
 

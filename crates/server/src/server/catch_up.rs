@@ -47,6 +47,10 @@ async fn open_to_clients(
     // A write needs the cluster's time. After a restore, a read too needs a revision that no client
     // has seen.
     member.compare_clocks().await;
+
+    // The leases whose deadlines have passed during an outage can end now.
+    member.lease_timers.changed.notify_one();
+
     let revision_max = first_start.as_ref().and_then(AfterRestore::revision_max);
     first_start::bump_revision(member, revision_max).await?;
     member.lifecycle.has_time_and_revision.set(()).ok();

@@ -46,6 +46,7 @@ fn describe_command(body: &Bytes) -> Option<String> {
         Operation::Put(put) => format!("put {}", quote(&put.key)),
         Operation::DeleteRange(delete) => describe_delete(delete),
         Operation::Txn(txn) => describe_txn(txn),
+        Operation::Increment(increment) => format!("increment {}", quote(&increment.request.key)),
         Operation::Compact(compact) => format!("compact to revision {}", compact.revision),
 
         Operation::LeaseGrant(grant) => format!("grant a lease for {} s", grant.ttl),

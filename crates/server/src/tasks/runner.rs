@@ -116,6 +116,7 @@ fn next_step(
     let context = Context {
         clock: &clock,
         time: member.clock.estimate(),
+        agreed_time: member.clock.now(),
         leader_term,
         store: &member.data.reader,
         topics: &member.data.topics,

@@ -42,6 +42,9 @@ const TIME_KEY: &[u8] = &[15 << 3];
 /// The first bytes of the topics' time: field 16, which is a varint.
 const TOPICS_TIME_KEY: &[u8] = &[16 << 3, 1];
 
+/// The first bytes of a lease's start: field 17, which is a varint.
+const LEASE_START_KEY: &[u8] = &[17 << 3, 1];
+
 /// One change to the state. Its subject is in `subject.rs`, its estimates are in `cost.rs` and
 /// `growth.rs`, and its rules for topics are in `jobs.rs`.
 #[derive(Clone, Debug, PartialEq)]
@@ -68,6 +71,9 @@ pub struct Entry {
     /// The proposer's [estimate](crate::time::Clock::estimate) of that time in milliseconds, if
     /// the operation begins or ends a delay or an age.
     pub topics_time_ms: Option<u64>,
+    /// The cluster's time in milliseconds, if the lease that the operation creates has a deadline.
+    /// It is no part of the operation, so that a retry is still the same request.
+    pub lease_start_ms: Option<u64>,
     /// The change itself.
     pub operation: Operation,
 }
@@ -144,6 +150,7 @@ impl From<Operation> for Entry {
             steps_reserved: None,
             time: None,
             topics_time_ms: None,
+            lease_start_ms: None,
             operation,
         }
     }
@@ -165,6 +172,7 @@ impl Entry {
             steps_reserved: self.steps_reserved,
             time: self.time,
             topics_time_ms: self.topics_time_ms,
+            lease_start_ms: self.lease_start_ms,
             operation: None,
         };
 
@@ -207,6 +215,7 @@ impl Entry {
             steps_reserved: entry.steps_reserved,
             time: entry.time,
             topics_time_ms: entry.topics_time_ms,
+            lease_start_ms: entry.lease_start_ms,
             operation: entry.operation.ok_or(Error::Malformed)?,
         })
     }
@@ -226,6 +235,7 @@ impl Entry {
             Operation::Txn(txn) | Operation::LeasedTxn(proto::LeasedTxn { txn, .. }) => {
                 Access::Txn(txn)
             }
+            Operation::Increment(increment) => Access::ReadWrite(&increment.request.key),
             Operation::LeaseGrant(_) | Operation::NewLease(_) => Access::AnyUser,
             Operation::LeaseRevoke(revoke) => Access::WriteLease(revoke.id),
 
@@ -266,11 +276,17 @@ impl Entry {
         }
     }
 
-    /// Returns the release that has introduced the operation. A member proposes the entry only once
+    /// Returns the release that has introduced all its parts. A member proposes the entry only once
     /// the cluster version has that release, because older members would stop at it.
     #[must_use]
     pub fn release(&self) -> Release {
+        if self.lease_start_ms.is_some() {
+            return Release::V0_5;
+        }
+
         match self.operation {
+            Operation::Increment(_) => Release::V0_5,
+
             Operation::Put(_)
             | Operation::DeleteRange(_)
             | Operation::Txn(_)
@@ -344,7 +360,7 @@ pub(crate) fn is_short(bytes: &Bytes, store: &Store, topics: &Topics) -> bool {
 /// Returns whether an operation accesses only a few keys and messages, whatever the store holds.
 fn is_short_operation(operation: &Operation, topics: &Topics) -> bool {
     match operation {
-        Operation::Put(_) | Operation::LeaseGrant(_) | Operation::NewLease(_) => true,
+        Operation::Put(_) | Operation::Increment(_) | Operation::LeaseGrant(_) | Operation::NewLease(_) => true,
         Operation::DeleteRange(range) => range.range_end.is_empty(),
         Operation::Txn(txn) | Operation::LeasedTxn(proto::LeasedTxn { txn, .. }) => {
             is_short_txn(txn)
@@ -405,6 +421,7 @@ fn split(mut bytes: &[u8]) -> SplitEntry<'_> {
     take_number(&mut bytes, STEPS_RESERVED_KEY);
     let time = take_number(&mut bytes, TIME_KEY);
     take_number(&mut bytes, TOPICS_TIME_KEY);
+    take_number(&mut bytes, LEASE_START_KEY);
     SplitEntry { time, operation: bytes }
 }
 

@@ -70,6 +70,7 @@ requests! {
     Put(etcd::PutRequest) -> Put(etcd::PutResponse);
     DeleteRange(etcd::DeleteRangeRequest) -> DeleteRange(etcd::DeleteRangeResponse);
     Txn(etcd::TxnRequest) -> Txn(etcd::TxnResponse);
+    Increment(entry::Increment) -> Increment(v1::IncrementResponse);
     Compact(etcd::CompactionRequest) -> Compact(etcd::CompactionResponse);
 
     LeaseGrant(etcd::LeaseGrantRequest) -> LeaseGrant(etcd::LeaseGrantResponse);

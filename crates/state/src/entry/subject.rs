@@ -3,6 +3,7 @@
 //! **Invariant:** a rule for several operations either follows from [`Entry::subject`], or names
 //! every operation. The compiler therefore finds each rule that a new operation needs.
 
+use quorate_proto::entry::Increment;
 use quorate_proto::etcdserverpb::TxnRequest;
 use quorate_proto::v1::{TakeRequest, TransactRequest};
 use quorate_store::Write;
@@ -74,6 +75,12 @@ impl Entry {
             Operation::DeleteRange(deletion) => Subject::Keys(Write::DeleteRange(deletion)),
             Operation::Txn(txn) => Subject::Keys(Write::Txn(txn)),
             Operation::LeasedTxn(leased) => Subject::LeasedKeys(Write::Txn(&leased.txn)),
+            Operation::Increment(Increment { request, .. }) if request.ttl == 0 => {
+                Subject::Keys(Write::Increment(request))
+            }
+            Operation::Increment(Increment { request, .. }) => {
+                Subject::LeasedKeys(Write::Increment(request))
+            }
             Operation::Transact(request) => Subject::KeysAndTopics(request),
             Operation::Compact(_) => Subject::History,
 
@@ -132,7 +139,7 @@ impl Entry {
     pub fn txn(&self) -> Option<&TxnRequest> {
         match self.write()? {
             Write::Txn(txn) => Some(txn),
-            Write::Put(_) | Write::DeleteRange(_) => None,
+            Write::Put(_) | Write::DeleteRange(_) | Write::Increment(_) => None,
         }
     }
 

@@ -13,13 +13,15 @@ use crate::Operation;
 const TICK: Duration = Duration::from_millis(50);
 
 /// The task that proposes the expiry of leases while this member is the leader. Its runner wakes it
-/// after a grant, and after an answer with `is_expiring`.
+/// after a grant, after an answer with `is_expiring`, and once the member has the cluster's time.
 #[derive(Debug, Default)]
 pub struct LeaseExpiry {
     /// The term of the leadership that the other fields belong to.
     term: Option<u64>,
     /// True once a linearizable read has confirmed the leadership, and the timers have started.
     has_timers: bool,
+    /// True once the timers know the cluster's time, and so the deadlines of the inherited leases.
+    has_deadlines: bool,
     /// The reading of the clock at which a timer was found due.
     due: Option<Duration>,
     /// The time before which the task only sleeps.
@@ -54,6 +56,12 @@ impl Task for LeaseExpiry {
         }
         if !self.has_timers {
             return Step::Linearize;
+        }
+
+        // An estimate could come from one wrong clock, and would then end leases early.
+        if !self.has_deadlines && let Some(time) = context.agreed_time {
+            lessor.follow_deadlines(term, time, clock);
+            self.has_deadlines = true;
         }
 
         self.check_timers(context)

@@ -45,6 +45,8 @@ pub struct Context<'a> {
     pub clock: &'a dyn Fn() -> Duration,
     /// The cluster's time since 1970, from [`Clock::estimate`](crate::time::Clock::estimate).
     pub time: Option<Duration>,
+    /// That time, but only if the members agree on it: [`Clock::now`](crate::time::Clock::now).
+    pub agreed_time: Option<Duration>,
     /// The member's term, if it considers itself the leader.
     pub leader_term: Option<u64>,
     /// The keys.
@@ -147,6 +149,7 @@ mod fixture {
             let context = Context {
                 clock: &|| self.now,
                 time: self.time,
+                agreed_time: self.time,
                 leader_term: self.leader_term,
                 store: &self.state.store().reader(),
                 topics: &self.state.topics().reader(),

@@ -3,6 +3,7 @@
 //! A few lasting leases would otherwise keep the memory of all ended ones resident, because they
 //! share the allocator's pages with them.
 
+use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,6 +20,7 @@ pub struct LeaseDefragmentation {
     attached: TreeCursor<Arc<[u8]>>,
     leases: TreeCursor<i64>,
     by_ttl: TreeCursor<(i64, i64)>,
+    by_cluster_time: TreeCursor<(NonZeroU64, i64)>,
     keys: TreeCursor<i64>,
     empty: TreeCursor<Grantee>,
     deadlines: TreeCursor<i64>,
@@ -34,6 +36,7 @@ impl LeaseDefragmentation {
 
         self.leases.advance(&mut table.leases, budget);
         self.by_ttl.advance(&mut table.by_ttl, budget);
+        self.by_cluster_time.advance(&mut table.by_deadline, budget);
         self.keys.advance(&mut table.keys, budget);
         self.empty.advance(&mut table.empty, budget);
 

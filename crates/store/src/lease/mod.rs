@@ -1,13 +1,15 @@
 //! Leases (`docs/using/leases.md`).
 //!
-//! The replicated state has each lease's time to live and keys, but no time. Only the leader has
-//! timers ([`Lessor`](crate::Lessor)). It ends a lease by proposing an expiry.
+//! The replicated state has each lease's time to live and keys, and possibly a deadline. Apply
+//! reads no clock, and only the leader has timers ([`Lessor`](crate::Lessor)). It ends a lease by
+//! proposing an expiry.
 
+mod deadlines;
 mod defragment;
 mod timers;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::num::NonZeroU32;
+use std::num::{NonZeroU32, NonZeroU64};
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -23,6 +25,9 @@ pub const LEASE_TTL_MAX: i64 = 9_000_000_000;
 
 /// The estimated memory of a lease with its timer and its empty set of keys.
 pub(crate) const LEASE_BYTES: u64 = 448;
+
+/// The estimated memory that a deadline adds to its lease.
+const DEADLINE_BYTES: u64 = 32;
 
 /// The estimated memory of a key in the set of its lease, apart from the key's own bytes.
 pub(crate) const ATTACHMENT_BYTES: u64 = 64;
@@ -71,6 +76,9 @@ pub(crate) struct Lease {
     /// The seconds for which the lease lasts after an election. This equals `ttl` unless a lease
     /// checkpoint, which is a log entry from the leader, has recorded less.
     pub(crate) remaining: i64,
+    /// The cluster's time at which the lease ends despite elections, in milliseconds since 1970.
+    /// The first renewal removes it.
+    pub(crate) deadline_ms: Option<NonZeroU64>,
     /// The state hash after the grant or the last checkpoint. An expiry must repeat this number, so
     /// that it cannot end a later lease with the same id.
     pub(crate) generation: u64,
@@ -78,6 +86,31 @@ pub(crate) struct Lease {
     pub(crate) needs_keys: bool,
     /// The number of the user who requested the lease.
     pub(crate) user: Option<NonZeroU32>,
+}
+
+impl Lease {
+    /// Returns whether the next leader could give the lease less than its whole time to live.
+    pub(crate) fn is_shortened(self) -> bool {
+        self.remaining < self.ttl || self.deadline_ms.is_some()
+    }
+}
+
+/// The properties that a grant requests.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Terms {
+    pub(crate) ttl: i64,
+    pub(crate) needs_keys: bool,
+    /// The cluster's time at the request, if the lease should have a deadline.
+    pub(crate) start_ms: Option<u64>,
+}
+
+impl Terms {
+    /// Returns the deadline. It is at most `i64::MAX`, because no snapshot can have a later one.
+    pub(crate) fn deadline_ms(self) -> Option<NonZeroU64> {
+        let ttl_ms = self.ttl.cast_unsigned().saturating_mul(1000);
+        let deadline_ms = self.start_ms?.saturating_add(ttl_ms);
+        NonZeroU64::new(deadline_ms.min(i64::MAX.cast_unsigned()))
+    }
 }
 
 /// A key that moves between leases. The id 0 means no lease.
@@ -95,6 +128,8 @@ pub(crate) struct LeaseTable {
     /// The remaining time and id of each lease. After an election, the leases that are not renewed
     /// expire in this order.
     by_ttl: BTreeSet<(i64, i64)>,
+    /// The deadline and id of each lease that has a deadline.
+    by_deadline: BTreeSet<(NonZeroU64, i64)>,
     /// The keys of each lease. The keys are reference-counted, so that the access check of each put
     /// can read one without copying it.
     keys: BTreeMap<i64, BTreeSet<Arc<[u8]>>>,
@@ -107,12 +142,14 @@ pub(crate) struct LeaseTable {
 impl LeaseTable {
     pub(crate) fn new(leases: Vec<(i64, Lease)>) -> Self {
         let by_ttl = leases.iter().map(|(id, lease)| (lease.remaining, *id)).collect();
+        let by_deadline = leases.iter().filter_map(|(id, lease)| Some((lease.deadline_ms?, *id))).collect();
+
         let mut empty = BTreeMap::new();
         for (id, lease) in &leases {
             *empty.entry(Grantee::of(*id, lease.user)).or_default() += 1;
         }
 
-        Self { leases: leases.into_iter().collect(), by_ttl, empty, ..Self::default() }
+        Self { leases: leases.into_iter().collect(), by_ttl, by_deadline, empty, ..Self::default() }
     }
 
     /// Returns the estimated memory of a grantee's leases that have no keys.
@@ -145,7 +182,8 @@ impl LeaseTable {
 
     /// Returns the estimated memory of the leases and their sets of keys.
     pub(crate) fn usage(&self) -> u64 {
-        self.leases.len() as u64 * LEASE_BYTES + self.key_bytes
+        let deadline_bytes = self.by_deadline.len() as u64 * DEADLINE_BYTES;
+        self.leases.len() as u64 * LEASE_BYTES + deadline_bytes + self.key_bytes
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -222,6 +260,9 @@ impl Leases {
     pub(crate) fn grant(&mut self, id: i64, lease: Lease) {
         self.table.leases.insert(id, lease);
         self.table.by_ttl.insert((lease.remaining, id));
+        if let Some(deadline_ms) = lease.deadline_ms {
+            self.table.by_deadline.insert((deadline_ms, id));
+        }
         self.table.count_if_empty(id, 1);
         self.counters.granted += 1;
 
@@ -237,6 +278,13 @@ impl Leases {
         self.table.by_ttl.insert((remaining, id));
         *lease = Lease { remaining, generation, ..*lease };
 
+        // Only a renewal records the whole time to live, and a renewed lease has no deadline.
+        if remaining == lease.ttl
+            && let Some(deadline_ms) = lease.deadline_ms.take()
+        {
+            self.table.by_deadline.remove(&(deadline_ms, id));
+        }
+
         if let Some(timers) = &mut self.timers {
             timers.on_checkpoint(id);
         }
@@ -247,6 +295,9 @@ impl Leases {
         self.table.count_if_empty(id, -1);
         let Some(lease) = self.table.leases.remove(&id) else { return };
         self.table.by_ttl.remove(&(lease.remaining, id));
+        if let Some(deadline_ms) = lease.deadline_ms {
+            self.table.by_deadline.remove(&(deadline_ms, id));
+        }
         self.counters.revoked += 1;
 
         if let Some(timers) = &mut self.timers {

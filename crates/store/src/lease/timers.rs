@@ -11,14 +11,16 @@
 //! - In term `T`, the leader renews no lease for which it has created an expiry. A later expiry
 //!   follows the new deadline.
 //! - A later leader is elected after the read, and starts every timer at its full time to live,
-//!   unless a checkpoint has recorded less.
-//! - A renewal succeeds only while the lease has no such checkpoint, and none can take effect. The
-//!   leader first proposes a checkpoint with the full time to live. That entry changes the lease's
-//!   generation, and so voids all earlier proposals. A later checkpoint follows the new deadline.
+//!   unless a checkpoint has recorded less, or the lease has a deadline.
+//! - A renewal succeeds only while the lease has neither, and no checkpoint can take effect. The
+//!   leader first proposes a checkpoint with the full time to live, which removes the deadline.
+//!   That entry changes the lease's generation, and so voids all earlier proposals. A later
+//!   checkpoint follows the new timer.
 //!
 //! A new leader creates no timer for the *inherited* leases, which were granted before its term.
 //! Each of them expires at its remaining time after a common start. One cursor through the leases,
-//! sorted by that time, finds the due ones.
+//! sorted by that time, finds the due ones. A second one finds those whose deadline in the
+//! cluster's time comes sooner ([`InheritedDeadlines`]).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Unbounded};
@@ -26,6 +28,7 @@ use std::time::Duration;
 
 use quorate_proto::lessor::{ExpiredLease, Expiry, LeaseCheckpoint, TimerQuery, TimerState};
 
+use super::deadlines::InheritedDeadlines;
 use super::{Lease, LeaseTable, Leases};
 
 /// The maximum number of leases in one expiry. It also limits the leases that one call examines for
@@ -73,6 +76,14 @@ impl Leases {
         Some(queries.iter().map(answer).collect())
     }
 
+    /// Lets the inherited leases end at their deadlines. The monotonic time `now` corresponds to
+    /// `cluster_time`. Only the first call after the start of the timers of `term` has an effect.
+    pub(crate) fn follow_deadlines(&mut self, term: u64, cluster_time: Duration, now: Duration) {
+        let Some(timers) = self.timers.as_mut().filter(|_| self.term == term) else { return };
+        let start = || InheritedDeadlines::new(&self.table, cluster_time, now);
+        timers.inherited_deadlines.get_or_insert_with(start);
+    }
+
     /// Starts the timers of new leases. Returns the current time if [`Self::expire`] has work.
     pub(crate) fn tick(
         &mut self,
@@ -90,7 +101,7 @@ impl Leases {
             timers.continue_round(table, now);
         }
 
-        let is_due = timers.first_due(now).is_some() || timers.inherited_due(table, now).is_some();
+        let is_due = timers.next_due(table).is_some_and(|due| due <= now);
         (is_due || !timers.expiring.is_empty() || !timers.checkpoints.is_empty()).then_some(now)
     }
 
@@ -104,10 +115,8 @@ impl Leases {
             return Some(Duration::ZERO);
         }
 
-        let renewed = timers.by_deadline.first().map(|(deadline, _)| *deadline);
-        let inherited = timers.next_inherited(table).map(|(ttl, _)| timers.start + seconds(ttl));
         let round = has_checkpoints.then_some(timers.round_at);
-        [renewed, inherited, round].into_iter().flatten().min()
+        [timers.next_due(table), round].into_iter().flatten().min()
     }
 
     /// Returns the next batch of leases that were due at `now`, or `None` after the last batch.
@@ -145,6 +154,8 @@ pub(crate) struct Timers {
     /// The cursor through the inherited leases: the remaining time and the id of the last entry of
     /// [`LeaseTable::by_ttl`] that was found to be due.
     inherited: (i64, i64),
+    /// The cursor through their deadlines, once this member knows the cluster's time.
+    inherited_deadlines: Option<InheritedDeadlines>,
     /// The new leases, whose timers start at the next tick.
     granted: BTreeSet<i64>,
     /// The deadlines of the leases that were granted or renewed in this term.
@@ -196,20 +207,23 @@ impl Timers {
         }
 
         // The timer of a new lease starts only at the next tick, so its whole time remains.
-        if self.granted.contains(&id) {
-            return full;
-        }
+        let is_new = self.granted.contains(&id);
 
         if renews {
-            self.extend(id, now + seconds(lease.ttl));
+            if !is_new {
+                self.extend(id, now + seconds(lease.ttl));
+            }
 
-            // If a checkpoint has lowered the remaining time, or may still do so, refuse the
-            // renewal until the log has reset it. Otherwise the next leader would start from the
-            // checkpoint, and end the lease too early.
-            if lease.remaining < lease.ttl || self.checkpoints.contains_key(&id) {
+            // If a deadline or a checkpoint has shortened the lease, or may still do so, refuse the
+            // renewal until the log has reset it. Otherwise the next leader would end the lease too
+            // early.
+            if lease.is_shortened() || self.checkpoints.contains_key(&id) {
                 self.checkpoints.insert(id, lease.ttl);
                 return refused;
             }
+            return full;
+        }
+        if is_new {
             return full;
         }
 
@@ -219,10 +233,27 @@ impl Timers {
         TimerState { ttl: remaining.min(lease.ttl), ..full }
     }
 
-    /// Returns the time at which a lease is due. An inherited lease has no deadline of its own, and
-    /// is due at its remaining time after the common start.
+    /// Returns the time at which a lease is due. An inherited lease has no timer of its own. It is
+    /// due at its remaining time after the common start, or at its deadline if that comes first.
     fn deadline(&self, id: i64, lease: Lease) -> Duration {
-        self.deadlines.get(&id).copied().unwrap_or(self.start + seconds(lease.remaining))
+        if let Some(&own) = self.deadlines.get(&id) {
+            return own;
+        }
+
+        let after_start = self.start + seconds(lease.remaining);
+        match (&self.inherited_deadlines, lease.deadline_ms) {
+            (Some(inherited), Some(deadline_ms)) => after_start.min(inherited.local(deadline_ms)),
+            (None, _) | (_, None) => after_start,
+        }
+    }
+
+    /// Returns the earliest time at which a timer or one of the two cursors has a due lease.
+    fn next_due(&self, table: &LeaseTable) -> Option<Duration> {
+        let own = self.by_deadline.first().map(|(deadline, _)| *deadline);
+        let after_start = self.next_inherited(table).map(|(ttl, _)| self.start + seconds(ttl));
+        let at_deadline = self.inherited_deadlines.as_ref().and_then(|cursor| cursor.next_due(table));
+
+        [own, after_start, at_deadline].into_iter().flatten().min()
     }
 
     /// Examines the next batch of leases, and queues a checkpoint for each whose remaining time has
@@ -281,17 +312,24 @@ impl Timers {
                 self.expiring.insert(id);
             } else if let Some((ttl, id)) = self.inherited_due(table, now) {
                 self.inherited = (ttl, id);
-
-                // The common start applies only to a lease that has no timer of its own.
-                if !self.deadlines.contains_key(&id) && !self.granted.contains(&id) {
-                    self.expiring.insert(id);
-                }
+                self.expire_inherited(id);
+            } else if let Some(cursor) = &mut self.inherited_deadlines
+                && let Some(id) = cursor.pop_due(table, now)
+            {
+                self.expire_inherited(id);
             } else {
                 return false;
             }
         }
 
         true
+    }
+
+    /// Marks a lease that a cursor has found due, unless it has a timer of its own.
+    fn expire_inherited(&mut self, id: i64) {
+        if !self.deadlines.contains_key(&id) && !self.granted.contains(&id) {
+            self.expiring.insert(id);
+        }
     }
 }
 

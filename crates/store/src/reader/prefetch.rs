@@ -14,6 +14,7 @@ use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::{
     Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
+use quorate_proto::v1::IncrementRequest;
 
 use crate::mvcc::history::Position;
 use crate::mvcc::leaf::Visitor;
@@ -21,6 +22,7 @@ use crate::mvcc::span::Span;
 use crate::mvcc::tree::Scan;
 use crate::mvcc::version::Version;
 use crate::ops::compare::{compares_values, holds_for};
+use crate::ops::counter::{COUNTER_BYTES_MAX, may_be_counter};
 use crate::ops::loads;
 use crate::ops::plan::{Plan, Step};
 use crate::ops::range::{direction, limit, passes_filters, sorts_values, uses_values};
@@ -43,6 +45,8 @@ pub enum Write<'r> {
     DeleteRange(&'r DeleteRangeRequest),
     /// A transaction.
     Txn(&'r TxnRequest),
+    /// An increment.
+    Increment(&'r IncrementRequest),
 }
 
 /// The values that one comparison or operation uses.
@@ -101,6 +105,11 @@ impl Reader {
                 Use::of_deletion(deletion).is_some_and(|used| self.may_be_stored(used))
             }
             Write::Txn(txn) => self.has_files() && self.txn_may_read_files(txn),
+            Write::Increment(increment) => {
+                // With the standard limits, every value that could be a counter stays in memory.
+                self.shared.inline_bytes_max < COUNTER_BYTES_MAX
+                    && self.may_be_stored(Use::new(&increment.key, b""))
+            }
         }
     }
 
@@ -222,6 +231,10 @@ impl<'a> Prefetch<'a> {
         match write {
             Write::Put(put) => self.on_put(put)?,
             Write::DeleteRange(deletion) => self.on_deletion(deletion)?,
+            Write::Increment(increment) => {
+                let old = self.context.at(&increment.key, self.context.status.revision);
+                self.load(old.filter(may_be_counter).as_slice())?;
+            }
             Write::Txn(txn) => {
                 // Building the plan evaluates the comparisons, which loads the compared values.
                 let plan = Plan::checked(&self.context, txn, work_limit)?;

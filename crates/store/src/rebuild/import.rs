@@ -112,6 +112,7 @@ impl Import {
             Lease {
                 ttl,
                 remaining: ttl,
+                deadline_ms: None,
                 generation: self.hash.value(),
                 needs_keys: false,
                 user: None,

@@ -52,3 +52,7 @@ const VERSION: u32 = 5;
 /// The flag in a lease's encoded `kind` that announces a remaining time after it. The lower bits
 /// hold the lease's user and its `needs_keys` flag.
 const HAS_CHECKPOINT: u64 = 1 << 33;
+
+/// The flag in a lease's encoded `kind` that announces a deadline, after any remaining time. Only
+/// the cluster version 0.5 grants such a lease, so a member of 0.4 never meets one.
+const HAS_DEADLINE: u64 = 1 << 34;

@@ -464,7 +464,7 @@ fn check_format(input: &mut Input<impl Read>) -> Result<(), RestoreError> {
 }
 
 /// Reads the list of leases, which must be sorted by id. The `kind` of a lease has `needs_keys` in
-/// its lowest bit, the user or 0 in the next 32 bits, and then `HAS_CHECKPOINT`.
+/// its lowest bit, the user or 0 in the next 32 bits, and then `HAS_CHECKPOINT` and `HAS_DEADLINE`.
 fn read_leases(input: &mut Input<impl Read>) -> Result<Vec<(i64, Lease)>, RestoreError> {
     let mut leases: Vec<(i64, Lease)> = Vec::new();
     for _ in 0..input.number()? {
@@ -481,11 +481,17 @@ fn read_leases(input: &mut Input<impl Read>) -> Result<Vec<(i64, Lease)>, Restor
             _ => fixed(input, 1..=ttl - 1, "a remaining time is out of range")?,
         };
 
-        let user = u32::try_from((kind & !super::HAS_CHECKPOINT) >> 1)
+        let deadline_ms = match kind & super::HAS_DEADLINE {
+            0 => 0,
+            _ => fixed(input, 1..=i64::MAX, "a deadline is out of range")?,
+        };
+        let deadline_ms = deadline_ms.cast_unsigned().try_into().ok();
+
+        let user = u32::try_from((kind & !(super::HAS_CHECKPOINT | super::HAS_DEADLINE)) >> 1)
             .map_err(|_| input.damaged("a lease has no valid user"))?;
         let needs_keys = kind & 1 == 1;
         let user = user.try_into().ok();
-        leases.push((id, Lease { ttl, remaining, generation, needs_keys, user }));
+        leases.push((id, Lease { ttl, remaining, deadline_ms, generation, needs_keys, user }));
     }
 
     Ok(leases)

@@ -9,7 +9,7 @@ use quorate_codec::{NewValueFile, NewValueFiles, PAGE_BYTES, Page, Pages};
 
 use super::merge::Merge;
 use super::value_files::{self, OnLoss};
-use super::{Decoder, Delta, HAS_CHECKPOINT, MAGIC, Preamble, VERSION};
+use super::{Decoder, Delta, HAS_CHECKPOINT, HAS_DEADLINE, MAGIC, Preamble, VERSION};
 use crate::View;
 use crate::hash::StateHash;
 use crate::lease::Lease;
@@ -464,14 +464,23 @@ fn put_lease(bytes: &mut Vec<u8>, id: i64, lease: &Lease) {
     bytes.extend(lease.ttl.to_le_bytes());
     bytes.extend(lease.generation.to_le_bytes());
 
-    // The user and both flags share one varint, which is a single byte for most leases.
+    // The user and all flags share one varint, which is a single byte for most leases.
     let user = lease.user.map_or(0, |user| u64::from(user.get()));
-    let kind = user << 1 | u64::from(lease.needs_keys);
-    if lease.remaining < lease.ttl {
-        put_number(bytes, kind | HAS_CHECKPOINT);
+    let has_checkpoint = lease.remaining < lease.ttl;
+    let mut kind = user << 1 | u64::from(lease.needs_keys);
+    if has_checkpoint {
+        kind |= HAS_CHECKPOINT;
+    }
+    if lease.deadline_ms.is_some() {
+        kind |= HAS_DEADLINE;
+    }
+    put_number(bytes, kind);
+
+    if has_checkpoint {
         bytes.extend(lease.remaining.to_le_bytes());
-    } else {
-        put_number(bytes, kind);
+    }
+    if let Some(deadline_ms) = lease.deadline_ms {
+        bytes.extend(deadline_ms.get().to_le_bytes());
     }
 }
 

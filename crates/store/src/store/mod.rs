@@ -10,29 +10,30 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use quorate_proto::entry::{LeasedTxn, LeasedTxnResponse, NewLease};
+use quorate_proto::entry::{Increment, LeasedTxn, LeasedTxnResponse, NewLease};
 use quorate_proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse,
     LeaseGrantRequest, LeaseGrantResponse, LeaseRevokeResponse, PutRequest, PutResponse,
     TxnRequest, TxnResponse,
 };
 use quorate_proto::lessor::{Expiry, LeaseCheckpoint};
+use quorate_proto::v1::{IncrementRequest, IncrementResponse};
 
 use crate::hash::StateHash;
-use crate::lease::{self, LEASE_TTL_MAX, Lease, set_lease};
+use crate::lease::{self, LEASE_TTL_MAX, Lease, Terms, set_lease};
 use crate::lessor::Lessor;
 use crate::limits::NUMBER_MAX;
 use crate::mvcc::history::History;
 use crate::mvcc::tree::Tree;
 use crate::mvcc::version::Version;
 use crate::ops::range::header;
-use crate::ops::txn;
+use crate::ops::{counter, txn};
 use crate::ops::write::{
     Change, check_ignore_flags, check_lease, delete_range, maybe_end_unused, put, put_response,
     revoke,
 };
 use crate::shared::compact::Compactor;
-use crate::shared::{Holder, Keys, Shared, Status};
+use crate::shared::{Holder, Keys, ReadContext, Shared, Status};
 use crate::snapshot::budget::MemoryBudget;
 use crate::snapshot::{self, Delta, Loaded, Values};
 use crate::store::flush::Flushes;
@@ -130,6 +131,43 @@ impl Store {
         Ok(response)
     }
 
+    /// Adds a number to a key, as a put of the sum. A missing key counts as 0, and gets a new lease
+    /// if the request has a time to live. `start_ms` is as in [`Self::new_lease`].
+    ///
+    /// # Errors
+    /// Fails if the value is no integer or is unreadable, if the sum overflows, or like
+    /// [`Self::new_lease`].
+    pub fn increment(
+        &mut self,
+        increment: Increment,
+        start_ms: Option<u64>,
+    ) -> Result<IncrementResponse, Error> {
+        let Increment { request: IncrementRequest { key, by, ttl }, random } = increment;
+
+        let status = self.status();
+        let context = ReadContext { shared: &self.shared, status, pin: None, interrupt: None };
+        let old = counter::read(&context, &key)?;
+        let value = old.map_or(0, |old| old.value).checked_add(by).ok_or(Error::Overflow)?;
+
+        // The lease is granted after the checks, so that a failed increment leaves none behind.
+        let mut new_lease = 0;
+        if old.is_none() && ttl != 0 {
+            let terms = Terms { ttl, needs_keys: true, start_ms };
+            new_lease = self.grant(self.free_lease_id(random), terms)?.id;
+        }
+
+        let put = PutRequest {
+            key,
+            value: value.to_string().into(),
+            lease: new_lease,
+            ignore_lease: old.is_some(),
+            ..PutRequest::default()
+        };
+        let header = self.put(&put, ReplyMode::NoReply)?.header;
+
+        Ok(IncrementResponse { header, value, lease: old.map_or(new_lease, |old| old.lease) })
+    }
+
     /// Deletes a range of keys.
     ///
     /// # Errors
@@ -204,15 +242,17 @@ impl Store {
     /// # Errors
     /// Fails if the id is 0 or in use, or if the time to live is out of range.
     pub fn grant_lease(&mut self, request: LeaseGrantRequest) -> Result<LeaseGrantResponse, Error> {
-        self.grant(request.id, request.ttl, false)
+        self.grant(request.id, Terms { ttl: request.ttl, needs_keys: false, start_ms: None })
     }
 
-    /// Creates a lease with a generated id.
+    /// Creates a lease with a generated id. With `start_ms`, which is the cluster's time, it has a
+    /// deadline, and so no election extends it.
     ///
     /// # Errors
     /// Fails if the time to live is out of range.
-    pub fn new_lease(&mut self, request: NewLease) -> Result<LeaseGrantResponse, Error> {
-        self.grant(self.free_lease_id(request.random), request.ttl, false)
+    pub fn new_lease(&mut self, request: NewLease, start_ms: Option<u64>) -> Result<LeaseGrantResponse, Error> {
+        let terms = Terms { ttl: request.ttl, needs_keys: false, start_ms };
+        self.grant(self.free_lease_id(request.random), terms)
     }
 
     /// Records the user who requested a lease, as its [`Grantee`](crate::Grantee).
@@ -227,10 +267,12 @@ impl Store {
     pub fn leased_txn(
         &mut self,
         request: LeasedTxn,
+        start_ms: Option<u64>,
         work_limit: WorkLimit,
     ) -> Result<LeasedTxnResponse, Error> {
         let LeasedTxn { ttl, mut txn, random } = request;
-        let id = self.grant(self.free_lease_id(random), ttl, true)?.id;
+        let terms = Terms { ttl, needs_keys: true, start_ms };
+        let id = self.grant(self.free_lease_id(random), terms)?.id;
         set_lease(&mut txn, id);
 
         let response = self.txn_within(&txn, usize::MAX, work_limit);
@@ -528,7 +570,9 @@ impl Store {
         id.expect("memory limits the leases")
     }
 
-    fn grant(&mut self, id: i64, ttl: i64, needs_keys: bool) -> Result<LeaseGrantResponse, Error> {
+    fn grant(&mut self, id: i64, terms: Terms) -> Result<LeaseGrantResponse, Error> {
+        let Terms { ttl, needs_keys, .. } = terms;
+
         // Reject the id 0, which means that a key has no lease, and a time to live below one
         // second. A snapshot with such a lease could not be loaded.
         if id == 0 || ttl < 1 {
@@ -547,12 +591,16 @@ impl Store {
         if needs_keys {
             self.hash.needs_keys(id);
         }
+        let deadline_ms = terms.deadline_ms();
+        if let Some(deadline_ms) = deadline_ms {
+            self.hash.deadline(id, deadline_ms.get());
+        }
         versions.hash = self.hash;
 
         // Use the state hash as the lease's generation, which each expiry must repeat. Otherwise a
         // late expiry could end a new lease that reuses the id.
         let generation = self.hash.value();
-        let lease = Lease { ttl, remaining: ttl, generation, needs_keys, user: None };
+        let lease = Lease { ttl, remaining: ttl, deadline_ms, generation, needs_keys, user: None };
         versions.leases.grant(id, lease);
 
         let header = header(versions.status.revision);

@@ -97,7 +97,7 @@ impl Recovery {
         match write {
             Write::Put(PutRequest { key, value, .. }) => self.try_value(key, value),
             Write::Txn(txn) => self.search_txn(txn),
-            Write::DeleteRange(_) => Ok(()),
+            Write::DeleteRange(_) | Write::Increment(_) => Ok(()),
         }
     }
 

@@ -272,6 +272,7 @@ impl Member {
         let context = Context {
             clock: &|| now,
             time: None,
+            agreed_time: None,
             leader_term: None,
             store: &self.state.store().reader(),
             topics: &self.state.topics().reader(),

@@ -303,7 +303,7 @@ fn a_costly_transaction_changes_nothing_and_its_refusal_is_cheap() {
 
         let leased = LeasedTxn { ttl: 9, txn: request, random: 1 };
         let mut copy = through_backup(&store);
-        assert_eq!(copy.leased_txn(leased, WorkLimit::Bounded), Err(Error::TooCostly));
+        assert_eq!(copy.leased_txn(leased, None, WorkLimit::Bounded), Err(Error::TooCostly));
         assert!(copy.reader().leases().is_empty());
     }
 }

@@ -373,7 +373,7 @@ fn the_counters_include_only_successful_renewals_and_survive_a_restore() {
 fn write_with_lease(fixture: &mut Fixture, random: u64, txn: TxnRequest) -> Result<i64, Error> {
     fixture
         .store
-        .leased_txn(LeasedTxn { ttl: 9, txn, random }, WorkLimit::Bounded)
+        .leased_txn(LeasedTxn { ttl: 9, txn, random }, None, WorkLimit::Bounded)
         .map(|reply| reply.lease)
 }
 
@@ -392,7 +392,7 @@ fn a_generated_id_is_positive_and_never_that_of_another_lease() {
     assert_eq!(lease, Ok(2));
     assert_eq!(fixture.get("a").unwrap().lease, 2);
 
-    let granted = fixture.store.new_lease(NewLease { ttl: 9, random: 0 }).unwrap();
+    let granted = fixture.store.new_lease(NewLease { ttl: 9, random: 0 }, None).unwrap();
     assert_eq!(granted.id, 3);
     assert_eq!(granted.ttl, 9);
 }
@@ -400,7 +400,7 @@ fn a_generated_id_is_positive_and_never_that_of_another_lease() {
 #[test]
 fn a_granted_lease_with_a_generated_id_outlives_its_keys() {
     let mut fixture = Fixture::new();
-    let id = fixture.store.new_lease(NewLease { ttl: 9, random: 0 }).unwrap().id;
+    let id = fixture.store.new_lease(NewLease { ttl: 9, random: 0 }, None).unwrap().id;
 
     fixture.attach("b", id);
     fixture.delete("b", "");

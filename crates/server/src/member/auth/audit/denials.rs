@@ -46,6 +46,7 @@ pub(in crate::member::auth) fn explain_denial(
     let lacking = match access {
         Access::Read(key, end) => on_keys("read", key, end),
         Access::Write(key, end) => on_keys("write", key, end),
+        Access::ReadWrite(key) => on_keys("read and write", key, &[]),
         Access::Put(put) => {
             let others = if put.lease == 0 { "" } else { ", or another key of its lease" };
             on_keys(write_or_both(put.prev_kv), &put.key, &[]) + others

@@ -89,6 +89,7 @@ impl Record {
     fn add_access(&mut self, access: Access<'_>) {
         match access {
             Access::Read(key, end) | Access::Write(key, end) => self.add_key(key, end),
+            Access::ReadWrite(key) => self.add_key(key, &[]),
             Access::Put(put) => self.add_key(&put.key, &[]),
             Access::DeleteRange(range) => self.add_key(&range.key, &range.range_end),
             Access::Txn(txn) => {
