@@ -13,13 +13,7 @@ fn main() {
     let commit =
         of_crate().or_else(archived).or_else(of_checkout).unwrap_or_else(|| "unknown".into());
 
-    let note = if cfg!(feature = "next-release") {
-        " with next-release; only for tests"
-    } else if cfg!(feature = "test-features") {
-        " with test features"
-    } else {
-        ""
-    };
+    let note = if cfg!(feature = "test-features") { " with test features" } else { "" };
     println!("cargo::rustc-env=COMMIT={commit:.12}{note}");
 
     // A plain `cargo build --release` looks like the way to a binary for production.

@@ -25,7 +25,7 @@ struct Step {
 }
 
 /// The steps, with the fastest first.
-const STEPS: [Step; 7] = [
+const STEPS: [Step; 6] = [
     Step {
         name: "fmt",
         action: Action::Cargo { arguments: &["fmt", "--all", "--", "--check"], variable: None },
@@ -34,23 +34,6 @@ const STEPS: [Step; 7] = [
         name: "clippy",
         action: Action::Cargo {
             arguments: &["clippy", "--workspace", "--all-targets", "--", "-D", "warnings"],
-            variable: None,
-        },
-    },
-    // The example selects the dependencies of the previous step, so only three crates are checked.
-    Step {
-        name: "next-release",
-        action: Action::Cargo {
-            arguments: &[
-                "clippy",
-                "--workspace",
-                "--bin=quorate",
-                "--example=counter",
-                "--features=quorate/next-release",
-                "--",
-                "-D",
-                "warnings",
-            ],
             variable: None,
         },
     },

@@ -66,7 +66,6 @@ impl Content {
             auth: &self.auth,
             topics: &self.topics,
             contents: Contents::InSection,
-            proposers: None,
         }
         .write(out, keys)
     }

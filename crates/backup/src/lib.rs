@@ -54,8 +54,7 @@ pub use write::{BackupInfo, write};
 pub const WRITTEN_BY: &str = concat!("quorate ", env!("CARGO_PKG_VERSION"));
 
 /// The highest cluster version of a backup that this program can read.
-const SUPPORTED: quorate_replica::Version =
-    quorate_replica::Version { release: quorate_state::RELEASE, machine: 0 };
+const SUPPORTED: quorate_replica::Version = quorate_replica::Version::CURRENT;
 
 /// The length of a backup is a multiple of this size, plus [`SHA_BYTES`]. etcd's clients recognize
 /// a trailing checksum only if the file has such a length.

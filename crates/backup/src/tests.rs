@@ -319,7 +319,7 @@ fn a_newer_format_is_not_reported_as_damage() {
 
 #[test]
 fn a_backup_of_an_unsupported_version_names_the_release_that_it_needs() {
-    let version = Version { release: quorate_state::RELEASE.next(), machine: 0 };
+    let version = Version { release: Release::CURRENT.next(), machine: 0 };
     let content = Content { version, ..content(&store(3), &topics()) };
     let error = load(&write(&content, info(), Vec::new()).unwrap()).unwrap_err().to_string();
     assert!(error.ends_with(&format!("use quorate {version} or later")), "{error}");

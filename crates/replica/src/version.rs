@@ -41,6 +41,9 @@ impl Version {
     /// The lowest version.
     pub const FIRST: Self = Self { release: Release::FIRST, machine: 0 };
 
+    /// The highest version that this build supports, for a state machine without versions.
+    pub const CURRENT: Self = Self { release: Release::CURRENT, machine: 0 };
+
     /// Returns whether both parts are at least those of `other`.
     #[must_use]
     pub fn covers(self, other: Self) -> bool {

@@ -56,7 +56,9 @@ impl Entry {
             Operation::Txn(txn) | Operation::LeasedTxn(LeasedTxn { txn, .. }) => {
                 cost_of_write(Write::Txn(txn), store)
             }
-            Operation::Increment(increment) => cost_of_write(Write::Increment(&increment.request), store),
+            Operation::Increment(increment) => {
+                cost_of_write(Write::Increment(&increment.request), store)
+            }
             Operation::LeaseRevoke(revoke) => store.cost_of_revoke(revoke.id),
 
             Operation::Append(append) => cost_of_messages(append.messages.len()),

@@ -29,8 +29,6 @@ mod entry;
 mod growth;
 pub mod locks;
 mod machine;
-#[cfg_attr(not(feature = "next-release"), path = "next_release_stub.rs")]
-pub mod next_release;
 pub mod retry;
 pub mod salvage;
 pub mod snapshot;
@@ -52,6 +50,3 @@ pub use quorate_proto::entry::entry::Operation;
 pub use quorate_proto::entry::reply::Response;
 pub use tasks::Ticker;
 pub use time::Times;
-
-/// The newest release whose entries and checkpoints the server supports.
-pub const RELEASE: quorate_replica::Release = next_release::NEWEST;

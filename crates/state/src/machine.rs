@@ -22,7 +22,6 @@ use crate::authorize::{Decision, authorize};
 use crate::backups::apply_bump;
 use crate::cost::ENCODED_PAIR_BYTES_MIN;
 use crate::entry::reply::{Executed, Saved};
-use crate::next_release::Proposers;
 use crate::snapshot::{self, Contents, Files, Head, Keys, LoadStore, Loaded};
 use crate::space::is_backlog_full;
 use crate::{
@@ -57,8 +56,6 @@ pub struct ServerState {
     load_store: LoadStore,
     /// The cluster version, on which every new behaviour and format must depend.
     version: Version,
-    /// The state that the next release adds. It is empty without the feature `next-release`.
-    proposers: Proposers,
     /// The entry that could not be applied. No later one is, until the state is restored.
     failure: Option<Failure>,
 }
@@ -134,7 +131,6 @@ impl ServerState {
             lineage: Lineage::default(),
             load_store: snapshot::load_store,
             version: Version::FIRST,
-            proposers: Proposers::default(),
             failure: None,
         }
     }
@@ -303,10 +299,9 @@ impl ServerState {
         }
         self.lineage.record(command);
 
-        let command = self.proposers.apply(command, self.version);
         let steps_before = self.store().steps();
         let reply = match Entry::decode(&command.body) {
-            Ok(entry) => self.run_timed_entry(&command, entry),
+            Ok(entry) => self.run_timed_entry(command, entry),
             Err(Error::Unknown) => return Err(Error::Unknown),
             // No member can decode the entry, so all of them skip it.
             Err(error) if command.reply_mode == ReplyMode::Reply => Some(Err(error)),
@@ -428,7 +423,6 @@ impl ServerState {
         self.sessions = loaded.sessions.unwrap_or_else(|| SessionTable::new(Limits::STANDARD));
         self.times = loaded.times;
         self.lineage = loaded.lineage;
-        self.proposers = loaded.proposers;
         self.failure = None;
     }
 
@@ -451,7 +445,6 @@ impl ServerState {
         let lineage = self.lineage.clone();
         let backups = self.backups().clone();
         let awaits_bump = self.awaits_bump();
-        let proposers = self.proposers.section(self.version);
         let sessions = Some(self.sessions.followed_by(Box::new(|_| Ok(()))));
 
         Box::new(move |out| {
@@ -467,7 +460,6 @@ impl ServerState {
                 auth: &auth,
                 topics: &topics,
                 contents,
-                proposers,
             };
             head.write(out, keys)
         })
@@ -807,7 +799,6 @@ impl RawStateMachine for ServerState {
             ^ self.topics().state_hash()
             ^ self.times.digest()
             ^ u64::from(self.awaits_bump())
-            ^ self.proposers.digest()
             ^ self.alarms().digest()
             ^ self.auth().view().state_hash();
         self.sessions.digest(without_sessions)

@@ -53,7 +53,12 @@ impl Lessor {
 
     /// Lets the leases from before `term` end at their deadlines. Call this after the first
     /// [`Self::answer`] of that term, once the members agree on the `cluster_time`.
-    pub fn follow_deadlines(&self, term: u64, cluster_time: Duration, clock: impl FnOnce() -> Duration) {
+    pub fn follow_deadlines(
+        &self,
+        term: u64,
+        cluster_time: Duration,
+        clock: impl FnOnce() -> Duration,
+    ) {
         let leases = &mut self.shared.write().leases;
         leases.follow_deadlines(term, cluster_time, clock());
     }

@@ -5,7 +5,7 @@ use std::io::{self, Read};
 use quorate_codec::{Survey, escape_frames, is_decode_error};
 use quorate_log::{Block, Entry, EntryKind, is_full};
 use quorate_replica::{Command, Members, RawStateMachine, ReplyMode, ValueFile, Version};
-use quorate_state::{RELEASE, ServerState};
+use quorate_state::ServerState;
 use quorate_store::Spool;
 
 use super::branch::{Branch, StoredCheckpoint};
@@ -420,7 +420,7 @@ fn load_state(
 }
 
 fn supported(version: Version) -> Result<Version, String> {
-    if (Version { release: RELEASE, machine: 0 }).covers(version) {
+    if Version::CURRENT.covers(version) {
         return Ok(version);
     }
     Err(format!("it needs quorate {version} or later, which is newer than this program"))

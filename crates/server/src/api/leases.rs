@@ -67,7 +67,8 @@ pub(crate) async fn grant_with_deadline(
     LeaseGrantRequest { id, ttl }: LeaseGrantRequest,
 ) -> Result<LeaseGrantResponse, Error> {
     if id != 0 {
-        let problem = "quorate: the cluster chooses the id of a lease with a deadline; send the id 0";
+        let problem =
+            "quorate: the cluster chooses the id of a lease with a deadline; send the id 0";
         return Err(Error::Invalid(problem.into()));
     }
 

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use quorate_backup::etcd::STORAGE_VERSION;
 use quorate_proto::etcdserverpb::{
-    LeaseGrantRequest, LeaseGrantResponse, MemberAddRequest, MemberAddResponse, MoveLeaderRequest, MoveLeaderResponse, RangeRequest,
-    RangeResponse, RangeStreamResponse, SnapshotRequest, SnapshotResponse, StatusRequest,
-    StatusResponse, TxnRequest, TxnResponse,
+    LeaseGrantRequest, LeaseGrantResponse, MemberAddRequest, MemberAddResponse, MoveLeaderRequest,
+    MoveLeaderResponse, RangeRequest, RangeResponse, RangeStreamResponse, SnapshotRequest,
+    SnapshotResponse, StatusRequest, StatusResponse, TxnRequest, TxnResponse,
 };
 use quorate_proto::v3electionpb::{
     CampaignRequest, CampaignResponse, LeaderRequest, LeaderResponse,

@@ -207,7 +207,8 @@ const QUEUE: &[Row] = &[
     Row::new("Len", User, Data, Plain, |raw| raw.unary(queue::length)),
 ];
 
-const COUNTER: &[Row] = &[Row::new("Increment", User, Data, Plain, |raw| raw.write(counters::increment))];
+const COUNTER: &[Row] =
+    &[Row::new("Increment", User, Data, Plain, |raw| raw.write(counters::increment))];
 
 /// The rows of all services, as two lists in the order of [`Method::index`].
 struct Table {

@@ -6,7 +6,6 @@
 //! 4. `try_propose` waits for the entry's [admission], and holds its charges.
 //! 5. `submit` passes the entry to the node, and waits until it is applied.
 
-use bytes::Bytes;
 use quorate_replica::sessions::RequestHeader;
 use quorate_replica::{Release, Version};
 use quorate_state::retry::{Attempt, NextStep, Retries};
@@ -226,21 +225,11 @@ impl LocalMember {
         // The node consumes the body, so each attempt encodes the entry again.
         let entry = &*entry;
         let propose = || {
-            let body = self.encode_entry(entry);
+            let body = entry.encode();
             let report = |stages| measurements.record_stages(stages);
             self.node.propose_timed(body, cancelled(cancellation), report)
         };
         Ok(Self::until_accepted(propose).await?)
-    }
-
-    /// Encodes an entry for the log.
-    fn encode_entry(&self, entry: &Entry) -> Bytes {
-        let body = entry.encode();
-
-        // The test of upgrades builds an imaginary next release, whose entries name their proposer.
-        // Without the feature `next-release`, this call returns the body unchanged.
-        let cluster_version = || self.node.status().cluster_version;
-        quorate_state::next_release::with_proposer(body, self.identity.id, cluster_version)
     }
 }
 

@@ -17,9 +17,6 @@ pub(super) fn node_config(config: &ServerConfig, platform: Platform) -> NodeConf
         peers.push(Peer { id: NodeId::new(member.id), urls: member.peer_urls.clone() });
     }
 
-    let mut settings = config.node.clone();
-    settings.upgrades.release = quorate_state::RELEASE;
-
     NodeConfig {
         cluster: config.cluster.id,
         token: config.cluster.token,
@@ -30,7 +27,7 @@ pub(super) fn node_config(config: &ServerConfig, platform: Platform) -> NodeConf
         shared_port: None,
         data_dir: files(&config.data_dir),
         platform,
-        settings,
+        settings: config.node.clone(),
         // `start_member` completes these two.
         names: names(&Attributes::default(), &config.cluster),
         buffer_bytes_max: u64::MAX,

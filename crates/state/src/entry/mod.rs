@@ -360,7 +360,10 @@ pub(crate) fn is_short(bytes: &Bytes, store: &Store, topics: &Topics) -> bool {
 /// Returns whether an operation accesses only a few keys and messages, whatever the store holds.
 fn is_short_operation(operation: &Operation, topics: &Topics) -> bool {
     match operation {
-        Operation::Put(_) | Operation::Increment(_) | Operation::LeaseGrant(_) | Operation::NewLease(_) => true,
+        Operation::Put(_)
+        | Operation::Increment(_)
+        | Operation::LeaseGrant(_)
+        | Operation::NewLease(_) => true,
         Operation::DeleteRange(range) => range.range_end.is_empty(),
         Operation::Txn(txn) | Operation::LeasedTxn(proto::LeasedTxn { txn, .. }) => {
             is_short_txn(txn)

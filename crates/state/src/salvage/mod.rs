@@ -23,7 +23,7 @@ use quorate_store::Store;
 
 pub use self::loss::Loss;
 pub use crate::snapshot::Remains;
-use crate::{Error, ServerState, next_release};
+use crate::{Error, ServerState};
 
 /// A state that may lack some data, and its position in the log.
 #[derive(Debug)]
@@ -95,7 +95,7 @@ impl Salvage {
     /// # Errors
     /// Fails if this program does not support it.
     pub fn set_version(&mut self, version: Version) -> io::Result<()> {
-        if !(Version { release: next_release::NEWEST, machine: 0 }).covers(version) {
+        if !Version::CURRENT.covers(version) {
             return Err(io::Error::other(format!("the data needs quorate {version} or later")));
         }
 

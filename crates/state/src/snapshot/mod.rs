@@ -20,7 +20,6 @@ use self::chains::Chains;
 pub use self::chains::delta_pages;
 pub use self::remains::Remains;
 use self::sections::{Label, Output, Section, expect_end, read_array};
-use crate::next_release::Proposers;
 use crate::{Alarms, Backups, Lineage, Times};
 
 /// The sessions and idempotency keys.
@@ -99,8 +98,6 @@ pub struct Head<'a> {
     pub topics: &'a quorate_queue::Snapshot,
     /// The location of the messages' contents.
     pub contents: Contents,
-    /// The section of the next release, if the cluster version has it.
-    pub proposers: Option<Proposers>,
 }
 
 /// The location at which the contents of the messages are stored.
@@ -226,10 +223,6 @@ impl Head<'_> {
         if !self.times.is_empty() {
             sections::write(out, TIMES, |out| self.times.write(out))?;
         }
-
-        if let Some(proposers) = self.proposers {
-            proposers.write_section(out)?;
-        }
         Ok(())
     }
 }
@@ -292,8 +285,6 @@ pub struct Loaded {
     pub topics: quorate_queue::Loaded,
     /// The keys and leases.
     pub store: quorate_store::Loaded,
-    /// The state of the next release.
-    pub proposers: Proposers,
 }
 
 /// The other files of a checkpoint. A backup has none, because its sections contain everything.
@@ -370,7 +361,6 @@ struct Parts {
     topics: quorate_queue::Loaded,
     /// The section of the topics, which waits for the contents of the messages.
     topics_head: Vec<u8>,
-    proposers: Proposers,
     /// The deltas that wait for the section of the keys, oldest first.
     deltas: Vec<DeltaReader>,
     /// The deltas that wait for the section of the topics, oldest first.
@@ -411,13 +401,10 @@ impl Parts {
                 let values = store.values_in(files, self.has_durable_values);
                 self.store = Some(load_store(deltas, section, values)?);
             }
-            _ => match Proposers::read_section(section)? {
-                Some(proposers) => self.proposers = proposers,
-                None => {
-                    let Label { name, version } = section.label();
-                    return Err(ReadError::UnknownSection { name: name.to_owned(), version });
-                }
-            },
+            _ => {
+                let Label { name, version } = section.label();
+                return Err(ReadError::UnknownSection { name: name.to_owned(), version });
+            }
         }
         Ok(())
     }
@@ -473,7 +460,6 @@ impl Parts {
             auth: self.auth,
             topics: self.topics,
             store,
-            proposers: self.proposers,
         })
     }
 }

@@ -59,7 +59,9 @@ impl Task for LeaseExpiry {
         }
 
         // An estimate could come from one wrong clock, and would then end leases early.
-        if !self.has_deadlines && let Some(time) = context.agreed_time {
+        if !self.has_deadlines
+            && let Some(time) = context.agreed_time
+        {
             lessor.follow_deadlines(term, time, clock);
             self.has_deadlines = true;
         }

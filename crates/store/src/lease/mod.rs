@@ -142,7 +142,8 @@ pub(crate) struct LeaseTable {
 impl LeaseTable {
     pub(crate) fn new(leases: Vec<(i64, Lease)>) -> Self {
         let by_ttl = leases.iter().map(|(id, lease)| (lease.remaining, *id)).collect();
-        let by_deadline = leases.iter().filter_map(|(id, lease)| Some((lease.deadline_ms?, *id))).collect();
+        let by_deadline =
+            leases.iter().filter_map(|(id, lease)| Some((lease.deadline_ms?, *id))).collect();
 
         let mut empty = BTreeMap::new();
         for (id, lease) in &leases {

@@ -251,7 +251,8 @@ impl Timers {
     fn next_due(&self, table: &LeaseTable) -> Option<Duration> {
         let own = self.by_deadline.first().map(|(deadline, _)| *deadline);
         let after_start = self.next_inherited(table).map(|(ttl, _)| self.start + seconds(ttl));
-        let at_deadline = self.inherited_deadlines.as_ref().and_then(|cursor| cursor.next_due(table));
+        let at_deadline =
+            self.inherited_deadlines.as_ref().and_then(|cursor| cursor.next_due(table));
 
         [own, after_start, at_deadline].into_iter().flatten().min()
     }

@@ -309,7 +309,14 @@ impl Remains {
         }
 
         let ttl = LEASE_TTL_MAX;
-        let lease = Lease { ttl, remaining: ttl, deadline_ms: None, generation: 0, needs_keys: false, user: None };
+        let lease = Lease {
+            ttl,
+            remaining: ttl,
+            deadline_ms: None,
+            generation: 0,
+            needs_keys: false,
+            user: None,
+        };
         let ids = self.versions.iter().filter_map(Found::lease);
         self.leases = ids.map(|id| (id, lease)).collect();
         Some(self.leases.keys().copied().collect())

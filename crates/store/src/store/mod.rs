@@ -27,11 +27,11 @@ use crate::mvcc::history::History;
 use crate::mvcc::tree::Tree;
 use crate::mvcc::version::Version;
 use crate::ops::range::header;
-use crate::ops::{counter, txn};
 use crate::ops::write::{
     Change, check_ignore_flags, check_lease, delete_range, maybe_end_unused, put, put_response,
     revoke,
 };
+use crate::ops::{counter, txn};
 use crate::shared::compact::Compactor;
 use crate::shared::{Holder, Keys, ReadContext, Shared, Status};
 use crate::snapshot::budget::MemoryBudget;
@@ -250,7 +250,11 @@ impl Store {
     ///
     /// # Errors
     /// Fails if the time to live is out of range.
-    pub fn new_lease(&mut self, request: NewLease, start_ms: Option<u64>) -> Result<LeaseGrantResponse, Error> {
+    pub fn new_lease(
+        &mut self,
+        request: NewLease,
+        start_ms: Option<u64>,
+    ) -> Result<LeaseGrantResponse, Error> {
         let terms = Terms { ttl: request.ttl, needs_keys: false, start_ms };
         self.grant(self.free_lease_id(request.random), terms)
     }

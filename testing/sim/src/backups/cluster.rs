@@ -13,7 +13,7 @@ use quorate_queue::Topics;
 use quorate_raft::{Index, Term};
 use quorate_replica::{Command, RawStateMachine, ReplyMode, Version};
 use quorate_state::time::{Clock, Reading, Voters};
-use quorate_state::{Attributes, Entry, Operation, RELEASE, Request, ServerState};
+use quorate_state::{Attributes, Entry, Operation, Request, ServerState};
 use quorate_store::{MemorySpool, Store, ValueLimits};
 
 use super::World;
@@ -271,7 +271,7 @@ pub(super) fn empty_state() -> ServerState {
 /// Returns the state after a log.
 pub(super) fn replay(log: &[Committed]) -> ServerState {
     let mut state = empty_state();
-    state.set_version(Version { release: RELEASE, machine: 0 });
+    state.set_version(Version::CURRENT);
     (1..).zip(log).for_each(|(index, entry)| apply(&mut state, index, entry));
     state
 }
