@@ -37,7 +37,11 @@ macro_rules! on_topics {
 /// Matches the operations on keys.
 macro_rules! on_keys {
     () => {
-        Operation::Put(_) | Operation::DeleteRange(_) | Operation::Txn(_) | Operation::Compact(_)
+        Operation::Put(_)
+            | Operation::DeleteRange(_)
+            | Operation::Txn(_)
+            | Operation::Increment(_)
+            | Operation::Compact(_)
     };
 }
 

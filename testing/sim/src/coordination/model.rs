@@ -82,6 +82,7 @@ impl Answer {
                 put.header
             }
             Ok(Response::DeleteRange(delete)) => delete.header,
+            Ok(Response::Increment(increment)) => increment.header,
             Ok(Response::Compact(compact)) => compact.header,
             Ok(Response::LeaseGrant(grant)) => grant.header,
             Ok(Response::LeaseRevoke(revoke)) => revoke.header,
@@ -252,7 +253,8 @@ impl Model {
                 self.end_lease(revoke.id, None);
             }
             (
-                Operation::NewLease(_)
+                Operation::Increment(_)
+                | Operation::NewLease(_)
                 | Operation::LeasedTxn(_)
                 | Operation::Expire(_)
                 | Operation::TakeWait(_)
@@ -306,6 +308,7 @@ impl Model {
             Operation::Put(_)
             | Operation::DeleteRange(_)
             | Operation::Txn(_)
+            | Operation::Increment(_)
             | Operation::LeaseGrant(_)
             | Operation::NewLease(_)
             | Operation::LeasedTxn(_)

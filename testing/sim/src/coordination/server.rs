@@ -294,7 +294,7 @@ impl Tasks<'_> {
                 has_replaced_files: self.process.has_replaced_files,
                 clock,
                 time: self.cluster.wall_clocks.estimate(self.member),
-                agreed_time: None,
+                agreed_time: self.cluster.wall_clocks.agreed(self.member),
                 leader_term,
                 store,
                 topics,

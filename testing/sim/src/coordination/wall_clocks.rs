@@ -134,6 +134,11 @@ impl WallClocks {
         self.members[member].clock.estimate(self.uptime())
     }
 
+    /// Returns a member's time, if the voters agree on it.
+    pub(super) fn agreed(&self, member: usize) -> Option<Duration> {
+        self.members[member].clock.now(self.uptime())
+    }
+
     /// Returns the time that a member puts into an entry.
     pub(super) fn timestamp(&self, member: usize) -> Timestamp {
         let Reading { at, wall, .. } = self.read(member);

@@ -66,6 +66,7 @@ fn check_command(command: &Operation, limits: &Limits) -> Result<(), Error> {
         Operation::Put(request) => check::put(request),
         Operation::DeleteRange(request) => check::delete_range(request),
         Operation::Txn(request) => check_txn(request, limits),
+        Operation::Increment(increment) => check::increment(&increment.request),
         Operation::Compact(request) => check::compact(request),
         on_leases!() | on_topics!() | on_cluster!() => Ok(()),
     }
@@ -114,6 +115,8 @@ pub(crate) fn mark_of(error: Error) -> Option<Mark> {
         | Error::LeaseTtlTooLarge
         | Error::LeaseProvided
         | Error::Malformed
+        | Error::NotAnInteger
+        | Error::Overflow
         | Error::TooCostly
         | Error::Underestimated
         | Error::Unreadable

@@ -127,7 +127,8 @@ impl Model {
                 }
                 Applied::LeaseRevoke(LeaseRevokeResponse { header: self.header() })
             }
-            Operation::NewLease(_)
+            Operation::Increment(_)
+            | Operation::NewLease(_)
             | Operation::LeasedTxn(_)
             | Operation::Expire(_)
             | on_topics!()

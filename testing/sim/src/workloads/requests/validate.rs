@@ -3,8 +3,9 @@
 use bytes::Bytes;
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::{PutRequest, RangeRequest, RequestOp, TxnRequest};
+use quorate_proto::v1::IncrementRequest;
 use quorate_state::Operation;
-use quorate_store::Error;
+use quorate_store::{Error, LEASE_TTL_MAX};
 
 use crate::operations::{on_cluster, on_leases, on_topics};
 use crate::schedule::Limits;
@@ -17,6 +18,7 @@ pub(super) fn command(command: &Operation, limits: &Limits) -> Result<(), Error>
         Operation::Put(request) => put(request),
         Operation::DeleteRange(request) => require(!request.key.is_empty(), Error::EmptyKey),
         Operation::Txn(request) => txn(request, limits),
+        Operation::Increment(it) => increment(&it.request),
         Operation::Compact(_) | on_leases!() | on_topics!() | on_cluster!() => Ok(()),
     }
 }
@@ -48,6 +50,11 @@ fn put(request: &PutRequest) -> Result<(), Error> {
     require(!request.key.is_empty(), Error::EmptyKey)?;
     require(!request.ignore_value || request.value.is_empty(), Error::ValueProvided)?;
     require(!request.ignore_lease || request.lease == 0, Error::LeaseProvided)
+}
+
+fn increment(request: &IncrementRequest) -> Result<(), Error> {
+    require(!request.key.is_empty(), Error::EmptyKey)?;
+    require(request.ttl <= LEASE_TTL_MAX, Error::LeaseTtlTooLarge)
 }
 
 fn nested(operations: &[RequestOp]) -> impl Iterator<Item = &TxnRequest> {

@@ -141,6 +141,7 @@ impl Model {
             Operation::Put(_)
             | Operation::DeleteRange(_)
             | Operation::Txn(_)
+            | Operation::Increment(_)
             | Operation::Compact(_)
             | Operation::LeaseGrant(_)
             | Operation::NewLease(_)
@@ -206,6 +207,7 @@ impl Model {
             Operation::DeleteRange(delete) => of_delete(delete),
             Operation::Txn(txn) => self.of_txn(txn),
             Operation::LeasedTxn(leased) => self.of_txn(&leased.txn),
+            Operation::Increment(increment) => of_increment(&increment.request.key),
             Operation::LeaseGrant(_) | Operation::NewLease(_) => Vec::new(),
             Operation::LeaseRevoke(revoke) => self.of_lease(revoke.id),
             Operation::CreateTopic(request) => of_topic(&request.topic, &[Mode::Write]),
@@ -271,6 +273,10 @@ fn of_delete(DeleteRangeRequest { key, range_end, prev_kv }: &DeleteRangeRequest
     modes.map(|mode| (mode, key.clone(), range_end.clone())).collect()
 }
 
+fn of_increment(key: &Bytes) -> Ranges {
+    [Mode::Read, Mode::Write].map(|mode| (mode, key.clone(), Bytes::new())).into()
+}
+
 fn of_topic(name: &str, modes: &[Mode]) -> Ranges {
     let range = |mode: &Mode| (*mode, format!("{TOPIC_PREFIX}{name}").into(), Bytes::new());
     modes.iter().map(range).collect()
@@ -294,6 +300,7 @@ fn adds_data(operation: &Operation) -> bool {
     match operation {
         Operation::Txn(txn) => has_put(txn),
         Operation::Put(_)
+        | Operation::Increment(_)
         | Operation::LeaseGrant(_)
         | Operation::NewLease(_)
         | Operation::LeasedTxn(_)
