@@ -156,12 +156,25 @@ class DistDict[V](MutableMapping[str, V]):
         """
         return run(self._store.entry(key, revision))
 
-    def set(self, key: str, value: V, *, ttl: _Ttl = None) -> None:
+    def set(self, key: str, value: V, *, ttl: _Ttl = None, keep_ttl: bool = False) -> None:
         """Sets a key, which expires after ``ttl`` seconds or together with a :class:`Lease`.
 
-        A write without ``ttl`` makes the key permanent.
+        The seconds are a deadline, which no election or restart extends. With ``keep_ttl``, the
+        key keeps its expiry, and a missing key raises :class:`KeyError`. A write with neither
+        argument makes the key permanent.
         """
-        run(self._store.set(key, value, _ttl(ttl)))
+        run(self._store.set(key, value, _ttl(ttl), keep_ttl))
+
+    def increment(self, key: str, by: int = 1, *, ttl: float | None = None) -> int:
+        """Atomically adds ``by`` to a key whose value is a decimal integer, and returns the sum.
+
+        A missing key counts as 0, and then expires after ``ttl`` seconds. An existing key keeps
+        its expiry. Any other value, or a sum beyond 64 bits, raises :class:`Refused` with the
+        ``kind`` ``"NotAnInteger"`` or ``"Overflow"``.
+
+        The cluster needs the version 0.5. A fenced view raises :class:`TypeError`.
+        """
+        return run(self._store.increment(key, by, _ttl(ttl)))
 
     def ttl(self, key: str) -> int | None:
         """Returns the whole seconds until a key expires, or ``None`` if the key is permanent."""
@@ -172,18 +185,19 @@ class DistDict[V](MutableMapping[str, V]):
         return run(self._store.setdefault(key, cast(V, default), _ttl(ttl)))
 
     def compare_and_set(
-        self, key: str, value: V, revision: int | None, *, ttl: _Ttl = None
+        self, key: str, value: V, revision: int | None, *, ttl: _Ttl = None, keep_ttl: bool = False
     ) -> int | None:
         """Sets a key if its :attr:`Entry.revision` equals ``revision``.
 
         If ``revision`` is ``None``, the key must be missing. Returns the new revision, or ``None``
-        if the condition failed.
+        if the condition failed, as it does after the key has expired. ``ttl`` and ``keep_ttl`` are
+        those of :meth:`set`.
 
-        >>> entry = d.entry("hits")  # doctest: +SKIP
-        >>> d.compare_and_set("hits", str(int(entry.value) + 1), entry.revision)  # doctest: +SKIP
+        >>> entry = d.entry("hosts")  # doctest: +SKIP
+        >>> d.compare_and_set("hosts", entry.value + ",web2", entry.revision)  # doctest: +SKIP
         17
         """
-        return run(self._store.compare_and_set(key, value, revision, _ttl(ttl)))
+        return run(self._store.compare_and_set(key, value, revision, _ttl(ttl), keep_ttl))
 
     @overload
     def pop(self, key: str) -> V: ...
@@ -246,8 +260,8 @@ class DistDict[V](MutableMapping[str, V]):
         """Sets several keys atomically.
 
         The limit is the members' ``--max-txn-ops`` (default 128). A larger update raises
-        :class:`Refused` and sets nothing. The keyword ``ttl`` raises :class:`TypeError`; for keys
-        that expire, use :meth:`transact`.
+        :class:`Refused` and sets nothing. The keywords ``ttl`` and ``keep_ttl`` raise
+        :class:`TypeError`; for keys that expire, use :meth:`transact`.
         """
         # items() reads at a single revision, whereas dict() would read each key separately.
         source = other.items() if isinstance(other, DistDict) else other
@@ -264,6 +278,7 @@ class DistDict[V](MutableMapping[str, V]):
         ack: Iterable[Delivery[Any]] = (),
         send: Iterable[Send] = (),
         ttl: _Ttl = None,
+        keep_ttl: bool = False,
     ) -> int | None:
         """Atomically changes keys, acknowledges jobs and sends messages, if all conditions hold.
 
@@ -271,11 +286,13 @@ class DistDict[V](MutableMapping[str, V]):
         - ``if_values``: the required values of keys, which are compared as encoded bytes.
         - ``ack``: deliveries. If one is no longer valid, the call raises :class:`DeliveryLost`.
         - ``send``: results of :meth:`Queue.message`.
-        - ``ttl``: the lifetime of all keys in ``set``, as in :meth:`set`.
+        - ``ttl``: the lifetime of all keys in ``set``, which an election or a restart renews.
+        - ``keep_ttl``: each key in ``set`` keeps its expiry. If the conditions hold, and one of
+          those keys is missing, the call raises :class:`KeyError`.
 
         Returns the revision after the transaction, or ``None`` if a condition failed.
         """
-        txn = Transaction(if_revisions, if_values, set, delete, ack, send, _ttl(ttl))
+        txn = Transaction(if_revisions, if_values, set, delete, ack, send, _ttl(ttl), keep_ttl)
         return run(self._store.transact(txn))
 
     def popitem(self) -> tuple[str, V]:

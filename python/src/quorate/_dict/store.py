@@ -13,10 +13,11 @@ from .._locks.lease import LeaseCore, grant_lease
 from .._queue.messages import Delivery, Send, milliseconds
 from .._queue.topic import refusal
 from .._queue.transactions import record_outcome
-from .._runtime import whole_seconds
+from .._runtime import Deadline, whole_seconds
 from .._watch import WatchCore
 from ..codecs import Codec
-from ..errors import LockLost, QuorateError
+from ..errors import LockLost, QuorateError, Timeout
+from . import counter
 
 #: The lifetime of a key: whole seconds, a lease, or no limit.
 Ttl = float | LeaseCore | None
@@ -67,6 +68,7 @@ class Transaction(NamedTuple):
     ack: Iterable[Delivery[Any]]
     send: Iterable[Send]
     ttl: Ttl
+    keep_ttl: bool
 
 
 class Store[V]:
@@ -94,8 +96,26 @@ class Store[V]:
             return None
         return Entry(self.codec.read(_pairs.raw(answer.body, "value")), answer.revision)
 
-    async def set(self, key: str, value: V, ttl: Ttl) -> None:
-        self._expect(await self._put(key, value, {}, ttl))
+    async def set(self, key: str, value: V, ttl: Ttl, keep_ttl: bool) -> None:
+        if keep_ttl:
+            await self.transact(Transaction({}, {}, {key: value}, (), (), (), ttl, keep_ttl))
+        else:
+            self._expect(await self._put(key, value, {}, ttl))
+
+    async def increment(self, key: str, by: int, ttl: Ttl) -> int:
+        if self._fence:
+            raise TypeError(
+                "the cluster cannot fence an increment; in a fenced view, read the key and use "
+                "compare_and_set"
+            )
+        if isinstance(ttl, LeaseCore):
+            raise TypeError(
+                "the 'ttl' of increment must be seconds; to attach a counter to a Lease, create "
+                "it with setdefault(..., ttl=lease)"
+            )
+
+        counter.check_codec(self.codec)
+        return await counter.increment(self.client, self._full(key), by, ttl)
 
     async def delete(self, key: str) -> None:
         answer = await self._write("DELETE", self._path(key), {})
@@ -124,8 +144,17 @@ class Store[V]:
         return value
 
     async def compare_and_set(
-        self, key: str, value: V, revision: int | None, ttl: Ttl
+        self, key: str, value: V, revision: int | None, ttl: Ttl, keep_ttl: bool
     ) -> int | None:
+        if keep_ttl:
+            if not revision:
+                raise ValueError(
+                    f"the revision {revision} requires a missing key, and 'keep_ttl' an existing "
+                    "one; pass 'ttl' to create the key"
+                )
+            txn = Transaction({key: revision}, {}, {key: value}, (), (), (), ttl, keep_ttl)
+            return await self.transact(txn)
+
         condition = {"if-none-match": "*"} if revision is None else {"if-match": f'"{revision}"'}
         answer = await self._put(key, value, condition, ttl)
         if answer.status == 412:
@@ -215,6 +244,8 @@ class Store[V]:
     async def _transact_with_ttl(self, txn: Transaction) -> int | None:
         # The body comes first, so that an invalid argument leaves no lease behind.
         body = await self._prepare(txn)
+        if txn.keep_ttl:
+            return await self._transact_keeping_leases(body, list(txn.set))
         if txn.ttl is None or not txn.set:
             return await self._transact(body)
         if isinstance(txn.ttl, LeaseCore):
@@ -233,6 +264,50 @@ class Store[V]:
             await self._revoke(lease)
         return revision
 
+    async def _transact_keeping_leases(self, body: dict[str, Any], keys: list[str]) -> int | None:
+        """Puts each key with the lease that it has, unless another write comes in between.
+
+        Members of 0.4 lack the parameter ``keep_ttl``. A fallback after their refusal could apply
+        the write twice, because an earlier attempt may have reached a newer member.
+        """
+        deadline = Deadline(self.client.timeout)
+        while True:
+            found = {key: answer for key in keys if (answer := await self._find(key)) is not None}
+            missing = [key for key in keys if key not in found]
+            if not missing:
+                revision = await self._transact(self._with_leases_of(found, body))
+                if revision is not None:
+                    return revision
+
+            # The caller's own false condition is a result, and needs no retry.
+            if body["if"] and await self._transact({"if": body["if"]}) is None:
+                return None
+            if missing:
+                raise KeyError(missing[0])
+            if deadline.left() <= 0:
+                raise Timeout(
+                    f"other clients kept changing the keys for {deadline.seconds:g} s, so the "
+                    "write with 'keep_ttl' changed nothing; repeat it, or use increment to count"
+                )
+
+    def _with_leases_of(self, found: Mapping[str, Answer], body: dict[str, Any]) -> dict[str, Any]:
+        """Returns a transaction whose puts keep the leases, if the keys are still as found."""
+        conditions = list(body["if"])
+        leases = {}
+        for key, answer in found.items():
+            is_unchanged = {**self._key(key), "revision": answer.revision}
+            if is_unchanged not in conditions:
+                conditions.append(is_unchanged)
+            leases[is_unchanged["key_base64"]] = answer.body.get("lease")
+
+        operations = []
+        for operation in body["then"]:
+            put = operation.get("put")
+            lease = put and leases[put["key_base64"]]
+            operations.append({"put": {**put, "lease": lease}} if lease else operation)
+
+        return {**body, "if": conditions, "then": operations}
+
     async def _revoke(self, lease: str) -> None:
         """Revokes an unused lease, so that retries do not fill the quota."""
         with contextlib.suppress(QuorateError):
@@ -247,6 +322,10 @@ class Store[V]:
                 "'ttl' applies only to the keys in 'set', so nothing would expire; pass those "
                 "keys, or let messages expire with Queue.configure(max_age=...)"
             )
+        if txn.keep_ttl and txn.set is NO_PAIRS:
+            raise TypeError("'keep_ttl' applies only to the keys in 'set'; pass those keys")
+        if txn.keep_ttl and txn.ttl is not None:
+            raise TypeError("'keep_ttl' keeps the expiry, and 'ttl' replaces it; pass one of them")
 
         body = {"if": self._conditions(txn), "then": self._operations(txn)}
 
@@ -365,11 +444,12 @@ class Store[V]:
 def _merge[V](other: Any, keywords: Mapping[str, V]) -> dict[str, V]:
     """Returns the pairs of an update, and rejects the mistakes that ``dict`` would accept."""
     # The caller may mean an expiry or a key, and either guess would store the wrong data.
-    if "ttl" in keywords:
-        raise TypeError(
-            "update has no 'ttl'; for keys that expire, use transact(set={...}, ttl=30), and for "
-            "a key of that name, use update({'ttl': ...})"
-        )
+    for name in "ttl", "keep_ttl":
+        if name in keywords:
+            raise TypeError(
+                f"update has no {name!r}; for keys that expire, use transact(set={{...}}, "
+                f"{name}=...), and for a key of that name, use update({{{name!r}: ...}})"
+            )
     if hasattr(other, "keys"):
         return dict(other, **keywords)
 

@@ -132,9 +132,7 @@ class LeaseCore:
 
 async def grant_lease(client: Client, ttl: float) -> Answer:
     """Grants a lease, without keeping it alive."""
-    ttl = whole_seconds("ttl", ttl)
-    if ttl < 1:
-        raise ValueError(f"ttl {ttl}: must be at least 1 second")
+    ttl = ttl_seconds(ttl)
 
     # In a session, a retry could return a lease that has almost expired. Without one, each
     # attempt grants a new lease, and unused leases expire.
@@ -142,3 +140,11 @@ async def grant_lease(client: Client, ttl: float) -> Answer:
     if answer.status != 200:
         raise answer.refusal()
     return answer
+
+
+def ttl_seconds(ttl: float) -> int:
+    """Returns the argument ``ttl`` as an integer, unless it is no valid time to live."""
+    seconds = whole_seconds("ttl", ttl)
+    if seconds < 1:
+        raise ValueError(f"ttl {seconds}: must be at least 1 second")
+    return seconds

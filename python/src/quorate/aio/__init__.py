@@ -222,8 +222,11 @@ class DistDict[V](ClusterUser):
         """Returns whether a key exists."""
         return await self._store.contains(key)
 
-    async def set(self, key: str, value: V, *, ttl: _Ttl = None) -> None:
-        await self._store.set(key, value, _ttl(ttl))
+    async def set(self, key: str, value: V, *, ttl: _Ttl = None, keep_ttl: bool = False) -> None:
+        await self._store.set(key, value, _ttl(ttl), keep_ttl)
+
+    async def increment(self, key: str, by: int = 1, *, ttl: float | None = None) -> int:
+        return await self._store.increment(key, by, _ttl(ttl))
 
     async def delete(self, key: str) -> None:
         """Removes a key, or raises :class:`KeyError`."""
@@ -236,9 +239,9 @@ class DistDict[V](ClusterUser):
         return await self._store.setdefault(key, cast(V, default), _ttl(ttl))
 
     async def compare_and_set(
-        self, key: str, value: V, revision: int | None, *, ttl: _Ttl = None
+        self, key: str, value: V, revision: int | None, *, ttl: _Ttl = None, keep_ttl: bool = False
     ) -> int | None:
-        return await self._store.compare_and_set(key, value, revision, _ttl(ttl))
+        return await self._store.compare_and_set(key, value, revision, _ttl(ttl), keep_ttl)
 
     @overload
     async def pop(self, key: str, /) -> V: ...
@@ -292,8 +295,9 @@ class DistDict[V](ClusterUser):
         ack: Iterable[Delivery[Any]] = (),
         send: Iterable[Send] = (),
         ttl: _Ttl = None,
+        keep_ttl: bool = False,
     ) -> int | None:
-        txn = Transaction(if_revisions, if_values, set, delete, ack, send, _ttl(ttl))
+        txn = Transaction(if_revisions, if_values, set, delete, ack, send, _ttl(ttl), keep_ttl)
         return await self._store.transact(txn)
 
     async def clear(self, *, prefix: str | None = None) -> None:
