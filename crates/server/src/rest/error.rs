@@ -275,7 +275,19 @@ impl From<quorate_auth::Error> for ApiError {
 
 impl From<quorate_store::Error> for ApiError {
     fn from(error: quorate_store::Error) -> Self {
-        Self::new(http_status(error.code()), error.to_string()).with_kind(error.kind())
+        // The gRPC codes of these two would blame the request, but their cause is the stored data.
+        let failure = if error == quorate_store::Error::KeyNotFound {
+            Self::not_found(
+                "key not found, so nothing was changed; keep_ttl only updates existing keys, so \
+                 create the key with ttl instead",
+            )
+        } else if error == quorate_store::Error::Overflow {
+            Self::new(StatusCode::CONFLICT, error.to_string())
+        } else {
+            Self::new(http_status(error.code()), error.to_string())
+        };
+
+        failure.with_kind(error.kind())
     }
 }
 

@@ -11,7 +11,7 @@ use super::paths::{Match, Paths, Route};
 use crate::common::endpoints::Class::{Operator, Plain, Probe, Report, Taking, Waiting};
 use crate::common::endpoints::Rule::{Diagnostic, Login, Public, User};
 use crate::common::endpoints::Size::{Data, Empty, Kib};
-use crate::rest::kv::{listing, txn, watch};
+use crate::rest::kv::{counter, listing, txn, watch};
 use crate::rest::queue::{cleanup, deliveries, messages, topics};
 use crate::rest::{self, execute, kv, lease, lock, login};
 use crate::status::gather::{cluster, events, figures};
@@ -27,6 +27,7 @@ pub(super) fn table() -> Vec<Route> {
         Route::new("GET /kv/{*key}",              User,       Empty,  Plain,    kv::read),
         Route::new("PUT /kv/{*key}",              User,       Data,   Plain,    kv::write),
         Route::new("DELETE /kv/{*key}",           User,       Empty,  Plain,    kv::delete),
+        Route::new("POST /increment/{*key}",      User,       Kib(1), Plain,    counter::increment),
         Route::new("POST /txn",                   User,       Data,   Plain,    txn::run),
         Route::new("GET /watch",                  User,       Empty,  Waiting,  watch::stream),
         Route::new("POST /executeCommand",        User,       Data,   Plain,    execute::run),

@@ -1,6 +1,8 @@
-//! Keys that expire: `?ttl=SECONDS` or `?lease=ID` on a put.
+//! Keys that expire: `?ttl=SECONDS`, `?lease=ID` or `?keep_ttl=true` on a put.
 
 use axum::http::Uri;
+use quorate_proto::etcdserverpb::TxnRequest;
+use quorate_proto::etcdserverpb::request_op::Request;
 use serde::Deserialize;
 
 use crate::rest::error::ApiError;
@@ -15,24 +17,48 @@ pub(super) enum Expiry {
     After(Ttl),
     /// The keys are attached to an existing lease.
     With(LeaseId),
+    /// The keys must exist, and each keeps the lease that it has.
+    Kept,
 }
 
 #[derive(Deserialize)]
 struct Params {
     ttl: Option<Ttl>,
     lease: Option<LeaseId>,
+    #[serde(default)]
+    keep_ttl: bool,
 }
 
 impl Expiry {
     /// Parses the lifetime from the query string.
     pub(super) fn of(uri: &Uri) -> Result<Self, ApiError> {
-        let Params { ttl, lease } = query(uri)?;
+        let Params { ttl, lease, keep_ttl } = query(uri)?;
 
         match (ttl, lease) {
+            (None, None) if keep_ttl => Ok(Self::Kept),
+            (Some(_), _) | (_, Some(_)) if keep_ttl => Err(keeps_and_sets()),
             (None, None) => Ok(Self::Never),
             (Some(ttl), None) => Ok(Self::After(ttl)),
             (None, Some(lease)) => Ok(Self::With(lease)),
             (Some(_), Some(_)) => Err(ApiError::bad_request("ttl and lease: send one of the two")),
         }
     }
+}
+
+/// Makes the puts of both branches keep the leases of their keys. Fails if a put names a lease.
+pub(super) fn keep_leases(txn: &mut TxnRequest) -> Result<(), ApiError> {
+    for op in txn.success.iter_mut().chain(&mut txn.failure) {
+        let Some(Request::RequestPut(put)) = &mut op.request else { continue };
+        if put.lease != 0 {
+            return Err(keeps_and_sets());
+        }
+
+        put.ignore_lease = true;
+    }
+
+    Ok(())
+}
+
+fn keeps_and_sets() -> ApiError {
+    ApiError::bad_request("keep_ttl keeps the key's expiry, so it excludes ttl and lease; send one")
 }

@@ -1,5 +1,6 @@
 //! `/kv`: keys and their values.
 
+pub(crate) mod counter;
 mod cursor;
 mod etag;
 mod expiry;
@@ -25,7 +26,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
 use self::etag::{Condition, with_etag};
-use self::expiry::Expiry;
+use self::expiry::{Expiry, keep_leases};
 use self::fence::FencingToken;
 use self::listing::write_pair;
 use self::past::Revision;
@@ -323,7 +324,7 @@ fn change_if(condition: Condition, key: Bytes, change: request_op::Request) -> T
 
 /// The result of [`transact`].
 struct Transacted {
-    /// The lease of the transaction's puts.
+    /// The lease that the transaction has given to its puts.
     lease: Option<LeaseId>,
     reply: TxnResponse,
 }
@@ -354,6 +355,11 @@ async fn transact(
             set_lease(&mut txn, id);
             let reply = kv::write_txn(call, session, txn).await?;
             Transacted { lease: LeaseId::of(id), reply }
+        }
+        Expiry::Kept => {
+            keep_leases(&mut txn)?;
+            let reply = kv::write_txn(call, session, txn).await?;
+            Transacted { lease: None, reply }
         }
     };
 

@@ -99,7 +99,7 @@ fn expected_form(name: &str) -> &'static str {
         "state" => "state=waiting, delayed, running or dead",
         "page" => "the field next of the previous response",
         "after_id" | "id" => "the id of a message",
-        "all" | "all_states" | "count_only" | "details" | "first_attempt" | "keys"
+        "all" | "all_states" | "count_only" | "details" | "first_attempt" | "keep_ttl" | "keys"
         | "keys_only" | "previous" => "true or false",
         "encoding" => "encoding=json, text or base64",
         _ => "the form that /openapi.json describes",

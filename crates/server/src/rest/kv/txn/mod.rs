@@ -12,6 +12,7 @@ use quorate_proto::mvccpb::KeyValue;
 use quorate_proto::v1::{TransactRequest, TransactResponse};
 use quorate_replica::sessions::RequestHeader;
 
+use super::expiry::{Expiry, keep_leases};
 use super::fence::FencingToken;
 use super::listing::write_listed_pair;
 use crate::api::queue;
@@ -24,6 +25,8 @@ use crate::rest::{Parsed, Reply, parse, request, response};
 
 /// Handles `POST /txn`. A failed comparison is a result, and not an error.
 pub(crate) async fn run(call: Call, request: Request) -> Reply {
+    // The router has rejected `ttl` and `lease`, which this route lacks.
+    let expiry = Expiry::of(request.uri())?;
     let fence = FencingToken::of(request.uri())?;
     let Parsed { session, encoding, body: text } = Parsed::of(&call, request).await?;
 
@@ -31,6 +34,10 @@ pub(crate) async fn run(call: Call, request: Request) -> Reply {
     let mut request = parse(&call, text, move |text| body::parse(text, encoding, ops_max)).await?;
     let _charge = request::charge_lists(&call, list_bytes(&request))?;
 
+    // This comes first, because a fence moves the failure branch into a nested transaction.
+    if let (Expiry::Kept, Some(txn)) = (expiry, &mut request.txn) {
+        keep_leases(txn)?;
+    }
     if let Some(fence) = &fence {
         fence.guard_branches(request.txn.get_or_insert_default());
     }
