@@ -58,7 +58,7 @@ const DOCUMENT_BYTES_MAX: usize = 16 << 20;
 /// A client of one cluster; clones share its connections.
 ///
 /// The [crate documentation](crate) describes retries, and what an error implies about the outcome
-/// of a request. Further methods are in `queue/`, `auth/` and `coordination/`.
+/// of a request. Further methods are in `counter.rs`, `queue/`, `auth/` and `coordination/`.
 #[derive(Clone, Debug)]
 pub struct Client {
     pub(crate) pool: Arc<Pool>,

@@ -1,5 +1,5 @@
-//! A client for etcd's v3 API and for quorate's message queues. It also works with other servers
-//! that implement etcd's API.
+//! A client for etcd's v3 API and for quorate's counters and message queues. It also works with
+//! other servers that implement etcd's API.
 //!
 //! A [`Client`] has several [`Endpoint`]s, connects to them on demand, and keeps using the one that
 //! works. Each request has one deadline that covers connecting, waiting and retrying.
@@ -82,6 +82,7 @@
 mod auth;
 mod client;
 mod coordination;
+mod counter;
 mod endpoint;
 mod error;
 mod inspect;
@@ -132,8 +133,9 @@ pub mod message {
     pub use quorate_proto::mvccpb::event::EventType;
     pub use quorate_proto::mvccpb::{Event, KeyValue};
     pub use quorate_proto::v1::{
-        Claim, DeadReason, FinalizeResponse, ListTopicsResponse, Load, Lock as LockStatus,
-        LocksResponse, Message, MessageState, PrefixUsage, QuotaUsage, RedriveResponse,
-        SlowWatcher, TimesResponse, TopResponse, Topic, TopicSettings, TopicUsage, UsageResponse,
+        Claim, DeadReason, FinalizeResponse, IncrementResponse, ListTopicsResponse, Load,
+        Lock as LockStatus, LocksResponse, Message, MessageState, PrefixUsage, QuotaUsage,
+        RedriveResponse, SlowWatcher, TimesResponse, TopResponse, Topic, TopicSettings, TopicUsage,
+        UsageResponse,
     };
 }

@@ -6,7 +6,8 @@ use quorate_proto::etcdserverpb::{
     LeaseGrantRequest, LeaseKeepAliveRequest, LeaseLeasesRequest, LeaseRevokeRequest,
     LeaseTimeToLiveRequest,
 };
-use tonic::Status;
+use tonic::metadata::MetadataValue;
+use tonic::{Request, Status};
 
 use crate::auth::login::Channel;
 use crate::client::{Client, RESPONSE_BYTES_MAX};
@@ -16,9 +17,12 @@ use crate::message::{
 };
 use crate::retry;
 
+/// The metadata with which a grant asks for a deadline.
+const DEADLINE: &str = "quorate-deadline";
+
 impl Client {
     /// Creates a lease that expires after `ttl` seconds, unless it is [renewed](Self::keep_alive).
-    /// The server raises `ttl` to its minimum.
+    /// The server raises `ttl` to its minimum. An election or a restart can extend the lease.
     ///
     /// # Errors
     ///
@@ -26,6 +30,24 @@ impl Client {
     /// exist until it expires.
     pub async fn lease_grant(&self, ttl: i64) -> Result<LeaseGrantResponse, Error> {
         self.lease_grant_with_id(0, ttl).await
+    }
+
+    /// Like [`Self::lease_grant`], but elections and restarts do not extend the lease until its
+    /// first renewal. Use it for keys that must expire on time, such as login codes.
+    ///
+    /// etcd grants an ordinary lease instead. So does a cluster whose version is below 0.5, or
+    /// whose members disagree about the time.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Self::lease_grant`].
+    pub async fn lease_grant_with_deadline(&self, ttl: i64) -> Result<LeaseGrantResponse, Error> {
+        let call = |channel| async move {
+            let mut request = Request::new(LeaseGrantRequest { ttl, id: 0 });
+            request.metadata_mut().insert(DEADLINE, MetadataValue::from_static("true"));
+            leases(channel).lease_grant(request).await
+        };
+        self.pool.write(call).await
     }
 
     /// Like [`Self::lease_grant`], but with a chosen id. If `id` is 0, the server chooses one.

@@ -197,6 +197,7 @@ impl RangeOptions {
 pub struct PutOptions {
     prev_kv: bool,
     lease: i64,
+    keep_ttl: bool,
 }
 
 impl PutOptions {
@@ -219,9 +220,18 @@ impl PutOptions {
         self
     }
 
+    /// Keeps the key's lease, and so its expiry. This is etcd's `ignore_lease`, and it excludes
+    /// [`Self::lease`]. If the key is missing, the request changes nothing, and fails with
+    /// [`ErrorKind::KeyNotFound`](crate::ErrorKind::KeyNotFound).
+    #[must_use]
+    pub fn keep_ttl(mut self) -> Self {
+        self.keep_ttl = true;
+        self
+    }
+
     pub(crate) fn into_request(self, key: Bytes, value: Bytes) -> PutRequest {
-        let Self { prev_kv, lease } = self;
-        PutRequest { key, value, lease, prev_kv, ..PutRequest::default() }
+        let Self { prev_kv, lease, keep_ttl } = self;
+        PutRequest { key, value, lease, prev_kv, ignore_lease: keep_ttl, ..PutRequest::default() }
     }
 }
 
