@@ -20,6 +20,13 @@ pub trait Target {
     /// Deletes a key. Returns false if the key did not exist.
     fn delete(&self, key: &str) -> impl Future<Output = Result<bool, Self::Error>> + Send;
 
+    /// Adds a number to a key, and returns the sum.
+    fn increment(
+        &self,
+        key: &str,
+        by: i64,
+    ) -> impl Future<Output = Result<i64, Self::Error>> + Send;
+
     /// Creates a topic. Returns false if the topic already exists.
     fn create(&self, topic: &str) -> impl Future<Output = Result<bool, Self::Error>> + Send;
 
@@ -103,6 +110,7 @@ pub async fn execute<T: Target + Sync>(command: &Command, target: &T) -> Result<
         Command::Del { key } => {
             done_if(target.delete(key).await?, || Failure::NoKey { key: key.clone() })
         }
+        Command::Incr { key, by } => Outcome::Text(target.increment(key, *by).await?.to_string()),
         Command::Create { topic } => {
             done_if(target.create(topic).await?, || Failure::TopicExists { topic: topic.clone() })
         }

@@ -34,6 +34,13 @@ pub enum Command {
         /// The key to delete.
         key: String,
     },
+    /// `INCR KEY [BY]`
+    Incr {
+        /// The key to add to.
+        key: String,
+        /// The number to add, which is 1 by default.
+        by: i64,
+    },
     /// `CREATE TOPIC`
     Create {
         /// The topic to create.
@@ -90,6 +97,15 @@ pub enum ParseError {
         /// The kind of argument: `"key"` or `"topic"`.
         what: &'static str,
     },
+    /// The number of `INCR` is invalid.
+    #[error(
+        "{word:?} is not a 64-bit integer, such as 5 or -1. Usage: {usage}",
+        usage = Verb::Incr.usage()
+    )]
+    Number {
+        /// The invalid argument.
+        word: String,
+    },
     /// A closing quote is missing.
     #[error("a quoted string is not closed; end it with {quote}")]
     Unclosed {
@@ -138,6 +154,13 @@ impl FromStr for Command {
             }
             Verb::Get => Self::Get { key: name("key", one(arguments, wrong)?)? },
             Verb::Del => Self::Del { key: name("key", one(arguments, wrong)?)? },
+            Verb::Incr if arguments.len() == 1 => {
+                Self::Incr { key: name("key", one(arguments, wrong)?)?, by: 1 }
+            }
+            Verb::Incr => {
+                let [key, word] = arguments.try_into().map_err(|_| wrong)?;
+                Self::Incr { key: name("key", key)?, by: number(word)? }
+            }
             Verb::Create => Self::Create { topic: name("topic", one(arguments, wrong)?)? },
             Verb::Append => {
                 let [topic, text] = arguments.try_into().map_err(|_| wrong)?;
@@ -159,6 +182,11 @@ impl FromStr for Command {
 fn one(arguments: Vec<String>, wrong: ParseError) -> Result<String, ParseError> {
     let [word] = arguments.try_into().map_err(|_| wrong)?;
     Ok(word)
+}
+
+fn number(word: String) -> Result<i64, ParseError> {
+    let parsed = word.parse().ok();
+    parsed.ok_or(ParseError::Number { word })
 }
 
 /// The arguments of a command.
@@ -216,6 +244,18 @@ mod tests {
         assert_eq!("put x 1".parse(), set("x", "1"));
         assert_eq!("help".parse(), Ok(Command::Help { about: None }));
         assert_eq!("HELP set".parse(), Ok(Command::Help { about: Some(Verb::Set) }));
+    }
+
+    #[test]
+    fn an_increment_adds_one_unless_it_has_a_number() {
+        for (line, by) in [
+            ("INCR n", 1),
+            ("incr n 5", 5),
+            ("increment n -5", -5),
+            ("INCR n -9223372036854775808", i64::MIN),
+        ] {
+            assert_eq!(line.parse(), Ok(Command::Incr { key: "n".into(), by }), "{line}");
+        }
     }
 
     #[test]
@@ -278,6 +318,11 @@ mod tests {
             ("SET x 'a'b", "'b' follows a closing quote"),
             ("SET x \"a\"\"b\"", "follows a closing quote"),
             ("GET", "takes 1 argument, got 0. Usage: GET KEY"),
+            ("INCR", "INCR takes 1 or 2 arguments, got 0. Usage: INCR KEY [BY]"),
+            ("INCR n 1 2", "got 3. Usage: INCR KEY [BY]"),
+            ("INCR ''", "the key is empty. Usage: INCR KEY [BY]"),
+            ("INCR n 1.5", "\"1.5\" is not a 64-bit integer, such as 5 or -1. Usage: INCR"),
+            ("INCR n 9223372036854775808", "is not a 64-bit integer"),
             ("POP a b", "got 2. Usage: POP TOPIC"),
             ("HELP set get", "got 2. Usage: HELP [COMMAND]"),
             ("GET ''", "the key is empty. Usage: GET KEY"),

@@ -11,6 +11,8 @@ pub enum Verb {
     Get,
     /// Removes a key.
     Del,
+    /// Adds a number to a key.
+    Incr,
     /// Creates a topic.
     Create,
     /// Adds a message to a topic.
@@ -23,14 +25,27 @@ pub enum Verb {
 
 impl Verb {
     /// All verbs, in the order in which `HELP` lists them.
-    pub const ALL: [Self; 7] =
-        [Self::Set, Self::Get, Self::Del, Self::Create, Self::Append, Self::Pop, Self::Help];
+    pub const ALL: [Self; 8] = [
+        Self::Set,
+        Self::Get,
+        Self::Del,
+        Self::Incr,
+        Self::Create,
+        Self::Append,
+        Self::Pop,
+        Self::Help,
+    ];
 
-    /// Returns the verb with this name, ignoring case. The names `put`, `send` and `take` of the
-    /// command line are also accepted.
+    /// Returns the verb with this name, ignoring case. The names `put`, `increment`, `send` and
+    /// `take` of the command line are also accepted.
     #[must_use]
     pub fn named(name: &str) -> Option<Self> {
-        let aliases = [("put", Self::Set), ("send", Self::Append), ("take", Self::Pop)];
+        let aliases = [
+            ("put", Self::Set),
+            ("increment", Self::Incr),
+            ("send", Self::Append),
+            ("take", Self::Pop),
+        ];
         let mut names = Self::ALL.map(|verb| (verb.name(), verb)).into_iter().chain(aliases);
         names.find_map(|(known, verb)| known.eq_ignore_ascii_case(name).then_some(verb))
     }
@@ -42,6 +57,7 @@ impl Verb {
             Self::Set => "SET",
             Self::Get => "GET",
             Self::Del => "DEL",
+            Self::Incr => "INCR",
             Self::Create => "CREATE",
             Self::Append => "APPEND",
             Self::Pop => "POP",
@@ -56,6 +72,7 @@ impl Verb {
             Self::Set => "SET KEY VALUE",
             Self::Get => "GET KEY",
             Self::Del => "DEL KEY",
+            Self::Incr => "INCR KEY [BY]",
             Self::Create => "CREATE TOPIC",
             Self::Append => "APPEND TOPIC MESSAGE",
             Self::Pop => "POP TOPIC",
@@ -68,6 +85,7 @@ impl Verb {
         match self {
             Self::Set | Self::Append => "2 arguments",
             Self::Get | Self::Del | Self::Create | Self::Pop => "1 argument",
+            Self::Incr => "1 or 2 arguments",
             Self::Help => "at most 1 argument",
         }
     }
@@ -79,6 +97,7 @@ impl Verb {
             Self::Set => "stores the value under the key",
             Self::Get => "reads the value of the key",
             Self::Del => "removes the key",
+            Self::Incr => "adds BY, or 1, to the integer in the key, and shows the sum",
             Self::Create => "creates a topic, a queue of messages",
             Self::Append => "sends a message to the topic",
             Self::Pop => "takes the oldest message from the topic",

@@ -21,7 +21,17 @@ const GROUPS: [Group; 9] = [
     Group {
         heading: "Keys",
         commands: &[
-            "put", "get", "del", "txn", "watch", "history", "revert", "export", "import", "repl",
+            "put",
+            "get",
+            "del",
+            "increment",
+            "txn",
+            "watch",
+            "history",
+            "revert",
+            "export",
+            "import",
+            "repl",
         ],
     },
     Group { heading: "Coordination", commands: &["lease", "lock", "locks", "elect"] },

@@ -35,6 +35,10 @@ const HINTS: &[(ErrorKind, &str)] = &[
     (ErrorKind::Compacted, "use a later revision"),
     (ErrorKind::FutureRevision, "use an earlier revision"),
     (ErrorKind::EmptyKey, "specify a non-empty key, or use --prefix for all keys"),
+    (
+        ErrorKind::KeyNotFound,
+        "nothing was stored, because --keep-ttl only updates existing keys; create one with --ttl",
+    ),
     (ErrorKind::TooManyOps, "send fewer pairs per request"),
     (ErrorKind::RequestTooLarge, REQUEST_SIZE_HINT),
     (ErrorKind::TooLargeToReceive, REQUEST_SIZE_HINT),

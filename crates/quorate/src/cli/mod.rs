@@ -59,6 +59,8 @@ pub(crate) enum ClientCommand {
     Get(WithOptions<get::Get>),
     /// Delete a key or a range of keys
     Del(WithOptions<delete::Delete>),
+    /// Add a number to a key atomically, and print the sum
+    Increment(WithOptions<kv::increment::Increment>),
     /// Run several operations atomically, depending on conditions
     Txn(WithOptions<kv::txn::Txn>),
     /// Print the changes of a key or a range of keys
@@ -95,7 +97,7 @@ pub(crate) enum ClientCommand {
     Nack(WithOptions<queue::Nack>),
     /// Print the oldest message of a topic without removing it
     Peek(WithOptions<queue::Peek>),
-    /// Run commands line by line: SET, GET, DEL, CREATE, APPEND, POP, HELP
+    /// Run commands line by line: SET, GET, DEL, INCR, CREATE, APPEND, POP, HELP
     Repl(WithOptions<kv::repl::Repl>),
     /// Show the status of each endpoint
     Status(WithOptions<status::Status>),
@@ -166,6 +168,7 @@ async fn try_run(
         ClientCommand::Put(args) => args.command.run(&connect(args.options)?).await,
         ClientCommand::Get(args) => args.command.run(&connect(args.options)?).await,
         ClientCommand::Del(args) => args.command.run(&connect(args.options)?).await,
+        ClientCommand::Increment(args) => args.command.run(&connect(args.options)?).await,
         ClientCommand::Txn(args) => args.command.run(&connect(args.options)?).await,
         ClientCommand::Watch(args) => args.command.run(&connect(args.options)?).await,
         ClientCommand::History(args) => args.command.run(&connect(args.options)?).await,
@@ -268,6 +271,7 @@ mod tests {
             "put k",
             "put k -5",
             "put k -- --v",
+            "put k v --ignore-lease",
             "get k --order DESCEND --sort-by MODIFY",
             "get k --consistency=l",
             "get k --consistency s -w json",
@@ -320,6 +324,12 @@ mod tests {
             ("put k --pairs {}", ErrorKind::ArgumentConflict),
             ("get a --serializable --consistency l", ErrorKind::ArgumentConflict),
             ("put k v --ttl 5 --lease 1", ErrorKind::ArgumentConflict),
+            ("put k v --keep-ttl --ttl 5", ErrorKind::ArgumentConflict),
+            ("put k v --keep-ttl --lease 1", ErrorKind::ArgumentConflict),
+            ("increment", ErrorKind::MissingRequiredArgument),
+            ("increment n 1.5", ErrorKind::ValueValidation),
+            ("increment n 9223372036854775808", ErrorKind::ValueValidation),
+            ("increment n --ttl 0", ErrorKind::ValueValidation),
             ("lease revoke xyz", ErrorKind::ValueValidation),
             ("elect e", ErrorKind::MissingRequiredArgument),
             ("elect e v --listen", ErrorKind::ArgumentConflict),

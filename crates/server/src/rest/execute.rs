@@ -6,7 +6,7 @@ use bytes::Bytes;
 use quorate_command::{Command, Failure as CommandFailure, Outcome, Target, execute};
 use quorate_http::delivery::with_flight;
 use quorate_proto::etcdserverpb::PutRequest;
-use quorate_proto::v1::{AppendRequest, CreateTopicRequest, TakeRequest};
+use quorate_proto::v1::{AppendRequest, CreateTopicRequest, IncrementRequest, TakeRequest};
 use quorate_queue::Error::{Exists, NotFound};
 use quorate_replica::sessions::RequestHeader;
 use serde::Deserialize;
@@ -96,6 +96,12 @@ impl Target for LocalTarget<'_> {
         let request = kv::delete_one(key);
         let removed = api::kv::delete_range(self.call, self.session, request).await?;
         Ok(removed.deleted > 0)
+    }
+
+    async fn increment(&self, key: &str, by: i64) -> Result<i64, ApiError> {
+        let request = IncrementRequest { key: key.to_owned().into(), by, ttl: 0 };
+        let sum = api::counters::increment(self.call, self.session, request).await?;
+        Ok(sum.value)
     }
 
     async fn create(&self, topic: &str) -> Result<bool, ApiError> {

@@ -5,6 +5,7 @@ pub(super) mod compact;
 pub(super) mod delete;
 pub(super) mod get;
 pub(super) mod history;
+pub(super) mod increment;
 pub(super) mod put;
 pub(super) mod repl;
 pub(super) mod txn;

@@ -20,6 +20,7 @@ Examples:
   quorate put colour blue
   quorate put colour < file           store the exact contents of the file
   quorate put session abc --ttl 30s   delete the key after 30 seconds
+  quorate put session xyz --keep-ttl  change the value, but not the time at which it expires
   quorate put delta -- -x             use -- before an argument that begins with a dash
   quorate put --pairs '{\"y\": 7, \"name\": \"Ada\"}'
                                       set both keys atomically
@@ -54,9 +55,13 @@ pub(crate) struct Put {
     #[arg(long, value_name = "ID", value_parser = argument::parse_lease_id)]
     lease: Option<i64>,
 
-    /// Attach the key to a new lease with this time to live, in seconds or with a unit
+    /// Delete the key after this time to live, in seconds or with a unit
     #[arg(long, value_parser = argument::parse_ttl, conflicts_with = "lease")]
     ttl: Option<i64>,
+
+    /// Keep the key's expiry; if the key is missing, store nothing and fail
+    #[arg(long, visible_alias = "ignore-lease", conflicts_with_all = ["lease", "ttl"])]
+    keep_ttl: bool,
 }
 
 impl Put {
@@ -99,8 +104,12 @@ impl Put {
 
     /// Returns the options that attach a key to the lease. For `--ttl`, it grants the lease.
     async fn lease_options(&self, session: &Session) -> Result<PutOptions, Failure> {
+        if self.keep_ttl {
+            return Ok(PutOptions::new().keep_ttl());
+        }
+
         let lease = match self.ttl {
-            Some(ttl) => session.client.lease_grant(ttl).await?.id,
+            Some(ttl) => session.client.lease_grant_with_deadline(ttl).await?.id,
             None => self.lease.unwrap_or(0),
         };
 

@@ -38,7 +38,7 @@ const PROMPT: &str = "quorate> ";
 /// The number of keys that Tab lists.
 const COMPLETIONS_MAX: i64 = 90;
 
-/// Run commands line by line: SET, GET, DEL, CREATE, APPEND, POP, HELP
+/// Run commands line by line: SET, GET, DEL, INCR, CREATE, APPEND, POP, HELP
 #[derive(Args, Debug)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Repl {}
@@ -159,7 +159,7 @@ impl Names {
             // Only the verb and its first argument are completed.
             None if !before.is_empty() => Ok(Vec::new()),
             None | Some(Verb::Help) => Ok(verb_names(prefix)),
-            Some(Verb::Set | Verb::Get | Verb::Del) => self.find_keys(prefix).await,
+            Some(Verb::Set | Verb::Get | Verb::Del | Verb::Incr) => self.find_keys(prefix).await,
             Some(Verb::Create | Verb::Append | Verb::Pop) => {
                 let topics = self.client.topics().await?;
                 Ok(topics.into_iter().map(|topic| topic.name).collect())
@@ -273,6 +273,10 @@ impl Target for Session {
     async fn delete(&self, key: &str) -> Result<bool, Failure> {
         let answer = self.client.delete(key.to_owned(), DeleteOptions::new()).await?;
         Ok(answer.deleted > 0)
+    }
+
+    async fn increment(&self, key: &str, by: i64) -> Result<i64, Failure> {
+        Ok(self.client.increment(key.to_owned(), by).await?.value)
     }
 
     async fn create(&self, topic: &str) -> Result<bool, Failure> {
