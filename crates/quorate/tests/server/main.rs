@@ -6,6 +6,8 @@ mod access;
 mod availability;
 mod compression;
 mod coordination;
+mod counters;
+mod deadlines;
 mod events;
 mod first_start;
 mod gateway;

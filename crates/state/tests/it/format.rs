@@ -9,12 +9,14 @@ use quorate_auth::{Command as Users, PasswordHash};
 use quorate_proto::authpb::Permission;
 use quorate_proto::entry::{
     ActivateAlarm, BackupProgress, BackupSettings, BumpRevision, ClearAlarm, DeactivateAlarm,
-    Empty, LeasedTxn, LeasedTxnResponse, NewLease, PauseWrites, Publish, RaiseAlarm, TrimSessions,
+    Empty, Increment, LeasedTxn, LeasedTxnResponse, NewLease, PauseWrites, Publish, RaiseAlarm,
+    TrimSessions,
 };
 use quorate_proto::etcdserverpb::{self as etcd, ResponseHeader};
 use quorate_proto::lessor::Expiry;
 use quorate_proto::v1;
 use quorate_raft::Index;
+use quorate_replica::Release;
 use quorate_replica::sessions::{ClientId, RequestHeader, SavedReply};
 use quorate_state::{Entry, Error, Principal, Response, Saved, TakeWait};
 
@@ -29,7 +31,30 @@ fn hex(bytes: &[u8]) -> String {
 
 /// Returns an entry of each kind, with its encoding.
 pub(crate) fn entries() -> Vec<(Entry, &'static str)> {
-    [basic_entries(), job_entries()].concat()
+    [basic_entries(), job_entries(), entries_of_0_5()].concat()
+}
+
+/// Returns the entries that need the cluster version 0.5.
+fn entries_of_0_5() -> Vec<(Entry, &'static str)> {
+    let request = v1::IncrementRequest { key: "k".into(), by: 2, ttl: 5 };
+    let grant = Entry::new(NewLease { ttl: 5, random: 0 });
+    vec![
+        (
+            Entry::new(Increment { request, random: 1 }),
+            "d20312 0a07 0a016b 1002 1805 790100000000000000",
+        ),
+        (Entry { lease_start_ms: Some(9), ..grant }, "880109 4a0b 0805 790000000000000000"),
+    ]
+}
+
+#[test]
+fn no_member_proposes_an_entry_before_its_release() {
+    for (entry, _) in [basic_entries(), job_entries()].concat() {
+        assert_eq!(entry.release(), Release::FIRST, "{entry:?}");
+    }
+    for (entry, _) in entries_of_0_5() {
+        assert_eq!(entry.release(), Release::V0_5, "{entry:?}");
+    }
 }
 
 /// Returns the entries that are not a part of jobs.
@@ -215,6 +240,7 @@ fn the_encoding_of_saved_responses_is_frozen() {
         (Response::Redrive(Default::default()), "920100"),
         (Response::Transact(Default::default()), "9a0100"),
         (Response::Purge(Default::default()), "ca0100"),
+        (Response::Increment(Default::default()), "d20100"),
     ] {
         assert_eq!(saved(Ok(response)), expected.replace(' ', ""));
     }
@@ -224,7 +250,7 @@ fn the_encoding_of_saved_responses_is_frozen() {
 fn the_encoding_of_saved_errors_is_frozen() {
     let store = "Compacted DuplicateKey EmptyKey FutureRevision InvalidSortOption KeyNotFound \
         LeaseNotFound LeaseProvided Malformed TooManyOps ValueProvided WritesInRead ReplyTooLarge \
-        TooDeep LeaseExists LeaseTtlTooLarge TooCostly";
+        TooDeep LeaseExists LeaseTtlTooLarge TooCostly NotAnInteger Overflow";
     let queue = "Exists NotFound EmptyName LongName NoMessages TooManyMessages MessageTooLarge \
         TooManyTopics AckTime AckCount TooManyIds Delay MaxAge InvalidNack \
         InvalidPurge SizeLimitNeedsRoot TopicFull TopicsFull DeliveryLost TooManyTopicOps";

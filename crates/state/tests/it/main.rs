@@ -6,6 +6,7 @@ mod access;
 mod apply;
 mod checkpoint;
 mod cost;
+mod counters;
 mod fixture;
 mod format;
 mod jobs;

@@ -2,6 +2,8 @@
 
 mod compaction;
 mod content;
+mod counters;
+mod deadlines;
 mod interrupts;
 mod leases;
 mod limits;
