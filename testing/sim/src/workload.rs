@@ -7,7 +7,7 @@
 use std::fmt::Debug;
 
 use bytes::Bytes;
-use quorate_replica::RawStateMachine;
+use quorate_replica::{RawStateMachine, Release};
 
 use crate::runner::Mark;
 use crate::schedule::{Random, Settings};
@@ -126,6 +126,9 @@ pub struct Turn<'a> {
     /// The version of the state machine that the cluster has reached. A command must not need a
     /// higher one. Some runs begin one below [`RawStateMachine::version`], and then upgrade.
     pub version: u32,
+    /// The release that the cluster has reached. Only the built-in workload uses this.
+    #[doc(hidden)]
+    pub release: Release,
     /// The settings of the run. `keys` and `value_bytes` are intended for workloads.
     pub settings: &'a Settings,
 }

@@ -228,9 +228,9 @@ fn schedules_that_cannot_be_run_are_rejected_with_status_2() {
         assert_eq!(valid.matches(from).count(), 1, "{from} in:\n{valid}");
         valid.replace(from, to).into_bytes()
     };
-    replay(&edited("version = 11\n", "version = 99\n"), &["has version 99", "generate it again"]);
+    replay(&edited("version = 12\n", "version = 99\n"), &["has version 99", "generate it again"]);
     replay(b"version = 99\nwhatever = 1\n", &["has version 99"]);
-    replay(&edited("version = 11\n", ""), &["the schedule is damaged", "missing field `version`"]);
+    replay(&edited("version = 12\n", ""), &["the schedule is damaged", "missing field `version`"]);
     replay(b"", &["the schedule is damaged"]);
     replay(&valid.as_bytes()[..valid.len() / 3], &["the schedule is damaged"]);
     replay(&edited("[rates]", "[rats]"), &["the schedule is damaged", "unknown field `rats`"]);

@@ -31,12 +31,20 @@ fn experiment<W: Workload>(mut workload: W, schedule: &Schedule) -> Option<Strin
     workload.prepare(settings, schedule.seed);
 
     let version = workload.machine().version();
+    let release = Release::CURRENT;
     let next = |operation| {
-        workload.next(Turn { random: &mut random, client: 0, operation, version, settings })
+        workload.next(Turn {
+            random: &mut random,
+            client: 0,
+            operation,
+            version,
+            release,
+            settings,
+        })
     };
     let requests = Vec::from_iter((0..REQUESTS).map(next));
 
-    let version = Version { release: Release::CURRENT, machine: version };
+    let version = Version { release, machine: version };
     let run = |machine: &mut W::Machine, operation| {
         let response = match &requests[operation] {
             Request::Command(command) => Response::Reply(apply(machine, operation, command)),

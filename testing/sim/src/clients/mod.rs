@@ -12,6 +12,7 @@ pub(crate) mod sessions;
 use std::fmt;
 
 use quorate_raft::{Index, Term};
+use quorate_replica::Release;
 use quorate_replica::sessions::{RequestHeader, SessionError};
 
 use crate::schedule::{Random, Settings};
@@ -42,6 +43,8 @@ pub(crate) struct Clients<W: Workload> {
     pub(crate) command_bytes_max: u64,
     /// The committed version of the state machine.
     pub(crate) version: u32,
+    /// The release of the committed cluster version.
+    pub(crate) release: Release,
 }
 
 pub(crate) struct Client {
@@ -116,6 +119,7 @@ impl<W: Workload> Clients<W> {
             interval: 1_000_000 / settings.operations,
             commands_answered: 0,
             version: 0,
+            release: Release::FIRST,
             command_bytes_max: 0,
         }
     }
@@ -173,7 +177,9 @@ impl<W: Workload> Clients<W> {
     ) -> Request<W::Command, W::Query> {
         let operation = u64::try_from(self.history.len()).expect("operations are few");
         let random = &mut self.clients[client].random;
-        self.workload.next(Turn { random, client, operation, version: self.version, settings })
+        let version = self.version;
+        let release = self.release;
+        self.workload.next(Turn { random, client, operation, version, release, settings })
     }
 
     /// Returns the number of attempts that were sent.

@@ -67,7 +67,7 @@ impl Holder {
             self.paused_until = cluster.now.at + cluster.random.below(5 * SECOND);
         }
         if cluster.every(SECOND / 2) {
-            self.renew(cluster);
+            cluster.renew(self.lease);
         }
 
         let state = std::mem::replace(&mut self.state, State::Granting);
@@ -81,17 +81,6 @@ impl Holder {
 
         if self.call.is_none() && cluster.every(SECOND / 20) {
             self.call = self.operation(cluster).map(|operation| cluster.call(operation));
-        }
-    }
-
-    /// Sends a renewal to any member that considers itself the leader.
-    fn renew(&self, Cluster { servers, random, now, .. }: &mut Cluster) {
-        let mut leaders: Vec<_> = servers.iter_mut().collect();
-        leaders.retain(|server| server.process.is_some_and(|own| own.leader_term.is_some()));
-
-        let chosen = random.index(leaders.len());
-        if let Some(leader) = leaders.get_mut(chosen) {
-            leader.renewals.push((self.lease, now.clone()));
         }
     }
 

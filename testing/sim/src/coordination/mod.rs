@@ -8,6 +8,7 @@
 //!
 //! A [`Model`] applies the log before any task runs, so it is never behind a member.
 
+mod deadlines;
 mod exclusion;
 mod holder;
 mod jobs;
@@ -33,7 +34,7 @@ use self::lifetimes::Moment;
 use self::model::{Model, Proposal};
 use self::server::Server;
 pub(crate) use self::server::{Process, Requests};
-use self::wall_clocks::{Timestamp, WallClocks};
+use self::wall_clocks::{Start, Stopwatch, Timestamp, WallClocks};
 use self::watcher::WatchClient;
 use crate::checkers::Applied;
 use crate::runner::{Mark, Marks, Trace};
@@ -86,6 +87,10 @@ pub(crate) struct Call {
     pub(crate) proposal: Option<Proposal>,
     /// The proposer's time.
     timestamp: Timestamp,
+    /// The start of the new lease, if it has a deadline.
+    start: Option<Start>,
+    /// The stopwatch of the member whose background task proposes the operation.
+    stopwatch: Stopwatch,
     /// The proposer's limit on the usage of all topics.
     topics_usage_max: Option<u64>,
     /// The reply, if it arrived in time.
@@ -101,6 +106,8 @@ impl Call {
             operation,
             proposal: None,
             timestamp,
+            start: None,
+            stopwatch: Stopwatch::default(),
             topics_usage_max: None,
             reply: None,
             withdraws: None,
@@ -108,7 +115,7 @@ impl Call {
         }
     }
 
-    /// Returns the log entry, with the facts that a server adds for the topics.
+    /// Returns the log entry, with the facts that a server adds for topics and deadlines.
     pub(crate) fn entry(&self) -> Entry {
         let principal = self.proposal.map_or(Principal::Anonymous, |_| Principal::System);
         let mut entry = Entry { principal, ..self.operation.clone().into() };
@@ -116,6 +123,7 @@ impl Call {
         entry.topics_usage_max = self.topics_usage_max.filter(|_| entry.grows_topics());
         entry.set_topics_time(|| Duration::from_millis(self.timestamp.ms));
         entry.time = self.timestamp.is_agreed.then_some(self.timestamp.ms / 1000);
+        entry.lease_start_ms = self.start.as_ref().map(|start| start.ms);
         entry
     }
 }
@@ -212,9 +220,7 @@ impl Coordination {
     /// Runs all tasks that are due. Returns the time of the next tick.
     pub(crate) fn tick(&mut self, trace: &mut Trace) -> Time {
         let cluster = &mut self.cluster;
-        if cluster.settings.jobs {
-            wall_clocks::tick(cluster);
-        }
+        wall_clocks::tick(cluster);
         for member in 0..cluster.servers.len() {
             server::tick(cluster, member, trace);
         }
@@ -226,6 +232,7 @@ impl Coordination {
 
         if !cluster.is_closing {
             self.holders.iter_mut().for_each(|holder| holder.tick(cluster, trace));
+            deadlines::maybe_renew(cluster);
             self.maybe_write();
         }
 
@@ -242,6 +249,7 @@ impl Coordination {
             let operation = match cluster.random.below(10) {
                 0..7 if cluster.settings.jobs => return jobs::call_random(cluster),
                 0 => requests::random_message(cluster),
+                9 => return deadlines::call_random(cluster),
                 _ => requests::random_write(cluster),
             };
             cluster.call(operation);
@@ -266,6 +274,18 @@ impl Cluster {
         self.open.push(self.calls.len());
         self.calls.push(Call::new(operation, self.now.clone(), self.wall_clocks.true_time()));
         self.calls.len() - 1
+    }
+
+    /// Sends a renewal to any member that considers itself the leader.
+    fn renew(&mut self, id: i64) {
+        let mut leaders: Vec<_> = self.servers.iter_mut().collect();
+        leaders.retain(|server| server.process.is_some_and(|own| own.leader_term.is_some()));
+
+        let chosen = self.random.index(leaders.len());
+        if let Some(leader) = leaders.get_mut(chosen) {
+            leader.renewals.push((id, self.now.clone()));
+            self.model.leases.on_renewal_sent(id);
+        }
     }
 
     /// Returns true about once per `interval`, if it is called at each tick.

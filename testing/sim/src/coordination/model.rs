@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use quorate_proto::entry::{Increment, LeasedTxn, NewLease};
 use quorate_proto::etcdserverpb::compare::TargetUnion;
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::response_op::Response as OpResponse;
@@ -12,19 +13,20 @@ use quorate_proto::etcdserverpb::{
 use quorate_proto::lessor::Expiry;
 use quorate_proto::mvccpb::event::EventType;
 use quorate_proto::mvccpb::{Event, KeyValue};
-use quorate_proto::v1::{TransactRequest, TransactResponse};
+use quorate_proto::v1::{IncrementRequest, TransactRequest, TransactResponse};
 use quorate_state::{Entry, Error as StateError, Operation, Reply, Response};
 use quorate_store::{Error, Reader};
 
 use super::exclusion::Exclusion;
 use super::jobs::Jobs;
-use super::lifetimes::{End, Lifetimes};
+use super::lifetimes::{Decision, End, Grant, Lifetimes};
 use super::requests::{GUARDED, LOCK, range};
 use super::{Call, Moment};
 use crate::checkers::ensure;
 use crate::operations::{on_cluster, on_topics};
 use crate::runner::{Mark, Marks};
 use crate::workloads::is_unavailable;
+use crate::workloads::requests::sum;
 use crate::world::Time;
 
 /// The state after the last command that any member has applied.
@@ -35,6 +37,8 @@ pub(super) struct Model {
     pub(super) now: Time,
     pub(super) compacted: i64,
     pub(super) leases: Lifetimes,
+    /// The leases that end with their last key.
+    leases_for_keys: BTreeSet<i64>,
     pub(super) lock: Exclusion,
     pub(super) jobs: Jobs,
     /// The members that have raised an alarm.
@@ -70,6 +74,10 @@ struct Answer {
     has_failed: bool,
     /// The pairs that a transaction read, or that a put replaced.
     pairs: Vec<KeyValue>,
+    /// The new lease, or the lease of an incremented key.
+    lease: i64,
+    /// The result of an increment.
+    sum: i64,
 }
 
 impl Answer {
@@ -82,9 +90,20 @@ impl Answer {
                 put.header
             }
             Ok(Response::DeleteRange(delete)) => delete.header,
-            Ok(Response::Increment(increment)) => increment.header,
+            Ok(Response::Increment(increment)) => {
+                answer.lease = increment.lease;
+                answer.sum = increment.value;
+                increment.header
+            }
             Ok(Response::Compact(compact)) => compact.header,
-            Ok(Response::LeaseGrant(grant)) => grant.header,
+            Ok(Response::LeaseGrant(grant)) => {
+                answer.lease = grant.id;
+                grant.header
+            }
+            Ok(Response::LeasedTxn(leased)) => {
+                answer.lease = leased.lease;
+                leased.txn.header
+            }
             Ok(Response::LeaseRevoke(revoke)) => revoke.header,
             Ok(
                 Response::Txn(txn) | Response::Transact(TransactResponse { txn: Some(txn), .. }),
@@ -98,8 +117,7 @@ impl Answer {
                 txn.header
             }
             Ok(
-                Response::LeasedTxn(_)
-                | Response::CreateTopic(_)
+                Response::CreateTopic(_)
                 | Response::UpdateTopic(_)
                 | Response::DeleteTopic(_)
                 | Response::Append(_)
@@ -158,6 +176,7 @@ impl Model {
         };
 
         self.finish_revision();
+        self.end_unused_leases();
         self.sent.entry(self.revision()).or_insert_with(|| call.sent.clone());
 
         if let (Some(token), Ok(Answer { has_failed: false, .. })) = (call.withdraws, &result) {
@@ -233,7 +252,7 @@ impl Model {
                 }
                 self.jobs.apply(call, !answer.has_failed, reply, marks);
             }
-            (operation, Some(proposal)) => self.decide(operation, proposal, &call.sent, marks)?,
+            (_, Some(proposal)) => self.decide(call, proposal, marks)?,
             (Operation::Put(put), None) => {
                 self.check_lease(put.lease)?;
                 answer.pairs.extend(self.pairs.get(&put.key).filter(|_| put.prev_kv).cloned());
@@ -241,22 +260,24 @@ impl Model {
             }
             (Operation::DeleteRange(delete), None) => self.delete(&delete.key, &delete.range_end),
             (Operation::Txn(txn), None) => return self.txn(txn),
+            (Operation::Increment(add), None) => return self.increment(add, call, marks),
             (Operation::Compact(compact), None) => self.compact(compact.revision)?,
             (Operation::LeaseGrant(grant), None) if self.leases.get(grant.id).is_some() => {
                 return Err(Error::LeaseExists);
             }
             (Operation::LeaseGrant(grant), None) => {
-                self.leases.grant(grant.id, grant.ttl, (self.index, self.term), call.sent.clone());
+                answer.lease = self.grant(grant.id, grant.ttl, call);
             }
+            (Operation::NewLease(NewLease { ttl, random }), None) => {
+                answer.lease = self.grant(random.cast_signed(), *ttl, call);
+            }
+            (Operation::LeasedTxn(leased), None) => answer.lease = self.leased_puts(leased, call),
             (Operation::LeaseRevoke(revoke), None) => {
                 self.check_lease(revoke.id)?;
                 self.end_lease(revoke.id, None);
             }
             (
-                Operation::Increment(_)
-                | Operation::NewLease(_)
-                | Operation::LeasedTxn(_)
-                | Operation::Expire(_)
+                Operation::Expire(_)
                 | Operation::TakeWait(_)
                 | Operation::Transact(_)
                 | on_cluster!(),
@@ -267,18 +288,13 @@ impl Model {
         Ok(answer)
     }
 
-    /// Applies an operation that a background task decided at `moment`, and checks its timing.
-    fn decide(
-        &mut self,
-        operation: &Operation,
-        proposal: Proposal,
-        moment: &Moment,
-        marks: &mut Marks,
-    ) -> Result<(), Error> {
+    /// Applies an operation that a background task has decided, and checks its timing.
+    fn decide(&mut self, call: &Call, proposal: Proposal, marks: &mut Marks) -> Result<(), Error> {
+        let Call { operation, sent: moment, .. } = call;
         let member = proposal.member;
         let number = proposal.member + 1;
         match operation {
-            Operation::Expire(expiry) => self.expire(expiry, proposal, moment, marks),
+            Operation::Expire(expiry) => self.expire(expiry, proposal, call, marks),
             Operation::Compact(CompactionRequest { revision, .. }) if proposal.may_be_early => {
                 self.compact(*revision)?;
                 marks.hit(Mark::CompactedEarly);
@@ -373,18 +389,91 @@ impl Model {
         Ok(answer)
     }
 
-    fn expire(&mut self, expiry: &Expiry, proposal: Proposal, moment: &Moment, marks: &mut Marks) {
+    fn increment(
+        &mut self,
+        increment: &Increment,
+        call: &Call,
+        marks: &mut Marks,
+    ) -> Result<Answer, Error> {
+        let IncrementRequest { key, by, ttl } = increment.request.clone();
+        let old = self.pairs.get(&key);
+        let sum = sum(old, by)?;
+
+        let lease = match old.map(|old| old.lease) {
+            Some(0) => 0,
+            Some(kept) => {
+                marks.hit(Mark::CounterKeptLease);
+                kept
+            }
+            None if ttl == 0 => 0,
+            None => {
+                marks.hit(Mark::CounterLeased);
+                self.grant_for_keys(increment.random, ttl, call)
+            }
+        };
+
+        self.put(&PutRequest { key, value: sum.to_string().into(), lease, ..Default::default() });
+        Ok(Answer { lease, sum, ..Answer::default() })
+    }
+
+    /// Applies a transaction that only has puts, and returns their new lease.
+    fn leased_puts(&mut self, LeasedTxn { ttl, txn, random }: &LeasedTxn, call: &Call) -> i64 {
+        let lease = self.grant_for_keys(*random, *ttl, call);
+        for operation in &txn.success {
+            if let Some(Request::RequestPut(put)) = &operation.request {
+                self.put(&PutRequest { lease, ..put.clone() });
+            }
+        }
+        lease
+    }
+
+    /// Creates a lease whose id is free, and returns that id.
+    fn grant(&mut self, id: i64, ttl: i64, call: &Call) -> i64 {
+        let sent = call.sent.clone();
+        let start = call.start.clone();
+        self.leases.grant(id, Grant { ttl, index: self.index, term: self.term, sent, start });
+        id
+    }
+
+    fn grant_for_keys(&mut self, random: u64, ttl: i64, call: &Call) -> i64 {
+        self.leases_for_keys.insert(random.cast_signed());
+        self.grant(random.cast_signed(), ttl, call)
+    }
+
+    fn end_unused_leases(&mut self) {
+        let used: BTreeSet<i64> = self.pairs.values().map(|pair| pair.lease).collect();
+        for id in &self.leases_for_keys - &used {
+            self.end_lease(id, None);
+        }
+    }
+
+    fn expire(&mut self, expiry: &Expiry, proposal: Proposal, call: &Call, marks: &mut Marks) {
         let Proposal { member, applied, .. } = proposal;
+        let clock = call.sent.clocks[member];
+        let decision = Decision { leader: member, clock, stopwatch: call.stopwatch };
+
         for id in expiry.leases.iter().map(|lease| lease.id) {
             let Some(lease) = self.leases.get(id) else { continue };
             if expiry.term != self.term {
                 marks.hit(Mark::ExpiryOfFormerLeader);
-            } else if applied < lease.index {
+            } else if applied < lease.changed_index {
                 marks.hit(Mark::ExpiryOfFormerLease);
             } else {
                 let is_inherited = lease.term < self.term;
                 marks.hit(if is_inherited { Mark::InheritedExpired } else { Mark::LeaseExpired });
-                self.end_lease(id, Some((member, moment.clocks[member])));
+                if is_inherited && lease.has_deadline() {
+                    marks.hit(Mark::DeadlineInherited);
+                }
+                self.end_lease(id, Some(decision));
+            }
+        }
+
+        // These leases are short, so only the removal of a deadline needs a checkpoint.
+        for id in expiry.checkpoints.iter().map(|checkpoint| checkpoint.id) {
+            let is_current = self.leases.get(id).is_some_and(|it| it.changed_index <= applied);
+            if is_current && expiry.term == self.term {
+                marks.hit(Mark::DeadlineRemoved);
+                self.leases.on_checkpoint(id, self.index);
             }
         }
     }
@@ -393,7 +482,8 @@ impl Model {
         if id == 0 || self.leases.get(id).is_some() { Ok(()) } else { Err(Error::LeaseNotFound) }
     }
 
-    fn end_lease(&mut self, id: i64, expiry: Option<(usize, Time)>) {
+    fn end_lease(&mut self, id: i64, expiry: Option<Decision>) {
+        self.leases_for_keys.remove(&id);
         self.leases.end(id, End { index: self.index, at: self.now, expiry });
         self.keys_of(id).iter().for_each(|key| self.delete(key, &[]));
         self.finish_revision();

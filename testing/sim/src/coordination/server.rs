@@ -8,6 +8,7 @@ use quorate_proto::entry::Publish;
 use quorate_proto::etcdserverpb::CompactionRequest;
 use quorate_proto::lessor::TimerQuery;
 use quorate_raft::ReadTicket;
+use quorate_replica::Release;
 use quorate_state::space::{HostResources, MemoryLimit, Sizes, Space, Volume};
 use quorate_state::tasks::{
     AutoCompaction, Compaction, Context, Event, LeaseExpiry, QuotaCheck, Redelivery, Step, Task,
@@ -16,11 +17,15 @@ use quorate_state::tasks::{
 use quorate_state::{Operation, ServerState, Ticker};
 use quorate_store::{Lessor, Reader};
 
+use super::lifetimes::Lease;
 use super::requests::{grant, revoke};
 use super::{Cluster, Moment, Proposal};
 use crate::runner::{Mark, Trace};
 use crate::schedule::wide;
 use crate::world::{SECOND, Time};
+
+/// The position of the task that ends leases, among a member's tasks.
+const LEASE_EXPIRY: usize = 0;
 
 /// The state of a running member at a tick.
 #[derive(Clone, Copy, Debug)]
@@ -30,6 +35,8 @@ pub(crate) struct Process {
     /// The member's term, if it considers itself the leader.
     pub(crate) leader_term: Option<u64>,
     pub(crate) applied: u64,
+    /// The release of the member's cluster version.
+    pub(crate) release: Release,
     pub(crate) has_replaced_files: bool,
 }
 
@@ -55,6 +62,8 @@ pub(crate) struct Server {
     due_ms: u64,
     /// The number of grants that have woken the tasks.
     grants: u64,
+    /// True from the refusal of a renewal until that has woken the tasks.
+    has_refused: bool,
 }
 
 /// The work that a member's tasks request from its replica, which starts it after the tick.
@@ -277,10 +286,11 @@ impl Tasks<'_> {
     /// Lets each background task take at most one step.
     fn run(&mut self) {
         let has_new_lease = self.server.observe_grants();
-        let is_woken = self.server.observe_topics() || has_new_lease;
+        let has_refused = std::mem::take(&mut self.server.has_refused);
+        let is_woken = self.server.observe_topics() || has_new_lease || has_refused;
 
         let mut runners = std::mem::take(&mut self.server.runners);
-        for runner in &mut runners {
+        for (position, runner) in runners.iter_mut().enumerate() {
             if is_woken && matches!(runner.wait, Wait::Sleep(_)) {
                 runner.wait = Wait::Finished(Event::Woken);
             }
@@ -306,11 +316,27 @@ impl Tasks<'_> {
 
             let step = runner.task.step(event, &context);
             runner.wait = self.begin(step);
+            if let (LEASE_EXPIRY, Wait::Sleep(until)) = (position, &runner.wait) {
+                self.check_sleep(*until);
+            }
+
             runner.leader_term = leader_term;
             runner.stalled_until = self.cluster.now.at + self.cluster.delay() / 4;
         }
 
         self.server.runners = runners;
+    }
+
+    /// Checks that a leader with an agreed time does not sleep through a deadline.
+    fn check_sleep(&self, until: Option<Duration>) {
+        let Cluster { wall_clocks, model, .. } = &*self.cluster;
+        let Some(term) = self.process.leader_term else { return };
+        if wall_clocks.agreed(self.member).is_none() {
+            return;
+        }
+
+        let sleep = until.unwrap_or(Duration::MAX).saturating_sub(self.clock);
+        model.leases.check_sleep(self.member, term, wall_clocks.stopwatch(self.member), sleep);
     }
 
     /// Returns the result of a runner's step, if it has one.
@@ -373,6 +399,7 @@ impl Tasks<'_> {
         let call = cluster.call(operation);
         let delay = cluster.delay();
         cluster.calls[call].timestamp = cluster.wall_clocks.timestamp(*member);
+        cluster.calls[call].stopwatch = cluster.wall_clocks.stopwatch(*member);
         cluster.calls[call].proposal = Some(Proposal {
             member: *member,
             delay,
@@ -425,7 +452,10 @@ impl Tasks<'_> {
             trace.add(state.ttl.cast_unsigned());
             trace.append(format_args!("; m{} renews lease {id}: {state:?}", self.member + 1));
             if state.is_expiring {
-                marks.hit(Mark::RenewalTooLate);
+                self.server.has_refused = true;
+                if !model.leases.get(id).is_some_and(Lease::has_deadline) {
+                    marks.hit(Mark::RenewalTooLate);
+                }
                 continue;
             }
 

@@ -1,17 +1,17 @@
 //! The wall clocks of the members, from which the production [`Clock`] derives the cluster's time.
 //!
 //! In a cluster of at least three, one member's wall clock is wrong, and jumps. Between two
-//! comparisons, a correct monotonic clock carries the time forward. Only runs with jobs use the
-//! time, so it stands still in all others.
+//! comparisons, a correct monotonic clock carries the time forward. The timers of leases use the
+//! member's faulty monotonic clock instead, for which a [`Stopwatch`] accounts.
 
 use std::time::Duration;
 
 use quorate_state::time::{CLOCK_TOLERANCE, Clock, Reading, Voters};
 
-use super::{Cluster, Server};
+use super::{Cluster, Moment, Server};
 use crate::runner::Mark;
 use crate::schedule::{Random, Settings};
-use crate::world::SECOND;
+use crate::world::{SECOND, Time};
 
 /// The true time at the start of a run, in milliseconds since 1970.
 const START_MS: u64 = 1_800_000_000_000;
@@ -38,6 +38,9 @@ pub(super) struct WallClocks {
     error_ms: i64,
     /// The largest error so far that was too small for a comparison to detect.
     tolerated_ms: u64,
+    /// Each member's stopwatch, which continues across restarts, and the moment of their readings.
+    stopwatches: Vec<Stopwatch>,
+    ticked: Moment,
 }
 
 /// The time in an entry, in milliseconds since 1970.
@@ -54,6 +57,28 @@ pub(super) struct Timestamp {
     pub(super) max_ms: u64,
 }
 
+/// The bounds of the time that a member can have measured since the start of the run. It may read
+/// the cluster's time at any moment, and count on its monotonic clock from then on.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Stopwatch {
+    /// A time that always follows the slower of the true time and the monotonic clock.
+    pub(super) slow: Time,
+    /// A time that always follows the faster one.
+    pub(super) fast: Time,
+    /// The largest error that the cluster's time can have had so far.
+    pub(super) error: Time,
+}
+
+/// The start of a lease with a deadline.
+#[derive(Clone, Debug)]
+pub(super) struct Start {
+    /// The proposer's time, in milliseconds since 1970.
+    pub(super) ms: u64,
+    /// The true time, in microseconds since 1970.
+    pub(super) true_time: Time,
+    pub(super) stopwatches: Vec<Stopwatch>,
+}
+
 #[derive(Clone, Copy, Default)]
 struct MemberClock {
     clock: Clock,
@@ -64,6 +89,24 @@ struct MemberClock {
 impl Timestamp {
     pub(super) fn exact(ms: u64) -> Self {
         Self { ms, is_agreed: true, error_ms: 0, min_ms: ms, max_ms: ms }
+    }
+}
+
+impl Start {
+    /// Returns whether the clocks of a member can show that `ttl` seconds have passed.
+    pub(super) fn may_be_over(&self, ttl: i64, member: usize, now: Stopwatch) -> bool {
+        let elapsed = now.fast - self.stopwatches[member].fast;
+        self.deadline(ttl) <= self.true_time + elapsed + now.error
+    }
+
+    /// Returns the longest part of `ttl` seconds that can remain by the clocks of a member.
+    pub(super) fn remaining_max(&self, ttl: i64, member: usize, now: Stopwatch) -> Time {
+        let elapsed = now.slow - self.stopwatches[member].slow;
+        (self.deadline(ttl) + now.error).saturating_sub(self.true_time + elapsed)
+    }
+
+    fn deadline(&self, ttl: i64) -> Time {
+        self.ms * 1000 + ttl.cast_unsigned() * SECOND
     }
 }
 
@@ -81,6 +124,7 @@ pub(super) fn tick(cluster: &mut Cluster) {
     }
     clocks.is_down = is_down;
     clocks.now_ms = START_MS + clocks.skipped_ms + now.at / 1000;
+    clocks.advance_stopwatches(now);
 
     for member in 0..servers.len() {
         if !is_active(&servers[member]) || clocks.now_ms < clocks.members[member].compare_at_ms {
@@ -115,6 +159,8 @@ impl WallClocks {
             wrong_member,
             error_ms: 0,
             tolerated_ms: 0,
+            stopwatches: vec![Stopwatch::default(); settings.all()],
+            ticked: Moment { at: 0, clocks: vec![0; settings.all()] },
         };
         clocks.jump();
         clocks
@@ -139,6 +185,19 @@ impl WallClocks {
         self.members[member].clock.now(self.uptime())
     }
 
+    /// Returns the start that a member gives a lease, if the voters agree on the time.
+    pub(super) fn start(&self, member: usize) -> Option<Start> {
+        Some(Start {
+            ms: u64::try_from(self.agreed(member)?.as_millis()).expect("a time fits"),
+            true_time: (START_MS + self.skipped_ms) * 1000 + self.ticked.at,
+            stopwatches: self.stopwatches.clone(),
+        })
+    }
+
+    pub(super) fn stopwatch(&self, member: usize) -> Stopwatch {
+        Stopwatch { error: self.tolerated_ms * 1000, ..self.stopwatches[member] }
+    }
+
     /// Returns the time that a member puts into an entry.
     pub(super) fn timestamp(&self, member: usize) -> Timestamp {
         let Reading { at, wall, .. } = self.read(member);
@@ -159,12 +218,27 @@ impl WallClocks {
 
     /// Returns the timestamp of a random member that serves clients, if there is one.
     pub(super) fn any_timestamp(&mut self, servers: &[Server]) -> Option<Timestamp> {
+        let member = self.any_member(servers)?;
+        Some(self.timestamp(member))
+    }
+
+    /// Returns a random member that serves clients, if there is one.
+    pub(super) fn any_member(&mut self, servers: &[Server]) -> Option<usize> {
         let is_serving =
             |member: &usize| is_active(&servers[*member]) && self.estimate(*member).is_some();
         let serving = Vec::from_iter((0..servers.len()).filter(is_serving));
 
-        let member = serving.get(self.random.index(serving.len()))?;
-        Some(self.timestamp(*member))
+        serving.get(self.random.index(serving.len())).copied()
+    }
+
+    fn advance_stopwatches(&mut self, now: &Moment) {
+        let passed = now.at - self.ticked.at;
+        for (member, stopwatch) in self.stopwatches.iter_mut().enumerate() {
+            let measured = now.since(&self.ticked, member);
+            stopwatch.slow += passed.min(measured);
+            stopwatch.fast += passed.max(measured);
+        }
+        self.ticked.advance(now.at, now.clocks.iter().copied());
     }
 
     /// Lets the time of an outage pass. The wrong clock usually stands still meanwhile, as it does
@@ -172,6 +246,10 @@ impl WallClocks {
     fn pass_outage(&mut self) {
         let outage_ms = self.random.magnitude(1, YEAR_MS);
         self.skipped_ms += outage_ms;
+        for stopwatch in &mut self.stopwatches {
+            stopwatch.slow += outage_ms * 1000;
+            stopwatch.fast += outage_ms * 1000;
+        }
 
         let is_detectable = CLOCK_TOLERANCE < Duration::from_millis(outage_ms);
         if is_detectable && self.random.below(4) > 0 {

@@ -216,6 +216,8 @@ marks! {
     ResponseTooLarge = "a response was too large",
     NotFound = "a put needed a missing key or lease",
     InvalidTxn = "a transaction was too large, too deep, or wrote a key twice",
+    NotAnInteger = "an increment met a value that is no integer",
+    Overflowed = "the sum of an increment was out of range",
     // Members.
     ChangeInvalid = "a malformed change was rejected",
     MemberAdded = "a member was added",
@@ -316,6 +318,11 @@ marks! {
     RenewalDeposed = "a leader was deposed before it confirmed its lease timers",
     ExpiryOfFormerLeader = "an expiry reached the log in a later term, and had no effect",
     ExpiryOfFormerLease = "an expiry met a new lease with the same id, and had no effect",
+    WallClockDiffered = "a member found that its wall clock differed from the others",
+    DeadlineInherited = "a later leader ended a lease with a deadline",
+    DeadlineRemoved = "a renewal removed the deadline of a lease",
+    CounterLeased = "an increment created a key with a time to live",
+    CounterKeptLease = "an increment kept the lease of its key",
     LockWrite = "the holder of a lock wrote with its fencing token",
     LockWaiterWoken = "a watch woke a client that waited for a lock",
     LockFenced = "a fencing token stopped the write of a former holder",
@@ -327,7 +334,6 @@ marks! {
     // Jobs. These marks must be the last ones.
     DelayEnded = "a tick ended the delay of a message",
     DelayAcrossOutage = "a delay ended after an outage of the whole cluster",
-    WallClockDiffered = "a member found that its wall clock differed from the others",
     NoAgreedTime = "a delay or an age was refused, because the voters had no common time",
     AgeExceeded = "a message exceeded the maximum age of its topic",
     Extended = "a worker extended its deliveries",

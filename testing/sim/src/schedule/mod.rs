@@ -27,7 +27,7 @@ pub(crate) use profile::Profile;
 pub(crate) use random::{MILLION, Random, mix};
 
 /// The version of the format. Increase it if an old file would produce a different run.
-pub const VERSION: u32 = 11;
+pub const VERSION: u32 = 12;
 
 /// The maximum number of initial members.
 pub const MEMBERS_MAX: usize = 7;

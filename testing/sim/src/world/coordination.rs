@@ -39,6 +39,7 @@ impl<W: Workload> World<W> {
                 is_paused: self.now < here.paused_until,
                 leader_term: here.is_leader().then(|| replica.raft().term().value()),
                 applied: replica.applied().index.value(),
+                release: replica.cluster_version().release,
                 has_replaced_files: replica.has_replaced_files(here.clock.now(self.now)),
             });
             if let Some(machine) = here.machine() {

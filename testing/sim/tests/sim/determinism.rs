@@ -140,7 +140,7 @@ fn an_unsupported_version_is_rejected() {
     for found in [0, 1, -1, i64::MAX] {
         // The version error is reported even if the rest of the file is missing.
         for text in
-            [with("version = 11", &format!("version = {found}")), format!("version={found}")]
+            [with("version = 12", &format!("version = {found}")), format!("version={found}")]
         {
             assert_eq!(Schedule::parse(&text), Err(ScheduleError::Version { found }));
         }
@@ -156,11 +156,11 @@ fn a_damaged_schedule_is_rejected() {
     };
     let damaged = [
         String::new(),
-        "version = 11".to_owned(),
+        "version = 12".to_owned(),
         "no schedule".to_owned(),
         "{\"version\": 2}".to_owned(),
-        with("version = 11", "version = \"2\""),
-        with("version = 11", "version = 4\nversion = 4"),
+        with("version = 12", "version = \"2\""),
+        with("version = 12", "version = 4\nversion = 4"),
         with("seed = \"0x", "seed = \""),
         with("seed = \"0x3\"", "seed = \"0x10000000000000000\""),
         with("seed = \"0x3\"", "seed = 3"),

@@ -56,6 +56,8 @@ macro_rules! scripts {
 scripts! {
     watchers_survive_compactions_and_snapshots = "watchers",
     leases_survive_changes_of_the_leader = "client-leases",
+    no_election_extends_a_deadline = "deadlines",
+    increments_begin_after_the_upgrade = "counters",
     a_lock_has_one_holder = "locks",
     a_full_quota_compacts_the_history_and_its_alarm_ends = "quota",
     jobs_reach_all_their_situations = "jobs",

@@ -446,6 +446,7 @@ impl<W: Workload> World<W> {
         let after = entry.members.clone();
         let before = before.members.clone();
         self.clients.version = after.version.machine.min(self.upgrades.machine);
+        self.clients.release = after.version.release;
 
         if key.0 == FOUNDING {
             return;

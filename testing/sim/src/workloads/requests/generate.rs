@@ -1,6 +1,7 @@
 //! Generates requests whose operands lie at and around the values in the store.
 
 use bytes::Bytes;
+use quorate_proto::entry::Increment;
 use quorate_proto::etcdserverpb::compare::TargetUnion;
 use quorate_proto::etcdserverpb::request_op::Request as Step;
 use quorate_proto::etcdserverpb::{
@@ -8,19 +9,39 @@ use quorate_proto::etcdserverpb::{
     PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
 use quorate_proto::mvccpb::KeyValue;
+use quorate_proto::v1::IncrementRequest;
+use quorate_replica::Release;
 use quorate_state::{Operation, Response};
 use quorate_store::{LEASE_TTL_MAX, is_read_only};
 
 use super::validate::DEPTH_MAX;
 use super::{Answer, Query, check_command};
 use crate::schedule::{Random, Settings, wide};
-use crate::workload::Request;
+use crate::workload::{Request, Turn};
 
 /// The number of returned pairs that serve as operands.
 const PAIRS_MAX: usize = 16;
 
 /// The approximate size limit of a transaction that adds many keys.
 const FILL_BYTES_MAX: usize = 16 << 10;
+
+/// The values at the limits of a counter, and those that only resemble a number.
+const NUMBERS: [&str; 14] = [
+    "0",
+    "-1",
+    "41",
+    "9223372036854775806",
+    "9223372036854775807",
+    "-9223372036854775807",
+    "-9223372036854775808",
+    "9223372036854775808",
+    "100000000000000000000",
+    "007",
+    "+1",
+    "-0",
+    "1\n",
+    "-",
+];
 
 /// The clients' knowledge about the store.
 #[derive(Clone, Debug, Default)]
@@ -44,16 +65,16 @@ struct Draw<'a> {
 }
 
 impl Generator {
-    pub(crate) fn next(
-        &mut self,
-        random: &mut Random,
-        settings: &Settings,
-    ) -> Request<Operation, Query> {
+    pub(crate) fn next(&mut self, turn: &mut Turn<'_>) -> Request<Operation, Query> {
+        let has_increments = Release::V0_5 <= turn.release;
+        let random = &mut *turn.random;
+        let settings = turn.settings;
+
         let centre = random.below(u64::from(settings.keys));
         let needs_keys = 60 < settings.keys && self.filled < u64::from(settings.keys);
         let mut draw = Draw { known: self, random, settings, centre };
 
-        let command = match draw.random.below(100) {
+        let command = match draw.random.below(110) {
             0..10 if needs_keys => Operation::Txn(draw.fill()),
             0..22 => Operation::Put(draw.put()),
             22..27 => Operation::DeleteRange(draw.delete()),
@@ -63,6 +84,8 @@ impl Generator {
             55..57 => Operation::Compact(draw.compact()),
             57..59 => draw.lease_command(),
             59..68 => Operation::Txn(draw.txn(1, false)),
+            100..102 => Operation::Put(draw.put_number()),
+            102.. if has_increments => Operation::Increment(draw.increment()),
             _ => {
                 let request = draw.range();
                 let is_local = request.serializable;
@@ -97,6 +120,13 @@ impl Generator {
             self.pairs.insert(0, pair.clone());
         }
     }
+}
+
+/// Returns the start of a deadline for most increments with a time to live. No leader ends their
+/// leases, so the time is arbitrary.
+pub(crate) fn lease_start_ms(operation: &Operation, random: &mut Random) -> Option<u64> {
+    let has_ttl = matches!(operation, Operation::Increment(it) if it.request.ttl != 0);
+    (has_ttl && random.below(4) > 0).then(|| random.magnitude(1, 1 << 42))
 }
 
 impl Draw<'_> {
@@ -245,6 +275,40 @@ impl Draw<'_> {
             ignore_value,
             ignore_lease,
         }
+    }
+
+    /// Returns any key, or one of a few that other puts do not overwrite.
+    fn counter(&mut self) -> Bytes {
+        if self.one_in(3) {
+            return self.key();
+        }
+
+        let number = self.random.below(4);
+        [&self.numbered(number)[..], b"#"].concat().into()
+    }
+
+    fn put_number(&mut self) -> PutRequest {
+        // The first half of the list has the valid numbers, which should be more frequent.
+        let count = if self.one_in(2) { NUMBERS.len() } else { NUMBERS.len() / 2 };
+        let value = NUMBERS[self.random.index(count)].into();
+        PutRequest { key: self.counter(), value, lease: self.lease(), ..PutRequest::default() }
+    }
+
+    fn increment(&mut self) -> Increment {
+        let by = match self.random.below(16) {
+            0 => i64::MAX,
+            1 => i64::MIN,
+            _ => self.below(7) - 3,
+        };
+        let ttl = match self.random.below(24) {
+            0 => LEASE_TTL_MAX + self.below(2),
+            1..12 => 1 + self.below(9),
+            _ => 0,
+        };
+
+        // The first choice for the lease's id is often taken.
+        let random = if ttl == 0 { 0 } else { self.random.between(1, 4) };
+        Increment { request: IncrementRequest { key: self.counter(), by, ttl }, random }
     }
 
     fn delete(&mut self) -> DeleteRangeRequest {

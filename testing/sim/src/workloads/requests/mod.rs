@@ -1,4 +1,4 @@
-//! Requests with every option of etcd's KV API, including requests that must fail.
+//! Increments, and requests with every option of etcd's KV API, including those that must fail.
 //!
 //! The generic checks establish the order of the operations. An independent [`Model`] then
 //! executes them in that order, and must produce the same replies and errors.
@@ -16,8 +16,9 @@ use crate::operations::{on_cluster, on_leases, on_topics};
 use crate::runner::Mark;
 use crate::schedule::Limits;
 
-pub(super) use generate::Generator;
+pub(super) use generate::{Generator, lease_start_ms};
 pub(super) use model::Model;
+pub(crate) use model::sum;
 
 /// A request that bypasses the log.
 #[derive(Clone, Debug)]
@@ -105,6 +106,8 @@ pub(crate) fn mark_of(error: Error) -> Option<Mark> {
             Some(Mark::ResponseTooLarge)
         }
         Error::KeyNotFound | Error::LeaseNotFound => Some(Mark::NotFound),
+        Error::NotAnInteger => Some(Mark::NotAnInteger),
+        Error::Overflow => Some(Mark::Overflowed),
         Error::DuplicateKey | Error::TooManyOps | Error::TooDeep => Some(Mark::InvalidTxn),
         Error::Compacted
         | Error::Discarded
@@ -115,8 +118,6 @@ pub(crate) fn mark_of(error: Error) -> Option<Mark> {
         | Error::LeaseTtlTooLarge
         | Error::LeaseProvided
         | Error::Malformed
-        | Error::NotAnInteger
-        | Error::Overflow
         | Error::TooCostly
         | Error::Underestimated
         | Error::Unreadable

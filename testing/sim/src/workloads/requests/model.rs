@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 use bytes::Bytes;
+use quorate_proto::entry::Increment;
 use quorate_proto::etcdserverpb::compare::TargetUnion;
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::response_op::Response;
@@ -16,6 +17,7 @@ use quorate_proto::etcdserverpb::{
     ResponseOp, TxnRequest, TxnResponse,
 };
 use quorate_proto::mvccpb::KeyValue;
+use quorate_proto::v1::{IncrementRequest, IncrementResponse};
 use quorate_state::{Operation, Response as Applied};
 use quorate_store::{Error, LEASE_TTL_MAX, Reader};
 
@@ -31,6 +33,8 @@ pub(crate) struct Model {
     revision: i64,
     compacted: i64,
     leases: BTreeSet<i64>,
+    /// The leases that end with their last key.
+    leases_for_keys: BTreeSet<i64>,
     limits: Limits,
     /// The key of each version that the current request has added.
     written: Vec<Bytes>,
@@ -46,10 +50,16 @@ struct Branch<'a> {
 
 impl Model {
     pub(crate) fn new(limits: Limits) -> Self {
-        let keys = BTreeMap::new();
-        let leases = BTreeSet::new();
-        let written = Vec::new();
-        Self { keys, revision: 1, compacted: -1, leases, limits, written, bytes_left: 0 }
+        Self {
+            keys: BTreeMap::new(),
+            revision: 1,
+            compacted: -1,
+            leases: BTreeSet::new(),
+            leases_for_keys: BTreeSet::new(),
+            limits,
+            written: Vec::new(),
+            bytes_left: 0,
+        }
     }
 
     pub(crate) fn apply(&mut self, operation: &Operation) -> Result<Applied, Error> {
@@ -59,6 +69,7 @@ impl Model {
         let result = self.run(operation);
         if result.is_ok() {
             self.revision = self.visible();
+            self.end_unused_leases();
         }
         for key in self.written.drain(..).filter(|_| result.is_err()) {
             self.keys.entry(key).or_default().pop();
@@ -105,6 +116,7 @@ impl Model {
             }
             Operation::DeleteRange(request) => Applied::DeleteRange(self.delete(request)),
             Operation::Txn(request) => Applied::Txn(self.txn(request)?),
+            Operation::Increment(increment) => Applied::Increment(self.increment(increment)?),
             Operation::Compact(request) => {
                 require(self.compacted < request.revision, Error::Compacted)?;
                 require(request.revision <= self.revision, Error::FutureRevision)?;
@@ -127,13 +139,51 @@ impl Model {
                 }
                 Applied::LeaseRevoke(LeaseRevokeResponse { header: self.header() })
             }
-            Operation::Increment(_)
-            | Operation::NewLease(_)
+            Operation::NewLease(_)
             | Operation::LeasedTxn(_)
             | Operation::Expire(_)
             | on_topics!()
             | on_cluster!() => unreachable!("no client sends {operation:?}"),
         })
+    }
+
+    fn increment(&mut self, increment: &Increment) -> Result<IncrementResponse, Error> {
+        let IncrementRequest { key, by, ttl } = increment.request.clone();
+        let old = self.live(&key, b"", self.revision).next();
+        let value = sum(old, by)?;
+
+        let lease = match old.map(|old| old.lease) {
+            Some(kept) => kept,
+            None if ttl == 0 => 0,
+            None => self.grant_for_keys(increment.random),
+        };
+
+        let put = PutRequest { key, value: value.to_string().into(), lease, ..Default::default() };
+        Ok(IncrementResponse { header: self.put(&put).header, value, lease })
+    }
+
+    /// Creates a lease with the first free id from `random` on.
+    fn grant_for_keys(&mut self, random: u64) -> i64 {
+        let mut id = random.cast_signed();
+        while self.leases.contains(&id) {
+            id += 1;
+        }
+
+        self.leases.insert(id);
+        self.leases_for_keys.insert(id);
+        id
+    }
+
+    fn end_unused_leases(&mut self) {
+        if self.written.is_empty() || self.leases_for_keys.is_empty() {
+            return;
+        }
+
+        let pairs = self.live(b"", b"\0", self.revision);
+        let used: BTreeSet<i64> = pairs.map(|pair| pair.lease).collect();
+        for id in self.leases_for_keys.extract_if(.., |id| !used.contains(id)) {
+            self.leases.remove(&id);
+        }
     }
 
     /// Returns the revision that the current request sees.
@@ -324,6 +374,15 @@ impl<'a> Branch<'a> {
             inner.iter().for_each(|inner| inner.flatten(all));
         }
     }
+}
+
+/// Returns the result of an increment. A value is a number only if that number prints as the value.
+pub(crate) fn sum(old: Option<&KeyValue>, by: i64) -> Result<i64, Error> {
+    let Some(old) = old else { return Ok(by) };
+
+    let number = String::from_utf8_lossy(&old.value).parse::<i64>().unwrap_or(0);
+    require(old.value == number.to_string(), Error::NotAnInteger)?;
+    i64::try_from(i128::from(number) + i128::from(by)).or(Err(Error::Overflow))
 }
 
 fn tombstone() -> KeyValue {

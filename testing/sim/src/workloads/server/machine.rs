@@ -12,10 +12,10 @@ use quorate_queue::Topics;
 use quorate_raft::Index;
 use quorate_replica::sessions::SavedReply;
 use quorate_replica::{
-    Checkpoint, Command, DeltaReader, Failure, LocalCopies, OnDiskStatus, RawStateMachine,
+    Checkpoint, Command, DeltaReader, Failure, LocalCopies, OnDiskStatus, RawStateMachine, Release,
     ResourceStatus, ValueFile, ValueStore, Version, WriteSnapshot,
 };
-use quorate_state::{Attributes, Error, Reply, Saved, ServerState};
+use quorate_state::{Attributes, Entry, Error, Reply, Saved, ServerState};
 use quorate_store::{Status, Store, ValueFiles};
 
 use crate::checkers::ensure;
@@ -76,6 +76,23 @@ impl CheckedState {
         crc32c::crc32c(&bytes).to_le_bytes()
     }
 
+    /// Checks that a real member at the cluster version would know a command. The older programs of
+    /// a simulation run the current code, so they would not stop at it.
+    fn check_release(&self, command: &Command) {
+        let release = self.state.cluster_version().release;
+        if release == Release::CURRENT {
+            return;
+        }
+
+        let Ok(entry) = Entry::decode(&command.body) else { return };
+        ensure!(
+            entry.release() <= release,
+            Version,
+            "entry {} precedes the upgrade that it needs: {entry:?}",
+            command.index
+        );
+    }
+
     /// Applies one command, and checks that it needs no large value if the driver may apply it.
     fn apply_one(&mut self, command: &Command, replies: &mut Vec<Reply>) {
         let reader = self.state.store().reader();
@@ -83,6 +100,7 @@ impl CheckedState {
         let loads_before = loads();
         let is_short = self.state.is_short(&command.body);
 
+        self.check_release(command);
         self.state.apply(slice::from_ref(command), replies);
         ensure!(
             !is_short || loads() == loads_before,

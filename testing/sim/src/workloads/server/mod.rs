@@ -167,15 +167,19 @@ impl Workload for ServerWorkload {
         let request = if share > 0 && turn.random.below(100) < share {
             self.topics.next(&mut turn).map(|it| it, |it| Query::Topics(principal.clone(), it))
         } else if let Some((generator, _)) = &mut self.requests {
-            let request = generator.next(turn.random, turn.settings);
+            let request = generator.next(&mut turn);
             request.map(|it| it, |it| Query::Store(principal.clone(), Box::new(it)))
         } else {
             return self.store.next(&mut turn).map(Command::Simple, Query::Simple);
         };
 
-        let entry = |operation| match &mut self.users {
-            Some(users) => users.entry(principal, operation, &mut turn).into(),
-            None => Entry::from(operation).into(),
+        let entry = |operation| {
+            let lease_start_ms = requests::lease_start_ms(&operation, turn.random);
+            let entry = match &mut self.users {
+                Some(users) => users.entry(principal, operation, &mut turn),
+                None => Entry::from(operation),
+            };
+            Entry { lease_start_ms, ..entry }.into()
         };
         request.map(entry, |it| it)
     }

@@ -14,7 +14,9 @@ use std::time::Duration;
 use std::{env, fs};
 
 use quorate_log::{BlockBuilder, EntryKind, Identity, Log, MemDisk, Options};
-use quorate_proto::etcdserverpb::PutRequest;
+use quorate_proto::entry::{LeasedTxn, NewLease};
+use quorate_proto::etcdserverpb::request_op::Request as Step;
+use quorate_proto::etcdserverpb::{PutRequest, RequestOp, TxnRequest};
 use quorate_proto::lessor::{ExpiredLease, Expiry, LeaseCheckpoint};
 use quorate_raft::{Config, EntryId, HardState, Index, Instant, Membership, NodeId, Term};
 use quorate_replica::sessions::{ClientId, RequestHeader, SavedReply};
@@ -32,6 +34,8 @@ const COMMANDS: usize = 400;
 const COMMAND_BYTES_MAX: usize = 300;
 /// The number of commands between two hashes of the snapshot and the checkpoint.
 const CHECKPOINT_INTERVAL: u64 = 50;
+/// The number of requests between two groups of leases with deadlines.
+const DEADLINE_INTERVAL: u64 = 60;
 
 const IDENTITY: Identity = Identity { cluster: 1, member: 1, directory: 7 };
 const LOG: Options =
@@ -186,7 +190,7 @@ impl Run {
     }
 }
 
-/// Returns a log of the simulator's commands, with sessions, retries and expiries.
+/// Returns a log of the simulator's commands, with sessions, retries, expiries and deadlines.
 fn generate(number: u64, release: Release) -> String {
     let mut settings = Schedule::generate(&Profile::Standard, number, None).settings;
     settings.all_requests = true;
@@ -200,13 +204,18 @@ fn generate(number: u64, release: Release) -> String {
 
     let mut run = Run::new(release);
     let mut lines = Vec::new();
-    for operation in 1.. {
+    for operation in 1_u64.. {
         if COMMANDS <= lines.len() {
             break;
         }
 
+        if operation.is_multiple_of(DEADLINE_INTERVAL) {
+            lines.extend(deadlines(&mut run, operation, &mut random));
+        }
+
+        let settings = &settings;
         let turn =
-            Turn { random: &mut random, client: 0, operation, settings: &settings, version: 0 };
+            Turn { random: &mut random, client: 0, operation, settings, version: 0, release };
         let request = workload.next(turn);
         let response = match &request {
             Request::Command(command) => {
@@ -248,6 +257,33 @@ fn generate(number: u64, release: Release) -> String {
     }
 
     lines.join("\n") + "\n"
+}
+
+/// Grants two leases with deadlines, and may renew, shorten or end the second. Returns the lines.
+fn deadlines(run: &mut Run, number: u64, random: &mut Random) -> Vec<String> {
+    let ttl = 300;
+    let lease_start_ms = Some(1_800_000_000_000 + number);
+    let mut apply =
+        |entry: Entry| run.apply(Entry { principal: Principal::System, ..entry }.encode());
+
+    let put = PutRequest { key: format!("code/{number}").into(), ..PutRequest::default() };
+    let success = vec![RequestOp { request: Some(Step::RequestPut(put)) }];
+    let txn = TxnRequest { success, ..TxnRequest::default() };
+    let leased = LeasedTxn { ttl, txn, random: random.next() };
+    let (first, _) = apply(Entry { lease_start_ms, ..Entry::new(leased) });
+
+    let grant = NewLease { ttl, random: random.next() };
+    let (second, reply) = apply(Entry { lease_start_ms, ..Entry::new(grant) });
+    let Ok(Applied::LeaseGrant(granted)) = reply else { return vec![first, second] };
+
+    let id = granted.id;
+    let generation = run.state.store().state_hash();
+    let checkpoints = vec![LeaseCheckpoint { id, generation, remaining: ttl }];
+    let renewal = Entry::new(Expiry { term: 1, leases: Vec::new(), checkpoints });
+    let entry = if random.below(2) == 0 { renewal } else { expiry(id, generation, random) };
+
+    let (third, _) = run.apply(Entry { principal: Principal::System, ..entry }.encode());
+    vec![first, second, third]
 }
 
 /// Returns an entry that ends a lease, or records its remaining time.

@@ -11,6 +11,7 @@ use quorate_proto::entry::{ActivateAlarm, ClearAlarm, DeactivateAlarm, RaiseAlar
 use quorate_replica::sessions::{ClientId, RequestHeader};
 use quorate_state::{Entry, Operation, Principal, Request};
 
+use super::requests;
 use crate::operations::{on_keys, on_leases};
 use crate::runner::Mark;
 use crate::schedule::Random;
@@ -103,7 +104,16 @@ impl Generator {
 
     /// Repeats a request after a new login. Sometimes another user asks for the saved reply.
     fn retry(&self, random: &mut Random) -> Option<Entry> {
-        let entry = self.sent.get(random.index(self.sent.len()))?.clone();
+        let mut entry = self.sent.get(random.index(self.sent.len()))?.clone();
+
+        // Each attempt has its own time, and its own random bits for the id of a lease.
+        entry.lease_start_ms = requests::lease_start_ms(&entry.operation, random);
+        if let Operation::Increment(increment) = &mut entry.operation
+            && increment.request.ttl != 0
+        {
+            increment.random += random.below(3);
+        }
+
         let user = match &entry.principal {
             Principal::User(identity) if random.below(3) > 0 => &identity.user,
             Principal::User(_) | Principal::Anonymous | Principal::System => {
