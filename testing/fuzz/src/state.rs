@@ -6,7 +6,7 @@ use std::task::Waker;
 use bytes::Bytes;
 use quorate_auth::{Command as Auth, Identity, PasswordHash, ROOT};
 use quorate_proto::authpb::Permission;
-use quorate_proto::entry::{ClearAlarm, LeasedTxn, Publish, RaiseAlarm, TrimSessions};
+use quorate_proto::entry::{ClearAlarm, Increment, LeasedTxn, Publish, RaiseAlarm, TrimSessions};
 use quorate_proto::etcdserverpb::compare::TargetUnion;
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::{
@@ -14,8 +14,8 @@ use quorate_proto::etcdserverpb::{
     PutRequest, RangeRequest, RequestOp, TxnRequest, WatchCreateRequest,
 };
 use quorate_proto::v1::{
-    AckRequest, AppendRequest, CreateTopicRequest, ExtendRequest, NackRequest, PurgeRequest,
-    Redelivery, RedriveRequest, TakeRequest, Tick, TopicSettings, TransactRequest,
+    AckRequest, AppendRequest, CreateTopicRequest, ExtendRequest, IncrementRequest, NackRequest,
+    PurgeRequest, Redelivery, RedriveRequest, TakeRequest, Tick, TopicSettings, TransactRequest,
 };
 use quorate_raft::{Index, Term};
 use quorate_replica::sessions::{ClientId, RequestHeader};
@@ -106,6 +106,8 @@ pub(crate) fn commands() -> Vec<Bytes> {
     let topic = || "t".to_owned();
     let client = ClientId::new(1);
     let session = Some(RequestHeader { client, sequence: 1, acknowledged: 0, since: None });
+    let request = IncrementRequest { key: "n".into(), by: -5, ttl: 60 };
+    let increment = Entry::new(Increment { request, random: 2 });
     let others = [
         Entry::new(CreateTopicRequest { topic: topic(), settings: None }),
         Entry::new(AppendRequest { topic: topic(), messages: vec!["m".into(); 3], delay_ms: 0 }),
@@ -122,6 +124,8 @@ pub(crate) fn commands() -> Vec<Bytes> {
         Entry { session: Some(RequestHeader::of_key(client)), ..Entry::new(put("e", 0)) },
         Entry::new(LeaseRevokeRequest { id: LEASE + 1 }),
         Entry::new(LeasedTxn { ttl: 60, txn: txn(), random: 1 }),
+        Entry { lease_start_ms: Some(7000), ..increment.clone() },
+        increment,
         Entry::new(Publish::default()),
         Entry::new(TrimSessions { bytes_max: 1 << 20 }),
         Entry::new(RaiseAlarm { member: 1, quota: 1, is_disk: false, is_explicit: false }),
