@@ -6,6 +6,7 @@ mod addresses;
 mod configuration;
 mod console;
 mod coordination;
+mod counters;
 mod dashboard;
 mod disaster;
 mod doctor;

@@ -20,9 +20,9 @@ fn repl(cluster: &Cluster, lines: &str) -> Outcome {
 fn a_script_prints_answers_and_fails_if_one_of_its_lines_does() {
     let cluster = Cluster::start(1);
     let lines = "# a story\nSET x 1\n\nget x\nSET greeting 'hello world'\nGET greeting\nDEL x\n\
-                 CREATE jobs\nAPPEND jobs first\nPOP jobs\nquit\nSET never 1\n";
+                 INCR n\nINCR n -3\nCREATE jobs\nAPPEND jobs first\nPOP jobs\nquit\nSET never 1\n";
     let outcome = repl(&cluster, lines);
-    assert_eq!(outcome.stdout, "OK\n1\nOK\nhello world\nOK\nOK\nOK\nfirst\n");
+    assert_eq!(outcome.stdout, "OK\n1\nOK\nhello world\nOK\n1\n-2\nOK\nOK\nfirst\n");
     assert_eq!((outcome.code, outcome.stderr.as_str()), (Some(0), ""));
     let port = cluster.members[0].client_port;
     let greeting = Request::new("GET", "/kv/greeting").send(port).unwrap();

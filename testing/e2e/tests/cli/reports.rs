@@ -153,6 +153,9 @@ fn the_repl_completes_and_recalls_lines() {
         (" c\t", "get colour"),
         ("\r", "get colour\nblue\nquorate>"),
         ("\x1b[A\r", "blue\nquorate> get colour\nblue\nquorate>"),
+        ("inc\t", "quorate> incr"),
+        (" p\t", "incr pasted"),
+        ("\r", "incr pasted\n2\nquorate>"),
     ] {
         screen.press(keys);
         screen.wait_for(expected, |text| text.contains(expected));

@@ -12,10 +12,10 @@ use quorate_proto::etcdserverpb::{
     WatchProgressRequest, WatchRequest,
 };
 use quorate_proto::v1::{
-    AckRequest, AppendRequest, CreateTopicRequest, DeleteTopicRequest, ExtendRequest, LenRequest,
-    ListRequest, LocksRequest, MessageState, NackRequest, PeekRequest, PurgeRequest,
-    RedriveRequest, TakeRequest, TakeWaitRequest, TimesRequest, TransactRequest,
-    UpdateTopicRequest, UsageRequest,
+    AckRequest, AppendRequest, CreateTopicRequest, DeleteTopicRequest, ExtendRequest,
+    IncrementRequest, LenRequest, ListRequest, LocksRequest, MessageState, NackRequest,
+    PeekRequest, PurgeRequest, RedriveRequest, TakeRequest, TakeWaitRequest, TimesRequest,
+    TransactRequest, UpdateTopicRequest, UsageRequest,
 };
 use quorate_proto::v3electionpb::{
     CampaignRequest, LeaderKey, LeaderRequest, ProclaimRequest, ResignRequest,
@@ -112,6 +112,7 @@ const TABLE: &[Row] = &[
     ("Peek",                 NO_PATH,                           ANY_SIZE,  peek),
     ("Len",                  NO_PATH,                           ANY_SIZE,  len),
     ("DeleteTopic",          NO_PATH,                           ANY_SIZE,  delete_topic),
+    ("Increment",            NO_PATH,                           ANY_SIZE,  increment),
 ];
 
 /// The methods whose calls may wait for other clients.
@@ -321,6 +322,16 @@ fn puts(generator: Generator<'_>) -> Vec<Shape> {
         Shape::new("rewritten value", &rewrite),
         Shape::new("large lease", &put(key(), LARGE_LEASE)),
         Shape::new("scattered lease", &put(key(), SCATTERED_LEASE)),
+    ]
+}
+
+fn increment(generator: Generator<'_>) -> Vec<Shape> {
+    let add = |key, ttl| IncrementRequest { key, by: 1, ttl };
+
+    vec![
+        Shape::new("largest key", &add(largest_key(generator), 0)),
+        Shape::new("large value", &add(large_key(0).into(), 0)),
+        Shape::new("new lease", &add(format!("{TENANT}counter").into(), 3600)),
     ]
 }
 

@@ -126,7 +126,9 @@ fn keys(generator: Generator<'_>) -> Vec<Shape> {
         Shape::new("PUT /kv/{key}", "escapes").variable("app/escapes").body(escapes),
         Shape::new("GET /kv/{key}", "escapes").variable("app/escapes"),
         Shape::new("GET /kv/{key}", "large value").variable(large_key(0)),
-        Shape::new("GET /kv/{key}", "escaped key").variable(escaped_key),
+        Shape::new("GET /kv/{key}", "escaped key").variable(&escaped_key),
+        Shape::new("POST /increment/{key}", "escaped key").variable(escaped_key).query("ttl=3600"),
+        Shape::new("POST /increment/{key}", "large value").variable(large_key(0)),
         Shape::new("PUT /kv", "too many pairs").body(object(generator.bytes / 16)),
         Shape::new("PUT /kv", "leased pairs")
             .query(format!("lease={SCATTERED_LEASE:x}"))

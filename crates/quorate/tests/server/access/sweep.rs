@@ -26,6 +26,8 @@ owner Range kv/range {"key":"$/k","serializable":true,"count_only":true}
 owner RangeStream kv/rangestream {"key":"$/k"}
 owner Put kv/put {"key":"$/a"}
 owner Put kv/put {"key":"shop/a","lease":@}
+owner Increment - {"key":"$/n","by":1}
+owner Increment - {"key":"$/t","by":1,"ttl":600}
 owner DeleteRange kv/deleterange {"key":"$/a"}
 owner Txn kv/txn {"compare":[{"key":"$/k"}]}
 owner Txn kv/txn {"failure":[{"request_put":{"key":"$/a"}}]}
@@ -112,6 +114,8 @@ root GET /kv?count_only=true
 owner GET /watch?prefix=$/
 root GET /watch
 owner PUT /kv/{key}?ttl=600 {"value":1}
+owner PUT /kv/{key}?keep_ttl=true {"value":1}
+owner POST /increment/{key}?ttl=600 {"by":1}
 owner PUT /kv {"shop/a":1,"$/b":2}
 owner PUT /kv?lease=@ {"shop/a":1}
 owner PUT /kv?fence_key=$/k&fence_token=2 {"shop/a":1}
@@ -139,6 +143,7 @@ owner! GET /message/{topic}?wait_ms=1
 owner POST /ack {"topic":"$","delivery":1}
 owner POST /executeCommand {"command":"SET $/k 1"}
 owner POST /executeCommand {"command":"GET $/k"}
+owner POST /executeCommand {"command":"INCR $/k"}
 owner PUT /message {"topic":"$","message":2}
 owner POST /executeCommand {"command":"POP $"}
 user GET /topic?details=true
@@ -327,6 +332,26 @@ async fn rest_reveals_nothing_to_a_user_who_may_only_write() {
         assert_eq!(caller.http(line, body).await.status, 403, "{line}");
     }
     assert_eq!(root.ok("LeaseLeases", json!({})).await, leases);
+}
+
+/// The sum reveals the value, and so does the error for a value that is no integer.
+#[tokio::test(start_paused = true)]
+async fn an_increment_needs_the_permissions_to_read_and_to_write() {
+    let World { alice, root, cluster: _cluster, .. } = World::start().await;
+    root.ok("Put", json!({"key": "write/text", "value": "secret"})).await;
+    let before = root.ok("HashKV", json!({})).await;
+
+    for key in ["read/n", "write/n", "write/text"] {
+        alice.fails("Increment", json!({"key": key, "by": 0}), DENIED).await;
+
+        let command = json!({"command": format!("INCR {key}")}).to_string();
+        assert_eq!(alice.http("POST /executeCommand", command).await.status, 403, "{key}");
+
+        let denial = alice.http(&format!("POST /increment/{key}?ttl=600"), "").await.text().await;
+        assert!(denial.contains("lacks the permission to read and write"), "{key}: {denial}");
+    }
+
+    assert_eq!(root.ok("HashKV", json!({})).await, before);
 }
 
 #[tokio::test(start_paused = true)]

@@ -4,6 +4,7 @@
 mod browsers;
 mod calls;
 mod client;
+mod counters;
 mod dictionary;
 mod document;
 mod keys;

@@ -47,6 +47,7 @@ Txn {"success":[{"request_range":{"key":"a","range_end":"z"}}]}
 Txn {"success":[{"request_range":{"key":"a","range_end":"z"}},{"request_put":{"key":"a"}}]}
 Put {"key":"large/0","ignore_value":true,"prev_kv":true}
 DeleteRange {"key":"large/1","range_end":"large/2","prev_kv":true}
+Increment {"key":"counter","by":1,"ttl":6000}
 Compact! {"revision":1000000000}
 LeaseGrant {"TTL":6000}
 LeaseRevoke! {"ID":9}
@@ -125,6 +126,7 @@ GET /watch /watch?revision=1
 GET /watch /watch?prefix=shop/
 PUT /kv /kv {"a":1}
 DELETE /kv /kv?prefix=none
+POST /increment/{*key} /increment/counter?ttl=6000 {"by":1}
 GET /topic /topic
 PUT /topic! /topic {"topic":"large"}
 GET /topic/{*topic} /topic/large
