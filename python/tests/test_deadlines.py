@@ -2,7 +2,7 @@
 
 from members import TIMEOUT, Members, wait_for
 
-from quorate import DistDict
+from quorate import Cluster, DistDict
 
 HOUR = 3600
 
@@ -11,7 +11,9 @@ def test_a_restart_extends_no_ttl(program, tmp_path):
     members = Members(program, tmp_path, count=1)
     try:
         members.start()
-        with DistDict(members.endpoints, timeout=TIMEOUT) as d:
+        with Cluster(members.endpoints, timeout=TIMEOUT) as cluster:
+            d = DistDict(cluster)
+            lease = cluster.call("POST", "/lease", body={"ttl": HOUR}).body["lease"]
             d.set("set", "", ttl=HOUR)
             d.setdefault("setdefault", "", ttl=HOUR)
             d.compare_and_set("compare_and_set", "", None, ttl=HOUR)
@@ -22,6 +24,13 @@ def test_a_restart_extends_no_ttl(program, tmp_path):
 
             members.stop()
             members.start()
-            assert [key for key in d if d.ttl(key) >= HOUR - 2] == []
+
+            # The plain lease has its full time again. A new leader applies the deadlines shortly
+            # after it begins to serve.
+            def is_each_key_older():
+                longest = max(d.ttl(key) for key in d)
+                return longest + 2 <= cluster.call("GET", f"/lease/{lease}").body["ttl"]
+
+            wait_for(is_each_key_older)
     finally:
         members.stop()
