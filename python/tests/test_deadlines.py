@@ -17,6 +17,7 @@ def test_a_restart_extends_no_ttl(program, tmp_path):
             d.set("set", "", ttl=HOUR)
             d.setdefault("setdefault", "", ttl=HOUR)
             d.compare_and_set("compare_and_set", "", None, ttl=HOUR)
+            d.transact(set={"transact": ""}, ttl=HOUR)
             d.increment("increment", ttl=HOUR)
             d.set("keep_ttl", "old", ttl=HOUR)
             wait_for(lambda: d.ttl("keep_ttl") < HOUR - 3)

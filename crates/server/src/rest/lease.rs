@@ -18,6 +18,10 @@ use crate::member::Call;
 
 const EXAMPLE: &str = r#"{"ttl":30}"#;
 
+/// The mark of a grant whose lease no election may extend, until it is renewed. It is a header,
+/// because members of 0.4 would reject a field or a parameter.
+const DEADLINE: &str = "quorate-deadline";
+
 /// A lease's id. It is a hexadecimal string, because many JSON parsers round 64-bit numbers.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 #[serde(try_from = "String", into = "String")]
@@ -87,13 +91,19 @@ struct Granted {
 
 /// Handles `POST /lease`.
 pub(crate) async fn grant(call: Call, request: Request) -> Reply {
+    let has_deadline = request.headers().contains_key(DEADLINE);
     let Parsed { session, body, .. } = Parsed::of(&call, request).await?;
     let NewLease { ttl: Ttl(ttl) } =
         parse(&call, body, |body| request::json(body, EXAMPLE)).await?;
 
     // With the id 0, the cluster chooses one.
     let request = LeaseGrantRequest { ttl, id: 0 };
-    let lease = leases::grant(&call, session, request).await.map_err(ApiError::with_grpc_text)?;
+    let result = if has_deadline {
+        leases::grant_with_deadline(&call, session, request).await
+    } else {
+        leases::grant(&call, session, request).await
+    };
+    let lease = result.map_err(ApiError::with_grpc_text)?;
 
     let granted = Granted { lease: LeaseId(lease.id), ttl: lease.ttl };
     Ok(response::ok(&granted))

@@ -286,7 +286,7 @@ class DistDict[V](MutableMapping[str, V]):
         - ``if_values``: the required values of keys, which are compared as encoded bytes.
         - ``ack``: deliveries. If one is no longer valid, the call raises :class:`DeliveryLost`.
         - ``send``: results of :meth:`Queue.message`.
-        - ``ttl``: the lifetime of all keys in ``set``, which an election or a restart renews.
+        - ``ttl``: the lifetime of all keys in ``set``, as in :meth:`set`.
         - ``keep_ttl``: each key in ``set`` keeps its expiry. If the conditions hold, and one of
           those keys is missing, the call raises :class:`KeyError`.
 

@@ -251,7 +251,7 @@ class Store[V]:
         if isinstance(txn.ttl, LeaseCore):
             return await self._transact(_with_lease(body, txn.ttl.id))
 
-        lease = (await grant_lease(self.client, txn.ttl)).body["lease"]
+        lease = (await grant_lease(self.client, txn.ttl, has_deadline=True)).body["lease"]
         try:
             revision = await self._transact(_with_lease(body, lease))
         except QuorateError as error:

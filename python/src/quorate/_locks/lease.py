@@ -130,13 +130,16 @@ class LeaseCore:
                     self._expires_at = answer.sent_at + self.ttl
 
 
-async def grant_lease(client: Client, ttl: float) -> Answer:
-    """Grants a lease, without keeping it alive."""
+async def grant_lease(client: Client, ttl: float, *, has_deadline: bool = False) -> Answer:
+    """Grants a lease, without keeping it alive. No election extends a lease with a deadline."""
     ttl = ttl_seconds(ttl)
+    headers = {"quorate-deadline": "true"} if has_deadline else {}
 
     # In a session, a retry could return a lease that has almost expired. Without one, each
     # attempt grants a new lease, and unused leases expire.
-    answer = await client.call("POST", "/lease", body={"ttl": ttl}, attempt_timeout=ttl / 2)
+    answer = await client.call(
+        "POST", "/lease", body={"ttl": ttl}, headers=headers, attempt_timeout=ttl / 2
+    )
     if answer.status != 200:
         raise answer.refusal()
     return answer
