@@ -60,7 +60,7 @@ struct Options {
     #[arg(long)]
     upgrade: bool,
 
-    /// The binary with the higher version [default: builds this repository with `next-release`]
+    /// The binary with the higher version [default: builds this tree]
     #[arg(long, value_name = "PATH", requires = "upgrade")]
     upgrade_to: Option<PathBuf>,
 

@@ -27,6 +27,8 @@ pub(crate) struct Report {
     pub(crate) services: Option<Counts>,
     /// The number of transfers that were sent.
     pub(crate) transfers: u32,
+    /// The number of acknowledged increments.
+    pub(crate) increments: usize,
     pub(crate) disruptions: Disruptions,
     pub(crate) failures: Vec<String>,
     /// The directory with the logs and the history, which remains after a failure.
@@ -122,10 +124,12 @@ impl fmt::Display for Report {
         let Totals { watch_events, watch_streams, .. } = totals;
         writeln!(f, "  watches: {watch_events} events on {watch_streams} streams")?;
         writeln!(f, "  transfers of money: {}", self.transfers)?;
-        if let Some(Counts { expired_leases, messages, users, .. }) = self.services {
+        writeln!(f, "  increments: {}", self.increments)?;
+        if let Some(Counts { expired_leases, expired_keys, messages, users, .. }) = self.services {
             writeln!(
                 f,
-                "  checked: {expired_leases} expiries, {messages} messages, {users} users"
+                "  checked: {expired_leases} expired leases, {expired_keys} expired keys, \
+                 {messages} messages, {users} users"
             )?;
         }
         let Disruptions { power_losses, changes, stops, stops_during_download } = self.disruptions;

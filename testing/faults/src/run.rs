@@ -8,17 +8,21 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail};
 use fastrand::Rng;
+use quorate_client::Options;
+use quorate_harness::Member;
 use tokio::signal::unix::{SignalKind, signal};
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::Plan;
-use crate::check::archive;
+use crate::check::archive::{self, Point};
 use crate::cluster::{Cluster, name};
 use crate::inject::Changing;
+use crate::load::counters::Counting;
 use crate::load::history::Ack;
 use crate::load::services::{Counts, Topics};
 use crate::load::transfers::Phase;
-use crate::load::{Credentials, Load};
+use crate::load::{Credentials, Load, ROOT_PASSWORD};
 use crate::report::{Completed, Disruptions, Report, Verdict, progress};
 use crate::schedule::Step;
 
@@ -34,6 +38,8 @@ pub(crate) struct Run<'a> {
     /// The change that accompanies the present fault.
     pub(crate) changing: Option<Changing>,
     pub(crate) disruptions: Disruptions,
+    /// The states during an upgrade that the backup must restore at the end.
+    pub(crate) points: Vec<Point>,
     completed: Vec<Completed>,
 }
 
@@ -51,6 +57,7 @@ pub(crate) async fn run(plan: &Plan) -> Result<Report> {
         load,
         changing: None,
         disruptions: Disruptions::default(),
+        points: Vec::new(),
         completed: Vec::new(),
     };
     let seed = plan.seed;
@@ -71,6 +78,7 @@ pub(crate) async fn run(plan: &Plan) -> Result<Report> {
         totals: run.load.history.borrow().totals(),
         services: plan.options.upgrade.then(|| *run.load.services.counts.borrow()),
         transfers: run.load.transfers.sent.get(),
+        increments: run.load.counters.count(),
         disruptions: run.disruptions,
         failures: failures.iter().map(|error| format!("{error:#}")).collect(),
         directory: (verdict == Verdict::Failed).then(|| directory.path().to_owned()),
@@ -125,7 +133,12 @@ impl Run<'_> {
     async fn check_archive(&self) -> Result<()> {
         let program = self.plan.binaries.last().expect("a run has a binary");
         let voter = &self.cluster.members[self.cluster.voters[0]];
-        archive::check(program, &self.cluster.directory, voter.channel()).await
+        archive::check(program, &self.cluster.directory, voter.channel()).await?;
+
+        for point in &self.points {
+            point.check(program, &self.cluster.directory).await?;
+        }
+        Ok(())
     }
 
     async fn run_under_load(&mut self, steps: &[Step]) -> Result<()> {
@@ -137,8 +150,10 @@ impl Run<'_> {
         let mut clients = self.load.start_clients(&mut random, plan.options.rate);
         let mut watchers = self.load.start_watchers(&mut random);
         self.load.start_transfers(&mut clients);
+        self.start_counters(&mut clients)?;
         if plan.options.upgrade {
             self.load.start_services(&mut clients, Topics::Used);
+            self.load.start_brief_keys(&mut clients);
             self.load.start_deliveries(&mut clients);
         }
         self.recover().await.context("the cluster did not start")?;
@@ -147,10 +162,15 @@ impl Run<'_> {
         }
         self.run_steps(steps).await?;
         self.wait_for_services("a lease to expire", |counts| counts.expired_leases).await?;
+        self.wait_for_services("a key to expire", |counts| counts.expired_keys).await?;
         self.finish_transfers().await.context("the transfers")?;
+        self.finish_counters().await?;
         if plan.options.upgrade {
             let check = async |run: &mut Self| run.load.check_held_messages().await.map(Some);
             self.wait_for("the held messages", check).await.context("the held messages")?;
+
+            let check = async |run: &mut Self| run.load.check_lasting_keys().await.map(Some);
+            self.wait_for("the keys with a TTL", check).await?;
         }
         clients.shutdown().await;
         let converge =
@@ -159,6 +179,43 @@ impl Run<'_> {
         self.wait_for_watchers(revision).await?;
         watchers.shutdown().await;
         self.cluster.check_running()
+    }
+
+    fn start_counters(&self, clients: &mut JoinSet<()>) -> Result<()> {
+        let mut options = Options::new();
+        if self.plan.options.upgrade {
+            options = options.user("root", ROOT_PASSWORD);
+            self.load.counters.phase.set(Counting::Refused);
+        }
+
+        let urls: Vec<_> = self.cluster.members.iter().map(Member::client_url).collect();
+        self.load.start_counters(clients, &urls, options)
+    }
+
+    /// Lets the last increments end, and checks the sums.
+    async fn finish_counters(&mut self) -> Result<()> {
+        let has_stopped = async |run: &mut Self| Ok(run.load.stop_counters().then_some(()));
+        self.wait_for("the last increments to end", has_stopped).await?;
+
+        let check = async |run: &mut Self| run.load.check_counters().await.map(Some);
+        self.wait_for("the counters", check).await
+    }
+
+    /// Waits until a member acknowledges a further increment, unless all must refuse it.
+    async fn wait_for_increment(&mut self) -> Result<()> {
+        if self.load.counters.phase.get() == Counting::Refused {
+            return Ok(());
+        }
+
+        let before = self.load.counters.count();
+        let has_risen =
+            async |run: &mut Self| Ok((before < run.load.counters.count()).then_some(()));
+        match self.wait_for("an increment", has_risen).await {
+            Err(error) if error.is::<Timeout>() => {
+                Err(error.context(self.load.counters.describe()))
+            }
+            result => result,
+        }
     }
 
     /// Stops the producer, lets the workers finish, and checks the accounts.
@@ -221,6 +278,7 @@ impl Run<'_> {
         let revision = self.wait_for(&event, resolve).await?;
         self.wait_for_watchers(revision).await?;
         self.wait_for_transfer().await?;
+        self.wait_for_increment().await?;
         self.wait_for_services("each message to return", |counts| counts.delivery_rounds).await?;
         self.wait_for_services("the check of a lease", |counts| counts.lease_checks).await?;
         self.wait_for_services("a message in the topic", |counts| counts.messages).await?;
@@ -228,7 +286,11 @@ impl Run<'_> {
     }
 
     /// Waits until a counter increases, if the run uses leases, topics and users.
-    async fn wait_for_services(&mut self, event: &str, count: fn(&Counts) -> u64) -> Result<()> {
+    pub(crate) async fn wait_for_services(
+        &mut self,
+        event: &str,
+        count: fn(&Counts) -> u64,
+    ) -> Result<()> {
         let count = |run: &Self| count(&run.load.services.counts.borrow());
         let before = count(self);
         let is_unused = !self.plan.options.upgrade;

@@ -115,6 +115,9 @@ pub(crate) enum Upgrade {
     Snapshot(usize),
     /// Transfers the leadership to a member.
     Lead(usize),
+    /// Records a state that the backup must restore now and at the end. The binary is the oldest
+    /// one that must be able to do that.
+    MarkBackup(Binary),
     /// Tries to finalize while a member has the old binary.
     FinalizeEarly,
     Finalize,
@@ -196,16 +199,18 @@ fn fit_to_fault(mut change: Change, fault: Fault) -> Change {
 /// Upgrades all members, rolls back, upgrades again, and finalizes. The faults are spread between
 /// these steps, so that they also affect mixed clusters.
 pub(crate) fn with_upgrade(faults: &[Step], members: usize) -> Vec<Step> {
-    use Upgrade::{Finalize, FinalizeEarly, Lead, Replace, RollBackLate, Snapshot};
+    use Upgrade::{Finalize, FinalizeEarly, Lead, MarkBackup, Replace, RollBackLate, Snapshot};
     let replace = |range: Range<usize>, binary| range.map(move |member| Replace(member, binary));
     let last = members - 1;
+    let mut upgrade = vec![MarkBackup(Binary::Old)];
     // If a member is alone with its binary, its snapshot can only come from the other binary.
-    let mut upgrade = vec![Replace(0, Binary::New), Snapshot(0), Lead(0)];
+    upgrade.extend([Replace(0, Binary::New), Snapshot(0), Lead(0), MarkBackup(Binary::Old)]);
     upgrade.extend(replace(1..last, Binary::New));
     upgrade.extend([FinalizeEarly, Snapshot(last), Lead(last), Replace(last, Binary::New)]);
     upgrade.extend(replace(0..members, Binary::Old).chain(replace(0..members, Binary::New)));
+    upgrade.extend([MarkBackup(Binary::Old), Finalize, MarkBackup(Binary::New)]);
     // The second member certainly has a checkpoint of the new version.
-    upgrade.extend([Finalize, RollBackLate(0), Snapshot(1), RollBackLate(1)]);
+    upgrade.extend([RollBackLate(0), Snapshot(1), RollBackLate(1)]);
     let boundary = |position: usize| (position * faults.len()).div_ceil(upgrade.len());
     let mut steps = Vec::new();
     for (position, step) in upgrade.iter().enumerate() {
@@ -281,6 +286,8 @@ impl fmt::Display for Upgrade {
             Self::Replace(member, Binary::Old) => write!(f, "roll back {}", name(member)),
             Self::Snapshot(member) => write!(f, "send a snapshot to {}", name(member)),
             Self::Lead(member) => write!(f, "transfer the leadership to {}", name(member)),
+            Self::MarkBackup(Binary::Old) => f.write_str("restore the backup with the old binary"),
+            Self::MarkBackup(Binary::New) => f.write_str("restore the backup with the new binary"),
             Self::FinalizeEarly => f.write_str("finalize too early"),
             Self::Finalize => f.write_str("finalize"),
             Self::RollBackLate(member) => write!(f, "roll back {} too late", name(member)),

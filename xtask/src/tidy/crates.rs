@@ -53,7 +53,7 @@ const ARROWS: [(&str, &[&str]); 33] = [
     ("harness", &["client", "proto", "tls", "net"]),
     ("servers", &["*"]),
     ("playground", &["sim", "raft", "log", "replica", "state", "proto"]),
-    ("faults", &["sim", "proto", "harness", "tls", "net"]),
+    ("faults", &["sim", "replica", "client", "proto", "harness", "tls", "net"]),
 ];
 
 /// The crates that may depend on an asynchronous runtime.

@@ -1,11 +1,14 @@
 //! The last check of a run: its continuous backup is restored, and compared with the cluster.
+//!
+//! An upgrade also records points on its way, which the archive must still restore at the end.
 
+use std::fmt;
 use std::fs::{self, File};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use quorate_harness::process::without_settings;
 use quorate_harness::{Member, Server};
 use quorate_proto::etcdserverpb::auth_client::AuthClient;
@@ -39,34 +42,83 @@ struct Dump {
     pairs: Vec<KeyValue>,
 }
 
-/// Restores the end of the archive in `directory` with `program`. Fails unless the result has the
-/// cluster's current revision or a later one, and equals the cluster at that revision.
+/// A state of the cluster that a program has restored from the archive.
+#[derive(Debug)]
+pub(crate) struct Point {
+    program: PathBuf,
+    original: Dump,
+}
+
+/// Checks that `program` restores the end of the archive in `directory`, and finds no fault in it.
 pub(crate) async fn check(program: &Path, directory: &Path, cluster: Channel) -> Result<()> {
-    let wanted = retry(async || dump(&cluster, 0).await).await?.revision;
-
-    let (restored, original) = retry(async || {
-        let restored = restore(program, directory).await?;
-        let revision = restored.revision;
-        ensure!(wanted <= revision, "the archive ends at revision {revision}, before {wanted}");
-        Ok((restored, dump(&cluster, revision).await?))
-    })
-    .await?;
-
-    let Dump { revision, pairs } = &restored;
-    if restored != original {
-        let first = pairs.iter().zip(&original.pairs).find(|(one, other)| one != other);
-        bail!(
-            "the restore of revision {revision} has {} keys, and the cluster {}; the first \
-             difference is {first:?}",
-            pairs.len(),
-            original.pairs.len()
-        );
-    }
+    let point = Point::latest(program, directory, &cluster).await?;
 
     let verify = ["snapshot", "status", FOLDER].map(str::to_owned);
     execute(program, directory, verify.into()).await.context("the archive has a fault")?;
-    progress(format_args!("the backup restores all {} keys of revision {revision}", pairs.len()));
+    progress(format_args!("the backup restores {point}"));
     Ok(())
+}
+
+impl Point {
+    /// Restores the end of the archive in `directory` with `program`. Fails unless the result has
+    /// the cluster's current revision or a later one, and equals the cluster at that revision.
+    pub(crate) async fn latest(
+        program: &Path,
+        directory: &Path,
+        cluster: &Channel,
+    ) -> Result<Self> {
+        let wanted = retry(async || dump(cluster, 0).await).await?.revision;
+
+        let (restored, original) = retry(async || {
+            let restored = restore(program, directory, None).await?;
+            let revision = restored.revision;
+            ensure!(wanted <= revision, "the archive ends at revision {revision}, before {wanted}");
+            Ok((restored, dump(cluster, revision).await?))
+        })
+        .await?;
+
+        let point = Self { program: program.to_owned(), original };
+        point.compare(&restored)?;
+        Ok(point)
+    }
+
+    /// Fails unless the archive still restores this point, with its first program and with `newest`.
+    pub(crate) async fn check(&self, newest: &Path, directory: &Path) -> Result<()> {
+        let revision = self.original.revision;
+        let mut programs = vec![&*self.program, newest];
+        programs.dedup();
+
+        for program in programs {
+            let name = program.display();
+            let context = || format!("{name} does not restore revision {revision}");
+            let restored =
+                restore(program, directory, Some(revision)).await.with_context(context)?;
+            self.compare(&restored).with_context(context)?;
+            progress(format_args!("{name} restores {self}"));
+        }
+        Ok(())
+    }
+
+    fn compare(&self, restored: &Dump) -> Result<()> {
+        let Dump { revision, pairs } = restored;
+        let original = &self.original;
+
+        let first = pairs.iter().zip(&original.pairs).find(|(one, other)| one != other);
+        ensure!(
+            restored == original,
+            "the restore has {} keys at revision {revision}, instead of {self}; the first \
+             difference is {first:?}",
+            pairs.len()
+        );
+        Ok(())
+    }
+}
+
+impl fmt::Display for Point {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Dump { revision, pairs } = &self.original;
+        write!(f, "all {} keys of revision {revision}", pairs.len())
+    }
 }
 
 /// Repeats an attempt until it succeeds. After the timeout, returns its last error.
@@ -80,8 +132,8 @@ async fn retry<T>(attempt: impl AsyncFn() -> Result<T>) -> Result<T> {
     }
 }
 
-/// Restores the archive as a single member, and reads its keys.
-async fn restore(program: &Path, directory: &Path) -> Result<Dump> {
+/// Restores the archive at a revision or at its end, as a single member. Reads all its keys.
+async fn restore(program: &Path, directory: &Path, at: Option<i64>) -> Result<Dump> {
     let mut member = Member::new("restored", directory);
     member.server = Server::Quorate(program.to_owned());
     member.initial_cluster = format!("{}={}", member.name, member.peer_url());
@@ -89,7 +141,8 @@ async fn restore(program: &Path, directory: &Path) -> Result<Dump> {
     fs::remove_dir_all(&member.data_dir).ok();
 
     let words = ["snapshot", "restore", "--bump-revision=0", "--write-out=json", FOLDER];
-    let arguments = [words.map(str::to_owned).into(), member.identity()].concat();
+    let mut arguments = [words.map(str::to_owned).into(), member.identity()].concat();
+    arguments.extend(at.map(|revision| format!("--at={revision}")));
     let output: Value = serde_json::from_slice(&execute(program, directory, arguments).await?)?;
     let revision = output["revision"].as_i64().context("the restore printed no revision")?;
 

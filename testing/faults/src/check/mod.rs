@@ -5,6 +5,7 @@
 //! from the writes, so no watch is used to check another.
 
 pub(crate) mod archive;
+pub(crate) mod counters;
 pub(crate) mod failover;
 mod findings;
 #[cfg(test)]
@@ -12,7 +13,7 @@ mod tests;
 pub(crate) mod transfers;
 mod watches;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use anyhow::{Result, anyhow};
 use quorate_sim::history::{self, Key, Operation, Outcome, Pair, Request, Response, Value};
@@ -27,11 +28,28 @@ pub(crate) const KEYS: Key = 16;
 pub(crate) const DELETED_KEYS: Key = 2;
 
 /// Checks a history that is sorted by invocation, and records the effects of its unknown writes.
-pub(crate) fn check(operations: &mut [Operation], streams: &[Stream]) -> Result<()> {
-    let events = replay(operations);
-    history::by_revision(operations)
-        .map_err(|anomaly| anyhow!("the history is not linearizable: {anomaly}"))?;
+/// The `side_revisions` have changed only keys that no operation or stream covers.
+pub(crate) fn check(
+    operations: &mut Vec<Operation>,
+    side_revisions: &BTreeSet<i64>,
+    streams: &[Stream],
+) -> Result<()> {
+    let events = replay(operations, side_revisions);
+
+    let recorded = operations.len();
+    operations.extend(side_revisions.iter().copied().map(side_write));
+    let verdict = history::by_revision(operations);
+    operations.truncate(recorded);
+    verdict.map_err(|anomaly| anyhow!("the history is not linearizable: {anomaly}"))?;
+
     watches::check(operations, &events, streams)
+}
+
+/// Returns a write that creates `revision` at any time, and changes a key that nobody reads.
+const fn side_write(revision: i64) -> Operation {
+    let request = Request::Put { key: KEYS, value: Value::MAX - revision.unsigned_abs() };
+    let outcome = Outcome::Unknown { effect: Some(revision) };
+    Operation { client: 0, invoked: 0, request, outcome }
 }
 
 /// Returns the member's revision in a response.
@@ -64,7 +82,10 @@ enum Change {
 
 /// Finds the write of each revision, and returns the events by revision. It stops at a revision
 /// that no write explains, which the linearizability check then reports.
-fn replay(operations: &mut [Operation]) -> BTreeMap<i64, Vec<Event>> {
+fn replay(
+    operations: &mut [Operation],
+    side_revisions: &BTreeSet<i64>,
+) -> BTreeMap<i64, Vec<Event>> {
     let mut acknowledged = BTreeMap::new();
     let mut reads = BTreeMap::new();
     let mut unknown: BTreeMap<Change, VecDeque<usize>> = BTreeMap::new();
@@ -88,6 +109,11 @@ fn replay(operations: &mut [Operation]) -> BTreeMap<i64, Vec<Event>> {
     let mut store = BTreeMap::new();
     let mut events = BTreeMap::new();
     for revision in 2.. {
+        if side_revisions.contains(&revision) {
+            events.insert(revision, Vec::new());
+            continue;
+        }
+
         let index = acknowledged.get(&revision).copied().or_else(|| {
             let change = difference(&store, reads.get(&revision)?, revision)?;
             // Among equal deletions, the earliest one satisfies real time if any does.

@@ -8,6 +8,7 @@ fn pair(key: Key, value: Value, created: i64, modified: i64, version: i64) -> Pa
 
 struct Sample {
     operations: Vec<Operation>,
+    side_revisions: BTreeSet<i64>,
     stream: Stream,
 }
 
@@ -57,7 +58,7 @@ impl Sample {
         let notifications = [(2, 0..1), (3, 1..3), (3, 3..3), (5, 3..5)]
             .map(|(revision, range)| Notification { revision, events: events[range].to_vec() });
         let stream = Stream { notifications: notifications.into(), ..Stream::new(0, 0..KEYS, 2) };
-        Self { operations: operations.collect(), stream }
+        Self { operations: operations.collect(), side_revisions: BTreeSet::new(), stream }
     }
 
     fn answer(&mut self, operation: usize, response: Response) {
@@ -70,7 +71,7 @@ impl Sample {
     }
 
     fn check(&mut self) -> Result<()> {
-        check(&mut self.operations, std::slice::from_ref(&self.stream))
+        check(&mut self.operations, &self.side_revisions, std::slice::from_ref(&self.stream))
     }
 }
 
@@ -89,6 +90,23 @@ fn reads_identify_the_unknown_writes_that_were_applied() {
     for (operation, effect) in [(1, Some(3)), (2, None), (3, Some(4)), (5, None)] {
         assert_eq!(sample.operations[operation].outcome, Outcome::Unknown { effect });
     }
+}
+
+#[test]
+fn a_side_key_explains_only_a_revision_without_another_change() {
+    let observe_sixth = |sample: &mut Sample| {
+        sample.answer(9, Response::Range { revision: 6, pairs: vec![pair(5, 13, 3, 5, 2)] });
+        sample.stream.notifications.push(Notification { revision: 6, events: Vec::new() });
+    };
+    rejects("no write created revision 6", observe_sixth);
+
+    let mut sample = Sample::new();
+    observe_sixth(&mut sample);
+    sample.side_revisions.insert(6);
+    sample.check().unwrap();
+
+    rejects("also created", |it| it.side_revisions.insert(5));
+    rejects("not linearizable", |it| it.side_revisions.insert(4));
 }
 
 #[test]

@@ -1,13 +1,13 @@
 //! The binaries of a run, and their builds.
 //!
-//! The builds for an upgrade have their own directories in `target/upgrade`. A binary with the
-//! feature `next-release` therefore never replaces the ordinary one.
+//! The old release of an upgrade has its sources and its build in `target/upgrade`.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
+use quorate_replica::Release;
 
 use super::launch;
 use crate::Options;
@@ -23,9 +23,8 @@ pub(crate) fn prepare(options: &Options) -> Result<Vec<PathBuf>> {
     let profile = &options.profile;
     let first = if let Some(binary) = &options.binary {
         binary.clone()
-    } else if options.upgrade
-        && let Some(sources) = check_out_last_release(&root, &cache)?
-    {
+    } else if options.upgrade {
+        let sources = check_out_release_before(Release::CURRENT, &root, &cache)?;
         build(cargo(&sources, profile).args(["--locked", "--target-dir=target"]))?
     } else {
         build(&mut cargo(&root, profile))?
@@ -33,9 +32,8 @@ pub(crate) fn prepare(options: &Options) -> Result<Vec<PathBuf>> {
 
     let mut binaries = vec![first];
     if options.upgrade {
-        let mut next = cargo(&root, profile);
-        next.args(["--features=quorate/next-release", "--target-dir"]).arg(cache.join("next"));
-        binaries.push(options.upgrade_to.clone().map_or_else(|| build(&mut next), Ok)?);
+        let build_this_tree = || build(&mut cargo(&root, profile));
+        binaries.push(options.upgrade_to.clone().map_or_else(build_this_tree, Ok)?);
     }
     binaries.iter().try_for_each(|binary| check(binary))?;
     Ok(binaries)
@@ -60,15 +58,18 @@ fn check(binary: &Path) -> Result<()> {
         .with_context(|| format!("cannot run {}; pass a quorate binary", binary.display()))
 }
 
-/// Returns a directory in `cache` with the sources of the newest release in the changelog, or
-/// `None` if no release has a line with its commit.
-fn check_out_last_release(root: &Path, cache: &Path) -> Result<Option<PathBuf>> {
+/// Returns a directory in `cache` with the sources of the newest release below `current`. An
+/// upgrade from any later release would have nothing to finalize.
+fn check_out_release_before(current: Release, root: &Path, cache: &Path) -> Result<PathBuf> {
     let changelog = fs::read_to_string(root.join("CHANGELOG.md"));
     let changelog = changelog.context("cannot read CHANGELOG.md")?;
-    let Some(line) = changelog.lines().find_map(|line| line.strip_prefix("Commit: `")) else {
-        progress(format_args!("nothing is released yet, so the upgrade starts from this tree"));
-        return Ok(None);
-    };
+    let is_older = |line: &str| release_of(line).is_some_and(|release| release < current);
+    let mut older = changelog.lines().skip_while(|line| !is_older(line));
+    let line = older.find_map(|line| line.strip_prefix("Commit: `")).context(
+        "CHANGELOG.md has no commit of a release with a lower cluster version; pass its binary \
+         with --binary",
+    )?;
+
     let commit = line.split('`').next().unwrap_or_default();
     ensure!(
         commit.len() == COMMIT_LEN && commit.bytes().all(|byte| byte.is_ascii_hexdigit()),
@@ -79,18 +80,26 @@ fn check_out_last_release(root: &Path, cache: &Path) -> Result<Option<PathBuf>> 
     };
     git(root, &["cat-file", "-e", commit]).with_context(|| {
         format!(
-            "this clone lacks the last release, commit {commit}; run 'git fetch --unshallow', or \
+            "this clone lacks the old release, commit {commit}; run 'git fetch --unshallow', or \
              pass its binary with --binary"
         )
     })?;
     let sources = cache.join(commit);
-    progress(format_args!("the last release is commit {commit}"));
+    progress(format_args!("the old release is commit {commit}"));
     // Each command can be repeated, so an interrupted run leaves nothing to repair.
     fs::create_dir_all(&sources)?;
     git(&sources, &["init", "--quiet"])?;
     git(&sources, &["fetch", "--quiet", "--depth=1", &root.to_string_lossy(), commit])?;
     git(&sources, &["checkout", "--quiet", "--force", "--detach", commit])?;
-    Ok(Some(sources))
+    Ok(sources)
+}
+
+/// Returns the release in a heading of the changelog, such as `## 1.2.3 (2030-01-31)`.
+fn release_of(heading: &str) -> Option<Release> {
+    let mut numbers = heading.strip_prefix("## ")?.split('.');
+    let major = numbers.next()?.parse().ok()?;
+    let minor = numbers.next()?.parse().ok()?;
+    Some(Release { major, minor })
 }
 
 /// Returns the command that builds the binary of the workspace in `sources`.
@@ -123,7 +132,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_changelog_selects_the_sources_of_the_last_release() {
+    fn the_changelog_selects_the_sources_of_the_last_release_with_a_lower_version() {
         let directory = tempfile::tempdir().unwrap();
         let root = directory.path();
         let git = |arguments: &str| {
@@ -135,27 +144,31 @@ mod tests {
             String::from_utf8(output.stdout).unwrap().trim().to_owned()
         };
         git("init");
-        let [first, second, _] = ["first", "second", "unreleased"].map(|text| {
+        let [first, second, third] = ["first", "second", "third"].map(|text| {
             fs::write(root.join("file"), text).unwrap();
             git("add file");
             git("commit --message=change");
             git("rev-parse HEAD")
         });
-        let check_out = |commits: &[&str]| {
-            let release = |commit| format!("## 1.0.0\n\nCommit: `{commit}`\n");
-            let releases: String = commits.iter().map(release).collect();
+        let check_out = |releases: &[(&str, &str)]| {
+            let section = |(number, commit)| format!("## {number}\n\nCommit: `{commit}`\n");
+            let releases: String = releases.iter().copied().map(section).collect();
             fs::write(root.join("CHANGELOG.md"), format!("## Unreleased\n{releases}")).unwrap();
-            match check_out_last_release(root, &root.join("cache")) {
-                Ok(None) => "this tree".to_owned(),
-                Ok(Some(sources)) => fs::read_to_string(sources.join("file")).unwrap(),
+            match check_out_release_before(
+                Release { major: 1, minor: 10 },
+                root,
+                &root.join("cache"),
+            ) {
+                Ok(sources) => fs::read_to_string(sources.join("file")).unwrap(),
                 Err(error) => error.to_string(),
             }
         };
         for _ in 0..2 {
-            assert_eq!(check_out(&[&second, &first]), "second");
+            let releases = [("1.10.0", &*third), ("1.9.1", &*second), ("1.9.0", &*first)];
+            assert_eq!(check_out(&releases), "second");
         }
-        assert_eq!(check_out(&[]), "this tree");
-        assert!(check_out(&[&first[..8]]).contains("is not a commit"));
-        assert!(check_out(&[&"1".repeat(COMMIT_LEN)]).contains("git fetch --unshallow"));
+        assert!(check_out(&[("1.10.0", &third)]).contains("has no commit of a release"));
+        assert!(check_out(&[("1.9.0", &first[..8])]).contains("is not a commit"));
+        assert!(check_out(&[("1.9.0", &"1".repeat(COMMIT_LEN))]).contains("git fetch --unshallow"));
     }
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use fastrand::Rng;
+use quorate_client::Options;
 use quorate_harness::Server;
 use quorate_harness::pki::Pki;
 use quorate_net::Connector;
@@ -49,7 +50,7 @@ pub(super) struct Run<'a> {
 struct Traffic {
     clients: Rc<Clients>,
     probes: Rc<Probes>,
-    /// The clients of expiring leases, users and topics.
+    /// The clients of expiring leases, users, topics and counters.
     services: Rc<Load>,
     _tasks: JoinSet<()>,
 }
@@ -117,8 +118,10 @@ impl<'a> Run<'a> {
             self.shares.insert(step.to_string(), shares);
         }
 
-        drop(traffic);
         let Server::Quorate(program) = self.site.server else { return Ok(()) };
+        self.finish_counters(&traffic.services).await?;
+
+        drop(traffic);
         let cluster = self.admins[0].0.clone();
         archive::check(program, self.site.directory, cluster).await.context("the backup")
     }
@@ -142,10 +145,35 @@ impl<'a> Run<'a> {
         let services = Load::over(channels, Credentials::Anonymous);
         services
             .start_services(&mut tasks, if self.is_etcd() { Topics::Absent } else { Topics::Used });
+        if !self.is_etcd() {
+            let urls: Vec<_> = (0..MEMBERS).map(client_url).collect();
+            let options = Options::new().tls(self.site.pki.root.clone());
+            services.start_counters(&mut tasks, &urls, options)?;
+        }
 
         let traffic = Traffic { clients, probes, services, _tasks: tasks };
         self.recover(&traffic).await?;
         Ok(traffic)
+    }
+
+    /// Lets the last increments end, and checks the sums.
+    async fn finish_counters(&mut self, load: &Load) -> Result<()> {
+        let has_stopped = async |_: &mut Self| {
+            ensure!(load.stop_counters(), "an increment is still pending");
+            Ok(())
+        };
+        self.wait_for("the counters to stop", has_stopped).await?;
+
+        load.services.check()?;
+        let count = load.counters.count();
+        ensure!(0 < count, "{}: no increment has succeeded", load.counters.describe());
+
+        // Only the read is repeated, and a wrong sum fails at once.
+        let check = async |_: &mut Self| Ok(load.check_counters().await);
+        self.wait_for("the counters", check).await??;
+
+        progress(format_args!("all {count} increments have counted once"));
+        Ok(())
     }
 
     async fn run_step(&mut self, traffic: &Traffic, step: Step) -> Result<Shares> {

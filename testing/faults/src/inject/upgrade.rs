@@ -1,6 +1,7 @@
 //! The steps of an upgrade.
 
 use std::fs;
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
@@ -9,7 +10,9 @@ use rustix::process::Signal;
 use tonic::Code;
 
 use super::Active;
+use crate::check::archive::Point;
 use crate::cluster::name;
+use crate::load::counters::Counting;
 use crate::run::Run;
 use crate::schedule::{Binary, Fault, Kind, Meanwhile, Upgrade};
 
@@ -19,6 +22,7 @@ impl Run<'_> {
             Upgrade::Replace(member, binary) => self.replace(member, binary).await,
             Upgrade::Snapshot(member) => self.send_snapshot(member).await,
             Upgrade::Lead(member) => self.lead(member).await,
+            Upgrade::MarkBackup(binary) => self.mark_backup(binary).await,
             Upgrade::FinalizeEarly => self.finalize_early().await,
             Upgrade::Finalize => self.finalize().await,
             Upgrade::RollBackLate(member) => self.roll_back_late(member).await,
@@ -29,9 +33,32 @@ impl Run<'_> {
         self.terminate(member).await?;
         self.start_with(member, binary)?;
         self.wait_for_ack(member, self.load.now()).await?;
+
+        self.write_lasting_key(member).await?;
+        if binary == Binary::New {
+            let refuses =
+                async |run: &mut Self| Ok(run.load.refuses_increment(member).await?.then_some(()));
+            self.wait_for("the refusal of an increment", refuses).await?;
+        }
+
         let pid = self.cluster.process(member).pid().as_raw_pid();
         let program = fs::read_link(format!("/proc/{pid}/exe"))?;
         Ok(format!("{} serves with {}", name(member), program.display()))
+    }
+
+    async fn write_lasting_key(&mut self, member: usize) -> Result<()> {
+        let write =
+            async |run: &mut Self| Ok(run.load.write_lasting_key(member).await?.then_some(()));
+        self.wait_for(&format!("{} to store a key with a TTL", name(member)), write).await
+    }
+
+    async fn mark_backup(&mut self, binary: Binary) -> Result<String> {
+        let cluster = self.cluster.members[0].channel();
+        let point = Point::latest(self.program(binary), &self.cluster.directory, &cluster).await?;
+
+        let effect = format!("it restores {point}");
+        self.points.push(point);
+        Ok(effect)
     }
 
     async fn send_snapshot(&mut self, member: usize) -> Result<String> {
@@ -89,6 +116,11 @@ impl Run<'_> {
         let status = async |run: &mut Self| Ok(run.load.status(0).await);
         let old = self.wait_for("the status of n1", status).await?.quorate_cluster_version;
         self.wait_for_state(|state| state.contains("'quorate upgrade finalize'")).await?;
+        self.wait_for_services("a key to expire", |counts| counts.expired_keys).await?;
+
+        // An increment may succeed before the response to the request arrives.
+        self.load.counters.phase.set(Counting::Allowed);
+
         // The leader rejects the request while a member seems to be down.
         let finalize =
             async |run: &mut Self| Ok(run.load.finalize_upgrade().await.and_then(Result::ok));
@@ -99,8 +131,12 @@ impl Run<'_> {
                 Ok(run.load.status(member).await.filter(|it| it.quorate_cluster_version == new))
             };
             self.wait_for(&format!("{} to report {new}", name(member)), has_applied).await?;
+            self.write_lasting_key(member).await?;
         }
         self.wait_for_state(str::is_empty).await?;
+
+        // Each later brief key has a deadline.
+        self.wait_for_services("a key to expire", |counts| counts.expired_keys).await?;
         Ok(format!("the cluster version rose from {old} to {new}"))
     }
 
@@ -132,8 +168,11 @@ impl Run<'_> {
     }
 
     fn start_with(&mut self, member: usize, binary: Binary) -> Result<()> {
-        let path = &self.plan.binaries[usize::from(binary == Binary::New)];
-        self.cluster.members[member].server = Server::Quorate(path.clone());
+        self.cluster.members[member].server = Server::Quorate(self.program(binary).to_owned());
         self.cluster.start(member)
+    }
+
+    fn program(&self, binary: Binary) -> &Path {
+        &self.plan.binaries[usize::from(binary == Binary::New)]
     }
 }

@@ -26,6 +26,8 @@ pub(crate) struct History {
     pub(crate) observed: Vec<Observed>,
     /// The revisions that acknowledged writes created.
     pub(crate) acknowledged: BTreeSet<i64>,
+    /// The revisions that have changed a [side key](super::side).
+    pub(super) side_revisions: BTreeSet<i64>,
     /// The highest revision in a response.
     pub(super) revision: i64,
 }
@@ -86,6 +88,11 @@ impl History {
         }
     }
 
+    /// Returns true if the write that has created a revision is known.
+    pub(super) fn explains(&self, revision: i64) -> bool {
+        self.acknowledged.contains(&revision) || self.side_revisions.contains(&revision)
+    }
+
     /// Returns true if the watcher that stays at `member` has received `revision`.
     pub(crate) fn has_watched(&self, member: usize, revision: i64) -> bool {
         self.observed[member].stream.is_some_and(|stream| revision < self.streams[stream].next())
@@ -93,7 +100,7 @@ impl History {
 
     /// Checks the operations and the watches. Every revision must have been resolved.
     pub(crate) fn check(&mut self) -> Result<()> {
-        check::check(&mut self.operations, &self.streams)
+        check::check(&mut self.operations, &self.side_revisions, &self.streams)
     }
 
     /// Fails if a response could not be decoded.

@@ -4,10 +4,13 @@
 //! **Invariant:** no client compacts a revision before [`Load::resolve`] has passed it.
 
 mod api;
+pub(crate) mod counters;
 mod deliveries;
+mod expiries;
 pub(crate) mod history;
 pub(crate) mod members;
 pub(crate) mod services;
+mod side;
 mod topics;
 pub(crate) mod transfers;
 mod watch;
@@ -31,6 +34,7 @@ use tonic::transport::Channel;
 
 use self::api::Connection;
 pub(crate) use self::api::{Credentials, ROOT_PASSWORD};
+use self::counters::Counters;
 use self::history::{Ack, History};
 use self::services::{Services, Topics};
 use self::transfers::Transfers;
@@ -50,13 +54,16 @@ const ROAMING_WATCHERS: usize = 3;
 
 /// The state that all clients share.
 ///
-/// Further methods are in `services.rs`, `topics.rs`, `transfers.rs`, `deliveries.rs` and
-/// `members.rs`.
+/// Further methods are in `services.rs`, `topics.rs`, `transfers.rs`, `counters.rs`,
+/// `deliveries.rs`, `expiries.rs`, `side.rs` and `members.rs`.
 #[derive(Debug)]
 pub(crate) struct Load {
     pub(crate) history: RefCell<History>,
     pub(crate) services: Services,
     pub(crate) transfers: Transfers,
+    pub(crate) counters: Counters,
+    /// The number of keys whose TTL outlasts the run.
+    lasting_keys: Cell<u32>,
     /// The deliveries that stay in flight during an upgrade.
     held_deliveries: RefCell<Vec<u64>>,
     connections: Vec<Connection>,
@@ -83,6 +90,8 @@ impl Load {
             history: RefCell::new(History::new(connections.len())),
             services: Services::default(),
             transfers: Transfers::default(),
+            counters: Counters::default(),
+            lasting_keys: Cell::new(0),
             held_deliveries: RefCell::default(),
             connections,
             begun: Instant::now(),
@@ -129,6 +138,11 @@ impl Load {
         tasks.spawn_local(self.clone().use_deliveries());
     }
 
+    /// Adds the client whose keys expire to `tasks`.
+    pub(crate) fn start_brief_keys(self: &Rc<Self>, tasks: &mut JoinSet<()>) {
+        tasks.spawn_local(self.clone().use_brief_keys());
+    }
+
     pub(crate) const fn members(&self) -> usize {
         self.connections.len()
     }
@@ -169,17 +183,27 @@ impl Load {
     pub(crate) async fn resolve(&self, member: usize) -> Option<i64> {
         self.read(member, false).await?;
         let last = self.history.borrow().revision;
-        let is_unknown = |revision: &i64| !self.history.borrow().acknowledged.contains(revision);
+        let is_unknown = |revision: &i64| !self.history.borrow().explains(*revision);
         let unknown: Vec<_> = (self.resolved.get() + 1..=last).filter(is_unknown).collect();
-        let read = |at| Request::Range { first: 0, end: KEYS, at: Some(at), serializable: false };
         for batch in unknown.chunks(PENDING_MAX) {
-            let responses = join_all(batch.iter().map(|at| self.send(member, read(*at)))).await;
+            let responses = join_all(batch.iter().map(|at| self.read_revision(member, *at))).await;
             for (revision, response) in batch.iter().zip(responses) {
                 self.resolved.set(response.and(Some(*revision))?);
             }
         }
         self.resolved.set(last);
         Some(last)
+    }
+
+    /// Reads the keys at a revision. Unless it has set one of them, also reads the side keys.
+    async fn read_revision(&self, member: usize, revision: i64) -> Option<()> {
+        let read = Request::Range { first: 0, end: KEYS, at: Some(revision), serializable: false };
+        let Response::Range { pairs, .. } = self.send(member, read).await? else { return Some(()) };
+
+        if pairs.iter().any(|pair| pair.modified == revision) {
+            return Some(());
+        }
+        self.resolve_side_keys(member, revision).await
     }
 
     /// Returns true if [`Self::resolve`] has covered the revisions of all responses.

@@ -68,6 +68,7 @@ pub(crate) struct Services {
 pub(crate) struct Counts {
     pub(crate) lease_checks: u64,
     pub(crate) expired_leases: u64,
+    pub(crate) expired_keys: u64,
     pub(crate) messages: u64,
     pub(crate) users: u64,
     /// The number of times that all expiring messages were delivered.

@@ -221,7 +221,7 @@ impl Load {
     }
 
     /// Reads the keys `PREFIX/NUMBER`, and returns them by their numbers.
-    async fn numbered_keys(&self, prefix: &str) -> Result<BTreeMap<u32, KeyValue>> {
+    pub(super) async fn numbered_keys(&self, prefix: &str) -> Result<BTreeMap<u32, KeyValue>> {
         let request = RangeRequest {
             key: format!("{prefix}/").into(),
             range_end: format!("{prefix}0").into(),
@@ -272,7 +272,7 @@ fn put(key: String, value: String) -> RequestOp {
     RequestOp { request: Some(request_op::Request::RequestPut(request)) }
 }
 
-fn parse<T: FromStr>(bytes: &[u8]) -> Result<T> {
+pub(super) fn parse<T: FromStr>(bytes: &[u8]) -> Result<T> {
     api::number(bytes).with_context(|| format!("no client wrote '{}'", bytes.escape_ascii()))
 }
 
