@@ -114,7 +114,7 @@ fn hunt_each(root: &Path, chosen: &[Mutant], seeds: u64) -> anyhow::Result<Vec<O
         report(hunt_one(&copy, &hunter, mutant, NO_SWITCH, seeds))?;
     }
     if !upgrades.is_empty() {
-        let upgrade = Upgrade::new(&hunter)?;
+        let upgrade = Upgrade::new(root, &hunter)?;
         for mutant in &upgrades {
             report(upgrade.hunt(&copy, mutant, mutant.upgrade_failure().unwrap_or_default()))?;
         }

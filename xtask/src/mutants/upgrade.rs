@@ -1,6 +1,7 @@
 //! The mutants that only an upgrade of real members reveals.
 //!
-//! They change the feature `next-release`. The old binary is the same tree without that feature.
+//! They ignore the cluster version. The old binary is the last release with a lower one, which
+//! the fault tests build themselves.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -16,12 +17,11 @@ use super::process::Build;
 use super::report::{Outcome, Verdict};
 use crate::print;
 
-/// The binaries that all of these mutants share.
+/// The test that all of these mutants share.
 #[derive(Debug)]
 pub(super) struct Upgrade<'a> {
     hunter: &'a Hunter,
     faults: PathBuf,
-    old: PathBuf,
 }
 
 /// The reported failures of a run, and the logs of its members.
@@ -32,15 +32,14 @@ struct Failed {
 
 impl<'a> Upgrade<'a> {
     /// Builds the binaries, and checks that the upgrade passes without a mutant.
-    pub(super) fn new(hunter: &'a Hunter) -> Result<Self> {
+    pub(super) fn new(root: &Path, hunter: &'a Hunter) -> Result<Self> {
         print("building the test of an upgrade\n")?;
         let began = Instant::now();
-        let faults = build(hunter, &["--bin=quorate-faults"])?;
-        let built = build(hunter, &["--bin=quorate"])?;
-        // The next build replaces this file.
-        let old = built.with_extension("old");
-        std::fs::copy(built, &old).context("cannot save the old binary")?;
-        let upgrade = Self { hunter, faults, old };
+
+        // The program looks for the old release in the repository of its sources, and the copy is
+        // not a repository.
+        let faults = build(hunter, crate::cargo().current_dir(root), "quorate-faults")?;
+        let upgrade = Self { hunter, faults };
         let new = upgrade.build_new()?;
         print(&format!("built in {:.1} s\n", began.elapsed().as_secs_f32()))?;
 
@@ -73,16 +72,16 @@ impl<'a> Upgrade<'a> {
     }
 
     fn build_new(&self) -> Result<PathBuf> {
-        build(self.hunter, &["--bin=quorate", "--features=quorate/next-release"])
+        build(self.hunter, &mut self.hunter.cargo(&[]), "quorate")
     }
 
     /// Runs an upgrade without faults. Returns its failures, if it has any.
     fn run(&self, new: &Path) -> Result<Option<Failed>> {
         let mut faults = Command::new(&self.faults);
-        faults.args(["--upgrade", "--faults=0", "--members=3", "--json", "--binary"]);
+        faults.args(["--upgrade", "--faults=0", "--members=3", "--json"]);
         let runner = &self.hunter.runner;
         // A failed run keeps its files, which belong in the target directory.
-        faults.arg(&self.old).arg("--upgrade-to").arg(new).env("TMPDIR", &runner.folder);
+        faults.arg("--upgrade-to").arg(new).env("TMPDIR", &runner.folder);
         runner.run(&mut faults, None)?;
         let Ok(report) = serde_json::from_str::<Value>(&runner.stdout()?) else {
             bail!("the upgrade did not run: {}", runner.stderr()?.trim());
@@ -95,10 +94,10 @@ impl<'a> Upgrade<'a> {
     }
 }
 
-fn build(hunter: &Hunter, arguments: &[&str]) -> Result<PathBuf> {
+fn build(hunter: &Hunter, cargo: &mut Command, program: &str) -> Result<PathBuf> {
     // With the features of the whole workspace, the programs share their dependencies.
-    let mut cargo = hunter.cargo(&["build", "--workspace"]);
-    match hunter.runner.build(cargo.args(arguments))? {
+    cargo.args(["build", "--workspace", "--bin", program]);
+    match hunter.runner.build(cargo)? {
         Build::Programs(mut programs) => programs.pop().context("cargo reported no executable"),
         Build::Errors(errors) => {
             let first = errors.first().and_then(|error| error["rendered"].as_str());
