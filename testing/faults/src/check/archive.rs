@@ -82,7 +82,7 @@ impl Point {
         Ok(point)
     }
 
-    /// Fails unless the archive still restores this point, with its first program and with `newest`.
+    /// Fails unless the first program and `newest` both still restore this point from the archive.
     pub(crate) async fn check(&self, newest: &Path, directory: &Path) -> Result<()> {
         let revision = self.original.revision;
         let mut programs = vec![&*self.program, newest];
