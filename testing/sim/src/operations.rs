@@ -1,7 +1,7 @@
 //! Patterns for the groups of operations, with which a model names those that it does not handle.
 //!
 //! A model shares no logic with the server, so it does not use `Entry::subject`. With these
-//! patterns, its matches are still complete, and the compiler finds those that lack a new operation.
+//! patterns, its matches are still complete, so the compiler finds each one for a new operation.
 
 /// Matches the operations on leases.
 macro_rules! on_leases {
