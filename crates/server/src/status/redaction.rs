@@ -8,7 +8,7 @@ use axum::response::Response;
 use bytes::Bytes;
 use quorate_auth::Access;
 use quorate_node::internal::{EntryDetail, EntryKind};
-use quorate_state::{Entry, Operation, Principal};
+use quorate_state::{Entry, Principal, Subject};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -193,7 +193,7 @@ fn involves_users(detail: &EntryDetail) -> bool {
     }
 
     let Ok(entry) = Entry::decode(&detail.body) else { return false };
-    matches!(entry.principal, Principal::User(_)) || matches!(entry.operation, Operation::Auth(_))
+    matches!(entry.principal, Principal::User(_)) || matches!(entry.subject(), Subject::Users)
 }
 
 #[cfg(test)]
