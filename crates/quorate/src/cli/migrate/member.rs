@@ -85,7 +85,8 @@ fn restore_without_data(
     // Without the real members, any list that has this member serves the purpose.
     let only_this_member = format!("{name}=http://localhost:2380");
     let members = members.unwrap_or(&only_this_member);
-    let token = settings.initial_cluster_token.as_deref().unwrap_or("etcd-cluster");
+    let token =
+        settings.initial_cluster_token.as_deref().unwrap_or(Settings::CLUSTER_TOKEN_DEFAULT);
 
     match Cluster::parse(members, token) {
         Ok(cluster) => {

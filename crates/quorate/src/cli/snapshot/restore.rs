@@ -8,7 +8,7 @@ use clap::Args;
 use quorate_backup::continuous::{Point, Request, Restored};
 use quorate_backup::initial_cluster::Cluster;
 use quorate_backup::{Backup, Consent, RestoreOptions, Scratch};
-use quorate_config::Configuration;
+use quorate_config::{Configuration, Settings};
 use quorate_node::internal::Platform;
 use quorate_server::ServerConfig;
 
@@ -162,7 +162,8 @@ impl Restore {
     fn read_flags(&self) -> Result<RestoreOptions, Failure> {
         let name = self.name.clone().unwrap_or("default".to_owned());
         let members = self.initial_cluster.as_deref().unwrap_or("default=http://localhost:2380");
-        let token = self.initial_cluster_token.as_deref().unwrap_or("etcd-cluster");
+        let token =
+            self.initial_cluster_token.as_deref().unwrap_or(Settings::CLUSTER_TOKEN_DEFAULT);
 
         let cluster = Cluster::parse(members, token).map_err(Failure::new)?;
         let data_dir = self.data_dir.clone().unwrap_or_else(|| format!("{name}.quorate").into());
