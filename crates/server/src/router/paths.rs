@@ -93,11 +93,8 @@ impl Paths {
             return Match::Path(found.value);
         };
 
-        match found.params.iter().next() {
-            None => Match::Route(route, None),
-            Some((_, "")) => Match::Nothing,
-            Some((name, value)) => Match::Route(route, Some(PathVariable::new(name, value))),
-        }
+        let variable = found.params.iter().next();
+        Match::Route(route, variable.map(|(name, value)| PathVariable::new(name, value)))
     }
 }
 

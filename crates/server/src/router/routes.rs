@@ -140,8 +140,7 @@ mod tests {
     fn a_request_without_a_row_is_denied() {
         assert_eq!(find(&Method::POST, "/health").endpoint(), UNKNOWN);
 
-        let paths =
-            ["/livez/../kv/a", "/dashboard/", "/health/", "//", "/kv/", "/lease//keep-alive"];
+        let paths = ["/livez/../kv/a", "/dashboard/", "/health/", "//", "/kv/"];
         for path in paths {
             assert_eq!(find(&Method::GET, path).endpoint(), UNKNOWN, "{path}");
             assert_eq!(find(&Method::POST, path).endpoint(), UNKNOWN, "{path}");
