@@ -229,8 +229,10 @@ fn invalid_leases_are_rejected() {
     const TTL: usize = ID + 8;
     const USER: usize = ID + 24;
     const SECOND_ID: usize = USER + 1;
-    /// The varint for 2^34.
-    const INVALID_USER: &[u8] = &[0x80, 0x80, 0x80, 0x80, 0x40];
+    /// The varint for 2^35.
+    const INVALID_USER: &[u8] = &[0x80, 0x80, 0x80, 0x80, 0x80, 0x01];
+    /// The varint for 2^34, which announces a deadline, and the deadline 0.
+    const INVALID_DEADLINE: &[u8] = &[0x80, 0x80, 0x80, 0x80, 0x40, 0, 0, 0, 0, 0, 0, 0, 0];
 
     let mut fixture = Fixture::new();
     fixture.grant(1, 5).unwrap();
@@ -245,6 +247,7 @@ fn invalid_leases_are_rejected() {
         (TTL, &[0], "a time to live is out of range"),
         (TTL + 6, &[1], "a time to live is out of range"),
         (USER, INVALID_USER, "a lease has no valid user"),
+        (USER, INVALID_DEADLINE, "a deadline is out of range"),
         (SECOND_ID, &[3], "the lease of a key is missing"),
     ] {
         let damaged = [&intact[..offset], replacement, &intact[offset + 1..]].concat();
