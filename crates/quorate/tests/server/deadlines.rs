@@ -78,7 +78,7 @@ async fn an_election_neither_extends_nor_shortens_a_ttl() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn overdue_keys_end_after_an_outage() {
+async fn no_client_sees_an_overdue_key_after_an_outage() {
     for size in [1, 3] {
         let mut cluster = Cluster::start(size).await;
         write_keys(&cluster).await;
@@ -89,7 +89,6 @@ async fn overdue_keys_end_after_an_outage() {
         sleep(Duration::from_secs(100)).await;
         cluster.start_all().await;
 
-        sleep(Duration::from_millis(500)).await;
         check_keys(&cluster, false).await;
     }
 }

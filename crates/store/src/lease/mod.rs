@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::num::{NonZeroU32, NonZeroU64};
 use std::ops::Bound;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_proto::etcdserverpb::TxnRequest;
@@ -193,6 +194,11 @@ impl LeaseTable {
 
     pub(crate) fn get(&self, id: i64) -> Option<Lease> {
         self.leases.get(&id).copied()
+    }
+
+    pub(crate) fn first_deadline(&self) -> Option<Duration> {
+        let (deadline_ms, _) = self.by_deadline.first()?;
+        Some(Duration::from_millis(deadline_ms.get()))
     }
 
     /// Returns all leases, sorted by id.

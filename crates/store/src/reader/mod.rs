@@ -6,6 +6,7 @@ pub(crate) mod prefetch;
 
 use std::ops::Bound;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_proto::etcdserverpb::request_op::Request;
@@ -222,6 +223,11 @@ impl Reader {
     /// watcher.
     pub fn watch_lags(&self) -> Vec<Lag> {
         self.watches.lock().lags()
+    }
+
+    /// Returns the earliest deadline of any lease, as the cluster's time since 1970.
+    pub fn first_deadline(&self) -> Option<Duration> {
+        self.shared.read().leases.table.first_deadline()
     }
 
     /// Returns the ids of all leases, in ascending order.
