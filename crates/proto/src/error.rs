@@ -72,7 +72,7 @@ error_kinds! {
     FutureRevision: OutOfRange, "etcdserver: mvcc: required revision is a future revision";
     NotAnInteger: FailedPrecondition,
         "quorate: the key's value is not a decimal 64-bit integer, so nothing was added; set it \
-         to one such as 0, or delete it";
+         to one such as 0, without quotes, or delete it";
     Overflow: OutOfRange,
         "quorate: the sum does not fit into a signed 64-bit integer, so nothing was added; set \
          the key to a number that is closer to 0";

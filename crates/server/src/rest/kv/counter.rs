@@ -12,7 +12,8 @@ use crate::rest::lease::{LeaseId, Ttl};
 use crate::rest::request::parameters::query;
 use crate::rest::{Parsed, PathTail, Reply, request, response};
 
-const EXAMPLE: &str = r#"{"by":-5} with any signed 64-bit integer, or no body to add 1"#;
+const EXAMPLE: &str =
+    r#"{"by":-5} with any signed 64-bit integer, or no body to add 1; ttl is a query parameter"#;
 
 /// The query parameter of the request.
 #[derive(Deserialize)]
