@@ -19,9 +19,7 @@ const WITH_DEADLINE: [&str; 3] = ["rest", "grpc", "counter"];
 /// Attaches a key to a new lease, and returns the lease's id.
 async fn put_leased(cluster: &Cluster, key: &'static str, has_deadline: bool) -> i64 {
     let mut grant = tonic::Request::new(LeaseGrantRequest { id: 0, ttl: TTL });
-    if has_deadline {
-        grant.metadata_mut().insert("quorate-deadline", "true".parse().unwrap());
-    }
+    grant.metadata_mut().insert("quorate-deadline", has_deadline.to_string().parse().unwrap());
 
     let channel = cluster.members[0].channel();
     let lease = LeaseClient::new(channel.clone()).lease_grant(grant).await.unwrap().into_inner().id;

@@ -62,7 +62,8 @@ pub(super) async fn grant(
 ) -> Result<Response<LeaseGrantResponse>, Error> {
     let session = session::of(request.metadata().as_ref())?;
 
-    let response = if request.metadata().contains_key(DEADLINE) {
+    let has_deadline = request.metadata().get(DEADLINE).is_some_and(|value| value == "true");
+    let response = if has_deadline {
         leases::grant_with_deadline(call, session, request.into_inner()).await?
     } else {
         leases::grant(call, session, request.into_inner()).await?

@@ -91,7 +91,7 @@ struct Granted {
 
 /// Handles `POST /lease`.
 pub(crate) async fn grant(call: Call, request: Request) -> Reply {
-    let has_deadline = request.headers().contains_key(DEADLINE);
+    let has_deadline = request.headers().get(DEADLINE).is_some_and(|value| value == "true");
     let Parsed { session, body, .. } = Parsed::of(&call, request).await?;
     let NewLease { ttl: Ttl(ttl) } =
         parse(&call, body, |body| request::json(body, EXAMPLE)).await?;
