@@ -2,7 +2,7 @@
 //!
 //! | subject | code |
 //! |---|---|
-//! | `GET /status`, the status of this member | this file, `model`, `collect`, `topics`, `log_entries` and `redaction` |
+//! | `/status`, the status of this member | this file, `model`, `collect` and their helpers |
 //! | the reports of all members: `/cluster`, `/events` and `/figures` | `gather` |
 //! | the decision about a cluster's health | `verdict` |
 //! | the task that records events and figures | `recorder` |

@@ -12,7 +12,7 @@ use crate::common::Error;
 use crate::common::endpoints::Endpoint;
 use crate::member::{Call, LocalMember};
 
-/// The maximum size of the credentials in a header. It is small, because any client can make one wait.
+/// The maximum size of a header's credentials. It is small, because any client can make them wait.
 const LOGIN_BYTES_MAX: usize = 8 * 1024;
 
 /// The error for a failed login at a member whose state may be old.
