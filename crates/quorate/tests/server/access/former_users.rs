@@ -103,7 +103,9 @@ async fn prepare(world: &World, case: Case) {
         [_, "CreateTopic", ..] | [_, "PUT", "/topic", _] => {
             ("DeleteTopic", json!({"topic": "shop"}))
         }
-        [_, "POST", "/lock/{name}?lease=1", _] => ("DeleteRange", json!({"key": "shop/k"})),
+        [_, "POST", "/lock/{name}?lease=1" | "/increment/{key}?ttl=600", _] => {
+            ("DeleteRange", json!({"key": "shop/k"}))
+        }
         [_, "DELETE", "/lock/{name}?lease=1", _] => ("Put", json!({"key": "shop/1"})),
         _ => return,
     };
