@@ -143,7 +143,7 @@ owner! GET /message/{topic}?wait_ms=1
 owner POST /ack {"topic":"$","delivery":1}
 owner POST /executeCommand {"command":"SET $/k 1"}
 owner POST /executeCommand {"command":"GET $/k"}
-owner POST /executeCommand {"command":"INCR $/k"}
+owner POST /executeCommand {"command":"INCR $/count"}
 owner PUT /message {"topic":"$","message":2}
 owner POST /executeCommand {"command":"POP $"}
 user GET /topic?details=true
