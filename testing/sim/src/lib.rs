@@ -25,6 +25,7 @@ mod coordination;
 mod faults;
 #[cfg(feature = "server")]
 mod histories;
+#[cfg(feature = "server")]
 mod operations;
 mod runner;
 mod schedule;
