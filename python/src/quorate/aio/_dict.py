@@ -1,0 +1,158 @@
+"""The dictionary for asyncio."""
+
+from collections.abc import AsyncIterator, Iterable, Mapping
+from typing import Any, Literal, cast, overload
+
+from .._dict.store import NO_PAIRS, Entry, Store, Transaction, Ttl
+from .._queue.messages import Delivery, Send
+from .._queue.transactions import marks_jobs
+from ..codecs import Codec, named
+from ._base import ClusterUser, Endpoints
+from ._locks import Election, Lease, Lock
+from ._watch import Watch
+
+_Ttl = float | Lease | None
+
+
+class DistDict[V](ClusterUser):
+    """The asynchronous form of :class:`quorate.DistDict`, with methods instead of operators."""
+
+    @overload
+    def __init__(
+        self: DistDict[str], endpoints: Endpoints = ..., *, prefix: str = ...,
+        codec: Literal["text"] = ..., timeout: float = ...,
+    ) -> None: ...
+    @overload
+    def __init__(
+        self: DistDict[Any], endpoints: Endpoints = ..., *, prefix: str = ...,
+        codec: Literal["json"], timeout: float = ...,
+    ) -> None: ...
+    @overload
+    def __init__(
+        self: DistDict[bytes], endpoints: Endpoints = ..., *, prefix: str = ...,
+        codec: Literal["bytes"], timeout: float = ...,
+    ) -> None: ...
+    @overload
+    def __init__(
+        self, endpoints: Endpoints = ..., *, prefix: str = ..., codec: Codec[V],
+        timeout: float = ...,
+    ) -> None: ...
+
+    def __init__(
+        self, endpoints: Endpoints = None, *, prefix: str = "", codec: Any = "text",
+        timeout: float = 15.0,
+    ) -> None:
+        super().__init__(endpoints, timeout)
+        self._store: Store[V] = Store(self._client, prefix, named(codec))
+
+    async def leader(self) -> str | None:
+        return await self._cluster.leader()
+
+    def fenced(self, lock: Lock | Election) -> DistDict[V]:
+        view: DistDict[Any] = DistDict(self._cluster)
+        view._store = self._store.fenced(lock._core.fence())
+        return view
+
+    @overload
+    async def get(self, key: str, *, revision: int | None = ...) -> V | None: ...
+    @overload
+    async def get[T](self, key: str, default: V | T, *, revision: int | None = ...) -> V | T: ...
+    async def get(self, key: str, default: Any = None, *, revision: int | None = None) -> Any:
+        entry = await self.entry(key, revision=revision)
+        return default if entry is None else entry.value
+
+    async def entry(self, key: str, *, revision: int | None = None) -> Entry[V] | None:
+        return await self._store.entry(key, revision)
+
+    async def contains(self, key: str) -> bool:
+        """Returns whether a key exists."""
+        return await self._store.contains(key)
+
+    async def set(self, key: str, value: V, *, ttl: _Ttl = None, keep_ttl: bool = False) -> None:
+        await self._store.set(key, value, _ttl(ttl), keep_ttl)
+
+    async def increment(self, key: str, by: int = 1, *, ttl: float | None = None) -> int:
+        return await self._store.increment(key, by, _ttl(ttl))
+
+    async def delete(self, key: str) -> None:
+        """Removes a key, or raises :class:`KeyError`."""
+        await self._store.delete(key)
+
+    async def ttl(self, key: str) -> int | None:
+        return await self._store.ttl(key)
+
+    async def setdefault(self, key: str, default: V | None = None, *, ttl: _Ttl = None) -> V:
+        return await self._store.setdefault(key, cast(V, default), _ttl(ttl))
+
+    async def compare_and_set(
+        self, key: str, value: V, revision: int | None, *, ttl: _Ttl = None, keep_ttl: bool = False
+    ) -> int | None:
+        return await self._store.compare_and_set(key, value, revision, _ttl(ttl), keep_ttl)
+
+    @overload
+    async def pop(self, key: str, /) -> V: ...
+    @overload
+    async def pop[T](self, key: str, default: V | T, /) -> V | T: ...
+    async def pop(self, key: str, /, *default: Any) -> Any:
+        return await self._store.pop(key, *default)
+
+    async def popitem(self) -> tuple[str, V]:
+        return await self._store.popitem()
+
+    async def count(self, prefix: str = "") -> int:
+        return await self._store.count(prefix)
+
+    def __aiter__(self) -> AsyncIterator[str]:
+        return self.keys()
+
+    async def keys(self, prefix: str = "") -> AsyncIterator[str]:
+        listing = self._store.listing(prefix, values=False)
+        while listing.has_more:
+            for key in self._store.keys_of(await listing.next()):
+                yield key
+
+    async def items(self, prefix: str = "") -> AsyncIterator[tuple[str, V]]:
+        listing = self._store.listing(prefix)
+        while listing.has_more:
+            for pair in self._store.pairs_of(await listing.next()):
+                yield pair
+
+    def values(self, prefix: str = "") -> AsyncIterator[V]:
+        return (value async for _, value in self.items(prefix))
+
+    async def snapshot(
+        self, prefix: str = "", *, revision: int | None = None
+    ) -> tuple[dict[str, V], int]:
+        return await self._store.snapshot(prefix, revision)
+
+    async def update(self, other: Any = (), /, **pairs: V) -> None:
+        if isinstance(other, DistDict):
+            other, _ = await other.snapshot()
+        await self._store.update(other, pairs)
+
+    @marks_jobs
+    async def transact(
+        self,
+        *,
+        if_revisions: Mapping[str, int | None] = {},
+        if_values: Mapping[str, V] = {},
+        set: Mapping[str, V] = NO_PAIRS,
+        delete: Iterable[str] = (),
+        ack: Iterable[Delivery[Any]] = (),
+        send: Iterable[Send] = (),
+        ttl: _Ttl = None,
+        keep_ttl: bool = False,
+    ) -> int | None:
+        txn = Transaction(if_revisions, if_values, set, delete, ack, send, _ttl(ttl), keep_ttl)
+        return await self._store.transact(txn)
+
+    async def clear(self, *, prefix: str | None = None) -> None:
+        await self._store.clear(prefix)
+
+    def watch(self, prefix: str = "", *, since: int | None = None) -> Watch[V]:
+        """Returns a watch, which begins with ``await`` or ``async with``."""
+        return Watch(self._cluster, lambda: self._store.watch(prefix, since))
+
+
+def _ttl(ttl: _Ttl) -> Ttl:
+    return ttl._core if isinstance(ttl, Lease) else ttl
