@@ -237,6 +237,7 @@ class Queue[V]:
         backoff: tuple[float, float] = (1.0, 300.0),
         job_timeout: float | None = JOB_SECONDS,
         stop: Stop | None = None,
+        until_empty: bool = False,
     ) -> None:
         """Calls ``handler`` for each job, and extends its visibility timeout while it runs.
 
@@ -254,6 +255,8 @@ class Queue[V]:
         - ``backoff``: the first and the longest delay. It doubles with each delivery.
         - ``job_timeout``: the seconds after which a job fails and the worker ends, or ``None``.
         - ``stop``: an event. Once it is set, the running jobs finish, and the call returns.
+        - ``until_empty``: whether to return once the worker has no job and no message is waiting.
+          Delayed messages stay in the topic, including those of failed jobs.
 
         On the main thread, SIGINT and SIGTERM act like ``stop``, unless the program handles them
         itself. A second signal gives the running jobs back without a failure, and ends the process.
@@ -262,7 +265,7 @@ class Queue[V]:
         the others finish, and raises :class:`JobTimeout`. If the worker handles SIGTERM, it logs
         that error and ends the process with status 1 instead. Let a service manager restart it.
         """
-        options = Options(ack_within, concurrency, backoff, job_timeout, stop)
+        options = Options(ack_within, concurrency, backoff, job_timeout, stop, until_empty)
         with contextlib.closing(Threads(handler)) as threads:
             run(Worker(self._topic, threads, options).run())
 

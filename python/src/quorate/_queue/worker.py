@@ -84,6 +84,7 @@ class Options:
     backoff: tuple[float, float]
     job_timeout: float | None
     stop: Stop | None
+    until_empty: bool
 
     def __post_init__(self) -> None:
         if self.concurrency < 1:
@@ -224,7 +225,10 @@ class Worker[V]:
         take = Take(1, self._options.ack_within, is_shared=is_shared)
         try:
             await self._topic.open()
-            return self._topic.deliveries(await self._topic.poll(take, _POLL_SECONDS))
+            is_last_take = self._options.until_empty and len(self._busy) == 1
+            received = await self._topic.poll(take, 0.0 if is_last_take else _POLL_SECONDS)
+            self._has_ended |= is_last_take and not received
+            return self._topic.deliveries(received)
         except _OUTAGES as error:
             LOG.warning("cannot take a job from %r, and will retry: %s", self._topic.name, error)
 

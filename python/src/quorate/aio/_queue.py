@@ -150,6 +150,7 @@ class Queue[V](ClusterUser):
         backoff: tuple[float, float] = (1.0, 300.0),
         job_timeout: float | None = JOB_SECONDS,
         stop: Stop | None = None,
+        until_empty: bool = False,
     ) -> None:
         """Awaits ``handler`` for each job, in ``concurrency`` tasks.
 
@@ -160,7 +161,7 @@ class Queue[V](ClusterUser):
         ``asyncio.to_thread``. So the worker then raises :class:`quorate.JobTimeout` or ends the
         process, as :meth:`quorate.Queue.work` does.
         """
-        options = Options(ack_within, concurrency, backoff, job_timeout, stop)
+        options = Options(ack_within, concurrency, backoff, job_timeout, stop, until_empty)
         worker = Worker(self._topic, Tasks(handler), options)
 
         outer = WORKER.get()
