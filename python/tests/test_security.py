@@ -1,6 +1,7 @@
 """Tests of TLS and users against a real member."""
 
 import asyncio
+import pickle
 import queue
 import shutil
 import ssl
@@ -179,6 +180,20 @@ def test_new_connections_use_renewed_files(secured: Secured, tmp_path: Path) -> 
         (tmp_path / "client.key").write_text("incomplete")
         cluster.close()
         assert d["renewed"] == "v"
+
+
+def test_a_pickled_cluster_reads_its_files_at_the_first_call(
+    secured: Secured, tmp_path: Path
+) -> None:
+    folder = tmp_path / "certs"
+    shutil.copytree(secured.pki / "root", folder)
+    data = pickle.dumps(secured.connect(certs=folder, user="root", password="secret"))
+    folder.rename(tmp_path / "away")
+    with pickle.loads(data) as cluster:
+        with pytest.raises(ValueError, match="cannot load .*client.crt"):
+            DistDict(cluster)["pickled"] = "v"
+        (tmp_path / "away").rename(folder)
+        DistDict(cluster)["pickled"] = "v"
 
 
 def test_variables(secured: Secured, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -78,6 +78,10 @@ def path(*parts: str) -> str:
     return "".join("/" + quote(part, safe="", errors="surrogateescape") for part in parts)
 
 
+#: A client's endpoints, timeout, TLS files and login, from which another process can build its own.
+type Settings = tuple[list[str], float, Tls | None, Login]
+
+
 class Client:
     """The logic of both cluster classes."""
 
@@ -101,12 +105,15 @@ class Client:
             raise ValueError(f"timeout {timeout}: must be a positive number of seconds")
         self.timeout = timeout
         self.runtime = runtime
+        self._texts = texts
+        self._tls = tls
 
         if tls is None and any("https://" in text.lower() for text in texts):
             tls = Tls(None, None, None, None)
         self._endpoints = [Endpoint(runtime, text.strip(), tls, login) for text in texts]
         if tls and not any(endpoint.tls for endpoint in self._endpoints):
             raise ValueError("TLS is configured, but all endpoints have http://; use https://")
+        self._login = login
         self._sessions = Sessions()
         self._lock = threading.Lock()
         self._preferred: Endpoint | None = None
@@ -114,6 +121,10 @@ class Client:
 
     def __repr__(self) -> str:
         return f"Cluster({[endpoint.text for endpoint in self._endpoints]!r})"
+
+    def settings(self) -> Settings:
+        """Returns the arguments for a client with the same settings, and a session of its own."""
+        return self._texts, self.timeout, self._tls, self._login
 
     async def leader(self) -> str | None:
         """Returns the configured endpoint that reports being the leader, or ``None``."""

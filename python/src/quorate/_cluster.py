@@ -5,7 +5,7 @@ import weakref
 from collections.abc import Iterable
 from typing import Any
 
-from ._client import Answer, Client
+from ._client import Answer, Client, Settings
 from ._endpoint.security import File, Login, Tls
 from ._queue.messages import TopicStats
 from ._queue.topic import list_topics
@@ -32,6 +32,9 @@ class Cluster:
     - ``token``: a fixed token instead of a user.
 
     The defaults come from the same environment variables as for the command line.
+
+    A pickle or a copy has the settings, including the password or the token. It opens its own
+    connections, and ignores the environment of the process that loads it.
     """
 
     def __init__(
@@ -47,11 +50,22 @@ class Cluster:
         password: str | None = None,
         token: str | None = None,
     ) -> None:
-        self._runtime = BlockingRuntime()
         tls = Tls.configured(certs, cacert, cert, key)
         login = Login.configured(user, password, token)
+        self._open(endpoints, timeout, tls, login)
+
+    def _open(
+        self, endpoints: str | Iterable[str] | None, timeout: float, tls: Tls | None, login: Login
+    ) -> None:
+        self._runtime = BlockingRuntime()
         self._client = Client(self._runtime, endpoints, timeout, tls, login)
         _ALIVE.add(self._client)
+
+    def __getstate__(self) -> Settings:
+        return self._client.settings()
+
+    def __setstate__(self, settings: Settings) -> None:
+        self._open(*settings)
 
     def __repr__(self) -> str:
         return repr(self._client)

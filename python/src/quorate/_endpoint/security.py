@@ -28,11 +28,13 @@ class Tls:
         if (cert is None) != (key is None):
             raise ValueError("only one of cert and key is set; set both")
         self._files = [os.path.abspath(it) if it else None for it in (cacert, cert, key, crl)]
-        try:
-            self._loaded = self._version(), self._load()
-        except OSError as error:
-            names = ", ".join(filter(None, self._files))
-            raise ValueError(f"cannot load {names}: {error}") from error
+        self._loaded: tuple[object, ssl.SSLContext] | None = None
+        self.context()
+
+    def __getstate__(self) -> dict[str, object]:
+        # A copy reads the files at its first call, because an error while a process pool
+        # unpickles a task would break the pool.
+        return {"_files": self._files, "_loaded": None}
 
     @staticmethod
     def configured(
@@ -55,11 +57,14 @@ class Tls:
     def context(self) -> ssl.SSLContext:
         """Returns the settings in the latest files."""
         try:
-            if (version := self._version()) != self._loaded[0]:
+            version = self._version()
+            if self._loaded is None or self._loaded[0] != version:
                 self._loaded = version, self._load()
-        except (OSError, ValueError):
-            # During a renewal, the key may not match the certificate yet.
-            pass
+        except (OSError, ValueError) as error:
+            # During a renewal, the key may not match the certificate yet, so the old files stay.
+            if self._loaded is None:
+                names = ", ".join(filter(None, self._files))
+                raise ValueError(f"cannot load {names}: {error}") from error
         return self._loaded[1]
 
     def _version(self) -> object:
@@ -86,6 +91,10 @@ class Login:
     user: str | None
     password: str | None = field(repr=False)
     token: str | None = field(repr=False)
+
+    def __reduce__(self) -> tuple[type[Login], tuple[str | None, ...]]:
+        # A copy logs in by itself.
+        return Login, (self.user, self.password, self.token if self.user is None else None)
 
     @staticmethod
     def configured(user: str | None, password: str | None, token: str | None) -> Login:

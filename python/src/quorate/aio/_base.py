@@ -5,7 +5,7 @@ from collections.abc import Coroutine, Generator, Iterable
 from contextvars import ContextVar
 from typing import Any, Self
 
-from .._client import Client
+from .._client import Client, Settings
 from .._endpoint.security import File, Login, Tls
 from .._queue.messages import TopicStats
 from .._queue.topic import list_topics
@@ -107,11 +107,22 @@ class Cluster(Closable):
         password: str | None = None,
         token: str | None = None,
     ) -> None:
-        self._runtime = AsyncRuntime()
-        self._is_owner = True
         tls = Tls.configured(certs, cacert, cert, key)
         login = Login.configured(user, password, token)
+        self._open(endpoints, timeout, tls, login)
+
+    def _open(
+        self, endpoints: str | Iterable[str] | None, timeout: float, tls: Tls | None, login: Login
+    ) -> None:
+        self._runtime = AsyncRuntime()
+        self._is_owner = True
         self._client = Client(self._runtime, endpoints, timeout, tls, login)
+
+    def __getstate__(self) -> Settings:
+        return self._client.settings()
+
+    def __setstate__(self, settings: Settings) -> None:
+        self._open(*settings)
 
     async def leader(self) -> str | None:
         return await self._client.leader()
