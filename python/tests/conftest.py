@@ -6,6 +6,7 @@ from typing import Iterator
 import members as processes
 import pytest
 from model import Model, serving
+from packages import package, single  # noqa: F401
 
 from quorate import Cluster, DistDict
 

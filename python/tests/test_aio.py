@@ -284,7 +284,7 @@ async def test_a_transaction_creates_the_topic_of_an_unused_queue(
 async def test_a_cancelled_acquisition_leaves_no_claim(
     client: aio.Cluster, cluster: quorate.Cluster, prefix: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("quorate._locks.contender._WAIT_SECONDS", TIMEOUT)
+    monkeypatch.setattr("quorate._locks.waiter._WAIT_SECONDS", TIMEOUT)
     claims = quorate.DistDict(cluster, prefix=f"{prefix}lock/")
     first, second = (aio.Lock(client, f"{prefix}lock", ttl=HOUR) for _ in range(2))
     async with first:

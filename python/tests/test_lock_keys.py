@@ -163,7 +163,7 @@ def test_a_key_without_a_lease_is_an_error(members, cluster, d, name, call):
 
 
 def test_a_key_without_a_lease_is_an_error_once_it_is_the_oldest(cluster, d, name, monkeypatch):
-    monkeypatch.setattr("quorate._locks.contender._WAIT_SECONDS", 0.05)
+    monkeypatch.setattr("quorate._locks.waiter._WAIT_SECONDS", 0.05)
     leaders = Election(cluster, name).observe(TIMEOUT)
     with contextlib.closing(leaders), ThreadPoolExecutor() as pool:
         with Lock(cluster, name, ttl=HOUR, value="a"):

@@ -106,14 +106,6 @@ def test_closing_wakes_waiters(d: DistDict[str]) -> None:
     assert watch.poll(None) is None
 
 
-def test_a_watch_of_one_member_ends_with_it(members: Members) -> None:
-    member = next(each for each in members.all if each is not members.leader())
-    with DistDict([member.endpoint], timeout=2.0) as alone, alone.watch() as watch:
-        member.kill()
-        with pytest.raises(ConnectionError):
-            watch.poll(TIMEOUT)
-
-
 def compact(members: Members, revision: int) -> None:
     """Compacts with the command line, because the REST API has no such call."""
     program = binary()

@@ -33,13 +33,17 @@ class Acquisition:
         self._is_ending = False
         self._guard = client.runtime.spawn(self._guard_key, "quorate-lock")
 
-    async def end(self, is_checked: bool) -> bool:
-        """Releases the lock. If ``is_checked``, returns whether it was held until this call."""
-        has_lasted = self.lease.is_alive()
+    def stop(self) -> None:
+        """Stops watching the key. The caller must revoke the lease."""
         self._is_ending = True
         if self._changes is not None:
             self._changes.stop()
         self._guard.cancel()
+
+    async def end(self, is_checked: bool) -> bool:
+        """Releases the lock. If ``is_checked``, returns whether it was held until this call."""
+        has_lasted = self.lease.is_alive()
+        self.stop()
 
         # The watch may lag, so only a read proves that the key has lasted.
         try:
@@ -79,7 +83,9 @@ class Acquisition:
     async def _watch(self) -> bool:
         """Returns whether the key was deleted before the acquisition ended."""
         key = self.holder.key
-        self._changes = changes = WatchCore(self._client, "", key, BYTES, self._revision + 1)
+        since = self._revision + 1
+        # The start does not wait for an outage, because the lease may end meanwhile.
+        self._changes = changes = WatchCore(self._client, "", key, BYTES, since, timeout=0)
         try:
             await changes.begin()
             while self.lease.is_alive() and not self._is_ending:

@@ -4,23 +4,18 @@ Each acquisition has its own lease, and ends by revoking it. A delayed request t
 rejoin the queue, or release a later acquisition.
 """
 
-import contextlib
-import math
 import os
 import socket
 
 from .. import _pairs
-from .._client import Answer, Client, path
+from .._client import Client, path
+from .._outage import Outage
 from .._runtime import Deadline, Job, Work
-from .._watch import WatchCore
-from ..codecs import BYTES
 from ..errors import LockLost, Timeout
 from .acquisition import Acquisition
-from .holder import Holder, holder_of
-from .lease import LeaseCore
-
-#: The maximum time that one request waits for a lock.
-_WAIT_SECONDS = 5.0
+from .holder import Holder, read_holder
+from .observer import Observer
+from .waiter import Waiter
 
 
 class Contender:
@@ -31,7 +26,7 @@ class Contender:
             raise ValueError("a name must not be empty")
         self.name = _pairs.check_key(name)
         self._client = client
-        self._ttl = ttl
+        self._waiter = Waiter(client, self.name, ttl)
         # Callers that share this object take turns, even after a lease is lost.
         self._turn: object | None = None
         self._turn_ended = client.runtime.signal()
@@ -56,8 +51,7 @@ class Contender:
         return acquisition is None or await acquisition.lease.wait_lost(timeout)
 
     async def holder(self) -> Holder | None:
-        answer = await self._client.call("GET", path("lock", self.name), query={"encoding": "text"})
-        return None if answer.status == 404 else holder_of(answer)
+        return await read_holder(self._client, self.name)
 
     async def acquire(self, value: str | None, timeout: float | None) -> bool:
         if timeout is not None and timeout < 0:
@@ -72,34 +66,37 @@ class Contender:
         if not await self._turn_ended.wait(self._claim_turn, deadline.left()):
             return False
 
-        lease = None
         try:
-            lease = await LeaseCore.grant(self._client, self._ttl)
-            granted = await self._wait_in_queue(lease, body, deadline)
-            if granted is not None:
-                self._acquisition = Acquisition(self._client, self.name, lease, granted)
+            if held := await self._waiter.wait(body, deadline):
+                self._acquisition = Acquisition(self._client, self.name, *held)
+                self._waiter.on_acquired()
                 return True
         except Exception:
-            await self._withdraw(lease).result()
+            await self._withdraw().result()
             raise
         except GeneratorExit:
             raise
         except BaseException:
             # A cancelled call does not wait for its cleanup.
-            self._withdraw(lease)
+            self._withdraw()
             raise
 
-        await self._withdraw(lease).result()
+        await self._withdraw().result()
         return False
 
     async def enter(self, value: str | None, timeout: float | None) -> None:
-        if not await self.acquire(value, timeout):
-            raise Timeout(f"lock {self.name!r} was still busy after {timeout} s")
+        if await self.acquire(value, timeout):
+            return
+
+        if problem := self._waiter.problem:
+            raise Timeout(f"lock {self.name!r} was not acquired within {timeout} s: {problem}")
+        raise Timeout(f"lock {self.name!r} was still busy after {timeout} s")
 
     async def release(self, *, is_checked: bool = True) -> None:
         """Ends the acquisition. If ``is_checked``, a lost one raises :class:`LockLost`."""
         acquisition = self._current()
         self._acquisition = None
+        self._waiter.on_released(acquisition.lease)
         has_lasted = await self._leave(lambda: acquisition.end(is_checked)).result()
         if is_checked and not has_lasted:
             raise LockLost(f"lock {self.name!r} was lost; another client may have acquired it")
@@ -109,11 +106,18 @@ class Contender:
             await self.release(is_checked=False)
 
     async def campaign(self, value: str, timeout: float | None) -> bool:
+        deadline = Deadline(timeout)
         if self.is_held():
-            with contextlib.suppress(LockLost):
-                await self.proclaim(value)
+            outage = Outage(self._client, f"the leader of {self.name!r}")
+            if await outage.retry(lambda: self._try_proclaim(value), deadline):
                 return True
-        await self.resign()
+
+        # The wait revokes a lost lease, because only it can outlast an outage.
+        if (acquisition := self._acquisition) is not None:
+            self._acquisition = None
+            acquisition.stop()
+            self._waiter.on_released(acquisition.lease)
+            self._end_turn()
         return await self.acquire(value, timeout)
 
     async def proclaim(self, value: str) -> None:
@@ -130,9 +134,8 @@ class Contender:
         if answer.status != 200:
             raise answer.refusal()
 
-    async def observe(self) -> Observer:
-        changes = WatchCore(self._client, "", f"{self.name}/", BYTES, None)
-        return Observer(self, await changes.begin())
+    def observe(self) -> Observer:
+        return Observer(self._client, self.name)
 
     def _current(self) -> Acquisition:
         acquisition = self._acquisition
@@ -140,44 +143,35 @@ class Contender:
             raise RuntimeError(f"{self.name!r} is not held; call acquire or campaign first")
         return acquisition
 
+    async def _try_proclaim(self, value: str) -> bool:
+        """Changes the leader's value. Returns ``False`` if the leadership was lost."""
+        if not self.is_held():
+            return False
+        try:
+            await self.proclaim(value)
+        except LockLost:
+            return False
+        return True
+
+    def _end_turn(self) -> None:
+        self._turn = None
+        self._leaving = None
+        self._turn_ended.notify()
+
     def _claim_turn(self) -> bool:
         if self._turn is not None:
             return False
         self._turn = object()
         return True
 
-    async def _wait_in_queue(
-        self, lease: LeaseCore, body: dict[str, str], deadline: Deadline
-    ) -> Answer | None:
-        """Returns the response that grants the lock, or ``None`` at the deadline."""
-        # The first request does not wait, so that a blocked lock fails at once.
-        wait = 0.0
-        while True:
-            query = {"lease": lease.id, "wait_ms": str(math.ceil(1000 * wait)), "encoding": "text"}
-            answer = await self._client.call(
-                "POST", path("lock", self.name), query=query, body=body, waits=wait
-            )
-            if answer.status == 404 or not lease.is_alive():
-                raise LockLost(
-                    f"the lease ended or its key was deleted while it waited for {self.name!r}; "
-                    "try again"
-                )
-            if answer.status != 423:
-                return answer
-
-            # This read raises LockBlocked if the wait would never end.
-            await self.holder()
-            if deadline.left() <= 0:
-                return None
-            wait = max(0.0, min(deadline.left(), _WAIT_SECONDS))
-
-    def _withdraw(self, lease: LeaseCore | None) -> Job[bool]:
+    def _withdraw(self) -> Job[bool]:
         """Leaves the queue, and ends the turn."""
 
-        async def revoke() -> bool:
-            return lease is not None and await lease.revoke()
+        async def withdraw() -> bool:
+            await self._waiter.withdraw()
+            return False
 
-        return self._leave(revoke)
+        return self._leave(withdraw)
 
     def _leave(self, end: Work[bool]) -> Job[bool]:
         """Ends the turn after ``end``, and returns its result."""
@@ -189,37 +183,19 @@ class Contender:
             finally:
                 # A repeated cleanup must not end the next turn.
                 if self._turn is turn:
-                    self._turn = None
-                    self._leaving = None
-                    self._turn_ended.notify()
+                    self._end_turn()
 
         self._leaving = job = self._client.runtime.clean_up(leave)
         return job
 
 
-class Observer:
-    """The leaders of an election."""
-
-    def __init__(self, contender: Contender, changes: WatchCore[bytes]) -> None:
-        self.changes = changes
-        self.leader: Holder | None = None
-        self._contender = contender
-        self._has_begun = False
-
-    async def advance(self, timeout: float | None) -> bool:
-        """Reads the first or the next :attr:`leader`. Returns ``False`` after ``timeout``."""
-        if not self._has_begun:
-            self.leader = await self._contender.holder()
-            self._has_begun = True
-            return True
-
-        while (change := await self.changes.poll(timeout)) is not None:
-            previous = self.leader
-            if previous is None or change.key == previous.key:
-                self.leader = await self._contender.holder()
-                if self.leader != previous:
-                    return True
-        return False
+def endpoints_and_name[E](first: E, name: str | None, kind: str) -> tuple[E | None, str]:
+    """Interprets the arguments of a lock or an election. A single one is the name."""
+    if name is not None:
+        return first, name
+    if not isinstance(first, str):
+        raise TypeError(f'the name is missing; use {kind}("report") or {kind}(endpoints, "report")')
+    return None, first
 
 
 def _claim_body(value: str) -> dict[str, str]:

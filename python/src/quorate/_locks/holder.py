@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 
 from .. import _pairs
-from .._client import Answer
+from .._client import Answer, Client, path
 from ..errors import LockBlocked
 
 
@@ -15,6 +15,13 @@ class Holder:
     value: str
     #: The fencing token, which increases with each holder.
     token: int
+
+
+async def read_holder(client: Client, name: str, timeout: float | None = None) -> Holder | None:
+    """Returns the current holder, or ``None`` if the lock is free."""
+    query = {"encoding": "text"}
+    answer = await client.call("GET", path("lock", name), query=query, timeout=timeout)
+    return None if answer.status == 404 else holder_of(answer)
 
 
 def holder_of(answer: Answer) -> Holder:

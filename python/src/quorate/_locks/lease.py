@@ -10,6 +10,7 @@ import time
 
 from .._client import Answer, Client, path
 from .._cluster import Endpoints, connect
+from .._local import Local
 from .._runtime import Deadline, whole_seconds
 from .._runtime.blocking import run
 from ..errors import QuorateError
@@ -20,7 +21,7 @@ _INTERVAL = 1 / 3
 _ATTEMPT = 1 / 6
 
 
-class Lease:
+class Lease(Local):
     """A lease that lasts until it is revoked, or until its keep-alives fail for ``ttl`` seconds.
 
     >>> with Lease(members, ttl=10) as lease:  # doctest: +SKIP
@@ -68,15 +69,18 @@ class LeaseCore:
     def __init__(self, client: Client, granted: Answer) -> None:
         self.id: str = granted.body["lease"]
         self.ttl: int = granted.body["ttl"]
+        #: True once a member has answered a revocation.
+        self.is_deleted = False
         self._client = client
         self._lock = threading.RLock()
         self._ended = client.runtime.signal()
+        self._renewed_at: float = granted.sent_at
         self._expires_at: float = granted.sent_at + self.ttl
         self._keeper = client.runtime.spawn(self._keep_alive, "quorate-lease")
 
     @staticmethod
-    async def grant(client: Client, ttl: float) -> LeaseCore:
-        return LeaseCore(client, await grant_lease(client, ttl))
+    async def grant(client: Client, ttl: float, timeout: float | None = None) -> LeaseCore:
+        return LeaseCore(client, await grant_lease(client, ttl, timeout=timeout))
 
     def is_alive(self) -> bool:
         return self._left() > 0
@@ -88,19 +92,28 @@ class LeaseCore:
             await self._ended.wait(lambda: not self.is_alive(), seconds)
         return not self.is_alive()
 
+    def has_run_out(self) -> bool:
+        """Returns whether a whole time to live has passed without a successful keep-alive."""
+        return self._renewed_at + self.ttl <= time.monotonic()
+
     async def revoke(self) -> bool:
         was_alive = self.is_alive()
+        try:
+            has_existed = await self.delete(min(self.ttl, self._client.timeout))
+        except QuorateError:
+            return was_alive
+        return was_alive and has_existed
+
+    async def delete(self, timeout: float) -> bool:
+        """Revokes the lease, or raises the reason. Returns whether the cluster still had it."""
         self._end()
         self._keeper.cancel()
 
+        # Without a session, the retry of a successful request would return 404.
         target = path("lease", self.id)
-        timeout = min(self.ttl, self._client.timeout)
-        try:
-            # Without a session, the retry of a successful request would return 404.
-            answer = await self._client.call("DELETE", target, changes=True, timeout=timeout)
-        except QuorateError:
-            return was_alive
-        return was_alive and answer.status != 404
+        answer = await self._client.call("DELETE", target, changes=True, timeout=timeout)
+        self.is_deleted = True
+        return answer.status != 404
 
     def _left(self) -> float:
         with self._lock:
@@ -127,18 +140,22 @@ class LeaseCore:
                 with self._lock:
                     if answer.status != 200 or not self.is_alive():
                         break
+                    self._renewed_at = answer.sent_at
                     self._expires_at = answer.sent_at + self.ttl
 
 
-async def grant_lease(client: Client, ttl: float, *, has_deadline: bool = False) -> Answer:
+async def grant_lease(
+    client: Client, ttl: float, *, has_deadline: bool = False, timeout: float | None = None
+) -> Answer:
     """Grants a lease, without keeping it alive. No election extends a lease with a deadline."""
     ttl = ttl_seconds(ttl)
+    body = {"ttl": ttl}
     headers = {"quorate-deadline": "true"} if has_deadline else {}
 
     # In a session, a retry could return a lease that has almost expired. Without one, each
     # attempt grants a new lease, and unused leases expire.
     answer = await client.call(
-        "POST", "/lease", body={"ttl": ttl}, headers=headers, attempt_timeout=ttl / 2
+        "POST", "/lease", body=body, headers=headers, timeout=timeout, attempt_timeout=ttl / 2
     )
     if answer.status != 200:
         raise answer.refusal()

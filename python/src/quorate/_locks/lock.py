@@ -3,15 +3,19 @@
 from collections.abc import Generator
 
 from .._cluster import Endpoints, connect
+from .._local import Local
 from .._runtime.blocking import run
-from .contender import Contender
+from .contender import Contender, endpoints_and_name
 from .holder import Holder
 
 
-class _Contender:
+class _Contender(Local):
     """The common part of a lock and an election."""
 
-    def __init__(self, endpoints: Endpoints, name: str, *, ttl: float = 10) -> None:
+    def __init__(
+        self, endpoints: Endpoints = None, name: str | None = None, *, ttl: float = 10
+    ) -> None:
+        endpoints, name = endpoints_and_name(endpoints, name, type(self).__name__)
         self._cluster = connect(endpoints)
         self._core = Contender(self._cluster._client, name, ttl)
 
@@ -31,22 +35,25 @@ class _Contender:
 class Lock(_Contender):
     """A fair lock across processes and machines. It is thread-safe and not reentrant.
 
-    >>> with Lock(members, "backup") as lock:  # doctest: +SKIP
+    >>> with Lock("backup") as lock:  # doctest: +SKIP
     ...     d.fenced(lock)["last"] = "Monday"
 
+    - ``endpoints``: the members or a :class:`Cluster`, as in ``Lock(members, "backup")``. The
+      default is ``QUORATE_ENDPOINTS``. A single argument is the name.
     - ``ttl``: the seconds after which a crashed or disconnected holder loses the lock.
     - ``timeout``: the default limit on waiting for other holders. ``with`` then raises
       :class:`Timeout`.
     - ``value``: a description of this client, which :meth:`holder` shows to others. By default, it
       names the host and the process.
 
+    A waiter survives an outage. If its lease ends meanwhile, it joins the end of the queue.
     If a key without a lease blocks the lock, acquiring it raises :class:`LockBlocked`.
     """
 
     def __init__(
         self,
-        endpoints: Endpoints,
-        name: str,
+        endpoints: Endpoints = None,
+        name: str | None = None,
         *,
         ttl: float = 10,
         timeout: float | None = None,
@@ -88,7 +95,7 @@ class Lock(_Contender):
 class Election(_Contender):
     """A candidate or an observer of an election. The end of a ``with`` block resigns.
 
-    >>> with Election(members, "scheduler") as election:  # doctest: +SKIP
+    >>> with Election("scheduler") as election:  # doctest: +SKIP
     ...     election.campaign("10.0.0.7:80")
     ...     while not election.wait_lost(1.0): ...
 
@@ -105,7 +112,7 @@ class Election(_Contender):
     def campaign(self, value: str, timeout: float | None = None) -> bool:
         """Waits for the leadership. After ``timeout`` seconds, withdraws and returns ``False``.
 
-        If this candidate already leads, only its value changes.
+        The wait survives an outage. If this candidate already leads, only its value changes.
         """
         return run(self._core.campaign(value, timeout))
 
@@ -128,11 +135,11 @@ class Election(_Contender):
     def observe(self, timeout: float | None = None) -> Generator[Holder | None]:
         """Yields the result of :meth:`leader` now, and again after it changes.
 
-        The iteration ends if no candidate changes for ``timeout`` seconds.
+        The iteration survives an outage. It ends if no candidate changes for ``timeout`` seconds.
         """
-        observer = run(self._core.observe())
+        observer = self._core.observe()
         try:
             while run(observer.advance(timeout)):
                 yield observer.leader
         finally:
-            run(observer.changes.close())
+            run(observer.close())

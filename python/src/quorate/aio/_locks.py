@@ -2,13 +2,14 @@
 
 from collections.abc import AsyncGenerator
 
-from .._locks.contender import Contender
+from .._local import Local
+from .._locks.contender import Contender, endpoints_and_name
 from .._locks.holder import Holder
 from .._locks.lease import LeaseCore
 from ._base import ClusterUser, Endpoints, Opened
 
 
-class Lease(Opened[LeaseCore]):
+class Lease(Local, Opened[LeaseCore]):
     """The asynchronous form of :class:`quorate.Lease`. ``close`` revokes it."""
 
     def __init__(self, endpoints: Endpoints = None, *, ttl: float = 10) -> None:
@@ -36,10 +37,13 @@ class Lease(Opened[LeaseCore]):
             await self.revoke()
 
 
-class _Contender(ClusterUser):
+class _Contender(Local, ClusterUser):
     """The common part of a lock and an election. ``close`` ends the acquisition."""
 
-    def __init__(self, endpoints: Endpoints, name: str, *, ttl: float = 10) -> None:
+    def __init__(
+        self, endpoints: Endpoints = None, name: str | None = None, *, ttl: float = 10
+    ) -> None:
+        endpoints, name = endpoints_and_name(endpoints, name, type(self).__name__)
         super().__init__(endpoints)
         self._core = Contender(self._client, name, ttl)
 
@@ -59,8 +63,8 @@ class Lock(_Contender):
 
     def __init__(
         self,
-        endpoints: Endpoints,
-        name: str,
+        endpoints: Endpoints = None,
+        name: str | None = None,
         *,
         ttl: float = 10,
         timeout: float | None = None,
@@ -115,9 +119,9 @@ class Election(_Contender):
         return await self._core.holder()
 
     async def observe(self, timeout: float | None = None) -> AsyncGenerator[Holder | None]:
-        observer = await self._wait(self._core.observe())
+        observer = self._core.observe()
         try:
             while await self._wait(observer.advance(timeout)):
                 yield observer.leader
         finally:
-            observer.changes.stop()
+            observer.stop()
