@@ -5,13 +5,6 @@
 >>> d["a"] = "b"  # doctest: +SKIP
 """
 
-from ._cluster import Cluster
-from ._dict import DistDict
-from ._dict.store import Entry
-from ._locks import Election, Holder, Lease, Lock
-from ._queue.blocking import Queue
-from ._queue.messages import Delivery, Message, Send, TopicSettings, TopicStats
-from ._watch import Change, Watch
 from .codecs import Codec
 from .errors import (
     AccessDenied,
@@ -33,6 +26,13 @@ from .errors import (
     TopicNotFound,
     Unavailable,
 )
+lazy from ._cluster import Cluster
+lazy from ._dict import DistDict
+lazy from ._dict.store import Entry
+lazy from ._locks import Election, Holder, Lease, Lock
+lazy from ._queue.blocking import Queue
+lazy from ._queue.messages import Delivery, Message, Send, TopicSettings, TopicStats
+lazy from ._watch import Change, Watch
 
 __version__ = "0.5.0"
 
