@@ -6,7 +6,7 @@ import collections
 import pytest
 from members import TIMEOUT, Members
 
-from quorate import DistDict, Queue, aio
+from quorate import DistDict, Entry, Queue, aio
 
 Record = collections.namedtuple("Record", "file user")
 
@@ -46,6 +46,35 @@ MISTAKES = {
     "deletion_of_a_string": (lambda d, q: d.transact(delete="key"), "collection"),
     "send_of_a_plain_message": (lambda d, q: d.transact(send={"file": "a"}), "Queue.message"),
     "peek_of_an_unknown_state": (lambda d, q: q.peek(state="failed"), "not a state"),
+    "comparison_with_revision_zero": (lambda d, q: d.compare_and_set("a", 1, 0), "pass None"),
+    "comparison_with_an_entry": (lambda d, q: d.compare_and_set("a", 1, Entry(1, 7)), "entry.rev"),
+    "comparison_with_a_value": (lambda d, q: d.compare_and_set("a", 1, "old"), "'revision'"),
+    "condition_with_a_value": (lambda d, q: d.transact(if_revisions={"a": "1"}), "'if_revisions'"),
+    "transaction_of_a_list": (lambda d, q: d.transact(set=[("a", 1)]), "'set' must be a mapping"),
+    "send_of_one_message": (lambda d, q: d.transact(send=q.message(1)), "'send'"),
+    "read_at_a_float": (lambda d, q: d.get("a", revision=1.5), "'revision'"),
+    "set_with_a_ttl_of_zero": (lambda d, q: d.set("a", 1, ttl=0), "'ttl' must be at least 1"),
+    "set_with_an_endless_ttl": (lambda d, q: d.set("a", 1, ttl=1e12), "'ttl' must be at most"),
+    "set_of_a_huge_key": (lambda d, q: d.set("a" * 70_000, 1), "key is too long"),
+    "fence_of_a_name": (lambda d, q: d.fenced("report"), "'lock'"),
+    "get_many_of_a_string": (lambda d, q: d.get_many("key"), "collection"),
+    "get_many_of_numbers": (lambda d, q: d.get_many([7]), "must be a str"),
+    "update_of_a_key_named_atomic": (lambda d, q: d.update(atomic=False), "key of that name"),
+    "update_with_a_text_for_atomic": (lambda d, q: d.update({"a": 1}, atomic="no"), "'atomic'"),
+    "update_in_parts_with_a_ttl": (lambda d, q: d.update({"a": 1}, atomic=False, ttl=9), "'ttl'"),
+    "update_in_parts_of_one_pair": (lambda d, q: d.update(("id", "42"), atomic=False), "pairs"),
+    "put_many_in_parts_of_a_dict": (lambda d, q: q.put_many({"a": 1}, atomic=False), "use put"),
+    "put_many_of_a_number": (lambda d, q: q.put_many(7), "use put"),
+    "put_many_with_a_text_for_atomic": (lambda d, q: q.put_many([1], atomic="no"), "'atomic'"),
+    "take_of_a_fraction": (lambda d, q: q.take_many(1.5, ack_within=1), "'count'"),
+    "ack_of_a_message": (lambda d, q: q.ack({"file": "a"}), "Delivery"),
+    "ack_many_of_a_number": (lambda d, q: q.ack_many(7), "'deliveries'"),
+    "negative_deliveries": (lambda d, q: q.configure(max_deliveries=-1), "'max_deliveries'"),
+    "size_as_a_float": (lambda d, q: q.configure(max_bytes=1e6), "'max_bytes'"),
+    "flag_as_a_text": (lambda d, q: q.configure(discard_dead="no"), "'discard_dead'"),
+    "purge_of_a_negative_id": (lambda d, q: q.purge(ids=[-1]), "'ids'"),
+    "peek_after_a_negative_id": (lambda d, q: q.peek(all_states=True, after_id=-1), "'after_id'"),
+    "peek_of_two_selections": (lambda d, q: q.peek(state="dead", all_states=True), "one of them"),
 }
 
 

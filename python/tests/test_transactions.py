@@ -33,8 +33,8 @@ def test_invalid_transactions_change_nothing(d: DistDict[str]) -> None:
         d.transact(set={"a": "1"}, delete=["a"])
     with pytest.raises(Refused, match="too many operations"):
         d.transact(set={str(number): "" for number in range(129)})
-    for size, cause in (1_700_000, "large"), (2_500_000, "the body exceeds the limit"):
-        with pytest.raises(Refused, match=cause):
+    for size in 1_700_000, 2_500_000:
+        with pytest.raises(Refused, match="too large"):
             d.transact(set={"a": "x" * size})
     with pytest.raises(TypeError):
         d.transact(delete="ab")

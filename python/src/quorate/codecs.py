@@ -37,13 +37,28 @@ class Codec[V]:
     dump: Callable[[V], bytes]
     load: Callable[[bytes], V]
 
-    def read(self, stored: bytes) -> V:
-        """Calls :attr:`load`, and raises :class:`CodecError` if decoding fails."""
+    def __reduce__(self) -> tuple[Any, ...]:
+        # A built-in codec is recognized by its identity, which a copy must keep.
+        for name, codec in _NAMED.items():
+            if codec is self:
+                return named, (name,)
+        return object.__new__, (type(self),), vars(self)
+
+    def read(self, stored: bytes, key: str | None = None) -> V:
+        """Calls :attr:`load`, and raises a :class:`CodecError` that names ``key`` if it fails."""
         try:
             return self.load(stored)
         except (ValueError, TypeError, KeyError, IndexError) as error:
-            text = f"cannot decode the value: {error}; choose the codec it was written with"
-            raise CodecError(text, data=stored) from error
+            value = "the value" if key is None else f"the value of {key!r}"
+            text = f"cannot decode {value}: {error}; choose the codec it was written with"
+            raise CodecError(text, data=stored, key=key) from error
+
+    def write(self, value: V) -> bytes:
+        """Calls :attr:`dump`, and raises :class:`TypeError` unless the result is bytes."""
+        data = self.dump(value)
+        if not isinstance(data, (bytes, bytearray, memoryview)):
+            raise TypeError(f"the codec's 'dump' must return bytes, not {type(data).__name__}")
+        return bytes(data)
 
 
 def _dump_text(value: str) -> bytes:
@@ -55,8 +70,7 @@ def _dump_text(value: str) -> bytes:
 
 
 def _dump_json(value: Any) -> bytes:
-    # NaN and infinity are invalid JSON, which other clients could not read.
-    return json.dumps(value, ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode()
+    return _ENCODER.encode(value).encode()
 
 
 def _dump_json_or_text(value: Any) -> bytes:
@@ -66,9 +80,10 @@ def _dump_json_or_text(value: Any) -> bytes:
 
 
 def _may_be_json(text: str) -> bool:
+    if not _begins_like_json(text):
+        return False
     try:
-        # Python refuses to convert very long integers, although they are valid.
-        json.loads(text, parse_constant=_refuse_constant, parse_int=str)
+        _VALIDATOR.decode(text)
     except json.JSONDecodeError:
         return False
     except RecursionError:
@@ -76,10 +91,17 @@ def _may_be_json(text: str) -> bool:
     return True
 
 
+def _begins_like_json(text: str) -> bool:
+    """Rules out most plain text, for which the parser's exception would be slow."""
+    return text[:1] in '{["-0123456789tfn \t\r\n'
+
+
 def _load_json(data: bytes) -> Any:
     text = data.decode()
+    if not _begins_like_json(text):
+        return text
     try:
-        return json.loads(text, parse_constant=_refuse_constant)
+        return _DECODER.decode(text)
     except RecursionError:
         raise ValueError("the JSON is nested too deeply") from None
     except ValueError:
@@ -98,6 +120,13 @@ def _dump_bytes(value: bytes) -> bytes:
     return bytes(value)
 
 
+# With options, the functions of `json` would build one of these objects in each call.
+#: NaN and infinity are invalid JSON, which other clients could not read.
+_ENCODER = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":"))
+_DECODER = json.JSONDecoder(parse_constant=_refuse_constant)
+#: Python refuses to convert very long integers, although they are valid.
+_VALIDATOR = json.JSONDecoder(parse_constant=_refuse_constant, parse_int=str)
+
 TEXT: Codec[str] = Codec(_dump_text, bytes.decode)
 JSON: Codec[Any] = Codec(_dump_json_or_text, _load_json)
 #: The form of ``"json"`` for messages. Strings keep their quotes, so any JSON parser reads them.
@@ -113,7 +142,7 @@ def named(codec: str | Codec[Any]) -> Codec[Any]:
         return codec
     try:
         return _NAMED[codec]
-    except KeyError:
+    except KeyError, TypeError:
         raise ValueError(
             f"unknown codec {codec!r}; use {', '.join(_NAMED)}, or a Codec"
         ) from None

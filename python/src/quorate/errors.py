@@ -5,10 +5,25 @@ failures raise a :class:`QuorateError`.
 """
 
 import queue
+from typing import Any
 
 
 class QuorateError(Exception):
-    """The base class of cluster and connection errors."""
+    """The base class of cluster and connection errors.
+
+    After a call with ``atomic=False``, ``stored`` is the number of items that it has stored. The
+    error's type then describes only the write that failed.
+    """
+
+    stored: int | None = None
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        # The default calls the constructor without its keywords, which would break a process pool.
+        return _blank, (type(self),), {**vars(self), "args": self.args}
+
+
+def _blank(kind: type[QuorateError]) -> QuorateError:
+    return kind.__new__(kind)
 
 
 class Unavailable(QuorateError, ConnectionError):
@@ -95,11 +110,15 @@ class LockBlocked(QuorateError):
 
 
 class CodecError(QuorateError, ValueError):
-    """The codec cannot decode a stored value or a message. ``data`` has its bytes."""
+    """The codec cannot decode a stored value or a message.
 
-    def __init__(self, text: str, *, data: bytes | None = None) -> None:
+    ``data`` has its bytes, and ``key`` is the key of a value, without the dictionary's prefix.
+    """
+
+    def __init__(self, text: str, *, data: bytes | None = None, key: str | None = None) -> None:
         super().__init__(text)
         self.data = data
+        self.key = key
 
 
 class TopicNotFound(QuorateError, LookupError):

@@ -1,23 +1,26 @@
 """A dictionary stored in a cluster."""
 
-from collections.abc import Iterable, Iterator, Mapping, MutableMapping
-from typing import Any, Literal, cast, overload
+from collections.abc import AsyncIterable, Iterable, Iterator, Mapping, MutableMapping
+from typing import Any, Literal, Never, Self, cast, overload
 
 from .._cluster import Cluster, Endpoints, connect
-from .._locks import Election, Lease, Lock
-from .._queue.messages import Delivery, Send
 from .._queue.transactions import marks_jobs
 from .._runtime.blocking import run
-from .._watch import Watch
 from ..codecs import Codec, named
-from .store import NO_PAIRS, RAISE, Entry, Store, Transaction, Ttl
-from .views import Items, Keys, Values
+from .store import NO_PAIRS, RAISE, Entry, Span, Store, Transaction, Ttl, fence_of, ttl_of
+
+# A program that only reads and writes single keys needs none of these modules.
+lazy from .._handles import restore, state_of
+lazy from .._locks import Election, Lease, Lock
+lazy from .._queue.messages import Delivery, Send
+lazy from .._watch import Watch
+lazy from .views import Items, Keys, Values
 
 #: The lifetime of a key: whole seconds, a lease, or no limit.
-_Ttl = float | Lease | None
+type _Ttl = float | Lease | None
 
 
-class DistDict[V](MutableMapping[str, V]):
+class DistDict[V = Any, Missing = Never](MutableMapping[str, V]):
     """A replicated, durable and consistent dictionary.
 
     >>> d = DistDict(["127.0.0.1:2379", "127.0.0.1:22379", "127.0.0.1:32379"])  # doctest: +SKIP
@@ -34,7 +37,10 @@ class DistDict[V](MutableMapping[str, V]):
     - ``codec``: the value encoding: ``"text"``, ``"json"``, ``"bytes"`` or a :class:`Codec`.
     - ``missing``: the result of ``d[key]`` for a missing key, instead of a ``KeyError``.
 
-    This class is thread-safe.
+    The type arguments are those of the values and of ``missing``, as in
+    ``DistDict[int, None](codec="json", missing=None)``.
+
+    This class is thread-safe. It can be pickled for another process, which then uses the same keys.
     """
 
     @overload
@@ -44,17 +50,16 @@ class DistDict[V](MutableMapping[str, V]):
         *,
         prefix: str = ...,
         codec: Literal["text"] = ...,
-        missing: object = ...,
         timeout: float = ...,
     ) -> None: ...
     @overload
-    def __init__(
-        self: DistDict[Any],
+    def __init__[T](
+        self: DistDict[str, T],
         endpoints: Endpoints = ...,
         *,
         prefix: str = ...,
-        codec: Literal["json"],
-        missing: object = ...,
+        codec: Literal["text"] = ...,
+        missing: T,
         timeout: float = ...,
     ) -> None: ...
     @overload
@@ -64,17 +69,26 @@ class DistDict[V](MutableMapping[str, V]):
         *,
         prefix: str = ...,
         codec: Literal["bytes"],
-        missing: object = ...,
+        timeout: float = ...,
+    ) -> None: ...
+    @overload
+    def __init__[T](
+        self: DistDict[bytes, T],
+        endpoints: Endpoints = ...,
+        *,
+        prefix: str = ...,
+        codec: Literal["bytes"],
+        missing: T,
         timeout: float = ...,
     ) -> None: ...
     @overload
     def __init__(
-        self: DistDict[V],
+        self,
         endpoints: Endpoints = ...,
         *,
         prefix: str = ...,
-        codec: Codec[V],
-        missing: object = ...,
+        codec: Literal["json"] | Codec[V],
+        missing: Missing = ...,
         timeout: float = ...,
     ) -> None: ...
 
@@ -96,7 +110,14 @@ class DistDict[V](MutableMapping[str, V]):
     def __repr__(self) -> str:
         return f"<DistDict {self._prefix!r} of {self._cluster!r}>"
 
-    def __enter__(self) -> DistDict[V]:
+    def __getstate__(self) -> dict[str, Any]:
+        return state_of(self, _store=self._store.settings())
+
+    def __setstate__(self, state: dict[str, Any]) -> None:
+        restore(self, state)
+        self._store = Store(self._cluster._client, *state["_store"])
+
+    def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -111,24 +132,22 @@ class DistDict[V](MutableMapping[str, V]):
         """Returns the address of the current leader, or ``None``."""
         return self._cluster.leader()
 
-    def fenced(self, lock: Lock | Election) -> DistDict[V]:
+    def fenced(self, lock: Lock | Election) -> DistDict[V, Missing]:
         """Returns a view whose writes succeed only during the current acquisition of ``lock``.
 
         The cluster checks the fencing token with each write. A stale one raises :class:`LockLost`.
         """
-        view: DistDict[Any] = DistDict(self._cluster, prefix=self._prefix, missing=self._missing)
-        view._store = self._store.fenced(lock._core.fence())
-        return view
+        view: Any = DistDict(self._cluster, prefix=self._prefix, missing=self._missing)
+        view._store = self._store.fenced(fence_of(lock))
+        return cast("DistDict[V, Missing]", view)
 
     # One key.
 
-    def __getitem__(self, key: str) -> V:
-        entry = self.entry(key)
-        if entry is not None:
-            return entry.value
-        if self._missing is RAISE:
+    def __getitem__(self, key: str) -> V | Missing:  # type: ignore[override]
+        value: V | Missing = run(self._store.get(key, self._missing))
+        if value is RAISE:
             raise KeyError(key)
-        return cast(V, self._missing)
+        return value
 
     def __setitem__(self, key: str, value: V) -> None:
         self.set(key, value)
@@ -145,8 +164,7 @@ class DistDict[V](MutableMapping[str, V]):
     def get[T](self, key: str, default: V | T, *, revision: int | None = ...) -> V | T: ...
     def get(self, key: str, default: Any = None, *, revision: int | None = None) -> Any:
         """Returns the value of a key, now or at ``revision``, or ``default``."""
-        entry = self.entry(key, revision=revision)
-        return default if entry is None else entry.value
+        return run(self._store.get(key, default, revision))
 
     def entry(self, key: str, *, revision: int | None = None) -> Entry[V] | None:
         """Returns the value and revision of a key, or ``None`` if it is missing.
@@ -219,29 +237,56 @@ class DistDict[V](MutableMapping[str, V]):
         """Returns the number of keys with ``prefix``."""
         return run(self._store.count(prefix))
 
-    def iterate(self, prefix: str = "") -> Iterator[str]:
-        """Yields the keys with ``prefix`` in order, at a single revision."""
-        listing = self._store.listing(prefix, values=False)
+    def get_many(self, keys: Iterable[str]) -> dict[str, V]:
+        """Returns the values of any number of keys at a single revision, in the given order.
+
+        The result omits the missing keys.
+        """
+        return run(self._store.get_many(keys))
+
+    def iterate(
+        self, prefix: str = "", *, after: str | None = None, limit: int | None = None
+    ) -> Iterator[str]:
+        """Yields the keys of :meth:`keys` in order, at a single revision."""
+        span = Span.checked(prefix, after, limit)
+        listing = self._store.listing(span.prefix, span.after, limit=span.limit, values=False)
         while listing.has_more:
             yield from self._store.keys_of(run(listing.next()))
 
-    def pairs(self, prefix: str = "") -> Iterator[tuple[str, V]]:
-        """Yields the pairs under ``prefix`` in key order, at a single revision."""
-        listing = self._store.listing(prefix)
+    def pairs(
+        self, prefix: str = "", *, after: str | None = None, limit: int | None = None
+    ) -> Iterator[tuple[str, V]]:
+        """Yields the pairs of :meth:`items` in key order, at a single revision."""
+        span = Span.checked(prefix, after, limit)
+        listing = self._store.listing(span.prefix, span.after, limit=span.limit)
         while listing.has_more:
             yield from self._store.pairs_of(run(listing.next()))
 
-    def keys(self, prefix: str = "") -> Keys:
-        """Returns a view of the keys with ``prefix``."""
-        return Keys(self, prefix)
+    def keys(self, prefix: str = "", *, after: str | None = None, limit: int | None = None) -> Keys:
+        """Returns a view of the keys with ``prefix``.
 
-    def items(self, prefix: str = "") -> Items[V]:
-        """Returns a view of the pairs under ``prefix``."""
-        return Items(self, prefix)
+        It begins after the key ``after``, which need not exist, and has at most ``limit`` keys.
+        """
+        return Keys(self, Span.checked(prefix, after, limit))
 
-    def values(self, prefix: str = "") -> Values[V]:
-        """Returns a view of the values under ``prefix``."""
-        return Values(self, prefix)
+    def items(
+        self, prefix: str = "", *, after: str | None = None, limit: int | None = None
+    ) -> Items[V]:
+        """Returns a view of the pairs whose keys :meth:`keys` selects."""
+        return Items(self, Span.checked(prefix, after, limit))
+
+    def values(
+        self, prefix: str = "", *, after: str | None = None, limit: int | None = None
+    ) -> Values[V]:
+        """Returns a view of the values whose keys :meth:`keys` selects."""
+        return Values(self, Span.checked(prefix, after, limit))
+
+    def copy(self) -> dict[str, V]:
+        """Returns all pairs as a ``dict``, at a single revision.
+
+        ``dict(d)`` would instead send a request for each key.
+        """
+        return self.snapshot()[0]
 
     def snapshot(
         self, prefix: str = "", *, revision: int | None = None
@@ -256,16 +301,25 @@ class DistDict[V](MutableMapping[str, V]):
         """
         return run(self._store.snapshot(prefix, revision))
 
-    def update(self, other: Any = (), /, **pairs: V) -> None:
-        """Sets several keys atomically.
+    @overload
+    def update(self, other: Any, /, *, atomic: bool, **pairs: V) -> None: ...
+    @overload
+    def update(self, other: Any = ..., /, **pairs: V) -> None: ...
+    def update(self, other: Any = NO_PAIRS, /, **pairs: Any) -> None:
+        """Sets the keys of a mapping or of an iterable of pairs, by default atomically.
 
-        The limit is the members' ``--max-txn-ops`` (default 128). A larger update raises
-        :class:`Refused` and sets nothing. The keywords ``ttl`` and ``keep_ttl`` raise
-        :class:`TypeError`; for keys that expire, use :meth:`transact`.
+        The limits are the members' ``--max-txn-ops`` (default 128) and ``--max-request-bytes``
+        (default 1.5 MiB). A larger update raises :class:`Refused` and sets nothing.
+
+        With ``atomic=False``, it sets any number of keys in their order, with several writes and
+        constant memory. After a failure, the exception's ``stored`` counts the stored pairs.
+
+        The keywords ``ttl`` and ``keep_ttl`` raise :class:`TypeError`; for keys that expire, use
+        :meth:`transact`.
         """
-        # items() reads at a single revision, whereas dict() would read each key separately.
-        source = other.items() if isinstance(other, DistDict) else other
-        run(self._store.update(source, pairs))
+        if isinstance(other, AsyncIterable):
+            raise TypeError("only quorate.aio.DistDict can update from an asynchronous iterable")
+        run(self._store.update(other, pairs))
 
     @marks_jobs
     def transact(
@@ -313,4 +367,10 @@ class DistDict[V](MutableMapping[str, V]):
 
 
 def _ttl(ttl: _Ttl) -> Ttl:
-    return ttl._core if isinstance(ttl, Lease) else ttl
+    if ttl is None:
+        return None
+
+    # Seconds come first, because the name `Lease` loads the locks.
+    if isinstance(ttl, (int, float)) or not isinstance(ttl, Lease):
+        return ttl_of(ttl)
+    return ttl._core

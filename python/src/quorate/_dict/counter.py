@@ -4,9 +4,9 @@ import operator
 from typing import Any
 
 from .._client import Answer, Client, path
-from .._locks.lease import ttl_seconds
-from ..codecs import Codec
+from ..codecs import BYTES, JSON, TEXT, Codec
 from ..errors import PermissionDenied, QuorateError, Refused
+lazy from .._refusals import explain
 
 #: The values of a counter, and of the number that is added to it.
 _INT64 = range(-(2**63), 2**63)
@@ -14,10 +14,10 @@ _INT64 = range(-(2**63), 2**63)
 _OLD_VERSION = "0.4"
 
 
-async def increment(client: Client, key: str, by: int, ttl: float | None) -> int:
+async def increment(client: Client, key: str, by: int, ttl: int | None) -> int:
     """Adds to the key with this full name, and returns the sum."""
     by = _addend(by)
-    query = {} if ttl is None else {"ttl": str(ttl_seconds(ttl))}
+    query = {} if ttl is None else {"ttl": str(ttl)}
     target = path("increment", key)
 
     try:
@@ -35,7 +35,8 @@ async def increment(client: Client, key: str, by: int, ttl: float | None) -> int
 
 def check_codec(codec: Codec[Any]) -> None:
     """Rejects a codec that would misread a counter, or could not write one."""
-    if not _is_decimal(codec):
+    is_built_in = codec is JSON or codec is TEXT or codec is BYTES
+    if not is_built_in and not _is_decimal(codec):
         raise TypeError(
             "increment stores decimal text, such as b'10', and this dictionary's codec has another "
             'format; keep counters in a dictionary with codec="json"'
@@ -88,7 +89,7 @@ def _refusal(answer: Answer, key: str, by: int) -> Refused:
                 "so nothing was added; set the key to a number that is closer to 0"
             )
         case _:
-            return answer.refusal()
+            return explain(answer, "use a shorter key")
     return Refused(text, status=answer.status, kind=answer.kind)
 
 

@@ -1,26 +1,41 @@
 """The requests of a dictionary."""
 
-import base64
-import contextlib
-from collections.abc import Iterable, Iterator, Mapping, Set
+from collections.abc import AsyncIterable, Iterable, Iterator, Mapping
 from enum import Enum
 from types import MappingProxyType
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 
-from .. import _pairs
+from .. import _arguments, _pairs
 from .._client import Answer, Client, is_refusal, path
-from .._locks.lease import LeaseCore, grant_lease
-from .._queue.messages import Delivery, Send, milliseconds
-from .._queue.topic import refusal
-from .._queue.transactions import record_outcome
 from .._runtime import Deadline, whole_seconds
-from .._watch import WatchCore
-from ..codecs import Codec
+from ..codecs import JSON, TEXT, Codec
 from ..errors import LockLost, QuorateError, Timeout
 from . import counter
 
+# A program that only reads and writes single keys needs none of these modules.
+lazy import contextlib
+lazy from .._batches import Loader
+lazy from .._locks.lease import LeaseCore, grant_lease
+lazy from .._queue.messages import Delivery, Send, milliseconds
+lazy from .._queue.topic import refusal
+lazy from .._queue.transactions import record_outcome
+lazy from .._refusals import SPLIT, explain
+lazy from .._watch import WatchCore
+lazy from .lookup import KEYS_MAX, Fields, key_field, lookup
+lazy from .updates import pairs_of, split, take_atomic
+
 #: The lifetime of a key: whole seconds, a lease, or no limit.
-Ttl = float | LeaseCore | None
+type Ttl = int | LeaseCore | None
+
+# A named tuple evaluates its annotations, which would load the queue without these aliases.
+type _Jobs = Iterable[Delivery[Any]]
+type _Messages = Iterable[Send]
+
+#: The longest path of a request that a member accepts.
+_PATH_LENGTH_MAX = 65_534
+#: The longest time to live that a member accepts, in seconds.
+_TTL_MAX = 9_000_000_000
+_SMALLER_VALUE = "split the value, or store it elsewhere"
 
 
 class _Token(Enum):
@@ -65,10 +80,27 @@ class Transaction(NamedTuple):
     set: Mapping[str, Any]
     delete: Iterable[str]
     #: A list, because ``marks_jobs`` has checked it.
-    ack: Iterable[Delivery[Any]]
-    send: Iterable[Send]
+    ack: _Jobs
+    send: _Messages
     ttl: Ttl
     keep_ttl: bool
+
+
+class Span(NamedTuple):
+    """The keys of a listing: at most ``limit`` of those with ``prefix`` that follow ``after``."""
+
+    prefix: str = ""
+    after: str | None = None
+    limit: int | None = None
+
+    @staticmethod
+    def checked(prefix: str, after: str | None, limit: int | None) -> Span:
+        """Returns the span of a caller's arguments."""
+        return Span(
+            _arguments.text("prefix", prefix),
+            None if after is None else _arguments.text("after", after),
+            None if limit is None else _arguments.integer("limit", limit, 0),
+        )
 
 
 class Store[V]:
@@ -79,11 +111,22 @@ class Store[V]:
     ) -> None:
         self.client = client
         self.codec = codec
-        self._prefix = prefix
+        self._prefix = _arguments.text("prefix", prefix)
         self._fence = fence
+        # Other codecs may write bytes that are not UTF-8, which would need a second request.
+        self._encoding = "text" if codec is TEXT or codec is JSON else "base64"
 
     def fenced(self, fence: Mapping[str, str]) -> Store[V]:
         return Store(self.client, self._prefix, self.codec, fence)
+
+    def settings(self) -> tuple[str, Codec[V]]:
+        """Returns the prefix and the codec, from which another process builds its store."""
+        if self._fence:
+            raise TypeError(
+                "a fenced view cannot be pickled or copied, because its lock belongs to this "
+                "process; pass the dictionary itself, and let the other process take the lock"
+            )
+        return self._prefix, self.codec
 
     # One key.
 
@@ -94,7 +137,11 @@ class Store[V]:
         answer = await self._find(key, revision)
         if answer is None:
             return None
-        return Entry(self.codec.read(_pairs.raw(answer.body, "value")), answer.revision)
+        return Entry(self._value(key, answer.body), answer.revision)
+
+    async def get(self, key: str, default: Any, revision: int | None = None) -> Any:
+        answer = await self._find(key, revision)
+        return default if answer is None else self._value(key, answer.body)
 
     async def set(self, key: str, value: V, ttl: Ttl, keep_ttl: bool) -> None:
         if keep_ttl:
@@ -108,7 +155,7 @@ class Store[V]:
                 "the cluster cannot fence an increment; in a fenced view, read the key and use "
                 "compare_and_set"
             )
-        if isinstance(ttl, LeaseCore):
+        if ttl is not None and not isinstance(ttl, int):
             raise TypeError(
                 "the 'ttl' of increment must be seconds; to attach a counter to a Lease, create "
                 "it with setdefault(..., ttl=lease)"
@@ -139,17 +186,19 @@ class Store[V]:
     async def setdefault(self, key: str, value: V, ttl: Ttl) -> V:
         answer = await self._put(key, value, {"if-none-match": "*"}, ttl)
         if answer.status == 412:
-            return self.codec.read(_pairs.raw(answer.body, "value"))
+            return self._value(key, answer.body)
         self._expect(answer)
         return value
 
     async def compare_and_set(
         self, key: str, value: V, revision: int | None, ttl: Ttl, keep_ttl: bool
     ) -> int | None:
+        if revision is not None:
+            revision = _revision("revision", revision)
         if keep_ttl:
-            if not revision:
+            if revision is None:
                 raise ValueError(
-                    f"the revision {revision} requires a missing key, and 'keep_ttl' an existing "
+                    "the revision None requires a missing key, and 'keep_ttl' an existing "
                     "one; pass 'ttl' to create the key"
                 )
             txn = Transaction({key: revision}, {}, {key: value}, (), (), (), ttl, keep_ttl)
@@ -177,20 +226,38 @@ class Store[V]:
 
     # Many keys.
 
-    async def count(self, prefix: str) -> int:
+    async def get_many(self, keys: Iterable[str]) -> dict[str, V]:
+        # The empty key never exists, but looking it up is allowed.
+        listed = _arguments.keys("keys", keys)
+        names = {self._full(key): key for key in listed if key != "" or self._prefix}
+
+        async def read_at(full: str, revision: int) -> Fields | None:
+            answer = await self._find(names[full], revision)
+            return None if answer is None else answer.body
+
+        found = await lookup(self.client, list(names), read_at)
+        return {names[full]: self._value(names[full], fields) for full, fields in found.items()}
+
+    async def count(self, prefix: str, after: str | None = None) -> int:
         query = {"prefix": self._with_prefix(prefix), "count_only": "true"}
+        if start := self._after(after):
+            query["after"] = start
+
         answer = await self.client.call("GET", "/kv", query=query)
         self._expect(answer)
         return int(answer.body["count"])
 
-    def listing(self, prefix: str, **options: Any) -> _pairs.Listing:
-        return _pairs.Listing(self.client, self._with_prefix(prefix), **options)
+    def listing(self, prefix: str, after: str | None = None, **options: Any) -> _pairs.Listing:
+        full = self._with_prefix(prefix)
+        return _pairs.Listing(self.client, full, after=self._after(after), **options)
 
     def keys_of(self, page: _pairs.Page) -> list[str]:
         return [self._name(pair.key) for pair in page.pairs]
 
     def pairs_of(self, page: _pairs.Page) -> Iterator[tuple[str, V]]:
-        return ((self._name(pair.key), self.codec.read(pair.value)) for pair in page.pairs)
+        for pair in page.pairs:
+            key = self._name(pair.key)
+            yield key, self.codec.read(pair.value, key)
 
     async def snapshot(self, prefix: str, revision: int | None) -> tuple[dict[str, V], int]:
         copy: dict[str, V] = {}
@@ -201,14 +268,16 @@ class Store[V]:
             if not listing.has_more:
                 return copy, page.revision
 
-    async def update(self, other: Any, keywords: Mapping[str, V]) -> None:
-        merged = _merge(other, keywords)
-        if not merged:
+    async def update(self, other: Any, keywords: dict[str, Any]) -> None:
+        is_atomic = take_atomic(keywords, has_source=other is not NO_PAIRS)
+        pairs = pairs_of(other, keywords)
+        if not is_atomic:
+            await Loader(self._encode_pair, _pair_size, self._put_all, KEYS_MAX).load(pairs)
             return
-        values = {self._full(key): self.codec.dump(value) for key, value in merged.items()}
-        body, encoding = _pairs.all_encoded(values)
-        answer = await self._write("PUT", "/kv", {"encoding": encoding}, body)
-        self._expect(answer)
+
+        if isinstance(pairs, AsyncIterable):
+            pairs = [pair async for pair in pairs]
+        await self._put_all([self._encode_pair(pair) for pair in pairs])
 
     async def transact(self, txn: Transaction) -> int | None:
         return await record_outcome(txn.ack, self._transact_with_ttl(txn))
@@ -241,6 +310,27 @@ class Store[V]:
 
     # Helpers.
 
+    def _encode_pair(self, pair: Any) -> tuple[str, bytes]:
+        key, value = split(pair)
+        return self._full(key), self.codec.write(value)
+
+    async def _put_all(self, pairs: list[tuple[str, bytes]]) -> None:
+        """Sets keys, which have their full names, in one write."""
+        values = dict(pairs)
+        if not values:
+            return
+
+        if _is_utf8("".join(values)):
+            body, encoding = _pairs.all_encoded(values)
+            answer = await self._write("PUT", "/kv", {"encoding": encoding}, body)
+        else:
+            # Only a transaction can name a key in base64.
+            puts = [{"put": _pair_fields(key, value)} for key, value in values.items()]
+            answer = await self._write("POST", "/txn", {"encoding": "base64"}, {"then": puts})
+
+        if answer.status != 200:
+            raise explain(answer, SPLIT if len(values) > 1 else _SMALLER_VALUE)
+
     async def _transact_with_ttl(self, txn: Transaction) -> int | None:
         # The body comes first, so that an invalid argument leaves no lease behind.
         body = await self._prepare(txn)
@@ -248,7 +338,7 @@ class Store[V]:
             return await self._transact_keeping_leases(body, list(txn.set))
         if txn.ttl is None or not txn.set:
             return await self._transact(body)
-        if isinstance(txn.ttl, LeaseCore):
+        if not isinstance(txn.ttl, int):
             return await self._transact(_with_lease(body, txn.ttl.id))
 
         lease = (await grant_lease(self.client, txn.ttl, has_deadline=True)).body["lease"]
@@ -315,8 +405,12 @@ class Store[V]:
 
     async def _prepare(self, txn: Transaction) -> dict[str, Any]:
         """Returns the body of a transaction, and creates the topics of its messages."""
-        if isinstance(txn.delete, str):
-            raise TypeError(f"'delete' must be a collection of keys; use [{txn.delete!r}]")
+        _arguments.keys("delete", txn.delete)
+        for name in "if_revisions", "if_values", "set":
+            if not hasattr(getattr(txn, name), "items"):
+                raise TypeError(f"{name!r} must be a mapping, such as {name}={{key: ...}}")
+        if not isinstance(txn.send, Iterable):
+            raise TypeError("'send' must be a collection, such as send=[queue.message(...)]")
         if txn.ttl is not None and txn.set is NO_PAIRS:
             raise TypeError(
                 "'ttl' applies only to the keys in 'set', so nothing would expire; pass those "
@@ -345,7 +439,8 @@ class Store[V]:
         answer = await self._write("POST", "/txn", {"encoding": "base64"}, body)
         if answer.status != 200:
             is_about_topics = "send" in body or ("ack" in body and answer.status != 507)
-            raise refusal(answer) if is_about_topics else answer.refusal()
+            fix = "split the transaction, or use update or put_many with atomic=False"
+            raise refusal(answer, fix) if is_about_topics else explain(answer, fix)
         if not answer.body["succeeded"]:
             return None
         return int(answer.body["revision"])
@@ -353,54 +448,66 @@ class Store[V]:
     def _conditions(self, txn: Transaction) -> list[dict[str, Any]]:
         conditions = []
         for key, revision in txn.if_revisions.items():
-            conditions.append({**self._key(key), "revision": revision or 0})
+            required = _revision("if_revisions", revision) if revision else 0
+            conditions.append({**self._key(key), "revision": required})
         for key, value in txn.if_values.items():
-            conditions.append({**self._key(key), "value": _base64(self.codec.dump(value))})
+            conditions.append(_pair_fields(self._full(key), self.codec.write(value)))
         return conditions
 
     def _operations(self, txn: Transaction) -> list[dict[str, Any]]:
         operations = [{"delete": self._key(key)} for key in txn.delete]
         for key, value in txn.set.items():
-            put = {**self._key(key), "value": _base64(self.codec.dump(value))}
-            operations.append({"put": put})
+            operations.append({"put": _pair_fields(self._full(key), self.codec.write(value))})
         return operations
 
     def _key(self, key: str) -> dict[str, Any]:
-        return {"key_base64": _base64(self._full(key).encode(errors="surrogateescape"))}
+        return key_field(self._full(key))
 
     def _full(self, key: str) -> str:
         if not isinstance(key, str):
             raise TypeError(f"a key must be a str, not {type(key).__name__}")
-        if not self._prefix + key:
+        full = self._prefix + key
+        if not full:
             raise ValueError("a key must not be empty")
-        return self._with_prefix(key)
+        return _pairs.check_key(full)
 
-    def _with_prefix(self, text: str) -> str:
-        return _pairs.check_key(self._prefix + text)
+    def _with_prefix(self, prefix: str) -> str:
+        return _pairs.check_key(self._prefix + _arguments.text("prefix", prefix))
+
+    def _after(self, key: str | None) -> str:
+        return "" if key is None else _pairs.check_key(self._prefix + key)
 
     def _name(self, full: str) -> str:
         return full[len(self._prefix) :]
 
     def _path(self, key: str) -> str:
-        return path("kv", self._full(key))
+        target = path("kv", self._full(key))
+        if len(target) > _PATH_LENGTH_MAX:
+            raise ValueError("the key is too long: it must fit into a URL of 64 KiB; use its hash")
+        return target
+
+    def _value(self, key: str, fields: Mapping[str, Any]) -> V:
+        if self.codec is TEXT and "value" in fields:
+            return cast("V", fields["value"])
+        return self.codec.read(_pairs.raw(fields, "value"), key)
 
     async def _find(self, key: str, revision: int | None = None) -> Answer | None:
         # The empty key never exists, but looking it up is allowed.
         if key == "" and not self._prefix:
             return None
-        query = {"encoding": "text", **_pairs.past(revision)}
-        answer = await self.client.call("GET", self._path(key), query=query)
-        if answer.status == 404:
-            return None
+        target = self._path(key)
+        query = {"encoding": self._encoding, **_pairs.past(revision)}
+        answer = await self.client.call("GET", target, query=query)
         if answer.status == 406:
             # The value is not UTF-8, so request it as base64.
             query["encoding"] = "base64"
-            answer = await self.client.call("GET", self._path(key), query=query)
-            if answer.status == 404:
-                return None
-            self._expect(answer)
-            answer.body["value_base64"] = answer.body.pop("value")
+            answer = await self.client.call("GET", target, query=query)
+        if answer.status == 404:
+            return None
+
         self._expect(answer)
+        if query["encoding"] == "base64":
+            answer.body["value_base64"] = answer.body.pop("value")
         return answer
 
     async def _write(
@@ -416,19 +523,25 @@ class Store[V]:
             method, target, query=query, body=body, changes=True, **options
         )
         if answer.status == 423:
-            raise LockLost(str(answer.refusal()))
+            raise LockLost(
+                "the lock of this fenced view was lost or released, so nothing was written; "
+                "acquire it again, and call fenced for a new view"
+            )
         return answer
 
     async def _put(self, key: str, value: V, condition: Mapping[str, str], ttl: Ttl) -> Answer:
-        text, encoding = _pairs.encoded(self.codec.dump(value))
-        query = {"encoding": encoding}
-        if isinstance(ttl, LeaseCore):
-            query["lease"] = ttl.id
+        data = self.codec.write(value)
+        text = data.decode() if self._encoding == "text" else _pairs.in_base64(data)
+
+        query = {"encoding": self._encoding}
+        if isinstance(ttl, int):
+            query["ttl"] = str(ttl)
         elif ttl is not None:
-            query["ttl"] = str(whole_seconds("ttl", ttl))
+            query["lease"] = ttl.id
+
         body = {"value": text}
         answer = await self._write("PUT", self._path(key), query, body, headers=condition)
-        if encoding == "base64" and "value" in answer.body:
+        if self._encoding == "base64" and "value" in answer.body:
             # The existing value is returned in the request's encoding.
             answer.body["value_base64"] = answer.body.pop("value")
         return answer
@@ -438,26 +551,44 @@ class Store[V]:
         if answer.status == 410:
             raise _pairs.compacted(answer)
         if answer.status != 200:
-            raise answer.refusal()
+            raise explain(answer, _SMALLER_VALUE)
 
 
-def _merge[V](other: Any, keywords: Mapping[str, V]) -> dict[str, V]:
-    """Returns the pairs of an update, and rejects the mistakes that ``dict`` would accept."""
-    # The caller may mean an expiry or a key, and either guess would store the wrong data.
-    for name in "ttl", "keep_ttl":
-        if name in keywords:
-            raise TypeError(
-                f"update has no {name!r}; for keys that expire, use transact(set={{...}}, "
-                f"{name}=...), and for a key of that name, use update({{{name!r}: ...}})"
-            )
-    if hasattr(other, "keys"):
-        return dict(other, **keywords)
+def ttl_of(ttl: float) -> int:
+    """Returns the argument ``ttl`` as whole seconds."""
+    return _arguments.integer("ttl", whole_seconds("ttl", ttl), 1, _TTL_MAX)
 
-    # A string or a dictionary of length two would pass for a pair.
-    pairs = list(other)
-    if any(isinstance(pair, (str, bytes, Mapping, Set)) for pair in pairs):
-        raise TypeError("update needs a mapping or (key, value) pairs; use set for a single key")
-    return dict(pairs, **keywords)
+
+def fence_of(lock: Any) -> Mapping[str, str]:
+    """Returns the fence of the argument ``lock``."""
+    core = getattr(lock, "_core", None)
+    if core is None or not hasattr(core, "fence"):
+        raise TypeError(f"'lock' must be a Lock or an Election, not {type(lock).__name__}")
+    return cast(Mapping[str, str], core.fence())
+
+
+def _revision(name: str, revision: int) -> int:
+    if isinstance(revision, Entry):
+        raise TypeError(f"{name!r} needs an int, not an Entry; pass entry.revision")
+    if revision == 0:
+        raise ValueError("no key has the revision 0; pass None to require a missing key")
+    return _arguments.integer(name, revision, 1)
+
+
+def _pair_size(pair: tuple[str, bytes]) -> int:
+    return len(pair[0]) + len(pair[1])
+
+
+def _pair_fields(key: str, value: bytes) -> dict[str, Any]:
+    return {**key_field(key), "value": _pairs.in_base64(value)}
+
+
+def _is_utf8(text: str) -> bool:
+    try:
+        text.encode()
+    except UnicodeEncodeError:
+        return False
+    return True
 
 
 def _with_lease(body: dict[str, Any], lease: str) -> dict[str, Any]:
@@ -474,11 +605,7 @@ def _send(message: Send) -> dict[str, Any]:
     if message._error is not None:
         raise message._error
 
-    fields: dict[str, Any] = {"topic": message.topic, "message": _base64(message.data)}
+    fields: dict[str, Any] = {"topic": message.topic, "message": _pairs.in_base64(message.data)}
     if message.delay:
         fields["delay_ms"] = milliseconds("delay", message.delay)
     return fields
-
-
-def _base64(data: bytes) -> str:
-    return base64.b64encode(data).decode()

@@ -1,10 +1,11 @@
 """A message queue stored in a cluster."""
 
 import contextlib
-from collections.abc import Callable, Iterable
+from collections.abc import AsyncIterable, Callable, Iterable
 from typing import Any, Literal, overload
 
 from .._cluster import Cluster, Endpoints, connect
+from .._handles import restore, state_of
 from .._runtime.blocking import run
 from ..codecs import Codec
 from . import removal
@@ -14,7 +15,7 @@ from .topic import Nack, Take, Topic, endpoints_and_topic
 from .worker import JOB_SECONDS, Options, Stop, Worker
 
 
-class Queue[V]:
+class Queue[V = Any]:
     """A topic (message queue) whose ``put`` and ``get`` work as in :class:`queue.Queue`.
 
     >>> q = Queue("jobs")  # doctest: +SKIP
@@ -32,12 +33,12 @@ class Queue[V]:
     - ``topic``: the topic's name, 1 to 255 bytes. The first call creates a missing topic.
     - ``codec``: the message encoding. The topic stores exactly the codec's bytes.
 
-    This class is thread-safe.
+    This class is thread-safe. It can be pickled for another process, which uses the same topic.
     """
 
     @overload
     def __init__(
-        self: Queue[Any],
+        self,
         endpoints: Endpoints = ...,
         topic: str = ...,
         *,
@@ -64,7 +65,7 @@ class Queue[V]:
     ) -> None: ...
     @overload
     def __init__(
-        self: Queue[V],
+        self,
         endpoints: Endpoints = ...,
         topic: str = ...,
         *,
@@ -87,6 +88,13 @@ class Queue[V]:
 
     def __repr__(self) -> str:
         return f"<Queue {self.topic!r} of {self._cluster!r}>"
+
+    def __getstate__(self) -> dict[str, Any]:
+        return state_of(self, _topic=self._topic.settings())
+
+    def __setstate__(self, state: dict[str, Any]) -> None:
+        restore(self, state)
+        self._topic = Topic(self._cluster._client, *state["_topic"])
 
     def __enter__(self) -> Queue[V]:
         return self
@@ -120,9 +128,32 @@ class Queue[V]:
         """Sends a message, like :meth:`put`."""
         return self.put(item)
 
-    def put_many(self, items: Iterable[V], *, delay: float = 0.0) -> list[int]:
-        """Atomically sends up to 10,000 messages. Returns their ids."""
-        return run(self._topic.put(items, delay, None))
+    @overload
+    def put_many(
+        self, items: Iterable[V], *, delay: float = ..., atomic: Literal[True] = ...
+    ) -> list[int]: ...
+    @overload
+    def put_many(
+        self, items: Iterable[V], *, delay: float = ..., atomic: Literal[False]
+    ) -> int: ...
+    @overload
+    def put_many(
+        self, items: Iterable[V], *, delay: float = ..., atomic: bool
+    ) -> list[int] | int: ...
+    def put_many(
+        self, items: Iterable[V], *, delay: float = 0.0, atomic: bool = True
+    ) -> list[int] | int:
+        """Atomically sends up to 10,000 messages, and returns their ids.
+
+        Together, they must fit into the members' ``--max-request-bytes`` (default 1.5 MiB).
+
+        With ``atomic=False``, it sends any number of messages in their order, with several writes
+        and constant memory, and returns their number. After a failure, the exception's ``stored``
+        counts the messages that were sent.
+        """
+        if isinstance(items, AsyncIterable):
+            raise TypeError("only quorate.aio.Queue can send the items of an asynchronous iterable")
+        return run(self._topic.put_many(items, delay, atomic))
 
     def message(self, item: V, *, delay: float = 0.0) -> Send:
         """Encodes a message for the ``send`` of :meth:`DistDict.transact`. It sends nothing.

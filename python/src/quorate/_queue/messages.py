@@ -1,6 +1,6 @@
 """Messages, their encoding, and the descriptions of topics."""
 
-import base64
+import binascii
 import math
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
@@ -12,6 +12,9 @@ from ..codecs import _MESSAGE_JSON, JSON, Codec, named
 from ..errors import CodecError
 
 State = Literal["waiting", "delayed", "running", "dead"]
+
+#: The longest time in a request. A member refuses it with the limit of its argument.
+_MILLISECONDS_MAX = 2**53
 
 
 @dataclass(frozen=True)
@@ -50,7 +53,7 @@ class TransactionFailure:
     is_definite: bool
 
 
-@dataclass
+@dataclass(slots=True)
 class Progress:
     """The client's knowledge of a delivery."""
 
@@ -116,11 +119,12 @@ class Format[V]:
     """A codec for messages."""
 
     def __init__(self, codec: str | Codec[Any]) -> None:
-        chosen = named(codec)
-        self._codec: Codec[V] = _MESSAGE_JSON if chosen is JSON else chosen
+        #: The codec that the user has chosen.
+        self.chosen = named(codec)
+        self._codec: Codec[V] = _MESSAGE_JSON if self.chosen is JSON else self.chosen
 
     def dump(self, item: V) -> bytes:
-        return self._codec.dump(item)
+        return self._codec.write(item)
 
     def load(self, message: Message[V]) -> V:
         try:
@@ -147,20 +151,43 @@ def milliseconds(name: str, seconds: float) -> int:
     """Converts an argument, and rounds it up."""
     if not 0 <= check_seconds(name, seconds) < math.inf:
         raise ValueError(f"{name!r} must be a non-negative number of seconds")
-    return math.ceil(1000 * seconds)
+    return math.ceil(min(1000 * seconds, _MILLISECONDS_MAX))
 
 
-def message_fields(of: Mapping[str, Any]) -> dict[str, Any]:
-    """Returns the arguments of :class:`Message` that a response has."""
+def message_of[V](
+    of: Mapping[str, Any], topic: str, decode: Callable[[Message[V]], V]
+) -> Message[V]:
+    """Returns a message of a response."""
+    return Message(**_message_fields(of, topic, decode))
+
+
+def delivery_of[V](
+    of: Mapping[str, Any], topic: str, decode: Callable[[Message[V]], V]
+) -> Delivery[V]:
+    """Returns a delivery of a response."""
+    fields = _message_fields(of, topic, decode)
+    fields["number"] = of["delivery"]
+    fields["_must_run_exclusively"] = of.get("run_exclusively", False)
+    fields["_progress"] = Progress()
+
+    # A worker needs one for each job, and a frozen class's constructor makes a call for each field.
+    delivery: Delivery[V] = object.__new__(Delivery)
+    object.__setattr__(delivery, "__dict__", fields)
+    return delivery
+
+
+def _message_fields(of: Mapping[str, Any], topic: str, decode: object) -> dict[str, Any]:
     encoded = of["message"] if "message" in of else of["message_base64"]
     return {
+        "topic": topic,
         "id": of["id"],
-        "data": base64.b64decode(encoded),
+        "data": binascii.a2b_base64(encoded),
         "sent_at": of.get("sent_at"),
         "count": of.get("delivery_count", 0),
         "state": of.get("state"),
         "last_error": of.get("last_error"),
         "dead_reason": of.get("dead_reason"),
+        "_decode": decode,
     }
 
 

@@ -3,19 +3,28 @@
 Messages always travel as base64, so neither a member nor this module guesses their type.
 """
 
-import base64
 import logging
 import math
 import queue
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import AsyncIterable, Awaitable, Callable, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any, get_args
 
+from .. import _arguments
+from .._batches import Loader, Source
 from .._client import Answer, Call, Client, path
-from .._pairs import check_key
+from .._pairs import check_key, in_base64
+from .._refusals import SPLIT, explain
 from .._runtime import Deadline, check_seconds
 from ..codecs import Codec
-from ..errors import DeliveryLost, PermissionDenied, QuorateError, TopicFull, TopicNotFound
+from ..errors import (
+    DeliveryLost,
+    OutcomeUnknown,
+    PermissionDenied,
+    QuorateError,
+    TopicFull,
+    TopicNotFound,
+)
 from .messages import (
     Delivery,
     Format,
@@ -24,7 +33,8 @@ from .messages import (
     State,
     TopicSettings,
     TopicStats,
-    message_fields,
+    delivery_of,
+    message_of,
     milliseconds,
     settings_of,
     stats_of,
@@ -37,6 +47,8 @@ LOG = logging.getLogger("quorate")
 
 #: The maximum time that one request waits for a message.
 _WAIT_SECONDS = 5.0
+#: The maximum number of messages that one request sends or takes.
+_MESSAGES_MAX = 10_000
 #: The maximum number of messages that one request redrives.
 _REDRIVE_MAX = 10_000
 #: The maximum number of messages in one reply.
@@ -44,6 +56,7 @@ _PEEK_MAX = 10_000
 #: The length at which the text of a failure is cut. The cluster keeps at most as many bytes.
 _ERROR_LENGTH_MAX = 512
 _BASE64 = {"encoding": "base64"}
+_SEVERAL_CALLS = "split it into several calls"
 
 
 @dataclass(frozen=True)
@@ -76,11 +89,15 @@ class Topic[V]:
 
     def __init__(self, client: Client, name: str, codec: str | Codec[Any]) -> None:
         self.client = client
-        self.name = check_key(name)
+        self.name = check_key(_arguments.text("topic", name))
         #: The function that runs one take. For asyncio, it must survive a cancellation.
         self.poll: Callable[[Take, float], Awaitable[Received]] = self._poll
         self._format: Format[V] = Format(codec)
         self._is_open = False
+
+    def settings(self) -> tuple[str, Codec[V]]:
+        """Returns the name and the codec, from which another process builds its topic."""
+        return self.name, self._format.chosen
 
     # The topic.
 
@@ -98,14 +115,16 @@ class Topic[V]:
         return stats_of(body)
 
     async def configure(self, changes: TopicSettings) -> TopicSettings:
-        age = changes.max_age
-        settings = {
-            "max_deliveries": changes.max_deliveries,
-            "max_bytes": changes.max_bytes,
-            "max_age_ms": None if age is None else milliseconds("max_age", age),
-            "discard_dead": changes.discard_dead,
-        }
-        body = {name: value for name, value in settings.items() if value is not None}
+        # `False` restores a default, like 0.
+        body: dict[str, Any] = {}
+        if (count := changes.max_deliveries) is not None:
+            body["max_deliveries"] = _arguments.integer("max_deliveries", count or 0, 0, 2**32 - 1)
+        if (size := changes.max_bytes) is not None:
+            body["max_bytes"] = _arguments.integer("max_bytes", size or 0, 0)
+        if changes.max_age is not None:
+            body["max_age_ms"] = milliseconds("max_age", changes.max_age)
+        if changes.discard_dead is not None:
+            body["discard_dead"] = _arguments.flag("discard_dead", changes.discard_dead or False)
 
         updated = await self._write("PATCH", path("topic", self.name), body=body)
         return settings_of(updated.get("settings") or {})
@@ -177,6 +196,10 @@ class Topic[V]:
             return await self._find(_check_ids(ids))
 
         _check_count(count)
+        after_id = _arguments.integer("after_id", after_id, 0)
+        if is_all_states and state is not None:
+            raise ValueError("'state' selects one state, and 'all_states' all; pass one of them")
+
         selection = {"all_states": "true"} if is_all_states else {}
         if state is not None:
             selection["state"] = _check_state(state)
@@ -221,31 +244,59 @@ class Topic[V]:
             # Only the transaction knows which jobs must fail if a handler catches this error.
             return Send(self.name, b"", _error=error)
 
-    async def put(self, items: Iterable[V], delay: float, timeout: float | None) -> list[int]:
-        # These types are iterable, but each is one message. A named tuple has `_fields`.
-        is_text = isinstance(items, (str, bytes, bytearray, memoryview))
-        if is_text or isinstance(items, Mapping) or hasattr(items, "_fields"):
-            raise TypeError(
-                "'items' must be a collection of messages; use put for a single one, or "
-                "list(items) to send each of its parts"
-            )
-
+    async def put(self, items: Source[V], delay: float, timeout: float | None) -> list[int]:
+        _check_items(items)
         delay_ms = milliseconds("delay", delay)
+        if isinstance(items, AsyncIterable):
+            items = [item async for item in items]
         return await self.send([self._format.dump(item) for item in items], delay_ms, timeout)
 
+    async def put_many(self, items: Source[V], delay: float, is_atomic: bool) -> list[int] | int:
+        if _arguments.flag("atomic", is_atomic):
+            return await self.put(items, delay, None)
+
+        _check_items(items)
+        delay_ms = milliseconds("delay", delay)
+
+        async def write(messages: list[bytes]) -> None:
+            await self.send(messages, delay_ms, will_split=True)
+
+        return await Loader(self._format.dump, len, write, _MESSAGES_MAX).load(items)
+
     async def send(
-        self, messages: list[bytes], delay_ms: int = 0, timeout: float | None = None
+        self,
+        messages: list[bytes],
+        delay_ms: int = 0,
+        timeout: float | None = None,
+        *,
+        will_split: bool = False,
     ) -> list[int]:
-        """Sends encoded messages, and returns their ids."""
+        """Sends encoded messages, and returns their ids.
+
+        ``will_split`` says that the caller sends them again in parts if they are too large.
+        """
         if not messages:
             return []
 
-        encoded = [base64.b64encode(data).decode() for data in messages]
-        request: dict[str, Any] = {"topic": self.name, "messages": encoded}
+        request: dict[str, Any] = {"topic": self.name, "messages": list(map(in_base64, messages))}
         if delay_ms:
             request["delay_ms"] = delay_ms
-        body = await self._write("PUT", "/messages", query=_BASE64, body=request, timeout=timeout)
-        return list(body["ids"])
+
+        await self.open()
+        with self.client.prepare(
+            "PUT", "/messages", query=_BASE64, body=request, changes=True, timeout=timeout
+        ) as call:
+            answer = await self.client.execute(call)
+
+        # An earlier attempt may have reached a member with a higher limit, so parts could repeat.
+        if will_split and call.sent > 1 and answer.status == 413 and answer.kind is None:
+            raise OutcomeUnknown(
+                "a batch may or may not have been sent: its response was lost, and its retry "
+                "exceeded a member's --max-request-bytes"
+            )
+
+        fix = SPLIT if len(messages) > 1 else "store the data elsewhere, and send its name"
+        return list(self._expect(answer, fix)["ids"])
 
     # Consumers.
 
@@ -264,7 +315,7 @@ class Topic[V]:
                 raise queue.Empty
 
     def take_call(self, take: Take, wait: float) -> Call:
-        body: dict[str, Any] = {"topic": self.name, "max": take.count}
+        body: dict[str, Any] = {"topic": self.name, "max": min(take.count, _MESSAGES_MAX)}
         body["ack_within_ms"] = _ack_ms(take.ack_within)
         if take.is_shared:
             body["shared"] = True
@@ -288,20 +339,11 @@ class Topic[V]:
 
     def messages(self, received: Received) -> list[Message[V]]:
         load = self._format.load
-        return [Message(self.name, **message_fields(fields), _decode=load) for fields in received]
+        return [message_of(fields, self.name, load) for fields in received]
 
     def deliveries(self, received: Received) -> list[Delivery[V]]:
         load = self._format.load
-        return [
-            Delivery(
-                self.name,
-                **message_fields(fields),
-                _decode=load,
-                number=fields["delivery"],
-                _must_run_exclusively=fields.get("run_exclusively", False),
-            )
-            for fields in received
-        ]
+        return [delivery_of(fields, self.name, load) for fields in received]
 
     # Deliveries. Each method returns the invalid ones.
 
@@ -309,7 +351,7 @@ class Topic[V]:
         self, deliveries: Iterable[Delivery[V]], end: Callable[[list[int]], Awaitable[list[int]]]
     ) -> list[Delivery[V]]:
         """Ends deliveries with :meth:`ack` or :meth:`nack`."""
-        listed = list(deliveries)
+        listed = _list_deliveries(deliveries)
         unknown = set(await end(numbers(listed, self.name)))
         for delivery in listed:
             delivery._progress.is_settled = True
@@ -322,11 +364,12 @@ class Topic[V]:
         return await self._change("/ack", taken, {}, changes=True)
 
     async def nack(self, taken: list[int], nack: Nack) -> list[int]:
+        error = _arguments.text("error", nack.error)
         fields = {
             "delay_ms": milliseconds("delay", nack.delay),
             # A file name can contain surrogates, for which the member would refuse the request.
-            "error": nack.error[:_ERROR_LENGTH_MAX].encode(errors="backslashreplace").decode(),
-            "permanent": nack.is_permanent,
+            "error": error[:_ERROR_LENGTH_MAX].encode(errors="backslashreplace").decode(),
+            "permanent": bool(nack.is_permanent),
             "unprocessed": nack.is_unprocessed,
             "interrupted": nack.is_interrupted,
         }
@@ -339,7 +382,7 @@ class Topic[V]:
         attempt_timeout: float | None = None,
         is_exclusive: bool = False,
     ) -> list[Delivery[V]]:
-        listed = list(deliveries)
+        listed = _list_deliveries(deliveries)
         fields = {"ack_within_ms": _ack_ms(ack_within), "exclusive": is_exclusive}
 
         # In a session, a retry would return the first reply instead of restarting the time.
@@ -395,11 +438,11 @@ class Topic[V]:
         await self.open()
         return self._expect(await self.client.call(method, target, **options))
 
-    def _expect(self, answer: Answer) -> dict[str, Any]:
+    def _expect(self, answer: Answer, fix: str = _SEVERAL_CALLS) -> dict[str, Any]:
         if answer.status == 404:
             raise TopicNotFound(f"topic {self.name!r} does not exist; create a new Queue")
         if answer.status != 200:
-            raise refusal(answer)
+            raise refusal(answer, fix)
         return answer.body
 
 
@@ -420,31 +463,51 @@ async def list_topics(client: Client) -> list[TopicStats]:
     return [stats_of(topic) for topic in answer.body["topics"]]
 
 
-def refusal(answer: Answer) -> QuorateError:
-    """Returns the error for a failed request that involves topics."""
+def refusal(answer: Answer, fix: str = _SEVERAL_CALLS) -> QuorateError:
+    """Returns the error for a failed request that involves topics. ``fix`` is for a limit."""
     text = str(answer.refusal())
     if answer.status == 507:
-        return TopicFull(text, status=507)
+        return TopicFull(text, status=507, kind=answer.kind)
     if answer.kind == "TopicNotFound":
         return TopicNotFound(text)
     if answer.kind == "DeliveryLost":
         return DeliveryLost(text)
-    return answer.refusal()
+    return explain(answer, fix)
 
 
 def numbers(deliveries: Iterable[Delivery[Any]], topic: str) -> list[int]:
     """Returns the numbers of deliveries, which must belong to ``topic``."""
     found = []
     for delivery in deliveries:
+        if not isinstance(delivery, Delivery):
+            kind = type(delivery).__name__
+            raise TypeError(f"expected a Delivery, not {kind}; pass the result of take, not of get")
         if delivery.topic != topic:
             raise ValueError(f"the delivery belongs to topic {delivery.topic!r}; use its queue")
         found.append(delivery.number)
     return found
 
 
+def _list_deliveries[V](deliveries: Iterable[Delivery[V]]) -> list[Delivery[V]]:
+    if not isinstance(deliveries, Iterable):
+        raise TypeError("'deliveries' must be a collection of deliveries, such as [job]")
+    return list(deliveries)
+
+
+def _check_items(items: object) -> None:
+    # These types are iterable, but each is one message. A named tuple has `_fields`.
+    is_text = isinstance(items, (str, bytes, bytearray, memoryview))
+    is_record = isinstance(items, Mapping) or hasattr(items, "_fields")
+    is_iterable = isinstance(items, (Iterable, AsyncIterable)) or hasattr(items, "__getitem__")
+    if is_text or is_record or not is_iterable:
+        raise TypeError(
+            "'items' must be a collection of messages; use put for a single one, or "
+            "list(items) to send each of its parts"
+        )
+
+
 def _check_count(count: int) -> None:
-    if count < 1:
-        raise ValueError("'count' must be at least 1")
+    _arguments.integer("count", count, 1)
 
 
 def _check_state(state: State) -> State:
@@ -464,10 +527,10 @@ def _check_ids(ids: Iterable[int]) -> list[int]:
     listed = list(ids)
     if any(isinstance(item, bool) or not isinstance(item, int) for item in listed):
         raise TypeError(problem)
-    return listed
+    return [_arguments.integer("ids", item, 0) for item in listed]
 
 
 def _ack_ms(seconds: float) -> int:
     if not 0 < check_seconds("ack_within", seconds) < math.inf:
         raise ValueError("'ack_within' must be a positive number")
-    return math.ceil(1000 * seconds)
+    return milliseconds("ack_within", seconds)

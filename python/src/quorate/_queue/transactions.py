@@ -12,11 +12,11 @@ from typing import Any, cast
 
 from .._client import is_refusal
 from ..errors import CodecError, QuorateError
-from .messages import Delivery, TransactionFailure, describe
 
-_NOT_RUN = TransactionFailure("it has invalid arguments, or was never awaited", is_definite=True)
-_UNKNOWN = TransactionFailure("its outcome is unknown", is_definite=False)
-_FALSE_CONDITION = TransactionFailure("a condition was false", is_definite=True)
+# Each dictionary imports this module, but only a transaction needs the messages.
+lazy from .messages import Delivery, TransactionFailure, describe
+
+_NOT_RUN = "it has invalid arguments, or was never awaited"
 
 
 def marks_jobs[Method: Callable[..., Any]](transact: Method) -> Method:
@@ -24,10 +24,10 @@ def marks_jobs[Method: Callable[..., Any]](transact: Method) -> Method:
 
     @functools.wraps(transact)
     def call(*arguments: Any, ack: Any = (), **options: Any) -> Any:
-        is_single = isinstance(ack, Delivery)
+        is_single = not isinstance(ack, Iterable)
         listed = [ack] if is_single else list(ack)
         jobs = [job for job in listed if isinstance(job, Delivery)]
-        _record(jobs, _NOT_RUN)
+        _record(jobs, TransactionFailure(_NOT_RUN, is_definite=True))
 
         if is_single or len(jobs) < len(listed):
             raise TypeError("'ack' must be a collection of deliveries, such as ack=[job]")
@@ -41,7 +41,7 @@ async def record_outcome(
 ) -> int | None:
     """Runs the transaction that acknowledges ``jobs``, and returns its result."""
     # This record stays after a cancellation.
-    _record(jobs, _UNKNOWN)
+    _record(jobs, TransactionFailure("its outcome is unknown", is_definite=False))
     try:
         revision = await transaction
     except Exception as error:
@@ -49,7 +49,7 @@ async def record_outcome(
         raise
 
     if revision is None:
-        _record(jobs, _FALSE_CONDITION)
+        _record(jobs, TransactionFailure("a condition was false", is_definite=True))
         return None
 
     for job in jobs:

@@ -3,18 +3,21 @@
 from collections.abc import AsyncIterator, Iterable, Mapping
 from typing import Any, Literal, cast, overload
 
-from .._dict.store import NO_PAIRS, Entry, Store, Transaction, Ttl
-from .._queue.messages import Delivery, Send
+from .._dict.store import NO_PAIRS, Entry, Span, Store, Transaction, Ttl, fence_of, ttl_of
 from .._queue.transactions import marks_jobs
 from ..codecs import Codec, named
 from ._base import ClusterUser, Endpoints
-from ._locks import Election, Lease, Lock
-from ._watch import Watch
 
-_Ttl = float | Lease | None
+# A program that only reads and writes single keys needs none of these modules.
+lazy from .._handles import restore, state_of
+lazy from .._queue.messages import Delivery, Send
+lazy from ._locks import Election, Lease, Lock
+lazy from ._watch import Watch
+
+type _Ttl = float | Lease | None
 
 
-class DistDict[V](ClusterUser):
+class DistDict[V = Any](ClusterUser):
     """The asynchronous form of :class:`quorate.DistDict`, with methods instead of operators."""
 
     @overload
@@ -24,7 +27,7 @@ class DistDict[V](ClusterUser):
     ) -> None: ...
     @overload
     def __init__(
-        self: DistDict[Any], endpoints: Endpoints = ..., *, prefix: str = ...,
+        self, endpoints: Endpoints = ..., *, prefix: str = ...,
         codec: Literal["json"], timeout: float = ...,
     ) -> None: ...
     @overload
@@ -45,12 +48,19 @@ class DistDict[V](ClusterUser):
         super().__init__(endpoints, timeout)
         self._store: Store[V] = Store(self._client, prefix, named(codec))
 
+    def __getstate__(self) -> dict[str, Any]:
+        return state_of(self, _store=self._store.settings())
+
+    def __setstate__(self, state: dict[str, Any]) -> None:
+        restore(self, state)
+        self._store = Store(self._client, *state["_store"])
+
     async def leader(self) -> str | None:
         return await self._cluster.leader()
 
     def fenced(self, lock: Lock | Election) -> DistDict[V]:
         view: DistDict[Any] = DistDict(self._cluster)
-        view._store = self._store.fenced(lock._core.fence())
+        view._store = self._store.fenced(fence_of(lock))
         return view
 
     @overload
@@ -58,8 +68,10 @@ class DistDict[V](ClusterUser):
     @overload
     async def get[T](self, key: str, default: V | T, *, revision: int | None = ...) -> V | T: ...
     async def get(self, key: str, default: Any = None, *, revision: int | None = None) -> Any:
-        entry = await self.entry(key, revision=revision)
-        return default if entry is None else entry.value
+        return await self._store.get(key, default, revision)
+
+    async def get_many(self, keys: Iterable[str]) -> dict[str, V]:
+        return await self._store.get_many(keys)
 
     async def entry(self, key: str, *, revision: int | None = None) -> Entry[V] | None:
         return await self._store.entry(key, revision)
@@ -105,30 +117,44 @@ class DistDict[V](ClusterUser):
     def __aiter__(self) -> AsyncIterator[str]:
         return self.keys()
 
-    async def keys(self, prefix: str = "") -> AsyncIterator[str]:
-        listing = self._store.listing(prefix, values=False)
+    async def keys(
+        self, prefix: str = "", *, after: str | None = None, limit: int | None = None
+    ) -> AsyncIterator[str]:
+        span = Span.checked(prefix, after, limit)
+        listing = self._store.listing(span.prefix, span.after, limit=span.limit, values=False)
         while listing.has_more:
             for key in self._store.keys_of(await listing.next()):
                 yield key
 
-    async def items(self, prefix: str = "") -> AsyncIterator[tuple[str, V]]:
-        listing = self._store.listing(prefix)
+    async def items(
+        self, prefix: str = "", *, after: str | None = None, limit: int | None = None
+    ) -> AsyncIterator[tuple[str, V]]:
+        span = Span.checked(prefix, after, limit)
+        listing = self._store.listing(span.prefix, span.after, limit=span.limit)
         while listing.has_more:
             for pair in self._store.pairs_of(await listing.next()):
                 yield pair
 
-    def values(self, prefix: str = "") -> AsyncIterator[V]:
-        return (value async for _, value in self.items(prefix))
+    def values(
+        self, prefix: str = "", *, after: str | None = None, limit: int | None = None
+    ) -> AsyncIterator[V]:
+        return (value async for _, value in self.items(prefix, after=after, limit=limit))
+
+    async def copy(self) -> dict[str, V]:
+        return (await self.snapshot())[0]
 
     async def snapshot(
         self, prefix: str = "", *, revision: int | None = None
     ) -> tuple[dict[str, V], int]:
         return await self._store.snapshot(prefix, revision)
 
-    async def update(self, other: Any = (), /, **pairs: V) -> None:
-        if isinstance(other, DistDict):
-            other, _ = await other.snapshot()
-        await self._store.update(other, pairs)
+    @overload
+    async def update(self, other: Any, /, *, atomic: bool, **pairs: V) -> None: ...
+    @overload
+    async def update(self, other: Any = ..., /, **pairs: V) -> None: ...
+    async def update(self, other: Any = NO_PAIRS, /, **pairs: Any) -> None:
+        """Sets several keys. ``other`` may also be an asynchronous iterable of pairs."""
+        await self._store.update(other.items() if isinstance(other, DistDict) else other, pairs)
 
     @marks_jobs
     async def transact(
@@ -155,4 +181,10 @@ class DistDict[V](ClusterUser):
 
 
 def _ttl(ttl: _Ttl) -> Ttl:
-    return ttl._core if isinstance(ttl, Lease) else ttl
+    if ttl is None:
+        return None
+
+    # Seconds come first, because the name `Lease` loads the locks.
+    if isinstance(ttl, (int, float)) or not isinstance(ttl, Lease):
+        return ttl_of(ttl)
+    return ttl._core

@@ -5,6 +5,8 @@ import itertools
 from collections.abc import Awaitable, Callable, Iterable
 from typing import Any, Literal, overload
 
+from .._batches import Source
+from .._handles import restore, state_of
 from .._queue import removal
 from .._queue.handlers import Tasks
 from .._queue.messages import Delivery, Message, Send, State, TopicSettings, TopicStats
@@ -16,7 +18,7 @@ from ._base import WORKER, ClusterUser, Endpoints
 from ._polls import Polls
 
 
-class Queue[V](ClusterUser):
+class Queue[V = Any](ClusterUser):
     """The asynchronous form of :class:`quorate.Queue`.
 
     If ``get`` or ``take`` is cancelled, its message keeps its place. ``get`` therefore acknowledges
@@ -25,7 +27,7 @@ class Queue[V](ClusterUser):
 
     @overload
     def __init__(
-        self: Queue[Any], endpoints: Endpoints = ..., topic: str = ..., *,
+        self, endpoints: Endpoints = ..., topic: str = ..., *,
         codec: Literal["json"] = ..., timeout: float = ...,
     ) -> None: ...
     @overload
@@ -50,6 +52,16 @@ class Queue[V](ClusterUser):
     ) -> None:
         endpoints, topic = endpoints_and_topic(endpoints, topic)
         super().__init__(endpoints, timeout)
+        self._attach(topic, codec)
+
+    def __getstate__(self) -> dict[str, Any]:
+        return state_of(self, _topic=self._topic.settings())
+
+    def __setstate__(self, state: dict[str, Any]) -> None:
+        restore(self, state)
+        self._attach(*state["_topic"])
+
+    def _attach(self, topic: str, codec: str | Codec[V]) -> None:
         self._topic: Topic[V] = Topic(self._client, topic, codec)
         self._topic.poll = Polls(self._runtime, self._topic).take
 
@@ -65,8 +77,23 @@ class Queue[V](ClusterUser):
     async def put_nowait(self, item: V) -> int:
         return await self.put(item)
 
-    async def put_many(self, items: Iterable[V], *, delay: float = 0.0) -> list[int]:
-        return await self._topic.put(items, delay, None)
+    @overload
+    async def put_many(
+        self, items: Source[V], *, delay: float = ..., atomic: Literal[True] = ...
+    ) -> list[int]: ...
+    @overload
+    async def put_many(
+        self, items: Source[V], *, delay: float = ..., atomic: Literal[False]
+    ) -> int: ...
+    @overload
+    async def put_many(
+        self, items: Source[V], *, delay: float = ..., atomic: bool
+    ) -> list[int] | int: ...
+    async def put_many(
+        self, items: Source[V], *, delay: float = 0.0, atomic: bool = True
+    ) -> list[int] | int:
+        """Sends several messages. ``items`` may also be an asynchronous iterable."""
+        return await self._topic.put_many(items, delay, atomic)
 
     def message(self, item: V, *, delay: float = 0.0) -> Send:
         return self._topic.prepare(item, delay)
