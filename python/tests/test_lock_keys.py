@@ -177,6 +177,19 @@ def test_a_key_without_a_lease_is_an_error_once_it_is_the_oldest(cluster, d, nam
             next(leaders)
 
 
+@pytest.mark.parametrize("kind", ["Lock", "Election"])
+def test_a_lock_needs_only_its_name(package, members, name, kind, monkeypatch):
+    monkeypatch.setenv("QUORATE_ENDPOINTS", ",".join(members.endpoints))
+    create = getattr(package.module, kind)
+    with Lock(members.endpoints, name, value="a"):
+        for contender in create(name), create(name=name, ttl=5):
+            read = contender.holder if kind == "Lock" else contender.leader
+            assert package.call(read).value == "a"
+
+    with pytest.raises(TypeError, match=f"the name is missing; use {kind}"):
+        create(members.endpoints)
+
+
 def test_a_lock_waits_for_any_key_with_a_lease(cluster, d, name):
     lock = Lock(cluster, name)
     with Lease(cluster, ttl=HOUR) as lease:

@@ -66,6 +66,7 @@ def test_waiters_whose_leases_ran_out_queue_again(single, package, caplog):
         wait_for(lambda: len(d) == 5)
         before = set(d)
 
+        caplog.clear()
         single.stop()
         waits.append(package.start(leader.campaign, "b"))
         assert package.call(leader.wait_lost, TIMEOUT)
@@ -74,6 +75,7 @@ def test_waiters_whose_leases_ran_out_queue_again(single, package, caplog):
         waiting = [each._core._waiter._lease for each in (lock, standby)]
         wait_for(lambda: all(lease.has_run_out() for lease in waiting))
 
+        cluster._client.timeout = TIMEOUT
         single.start()
         wait_for(lambda: len(set(d) - before) == 3)
         assert len(d) == 5 and not waits[0].done() and not waits[1].done()

@@ -1,6 +1,6 @@
 """A dictionary stored in a cluster."""
 
-from collections.abc import AsyncIterable, Iterable, Iterator, Mapping, MutableMapping
+from collections.abc import Callable, AsyncIterable, Iterable, Iterator, Mapping, MutableMapping
 from typing import Any, Literal, Never, Self, cast, overload
 
 from .._cluster import Cluster, Endpoints, connect
@@ -12,12 +12,16 @@ from .store import NO_PAIRS, RAISE, Entry, Span, Store, Transaction, Ttl, fence_
 # A program that only reads and writes single keys needs none of these modules.
 lazy from .._handles import restore, state_of
 lazy from .._locks import Election, Lease, Lock
+lazy from .._mirror import Mirror, blocking_listener
 lazy from .._queue.messages import Delivery, Send
+lazy from .._registration import Registration
 lazy from .._watch import Watch
 lazy from .views import Items, Keys, Values
 
 #: The lifetime of a key: whole seconds, a lease, or no limit.
 type _Ttl = float | Lease | None
+#: The keys that have changed. Inside the class, ``set`` is a method.
+type _Keys = set[str]
 
 
 class DistDict[V = Any, Missing = Never](MutableMapping[str, V]):
@@ -364,6 +368,21 @@ class DistDict[V = Any, Missing = Never](MutableMapping[str, V]):
     def watch(self, prefix: str = "", *, since: int | None = None) -> Watch[V]:
         """Returns a :class:`Watch` on ``prefix``, starting now or at revision ``since``."""
         return Watch(run(self._store.watch(prefix, since)))
+
+    def mirror(self, *, on_change: Callable[[_Keys], object] | None = None) -> Mirror[V]:
+        """Loads all keys into a :class:`Mirror`, which a thread keeps current.
+
+        After each later revision, that thread calls ``on_change`` with the set of the keys that
+        were put or removed. After a reload, the set has all former and current keys.
+        """
+        return Mirror(run(self._store.mirror(blocking_listener(on_change))))
+
+    def register(self, key: str, value: V, *, ttl: float = 10) -> Registration:
+        """Sets a key that lasts until its :class:`Registration` is closed, or the process ends.
+
+        After a crash, the key expires within ``ttl`` seconds.
+        """
+        return Registration(run(self._store.register(key, value, ttl)))
 
 
 def _ttl(ttl: _Ttl) -> Ttl:

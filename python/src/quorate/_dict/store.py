@@ -16,10 +16,12 @@ from . import counter
 lazy import contextlib
 lazy from .._batches import Loader
 lazy from .._locks.lease import LeaseCore, grant_lease
+lazy from .._mirror.core import Listener, MirrorCore
 lazy from .._queue.messages import Delivery, Send, milliseconds
 lazy from .._queue.topic import refusal
 lazy from .._queue.transactions import record_outcome
 lazy from .._refusals import SPLIT, explain
+lazy from .._registration import RegistrationCore
 lazy from .._watch import WatchCore
 lazy from .lookup import KEYS_MAX, Fields, key_field, lookup
 lazy from .updates import pairs_of, split, take_atomic
@@ -307,6 +309,18 @@ class Store[V]:
 
     async def watch(self, prefix: str, since: int | None) -> WatchCore[V]:
         return await WatchCore(self.client, self._prefix, prefix, self.codec, since).begin()
+
+    async def mirror(self, listener: Listener | None) -> MirrorCore[V]:
+        return await MirrorCore(self.client, self._prefix, self.codec, listener).begin()
+
+    async def register(self, key: str, value: V, ttl: float) -> RegistrationCore:
+        if self._fence:
+            raise TypeError(
+                "a registration would outlast the lock of this fenced view; register the key in "
+                "the dictionary itself"
+            )
+        data = self.codec.write(value)
+        return await RegistrationCore(self.client, self._full(key), data, ttl).begin()
 
     # Helpers.
 

@@ -2,8 +2,9 @@
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Literal, cast
+from typing import TYPE_CHECKING, Any, Literal, cast
 
+from .. import _arguments
 from .._client import Client
 from .._local import Local
 from .._outage import Outage
@@ -27,6 +28,13 @@ class Change[V]:
 
 
 if TYPE_CHECKING:
+    # pyright cannot narrow a union by `if change.is_removal`, so it would refuse every correct use
+    # of a value. Only mypy, for which this name is always true, learns that a removal has none.
+    MYPY = False
+    if MYPY:
+        type _NoValue = None
+    else:
+        type _NoValue = Any
 
     @dataclass(frozen=True)
     class _Put[V](Change[V]):
@@ -35,7 +43,7 @@ if TYPE_CHECKING:
 
     @dataclass(frozen=True)
     class _Removal[V](Change[V]):
-        value: None
+        value: _NoValue
         is_removal: Literal[True]
 
     #: A :class:`Change` whose ``is_removal`` tells a type checker whether it has a value.
@@ -118,6 +126,9 @@ class WatchCore[V]:
         *,
         timeout: float | None = None,
     ) -> None:
+        if since is not None:
+            since = _arguments.integer("since", since, 0)
+
         self._client = client
         self._codec = codec
         self._cut = len(base)
@@ -207,8 +218,9 @@ class WatchCore[V]:
             raise
 
     def _decode(self, event: Event) -> AnyChange[V]:
-        value = None if event.value is None else self._codec.read(event.value)
-        change = Change(event.key[self._cut :], value, event.revision, event.value is None)
+        key = event.key[self._cut :]
+        value = None if event.value is None else self._codec.read(event.value, key)
+        change = Change(key, value, event.revision, event.value is None)
         return cast("AnyChange[V]", change)
 
     def _raise_failure(self) -> None:

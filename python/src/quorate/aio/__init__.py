@@ -7,7 +7,19 @@ it. Codecs, results and exceptions are shared. An object belongs to one event lo
 from ._base import Cluster
 from ._dict import DistDict
 from ._locks import Election, Lease, Lock
+from ._mirror import Mirror
 from ._queue import Queue
+from ._registration import Registration
 from ._watch import Watch
 
-__all__ = ["Cluster", "DistDict", "Election", "Lease", "Lock", "Queue", "Watch"]
+__all__ = [
+    "Cluster",
+    "DistDict",
+    "Election",
+    "Lease",
+    "Lock",
+    "Mirror",
+    "Queue",
+    "Registration",
+    "Watch",
+]

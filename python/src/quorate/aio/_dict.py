@@ -1,6 +1,6 @@
 """The dictionary for asyncio."""
 
-from collections.abc import AsyncIterator, Iterable, Mapping
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from typing import Any, Literal, cast, overload
 
 from .._dict.store import NO_PAIRS, Entry, Span, Store, Transaction, Ttl, fence_of, ttl_of
@@ -12,9 +12,13 @@ from ._base import ClusterUser, Endpoints
 lazy from .._handles import restore, state_of
 lazy from .._queue.messages import Delivery, Send
 lazy from ._locks import Election, Lease, Lock
+lazy from ._mirror import Mirror, async_listener
+lazy from ._registration import Registration
 lazy from ._watch import Watch
 
 type _Ttl = float | Lease | None
+#: The keys that have changed. Inside the class, ``set`` is a method.
+type _Keys = set[str]
 
 
 class DistDict[V = Any](ClusterUser):
@@ -178,6 +182,18 @@ class DistDict[V = Any](ClusterUser):
     def watch(self, prefix: str = "", *, since: int | None = None) -> Watch[V]:
         """Returns a watch, which begins with ``await`` or ``async with``."""
         return Watch(self._cluster, lambda: self._store.watch(prefix, since))
+
+    def mirror(self, *, on_change: Callable[[_Keys], object] | None = None) -> Mirror[V]:
+        """Returns a mirror, which begins with ``await`` or ``async with``.
+
+        ``on_change`` may be an ``async def``.
+        """
+        listener = async_listener(on_change)
+        return Mirror(self._cluster, lambda: self._store.mirror(listener))
+
+    def register(self, key: str, value: V, *, ttl: float = 10) -> Registration:
+        """Returns a registration, which begins with ``await`` or ``async with``."""
+        return Registration(self._cluster, lambda: self._store.register(key, value, ttl))
 
 
 def _ttl(ttl: _Ttl) -> Ttl:

@@ -1,0 +1,76 @@
+"""A local copy of a dictionary that stays current."""
+
+import os
+import weakref
+from collections.abc import Callable
+from typing import Any
+lazy import inspect
+
+from .. import _cluster  # noqa: F401 (its handler for forks must run first)
+from .._local import Local
+from .._runtime.blocking import run
+from .core import Listener, MirrorCore, check_on_change
+from .values import Reads, Values
+
+
+class Mirror[V](Local, Reads[V]):
+    """A read-only copy of a dictionary, which a thread keeps current. Reads send no request.
+
+    >>> with d.mirror() as flags:  # doctest: +SKIP
+    ...     flags.get("colour", "blue")
+    'green'
+
+    Each lookup and each iteration sees whole revisions, but may lag behind the cluster. During an
+    outage and after :meth:`close`, the mirror keeps its values, and :attr:`confirmed_at` tells
+    their age. Reading a value that the codec cannot decode raises :class:`CodecError`.
+
+    This class is thread-safe. In a forked child process, it continues with a thread of its own.
+    """
+
+    def __init__(self, core: MirrorCore[V]) -> None:
+        self._core = core
+        _ALIVE.add(core)
+
+    def __repr__(self) -> str:
+        return f"<Mirror {self._core.prefix!r} at revision {self.revision}>"
+
+    def __enter__(self) -> Mirror[V]:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def close(self) -> None:
+        """Stops following the cluster, and waits for a running ``on_change``."""
+        run(self._core.close())
+
+    @property
+    def _values(self) -> Values[V]:
+        return self._core.values
+
+
+def blocking_listener(on_change: Callable[[set[str]], object] | None) -> Listener | None:
+    """Returns the listener that calls ``on_change`` in the mirror's thread."""
+    check_on_change(on_change)
+    if on_change is None:
+        return None
+    if inspect.iscoroutinefunction(on_change):
+        raise TypeError("'on_change' must be a plain def; for an async def, use quorate.aio")
+
+    async def listen(keys: set[str]) -> None:
+        on_change(keys)
+
+    return listen
+
+
+#: The mirrors that must continue in a forked child process.
+_ALIVE: weakref.WeakSet[MirrorCore[Any]] = weakref.WeakSet()
+
+
+def _after_fork() -> None:
+    for core in list(_ALIVE):
+        core.after_fork()
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_after_fork)
