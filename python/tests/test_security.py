@@ -141,8 +141,10 @@ def test_tls_to_a_member_without_it_is_no_timeout(members: Members) -> None:
 def test_a_damaged_response_is_no_refused_handshake(reason: str) -> None:
     cause = ssl.SSLError()
     cause.reason = reason
-    assert refusal_in(Unsent(cause)) is cause
-    assert refusal_in(OSError(cause)) is None
+    unsent, sent = Unsent(), OSError()
+    unsent.__cause__ = sent.__cause__ = cause
+    assert refusal_in(unsent) is cause
+    assert refusal_in(sent) is None
 
 
 def test_a_certificate_is_enough_for_transactions_and_past_reads(secured: Secured) -> None:

@@ -4,10 +4,10 @@ import json
 import random
 import threading
 import time
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any
-from urllib.parse import quote, urlencode
+from urllib.parse import quote
 
 from ._endpoint import KIND, RETRYABLE, Endpoint
 from ._endpoint.security import Login, Tls, variable
@@ -39,9 +39,9 @@ _LOOKUP_SECONDS = 0.5
 _PAUSE_SECONDS = (0.05, 0.5)
 
 
-@dataclass(frozen=True)
+@dataclass(slots=True)
 class Answer:
-    """A member's response."""
+    """A member's response. The names of its headers are in lower case."""
 
     status: int
     headers: Mapping[str, str]
@@ -75,7 +75,7 @@ def is_refusal(error: Exception) -> bool:
 
 def path(*parts: str) -> str:
     """Returns a URL path with each part percent-encoded."""
-    return "".join("/" + quote(part, safe="", errors="surrogateescape") for part in parts)
+    return "".join(["/" + _escaped(part) for part in parts])
 
 
 #: A client's endpoints, timeout, TLS files and login, from which another process can build its own.
@@ -183,15 +183,7 @@ class Client:
         """Returns the members in the order in which to try them, for a call with that much time."""
         if not is_urgent and self._is_lookup_due():
             await self._find_leader(seconds / 2)
-        preferred = self._preferred
-
-        def rank(endpoint: Endpoint) -> int:
-            return 2 * endpoint.is_suspect() + (endpoint is not preferred)
-
-        endpoints = list(self._endpoints)
-        # Without a leader, the load is shared.
-        random.shuffle(endpoints)
-        return sorted(endpoints, key=rank)
+        return list(self._ranked())
 
     def fail(self, endpoint: Endpoint) -> None:
         """Records that a member has failed."""
@@ -200,15 +192,32 @@ class Client:
             if self._preferred is endpoint:
                 self._preferred = None
 
+    def _ranked(self) -> Iterator[Endpoint]:
+        """Yields each member once. The others are sorted only if the leader has not answered."""
+        preferred = self._preferred
+        first = None if preferred is None or preferred.is_suspect() else preferred
+        if first is not None:
+            yield first
+
+        def rank(endpoint: Endpoint) -> int:
+            return 2 * endpoint.is_suspect() + (endpoint is not preferred)
+
+        others = [endpoint for endpoint in self._endpoints if endpoint is not first]
+        # Without a leader, the load is shared.
+        random.shuffle(others)
+        yield from sorted(others, key=rank)
+
     async def _answer(self, call: Call) -> Answer:
         pause = _PAUSE_SECONDS[0]
         while True:
             call.refusals = 0
-            endpoints = await self.order(call.spare_seconds(), call.is_urgent)
-            for endpoint in endpoints:
+            if not call.is_urgent and self._is_lookup_due():
+                await self._find_leader(call.spare_seconds() / 2)
+
+            for number, endpoint in enumerate(self._ranked(), start=1):
                 if call.deadline.left() <= 0:
                     raise call.timeout_error()
-                answer = await self._attempt(call, endpoint, is_last=endpoint is endpoints[-1])
+                answer = await self._attempt(call, endpoint, is_last=number == len(self._endpoints))
                 if answer is not None:
                     return answer
             # All members failed, perhaps because of an election. Back off and retry.
@@ -260,9 +269,10 @@ class Client:
 
     def _is_lookup_due(self) -> bool:
         """Returns whether the leader is unknown and the last lookup is old enough."""
+        if self._preferred is not None:
+            return False
         last_lookup = self._last_lookup
-        is_late = last_lookup is None or time.monotonic() - last_lookup > _LOOKUP_SECONDS
-        return self._preferred is None and is_late
+        return last_lookup is None or time.monotonic() - last_lookup > _LOOKUP_SECONDS
 
     async def _find_leader(self, seconds: float) -> None:
         """Finds the leader within ``seconds``. Of two leaders, the higher term wins."""
@@ -301,7 +311,7 @@ class Client:
             endpoint.reset_login()
 
 
-@dataclass
+@dataclass(slots=True)
 class Call:
     """The state of a call across its attempts. The end of a ``with`` block ends its ticket."""
 
@@ -379,12 +389,20 @@ def target(path: str, query: Mapping[str, str] | None) -> str:
     """Returns the HTTP request target."""
     if not query:
         return path
-    return f"{path}?{urlencode(query, errors='surrogateescape')}"
+    fields = [f"{_escaped(name)}={_escaped(str(value))}" for name, value in query.items()]
+    return f"{path}?{'&'.join(fields)}"
+
+
+def _escaped(text: str) -> str:
+    """Percent-encodes a part of a path or a query."""
+    if text.isalnum() and text.isascii():
+        return text
+    return quote(text, safe="", errors="surrogateescape")
 
 
 def _body(response: Response, endpoint: Endpoint) -> dict[str, Any]:
     try:
-        body = json.loads(response.data)
+        body = json.loads(response.data.decode())
     except ValueError:
         body = None
     if isinstance(body, dict):

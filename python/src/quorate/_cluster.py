@@ -7,9 +7,9 @@ from typing import Any
 
 from ._client import Answer, Client, Settings
 from ._endpoint.security import File, Login, Tls
-from ._queue.messages import TopicStats
-from ._queue.topic import list_topics
 from ._runtime.blocking import BlockingRuntime, run
+lazy from ._queue.messages import TopicStats
+lazy from ._queue.topic import list_topics
 
 
 class Cluster:
@@ -118,7 +118,7 @@ _ALIVE: weakref.WeakSet[Client] = weakref.WeakSet()
 def _after_fork() -> None:
     for client in list(_ALIVE):
         assert isinstance(client.runtime, BlockingRuntime)
-        client.runtime.forget_connections()
+        client.runtime.close()
         client.after_fork()
 
 

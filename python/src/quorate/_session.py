@@ -11,7 +11,6 @@ Invariants:
 """
 
 import os
-import secrets
 import threading
 
 REQUEST = "quorate-request"
@@ -27,15 +26,28 @@ class _Client:
     """One client, as members see it."""
 
     def __init__(self) -> None:
-        self.name = secrets.token_hex(16)
+        self.name = os.urandom(16).hex()
         self.process = os.getpid()
         self.last = 0
-        self.in_flight: set[int] = set()
+        #: All writes up to this number have finished.
+        self.acknowledged = 0
+        self._in_flight: set[int] = set()
+
+    def begin(self) -> int:
+        """Returns the number of a new write."""
+        self.last += 1
+        self._in_flight.add(self.last)
+        return self.last
+
+    def end(self, number: int) -> None:
+        """Records that a write has finished."""
+        self._in_flight.discard(number)
+        while self.acknowledged < self.last and self.acknowledged + 1 not in self._in_flight:
+            self.acknowledged += 1
 
     def needs_rotation(self) -> bool:
         """Returns whether this client has reached the span limit or belongs to a parent process."""
-        ahead = self.last - min(self.in_flight, default=self.last)
-        return ahead >= _SPAN_MAX or self.process != os.getpid()
+        return self.last - self.acknowledged > _SPAN_MAX or self.process != os.getpid()
 
 
 class Ticket:
@@ -100,9 +112,8 @@ class Sessions:
             if self._client.needs_rotation():
                 self._client = _Client()
             client = self._client
-            client.last += 1
-            client.in_flight.add(client.last)
-            return Ticket(self, client, client.last, min(client.in_flight) - 1)
+            number = client.begin()
+            return Ticket(self, client, number, client.acknowledged)
 
     def rotate(self, client: _Client) -> None:
         with self._lock:
@@ -111,7 +122,7 @@ class Sessions:
 
     def end(self, client: _Client, number: int) -> None:
         with self._lock:
-            client.in_flight.discard(number)
+            client.end(number)
 
     def after_fork(self) -> None:
         """Replaces the lock, which another thread may have held during the fork."""

@@ -1,10 +1,10 @@
 """Requests to one member, and the login that they need."""
 
 import json
+import re
 import time
 from dataclasses import replace
-
-from urllib3.util import parse_url
+from urllib.parse import urlsplit
 
 from .._runtime import Address, Request, Response, Runtime, Unsent
 from ..errors import AuthenticationFailed, PermissionDenied, TlsError
@@ -21,22 +21,17 @@ RETRYABLE = frozenset([408, 429, 500, 502, 503, 504])
 _PLACEHOLDER = "none"
 #: The errors that have status 403, but report a limit instead of a missing permission.
 _LIMITS = frozenset(["TooManyTopics"])
+#: A host name or an IP address, in ASCII. It becomes part of a header.
+_HOST = re.compile(r"[\w.:%~-]+", re.ASCII)
 
 
 class Endpoint:
     """A member's address and health."""
 
     def __init__(self, runtime: Runtime, text: str, tls: Tls | None, login: Login) -> None:
-        if "@" in text:
-            raise ValueError("an endpoint must not contain credentials; pass user and password")
-        url = parse_url(text if "://" in text else f"{'https' if tls else 'http'}://{text}")
-        if url.scheme not in ("http", "https") or not url.host or url.port is None:
-            raise ValueError(f"endpoint {text!r}: expected HOST:PORT, such as 127.0.0.1:2379")
-        if url.path not in (None, "", "/") or url.query:
-            raise ValueError(f"endpoint {text!r}: must not contain a path or a query")
-        self.text = f"{url.host}:{url.port}"
-        self.tls = tls if url.scheme == "https" else None
-        self._address = Address(url.host, url.port, self.tls.context if self.tls else None)
+        self._address = _address(text, tls)
+        self.text = str(self._address)
+        self.tls = tls if self._address.tls else None
         self._runtime = runtime
         self._login = login
         self._failed_at: float | None = None
@@ -111,7 +106,7 @@ class Endpoint:
         try:
             response = await self._runtime.send(self._address, request)
         except OSError as error:
-            if cause := refusal_in(error):
+            if self.tls and (cause := refusal_in(error)):
                 fix = "check certs, or cacert, cert and key"
                 if cause.reason in NO_TLS:
                     fix = "the member has no TLS at this port, so use http:// and no certificates"
@@ -131,6 +126,29 @@ class Endpoint:
         """Returns whether the member failed recently."""
         failed_at = self._failed_at
         return failed_at is not None and time.monotonic() - failed_at < _SUSPECT_SECONDS
+
+
+def _address(text: str, tls: Tls | None) -> Address:
+    """Parses an endpoint. Without a scheme, it uses TLS if that is configured."""
+    if "@" in text:
+        raise ValueError("an endpoint must not contain credentials; pass user and password")
+
+    invalid = f"endpoint {text!r}: expected HOST:PORT, such as 127.0.0.1:2379"
+    try:
+        url = urlsplit(text if "://" in text else f"{'https' if tls else 'http'}://{text}")
+        port = url.port
+        # In a URL, the percent sign before the zone of an IPv6 address is escaped.
+        host = (url.hostname or "").replace("%25", "%").encode("idna").decode()
+    except ValueError:
+        raise ValueError(invalid) from None
+
+    # `urlsplit` drops tabs and line breaks, and would thereby join two hosts into a third.
+    is_host = text.isprintable() and _HOST.fullmatch(host)
+    if url.scheme not in ("http", "https") or not is_host or port is None:
+        raise ValueError(invalid)
+    if url.path not in ("", "/") or url.query:
+        raise ValueError(f"endpoint {text!r}: must not contain a path or a query")
+    return Address(host, port, tls.context if tls and url.scheme == "https" else None)
 
 
 def _problem(response: Response) -> str:

@@ -2,9 +2,9 @@
 
 import os
 import re
-import ssl
 from dataclasses import dataclass, field
 from typing import NoReturn
+lazy import ssl
 
 from .._runtime import Unsent
 
@@ -76,6 +76,7 @@ class Tls:
         context = ssl.create_default_context(cafile=cacert)
         context.minimum_version = ssl.TLSVersion.TLSv1_2
         context.hostname_checks_common_name = False
+        context.set_alpn_protocols(["http/1.1"])
         if cert:
             context.load_cert_chain(cert, key, password=_reject_encrypted_key)
         if crl:
@@ -111,7 +112,7 @@ class Login:
             if user is not None:
                 raise ValueError("a token replaces a user and a password; set only one of them")
             token = token.strip()
-            # The HTTP library would print an invalid token in its error.
+            # The token becomes part of a header.
             if not (token.isascii() and token.isprintable()):
                 raise ValueError("the token contains an invalid character; copy it again")
         return Login(user, password, token)
@@ -126,10 +127,7 @@ def refusal_in(error: BaseException) -> ssl.SSLError | None:
         lacks_tls = reason in NO_TLS and isinstance(error, Unsent)
         if (lacks_tls or _REFUSALS.search(reason)) and isinstance(cause, ssl.SSLError):
             return cause
-
-        # urllib3 keeps some causes only as an argument.
-        wrapped = (part for part in cause.args if isinstance(part, BaseException))
-        cause = cause.__cause__ or next(wrapped, None)
+        cause = cause.__cause__
     return None
 
 

@@ -7,14 +7,17 @@ All logic is written once, as coroutines that wait only through a :class:`Runtim
 Shared state needs the locks of :mod:`threading`, but no lock is held across an ``await``.
 """
 
-import ssl
 import time
 from collections.abc import Callable, Coroutine, Mapping
 from dataclasses import dataclass
 from typing import Any, Protocol
+lazy from ssl import SSLContext
 
 #: A function that begins some work.
 type Work[T] = Callable[[], Coroutine[Any, Any, T]]
+
+#: The source of the latest TLS settings.
+type TlsSource = Callable[[], SSLContext]
 
 #: The connection timeout.
 CONNECT_SECONDS = 2.0
@@ -52,17 +55,27 @@ class Unsent(OSError):
     """A temporary failure before a member received the request. The request had no effect."""
 
 
-@dataclass(frozen=True)
+@dataclass(frozen=True, eq=False)
 class Address:
-    """A member's address."""
+    """A member's address. A runtime keeps connections for each instance."""
 
+    #: A name or an IP address, without brackets.
     host: str
     port: int
-    #: The source of the latest TLS settings, or ``None`` for plain HTTP.
-    tls: Callable[[], ssl.SSLContext] | None
+    #: ``None`` for plain HTTP.
+    tls: TlsSource | None
+
+    @property
+    def certified_name(self) -> str:
+        """The host as its certificate has it, without a final dot or the zone of an address."""
+        return self.host.partition("%")[0].rstrip(".")
+
+    def __str__(self) -> str:
+        return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
 
 
-@dataclass(frozen=True)
+# The classes that each call creates are not frozen, which would triple the cost of creating them.
+@dataclass(slots=True)
 class Request:
     """An HTTP request, which times out after ``seconds`` without data."""
 
@@ -88,9 +101,9 @@ class Stream(Protocol):
         """Closes the connection."""
 
 
-@dataclass(frozen=True)
+@dataclass(slots=True)
 class Response:
-    """An HTTP response. The names of its headers are not case-sensitive."""
+    """An HTTP response. Its headers are found by their names in lower case."""
 
     status: int
     headers: Mapping[str, str]

@@ -1,0 +1,63 @@
+"""The connections of the blocking runtime. With gevent's patches, they block only a greenlet."""
+
+import contextlib
+import socket
+
+from . import Address, Request
+from .pool import is_readable
+
+#: The size of one read.
+_READ_BYTES = 64 * 1024
+
+
+async def connect(address: Address, seconds: float) -> Connection:
+    """Opens a connection, and completes its TLS handshake."""
+    context = address.tls() if address.tls else None
+    opened = socket.create_connection((address.host, address.port), seconds)
+    try:
+        opened.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        if context is not None:
+            opened = context.wrap_socket(
+                opened, server_hostname=address.certified_name, do_handshake_on_connect=False
+            )
+            opened.do_handshake()
+    except BaseException:
+        opened.close()
+        raise
+    return Connection(opened)
+
+
+class Connection:
+    """A socket. Each read has the whole timeout of its request."""
+
+    def __init__(self, opened: socket.socket) -> None:
+        self._socket = opened
+        self._is_broken = False
+
+    async def send(self, data: bytes, request: Request) -> None:
+        # A new timeout costs a system call, and most requests have the same one.
+        if self._socket.gettimeout() != request.seconds:
+            self._socket.settimeout(request.seconds)
+
+        try:
+            self._socket.sendall(data)
+        except TimeoutError:
+            raise
+        except OSError:
+            # A member may refuse a large request or a certificate before it has read everything.
+            # The next read returns its reason, or fails too.
+            self._is_broken = True
+
+    async def receive(self) -> bytes:
+        return self._socket.recv(_READ_BYTES)
+
+    def is_usable(self) -> bool:
+        return not self._is_broken and not is_readable(self._socket.fileno())
+
+    def interrupt(self) -> None:
+        # The method of a TLS socket would also discard the state that the reading thread uses.
+        with contextlib.suppress(OSError):
+            socket.socket.shutdown(self._socket, socket.SHUT_RDWR)
+
+    def close(self) -> None:
+        self._socket.close()
