@@ -30,8 +30,10 @@ lazy from ._cluster import Cluster
 lazy from ._dict import DistDict
 lazy from ._dict.store import Entry
 lazy from ._locks import Election, Holder, Lease, Lock
+lazy from ._mirror import Mirror
 lazy from ._queue.blocking import Queue
 lazy from ._queue.messages import Delivery, Message, Send, TopicSettings, TopicStats
+lazy from ._registration import Registration
 lazy from ._watch import Change, Watch
 
 __version__ = "0.5.0"
@@ -56,12 +58,14 @@ __all__ = [
     "LockBlocked",
     "LockLost",
     "Message",
+    "Mirror",
     "OutcomeUnknown",
     "PermanentFailure",
     "PermissionDenied",
     "Queue",
     "QuorateError",
     "Refused",
+    "Registration",
     "Send",
     "Timeout",
     "TlsError",

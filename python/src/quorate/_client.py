@@ -126,6 +126,10 @@ class Client:
         """Returns the arguments for a client with the same settings, and a session of its own."""
         return self._texts, self.timeout, self._tls, self._login
 
+    def was_answered(self) -> bool:
+        """Returns whether any member has ever answered this client."""
+        return self._sessions.index > 0
+
     async def leader(self) -> str | None:
         """Returns the configured endpoint that reports being the leader, or ``None``."""
         await self._find_leader(self.timeout)

@@ -35,7 +35,7 @@ class Outage:
 
     def can_wait(self) -> bool:
         """Returns whether the cluster is known to exist, so that it may return."""
-        return self._client._sessions.index > 0
+        return self._client.was_answered()
 
     def on_failure(self, problem: object) -> None:
         """Logs the first failure of an outage."""

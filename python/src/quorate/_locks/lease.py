@@ -5,6 +5,7 @@ the sending, so the client notices an expiry before the cluster deletes any key.
 """
 
 import contextlib
+import os
 import threading
 import time
 
@@ -72,6 +73,7 @@ class LeaseCore:
         #: True once a member has answered a revocation.
         self.is_deleted = False
         self._client = client
+        self._process = os.getpid()
         self._lock = threading.RLock()
         self._ended = client.runtime.signal()
         self._renewed_at: float = granted.sent_at
@@ -134,6 +136,10 @@ class LeaseCore:
         target = path("lease", self.id, "keep-alive")
         with contextlib.suppress(QuorateError):
             while not await self.wait_lost(self._left() - (1 - _INTERVAL) * self.ttl):
+                # A greenlet survives a fork, but a lease must end with the process that took it.
+                if self._process != os.getpid():
+                    break
+
                 answer = await self._client.call(
                     "POST", target, timeout=self._left(), attempt_timeout=_ATTEMPT * self.ttl
                 )

@@ -82,8 +82,9 @@ class MirrorCore[V]:
         self._changed = self._client.runtime.signal()
         self._is_notifying = False
 
-        # Stopping the reader would shut down the connection, which the parent still uses.
-        self._reader = None
+        if self._reader is not None:
+            self._reader.abandon()
+            self._reader = None
         if not self._is_closed:
             self._job = self._client.runtime.spawn(self._run, "quorate-mirror")
 

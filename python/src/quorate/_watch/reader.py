@@ -155,6 +155,16 @@ class Reader:
         self.changed.notify()
         self.drained.notify()
 
+    def abandon(self) -> None:
+        """Leaves the connection to the parent process, after a fork.
+
+        A greenlet survives a fork, and would take lines from the parent. :meth:`stop` would shut
+        down the connection for both processes.
+        """
+        self.is_stopped = True
+        if self._stream is not None:
+            self._stream.close()
+
     async def run(self) -> None:
         """Reads until it is stopped, or meets an error that no retry can fix."""
         try:
