@@ -54,7 +54,7 @@ def test_keys_expire_unless_they_are_rewritten(d: DistDict[str]) -> None:
     assert dict(d) == {"kept": "2"} and d.ttl("kept") is None
     with pytest.raises(KeyError):
         d.ttl("a")
-    with pytest.raises(Refused, match="a positive number of seconds"):
+    with pytest.raises(ValueError, match="at least 1"):
         d.set("a", "1", ttl=0)
 
 
@@ -63,7 +63,7 @@ def test_keys_end_with_their_lease(cluster: Cluster, d: DistDict[str]) -> None:
         d.set("a", "1", ttl=lease)
         assert d.ttl("a") in range(500, 602)
     assert "a" not in d and not lease.is_alive()
-    with pytest.raises(Refused, match="lease not found"):
+    with pytest.raises(Refused, match="has expired or was revoked"):
         d.set("a", "1", ttl=lease)
 
 

@@ -60,3 +60,12 @@ async def for_asyncio(source: AsyncIterator[Job]) -> None:
     assert_type(await aio.Queue("jobs").get(), Any)
     assert_type(await aio.Queue[Job]("jobs").get(), Job)
     assert_type(await aio.Queue[Job]("jobs").put_many(source, atomic=False), int)
+
+
+def changes_and_mirrors(d: DistDict[int]) -> None:
+    for change in d.watch():
+        if not change.is_removal:
+            assert_type(change.value, int)
+
+    with d.mirror() as mirror:
+        assert_type(mirror["a"], int)
