@@ -85,16 +85,21 @@ def test_a_revision_may_exceed_the_buffer(package, watched, d, monkeypatch):
     assert ["".join(keys_of(package, batches)) for _ in range(3)] == ["abcdefg", "hij", "klmn"]
 
 
-def test_an_idle_watch_returns_to_slow_heartbeats(package, watched, d, monkeypatch):
-    monkeypatch.setattr(reader, "_FAST_HEARTBEATS_MAX", 2)
-    watch = package.open(watched.watch)
-    batches = watch.batches()
+@pytest.mark.parametrize("is_marked", [False, True])
+def test_a_batch_needs_a_heartbeat_only_without_the_members_mark(
+    package, watched, d, monkeypatch, is_marked
+):
+    if is_marked:
+        monkeypatch.setattr(reader, "_HEARTBEAT_MS", 60_000)
+        monkeypatch.setattr(reader, "_SILENCE_SECONDS", 120)
+    else:
+        monkeypatch.setattr(reader, "_HEARTBEAT_MS", 100)
+        monkeypatch.setattr(reader, "_HEADERS", {})
 
-    for key in "ab":
-        batch = package.next(batches)
-        d[key] = "1"
-        assert [change.key for change in batch.result(TIMEOUT)] == [key]
-        wait_for(lambda: watch._core._reader._heartbeat is reader._Heartbeat.SLOW)
+    watch = package.open(watched.watch)
+    d.update({"a": "1", "b": "1"})
+    assert keys_of(package, watch.batches()) == ["a", "b"]
+    assert not is_marked or watch._core._reader.confirmation is None
 
 
 def test_a_bad_value_does_not_lose_its_revision(package, watched, cluster, prefix):

@@ -1,7 +1,8 @@
 """The job that reads a watch's stream, and switches members after a failure.
 
-A member sends all changes of a revision in a row, but does not mark the last one. A revision is
-therefore *open* until a line of a later revision, a heartbeat or the stream's last line follows.
+A member sends all changes of a revision in a row. A revision is *open* until a line of a later
+revision, a ``batch`` line, a heartbeat or the stream's last line follows. Members of 0.4 send no
+``batch`` lines, so their last revision stays open until the next heartbeat.
 The end of a connection proves nothing. The next stream repeats the open revision from its start.
 
 Invariant: every change before the reader's position was buffered once, and no later change was.
@@ -11,7 +12,6 @@ import collections
 import json
 import threading
 import time
-from enum import Enum
 from typing import Any, NamedTuple
 
 from .. import _pairs
@@ -27,8 +27,10 @@ _SILENCE_SECONDS = 5.0
 _PAUSE_SECONDS = 0.2
 #: The maximum number of buffered changes. A full buffer applies backpressure to the member.
 _AHEAD_MAX = 1000
-#: The number of fast heartbeats in a row after which a stream returns to slow ones.
-_FAST_HEARTBEATS_MAX = 300
+#: The milliseconds after which an idle member sends a heartbeat.
+_HEARTBEAT_MS = 1000
+#: The request for ``batch`` lines.
+_HEADERS = {"quorate-batches": "true"}
 
 
 class Event(NamedTuple):
@@ -45,14 +47,6 @@ class Confirmation(NamedTuple):
 
     revision: int
     time: float
-
-
-class _Heartbeat(Enum):
-    """The milliseconds after which an idle member sends a heartbeat."""
-
-    SLOW = 1000
-    #: The shortest interval. It ends an open revision soon, but each heartbeat involves the leader.
-    FAST = 100
 
 
 class _Position:
@@ -83,8 +77,6 @@ class _Lines:
         self.revision = -1
         #: The number of that revision's changes.
         self.changes = 0
-        #: The number of heartbeats since that change.
-        self.heartbeats = 0
         self.is_first = True
 
     def count_change(self, revision: int) -> int:
@@ -94,7 +86,6 @@ class _Lines:
             self.changes = 0
 
         self.changes += 1
-        self.heartbeats = 0
         return self.changes - 1
 
 
@@ -125,7 +116,6 @@ class Reader:
         self._prefix = prefix
         self._outage = outage
         self._start = start
-        self._heartbeat = _Heartbeat.SLOW
         self._lock = threading.Lock()
         self._stream: Stream | None = None
         self._heard_at = time.monotonic()
@@ -223,12 +213,8 @@ class Reader:
         if self.reached and not self.is_stopped:
             await self._check_history(endpoint)
 
-        # Only a new stream can have another heartbeat.
-        while not self.is_stopped:
-            heartbeat = self._heartbeat
+        if not self.is_stopped:
             await self._read_stream(await self._open(endpoint))
-            if heartbeat is self._heartbeat:
-                break
         return f"{endpoint.text}: the stream ended"
 
     async def _check_history(self, endpoint: Endpoint) -> None:
@@ -246,30 +232,26 @@ class Reader:
             )
 
     async def _open(self, endpoint: Endpoint) -> Stream:
-        query = {
-            "prefix": self._prefix,
-            "encoding": "text",
-            "heartbeat_ms": str(self._heartbeat.value),
-        }
+        query = {"prefix": self._prefix, "encoding": "text", "heartbeat_ms": str(_HEARTBEAT_MS)}
         if not self._is_fresh:
             query["revision"] = str(self.position.revision)
 
-        request = Request("GET", target("/watch", query), _SILENCE_SECONDS, {}, is_streamed=True)
+        path = target("/watch", query)
+        request = Request("GET", path, _SILENCE_SECONDS, _HEADERS, is_streamed=True)
         response = await endpoint.send(request)
         if response.stream is None:
             raise _refusal(response)
         return response.stream
 
     async def _read_stream(self, stream: Stream) -> None:
-        """Reads until the stream ends, or needs another heartbeat."""
+        """Reads until the stream ends."""
         with self._lock:
             self._stream = stream
 
         try:
             rest = b""
             lines = _Lines()
-            heartbeat = self._heartbeat
-            while not self.is_stopped and heartbeat is self._heartbeat:
+            while not self.is_stopped:
                 part = await stream.read()
                 if not part:
                     return
@@ -278,24 +260,19 @@ class Reader:
                 for text in texts:
                     await self._on_line(json.loads(text), lines)
                 self.changed.notify()
-                self._choose_heartbeat(lines)
         finally:
             with self._lock:
                 self._stream = None
             stream.close()
             self.changed.notify()
 
-    def _choose_heartbeat(self, lines: _Lines) -> None:
-        if self.is_batched and self.position.seen > 0:
-            self._heartbeat = _Heartbeat.FAST
-        elif lines.heartbeats >= _FAST_HEARTBEATS_MAX:
-            self._heartbeat = _Heartbeat.SLOW
-
     async def _on_line(self, line: dict[str, Any], lines: _Lines) -> None:
         # Unknown types are ignored for forward compatibility.
         match line["type"]:
             case "put" | "delete":
                 await self._on_change(line, lines)
+            case "batch":
+                self.position.advance_past(lines.revision)
             case "progress":
                 self._on_progress(line["revision"], lines)
             case "compacted":
@@ -320,7 +297,6 @@ class Reader:
         if lines.is_first:
             self._outage.on_success()
         else:
-            lines.heartbeats += 1
             self.confirmation = Confirmation(revision, time.time())
 
     async def _on_change(self, line: dict[str, Any], lines: _Lines) -> None:

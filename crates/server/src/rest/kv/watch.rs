@@ -10,6 +10,9 @@
 //! with such a line, and sends more while it is idle. The member checks with the leader before each
 //! one, so the line also proves that the member is not partitioned.
 //!
+//! With the header `quorate-batches: true`, a `batch` line follows each group of changes. It means
+//! that their last revision is complete, so the client need not wait for a later line.
+//!
 //! If the server ends the stream, the last line states the reason: `compacted` if the required
 //! history is gone, or `error` otherwise. A client can resume at another member from the last
 //! revision that it received.
@@ -27,7 +30,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use axum::body::Body;
-use axum::http::{HeaderValue, StatusCode, Uri, header};
+use axum::http::{HeaderMap, HeaderValue, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures_util::stream;
@@ -54,6 +57,9 @@ const HEARTBEAT_DEFAULT_MS: u64 = 5_000;
 
 /// The allowed range for `heartbeat_ms`.
 const HEARTBEAT_MS: RangeInclusive<u64> = 100..=60_000;
+
+/// The request for `batch` lines. It is a header, because members of 0.4 would reject a parameter.
+const BATCHES: &str = "quorate-batches";
 
 /// The query parameters of `GET /watch`.
 #[derive(Debug, Deserialize)]
@@ -83,6 +89,7 @@ impl Params {
 #[serde(tag = "type", rename_all = "lowercase")]
 enum Line {
     Progress { revision: i64 },
+    Batch { revision: i64 },
     Compacted { compacted: i64, error: &'static str },
     Error { error: String },
 }
@@ -97,7 +104,7 @@ const COMPACTED: &str =
     "the requested revision is compacted; read the keys again and watch from their revision";
 
 /// Handles `GET /watch`, and streams the changes below a prefix as lines of JSON.
-pub(crate) async fn stream(call: Call, uri: Uri) -> Reply {
+pub(crate) async fn stream(call: Call, uri: Uri, headers: HeaderMap) -> Reply {
     // A watch lasts as long as its client wants, so it is never a slow request.
     call.measurements.on_waiting();
 
@@ -120,6 +127,7 @@ pub(crate) async fn stream(call: Call, uri: Uri) -> Reply {
         member: call.member.clone(),
         encoding,
         heartbeat,
+        marks_batches: headers.get(BATCHES).is_some_and(|value| value == "true"),
         base_revision: start_revision - 1,
         lines: Json::lines(),
         is_ending: false,
@@ -148,6 +156,7 @@ struct Stream {
     watch: Watch,
     encoding: Encoding,
     heartbeat: Duration,
+    marks_batches: bool,
     delivery: Delivery,
     /// The revision before the start revision.
     base_revision: i64,
@@ -209,7 +218,12 @@ impl Stream {
         };
 
         match notification {
-            Notification::Events { events, .. } => self.write_events(events).await,
+            Notification::Events { events, revision, .. } => {
+                self.write_events(events).await;
+                if self.marks_batches {
+                    self.write(&Line::Batch { revision });
+                }
+            }
             Notification::Progress { revision, .. } => self.write(&Line::Progress { revision }),
             Notification::Compacted { .. } => {
                 let compacted = self.member.data.reader.compacted();
