@@ -30,7 +30,7 @@ pub struct Entry {
     pub caller: ::core::option::Option<entry::Caller>,
     #[prost(
         oneof = "entry::Operation",
-        tags = "4, 5, 6, 7, 8, 9, 10, 11, 12, 20, 21, 22, 23, 24, 25, 26, 30, 40, 41, 42, 43, 44, 45, 46, 48, 49, 50, 51, 52, 53, 54, 55, 56, 57, 58"
+        tags = "4, 5, 6, 7, 8, 9, 10, 11, 12, 20, 21, 22, 23, 24, 25, 26, 30, 40, 41, 42, 43, 44, 45, 46, 48, 49, 50, 51, 52, 53, 54, 55, 56, 57, 58, 59"
     )]
     pub operation: ::core::option::Option<entry::Operation>,
 }
@@ -120,6 +120,8 @@ pub mod entry {
         /// Since 0.5.
         #[prost(message, tag = "58")]
         Increment(super::Increment),
+        #[prost(message, tag = "59")]
+        AckAndTake(super::AckAndTake),
     }
 }
 /// The result of an entry, as a session saves it. It has either a response or a failure.
@@ -127,7 +129,7 @@ pub mod entry {
 pub struct Reply {
     #[prost(
         oneof = "reply::Response",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 25, 26"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 25, 26, 27"
     )]
     pub response: ::core::option::Option<reply::Response>,
     /// A number is a position in the list `Error::ALL` of the crate that rejected the operation.
@@ -181,6 +183,8 @@ pub mod reply {
         Purge(super::super::quorate::v1::PurgeResponse),
         #[prost(message, tag = "26")]
         Increment(super::super::quorate::v1::IncrementResponse),
+        #[prost(message, tag = "27")]
+        AckAndTake(super::super::quorate::v1::AckAndTakeResponse),
     }
     /// A number is a position in the list `Error::ALL` of the crate that rejected the operation.
     #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]
@@ -278,6 +282,14 @@ pub struct Increment {
     /// they must end the encoding.
     #[prost(fixed64, required, tag = "15")]
     pub random: u64,
+}
+/// An acknowledgement, and then a take from the same topic.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AckAndTake {
+    #[prost(message, required, tag = "1")]
+    pub take: super::quorate::v1::TakeRequest,
+    #[prost(uint64, repeated, tag = "2")]
+    pub deliveries: ::prost::alloc::vec::Vec<u64>,
 }
 /// A change to the users and roles. Each kind uses only some of the fields.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

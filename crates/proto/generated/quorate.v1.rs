@@ -390,6 +390,35 @@ pub struct AckResponse {
     #[prost(uint64, repeated, tag = "1")]
     pub unknown: ::prost::alloc::vec::Vec<u64>,
 }
+/// A request to acknowledge finished jobs, and to take the next ones.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AckAndTakeRequest {
+    /// The topic.
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+    /// As in AckRequest.
+    #[prost(uint64, repeated, tag = "2")]
+    pub deliveries: ::prost::alloc::vec::Vec<u64>,
+    /// As in TakeRequest.
+    #[prost(uint32, tag = "3")]
+    pub max: u32,
+    /// As in TakeRequest.
+    #[prost(uint64, tag = "4")]
+    pub ack_within_ms: u64,
+    /// As in TakeRequest.
+    #[prost(bool, tag = "5")]
+    pub is_shared: bool,
+}
+/// The results of both steps.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct AckAndTakeResponse {
+    /// As in TakeResponse.
+    #[prost(message, repeated, tag = "1")]
+    pub messages: ::prost::alloc::vec::Vec<Message>,
+    /// As in AckResponse.
+    #[prost(uint64, repeated, tag = "2")]
+    pub unknown: ::prost::alloc::vec::Vec<u64>,
+}
 /// A request for more time.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ExtendRequest {
@@ -937,6 +966,32 @@ pub mod queue_client {
             let path = http::uri::PathAndQuery::from_static("/quorate.v1.Queue/Ack");
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("quorate.v1.Queue", "Ack"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Does the work of Ack, and then that of Take, in one write. It does not wait for a message.
+        /// Fails with FAILED_PRECONDITION, and changes nothing, while the cluster version is below 0.5.
+        pub async fn ack_and_take(
+            &mut self,
+            request: impl tonic::IntoRequest<super::AckAndTakeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::AckAndTakeResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.v1.Queue/AckAndTake",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.v1.Queue", "AckAndTake"));
             self.inner.unary(req, path, codec).await
         }
         /// Extends the visibility timeout of deliveries, like ChangeMessageVisibility in SQS.

@@ -23,6 +23,9 @@ pub const REPLY_BYTES_MAX: usize = (1 << 20) - 16;
 /// apart from the bytes of the body and of the last error.
 pub const MESSAGE_OVERHEAD: usize = 56;
 
+/// An upper bound on the bytes of a reply that one unknown delivery needs.
+pub const UNKNOWN_DELIVERY_BYTES: usize = 16;
+
 /// The number of bytes that a message keeps of the text of its last failure.
 pub const ERROR_BYTES_MAX: usize = 512;
 
@@ -86,6 +89,15 @@ pub fn take(request: &TakeRequest) -> Result<(), Error> {
 /// Fails if the name is invalid, or the list of deliveries is empty or too long.
 pub fn ack(request: &AckRequest) -> Result<(), Error> {
     deliveries(&request.topic, &request.deliveries)
+}
+
+/// Checks a take that first acknowledges the deliveries `finished`.
+///
+/// # Errors
+/// Fails like [`ack`] or [`take`].
+pub fn ack_and_take(finished: &[u64], request: &TakeRequest) -> Result<(), Error> {
+    deliveries(&request.topic, finished)?;
+    take(request)
 }
 
 /// Checks an extension.
@@ -202,6 +214,11 @@ impl ReplyBudget {
     pub(crate) fn new(max: u32) -> Self {
         let max = usize::try_from(max).unwrap_or(usize::MAX);
         Self { messages_left: max.clamp(1, MESSAGES_MAX), bytes_left: REPLY_BYTES_MAX }
+    }
+
+    /// Reserves space for a list of `count` unknown deliveries.
+    pub(crate) fn reserve_unknown(&mut self, count: usize) {
+        self.bytes_left = self.bytes_left.saturating_sub(count * UNKNOWN_DELIVERY_BYTES);
     }
 
     /// Returns whether the reply has its maximum number of messages.

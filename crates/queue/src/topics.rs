@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use quorate_proto::v1::{
-    AckRequest, AckResponse, AppendRequest, AppendResponse, CreateTopicRequest,
+    AckAndTakeResponse, AckRequest, AckResponse, AppendRequest, AppendResponse, CreateTopicRequest,
     CreateTopicResponse, DeleteTopicRequest, DeleteTopicResponse, ExtendRequest, ExtendResponse,
     NackRequest, NackResponse, PurgeRequest, PurgeResponse, RedriveRequest, RedriveResponse,
     TakeRequest, TakeResponse, TransactRequest, UpdateTopicRequest, UpdateTopicResponse,
@@ -132,6 +132,20 @@ impl Topics {
     /// Fails if the topic does not exist, or if the number of deliveries is out of range.
     pub fn ack(&mut self, request: &AckRequest) -> Result<AckResponse, Error> {
         self.change(|state| state.ack(request))
+    }
+
+    /// Acknowledges `deliveries` like [`Self::ack`], and then takes like [`Self::take`].
+    ///
+    /// # Errors
+    /// Fails like either of those, and then changes nothing.
+    pub fn ack_and_take(
+        &mut self,
+        deliveries: &[u64],
+        request: &TakeRequest,
+        proposal: Proposal,
+        reply_mode: ReplyMode,
+    ) -> Result<AckAndTakeResponse, Error> {
+        self.change(|state| state.ack_and_take(deliveries, request, proposal, reply_mode))
     }
 
     /// Gives the newest deliveries a new time for their acknowledgement.

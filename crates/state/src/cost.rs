@@ -64,6 +64,9 @@ impl Entry {
             Operation::Append(append) => cost_of_messages(append.messages.len()),
             Operation::Take(take) | Operation::TakeWait(take) => cost_of_take(take, topics),
             Operation::Ack(ack) => cost_of_deliveries(&ack.deliveries),
+            Operation::AckAndTake(both) => {
+                cost_of_deliveries(&both.deliveries) + cost_of_take(&both.take, topics)
+            }
             Operation::Extend(extend) => cost_of_deliveries(&extend.deliveries),
             Operation::Transact(request) => cost_of_transact(request, store),
             Operation::DeleteTopic(delete) => cost_of_messages(topics.message_count(&delete.topic)),

@@ -60,6 +60,7 @@ impl Entry {
             | Operation::Take(_)
             | Operation::TakeWait(_)
             | Operation::Ack(_)
+            | Operation::AckAndTake(_)
             | Operation::Redeliver(_)
             | Operation::Publish(_)
             | Operation::RaiseAlarm(_)

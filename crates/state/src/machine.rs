@@ -570,6 +570,11 @@ impl Data {
                 Response::TakeWait(topics.take(&take, proposal, reply_mode)?)
             }
             Operation::Ack(ack) => Response::Ack(topics.ack(&ack)?),
+            Operation::AckAndTake(both) => {
+                let done =
+                    topics.ack_and_take(&both.deliveries, &both.take, proposal, reply_mode)?;
+                Response::AckAndTake(done)
+            }
             Operation::Extend(extend) => Response::Extend(topics.extend(&extend, proposal)?),
             Operation::Nack(nack) => Response::Nack(topics.nack(&nack, proposal)?),
             Operation::Redrive(redrive) => Response::Redrive(topics.redrive(&redrive, proposal)?),

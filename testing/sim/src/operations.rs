@@ -24,6 +24,7 @@ macro_rules! on_topics {
             | Operation::Take(_)
             | Operation::TakeWait(_)
             | Operation::Ack(_)
+            | Operation::AckAndTake(_)
             | Operation::Extend(_)
             | Operation::Nack(_)
             | Operation::Redrive(_)

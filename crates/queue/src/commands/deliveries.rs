@@ -15,8 +15,8 @@
 use std::collections::BTreeSet;
 
 use quorate_proto::v1::{
-    self, AckRequest, AckResponse, DeadReason, ExtendRequest, ExtendResponse, NackRequest,
-    NackResponse, TakeRequest, TakeResponse,
+    self, AckAndTakeResponse, AckRequest, AckResponse, DeadReason, ExtendRequest, ExtendResponse,
+    NackRequest, NackResponse, TakeRequest, TakeResponse,
 };
 
 use crate::check::{self, ERROR_BYTES_MAX, MESSAGES_MAX, ReplyBudget};
@@ -51,9 +51,43 @@ impl State {
     ) -> Result<TakeResponse, Error> {
         check::take(request)?;
         let topic = self.find(&request.topic)?;
-        let now_ms = proposal.now_ms();
 
+        let budget = ReplyBudget::new(request.max);
+        let messages = self.take_within(budget, topic, request, proposal, reply_mode);
+        Ok(TakeResponse { messages })
+    }
+
+    /// Acknowledges `deliveries`, and then takes from the same topic. An error changes nothing.
+    pub(crate) fn ack_and_take(
+        &mut self,
+        deliveries: &[u64],
+        request: &TakeRequest,
+        proposal: Proposal,
+        reply_mode: ReplyMode,
+    ) -> Result<AckAndTakeResponse, Error> {
+        check::ack_and_take(deliveries, request)?;
+        let topic = self.find(&request.topic)?;
+
+        // A finished job may wait again after an expiry. In the other order, we would deliver it.
+        let unknown = self.acknowledge_deliveries(topic, deliveries);
+
+        // Both lists must fit into the reply that a session saves.
         let mut budget = ReplyBudget::new(request.max);
+        budget.reserve_unknown(unknown.len());
+        let messages = self.take_within(budget, topic, request, proposal, reply_mode);
+        Ok(AckAndTakeResponse { messages, unknown })
+    }
+
+    /// Takes as many messages as fit into `budget`.
+    fn take_within(
+        &mut self,
+        mut budget: ReplyBudget,
+        topic: u64,
+        request: &TakeRequest,
+        proposal: Proposal,
+        reply_mode: ReplyMode,
+    ) -> Vec<v1::Message> {
+        let now_ms = proposal.now_ms();
         let mut too_old_max = MESSAGES_MAX;
         let mut messages = Vec::new();
         while !budget.is_exhausted()
@@ -77,7 +111,7 @@ impl State {
                 self.remove(key);
             }
         }
-        Ok(TakeResponse { messages })
+        messages
     }
 
     /// Returns the first waiting message that is not too old, and makes those before it dead. After
@@ -147,15 +181,19 @@ impl State {
     pub(crate) fn ack(&mut self, request: &AckRequest) -> Result<AckResponse, Error> {
         check::ack(request)?;
         let topic = self.find(&request.topic)?;
+        Ok(AckResponse { unknown: self.acknowledge_deliveries(topic, &request.deliveries) })
+    }
 
+    /// Removes the messages of the valid deliveries, and returns the other deliveries.
+    fn acknowledge_deliveries(&mut self, topic: u64, deliveries: &[u64]) -> Vec<u64> {
         // A job that blocks its worker loses each delivery before it finishes. If only the newest
         // one counted, two workers would repeat that job for ever.
-        let Found { keys, unknown } = Found::among(&request.deliveries, |delivery| {
+        let Found { keys, unknown } = Found::among(deliveries, |delivery| {
             self.find_newest(topic, delivery).or_else(|| self.find_superseded(topic, delivery))
         });
 
         keys.into_iter().for_each(|key| self.acknowledge(key));
-        Ok(AckResponse { unknown })
+        unknown
     }
 
     /// Removes a message whose job has finished.

@@ -243,3 +243,29 @@ fn dead_messages_and_their_errors_stop_only_the_producers_of_their_topic() {
     assert_eq!(append(&mut topics, &batch("t", 1, 1000)), Err(Error::TopicsFull));
     assert_eq!(append(&mut topics, &batch("other", 25, 1000)), Ok(()));
 }
+
+#[test]
+fn the_unknown_deliveries_of_a_take_share_its_reply() {
+    for (unknown, taken) in [(1, 1), (MESSAGES_MAX, 0)] {
+        let mut topics = with_topic(TopicSettings::default());
+        topics.append(&batch("t", 1, MESSAGE_BYTES_MAX), Proposal::default()).unwrap();
+
+        let deliveries = vec![u64::MAX; unknown];
+        let reply =
+            topics.ack_and_take(&deliveries, &take_of(1), SHARED, ReplyMode::Reply).unwrap();
+        assert_eq!((reply.unknown.len(), reply.messages.len()), (unknown, taken));
+        assert_eq!(topics.reader().length("t"), Ok(u64::from(taken == 0)));
+    }
+}
+
+#[test]
+fn an_invalid_take_acknowledges_nothing() {
+    let mut topics = with_topic(TopicSettings::default());
+    append(&mut topics, &batch("t", 1, 1)).unwrap();
+    take(&mut topics, 1, 1000).unwrap();
+
+    let invalid = TakeRequest { ack_within_ms: ACK_WITHIN_MS_MAX + 1, ..take_of(1) };
+    let refused = topics.ack_and_take(&[1], &invalid, SHARED, ReplyMode::Reply);
+    assert_eq!(refused, Err(Error::AckTime));
+    assert!(topics.ack(&ack(vec![1])).unwrap().unknown.is_empty());
+}

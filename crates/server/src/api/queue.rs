@@ -24,13 +24,14 @@ use std::future::ready;
 use std::time::Duration;
 
 use quorate_auth::Access;
+use quorate_proto::entry::AckAndTake;
 use quorate_proto::v1::{
-    AckRequest, AckResponse, AppendRequest, AppendResponse, CreateTopicRequest,
-    CreateTopicResponse, DeleteTopicRequest, DeleteTopicResponse, ExtendRequest, ExtendResponse,
-    LenRequest, LenResponse, ListTopicsRequest, ListTopicsResponse, MessageState, NackRequest,
-    NackResponse, PeekRequest, PeekResponse, PurgeRequest, PurgeResponse, RedriveRequest,
-    RedriveResponse, TakeRequest, TakeResponse, TakeWaitRequest, Topic, TransactRequest,
-    TransactResponse, UpdateTopicRequest, UpdateTopicResponse,
+    AckAndTakeRequest, AckAndTakeResponse, AckRequest, AckResponse, AppendRequest, AppendResponse,
+    CreateTopicRequest, CreateTopicResponse, DeleteTopicRequest, DeleteTopicResponse,
+    ExtendRequest, ExtendResponse, LenRequest, LenResponse, ListTopicsRequest, ListTopicsResponse,
+    MessageState, NackRequest, NackResponse, PeekRequest, PeekResponse, PurgeRequest,
+    PurgeResponse, RedriveRequest, RedriveResponse, TakeRequest, TakeResponse, TakeWaitRequest,
+    Topic, TransactRequest, TransactResponse, UpdateTopicRequest, UpdateTopicResponse,
 };
 use quorate_queue::check;
 use quorate_replica::sessions::{RequestHeader, SessionError};
@@ -285,6 +286,22 @@ pub(crate) async fn ack(
 ) -> Result<AckResponse, Error> {
     check::ack(&request)?;
     call.propose(session, request).await
+}
+
+/// Removes the messages of finished jobs, and takes the next ones. It never waits for a message,
+/// because that would delay the confirmation of the finished jobs.
+pub(crate) async fn ack_and_take(
+    call: &Call,
+    session: Option<RequestHeader>,
+    request: AckAndTakeRequest,
+) -> Result<AckAndTakeResponse, Error> {
+    let AckAndTakeRequest { topic, deliveries, max, ack_within_ms, is_shared } = request;
+    let take = TakeRequest { topic, max, ack_within_ms, is_shared };
+    check::ack_and_take(&deliveries, &take)?;
+
+    let response = call.propose(session, AckAndTake { take, deliveries }).await?;
+    call.charge_taken(&response.messages, size_of_val(response.unknown.as_slice())).await;
+    Ok(response)
 }
 
 /// Gives deliveries a new time for their acknowledgement.

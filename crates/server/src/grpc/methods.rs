@@ -192,6 +192,9 @@ const QUEUE: &[Row] = &[
     Row::new("Take", User, Data, Plain, |raw| raw.write(queue::take)),
     Row::new("TakeWait", User, Data, Waiting, |raw| raw.write(queue::take_wait)),
     Row::new("Ack", User, Data, Plain, |raw| raw.counting(Lists::Ack).write(queue::ack)),
+    Row::new("AckAndTake", User, Data, Plain, |raw| {
+        raw.counting(Lists::Ack).write(queue::ack_and_take)
+    }),
     Row::new("Extend", User, Data, Plain, |raw| raw.counting(Lists::Ack).write(queue::extend)),
     Row::new("Nack", User, Data, Plain, |raw| raw.counting(Lists::Ack).write(queue::nack)),
     Row::new("Redrive", User, Data, Plain, |raw| {

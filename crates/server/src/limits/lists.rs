@@ -38,7 +38,7 @@ const REQUEST_TXN: u32 = 4;
 /// The number of the list in `AppendRequest`.
 const MESSAGES: u32 = 2;
 
-/// The number of the list in `AckRequest`, `ExtendRequest` and `NackRequest`.
+/// The number of the list in `AckRequest`, `AckAndTakeRequest`, `ExtendRequest` and `NackRequest`.
 const DELIVERIES: u32 = 2;
 
 // The numbers of the lists of IDs in `RedriveRequest` and `PurgeRequest`.

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use quorate_proto::v1::TakeResponse;
+use quorate_proto::v1::{Message, TakeResponse};
 use quorate_queue::check::REPLY_BYTES_MAX;
 use quorate_replica::sessions::RequestHeader;
 use quorate_state::{Entry, Request, Response, TopicChange};
@@ -35,9 +35,14 @@ impl Call {
         request: impl Request<Response = TakeResponse>,
     ) -> Result<TakeResponse, Error> {
         let taken = self.propose(session, request).await?;
+        self.charge_taken(&taken.messages, 0).await;
+        Ok(taken)
+    }
 
-        let mut bytes = 0;
-        for message in &taken.messages {
+    /// Corrects the charge of a reply that has `messages`, and `other_bytes` beside them.
+    pub(crate) async fn charge_taken(&self, messages: &[Message], other_bytes: usize) {
+        let mut bytes = other_bytes;
+        for message in messages {
             bytes += PAIR_BYTES + message.body.len() + message.last_error.len();
         }
 
@@ -48,7 +53,6 @@ impl Call {
             let _waiting = self.member.resources.admission.waiting_takes.clone();
             delivery.reserve(bytes).await;
         }
-        Ok(taken)
     }
 }
 

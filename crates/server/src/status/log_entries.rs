@@ -63,6 +63,9 @@ fn describe_command(body: &Bytes) -> Option<String> {
             format!("take from {}", quote(&take.topic))
         }
         Operation::Ack(ack) => format!("ack {} in {}", ack.deliveries.len(), quote(&ack.topic)),
+        Operation::AckAndTake(both) => {
+            format!("ack {} and take from {}", both.deliveries.len(), quote(&both.take.topic))
+        }
         Operation::Extend(extend) => {
             format!("extend {} in {}", extend.deliveries.len(), quote(&extend.topic))
         }

@@ -247,6 +247,7 @@ impl Entry {
             Operation::DeleteTopic(delete) => Access::TakeFromTopic(&delete.topic),
             Operation::Take(take) | Operation::TakeWait(take) => Access::TakeFromTopic(&take.topic),
             Operation::Ack(ack) => Access::TakeFromTopic(&ack.topic),
+            Operation::AckAndTake(both) => Access::TakeFromTopic(&both.take.topic),
             Operation::Extend(extend) => Access::TakeFromTopic(&extend.topic),
             Operation::Nack(nack) => Access::TakeFromTopic(&nack.topic),
             Operation::Purge(purge) => Access::TakeFromTopic(&purge.topic),
@@ -285,7 +286,7 @@ impl Entry {
         }
 
         match self.operation {
-            Operation::Increment(_) => Release::V0_5,
+            Operation::Increment(_) | Operation::AckAndTake(_) => Release::V0_5,
 
             Operation::Put(_)
             | Operation::DeleteRange(_)
@@ -371,6 +372,9 @@ fn is_short_operation(operation: &Operation, topics: &Topics) -> bool {
         Operation::Append(append) => append.messages.len() <= SHORT_MESSAGES_MAX,
         Operation::Take(take) | Operation::TakeWait(take) => is_short_take(take, topics),
         Operation::Ack(ack) => ack.deliveries.len() <= SHORT_MESSAGES_MAX,
+        Operation::AckAndTake(both) => {
+            both.deliveries.len() <= SHORT_MESSAGES_MAX && is_short_take(&both.take, topics)
+        }
         Operation::Extend(extend) => extend.deliveries.len() <= SHORT_MESSAGES_MAX,
         Operation::Transact(request) => is_short_transact(request),
 

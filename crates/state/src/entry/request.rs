@@ -84,6 +84,7 @@ requests! {
     Append(v1::AppendRequest) -> Append(v1::AppendResponse);
     Take(v1::TakeRequest) -> Take(v1::TakeResponse);
     Ack(v1::AckRequest) -> Ack(v1::AckResponse);
+    AckAndTake(entry::AckAndTake) -> AckAndTake(v1::AckAndTakeResponse);
     Redeliver(v1::Redelivery);
     UpdateTopic(v1::UpdateTopicRequest) -> UpdateTopic(v1::UpdateTopicResponse);
     Extend(v1::ExtendRequest) -> Extend(v1::ExtendResponse);

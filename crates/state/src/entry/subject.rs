@@ -3,7 +3,7 @@
 //! **Invariant:** a rule for several operations either follows from [`Entry::subject`], or names
 //! every operation. The compiler therefore finds each rule that a new operation needs.
 
-use quorate_proto::entry::Increment;
+use quorate_proto::entry::{AckAndTake, Increment};
 use quorate_proto::etcdserverpb::TxnRequest;
 use quorate_proto::v1::{TakeRequest, TransactRequest};
 use quorate_store::Write;
@@ -92,7 +92,9 @@ impl Entry {
             Operation::UpdateTopic(update) => Subject::Topic(&update.topic, Configure),
             Operation::DeleteTopic(delete) => Subject::Topic(&delete.topic, Remove),
             Operation::Append(append) => Subject::Topic(&append.topic, Grow),
-            Operation::Take(take) | Operation::TakeWait(take) => {
+            Operation::Take(take)
+            | Operation::TakeWait(take)
+            | Operation::AckAndTake(AckAndTake { take, .. }) => {
                 Subject::Topic(&take.topic, Take(take))
             }
             Operation::Ack(ack) => Subject::Topic(&ack.topic, Remove),

@@ -8,9 +8,9 @@ use std::fmt::Write;
 use quorate_auth::{Command as Users, PasswordHash};
 use quorate_proto::authpb::Permission;
 use quorate_proto::entry::{
-    ActivateAlarm, BackupProgress, BackupSettings, BumpRevision, ClearAlarm, DeactivateAlarm,
-    Empty, Increment, LeasedTxn, LeasedTxnResponse, NewLease, PauseWrites, Publish, RaiseAlarm,
-    TrimSessions,
+    AckAndTake, ActivateAlarm, BackupProgress, BackupSettings, BumpRevision, ClearAlarm,
+    DeactivateAlarm, Empty, Increment, LeasedTxn, LeasedTxnResponse, NewLease, PauseWrites,
+    Publish, RaiseAlarm, TrimSessions,
 };
 use quorate_proto::etcdserverpb::{self as etcd, ResponseHeader};
 use quorate_proto::lessor::Expiry;
@@ -38,7 +38,12 @@ pub(crate) fn entries() -> Vec<(Entry, &'static str)> {
 fn entries_of_0_5() -> Vec<(Entry, &'static str)> {
     let request = v1::IncrementRequest { key: "k".into(), by: 2, ttl: 5 };
     let grant = Entry::new(NewLease { ttl: 5, random: 0 });
+    let take = v1::TakeRequest { topic: "t".into(), max: 2, ack_within_ms: 3, is_shared: true };
     vec![
+        (
+            Entry::new(AckAndTake { take, deliveries: vec![7, 8] }),
+            "da030f 0a09 0a0174 1002 1803 2001 12020708",
+        ),
         (
             Entry::new(Increment { request, random: 1 }),
             "d20312 0a07 0a016b 1002 1805 790100000000000000",
@@ -241,6 +246,7 @@ fn the_encoding_of_saved_responses_is_frozen() {
         (Response::Transact(Default::default()), "9a0100"),
         (Response::Purge(Default::default()), "ca0100"),
         (Response::Increment(Default::default()), "d20100"),
+        (Response::AckAndTake(Default::default()), "da0100"),
     ] {
         assert_eq!(saved(Ok(response)), expected.replace(' ', ""));
     }

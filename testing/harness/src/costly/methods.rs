@@ -12,10 +12,10 @@ use quorate_proto::etcdserverpb::{
     WatchProgressRequest, WatchRequest,
 };
 use quorate_proto::v1::{
-    AckRequest, AppendRequest, CreateTopicRequest, DeleteTopicRequest, ExtendRequest,
-    IncrementRequest, LenRequest, ListRequest, LocksRequest, MessageState, NackRequest,
-    PeekRequest, PurgeRequest, RedriveRequest, TakeRequest, TakeWaitRequest, TimesRequest,
-    TransactRequest, UpdateTopicRequest, UsageRequest,
+    AckAndTakeRequest, AckRequest, AppendRequest, CreateTopicRequest, DeleteTopicRequest,
+    ExtendRequest, IncrementRequest, LenRequest, ListRequest, LocksRequest, MessageState,
+    NackRequest, PeekRequest, PurgeRequest, RedriveRequest, TakeRequest, TakeWaitRequest,
+    TimesRequest, TransactRequest, UpdateTopicRequest, UsageRequest,
 };
 use quorate_proto::v3electionpb::{
     CampaignRequest, LeaderKey, LeaderRequest, ProclaimRequest, ResignRequest,
@@ -104,6 +104,7 @@ const TABLE: &[Row] = &[
     ("Take",                 NO_PATH,                           ANY_SIZE,  take),
     ("TakeWait",             NO_PATH,                           ANY_SIZE,  take_wait),
     ("Ack",                  NO_PATH,                           ANY_SIZE,  ack),
+    ("AckAndTake",           NO_PATH,                           ANY_SIZE,  ack_and_take),
     ("Extend",               NO_PATH,                           ANY_SIZE,  extend),
     ("Nack",                 NO_PATH,                           ANY_SIZE,  nack),
     ("Redrive",              NO_PATH,                           ANY_SIZE,  redrive),
@@ -554,6 +555,17 @@ fn ack(generator: Generator<'_>) -> Vec<Shape> {
         ack("unknown deliveries", unknown(generator)),
         ack("many deliveries", running(generator, 1)).destructive(),
     ]
+}
+
+fn ack_and_take(generator: Generator<'_>) -> Vec<Shape> {
+    let request = AckAndTakeRequest {
+        topic: TOPIC.into(),
+        deliveries: unknown(generator),
+        max: list_len(generator).try_into().unwrap(),
+        ack_within_ms: 1,
+        is_shared: false,
+    };
+    vec![Shape::new("many deliveries and messages", &request)]
 }
 
 fn extend(generator: Generator<'_>) -> Vec<Shape> {

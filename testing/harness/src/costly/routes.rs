@@ -222,6 +222,8 @@ fn batches(generator: Generator<'_>) -> Vec<Shape> {
             .query(format!("max={BATCH_LENGTH_MAX}&all_states=true")),
         Shape::new("POST /take", "many messages")
             .body(format!(r#"{{{topic},"max":{BATCH_LENGTH_MAX},"ack_within_ms":1}}"#)),
+        Shape::new("POST /take", "unbounded list")
+            .body(format!(r#"{{{topic},"ack":{unbounded},"ack_within_ms":1}}"#)),
         Shape::new("POST /wait", "plain").body(format!(r#"{{{topic},"wait_ms":1}}"#)),
         Shape::new("POST /ack", "unbounded list")
             .body(format!(r#"{{{topic},"deliveries":{unbounded}}}"#)),

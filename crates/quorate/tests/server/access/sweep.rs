@@ -59,6 +59,7 @@ owner Len - {"topic":"$"}
 owner Take - {"topic":"$"}
 owner TakeWait - {"topic":"$"}
 owner Ack - {"topic":"$","deliveries":[1]}
+owner AckAndTake - {"topic":"$","deliveries":[1],"ack_within_ms":1}
 owner Extend - {"topic":"$","deliveries":[1],"ack_within_ms":1}
 owner Nack - {"topic":"$","deliveries":[1]}
 owner Redrive - {"topic":"$"}

@@ -15,6 +15,7 @@ use super::Style;
 use crate::api::queue;
 use crate::member::Call;
 use crate::rest::error::ApiError;
+use crate::rest::json::Json;
 use crate::rest::request::{self, bad_json};
 use crate::rest::{Parsed, Reply, parse, response};
 
@@ -180,13 +181,16 @@ impl Arity {
                 "delivery {delivery} is not running in this topic; {advice}"
             ))),
             (Self::List, _) => {
-                let body = response::fields(StatusCode::OK, |json| {
-                    json.name("unknown").array(unknown, |json, delivery| {
-                        json.short(delivery);
-                    });
-                });
+                let body = response::fields(StatusCode::OK, |json| write_unknown(json, unknown));
                 Ok(body.line(call))
             }
         }
     }
+}
+
+/// Writes the field `unknown`, which lists the deliveries that were not valid.
+pub(super) fn write_unknown(json: &mut Json, unknown: Vec<u64>) {
+    json.name("unknown").array(unknown, |json, delivery| {
+        json.short(delivery);
+    });
 }

@@ -9,14 +9,16 @@ use axum::http::{Method, StatusCode, Uri};
 use axum::response::Response;
 use bytes::Bytes;
 use quorate_proto::v1::{
-    AppendRequest, DeadReason, Message, MessageState, PeekRequest, TakeRequest, TakeWaitRequest,
+    AckAndTakeRequest, AppendRequest, DeadReason, Message, MessageState, PeekRequest, TakeRequest,
+    TakeWaitRequest,
 };
-use quorate_queue::Error::{AckTime, TooManyMessages};
+use quorate_queue::Error::{AckCount, AckTime, TooManyMessages};
 use quorate_queue::check::MESSAGES_MAX;
 use quorate_replica::sessions::RequestHeader;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
+use super::deliveries::write_unknown;
 use super::{State, Style};
 use crate::api::queue;
 use crate::member::Call;
@@ -30,6 +32,7 @@ use crate::rest::{Parsed, PathTail, Reply, parse, response};
 const MESSAGE_EXAMPLE: &str = r#"{"topic":"jobs","message":"first"}, or any JSON as the message"#;
 const MESSAGES_EXAMPLE: &str = r#"{"topic":"jobs","messages":["first","second"]}"#;
 const TAKE_EXAMPLE: &str = r#"{"topic":"jobs","max":10,"ack_within_ms":30000}"#;
+const ACK_AND_TAKE_EXAMPLE: &str = r#"{"topic":"jobs","ack":[1,2],"max":2,"ack_within_ms":30000}"#;
 const WAIT_EXAMPLE: &str = r#"{"topic":"jobs","wait_ms":30000}"#;
 
 /// The body of `PUT /message`.
@@ -126,6 +129,19 @@ struct Take {
     first_attempt: bool,
     #[serde(default, rename = "shared")]
     is_shared: bool,
+    /// The deliveries to acknowledge first. The list is counted before it is parsed.
+    ack: Option<Box<RawValue>>,
+}
+
+impl Take {
+    /// Returns the visibility timeout as the command has it, in which 0 means a plain take.
+    fn ack_within_ms(&self) -> Result<u64, ApiError> {
+        // A client that computes 0 has not asked for a plain take, which could lose the message.
+        if self.ack_within_ms == Some(0) {
+            return Err(AckTime.into());
+        }
+        Ok(self.ack_within_ms.unwrap_or(0))
+    }
 }
 
 /// The query parameters of `GET /message/T`.
@@ -148,7 +164,8 @@ pub(crate) async fn take_one(call: Call, PathTail(topic): PathTail, request: Req
     let encoding = Encoding::of(request.uri())?;
     let TakeParams { ack_within_ms, wait_ms, first_attempt } = query(request.uri())?;
 
-    let take = Take { topic, max: 1, ack_within_ms, wait_ms, first_attempt, is_shared: false };
+    let take =
+        Take { topic, max: 1, ack_within_ms, wait_ms, first_attempt, is_shared: false, ack: None };
     let taken = execute(&call, session, take).await.map_err(|error| style.error(error))?;
     let Some(message) = taken.into_iter().next() else { return Err(empty_topic(style)) };
 
@@ -169,10 +186,51 @@ fn empty_topic(style: Style) -> ApiError {
 /// Handles `POST /take`.
 pub(crate) async fn take(call: Call, request: Request) -> Reply {
     let Parsed { session, encoding, body } = Parsed::of(&call, request).await?;
-    let take = parse(&call, body, |body| request::json(body, TAKE_EXAMPLE)).await?;
+    let (take, deliveries) = parse(&call, body, parse_take).await?;
+    if !deliveries.is_empty() {
+        return ack_and_take(&call, session, take, deliveries, encoding).await;
+    }
 
     let messages = execute(&call, session, take).await?;
     Ok(listed(&call, messages, None, move |json, message| write_message(json, message, encoding)))
+}
+
+/// Returns a take, and the deliveries that it acknowledges first.
+fn parse_take(body: &[u8]) -> Result<(Take, Vec<u64>), ApiError> {
+    let mut take: Take = request::json(body, TAKE_EXAMPLE)?;
+    let Some(list) = take.ack.take() else { return Ok((take, Vec::new())) };
+
+    if take.wait_ms > 0 {
+        return Err(ApiError::bad_request(
+            "ack and wait_ms: a wait would delay the acknowledgement; send one of the two",
+        ));
+    }
+    let deliveries = request::list(&list, MESSAGES_MAX, AckCount, ACK_AND_TAKE_EXAMPLE)?;
+    Ok((take, deliveries))
+}
+
+/// Acknowledges `deliveries`, and takes messages in the same write.
+async fn ack_and_take(
+    call: &Call,
+    session: Option<RequestHeader>,
+    take: Take,
+    deliveries: Vec<u64>,
+    encoding: Encoding,
+) -> Reply {
+    let ack_within_ms = take.ack_within_ms()?;
+    let Take { topic, max, is_shared, .. } = take;
+
+    let _charge = request::charge_lists(call, size_of_val(deliveries.as_slice()))?;
+    let request = AckAndTakeRequest { topic, deliveries, max, ack_within_ms, is_shared };
+    let done = queue::ack_and_take(call, session, request).await?;
+
+    let body = response::fields(StatusCode::OK, |json| {
+        json.name("messages").array(done.messages, move |json, message| {
+            json.object(|json| write_message(json, message, encoding));
+        });
+        write_unknown(json, done.unknown);
+    });
+    Ok(body.line(call))
 }
 
 /// Takes messages, and waits for the first one if the request has a wait time.
@@ -181,14 +239,9 @@ async fn execute(
     session: Option<RequestHeader>,
     take: Take,
 ) -> Result<Vec<Message>, ApiError> {
-    let Take { topic, max, ack_within_ms, wait_ms, first_attempt, is_shared } = take;
-    let wait = request::wait_of(call, wait_ms)?;
-
-    // In the command, 0 means a plain take, which could lose the message.
-    if ack_within_ms == Some(0) {
-        return Err(AckTime.into());
-    }
-    let ack_within_ms = ack_within_ms.unwrap_or(0);
+    let wait = request::wait_of(call, take.wait_ms)?;
+    let ack_within_ms = take.ack_within_ms()?;
+    let Take { topic, max, wait_ms, first_attempt, is_shared, .. } = take;
 
     if wait.is_zero() {
         let request = TakeRequest { topic, max, ack_within_ms, is_shared };

@@ -71,6 +71,7 @@ Take {"topic":"large","ack_within_ms":1}
 TakeWait {"topic":"large","wait_ms":60000,"ack_within_ms":1}
 TakeWait {"topic":"shop","wait_ms":60000}
 Ack {"topic":"bank","deliveries":[1]}
+AckAndTake {"topic":"large","deliveries":[1],"ack_within_ms":1}
 Extend {"topic":"bank","deliveries":[1],"ack_within_ms":1}
 Nack {"topic":"bank","deliveries":[1]}
 Redrive {"topic":"bank"}

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use quorate_proto::v1::{AckRequest, AppendRequest, Message};
+use quorate_proto::v1::{AppendRequest, Message};
 use quorate_state::{Operation, Response};
 
 use crate::checkers::ensure;
@@ -32,12 +32,16 @@ impl Ledger {
             }
             (_, Response::Take(taken)) => taken.messages.iter().for_each(|job| self.on_taken(job)),
             (Operation::Ack(request), Response::Ack(acked)) => {
-                self.on_finished(request, &acked.unknown)
+                self.on_finished(&request.deliveries, &acked.unknown)
+            }
+            (Operation::AckAndTake(both), Response::AckAndTake(done)) => {
+                self.on_finished(&both.deliveries, &done.unknown);
+                done.messages.iter().for_each(|job| self.on_taken(job));
             }
             (Operation::Transact(request), Response::Transact(done))
                 if done.txn.as_ref().is_some_and(|txn| txn.succeeded) =>
             {
-                request.acks.iter().for_each(|ack| self.on_finished(ack, &[]));
+                request.acks.iter().for_each(|ack| self.on_finished(&ack.deliveries, &[]));
                 for (append, sent) in request.appends.iter().zip(&done.appends) {
                     self.on_sent(append, sent.first_id);
                 }
@@ -50,6 +54,7 @@ impl Ledger {
                 | Operation::Take(_)
                 | Operation::TakeWait(_)
                 | Operation::Ack(_)
+                | Operation::AckAndTake(_)
                 | Operation::Extend(_)
                 | Operation::Nack(_)
                 | Operation::Redrive(_)
@@ -84,8 +89,8 @@ impl Ledger {
         ensure!(is_new || *delivery == 0, Workload, "two deliveries have the number {delivery}");
     }
 
-    fn on_finished(&mut self, request: &AckRequest, unknown: &[u64]) {
-        let accepted = request.deliveries.iter().filter(|delivery| !unknown.contains(delivery));
+    fn on_finished(&mut self, deliveries: &[u64], unknown: &[u64]) {
+        let accepted = deliveries.iter().filter(|delivery| !unknown.contains(delivery));
         let jobs: BTreeSet<_> =
             accepted.filter_map(|delivery| self.deliveries.get(delivery)).collect();
 
@@ -100,7 +105,7 @@ impl Ledger {
 mod tests {
     use quorate_proto::etcdserverpb::TxnResponse;
     use quorate_proto::v1::{
-        AppendResponse, TakeRequest, TakeResponse, TransactRequest, TransactResponse,
+        AckRequest, AppendResponse, TakeRequest, TakeResponse, TransactRequest, TransactResponse,
     };
 
     use super::*;

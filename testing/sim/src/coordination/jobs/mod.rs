@@ -175,6 +175,7 @@ impl Jobs {
                 | Operation::Take(_)
                 | Operation::TakeWait(_)
                 | Operation::Ack(_)
+                | Operation::AckAndTake(_)
                 | Operation::Extend(_)
                 | Operation::Nack(_)
                 | Operation::Redrive(_)

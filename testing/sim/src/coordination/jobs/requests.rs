@@ -4,6 +4,7 @@
 //! with each other.
 
 use bytes::Bytes;
+use quorate_proto::entry::AckAndTake;
 use quorate_proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::{Compare, RequestOp, TxnRequest};
@@ -54,7 +55,12 @@ fn random_operation(cluster: &mut Cluster) -> Operation {
     let is_shared = cluster.random.below(2) == 0;
     match cluster.random.below(200) {
         0..34 => Operation::Append(random_append(cluster, 0)),
-        34..88 => Operation::Take(TakeRequest { topic, max, ack_within_ms, is_shared }),
+        34..78 => Operation::Take(TakeRequest { topic, max, ack_within_ms, is_shared }),
+        78..88 => {
+            let AckRequest { topic, deliveries } = random_ack(cluster, 30);
+            let take = TakeRequest { topic, max, ack_within_ms, is_shared };
+            Operation::AckAndTake(AckAndTake { take, deliveries })
+        }
         88..92 => Operation::Take(TakeRequest { topic, max, ack_within_ms: 0, is_shared }),
         92..110 => Operation::Ack(random_ack(cluster, 60)),
         110..122 => {

@@ -156,6 +156,7 @@ impl Model {
             | Operation::Take(_)
             | Operation::TakeWait(_)
             | Operation::Ack(_)
+            | Operation::AckAndTake(_)
             | Operation::Redeliver(_) => {
                 let reply = topics::apply(&mut self.topics, operation, true);
                 return Some(reply.map_err(Error::Queue));
@@ -214,6 +215,7 @@ impl Model {
             Operation::DeleteTopic(request) => of_topic(&request.topic, TAKE),
             Operation::Append(request) => of_topic(&request.topic, &[Mode::Write]),
             Operation::Ack(request) => of_topic(&request.topic, TAKE),
+            Operation::AckAndTake(both) => of_topic(&both.take.topic, TAKE),
             Operation::Take(request) | Operation::TakeWait(request) => {
                 of_topic(&request.topic, TAKE)
             }
@@ -315,6 +317,7 @@ fn adds_data(operation: &Operation) -> bool {
         | Operation::Take(_)
         | Operation::TakeWait(_)
         | Operation::Ack(_)
+        | Operation::AckAndTake(_)
         | Operation::Extend(_)
         | Operation::Nack(_)
         | Operation::Redrive(_)

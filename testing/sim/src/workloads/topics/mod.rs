@@ -173,6 +173,7 @@ pub(crate) fn apply(
         Operation::Take(request) => Response::Take(model.take(request)?),
         Operation::TakeWait(request) => Response::TakeWait(model.take(request)?),
         Operation::Ack(request) => Response::Ack(model.ack(request)?),
+        Operation::AckAndTake(both) => Response::AckAndTake(model.ack_and_take(both)?),
         Operation::Extend(request) => Response::Extend(model.extend(request)?),
         Operation::Nack(request) => Response::Nack(model.nack(request)?),
         Operation::Redrive(request) => Response::Redrive(model.redrive(request)?),

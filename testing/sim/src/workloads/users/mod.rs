@@ -205,6 +205,7 @@ fn is_of_member(operation: &Operation) -> bool {
         | Operation::Take(_)
         | Operation::TakeWait(_)
         | Operation::Ack(_)
+        | Operation::AckAndTake(_)
         | Operation::Extend(_)
         | Operation::Nack(_)
         | Operation::Redrive(_)

@@ -1,8 +1,9 @@
 //! The takes, and the ends of deliveries.
 
+use quorate_proto::entry::AckAndTake;
 use quorate_proto::v1::{
-    AckRequest, AckResponse, DeadReason, ExtendRequest, ExtendResponse, Message, NackRequest,
-    NackResponse, TakeRequest, TakeResponse,
+    AckAndTakeResponse, AckRequest, AckResponse, DeadReason, ExtendRequest, ExtendResponse,
+    Message, NackRequest, NackResponse, TakeRequest, TakeResponse,
 };
 use quorate_queue::check::{ERROR_BYTES_MAX, REPLY_BYTES_MAX};
 use quorate_queue::{EXPIRED_TEXT, Error, INTERRUPTED_TEXT, OMITTED_TEXT, check};
@@ -29,11 +30,30 @@ struct Named {
 
 impl Model {
     pub(crate) fn take(&mut self, request: &TakeRequest) -> Result<TakeResponse, Error> {
+        self.take_beside(0, request)
+    }
+
+    pub(crate) fn ack_and_take(&mut self, both: &AckAndTake) -> Result<AckAndTakeResponse, Error> {
+        let ack =
+            AckRequest { topic: both.take.topic.clone(), deliveries: both.deliveries.clone() };
+        check::ack(&ack)?;
+        check::take(&both.take)?;
+
+        let AckResponse { unknown } = self.ack(&ack)?;
+        let taken = self.take_beside(unknown.len() * check::UNKNOWN_DELIVERY_BYTES, &both.take)?;
+        Ok(AckAndTakeResponse { messages: taken.messages, unknown })
+    }
+
+    /// Takes messages for a reply that already has `bytes`.
+    fn take_beside(
+        &mut self,
+        mut bytes: usize,
+        request: &TakeRequest,
+    ) -> Result<TakeResponse, Error> {
         check::take(request)?;
         let topic = self.find(&request.topic)?;
 
         let mut messages = Vec::new();
-        let mut bytes = 0;
         for key in self.waiting(topic) {
             if number(messages.len()) == u64::from(request.max.max(1)) {
                 break;
