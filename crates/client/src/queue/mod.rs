@@ -1,9 +1,11 @@
 //! Message queues (topics), which quorate offers in addition to etcd's API.
 
 pub(crate) mod job;
+mod keeper;
 pub(crate) mod options;
 pub(crate) mod record;
 mod run;
+mod slots;
 pub(crate) mod txn;
 pub(crate) mod worker;
 
@@ -14,9 +16,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_proto::v1::queue_client::QueueClient;
 use quorate_proto::v1::{
-    AckRequest, AppendRequest, CreateTopicRequest, DeleteTopicRequest, ExtendRequest, LenRequest,
-    ListTopicsRequest, NackRequest, PeekRequest, PurgeResponse, RedriveRequest, TakeRequest,
-    TakeWaitRequest, UpdateTopicRequest,
+    AckAndTakeRequest, AckAndTakeResponse, AckRequest, AppendRequest, CreateTopicRequest,
+    DeleteTopicRequest, ExtendRequest, LenRequest, ListTopicsRequest, NackRequest, PeekRequest,
+    PurgeResponse, RedriveRequest, TakeRequest, TakeWaitRequest, UpdateTopicRequest,
 };
 use tokio::time::Instant;
 
@@ -32,6 +34,9 @@ use crate::message::{
 /// The longest time that one call waits for a message. A longer wait uses several calls, so that
 /// the client notices an unresponsive member.
 const WAIT_MAX: Duration = Duration::from_secs(10);
+
+/// The number of deliveries that the cluster accepts in one request.
+const DELIVERIES_MAX: usize = 10_000;
 
 impl Client {
     /// Creates a topic and returns its position in creation order.
@@ -215,6 +220,11 @@ impl Client {
 
         self.records.advance(&request.deliveries, || Record::Acknowledged);
         Ok(unknown)
+    }
+
+    async fn ack_and_take(&self, request: AckAndTakeRequest) -> Result<AckAndTakeResponse, Error> {
+        let call = |channel| async { queue(channel).ack_and_take(request.clone()).await };
+        self.pool.write(call).await
     }
 
     /// Extends the visibility timeout of deliveries to `ack_within` from now. Returns those that

@@ -1,29 +1,26 @@
-//! The steps of a worker for each message: the take, the extensions, the handler and the reply.
-//!
-//! All handlers share one task, so one of them can block the others. The extensions therefore have
-//! their own tasks.
+//! The steps of a worker: its takes, its handlers, and its replies to the cluster.
 
 use std::any::Any;
 use std::future::{pending, poll_fn};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Poll;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use quorate_proto::v1::{ExtendRequest, NackRequest, TakeRequest};
-use tokio::sync::{RwLock, watch};
+use quorate_proto::v1::{AckAndTakeRequest, ExtendRequest, NackRequest, TakeRequest};
+use tokio::sync::watch;
 use tokio::task::coop::unconstrained;
-use tokio::task::{JoinSet, yield_now};
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep};
 use tonic::Code;
 
 use super::job::{Job, JobError, Outcome};
+use super::keeper::Keeper;
 use super::millis;
 use super::options::NackOptions;
-use super::worker::{Worker, describe_process};
+use super::slots::Takes;
+use super::worker::Worker;
 use crate::error::Error;
 use crate::message::Message;
 use crate::retry::BACKOFF_MAX;
@@ -32,11 +29,9 @@ use crate::retry::BACKOFF_MAX;
 /// even beyond the limit, a job loses the time of only one timer.
 const TIMEOUT_STEPS: u32 = 20;
 
-/// The number of extensions within the visibility timeout. One of them may fail.
-const EXTENSIONS_PER_PERIOD: u32 = 3;
-
-/// The time after which the log names a running job.
-const LONG_JOB: Duration = Duration::from_mins(1);
+/// The time for which a worker takes separately, after the cluster has refused to acknowledge and
+/// take in one write. A cluster does so until its upgrade to 0.5 is finalized.
+const SEPARATE_PERIOD: Duration = Duration::from_mins(1);
 
 /// The time in which an interrupted worker reports its jobs, and ends. They are delayed for as
 /// long, so that the process can end any threads of theirs before another worker begins.
@@ -50,20 +45,23 @@ pub(super) struct Run<'a> {
     worker: &'a Worker,
     is_stopping: AtomicBool,
     is_interrupted: watch::Sender<bool>,
-    /// The lock that each job holds until the cluster has its outcome. A job that must run alone
-    /// holds it exclusively.
-    turn: RwLock<()>,
-    /// The last time at which the handlers' task was known not to be blocked.
-    active_at: Arc<Mutex<Instant>>,
+    keeper: Keeper,
+    /// The time from which a take may share the write of an acknowledgement.
+    combines_from: Mutex<Instant>,
 }
 
-/// A message whose delivery is being extended.
-pub(super) struct Held {
-    message: Message,
-    /// The task of the extensions. Dropping the set ends it, also if the worker is cancelled.
-    extensions: JoinSet<()>,
-    /// The time of the take, or of the last successful extension.
-    renewed_at: Arc<Mutex<Instant>>,
+/// A job whose handler has ended. Unless it has succeeded, the cluster has been told.
+pub(super) struct Ended {
+    pub(super) delivery: u64,
+    pub(super) outcome: Outcome,
+}
+
+/// The result of an acknowledgement.
+pub(super) struct Acknowledged {
+    /// The number of jobs.
+    pub(super) count: usize,
+    /// The result of its take, if it had one.
+    pub(super) taken: Option<Vec<Message>>,
 }
 
 impl<'a> Run<'a> {
@@ -72,8 +70,8 @@ impl<'a> Run<'a> {
             worker,
             is_stopping: AtomicBool::new(false),
             is_interrupted: watch::Sender::new(false),
-            turn: RwLock::new(()),
-            active_at: Arc::new(Mutex::new(Instant::now())),
+            keeper: Keeper::spawn(worker),
+            combines_from: Mutex::new(Instant::now()),
         }
     }
 
@@ -85,6 +83,17 @@ impl<'a> Run<'a> {
         self.is_stopping.store(true, Ordering::Relaxed);
     }
 
+    /// Returns the takes that the worker may send now.
+    pub(super) fn takes(&self) -> Takes {
+        if self.is_stopping() {
+            Takes::None
+        } else if Instant::now() < *self.combines_from.lock() {
+            Takes::Separate
+        } else {
+            Takes::Combined
+        }
+    }
+
     /// Cancels the handlers. Returns once the time for the reports is over.
     pub(super) async fn interrupt(&self) {
         self.stop();
@@ -94,13 +103,8 @@ impl<'a> Run<'a> {
 
     /// Takes up to `max` messages. During an outage, it retries until the worker stops.
     pub(super) async fn take(&self, max: usize, wait: Duration) -> Result<Vec<Message>, Error> {
-        let Worker { client, topic, ack_within, concurrency, .. } = self.worker;
-        let request = TakeRequest {
-            topic: topic.clone(),
-            max: u32::try_from(max).unwrap_or(u32::MAX),
-            ack_within_ms: millis(*ack_within),
-            is_shared: *concurrency > 1,
-        };
+        let Worker { client, topic, .. } = self.worker;
+        let request = self.take_request(max);
 
         let mut has_warned = false;
         while !self.is_stopping() {
@@ -111,7 +115,7 @@ impl<'a> Run<'a> {
                     }
                     has_warned = true;
                 }
-                result => return result,
+                result => return result.inspect(|messages| self.keeper.hold(messages)),
             }
 
             sleep(BACKOFF_MAX).await;
@@ -120,59 +124,40 @@ impl<'a> Run<'a> {
         Ok(Vec::new())
     }
 
-    /// Begins to extend the delivery of a message.
-    pub(super) fn hold(&self, message: Message) -> Held {
-        self.record_activity();
-        let renewed_at = Arc::new(Mutex::new(Instant::now()));
-
-        let extend = keep_extending(
-            Worker::clone(self.worker),
-            message.delivery,
-            Arc::clone(&renewed_at),
-            Arc::clone(&self.active_at),
-        );
-
-        // The log must also name a job that blocks the task of the handlers.
-        let log = log_long_job(self.worker.topic.clone(), message.id);
-        let mut extensions = JoinSet::new();
-        extensions.spawn(async {
-            tokio::join!(extend, log);
-        });
-        Held { message, extensions, renewed_at }
+    fn take_request(&self, max: usize) -> TakeRequest {
+        let Worker { topic, ack_within, concurrency, .. } = self.worker;
+        TakeRequest {
+            topic: topic.clone(),
+            max: u32::try_from(max).unwrap_or(u32::MAX),
+            ack_within_ms: millis(*ack_within),
+            is_shared: *concurrency > 1,
+        }
     }
 
-    /// Waits for a job's turn, runs its handler, and reports the outcome to the cluster.
-    pub(super) async fn process<H, F>(&self, handler: &H, held: Held) -> Outcome
+    /// Runs the handler of a job. It reports any outcome but a success, which shares its request.
+    pub(super) async fn process<H, F>(&self, handler: &H, message: Message) -> Ended
     where
         H: Fn(Job) -> F,
         F: Future<Output = Result<(), JobError>>,
     {
         let Worker { topic, ack_within, .. } = self.worker;
-        let Held { message, extensions, renewed_at } = held;
+        let Message { id, delivery, must_run_exclusively, .. } = message;
 
-        let is_exclusive = message.must_run_exclusively;
-        let _exclusive_turn = if is_exclusive { Some(self.turn.write().await) } else { None };
-        let _shared_turn = if is_exclusive { None } else { Some(self.turn.read().await) };
-
-        // The new task of the extensions may be queued on this thread, which the handler can block.
-        yield_now().await;
-
-        let can_begin = !is_exclusive || self.declare_exclusive(message.delivery).await;
+        // The boxes keep the future of a job that simply succeeds small.
+        let can_begin = !must_run_exclusively || Box::pin(self.declare_exclusive(delivery)).await;
         let outcome = if can_begin && !self.is_stopping() {
             self.handle(handler, message.clone()).await
         } else {
             Outcome::Unprocessed
         };
-        drop(extensions);
 
-        let has_lapsed = renewed_at.lock().elapsed() >= *ack_within;
-        if has_lapsed && outcome == Outcome::Succeeded {
-            let id = message.id;
+        if outcome != Outcome::Succeeded {
+            self.keeper.release(&[delivery]);
+            Box::pin(self.settle(&message, &outcome)).await;
+        } else if self.keeper.on_succeeded(delivery) >= *ack_within {
             tracing::warn!("job {id} of '{topic}' was not extended in time, and may run twice");
         }
-
-        self.settle(&message, &outcome).await;
-        outcome
+        Ended { delivery, outcome }
     }
 
     /// Declares that an expiry of this delivery is the job's own fault. Returns true on success.
@@ -208,7 +193,7 @@ impl<'a> Run<'a> {
         let record = client.records.open(delivery);
         let job = Job { client: client.clone(), topic: topic.clone(), message };
 
-        self.record_activity();
+        self.keeper.record_activity();
         let attempt = async {
             tokio::select! {
                 // A job that has finished keeps its result, even if it is late.
@@ -234,7 +219,7 @@ impl<'a> Run<'a> {
         let Some(limit) = self.worker.job_timeout else { return pending().await };
 
         for _ in 0..TIMEOUT_STEPS {
-            self.record_activity();
+            self.keeper.record_activity();
             sleep(limit / TIMEOUT_STEPS).await;
         }
 
@@ -251,20 +236,15 @@ impl<'a> Run<'a> {
         Outcome::Interrupted
     }
 
-    fn record_activity(&self) {
-        *self.active_at.lock() = Instant::now();
-    }
-
-    /// Reports an outcome to the cluster.
+    /// Returns the message of a job that has not succeeded to its topic.
     async fn settle(&self, message: &Message, outcome: &Outcome) {
         let Worker { client, topic, backoff_min, backoff_max, .. } = self.worker;
         let Message { id, delivery, delivery_count, .. } = *message;
         let nack = |options| client.nack_with(topic.clone(), [delivery], options);
 
-        // Only an acknowledgement needs retries. The other messages also return by themselves.
+        // These requests need no retries, because the messages also return by themselves.
         let result = match outcome {
-            Outcome::Acknowledged => return,
-            Outcome::Succeeded => self.ack(delivery).await,
+            Outcome::Acknowledged | Outcome::Succeeded => return,
             Outcome::Failed(error) => {
                 let delay = with_jitter(backoff(*backoff_min, *backoff_max, delivery_count));
                 nack(NackOptions::new().error(error).delay(delay)).await
@@ -290,14 +270,59 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Acknowledges a delivery. A late acknowledgement is still valid, so it retries during an
+    /// Acknowledges `deliveries`. With `take_max`, it also tries to take that many messages.
+    pub(super) async fn acknowledge(
+        &self,
+        deliveries: Vec<u64>,
+        take_max: Option<usize>,
+    ) -> Acknowledged {
+        let combined = match take_max {
+            Some(max) => self.ack_and_take(&deliveries, max).await,
+            None => None,
+        };
+
+        // The next take reports any error of its own, which must not stop the acknowledgement.
+        if combined.is_none()
+            && let Err(error) = self.ack(&deliveries).await
+        {
+            let topic = &self.worker.topic;
+            for id in self.keeper.ids(&deliveries) {
+                tracing::warn!(%error, "cannot end job {id} of '{topic}', which may run again");
+            }
+        }
+
+        self.keeper.release(&deliveries);
+        let taken = take_max.map(|_| combined.unwrap_or_default());
+        Acknowledged { count: deliveries.len(), taken }
+    }
+
+    /// Acknowledges and takes in one write. Returns `None` after any error.
+    async fn ack_and_take(&self, deliveries: &[u64], max: usize) -> Option<Vec<Message>> {
+        let TakeRequest { topic, max, ack_within_ms, is_shared } = self.take_request(max);
+        let deliveries = deliveries.to_vec();
+        let request = AckAndTakeRequest { topic, deliveries, max, ack_within_ms, is_shared };
+
+        match self.worker.client.ack_and_take(request).await {
+            Ok(response) => {
+                self.keeper.hold(&response.messages);
+                Some(response.messages)
+            }
+            Err(Error::Rejected { code, .. }) if code != Code::Unavailable => {
+                *self.combines_from.lock() = Instant::now() + SEPARATE_PERIOD;
+                None
+            }
+            Err(_) => None,
+        }
+    }
+
+    /// Acknowledges deliveries. A late acknowledgement is still valid, so it retries during an
     /// outage. If the worker is stopping, it gives up after the visibility timeout.
-    async fn ack(&self, delivery: u64) -> Result<Vec<u64>, Error> {
+    async fn ack(&self, deliveries: &[u64]) -> Result<Vec<u64>, Error> {
         let Worker { client, topic, ack_within, .. } = self.worker;
         let begun = Instant::now();
 
         loop {
-            let result = client.ack(topic.clone(), [delivery]).await;
+            let result = client.ack(topic.clone(), deliveries.to_vec()).await;
 
             let is_outage = result.as_ref().is_err_and(|error| !is_permanent(error));
             let has_time = !self.is_stopping() || begun.elapsed() < *ack_within;
@@ -307,41 +332,6 @@ impl<'a> Run<'a> {
             sleep(BACKOFF_MAX).await;
         }
     }
-}
-
-/// Extends a delivery until it is no longer valid, and records each extension in `renewed_at`.
-async fn keep_extending(
-    worker: Worker,
-    delivery: u64,
-    renewed_at: Arc<Mutex<Instant>>,
-    active_at: Arc<Mutex<Instant>>,
-) {
-    let Worker { client, topic, ack_within, job_timeout, .. } = worker;
-    let mut sent_at = *renewed_at.lock();
-
-    loop {
-        sleep_until(sent_at + ack_within / EXTENSIONS_PER_PERIOD).await;
-        sent_at = Instant::now();
-
-        // A blocked worker must not hold its jobs forever. Unlike a nack, an expiry does not count
-        // against the jobs that merely share the task.
-        let is_stuck = job_timeout.is_some_and(|limit| active_at.lock().elapsed() > limit);
-        if is_stuck {
-            continue;
-        }
-
-        match client.extend(topic.clone(), [delivery], ack_within).await {
-            Ok(unknown) if unknown.is_empty() => *renewed_at.lock() = sent_at,
-            Ok(_) => return,
-            Err(error) => tracing::warn!(%error, "cannot extend a job of '{topic}'; retrying"),
-        }
-    }
-}
-
-/// Names a job in the log once it is long. The cluster does not know which worker has it.
-async fn log_long_job(topic: String, id: u64) {
-    sleep(LONG_JOB).await;
-    tracing::warn!("job {id} of '{topic}' has run for a minute in {}", describe_process());
 }
 
 /// Runs an attempt, and converts its panic to a failure.

@@ -3,14 +3,16 @@
 //! **Invariant:** a message is acknowledged only after its handler has succeeded. Every other path
 //! returns it to the topic, at the latest when its visibility timeout ends.
 
-use std::future::pending;
+use std::future::{pending, ready};
 use std::pin::pin;
 use std::time::Duration;
 
 use futures_util::stream::{FuturesUnordered, StreamExt};
+use tokio::task::yield_now;
 
 use super::job::{Job, JobError, Outcome};
-use super::run::Run;
+use super::run::{Acknowledged, Ended, Run};
+use super::slots::{Slots, Step};
 use crate::client::Client;
 use crate::error::Error;
 
@@ -18,11 +20,17 @@ use crate::error::Error;
 /// have received a message. An idle worker therefore stops within this time.
 const TAKE_WAIT: Duration = Duration::from_secs(1);
 
+/// That wait in a worker that stops at an empty topic. It delays the end after the last job.
+const TAKE_WAIT_UNTIL_EMPTY: Duration = Duration::from_millis(50);
+
 /// A loop that runs a handler for each message of a topic.
 ///
 /// The worker extends a delivery while its handler runs. It acknowledges a success, and nacks a
 /// failure with a growing delay. It survives outages. Through `tracing`, it logs its start, its
 /// failures, and each job that has run for a minute.
+///
+/// Its jobs share their requests. One take serves all free slots, and one request acknowledges all
+/// jobs that have succeeded since the last one. While messages wait, those two are a single write.
 ///
 /// A job fails if its handler returns an error, panics, or exceeds its
 /// [time limit](Self::job_timeout). The message keeps the text of that failure. After a
@@ -203,56 +211,82 @@ impl Worker {
             interrupt.await;
             run.interrupt().await;
         });
+
+        // The keeper's new task may be queued on this thread, which a handler can block.
+        yield_now().await;
+
+        let mut slots = Slots::new(self.concurrency);
         let mut jobs = FuturesUnordered::new();
-        // At most one take is pending, and asks for all free slots.
         let mut takes = FuturesUnordered::new();
+        let mut acks = FuturesUnordered::new();
         let mut is_last_take = false;
-        // While the worker has a job that must run alone, it takes no other.
-        let mut is_draining = false;
         let mut tally = Tally::default();
         let mut failure = None;
 
-        loop {
-            is_draining &= !jobs.is_empty();
-            let free_slots = self.concurrency.saturating_sub(jobs.len());
-            if free_slots > 0 && takes.is_empty() && !is_draining && !run.is_stopping() {
-                // A running job may still append a message, so the topic is not finally empty.
-                is_last_take = self.stops_when_empty && jobs.is_empty();
-                let wait = if is_last_take { Duration::ZERO } else { TAKE_WAIT };
-                takes.push(run.take(free_slots, wait));
-            }
-            if takes.is_empty() && jobs.is_empty() {
-                break;
-            }
-
+        let mut has_changed = true;
+        while !(run.is_stopping() && slots.is_idle()) {
+            let mut taken = None;
             tokio::select! {
-                // The stop comes first, so that no job begins after it.
+                // The stop comes first, so that no job begins after it. The requests come last, so
+                // that all jobs which have ended by then share them.
                 biased;
                 () = &mut interruption => break,
                 () = &mut stop, if !run.is_stopping() => run.stop(),
-                Some(taken) = takes.next() => match taken {
-                    Ok(mut messages) => {
-                        if is_last_take && messages.is_empty() {
-                            run.stop();
-                        }
-
-                        // The harmless jobs finish before one that may kill the process begins.
-                        messages.sort_by_key(|message| message.must_run_exclusively);
-                        for message in messages {
-                            is_draining |= message.must_run_exclusively;
-                            jobs.push(run.process(&handler, run.hold(message)));
-                        }
-                    }
-                    Err(error) => {
+                Some(result) = takes.next() => {
+                    let messages = Result::unwrap_or_else(result, |error| {
                         failure = Some(error);
+                        Vec::new()
+                    });
+                    if failure.is_some() || (is_last_take && Vec::is_empty(&messages)) {
                         run.stop();
                     }
-                },
-                Some(outcome) = jobs.next() => tally.add(&outcome),
+                    taken = Some(messages);
+                }
+                Some(Acknowledged { count, taken: next }) = acks.next() => {
+                    slots.on_acknowledged(count);
+                    taken = next;
+                }
+                Some(Ended { delivery, outcome }) = jobs.next() => {
+                    tally.add(&outcome);
+                    slots.on_ended(delivery, &outcome);
+                }
+                () = ready(()), if has_changed => {
+                    while let Some(step) = slots.next_step(run.takes()) {
+                        match step {
+                            Step::Take { max } => {
+                                // A running job may still append a message.
+                                is_last_take = self.stops_when_empty && !slots.has_jobs();
+                                takes.push(run.take(max, self.take_wait(is_last_take)));
+                            }
+                            Step::Ack { deliveries, take_max } => {
+                                acks.push(run.acknowledge(deliveries, take_max));
+                            }
+                            Step::RunAlone(message) => jobs.push(run.process(&handler, message)),
+                        }
+                    }
+                    has_changed = false;
+                    continue;
+                }
+            }
+
+            has_changed = true;
+            for message in taken.map(|messages| slots.on_taken(messages)).unwrap_or_default() {
+                jobs.push(run.process(&handler, message));
             }
         }
 
         failure.map_or(Ok(tally), Err)
+    }
+
+    /// Returns the time for which a take waits for a message.
+    fn take_wait(&self, is_last_take: bool) -> Duration {
+        if is_last_take {
+            Duration::ZERO
+        } else if self.stops_when_empty {
+            TAKE_WAIT_UNTIL_EMPTY
+        } else {
+            TAKE_WAIT
+        }
     }
 }
 

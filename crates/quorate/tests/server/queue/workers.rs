@@ -596,6 +596,36 @@ async fn a_worker_outlasts_an_outage_and_applies_each_job_once() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_backlog_needs_one_entry_for_each_round_of_jobs() {
+    let cluster = Cluster::start(3).await;
+    let client = fill(&cluster, &["m"; 640]).await;
+    let entries = async || cluster.members[0].status().await.unwrap().raft_index;
+    let before = entries().await;
+
+    let tally = Worker::new(&client, "t").concurrency(64).until_empty().run(succeed).await;
+    assert_eq!(tally, Ok(Tally { succeeded: 640, failed: 0 }));
+    assert_eq!(remaining(&client).await, [""; 0]);
+
+    // The first take and the last one have no acknowledgement.
+    let written = entries().await - before;
+    assert!(written <= 10 + 3, "{written} entries");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_worker_never_holds_more_jobs_than_it_has_slots() {
+    let cluster = Cluster::start(1).await;
+    let client = fill(&cluster, &["m"; 100]).await;
+
+    let handler = |job: Job| async move {
+        sleep(Duration::from_millis(job.message().id % 7)).await;
+        let running = job.client().topics().await?[0].in_flight;
+        if running <= 5 { Ok(()) } else { Err(format!("{running} jobs are running").into()) }
+    };
+    let tally = Worker::new(&client, "t").concurrency(5).until_empty().run(handler).await;
+    assert_eq!(tally, Ok(Tally { succeeded: 100, failed: 0 }));
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_idle_worker_writes_nothing_to_the_log() {
     let cluster = Cluster::start(1).await;
     let client = fill(&cluster, &[]).await;
