@@ -3,6 +3,7 @@
 mod controls;
 mod dashboard;
 mod fault;
+mod free_ports;
 
 use std::future::pending;
 use std::io::ErrorKind;
@@ -26,6 +27,7 @@ use tokio::sync::mpsc::Receiver;
 use self::controls::{LEADER, MemberState, Request, State};
 use self::dashboard::Dashboard;
 use self::fault::Fault;
+use self::free_ports::FreePorts;
 use crate::output;
 use crate::supervisor::{self, ShutdownSignals};
 
@@ -68,6 +70,7 @@ The commands above, and the dashboard, can stop, start and isolate each member.
 Examples:
   quorate dev
   quorate dev --members 1 --data-dir /tmp/scratch
+  quorate dev --free-ports --data-dir \"$(mktemp -d)\"
   quorate dev --election-timeout 5s --heartbeat-interval 1s
   quorate dev --certs dev-certs --data-dir quorate-dev-tls
   quorate dev --lease-duration 800ms
@@ -93,6 +96,11 @@ pub(crate) struct Dev {
     #[arg(long, value_name = "PORTS", value_delimiter = ',')]
     #[arg(value_parser = clap::value_parser!(u16).range(1..))]
     client_ports: Vec<u16>,
+
+    /// Choose free ports instead of the default ones; the line 'export QUORATE_ENDPOINTS=…' names
+    /// them once the cluster is ready
+    #[arg(long, conflicts_with = "client_ports")]
+    free_ports: bool,
 
     /// Time between the leader's heartbeats
     #[arg(long, value_name = "DURATION", env = "QUORATE_HEARTBEAT_INTERVAL",
@@ -268,6 +276,11 @@ impl Dev {
         // A signal during the start takes effect once all members can be stopped in order.
         let signals = ShutdownSignals::catch()?;
 
+        let free_ports = self.free_ports.then(|| FreePorts::reserve(self.members)).transpose()?;
+        if let Some(free_ports) = &free_ports {
+            self.client_ports = free_ports.client_ports();
+        }
+
         // Removed members do not start. They stay in `--initial-cluster`, which determines the ids.
         let founders = self.founders()?;
         let mut members = founders.clone();
@@ -286,6 +299,9 @@ impl Dev {
         self.dashboard_url = format!("{}://{}/", self.scheme(), dashboard.address);
 
         let host = Host::detect(founders.len())?;
+
+        // Until here, the system could have given one of these ports to the listeners above.
+        drop(free_ports);
         let servers = self.start(&host, &members, &founders).await?;
 
         let _lock = controls::store_url(&self.data_dir, &controls.url)?;
@@ -762,7 +778,7 @@ fn explain_bind_error(error: &BindError, founders: &[Member]) -> anyhow::Error {
         founders.iter().map(|founder| alternative_port(founder.port).to_string()).collect();
     anyhow!(
         "port {port} is already in use; stop the process that uses it (another 'quorate dev'?), or \
-         choose other ports: quorate dev --client-ports {}",
+         choose other ports: quorate dev --client-ports {}, or --free-ports",
         alternatives.join(","),
     )
 }
