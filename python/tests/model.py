@@ -27,6 +27,8 @@ class Model:
         self.failing: Dict[str, Tuple[int, str]] = {}
         #: The count that each delivery reports.
         self.delivery_count = 1
+        #: False for a member that cannot acknowledge and take in one request.
+        self.can_combine = True
         self.polls = 0
         self.endpoint = ""
         self._numbers = itertools.count(1)
@@ -38,12 +40,21 @@ class Model:
     def bodies(self, route: str) -> List[Body]:
         return [body for heard, body in list(self.heard) if heard == route]
 
+    def acknowledged(self) -> List[int]:
+        """Returns the deliveries of all acknowledgements, including those in takes."""
+        lists = [body["deliveries"] for body in self.bodies("POST /ack")]
+        lists += [body.get("ack", []) for body in self.bodies("POST /take")]
+        return [number for numbers in lists for number in numbers]
+
     async def handle(self, request: web.BaseRequest) -> web.Response:
         route = f"{request.method} {request.path}"
         body = await request.json() if request.can_read_body else {}
         self.heard.append((route, body))
         if failure := self.failing.get(route):
             return web.json_response({"error": failure[1]}, status=failure[0])
+
+        if "ack" in body and route == "POST /take" and not self.can_combine:
+            return web.json_response({"error": "unknown field `ack`"}, status=400)
 
         if route == "POST /take":
             client, number, *_ = request.headers["quorate-request"].split("-")
@@ -91,8 +102,10 @@ class Model:
             await self._wait(body)
 
         if ticket not in self._replies:
+            unknown = [number for number in body.get("ack", []) if not self.running.pop(number, 0)]
             ids = sorted(self.waiting)[: body["max"]]
-            self._replies[ticket] = {"messages": [self._deliver(id_, body) for id_ in ids]}
+            messages = [self._deliver(id_, body) for id_ in ids]
+            self._replies[ticket] = {"messages": messages, "unknown": unknown}
         return self._replies[ticket]
 
     def _deliver(self, id_: int, body: Body) -> Body:

@@ -13,7 +13,7 @@ from members import TIMEOUT, wait_for
 from model import Model
 
 from quorate import Codec, CodecError, Delivery, DistDict, Queue, QuorateError, aio
-from quorate._queue.worker import backoff_seconds
+from quorate._queue.failures import backoff_seconds
 
 
 @pytest.fixture
@@ -227,7 +227,7 @@ def test_a_worker_extends_acknowledges_and_gives_back(model: Model, q: Queue[Any
     q.work(handle, ack_within=0.03, stop=stop)
     (nack,) = model.bodies("POST /nack")
     assert 500 <= nack["delay_ms"] <= 1000 and not nack["unprocessed"]
-    assert len(model.bodies("POST /ack")) == 2
+    assert len(model.acknowledged()) == 2
     assert not model.running and list(model.waiting.values()) == [b'"untouched"']
 
 
@@ -271,7 +271,8 @@ async def test_an_asynchronous_worker_stops(model: Model, is_cancelled: bool) ->
     model.add(b"1", b"2", b"3", b"4")
     async with aio.Queue(model.endpoint, "jobs") as q:
         worker = asyncio.ensure_future(q.work(handle, ack_within=0.03, concurrency=3, stop=stop))
-        await until(lambda: len({str(body) for body in model.bodies("POST /extend")}) == 3)
+        await until(lambda: model.bodies("POST /extend"))
+        assert len(model.bodies("POST /extend")[0]["deliveries"]) == 3
         if is_cancelled:
             await cancel(worker)
         else:

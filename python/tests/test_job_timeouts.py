@@ -33,16 +33,15 @@ def own_handler() -> Iterator[None]:
 def expiry(monkeypatch: pytest.MonkeyPatch) -> Iterator[threading.Event]:
     """An event at which job 1 reaches its time limit. All other jobs keep their real limits."""
     expiry = threading.Event()
-    real_wait = Attempt.wait
+    real_advance = Attempt.advance
 
-    async def wait(attempt: Attempt, seconds: float) -> bool:
-        if attempt.delivery.id != 1:
-            return await real_wait(attempt, seconds)
-        while not expiry.is_set():
-            await real_wait(attempt, 0.002)
-        return attempt.has_ended
+    def advance(attempt: Attempt, step_seconds: float) -> float:
+        if attempt.delivery.id == 1 and expiry.is_set():
+            return float("inf")
+        return real_advance(attempt, step_seconds)
 
-    monkeypatch.setattr(Attempt, "wait", wait)
+    monkeypatch.setattr(Attempt, "advance", advance)
+    monkeypatch.setattr("quorate._queue.worker._POLL_SECONDS", 0.02)
     yield expiry
     expiry.set()
 
@@ -126,7 +125,7 @@ def test_a_timeout_stops_the_worker_and_fails_only_its_job(
     failure, *releases = model.bodies("POST /nack")
     assert "job_timeout" in failure["error"] and not failure["unprocessed"]
     assert releases and all(release["unprocessed"] for release in releases)
-    assert sorted(begun) == ["hangs", "neighbour"] and len(model.bodies("POST /ack")) == 1
+    assert sorted(begun) == ["hangs", "neighbour"] and len(model.acknowledged()) == 1
     assert set(model.waiting.values()) == {unstarted.encode(), b"later"} and not model.running
 
 
@@ -148,7 +147,7 @@ async def test_the_limit_cancels_a_job_unless_it_has_finished(model: Model) -> N
         with pytest.raises(JobTimeout, match="job 2 "):
             await q.work(handle, job_timeout=0.01)
     assert was_cancelled.is_set()
-    assert len(model.bodies("POST /ack")) == len(model.bodies("POST /nack")) == 1
+    assert len(model.acknowledged()) == len(model.bodies("POST /nack")) == 1
 
 
 #: The start of each program. Its hung threads belong to pools, so an orderly exit never ends.
@@ -243,5 +242,5 @@ def test_all_workers_of_a_loop_finish_their_jobs_before_the_exit(model: Model) -
     ended = run_program(model, source)
 
     assert ended.returncode == 1 and "ending the process: job 2 " in ended.stderr
-    assert len(model.bodies("POST /ack")) == len(model.bodies("POST /nack")) == 1
+    assert len(model.acknowledged()) == len(model.bodies("POST /nack")) == 1
     assert list(model.waiting.values()) == [b"later"]

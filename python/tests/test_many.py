@@ -9,9 +9,6 @@ from members import Members
 
 from quorate import Codec, CodecError, DistDict, Queue, Refused, Timeout, TopicFull, aio
 
-#: aiohttp warns of each body above 1 MiB, which some tests send on purpose.
-sends_large_body = pytest.mark.filterwarnings("ignore:Sending a large body:ResourceWarning")
-
 LIMITS = {
     "default": [],
     "lowered": ["--max-txn-ops", "5", "--max-request-bytes", "20000"],
@@ -49,7 +46,6 @@ def test_messages_in_parts_meet_the_limits_and_keep_their_order(call, limited, p
     assert [message.message for message in call(q.peek(count + 1))] == messages
 
 
-@sends_large_body
 def test_only_the_members_decide_that_a_value_is_too_large(call, limited, prefix):
     name, endpoints = limited
     d = call.dict(endpoints, prefix=prefix)
@@ -233,7 +229,6 @@ REFUSALS = {
 }
 
 
-@sends_large_body
 @pytest.mark.parametrize("refusal", REFUSALS)
 def test_a_refusal_states_the_limit_and_the_fix(call, members, prefix, refusal):
     d, q = call.dict(members.endpoints, prefix=prefix), call.queue(members.endpoints, prefix)

@@ -140,7 +140,7 @@ def test_any_exception_fails_only_its_job(model: Model, q: Queue[Any], is_asynci
     else:
         q.work(handle, stop=stop)
     assert [nack["error"] for nack in model.bodies("POST /nack")] == list(errors)
-    assert len(model.bodies("POST /ack")) == 1
+    assert len(model.acknowledged()) == 1
 
 
 @pytest.mark.parametrize(
@@ -179,7 +179,7 @@ async def test_a_suspect_job_waits_until_it_is_exclusive(model: Model, event: st
     steps = []
 
     def extensions(number: int) -> int:
-        return sum(body["deliveries"] == [number] for body in model.bodies("POST /extend"))
+        return sum(number in body["deliveries"] for body in model.bodies("POST /extend"))
 
     async def handle(job: Delivery[Any]) -> None:
         steps.append(job.message)
@@ -274,10 +274,10 @@ async def test_a_job_that_is_cancelled_before_its_first_step_is_unprocessed(
 ) -> None:
     real_start = Tasks.start
 
-    def start(tasks: Tasks, attempt: Attempt) -> None:
-        real_start(tasks, attempt)
-        slot = asyncio.current_task()
-        assert slot is not None and slot.cancel() and attempt.cancel()
+    def start(tasks: Tasks, attempts: List[Attempt]) -> None:
+        real_start(tasks, attempts)
+        lane = asyncio.current_task()
+        assert lane is not None and lane.cancel() and attempts[0].cancel()
 
     monkeypatch.setattr(Tasks, "start", start)
     model.add(b"1")
@@ -397,7 +397,7 @@ async def test_a_blocked_loop_does_not_use_up_the_time_of_a_neighbour(model: Mod
     model.add(b"blocks", b"waits")
     async with aio.Queue(model.endpoint, "jobs") as q:
         await q.work(handle, concurrency=2, job_timeout=3, stop=stop)
-    assert len(model.bodies("POST /ack")) == 2
+    assert len(model.acknowledged()) == 2
 
 
 def test_a_generator_does_not_acknowledge_its_job(model: Model, q: Queue[Any]) -> None:

@@ -13,8 +13,7 @@ from typing import Any
 from ._client import is_refusal
 from .errors import QuorateError, Refused, Timeout, Unavailable
 
-#: The size of a batch. Even in base64, it is below the default ``--max-request-bytes``, and below
-#: the 1 MiB at which aiohttp warns of a large body.
+#: The size of a batch. Even in base64, it is below the default ``--max-request-bytes``.
 _BYTES_MAX = 700_000
 #: The estimated size of an item's framing. Without it, empty items would have no size to halve.
 _FRAMING_BYTES = 8

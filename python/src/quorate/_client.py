@@ -33,6 +33,8 @@ _ATTEMPT_SECONDS = 5.0
 _STATUS_SECONDS = 1.0
 #: The shortest timeout of a request.
 _REQUEST_SECONDS_MIN = 0.01
+#: The start of a member's advice for plain HTTP clients. Our writes are already safe to retry.
+_HEADER_ADVICE = " Send writes with an Idempotency-Key"
 #: The minimum interval between leader lookups.
 _LOOKUP_SECONDS = 0.5
 #: The initial and maximum backoff after all members have failed.
@@ -254,7 +256,10 @@ class Client:
             call.sent = 0
             call.ticket.renew()
         elif outcome == "reply-too-large":
-            raise OutcomeUnknown(answer.refusal().args[0])
+            raise OutcomeUnknown(
+                "the change was applied once, but its response was lost, and was too large for the "
+                "cluster to keep; read the data to see the result"
+            )
         elif outcome == "full" and call.ticket is not None:
             # A slow write prevents the cluster from discarding the replies to later writes.
             call.ticket.rotate_client()
@@ -266,7 +271,9 @@ class Client:
             raise Unavailable(answer.refusal().args[0])
         elif answer.status not in RETRYABLE:
             return answer
-        call.problem = f"{endpoint.text}: {answer.refusal()}"
+
+        problem, _, _ = str(answer.refusal()).partition(_HEADER_ADVICE)
+        call.problem = f"{endpoint.text}: {problem}"
         if answer.status >= 500:
             self.fail(endpoint)
         return None

@@ -1,17 +1,19 @@
 """The threads and tasks that run a worker's handler. No exception of a handler leaves them."""
 
-import asyncio
 import contextvars
 import functools
 import inspect
 import queue
 import threading
 import time
+from collections import deque
 from collections.abc import Callable
 from typing import Any, Protocol
 
-from .._runtime import Signal
+lazy import asyncio
+
 from .messages import Delivery
+from .topic import LOG
 
 Handler = Callable[[Delivery[Any]], object]
 
@@ -21,47 +23,65 @@ _IS_ASYNCHRONOUS = "the handler is asynchronous; use quorate.aio.Queue"
 class Attempt:
     """One call of a handler."""
 
-    def __init__(self, delivery: Delivery[Any], ended: Signal) -> None:
+    def __init__(self, delivery: Delivery[Any]) -> None:
         self.delivery = delivery
         self.created_at = time.monotonic()
         #: False until the handler is called. A task can be cancelled before that.
         self.has_begun = False
         self.has_ended = False
-        #: True if the process is about to end, so that nobody waits for the handler.
-        self.is_abandoned = False
         #: True once the log has named the job as a long one.
         self.is_logged = False
         #: The exception of the handler.
         self.error: BaseException | None = None
-        #: The function that cancels the handler. For a thread, it only returns ``False``.
-        self.cancel: Callable[[], bool] = lambda: False
-        self._ended = ended
+        #: The task of the handler, unless that runs in a thread.
+        self.task: asyncio.Task[Any] | None = None
+        self._seconds = 0.0
+        self._advanced_at = self.created_at
 
-    def end(self, error: BaseException | None) -> None:
-        self.error = error
-        self.has_ended = True
-        self._ended.notify()
+    def cancel(self) -> bool:
+        """Cancels the handler. Returns ``False`` if it has ended, or runs in a thread."""
+        return self.task is not None and self.task.cancel()
 
-    def abandon(self) -> None:
-        self.is_abandoned = True
-        self._ended.notify()
+    def advance(self, step_seconds: float) -> float:
+        """Returns the job's time so far. The time since the last call counts as one step at most."""
+        now = time.monotonic()
+        self._seconds += min(now - self._advanced_at, step_seconds)
+        self._advanced_at = now
+        return self._seconds
 
-    async def wait(self, seconds: float) -> bool:
-        """Waits until the handler ends or is abandoned. Returns ``False`` after ``seconds``."""
-        return await self._ended.wait(lambda: self.has_ended or self.is_abandoned, seconds)
+
+class Owner(Protocol):
+    """The worker, as its runner sees it."""
+
+    concurrency: int
+
+    def on_ended(self, attempt: Attempt) -> None:
+        """Handles the end of a handler."""
+
+    def flush(self) -> None:
+        """Lets the acknowledgement of the jobs that have succeeded begin."""
 
 
 class Runner(Protocol):
     """A way to run a handler beside its worker."""
 
-    def start(self, attempt: Attempt) -> None: ...
+    def open(self, owner: Owner) -> None:
+        """Prepares for the jobs of ``owner``."""
+
+    def start(self, attempts: list[Attempt]) -> None:
+        """Begins the handlers, and does not wait for them."""
 
 
 class Threads:
     """A pool of threads. They are reused, because handlers keep connections in thread-local data.
 
+    Waking a thread costs more than a short job. So only one thread is woken at a time. Before it
+    begins a job, it wakes the next one if further jobs wait. No job ever waits for another's end.
+
     Unlike in ``ThreadPoolExecutor``, a thread that hangs does not block the exit.
     """
+
+    _owner: Owner
 
     def __init__(self, handler: Handler) -> None:
         if inspect.iscoroutinefunction(handler):
@@ -69,28 +89,85 @@ class Threads:
 
         self._handler = handler
         self._context = contextvars.copy_context()
-        self._attempts: queue.SimpleQueue[Attempt | None] = queue.SimpleQueue()
-        self._idle = threading.Semaphore(0)
-        self._threads: list[threading.Thread] = []
+        self._lock = threading.Lock()
+        self._waiting: deque[Attempt] = deque()
+        self._threads = 0
+        self._idle = 0
+        #: True from the wake-up or the start of a thread until it looks for a job.
+        self._is_waking = False
+        #: Each item wakes an idle thread. ``False`` ends it.
+        self._wakeups: queue.SimpleQueue[bool] = queue.SimpleQueue()
 
-    def start(self, attempt: Attempt) -> None:
-        if not self._idle.acquire(blocking=False):
-            thread = threading.Thread(target=self._serve, name="quorate-job", daemon=True)
-            thread.start()
-            self._threads.append(thread)
-        self._attempts.put(attempt)
+    def open(self, owner: Owner) -> None:
+        self._owner = owner
+        with self._lock:
+            self._add_thread()
+
+    def start(self, attempts: list[Attempt]) -> None:
+        with self._lock:
+            self._waiting.extend(attempts)
+            self._maybe_wake()
 
     def close(self) -> None:
         """Ends each thread once it is idle."""
-        for _ in self._threads:
-            self._attempts.put(None)
+        for _ in range(self._threads):
+            self._wakeups.put(False)
+
+    def _maybe_wake(self) -> None:
+        """Makes sure that some thread will look for a waiting job. The caller holds the lock."""
+        if not self._waiting or self._is_waking:
+            return
+
+        if self._idle > 0:
+            self._idle -= 1
+            self._is_waking = True
+            self._wakeups.put(True)
+            return
+
+        # If each slot has a thread, one of those has just ended its job, and will find this one.
+        if self._threads < self._owner.concurrency:
+            try:
+                self._add_thread()
+            except RuntimeError as error:
+                LOG.warning("a job waits for one of %d threads: %s", self._threads, error)
+
+    def _add_thread(self) -> None:
+        threading.Thread(target=self._serve, name="quorate-job", daemon=True).start()
+        self._threads += 1
+        self._is_waking = True
 
     def _serve(self) -> None:
-        while attempt := self._attempts.get():
-            attempt.has_begun = True
-            error = self._call(attempt.delivery)
-            self._idle.release()
-            attempt.end(error)
+        while True:
+            attempt = self._next(is_woken=True)
+            while attempt is not None:
+                self._run(attempt)
+                attempt = self._next(is_woken=False)
+
+            if not self._wakeups.get():
+                return
+
+    def _next(self, is_woken: bool) -> Attempt | None:
+        """Returns a waiting job. Without one, the calling thread counts as idle."""
+        with self._lock:
+            if is_woken:
+                self._is_waking = False
+
+            attempt = self._waiting.popleft() if self._waiting else None
+            if attempt is None:
+                self._idle += 1
+            self._maybe_wake()
+            is_last = not self._waiting
+
+        # Jobs that have not begun are about to, and short ones then share the acknowledgement.
+        if is_last:
+            self._owner.flush()
+        return attempt
+
+    def _run(self, attempt: Attempt) -> None:
+        attempt.has_begun = True
+        attempt.error = self._call(attempt.delivery)
+        attempt.has_ended = True
+        self._owner.on_ended(attempt)
 
     def _call(self, delivery: Delivery[Any]) -> BaseException | None:
         try:
@@ -108,18 +185,26 @@ class Threads:
 class Tasks:
     """A new task for each job."""
 
+    _owner: Owner
+
     def __init__(self, handler: Handler) -> None:
         if _is_plain_function(handler):
             raise TypeError("the handler is not asynchronous; use async def, or quorate.Queue")
         self._handler = handler
 
-    def start(self, attempt: Attempt) -> None:
-        def end(task: asyncio.Task[BaseException | None]) -> None:
-            attempt.end(asyncio.CancelledError() if task.cancelled() else task.result())
+    def open(self, owner: Owner) -> None:
+        self._owner = owner
 
-        task = asyncio.create_task(self._call(attempt), name="quorate-job")
-        task.add_done_callback(end)
-        attempt.cancel = task.cancel
+    def start(self, attempts: list[Attempt]) -> None:
+        for attempt in attempts:
+            attempt.task = asyncio.create_task(self._call(attempt), name="quorate-job")
+            attempt.task.add_done_callback(functools.partial(self._end, attempt))
+
+    def _end(self, attempt: Attempt, task: asyncio.Task[BaseException | None]) -> None:
+        attempt.error = asyncio.CancelledError() if task.cancelled() else task.result()
+        attempt.has_ended = True
+        self._owner.on_ended(attempt)
+        self._owner.flush()
 
     async def _call(self, attempt: Attempt) -> BaseException | None:
         attempt.has_begun = True

@@ -314,11 +314,14 @@ class Topic[V]:
             if deadline.left() <= 0:
                 raise queue.Empty
 
-    def take_call(self, take: Take, wait: float) -> Call:
+    def take_call(self, take: Take, wait: float, ack: list[int] | None = None) -> Call:
+        """Returns a take. With ``ack``, it first acknowledges those deliveries."""
         body: dict[str, Any] = {"topic": self.name, "max": min(take.count, _MESSAGES_MAX)}
         body["ack_within_ms"] = _ack_ms(take.ack_within)
         if take.is_shared:
             body["shared"] = True
+        if ack:
+            body["ack"] = ack
         if wait > 0:
             body["wait_ms"] = milliseconds("timeout", wait)
 

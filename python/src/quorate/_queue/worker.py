@@ -1,78 +1,61 @@
 """The loop of :meth:`Queue.work`.
 
-Each *slot* takes one job at a time, and supervises it. The handler runs in another thread or task.
+The calling thread or task supervises the jobs, whose handlers run in others. Three *lanes* run
+beside it, so that no request delays one of another kind: the takes, the acknowledgements and the
+extensions. :mod:`.slots` decides what the first two send.
 
 Invariants:
 
-- A slot is busy from the start of its take until it has reported the job's result.
-- While a job waits to run alone, no take begins. While it runs, no other slot is busy.
+- Whoever removes a job from ``_running`` reports its result, so each job has one result.
 - After a job has timed out, no other job begins. Python cannot stop a thread, so that job may keep
   its locks and connections, and later jobs would fail because of it.
 - An interrupted job waits again only once its handler or the process has ended.
 """
 
-import asyncio
 import contextlib
 import math
 import os
-import random
 import socket
 import time
-from collections.abc import Iterator
 from dataclasses import dataclass
-from typing import Protocol
+from typing import Any, Protocol
 
-from .._runtime import Deadline, Job, check_seconds
-from ..errors import (
-    JobTimeout,
-    OutcomeUnknown,
-    PermanentFailure,
-    QuorateError,
-    Timeout,
-    Unavailable,
-)
+lazy import asyncio
+
+from .._runtime import Job, Work, check_seconds
+from ..errors import JobTimeout
+from .failures import Failures
 from .handlers import Attempt, Runner
-from .messages import Delivery, describe
+from .messages import Delivery
+from .reports import OUTAGES, RELEASE, Reporter
 from .signals import INTERRUPTION_SECONDS, Listener, listening, maybe_request_exit
+from .slots import Jobs, Slots, Takes
 from .topic import LOG, Nack, Take, Topic
 
 #: The default time limit of a job.
 JOB_SECONDS = 30 * 60.0
 
-#: The longest wait for a job, after which a slot checks whether it must stop.
+#: The longest wait of a take or of the supervisor, after which the worker notices a stop.
 _POLL_SECONDS = 1.0
+#: The wait of a take in a worker that stops at an empty topic. It delays the end.
+_UNTIL_EMPTY_POLL_SECONDS = 0.05
 #: The interval at which a stopping worker checks for a second signal.
 _SIGNAL_POLL_SECONDS = 0.05
 #: The time after which the log names a running job.
 _LONG_JOB_SECONDS = 60.0
 #: The pause after a failed take.
 _PAUSE_SECONDS = 0.5
-#: The interval between extensions, as a fraction of the time for the acknowledgement.
-_INTERVAL = 1 / 3
-#: The lowest timeout of one attempt to extend.
-_ATTEMPT_SECONDS_MIN = 0.5
-#: The number of waits that form a time limit.
+#: The number of steps that form a time limit. A job that blocks the worker prolongs one step, so
+#: its neighbours lose only that one.
 _TIMEOUT_STEPS = 20
 #: The time in which a task that has timed out may clean up.
 _CLEANUP_SECONDS = 5.0
-#: The delivery from which a job that ignores a failed transaction is dead, so that it cannot
-#: repeat for ever.
-_IGNORED_DELIVERIES_MAX = 5
-#: The errors of an outage.
-_OUTAGES = Unavailable, Timeout, OutcomeUnknown
 
 
 class Stop(Protocol):
     """A request to stop, such as a :class:`threading.Event` or an :class:`asyncio.Event`."""
 
     def is_set(self) -> bool: ...
-
-
-def backoff_seconds(count: int, first: float, longest: float) -> float:
-    """Returns the delay after a job's failure number ``count``."""
-    # The exponent is limited, because a float would overflow.
-    doubled = first * 2.0 ** min(count - 1, 64)
-    return min(doubled, longest) * random.uniform(0.5, 1.0)
 
 
 @dataclass(frozen=True)
@@ -87,8 +70,13 @@ class Options:
     until_empty: bool
 
     def __post_init__(self) -> None:
+        if not isinstance(self.concurrency, int):
+            raise TypeError("'concurrency' must be an integer: the number of jobs at a time")
         if self.concurrency < 1:
             raise ValueError("'concurrency' must be at least 1")
+
+        # A take checks its arguments.
+        Take(self.concurrency, self.ack_within)
 
         usage = "'backoff' must be the first and the longest delay, such as (1, 300)"
         try:
@@ -106,45 +94,61 @@ class Worker[V]:
     """One run of the loop."""
 
     def __init__(self, topic: Topic[V], runner: Runner, options: Options) -> None:
+        self.concurrency = options.concurrency
         self._topic = topic
         self._runtime = topic.client.runtime
         self._runner = runner
         self._options = options
         self._listener = Listener()
-        self._has_ended = False
+        self._slots = Slots(options.concurrency)
+        self._failures = Failures(options.backoff)
+        self._reporter = Reporter(topic, options.ack_within, self._is_stopped)
+
+        #: The jobs that have no result yet, by the numbers of their deliveries.
+        self._running: dict[int, Attempt] = {}
+        #: The tasks that were cancelled at their time limit.
+        self._timed_out: list[Attempt] = []
+        #: The seconds of one step of the time limit.
+        self._step_seconds = (options.job_timeout or math.inf) / _TIMEOUT_STEPS
+
+        #: True once the worker has a reason of its own to take no more jobs.
+        self._is_ending = False
+        self._is_cancelled = False
+        self._is_finished = False
         #: The error for the first job that has exceeded its time limit.
         self._timeout: JobTimeout | None = None
+        self._errors: list[BaseException] = []
 
-        #: The slots that have not ended.
-        self._live = set(range(options.concurrency))
-        self._slot_ended = self._runtime.signal()
-
-        self._busy: set[int] = set()
-        #: The slots whose jobs run alone, or wait for that.
-        self._exclusive: set[int] = set()
-        self._turn_ended = self._runtime.signal()
-        #: The running jobs by their slots.
-        self._attempts: dict[int, Attempt] = {}
+        # Each waiter has its own signal, so that a busy worker wakes only those that have work.
+        self._supervisor = self._runtime.signal()
+        self._taker = self._runtime.signal()
+        self._acknowledger = self._runtime.signal()
+        self._extender = self._runtime.signal()
 
     async def run(self) -> None:
-        """Runs jobs until it is stopped, a job times out, or a slot fails."""
-        slots: list[Job[None]] = []
-        with listening(self._listener):
+        """Runs jobs until it is stopped, a job times out, or a request fails for good."""
+        lanes: list[Job[None]] = []
+        with listening(self._listener), contextlib.ExitStack() as cleanup:
             LOG.info("taking the jobs of %r in %s", self._topic.name, _describe_process())
+            cleanup.callback(self._finish, lanes)
             try:
-                for number in range(self._options.concurrency):
-                    slots.append(self._start_slot(number))
-                await self._wait_for_slots()
+                self._runner.open(self)
+                for turn in self._acknowledge, self._take, self._extend:
+                    lanes.append(self._start_lane(turn))
+                await self._supervise()
             except GeneratorExit:
                 raise
+            except asyncio.CancelledError:
+                await self._interrupt(lanes[:2])
+                raise
             except BaseException:
-                self._has_ended = True
-                for slot in slots:
-                    slot.cancel()
-                await _join(slots)
+                # A signal handler of the program has raised this. The running jobs still finish.
+                self._is_ending = True
+                await self._supervise()
                 raise
 
-            errors = await _join(slots)
+            # The end of the process would cut off the `finally` blocks of a cancelled task.
+            await self._supervisor.wait(self._have_tasks_cleaned_up, _CLEANUP_SECONDS)
 
         if self._listener.is_process_ending():
             # The last worker of this event loop will end the process. If this call ended first,
@@ -153,149 +157,241 @@ class Worker[V]:
 
         if self._timeout is not None:
             raise self._timeout
-        if errors:
-            raise errors[0]
-
-    async def _wait_for_slots(self) -> None:
-        # The wait is short, because a signal that reaches another thread does not interrupt it.
-        seconds = _POLL_SECONDS
-        is_announced = False
-        while not await self._slot_ended.wait(lambda: not self._live, seconds):
-            for attempt in self._attempts.copy().values():
-                if self._listener.interrupt_status is None:
-                    _maybe_log_long_job(attempt)
-                else:
-                    attempt.abandon()
-
-            if self._listener.has_signal and not is_announced:
-                LOG.warning("finishing the running jobs; a second signal interrupts them")
-                seconds = _SIGNAL_POLL_SECONDS
-                is_announced = True
+        if self._errors:
+            raise self._errors[0]
 
     def _is_stopped(self) -> bool:
-        if self._has_ended or self._listener.has_signal or self._listener.is_process_ending():
+        if self._is_ending or self._listener.has_signal or self._listener.is_process_ending():
             return True
         stop = self._options.stop
         return stop is not None and stop.is_set()
 
-    # Slots.
-
-    def _start_slot(self, slot: int) -> Job[None]:
-        return self._runtime.spawn(lambda: self._run_slot(slot), "quorate-worker")
-
-    async def _run_slot(self, slot: int) -> None:
-        try:
-            while not self._is_stopped():
-                await self._run_turn(slot)
-        finally:
-            self._has_ended = True
-            self._live.discard(slot)
-            self._slot_ended.notify()
-
-    async def _run_turn(self, slot: int) -> None:
-        try:
-            await self._become_busy(slot, after=self._exclusive)
-            for delivery in await self._next():
-                with self._extending(delivery):
-                    if delivery._must_run_exclusively and not await self._isolate(slot, delivery):
-                        return
-                    await self._run_job(slot, delivery)
-        finally:
-            self._attempts.pop(slot, None)
-            self._busy.discard(slot)
-            self._exclusive.discard(slot)
-            self._turn_ended.notify()
-
-    async def _become_busy(self, slot: int, after: set[int]) -> None:
-        """Waits until the set ``after`` is empty."""
-
-        def claim() -> bool:
-            if after:
-                return False
-            self._busy.add(slot)
-            return True
-
-        await self._turn_ended.wait(claim, math.inf)
-
-    async def _next(self) -> list[Delivery[V]]:
+    def _takes(self) -> Takes:
         if self._is_stopped():
-            return []
+            return Takes.NONE
+        return Takes.COMBINED if self._reporter.can_combine() else Takes.SEPARATE
 
-        is_shared = self._options.concurrency > 1
-        take = Take(1, self._options.ack_within, is_shared=is_shared)
+    def _on_slots_changed(self) -> None:
+        takes = self._takes()
+        if self._slots.has_work_for_taker(takes):
+            self._taker.notify()
+        if takes is Takes.NONE:
+            self._supervisor.notify()
+
+    def _on_error(self, error: Exception) -> None:
+        """Stops the worker, which raises the error once its jobs have finished."""
+        self._errors.append(error)
+        self._is_ending = True
+        self._supervisor.notify()
+
+    # Lanes.
+
+    def _start_lane(self, turn: Work[None]) -> Job[None]:
+        async def run() -> None:
+            try:
+                while not self._is_finished:
+                    try:
+                        await turn()
+                    except Exception as error:
+                        self._on_error(error)
+            except asyncio.CancelledError:
+                self._is_cancelled = True
+                self._supervisor.notify()
+                raise
+
+        return self._runtime.spawn(run, "quorate-worker")
+
+    def _finish(self, lanes: list[Job[None]]) -> None:
+        self._is_finished = True
+        for signal in self._taker, self._acknowledger, self._extender:
+            signal.notify()
+        for lane in lanes:
+            lane.cancel()
+
+    async def _take(self) -> None:
+        """Waits for free slots, and takes jobs for them. It also begins the jobs that run alone."""
+
+        def has_work() -> bool:
+            return self._is_finished or self._slots.has_work_for_taker(self._takes())
+
+        await self._taker.wait(has_work, _POLL_SECONDS)
+        if (suspect := self._slots.begin_alone()) is not None:
+            await self._run_alone(suspect)
+        elif count := self._slots.begin_take(self._takes()):
+            taken: Jobs = []
+            try:
+                taken = await self._receive(count)
+            except Exception as error:
+                # The stop must precede the end of this take, which would allow the next one.
+                self._on_error(error)
+            finally:
+                self._begin(self._slots.on_taken(taken))
+
+    async def _receive(self, count: int) -> Jobs:
+        # A running job may still send a message, so the topic is not finally empty.
+        is_last = self._options.until_empty and count == self.concurrency
+        wait = _UNTIL_EMPTY_POLL_SECONDS if self._options.until_empty else _POLL_SECONDS
         try:
             await self._topic.open()
-            is_last_take = self._options.until_empty and len(self._busy) == 1
-            received = await self._topic.poll(take, 0.0 if is_last_take else _POLL_SECONDS)
-            self._has_ended |= is_last_take and not received
-            return self._topic.deliveries(received)
-        except _OUTAGES as error:
+            received = await self._topic.poll(self._take_of(count), 0.0 if is_last else wait)
+        except OUTAGES as error:
             LOG.warning("cannot take a job from %r, and will retry: %s", self._topic.name, error)
+            await self._runtime.sleep(_PAUSE_SECONDS)
+            return []
 
-        await self._runtime.sleep(_PAUSE_SECONDS)
-        return []
+        if is_last and not received:
+            self._is_ending = True
+        return self._topic.deliveries(received)
 
-    async def _isolate(self, slot: int, delivery: Delivery[V]) -> bool:
-        """Waits until a job is the only one. Returns ``False`` if the job must not run."""
-        self._exclusive.add(slot)
-        self._busy.discard(slot)
+    def _take_of(self, count: int) -> Take:
+        return Take(count, self._options.ack_within, is_shared=self.concurrency > 1)
+
+    async def _run_alone(self, job: Delivery[Any]) -> None:
+        can_begin = False
         try:
-            await self._become_busy(slot, after=self._busy)
+            can_begin = await self._reporter.declare_exclusive(job)
+        finally:
+            if can_begin:
+                self._begin([job])
+            else:
+                self._report([job], RELEASE)
 
-            # Without this extension, a crash could never make the job dead.
-            ack_within = self._options.ack_within
-            while not self._is_stopped():
-                with contextlib.suppress(*_OUTAGES):
-                    return not await self._topic.extend([delivery], ack_within, is_exclusive=True)
-        except asyncio.CancelledError:
-            self._has_ended = True
-            self._report(delivery, Nack(is_unprocessed=True))
-            raise
+    async def _acknowledge(self) -> None:
+        """Waits for a success, and acknowledges all jobs that have succeeded by then."""
+        slots = self._slots
+        await self._acknowledger.wait(lambda: slots.has_succeeded() or self._is_finished, math.inf)
+        if not slots.has_succeeded():
+            return
 
-        await self._report(delivery, Nack(is_unprocessed=True)).result()
-        return False
+        ack = slots.begin_ack(self._takes())
+        taken: Jobs = []
+        try:
+            take = self._take_of(ack.take_count) if ack.take_count else None
+            taken = await self._reporter.acknowledge(ack.jobs, take)
+        finally:
+            self._begin(slots.on_acknowledged(ack, taken))
+
+    async def _extend(self) -> None:
+        """Waits for one interval, and extends the jobs of all slots."""
+        interval = self._reporter.extension_interval
+        if not await self._extender.wait(lambda: self._is_finished, interval):
+            await self._reporter.extend(self._slots.held())
 
     # Jobs.
 
-    async def _run_job(self, slot: int, delivery: Delivery[V]) -> None:
-        if self._is_stopped():
-            await self._report(delivery, Nack(is_unprocessed=True)).result()
+    def _begin(self, jobs: Jobs) -> None:
+        """Starts the handlers of jobs that have their slots, unless the worker has stopped."""
+        if jobs and self._is_stopped():
+            self._report(jobs, RELEASE)
+        elif jobs:
+            attempts = [Attempt(job) for job in jobs]
+            for attempt in attempts:
+                self._running[attempt.delivery.number] = attempt
+            self._runner.start(attempts)
+        self._on_slots_changed()
+
+    def on_ended(self, attempt: Attempt) -> None:
+        """Handles the end of a handler. A success waits for :meth:`flush`."""
+        job = attempt.delivery
+        if self._running.pop(job.number, None) is None:
+            self._supervisor.notify()
             return
 
-        attempt = Attempt(delivery, self._runtime.signal())
-        limit = Deadline(self._options.job_timeout)
-        self._attempts[slot] = attempt
-        self._runner.start(attempt)
+        if self._is_cancelled:
+            self._report([job], Nack(is_interrupted=True) if attempt.has_begun else RELEASE)
+            self._supervisor.notify()
+            return
+
         try:
-            # A job that blocks the worker prolongs one step, so its neighbours lose only that one.
-            step_seconds = limit.left() / _TIMEOUT_STEPS
-            for _ in range(_TIMEOUT_STEPS):
-                if await attempt.wait(step_seconds):
-                    break
-        except asyncio.CancelledError:
-            await self._interrupt(attempt, limit)
-            raise
-
-        if attempt.has_ended:
-            await self._report(delivery, self._failure(attempt)).result()
+            nack = self._failures.of(job, attempt.error)
+        except Exception as error:
+            # The program's logging has failed. The job returns when its delivery expires.
+            self._slots.free([job])
+            self._on_error(error)
             return
 
-        if attempt.is_abandoned:
-            # The handler runs until the process ends, so no other worker may begin before that.
-            await self._report(delivery, Nack(INTERRUPTION_SECONDS, is_interrupted=True)).result()
+        if job._progress.is_settled:
+            self._slots.free([job])
+            self._on_slots_changed()
+        elif nack is None:
+            self._slots.on_succeeded(job)
+        else:
+            self._report([job], nack)
+
+    def flush(self) -> None:
+        """Lets the acknowledgement of the jobs that have succeeded begin."""
+        if self._slots.has_succeeded():
+            self._acknowledger.notify()
+
+    def _report(self, jobs: Jobs, nack: Nack | None) -> None:
+        """Reports a result in a request of its own, and then frees the slots.
+
+        A thread waits for that. In an event loop, it is a cleanup.
+        """
+
+        async def report() -> None:
+            try:
+                await self._reporter.report(jobs, nack)
+            except Exception as error:
+                self._on_error(error)
+            finally:
+                self._slots.free(jobs)
+                self._on_slots_changed()
+
+        if jobs:
+            self._runtime.clean_up(report)
+
+    # Supervision.
+
+    async def _supervise(self) -> None:
+        """Watches the running jobs until the worker has stopped, and all its slots are free."""
+
+        def has_ended() -> bool:
+            return self._is_cancelled or (self._is_stopped() and self._slots.close_if_idle())
+
+        # The wait is short, because a signal that reaches another thread does not interrupt it.
+        seconds = min(_POLL_SECONDS, self._step_seconds)
+        is_announced = False
+        while not await self._supervisor.wait(has_ended, seconds):
+            self._check_jobs()
+
+            if self._listener.has_signal and not is_announced:
+                LOG.warning("finishing the running jobs; a second signal interrupts them")
+                seconds = min(seconds, _SIGNAL_POLL_SECONDS)
+                is_announced = True
+
+        if self._is_cancelled:
+            raise asyncio.CancelledError
+
+    def _check_jobs(self) -> None:
+        attempts = list(self._running.copy().values())
+        if self._listener.interrupt_status is not None:
+            # The handlers run until the process ends, so no other worker may begin before that.
+            abandoned = [attempt.delivery for attempt in attempts if self._claim(attempt)]
+            self._report(abandoned, Nack(INTERRUPTION_SECONDS, is_interrupted=True))
             return
 
-        is_cancelled = attempt.cancel()
-        await self._report(delivery, self._time_out(delivery)).result()
-        if is_cancelled:
-            # The end of the process would cut off the task's `finally` blocks.
-            await attempt.wait(_CLEANUP_SECONDS)
+        limit = self._options.job_timeout or math.inf
+        for attempt in attempts:
+            _maybe_log_long_job(attempt)
+            if attempt.advance(self._step_seconds) >= limit and self._claim(attempt):
+                self._report([attempt.delivery], self._time_out(attempt))
 
-    def _time_out(self, job: Delivery[V]) -> Nack:
+    def _claim(self, attempt: Attempt) -> bool:
+        """Returns whether the caller is the one that must report the job's result."""
+        return self._running.pop(attempt.delivery.number, None) is not None
+
+    def _time_out(self, attempt: Attempt) -> Nack:
         """Stops the worker, and returns the failure of the job."""
-        exceeded = f"exceeded its job_timeout of {self._options.job_timeout:g} s"
-        self._has_ended = True
+        job = attempt.delivery
+        if self._is_cancelled:
+            return self._failures.fail(job, "the job kept running after its cancellation")
 
+        self._is_ending = True
+        if attempt.cancel():
+            self._timed_out.append(attempt)
+
+        exceeded = f"exceeded its job_timeout of {self._options.job_timeout:g} s"
         if self._timeout is None:
             self._timeout = JobTimeout(
                 f"job {job.id} of {job.topic!r} {exceeded}, and Python cannot stop a "
@@ -303,123 +399,36 @@ class Worker[V]:
             )
             maybe_request_exit(self._listener, str(self._timeout))
 
-        failure = self._fail(job, f"the job {exceeded}")
+        failure = self._failures.fail(job, f"the job {exceeded}")
         LOG.warning("the worker takes no more jobs, and ends once its other jobs have finished")
         return failure
 
-    async def _interrupt(self, attempt: Attempt, limit: Deadline) -> None:
-        """Cancels a job, waits for its cleanup, and gives it back."""
-        self._has_ended = True
-        if attempt.has_ended and not isinstance(attempt.error, asyncio.CancelledError):
-            self._report(attempt.delivery, self._failure(attempt))
-            return
+    def _have_tasks_cleaned_up(self) -> bool:
+        return all(attempt.has_ended for attempt in self._timed_out)
 
-        attempt.cancel()
-        is_waiting = True
-        while is_waiting:
-            # The end of `asyncio.run` cancels a slot again, while the job may still clean up.
+    async def _interrupt(self, lanes: list[Job[None]]) -> None:
+        """Cancels the jobs and ``lanes``, waits for their cleanup, and gives the jobs back."""
+        self._is_ending = True
+        self._is_cancelled = True
+        for lane in lanes:
+            lane.cancel()
+        for attempt in self._running.values():
+            attempt.cancel()
+
+        self._report(self._slots.withdraw_suspects(), RELEASE)
+        while self._slots.has_succeeded():
+            self._report(self._slots.begin_ack(Takes.NONE).jobs, None)
+
+        # The end of `asyncio.run` can cancel each of these waits again.
+        for lane in lanes:
             with contextlib.suppress(asyncio.CancelledError):
-                await attempt.wait(limit.left())
-                is_waiting = False
+                await lane.result()
 
-        if not attempt.has_begun:
-            nack = Nack(is_unprocessed=True)
-        elif attempt.has_ended:
-            nack = Nack(is_interrupted=True)
-        else:
-            nack = self._fail(attempt.delivery, "the job kept running after its cancellation")
-        self._report(attempt.delivery, nack)
-
-    def _failure(self, attempt: Attempt) -> Nack | None:
-        """Logs and returns the failure of an ended attempt. Returns ``None`` after a success."""
-        job = attempt.delivery
-        error = attempt.error
-        if error is not None:
-            is_permanent = isinstance(error, PermanentFailure)
-            return self._fail(job, describe(error), error, is_permanent)
-
-        failure = job._progress.transaction_failure
-        if failure is None or job._progress.is_settled:
-            return None
-
-        # The fix comes first, because the cluster keeps only the beginning of a long text.
-        text = (
-            "the job ignored a failed transaction; check its result and try again, or acknowledge "
-            f"the job yourself if that means it is already done: {failure.text}"
-        )
-        is_permanent = failure.is_definite and job.count >= _IGNORED_DELIVERIES_MAX
-        return self._fail(job, text, is_permanent=is_permanent)
-
-    def _fail(
-        self,
-        job: Delivery[V],
-        text: str,
-        error: BaseException | None = None,
-        is_permanent: bool = False,
-    ) -> Nack:
-        """Logs a failure, and returns its report."""
-        line = "job %d of %r failed in delivery %d: %s"
-        LOG.error(line, job.id, job.topic, job.count, text, exc_info=error)
-        if is_permanent:
-            return Nack(error=text, is_permanent=True)
-        return Nack(backoff_seconds(job.count, *self._options.backoff), text)
-
-    # Deliveries.
-
-    @contextlib.contextmanager
-    def _extending(self, delivery: Delivery[V]) -> Iterator[None]:
-        """Keeps extending a delivery in the background."""
-        interval = _INTERVAL * self._options.ack_within
-        changed = self._runtime.signal()
-        is_held = True
-
-        def has_ended() -> bool:
-            return not is_held or delivery._progress.is_settled
-
-        async def keep_extending() -> None:
-            is_valid = True
-            while is_valid and not await changed.wait(has_ended, interval):
-                is_valid = await self._extend(delivery)
-
-        extender = self._runtime.spawn(keep_extending, "quorate-extend")
-        try:
-            yield
-        finally:
-            is_held = False
-            changed.notify()
-            extender.cancel()
-
-    async def _extend(self, delivery: Delivery[V]) -> bool:
-        """Extends a delivery. Returns ``False`` if another extension is pointless."""
-        ack_within = self._options.ack_within
-        # A silent member must not use up the remaining time.
-        attempt_seconds = max(_INTERVAL * ack_within / 2, _ATTEMPT_SECONDS_MIN)
-        try:
-            return not await self._topic.extend([delivery], ack_within, attempt_seconds)
-        except QuorateError as error:
-            LOG.warning("cannot extend job %d of %r: %s", delivery.id, delivery.topic, error)
-            return isinstance(error, _OUTAGES)
-
-    def _report(self, delivery: Delivery[V], nack: Nack | None) -> Job[None]:
-        """Ends a delivery, unless the handler has done so. It retries until the worker stops."""
-
-        async def request() -> list[Delivery[V]]:
-            if nack is None:
-                return await self._topic.settle([delivery], self._topic.ack)
-            return await self._topic.give_back([delivery], nack)
-
-        async def report() -> None:
-            job = f"job {delivery.id} of {delivery.topic!r}"
-            while not delivery._progress.is_settled:
-                try:
-                    if await request():
-                        LOG.warning("the delivery of %s had already ended", job)
-                except QuorateError as error:
-                    LOG.warning("cannot report the result of %s: %s", job, error)
-                    if self._is_stopped() or not isinstance(error, _OUTAGES):
-                        return
-
-        return self._runtime.clean_up(report)
+        seconds = min(_POLL_SECONDS, self._step_seconds)
+        while self._running:
+            with contextlib.suppress(asyncio.CancelledError):
+                await self._supervisor.wait(lambda: not self._running, seconds)
+            self._check_jobs()
 
 
 def _maybe_log_long_job(attempt: Attempt) -> None:
@@ -435,14 +444,3 @@ def _maybe_log_long_job(attempt: Attempt) -> None:
 def _describe_process() -> str:
     """Returns the id and the host of this process, by which an operator finds the worker."""
     return f"process {os.getpid()} on {socket.gethostname()}"
-
-
-async def _join(slots: list[Job[None]]) -> list[BaseException]:
-    """Waits for all slots, and returns their errors."""
-    errors: list[BaseException] = []
-    for slot in slots:
-        try:
-            await slot.result()
-        except (Exception, asyncio.CancelledError) as error:
-            errors.append(error)
-    return errors
