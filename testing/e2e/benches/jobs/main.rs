@@ -4,24 +4,26 @@
 //!
 //! The data is stored in the target directory, which must be on a real disk.
 //!
-//! - `BENCH_ONLY`: a comma-separated list of `speed`, `backlog` and `bytes`. The default is all.
-//! - `BENCH_ROUNDS` (3): the rounds of each comparison in `speed` and `backlog`.
-//! - `BENCH_SECONDS` (10): the measured time of each run in those parts.
+//! - `BENCH_ONLY`: a comma-separated list of `speed`, `worker`, `backlog` and `bytes`, or all.
+//! - `BENCH_ROUNDS` (3): the rounds of each comparison in `speed`, `worker` and `backlog`.
+//! - `BENCH_SECONDS` (10): the measured time of each run in `speed` and `backlog`.
 //! - `QUORATE_BINARY`: the binary under test. The default is the binary of this tree.
-//! - `QUORATE_TEST_NATS`: the binary `nats-server`. Without it, `speed` measures only quorate.
+//! - `QUORATE_TEST_NATS`: the binary `nats-server`. Without it, only quorate is measured.
 
 mod backlog;
+mod contender;
 mod nats;
 mod speed;
 #[path = "../support/mod.rs"]
 mod support;
 mod topic;
+mod worker;
 mod workers;
 mod written_bytes;
 
 use support::{Outcome, print_line};
 
-const PARTS: &str = "speed,backlog,bytes";
+const PARTS: &str = "speed,worker,backlog,bytes";
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Outcome<()> {
@@ -32,6 +34,7 @@ async fn main() -> Outcome<()> {
         print_line(&format!("\n## {part}\n"))?;
         match part {
             "speed" => speed::run(rounds).await?,
+            "worker" => worker::run(rounds).await?,
             "backlog" => backlog::run(rounds).await?,
             "bytes" => written_bytes::run().await?,
             other => return Err(format!("BENCH_ONLY: '{other}' is unknown; use {PARTS}").into()),

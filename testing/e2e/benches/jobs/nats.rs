@@ -2,7 +2,7 @@
 //! worker needs.
 //!
 //! With this client, both servers get their load from the same loop and the same thread. It sends
-//! the requests of the official clients' `Publish`, `Fetch(1)` and `DoubleAck`.
+//! the requests of the official clients' `Publish`, `Fetch` and `DoubleAck`.
 
 use std::fs;
 use std::net::Ipv4Addr;
@@ -10,6 +10,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use quorate_harness::ports;
 use quorate_harness::process::Process;
 use serde_json::{Value, json};
@@ -158,7 +159,7 @@ impl Nats {
     }
 }
 
-/// A connection with one request at a time.
+/// A connection with one request, or one batch of requests, at a time.
 pub(crate) struct Connection {
     stream: BufReader<TcpStream>,
     /// The subject of all replies.
@@ -170,6 +171,17 @@ struct Reply {
     /// The subject for its acknowledgement, if it is a job.
     ack_subject: Option<String>,
     body: Vec<u8>,
+}
+
+impl Reply {
+    /// Returns the body of a reply of JetStream's API, unless it is an error.
+    fn json(&self) -> Outcome<Value> {
+        let reply: Value = serde_json::from_slice(&self.body)?;
+        if let Some(error) = reply.get("error") {
+            return Err(format!("NATS has rejected a request: {error}").into());
+        }
+        Ok(reply)
+    }
 }
 
 impl Connection {
@@ -189,13 +201,45 @@ impl Connection {
         self.request_json(STREAM, body).await.map(drop)
     }
 
+    /// Publishes several jobs at once, and waits until the stream has stored all.
+    pub(crate) async fn send_batch(&mut self, bodies: impl Iterator<Item = Bytes>) -> Outcome<()> {
+        let frames = Vec::from_iter(bodies.map(|body| self.frame(STREAM, &body)));
+        self.stream.write_all(&frames.concat()).await?;
+
+        for _ in frames {
+            self.next_reply().await?.json()?;
+        }
+        Ok(())
+    }
+
     /// Pulls one job, and returns the subject for its acknowledgement.
     pub(crate) async fn take(&mut self) -> Outcome<String> {
-        let subject = format!("$JS.API.CONSUMER.MSG.NEXT.{CONSUMER}");
-        let request = format!(r#"{{"batch":1,"expires":{}}}"#, WAIT_MS * NANOSECONDS_PER_MS);
+        Ok(self.ack_and_take(&[], 1).await?.pop().ok_or("NATS has delivered no job")?)
+    }
 
-        let reply = self.request(&subject, request.as_bytes()).await?;
-        Ok(reply.ack_subject.ok_or("NATS has delivered no job")?)
+    /// Acknowledges the jobs `finished`, and pulls `count` others at the same time. Waits for all
+    /// confirmations and jobs, and returns the subjects for the new acknowledgements.
+    pub(crate) async fn ack_and_take(
+        &mut self,
+        finished: &[String],
+        count: usize,
+    ) -> Outcome<Vec<String>> {
+        let mut frames = Vec::from_iter(finished.iter().map(|job| self.frame(job, b"+ACK")));
+        if count > 0 {
+            let subject = format!("$JS.API.CONSUMER.MSG.NEXT.{CONSUMER}");
+            let pull = format!(r#"{{"batch":{count},"expires":{}}}"#, WAIT_MS * NANOSECONDS_PER_MS);
+            frames.push(self.frame(&subject, pull.as_bytes()));
+        }
+        self.stream.write_all(&frames.concat()).await?;
+
+        let mut taken = Vec::new();
+        for _ in 0..finished.len() + count {
+            taken.extend(self.next_reply().await?.ack_subject);
+        }
+        if taken.len() != count {
+            return Err(format!("NATS has delivered {} of {count} jobs", taken.len()).into());
+        }
+        Ok(taken)
     }
 
     /// Acknowledges a job, and waits for the confirmation.
@@ -204,20 +248,22 @@ impl Connection {
     }
 
     async fn request_json(&mut self, subject: &str, body: &[u8]) -> Outcome<Value> {
-        let reply = self.request(subject, body).await?;
-        let reply: Value = serde_json::from_slice(&reply.body)?;
-        if let Some(error) = reply.get("error") {
-            return Err(format!("NATS has rejected a request: {error}").into());
-        }
-        Ok(reply)
+        self.request(subject, body).await?.json()
     }
 
     async fn request(&mut self, subject: &str, body: &[u8]) -> Outcome<Reply> {
-        let mut frame = format!("PUB {subject} {} {}\r\n", self.inbox, body.len()).into_bytes();
-        frame.extend_from_slice(body);
-        frame.extend_from_slice(b"\r\n");
+        let frame = self.frame(subject, body);
         self.stream.write_all(&frame).await?;
+        self.next_reply().await
+    }
 
+    /// Returns the bytes of a request.
+    fn frame(&self, subject: &str, body: &[u8]) -> Vec<u8> {
+        let head = format!("PUB {subject} {} {}\r\n", self.inbox, body.len());
+        [head.as_bytes(), body, b"\r\n"].concat()
+    }
+
+    async fn next_reply(&mut self) -> Outcome<Reply> {
         loop {
             let mut line = String::new();
             self.stream.read_line(&mut line).await?;

@@ -2,8 +2,7 @@
 //!
 //! The servers take turns on the same disk, each time with fresh data.
 
-use std::path::PathBuf;
-
+use crate::contender::Contender;
 use crate::nats::{Nats, Syncs};
 use crate::support::statistics::{median, spread};
 use crate::support::{Outcome, print_line};
@@ -15,20 +14,7 @@ const MESSAGE_BYTES: usize = 1000;
 /// The numbers of workers, each with the lowest ratio to JetStream with a sync for each write.
 const TARGETS: [(usize, f64); 2] = [(1, 1.0), (64, 2.0)];
 
-enum Contender {
-    Quorate,
-    Nats(PathBuf, Syncs),
-}
-
 impl Contender {
-    fn name(&self) -> &'static str {
-        match self {
-            Self::Quorate => "quorate",
-            Self::Nats(_, Syncs::Always) => "JetStream, sync always",
-            Self::Nats(_, Syncs::Default) => "JetStream, default syncs",
-        }
-    }
-
     async fn run(&self, workers: usize) -> Outcome<Figure> {
         match self {
             Self::Quorate => {
@@ -44,14 +30,7 @@ impl Contender {
 }
 
 pub(crate) async fn run(rounds: u64) -> Outcome<()> {
-    let mut contenders = vec![Contender::Quorate];
-    match std::env::var_os("QUORATE_TEST_NATS") {
-        Some(path) => {
-            let nats = |syncs| Contender::Nats(path.clone().into(), syncs);
-            contenders.extend([Syncs::Always, Syncs::Default].map(nats));
-        }
-        None => print_line("QUORATE_TEST_NATS is not set: measuring only quorate\n")?,
-    }
+    let contenders = Contender::all()?;
 
     print_line(
         "| workers | server | jobs/s | p99 ms | send ms | take ms | ack ms | CPU µs | \
