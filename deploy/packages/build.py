@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Builds the packages of a release into target/packages.
 
-On Linux, it builds all of them except the archives for macOS. On macOS, it builds only those.
+On Linux, it builds all of them except those for macOS. On macOS, it builds only those.
 
 The binary for the processor of a Linux host gets profile-guided optimisation (PGO): an instrumented
 binary runs a training load, and the compiler then builds it again with the recorded profile.
@@ -39,8 +39,18 @@ PROCESSORS = {"x86_64": "amd64", "aarch64": "arm64"}
 HOST = platform.machine().replace("arm64", "aarch64")
 LINUX, MACOS = "unknown-linux-musl", "apple-darwin"
 
-# The name of the Python distribution. On PyPI, `quorate` is an unrelated project.
+# The names of the Python distributions. On PyPI, `quorate` is an unrelated project.
 PYTHON_NAME = "quorate-client"
+SERVER_NAME = "quorate-server"
+# The oldest macOS on which the binaries run. The tags of their wheels promise it.
+MACOS_VERSION_MIN = "11.0"
+# The platform tags of the server's wheel for each target. A static binary needs no C library.
+WHEEL_PLATFORMS = {
+    f"x86_64-{LINUX}": "manylinux_2_17_x86_64.musllinux_1_1_x86_64",
+    f"aarch64-{LINUX}": "manylinux_2_17_aarch64.musllinux_1_1_aarch64",
+    f"x86_64-{MACOS}": f"macosx_{MACOS_VERSION_MIN.replace('.', '_')}_x86_64",
+    f"aarch64-{MACOS}": f"macosx_{MACOS_VERSION_MIN.replace('.', '_')}_arm64",
+}
 
 # cargo-auditable embeds the list of a binary's crates. The hash is that of its file on crates.io.
 AUDITABLE_VERSION = "0.7.8"
@@ -122,8 +132,12 @@ def repository():
 
 
 def python_stem():
-    """Returns the start of the names of the wheel and of its source archive."""
+    """Returns the start of the names of the client's wheel and of its source archive."""
     return f"{PYTHON_NAME.replace('-', '_')}-{version()}"
+
+
+def server_wheel_name(target: str) -> str:
+    return f"{SERVER_NAME.replace('-', '_')}-{version()}-py3-none-{WHEEL_PLATFORMS[target]}.whl"
 
 
 def published_crates():
@@ -172,6 +186,9 @@ def run_cargo_build(target, profile, rustflags=(), options=()):
     """Builds the program, and returns the output of cargo."""
     # With this variable, even a debug build names its commit in --version.
     environment = {**os.environ, "PACKAGING_QUORATE": "1"}
+    if not IS_LINUX:
+        # By default, the C libraries would need the version of the SDK.
+        environment["MACOSX_DEPLOYMENT_TARGET"] = MACOS_VERSION_MIN
     if rustflags:
         # Unlike RUSTFLAGS, this variable allows spaces in a path.
         encoded = os.environ.get("CARGO_ENCODED_RUSTFLAGS")
@@ -461,18 +478,36 @@ def link_to_repository(project):
         settings.write(f'\n[project.urls]\nRepository = "{repository()}"\n')
 
 
+def run_python_build(project: Path, *options: str, **variables: str) -> None:
+    # An isolated build would fetch the newest backend, without a hash.
+    command = [TOOLS / "bin/python", "-m", "build", "--no-isolation", "--outdir", OUTPUT]
+    run(*command, *options, project, env={**os.environ, **variables})
+
+
+def server_wheel(prefix: Path, target: str, work: Path) -> None:
+    """Packs an installation as a wheel, which puts `quorate` among an environment's commands."""
+    say(f"the wheel for {target}")
+    project = work / f"wheel-{target}"
+    shutil.copytree(prefix, project)
+    shutil.copytree(HERE / "server", project, dirs_exist_ok=True)
+    for name in ["LICENSE", "THIRD-PARTY-NOTICES", "RUST-NOTICES.html"]:
+        install(prefix / "share/doc/quorate" / name, project / name)
+
+    tag = f"py3-none-{WHEEL_PLATFORMS[target]}"
+    run_python_build(project, "--wheel", WHEEL_VERSION=version(), WHEEL_TAG=tag)
+
+
 def python_packages(work):
     for file in run("git", "ls-files", "python").splitlines():
         install(ROOT / file, work / file, (ROOT / file).stat().st_mode)
     if repository():
         link_to_repository(work / "python")
 
-    # An isolated build would fetch the newest backend, without a hash.
-    run(TOOLS / "bin/python", "-m", "build", "--no-isolation", "--outdir", OUTPUT, work / "python")
+    run_python_build(work / "python")
 
 
 def portable_packages(work):
-    say("the wheel, the crates and the chart")
+    say("the client's wheel, the crates and the chart")
     python_packages(work)
     selection = [f"--package={name}" for name in published_crates()]
     # `cargo publish` compiles each crate again, so this command does not.
@@ -511,8 +546,7 @@ def main():
     if profile == "release" and run("git", "status", "--porcelain", "--untracked-files=no"):
         sys.exit("Error: the packages would differ from the commit that they name; commit first")
     os.umask(0o022)
-    if IS_LINUX:
-        install_python_tools()
+    install_python_tools()
     targets = {it: f"{it}-{LINUX if IS_LINUX else MACOS}" for it in PROCESSORS}
     binaries = {it: compile_binary(target, profile) for it, target in targets.items()}
 
@@ -527,6 +561,7 @@ def main():
             prefix = prefixes[PROCESSORS[processor]] = work / f"quorate-{version()}-{target}"
             lay_out(prefix, binaries[processor], binaries[HOST], target)
             archive(prefix)
+            server_wheel(prefix, target, work)
         if IS_LINUX:
             for architecture, prefix in prefixes.items():
                 debian_package(prefix, architecture, work, profile == "release")

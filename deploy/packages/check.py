@@ -173,8 +173,28 @@ def check_crates(work):
         expect(not missing, f"these crates in the list for {processor}: {sorted(missing)}")
 
 
+def check_wheels(work: Path) -> None:
+    """The server's wheels have the binaries of the archives, and pip installs one that serves."""
+    system = LINUX if IS_LINUX else MACOS
+    stem = f"quorate_server-{version()}"
+    for processor in build.PROCESSORS:
+        name = build.server_wheel_name(f"{processor}-{system}")
+        expect_files(OUTPUT, [name])
+        binary = (unpack(work, processor, system) / "bin/quorate").read_bytes()
+        with zipfile.ZipFile(OUTPUT / name) as wheel:
+            expect(wheel.read(f"{stem}.data/scripts/quorate") == binary, f"that binary in {name}")
+
+    # pip must choose among the wheels by their tags.
+    environment = work / "environment"
+    run(sys.executable, "-m", "venv", environment)
+    sources = ["--no-index", f"--find-links={OUTPUT}"]
+    run(environment / "bin/pip", "install", "--quiet", *sources, build.SERVER_NAME)
+    expect_documents(environment / "share/doc/quorate", "LICENSE")
+    serve([environment / "bin/quorate", "serve", f"--data-dir={work}/data"], {})
+
+
 def check_sources(_work):
-    """The wheel, the crates and the chart have their names, the version and the licence."""
+    """The client, the crates and the chart have their names, the version and the licence."""
     licence = (build.ROOT / "LICENSE").read_bytes()
     stem = f"quorate_client-{version()}"
     expect_files(OUTPUT, [f"{stem}-py3-none-any.whl", f"{stem}.tar.gz"])
@@ -518,7 +538,8 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__, epilog=f"checks:\n{listing}")
     parser.formatter_class = argparse.RawTextHelpFormatter
     parser.add_argument("check", nargs="*", help="the checks to run [default: all]")
-    names = parser.parse_args().check or (list(checks) if IS_LINUX else ["archive", "crates"])
+    available = list(checks) if IS_LINUX else ["archive", "crates", "wheels"]
+    names = parser.parse_args().check or available
     for name in set(names) - set(checks):
         parser.error(f"'{name}' is not a check; use one of: {', '.join(checks)}")
     if {"static", "debian", "image", "dropin", "access"} & set(names) and os.geteuid() != 0:

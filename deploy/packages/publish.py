@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Publishes the Python package on PyPI, and the crates on crates.io.
+"""Publishes the Python packages on PyPI, and the crates on crates.io.
 
 An upload cannot be undone, so the script first checks that each name is free or yours. It skips
 what is already published, so you can run it again after any failure.
@@ -59,12 +59,13 @@ def taken_names(crates_user: str, pypi_user: str) -> list[str]:
         if user.lower() not in (owner.lower() for owner in owners):
             taken.append(f"{name} belongs to {', '.join(owners) or 'somebody else'}")
 
-    if (project := look_up(f"{PYPI_API}/{build.PYTHON_NAME}/json")) is not None:
-        ownership = project.get("ownership", {})
-        owners = [role["user"] for role in ownership.get("roles", [])]
-        if ownership.get("organization"):
-            owners.append(ownership["organization"])
-        check(f"{build.PYTHON_NAME} on PyPI", pypi_user, owners)
+    for name in [build.PYTHON_NAME, build.SERVER_NAME]:
+        if (project := look_up(f"{PYPI_API}/{name}/json")) is not None:
+            ownership = project.get("ownership", {})
+            owners = [role["user"] for role in ownership.get("roles", [])]
+            if ownership.get("organization"):
+                owners.append(ownership["organization"])
+            check(f"{name} on PyPI", pypi_user, owners)
 
     for name in build.published_crates():
         if (crate := look_up(f"{CRATES_API}/{name}/owners")) is not None:
@@ -134,13 +135,16 @@ def main() -> None:
 
     build.require("twine")
     stem = build.python_stem()
-    files = [arguments.packages / f"{stem}{suffix}" for suffix in ["-py3-none-any.whl", ".tar.gz"]]
-    for file in files:
+    client = [arguments.packages / f"{stem}{suffix}" for suffix in ["-py3-none-any.whl", ".tar.gz"]]
+    server = [arguments.packages / build.server_wheel_name(it) for it in build.WHEEL_PLATFORMS]
+    for file in [*server, *client]:
         if not file.is_file():
             sys.exit(f"Error: {file} is missing; download the draft of the release")
 
     # PyPI may refuse even a free name, if it resembles another. No crate is public at that point.
-    build.run("twine", "upload", "--skip-existing", *files, cwd=None, stdout=None)
+    # The server comes first, so that the client's extra never requires a name that others can take.
+    for files in [server, client]:
+        build.run("twine", "upload", "--skip-existing", *files, cwd=None, stdout=None)
     publish_crates()
     build.say(f"version {build.version()} is on PyPI and crates.io")
 

@@ -13,6 +13,7 @@ import publish
 import pytest
 
 REPOSITORY = "https://github.example/owner/quorate"
+PROJECTS = ["quorate-server", "quorate-client"]
 CRATES = [*(f"quorate-part{number}" for number in range(7)), "quorate"]
 
 # Like the real one, this cargo stops at a published crate, and at the first refusal.
@@ -38,13 +39,14 @@ for name in (word.split("=")[1] for word in sys.argv if word.startswith("--packa
 TWINE = """
 import pathlib, sys
 root = pathlib.Path(sys.argv[0]).parent
-project = root / "pypi/quorate-client/json"
+name = pathlib.Path(sys.argv[-1]).name.split("-")[0].replace("_", "-")
+project = root / "pypi" / name / "json"
 if project.exists():
     sys.exit(0 if "--skip-existing" in sys.argv else "File already exists")
 project.parent.mkdir(parents=True)
 project.write_text('{"ownership": {"roles": [{"role": "Owner", "user": "me"}]}}')
 with open(root / "uploads", "a") as uploads:
-    print("wheel", file=uploads)
+    print(name, file=uploads)
 """
 
 
@@ -68,6 +70,8 @@ class Registries:
         self.write("uploads", "")
         self.write("quorate_client-1.2.3-py3-none-any.whl", "")
         self.write("quorate_client-1.2.3.tar.gz", "")
+        for platform in build.WHEEL_PLATFORMS.values():
+            self.write(f"quorate_server-1.2.3-py3-none-{platform}.whl", "")
         for name, source in [("cargo", CARGO), ("twine", TWINE)]:
             self.write(name, f"#!{sys.executable}{source}")
             (root / name).chmod(0o755)
@@ -113,7 +117,7 @@ def registries(tmp_path, monkeypatch):
 
 def test_publishing_waits_after_each_rate_limit(registries):
     publish.main()
-    assert registries.uploads() == ["wheel", *CRATES]
+    assert registries.uploads() == [*PROJECTS, *CRATES]
     assert registries.waits == len(CRATES) - 5
 
 
@@ -121,12 +125,12 @@ def test_a_second_run_uploads_only_the_rest(registries):
     registries.write("refusal", "error: the connection was reset after 429 bytes")
     with pytest.raises(SystemExit, match="cargo has failed"):
         publish.main()
-    assert registries.uploads() == ["wheel", *CRATES[:5]]
+    assert registries.uploads() == [*PROJECTS, *CRATES[:5]]
 
     registries.write("allowance", "5")
     for _ in range(2):
         publish.main()
-        assert registries.uploads() == ["wheel", *CRATES]
+        assert registries.uploads() == [*PROJECTS, *CRATES]
     assert registries.waits == 0
 
 
@@ -144,6 +148,7 @@ def test_a_limit_that_never_ends_stops_the_script(registries):
         ("pypi/quorate-client/json", {"ownership": {"roles": [{"user": "stranger"}]}}),
         ("pypi/quorate-client/json", {"ownership": {"roles": [], "organization": "strangers"}}),
         ("pypi/quorate-client/json", {}),
+        ("pypi/quorate-server/json", {"ownership": {"roles": [{"user": "stranger"}]}}),
     ],
 )
 def test_a_taken_name_prevents_all_uploads(registries, path, record):
@@ -164,6 +169,14 @@ def test_a_failed_look_up_is_no_free_name(registries, status):
 def test_a_release_needs_the_address_of_its_repository(registries):
     registries.set_repository("")
     with pytest.raises(SystemExit, match="set repository"):
+        publish.main()
+    assert registries.uploads() == []
+
+
+@pytest.mark.parametrize("target", build.WHEEL_PLATFORMS)
+def test_a_missing_wheel_prevents_all_uploads(registries, target):
+    (registries.root / build.server_wheel_name(target)).unlink()
+    with pytest.raises(SystemExit, match="whl is missing"):
         publish.main()
     assert registries.uploads() == []
 
