@@ -1,5 +1,6 @@
 """Fixtures: a shared cluster and a unique key prefix for each test."""
 
+import os
 from pathlib import Path
 from typing import Iterator
 
@@ -9,6 +10,12 @@ from model import Model, serving
 from packages import package, single  # noqa: F401
 
 from quorate import Cluster, DistDict
+
+
+def pytest_configure():
+    # `quorate.testing` must run the same server as the other tests, also in the examples.
+    if path := processes.binary():
+        os.environ["QUORATE_BINARY"] = str(path.absolute())
 
 
 @pytest.fixture(scope="session")

@@ -4,6 +4,7 @@ import json
 import random
 import threading
 import time
+import weakref
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any
@@ -83,6 +84,9 @@ def path(*parts: str) -> str:
 #: A client's endpoints, timeout, TLS files and login, from which another process can build its own.
 type Settings = tuple[list[str], float, Tls | None, Login]
 
+#: The clients that were created without endpoints. `quorate.testing` redirects them.
+DEFAULT_CLIENTS: weakref.WeakSet[Client] = weakref.WeakSet()
+
 
 class Client:
     """The logic of both cluster classes."""
@@ -95,6 +99,7 @@ class Client:
         tls: Tls | None,
         login: Login,
     ) -> None:
+        is_default = endpoints is None
         if endpoints is None:
             endpoints = variable("ENDPOINTS") or "127.0.0.1:2379"
         texts = endpoints.split(",") if isinstance(endpoints, str) else list(endpoints)
@@ -107,17 +112,30 @@ class Client:
             raise ValueError(f"timeout {timeout}: must be a positive number of seconds")
         self.timeout = timeout
         self.runtime = runtime
+        self._lock = threading.Lock()
+        #: The number of redirections. What a caller knows of an earlier cluster is void.
+        self.generation = 0
+
+        self._aim_at(texts, tls, login)
+        if is_default:
+            DEFAULT_CLIENTS.add(self)
+
+    def redirect(self, endpoints: list[str]) -> None:
+        """Switches to another cluster, which has neither TLS nor users."""
+        self._aim_at(endpoints, None, Login(None, None, None))
+        self.generation += 1
+
+    def _aim_at(self, texts: list[str], tls: Tls | None, login: Login) -> None:
         self._texts = texts
         self._tls = tls
 
         if tls is None and any("https://" in text.lower() for text in texts):
             tls = Tls(None, None, None, None)
-        self._endpoints = [Endpoint(runtime, text.strip(), tls, login) for text in texts]
+        self._endpoints = [Endpoint(self.runtime, text.strip(), tls, login) for text in texts]
         if tls and not any(endpoint.tls for endpoint in self._endpoints):
             raise ValueError("TLS is configured, but all endpoints have http://; use https://")
         self._login = login
         self._sessions = Sessions()
-        self._lock = threading.Lock()
         self._preferred: Endpoint | None = None
         self._last_lookup: float | None = None
 

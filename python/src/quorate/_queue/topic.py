@@ -93,7 +93,8 @@ class Topic[V]:
         #: The function that runs one take. For asyncio, it must survive a cancellation.
         self.poll: Callable[[Take, float], Awaitable[Received]] = self._poll
         self._format: Format[V] = Format(codec)
-        self._is_open = False
+        #: The client's generation in which the topic was opened.
+        self._opened_in: int | None = None
 
     def settings(self) -> tuple[str, Codec[V]]:
         """Returns the name and the codec, from which another process builds its topic."""
@@ -103,9 +104,10 @@ class Topic[V]:
 
     async def open(self) -> None:
         """Creates the topic if it is missing, unless an earlier call has done so."""
-        if not self._is_open:
+        generation = self.client.generation
+        if self._opened_in != generation:
             await self._create_if_missing()
-            self._is_open = True
+            self._opened_in = generation
 
     async def length(self) -> int:
         return int((await self._request("GET", path("topic", self.name)))["length"])
