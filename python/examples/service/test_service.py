@@ -49,7 +49,7 @@ def test_each_missed_tick_is_sent_once(hosts: int, monkeypatch: pytest.MonkeyPat
 
     for _ in range(hosts):
         scheduler.start()
-    scheduler.ticks.work(scheduler.on_tick, until_empty=True)
+    scheduler.ticks.work(scheduler.on_tick, concurrency=hosts, until_empty=True)
 
     assert [job.message for job in scheduler.reports.peek(9)] == [first, first + 1000, first + 2000]
     assert [tick.message for tick in scheduler.ticks.peek(9, all_states=True)] == [first + 3000]
