@@ -385,6 +385,9 @@ impl Server {
         self.tasks.shutdown().await;
         recorder::record_stop(&self.member, &halted).await;
 
+        // The process may continue. An open connection would then keep its client from a successor.
+        self.member.lifecycle.is_stopping.send_replace(true);
+
         if let Some(log) = &self.member.access.audit_log {
             log.flush(self.stop_step_timeout).await;
         }

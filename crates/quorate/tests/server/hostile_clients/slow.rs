@@ -70,6 +70,25 @@ async fn stalled_requests_block_no_other_client_and_end_while_others_wait() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_idle_http1_connection_ends_with_its_member() {
+    for is_ready_first in [false, true] {
+        let mut cluster = Cluster::new(1);
+        let member = &mut cluster.members[0];
+        member.start().await;
+        if is_ready_first {
+            member.wait_until_ready().await;
+        }
+
+        let mut connection = member.connect().await;
+        connection.write_all(b"GET /livez HTTP/1.1\r\nhost: localhost\r\n\r\n").await.unwrap();
+        receive_answer(&mut connection, false).await.unwrap();
+
+        member.stop().await;
+        timeout(WAIT_MAX, connection.read_to_end(&mut Vec::new())).await.unwrap().unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_idle_http1_connection_stays_open_until_it_leaves_a_head_unfinished() {
     let cluster = Cluster::start(1).await;
     let mut connection = cluster.members[0].connect().await;
