@@ -210,13 +210,13 @@ def test_a_full_session_is_waited_for() -> None:
 
 
 def test_final_errors_are_not_retried() -> None:
-    too_large: Response = (413, {}, {"success": False, "error": "too large; cut it up"})
+    too_large: Response = (413, {}, {"success": False, "error": "too large"})
     with fakes([too_large]) as ([member], d):
-        with pytest.raises(Refused, match="cut it up") as error:
+        with pytest.raises(Refused, match="too large") as error:
             d["a"] = "1"
         assert error.value.status == 413 and len(member.heard) == 1
     lost: Response = (410, {"quorate-session": "reply-too-large"}, {"error": "applied, once"})
-    with fakes([lost]) as ([member], d), pytest.raises(OutcomeUnknown, match="applied, once"):
+    with fakes([lost]) as ([member], d), pytest.raises(OutcomeUnknown, match="applied once"):
         d.setdefault("a", "1")
 
 
