@@ -64,7 +64,9 @@ class Model:
             reply = {"ready": bool(self.waiting)}
         else:
             reply = self._apply(route, body)
-        while route in self.held:
+
+        # A test holds a take for its messages. An empty one would keep the next from beginning.
+        while route in self.held and reply.get("messages") != []:
             await asyncio.sleep(0.002)
         return web.json_response(reply)
 

@@ -32,9 +32,9 @@ def limited(request, program, tmp_path_factory):
 def test_an_update_in_parts_meets_the_limits(call, limited, prefix, count, size):
     d = call.dict(limited[1], prefix=prefix)
     pairs = {f"{number:03}": "x" * size for number in range(count)}
-    call(d.update(iter(pairs.items()), atomic=False, last="keyword"))
+    call(d.update(iter(pairs.items()), atomic=False))
 
-    assert call(d.copy()) == {**pairs, "last": "keyword"}
+    assert call(d.copy()) == pairs
     assert call(d.get_many(pairs)) == pairs
 
 

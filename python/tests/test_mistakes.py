@@ -16,6 +16,9 @@ MISTAKES = {
     "clear_with_an_unset_prefix": (lambda d, q: d.clear(prefix=None), 'prefix=""'),
     "clear_with_a_positional_prefix": (lambda d, q: d.clear(""), "positional"),
     "clear_with_a_false_prefix": (lambda d, q: d.clear(prefix=False), "str"),
+    "bulk_update_with_an_option": (lambda d, q: d.update({"a": 1}, atomic=False, size=9), "'size'"),
+    "put_with_a_positional_delay": (lambda d, q: q.put(1, 60), "delay=60"),
+    "work_with_a_result": (lambda d, q: q.work(None), "must be a function"),
     "update_with_a_ttl": (lambda d, q: d.update({"code": 1234}, ttl=30), "transact"),
     "update_of_keywords_with_a_ttl": (lambda d, q: d.update(code=1234, ttl=30), "transact"),
     "send_with_a_ttl": (lambda d, q: d.transact(send=[q.message(1)], ttl=30), "max_age"),
@@ -144,3 +147,21 @@ def test_a_long_peek_is_in_delivery_order_and_repeats_nothing(cluster, prefix):
     q.nack(q.take(ack_within=3600))
     assert ids_of(q.peek(10)) == [*others, first]
     q.delete()
+
+
+@pytest.mark.parametrize(
+    "create, fix",
+    [
+        (lambda: DistDict("settings/"), "prefix='settings/'"),
+        (lambda: DistDict(aio.Cluster()), "aio.Cluster"),
+        (lambda: aio.Lease(30), "ttl=30"),
+    ],
+)
+def test_a_wrong_first_argument_names_its_fix(create, fix):
+    with pytest.raises((TypeError, ValueError), match=fix):
+        create()
+
+
+def test_a_registration_without_await_warns():
+    with pytest.warns(RuntimeWarning, match="never awaited"):
+        aio.DistDict().register("a", "1")

@@ -1,8 +1,8 @@
 """Tests of the requests that the jobs of one worker share."""
 
 import asyncio
+import itertools
 import random
-import threading
 import time
 
 import pytest
@@ -10,6 +10,7 @@ from loops import cancel, in_loop, until
 from members import TIMEOUT, wait_for
 
 from quorate import Queue, aio
+from quorate._queue.slots import Slots
 
 each_kind = pytest.mark.parametrize("kind", ["threads", "asyncio"])
 
@@ -42,27 +43,28 @@ async def test_a_backlog_needs_one_request_for_each_round(model):
 
 
 @each_kind
-def test_one_request_acknowledges_the_jobs_that_ended_meanwhile(model, kind):
-    ended = threading.Semaphore(0)
-
+def test_one_request_acknowledges_the_jobs_that_ended_meanwhile(model, kind, monkeypatch):
     def handle(job):
-        if job.id == 1:
-            model.held.add("POST /ack")
-            return
+        if job.id > 1:
+            wait_for(model.acknowledged)
 
-        wait_for(model.acknowledged)
-        if job.id > 2:
-            ended.release()
-            return
+    # Jobs 2 to 4 end while the acknowledgement of job 1 has no reply.
+    successes = itertools.count(1)
+    on_succeeded = Slots.on_succeeded
 
-        # The last job to end lets the first acknowledgement return.
-        assert ended.acquire(timeout=TIMEOUT) and ended.acquire(timeout=TIMEOUT)
-        assert len(model.bodies("POST /ack")) == 1
-        model.held.clear()
+    def count(slots, job):
+        on_succeeded(slots, job)
+        if next(successes) == 4:
+            model.held.clear()
 
+    monkeypatch.setattr(Slots, "on_succeeded", count)
+    model.held.add("POST /ack")
     model.add(*[b"1"] * 4)
     work(kind, model.endpoint, "jobs", handle, concurrency=5)
-    assert len(model.acknowledged()) == 4 and not model.bodies("POST /nack")
+
+    # A slow machine may repeat a request.
+    requests = {tuple(body["deliveries"]) for body in model.bodies("POST /ack")}
+    assert sorted(map(len, requests)) == [1, 3] and not model.running
 
 
 @each_kind
@@ -121,6 +123,23 @@ async def test_a_cancellation_completes_the_acknowledgement_and_releases_its_tak
 
     assert list(model.waiting.values()) == [b"2"] and not model.running
     assert [nack["unprocessed"] for nack in model.bodies("POST /nack")] == [True]
+
+
+@pytest.mark.parametrize("error", [None, ValueError()])
+@in_loop
+async def test_a_job_that_ends_just_before_a_cancellation_keeps_its_result(model, error):
+    async def handle(job):
+        worker.cancel()
+        if error:
+            raise error
+
+    model.add(b"1")
+    async with aio.Queue(model.endpoint, "jobs") as q:
+        worker = asyncio.ensure_future(q.work(handle))
+        await asyncio.wait([worker])
+
+    errors = [nack["error"] for nack in model.bodies("POST /nack")]
+    assert (len(model.acknowledged()), errors) == ((0, ["ValueError"]) if error else (1, []))
 
 
 @each_kind

@@ -268,3 +268,23 @@ def test_the_guide_quotes_the_example():
     assert blocks
     for block in blocks:
         assert block in example
+
+
+def test_a_process_pool_follows_each_cluster(program):
+    script = """if True:
+        import os
+        from concurrent.futures import ProcessPoolExecutor
+        from quorate import testing
+
+        def seen():
+            with ProcessPoolExecutor(1) as pool:
+                return pool.submit(os.getenv, "QUORATE_ENDPOINTS").result()
+
+        assert seen() == "real:1"
+        for _ in range(2):
+            with testing.cluster() as local:
+                assert [seen()] == local.endpoints
+        assert seen() == "real:1"
+    """
+    variables = {**os.environ, "QUORATE_BINARY": str(program), "QUORATE_ENDPOINTS": "real:1"}
+    subprocess.run([sys.executable, "-c", script], env=variables, check=True)

@@ -35,7 +35,9 @@ def on_tick(tick: Delivery[int]) -> None:
         ack=[tick],
     )
     if revision is None:
-        # A copy of this tick has already advanced the schedule.
+        # Either a copy of this tick has advanced the schedule, or somebody has deleted its key.
+        if "report" not in schedule:
+            start()
         ticks.ack(tick)
 
 

@@ -64,6 +64,13 @@ def test_a_start_repairs_a_purged_schedule() -> None:
     assert [tick.message for tick in scheduler.ticks.peek(9, all_states=True)] == [due]
 
 
+def test_a_tick_repairs_a_deleted_schedule() -> None:
+    scheduler.on_tick(testing.delivery(0, topic="ticks"))
+
+    due = scheduler.schedule["report"]
+    assert [tick.message for tick in scheduler.ticks.peek(9, all_states=True)] == [due]
+
+
 def test_a_failed_report_does_not_stop_the_schedule() -> None:
     scheduler.schedule["report"] = 0
     scheduler.on_tick(testing.delivery(0))

@@ -19,7 +19,7 @@ def web_server(name: str) -> Iterator[WSGIServer]:
 
         def app(_: WSGIEnvironment, respond: StartResponse) -> list[bytes]:
             # A mirror is read from memory, so the page also works during an outage.
-            greeting = "Ahoy" if local_flags.get("pirates") else "Hello"
+            greeting = "Ahoy" if local_flags.get("pirates") is True else "Hello"
             respond("200 OK", [("Content-Type", "application/json")])
             return [json.dumps({"greeting": greeting, "servers": peers.copy()}).encode()]
 

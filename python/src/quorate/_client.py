@@ -102,6 +102,8 @@ class Client:
         is_default = endpoints is None
         if endpoints is None:
             endpoints = variable("ENDPOINTS") or "127.0.0.1:2379"
+        if not isinstance(endpoints, Iterable):
+            raise TypeError(_wrong_endpoints(endpoints))
         texts = endpoints.split(",") if isinstance(endpoints, str) else list(endpoints)
         if not texts:
             raise ValueError("no endpoints: pass the client addresses of the members")
@@ -442,4 +444,15 @@ def _body(response: Response, endpoint: Endpoint) -> dict[str, Any]:
     raise QuorateError(
         f"{endpoint.text} returned status {response.status} and no JSON; is it a client address "
         "of quorate?"
+    )
+
+
+def _wrong_endpoints(endpoints: object) -> str:
+    """Returns the text of the error for a first argument that names no members."""
+    kind = type(endpoints).__name__
+    if kind == "Cluster":
+        return "the blocking classes need a quorate.Cluster, and those of aio an aio.Cluster"
+    return (
+        f"the first argument must be the members' addresses or a Cluster, not {kind}; pass the "
+        "others by name, such as ttl=30"
     )

@@ -63,9 +63,9 @@ class Codec[V]:
 
 def _dump_text(value: str) -> bytes:
     if not isinstance(value, str):
-        raise TypeError(
-            f'a value must be a str, not {type(value).__name__}; for other values pass codec="json"'
-        )
+        is_awaitable = hasattr(value, "__await__")
+        fix = "await it first" if is_awaitable else 'for other values pass codec="json"'
+        raise TypeError(f"a value must be a str, not {type(value).__name__}; {fix}")
     return value.encode()
 
 

@@ -27,6 +27,9 @@ def take_atomic(keywords: dict[str, Any], has_source: bool) -> bool:
             "'atomic' must be True or False, and follow the pairs, as in update(pairs, "
             "atomic=False); for a key of that name, use update({'atomic': ...})"
         )
+    if keywords and not is_atomic:
+        name = next(iter(keywords))
+        raise TypeError(f"update has no {name!r}; for a key of that name, add it to the pairs")
     return is_atomic
 
 

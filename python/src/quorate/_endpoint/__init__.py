@@ -134,6 +134,9 @@ def _address(text: str, tls: Tls | None) -> Address:
         raise ValueError("an endpoint must not contain credentials; pass user and password")
 
     invalid = f"endpoint {text!r}: expected HOST:PORT, such as 127.0.0.1:2379"
+    if text.endswith("/") and ":" not in text:
+        raise ValueError(f"{invalid}; for the prefix of a dictionary, pass prefix={text!r}")
+
     try:
         url = urlsplit(text if "://" in text else f"{'https' if tls else 'http'}://{text}")
         port = url.port

@@ -11,7 +11,7 @@ from ..codecs import Codec
 from . import removal
 from .handlers import Threads
 from .messages import Delivery, Message, Send, State, TopicSettings, TopicStats
-from .topic import Nack, Take, Topic, endpoints_and_topic
+from .topic import Nack, Take, Topic, check_block, endpoints_and_topic
 from .worker import JOB_SECONDS, Options, Stop, Worker
 
 
@@ -122,6 +122,7 @@ class Queue[V = Any]:
         A full topic raises :class:`TopicFull` at once, so ``block`` is ignored. ``timeout``
         overrides the queue's timeout.
         """
+        check_block(block)
         return run(self._topic.put([item], delay, timeout))[0]
 
     def put_nowait(self, item: V) -> int:

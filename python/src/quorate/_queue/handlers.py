@@ -29,6 +29,8 @@ class Attempt:
         #: False until the handler is called. A task can be cancelled before that.
         self.has_begun = False
         self.has_ended = False
+        #: True if the handler's task has received a cancellation before its end.
+        self.was_cancelled = False
         #: True once the log has named the job as a long one.
         self.is_logged = False
         #: The exception of the handler.
@@ -58,6 +60,9 @@ class Owner(Protocol):
     def on_ended(self, attempt: Attempt) -> None:
         """Handles the end of a handler."""
 
+    def is_inherited(self) -> bool:
+        """Returns whether this process is a forked child of the worker's, and must run no job."""
+
     def flush(self) -> None:
         """Lets the acknowledgement of the jobs that have succeeded begin."""
 
@@ -84,6 +89,7 @@ class Threads:
     _owner: Owner
 
     def __init__(self, handler: Handler) -> None:
+        _check_callable(handler)
         if inspect.iscoroutinefunction(handler):
             raise TypeError(_IS_ASYNCHRONOUS)
 
@@ -139,7 +145,7 @@ class Threads:
     def _serve(self) -> None:
         while True:
             attempt = self._next(is_woken=True)
-            while attempt is not None:
+            while attempt is not None and not self._owner.is_inherited():
                 self._run(attempt)
                 attempt = self._next(is_woken=False)
 
@@ -188,6 +194,7 @@ class Tasks:
     _owner: Owner
 
     def __init__(self, handler: Handler) -> None:
+        _check_callable(handler)
         if _is_plain_function(handler):
             raise TypeError("the handler is not asynchronous; use async def, or quorate.Queue")
         self._handler = handler
@@ -202,6 +209,7 @@ class Tasks:
 
     def _end(self, attempt: Attempt, task: asyncio.Task[BaseException | None]) -> None:
         attempt.error = asyncio.CancelledError() if task.cancelled() else task.result()
+        attempt.was_cancelled = task.cancelling() > 0
         attempt.has_ended = True
         self._owner.on_ended(attempt)
         self._owner.flush()
@@ -217,6 +225,15 @@ class Tasks:
             # If `SystemExit` left the task, it would end the event loop.
             return error
         return None
+
+
+def _check_callable(handler: object) -> None:
+    """Refuses a handler with which every job would fail."""
+    if not callable(handler):
+        raise TypeError(
+            f"'handler' must be a function, not {type(handler).__name__}; write work(handle) "
+            "instead of work(handle())"
+        )
 
 
 def _reject_generator(result: object) -> None:

@@ -451,6 +451,12 @@ class Topic[V]:
         return answer.body
 
 
+def check_block(block: bool) -> None:
+    """Refuses a number in the place of ``block``, which ``put`` ignores. It is meant as a delay."""
+    if block not in (True, False):
+        raise TypeError(f"'block' must be True or False; for a delay, pass delay={block!r}")
+
+
 def endpoints_and_topic[E](first: E, topic: str | None) -> tuple[E | None, str]:
     """Interprets the arguments of a queue. A single one is the topic."""
     if topic is not None:

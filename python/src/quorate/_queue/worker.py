@@ -99,6 +99,7 @@ class Worker[V]:
         self._runtime = topic.client.runtime
         self._runner = runner
         self._options = options
+        self._process = os.getpid()
         self._listener = Listener()
         self._slots = Slots(options.concurrency)
         self._failures = Failures(options.backoff)
@@ -164,7 +165,11 @@ class Worker[V]:
         if self._is_ending or self._listener.has_signal or self._listener.is_process_ending():
             return True
         stop = self._options.stop
-        return stop is not None and stop.is_set()
+        return (stop is not None and stop.is_set()) or self.is_inherited()
+
+    def is_inherited(self) -> bool:
+        """Returns whether this is a forked child, in which the greenlets of gevent live on."""
+        return self._process != os.getpid()
 
     def _takes(self) -> Takes:
         if self._is_stopped():
@@ -189,7 +194,7 @@ class Worker[V]:
     def _start_lane(self, turn: Work[None]) -> Job[None]:
         async def run() -> None:
             try:
-                while not self._is_finished:
+                while not self._is_finished and not self.is_inherited():
                     try:
                         await turn()
                     except Exception as error:
@@ -293,13 +298,14 @@ class Worker[V]:
     def on_ended(self, attempt: Attempt) -> None:
         """Handles the end of a handler. A success waits for :meth:`flush`."""
         job = attempt.delivery
-        if self._running.pop(job.number, None) is None:
+        if not self._claim(attempt):
             self._supervisor.notify()
             return
 
         if self._is_cancelled:
-            self._report([job], Nack(is_interrupted=True) if attempt.has_begun else RELEASE)
             self._supervisor.notify()
+        if self._is_cancelled and attempt.was_cancelled:
+            self._report([job], Nack(is_interrupted=True) if attempt.has_begun else RELEASE)
             return
 
         try:
@@ -313,7 +319,7 @@ class Worker[V]:
         if job._progress.is_settled:
             self._slots.free([job])
             self._on_slots_changed()
-        elif nack is None:
+        elif nack is None and not self._is_cancelled:
             self._slots.on_succeeded(job)
         else:
             self._report([job], nack)
@@ -338,7 +344,7 @@ class Worker[V]:
                 self._slots.free(jobs)
                 self._on_slots_changed()
 
-        if jobs:
+        if jobs and not self.is_inherited():
             self._runtime.clean_up(report)
 
     # Supervision.
@@ -379,7 +385,8 @@ class Worker[V]:
 
     def _claim(self, attempt: Attempt) -> bool:
         """Returns whether the caller is the one that must report the job's result."""
-        return self._running.pop(attempt.delivery.number, None) is not None
+        is_first = self._running.pop(attempt.delivery.number, None) is not None
+        return is_first and not self.is_inherited()
 
     def _time_out(self, attempt: Attempt) -> Nack:
         """Stops the worker, and returns the failure of the job."""

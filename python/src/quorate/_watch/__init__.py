@@ -126,6 +126,7 @@ class WatchCore[V]:
         *,
         timeout: float | None = None,
     ) -> None:
+        _arguments.text("prefix", prefix)
         if since is not None:
             since = _arguments.integer("since", since, 0)
 

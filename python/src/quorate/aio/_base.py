@@ -156,11 +156,13 @@ class Opened[T](ClusterUser):
         super().__init__(endpoints)
         self._begin = begin
         self._opened: T | None = None
+        self._was_awaited = False
 
     def __await__(self) -> Generator[Any, None, Self]:
         return self.__aenter__().__await__()
 
     async def __aenter__(self) -> Self:
+        self._was_awaited = True
         if self._opened is None:
             self._opened = await self._wait(self._begin())
         return self

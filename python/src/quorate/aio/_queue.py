@@ -10,7 +10,7 @@ from .._handles import restore, state_of
 from .._queue import removal
 from .._queue.handlers import Tasks
 from .._queue.messages import Delivery, Message, Send, State, TopicSettings, TopicStats
-from .._queue.topic import Nack, Take, Topic, endpoints_and_topic
+from .._queue.topic import Nack, Take, Topic, check_block, endpoints_and_topic
 from .._queue.worker import JOB_SECONDS, Options, Stop, Worker
 from ..codecs import Codec
 from ..errors import QuorateError
@@ -72,6 +72,7 @@ class Queue[V = Any](ClusterUser):
     async def put(
         self, item: V, block: bool = True, timeout: float | None = None, *, delay: float = 0.0
     ) -> int:
+        check_block(block)
         return (await self._topic.put([item], delay, timeout))[0]
 
     async def put_nowait(self, item: V) -> int:

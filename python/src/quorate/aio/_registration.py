@@ -1,5 +1,7 @@
 """The registration for asyncio."""
 
+import warnings
+
 from .._local import Local
 from .._registration import RegistrationCore
 from ._base import Opened
@@ -7,6 +9,12 @@ from ._base import Opened
 
 class Registration(Local, Opened[RegistrationCore]):
     """The asynchronous form of :class:`quorate.Registration`. A cancelled start leaves no key."""
+
+    def __del__(self) -> None:
+        # Unlike a watch or a mirror, a registration has no later call that would show the mistake.
+        if not getattr(self, "_was_awaited", True):
+            text = "register was never awaited, so it has set no key; use await or async with"
+            warnings.warn(text, RuntimeWarning, stacklevel=1)
 
     async def _end(self) -> None:
         if self._opened is not None:

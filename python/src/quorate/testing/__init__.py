@@ -5,6 +5,7 @@
 """
 
 import contextlib
+import multiprocessing
 import os
 import queue
 import time
@@ -80,7 +81,7 @@ def cluster(*, members: int = 1) -> Iterator[LocalCluster]:
 
     with _server.running(members) as server:
         local = LocalCluster(server)
-        with _as_default(local):
+        with _as_default(local), _without_fork_server():
             yield local
 
 
@@ -145,6 +146,24 @@ def _as_default(local: LocalCluster) -> Iterator[None]:
         os.environ.pop("QUORATE_ENDPOINTS", None)
         os.environ.update(saved)
         _redirect_clients(_running[-1] if _running else local)
+
+
+@contextlib.contextmanager
+def _without_fork_server() -> Iterator[None]:
+    """Makes process pools spawn their workers, which then get the current environment.
+
+    A fork server keeps the environment of its start, which names another cluster, even a real one.
+    """
+    chosen = multiprocessing.get_start_method(allow_none=True)
+    if (chosen or multiprocessing.get_all_start_methods()[0]) != "forkserver":
+        yield
+        return
+
+    multiprocessing.set_start_method("spawn", force=True)
+    try:
+        yield
+    finally:
+        multiprocessing.set_start_method(chosen, force=True)
 
 
 def _redirect_clients(local: LocalCluster) -> None:
