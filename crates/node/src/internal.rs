@@ -30,7 +30,7 @@ pub mod log_texts {
     pub use crate::log_texts::*;
 }
 
-/// The tables of metrics.
+/// The tables of metrics, and their page.
 pub mod metrics {
     pub use crate::metrics::*;
 }

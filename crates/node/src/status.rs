@@ -11,8 +11,10 @@ use quorate_raft::{
     ElectionTimer, Index, Instant, MemberKind, NodeId, PeerView, ReplicationState, RoleName, Status,
 };
 use quorate_replica::{RawStateMachine, Replica, Upgrade, Version};
+use serde::Serialize;
 
 use crate::ids::member_number;
+use crate::status_format;
 use crate::storage::Storage;
 
 /// A summary of a node's state. The fields may be from slightly different moments. Before the
@@ -20,14 +22,33 @@ use crate::storage::Storage;
 ///
 /// A member whose `role` is [`RoleName::Leader`] may have been deposed without knowing it. Use the
 /// status for display and hints, never for safety.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+///
+/// # Serialization
+///
+/// The fields keep their names, and a later release may add others. An id is a decimal string,
+/// because JavaScript rounds numbers above 2^53. Terms and indexes stay far below that.
+///
+/// ```json
+/// {
+///   "role": "follower", "term": 2, "leader": "3",
+///   "commit_index": 17, "applied_index": 17, "last_term": 2, "last_index": 18,
+///   "member_kind": "voter", "awaits_vote": false, "disk_full": false, "rejects_writes": false,
+///   "cluster_version": { "release": "0.5", "machine": 0 }
+/// }
+/// ```
+///
+/// `role` is `follower`, `pre_candidate`, `candidate` or `leader`. `member_kind` is `voter`,
+/// `learner` or `non_member`. `leader` is `null` while no leader is known.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct NodeStatus {
     /// The role in the current term.
+    #[serde(serialize_with = "status_format::role")]
     pub role: RoleName,
     /// The current term (§5.1), which increases with each election.
     pub term: u64,
     /// The leader of the current term, if known. It may be this member.
+    #[serde(serialize_with = "status_format::member_id")]
     pub leader: Option<u64>,
     /// The highest index known to be committed.
     pub commit_index: u64,
@@ -38,6 +59,7 @@ pub struct NodeStatus {
     /// The index of the last log entry.
     pub last_index: u64,
     /// The kind of this member in the current membership: voter, learner or non-member.
+    #[serde(serialize_with = "status_format::member_kind")]
     pub member_kind: MemberKind,
     /// True if this member is meant to vote, but the vote of its present data directory does not
     /// count yet. Until then, it does not help the cluster to survive a failure.
@@ -50,8 +72,10 @@ pub struct NodeStatus {
     /// True if files that only the previous snapshot needs occupy much space. Another snapshot
     /// would free that space.
     #[doc(hidden)]
+    #[serde(skip)]
     pub has_replaced_files: bool,
     /// The cluster version as of the applied index.
+    #[serde(serialize_with = "status_format::version")]
     pub cluster_version: Version,
 }
 

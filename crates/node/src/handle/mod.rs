@@ -647,6 +647,12 @@ where
         self.inner.local.cluster
     }
 
+    /// Returns the id of this member.
+    #[must_use]
+    pub fn id(&self) -> u64 {
+        self.inner.local.member.value()
+    }
+
     /// Returns the random id of the cluster's history, or `None` until this member has its data.
     /// Clusters with equal settings have the same cluster id, but different histories.
     #[must_use]

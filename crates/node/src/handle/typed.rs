@@ -266,6 +266,17 @@ impl<M: StateMachine> Node<M> {
         self.raw.metrics().rows()
     }
 
+    /// Returns the page that Prometheus scrapes, in its text format. Serve it as `text/plain`. The
+    /// call never waits, and needs the feature `prometheus`.
+    ///
+    /// Besides [`Self::metrics`], the page has the numbers of [`Self::status`], and the connection
+    /// and the traffic of each peer. Labels have the members' ids as decimal numbers.
+    #[cfg(feature = "prometheus")]
+    #[must_use]
+    pub fn metrics_text(&self) -> String {
+        crate::metrics::series::render(&self.raw)
+    }
+
     /// Returns the other members to which this member currently has no connection.
     #[must_use]
     pub fn unreachable_members(&self) -> Vec<u64> {

@@ -6,6 +6,10 @@
 //! with the process.
 
 mod kinds;
+#[cfg(feature = "prometheus")]
+pub mod page;
+#[cfg(feature = "prometheus")]
+pub mod series;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -5,12 +5,12 @@
 
 pub(crate) mod calls;
 pub(crate) mod compaction;
-pub(crate) mod page;
 pub(crate) mod probes;
 pub(crate) mod syncs;
 
 use quorate_node::internal::metric_table;
 use quorate_node::internal::metrics::doubling;
+pub(crate) use quorate_node::internal::metrics::page;
 
 metric_table! {
     /// The metrics that the server records. A new row appears on the page without other changes.

@@ -8,8 +8,9 @@ use std::time::UNIX_EPOCH;
 
 use quorate_backup::continuous::ArchiveConfig;
 use quorate_http::budget::{Budget, Budgets};
-use quorate_node::internal::metrics::{PeerMetrics, Sample};
-use quorate_node::{MemberKind, NodeStatus, RoleName, Upgrade};
+use quorate_node::Upgrade;
+use quorate_node::internal::metrics::Sample;
+use quorate_node::internal::metrics::series::{add_peers, add_raft};
 use quorate_proto::etcdserverpb::AlarmType;
 use quorate_proto::v1::Topic;
 use quorate_state::space::{Resource, Space};
@@ -20,7 +21,7 @@ use crate::common::diagnostics::LOST_LOG_LINES;
 use crate::common::security::{Security, TlsPort};
 use crate::common::{API_VERSION, CLUSTER_VERSION, hex_id};
 use crate::member::LocalMember;
-use crate::metrics::page::{Page, counter, gauge};
+use crate::metrics::page::{Page, gauge};
 use crate::status::topics::{Survey, max_bytes};
 
 /// The number of topics that have metrics of their own.
@@ -38,8 +39,8 @@ pub(super) fn collect(member: &LocalMember, has_names: bool) -> Page {
     member.telemetry.probes.add_to(&mut page);
 
     add_identity(&mut page, member);
-    add_raft(&mut page, member);
-    add_peers(&mut page, member);
+    add_raft(&mut page, &member.node);
+    add_peers(&mut page, &member.node, hex_id);
     add_alarms(&mut page, member);
 
     // A restarted member has an old state until it has caught up.
@@ -93,120 +94,6 @@ fn add_identity(page: &mut Page, member: &LocalMember) {
 fn add_info(page: &mut Page, name: &str, subject: &str, label: (&str, &str)) {
     let help = format!("{subject}, as a label; always 1.");
     page.add(name, &help, &[label], gauge(true));
-}
-
-/// Adds the state of Raft. Both groups of metrics show the same reading of the status.
-fn add_raft(page: &mut Page, member: &LocalMember) {
-    let status = member.node.status();
-    let is_running = member.node.halted().is_none();
-
-    add_etcd_raft(page, &status, is_running);
-    add_quorate_raft(page, &status, is_running);
-}
-
-/// Adds the metrics of Raft that have etcd's names.
-fn add_etcd_raft(page: &mut Page, status: &NodeStatus, is_running: bool) {
-    // The last status of a stopped member may still name a leader.
-    page.gauge(
-        "etcd_server_has_leader",
-        "1 if this member knows a leader, otherwise 0.",
-        u64::from(is_running && status.leader.is_some()),
-    );
-    page.gauge(
-        "etcd_server_is_leader",
-        "1 if this member considers itself the leader, otherwise 0.",
-        u64::from(is_running && status.role == RoleName::Leader),
-    );
-
-    page.gauge(
-        "etcd_server_is_learner",
-        "1 if this member is not a voter, otherwise 0.",
-        u64::from(status.member_kind != MemberKind::Voter),
-    );
-
-    // Despite their names, these two are gauges in etcd as well.
-    page.gauge(
-        "etcd_server_proposals_committed_total",
-        "The highest log index known to be committed.",
-        status.commit_index,
-    );
-    page.gauge(
-        "etcd_server_proposals_applied_total",
-        "The highest applied log index.",
-        status.applied_index,
-    );
-}
-
-/// Adds the metrics of Raft that have quorate's own names.
-fn add_quorate_raft(page: &mut Page, status: &NodeStatus, is_running: bool) {
-    page.gauge(
-        "quorate_member_stopped",
-        "1 if the member has stopped, otherwise 0. The reason is logged.",
-        u64::from(!is_running),
-    );
-    page.gauge(
-        "quorate_disk_full",
-        "1 if proposals are rejected because the disk is full, otherwise 0.",
-        u64::from(status.disk_full),
-    );
-
-    page.gauge("quorate_raft_term", "The current term.", status.term);
-    page.gauge(
-        "quorate_raft_commit_index",
-        "The highest log index known to be committed.",
-        status.commit_index,
-    );
-    page.gauge(
-        "quorate_raft_applied_index",
-        "The highest applied log index.",
-        status.applied_index,
-    );
-    page.gauge("quorate_raft_last_term", "The term of the last entry.", status.last_term);
-}
-
-/// Adds the metrics of the connections to all other members.
-fn add_peers(page: &mut Page, member: &LocalMember) {
-    let local_id = hex_id(member.identity.id);
-    add_known_peer(page, &local_id, &local_id);
-
-    for peer in member.node.peer_metrics() {
-        add_peer(page, &local_id, &peer);
-    }
-}
-
-fn add_known_peer(page: &mut Page, local_id: &str, remote_id: &str) {
-    page.add(
-        "etcd_network_known_peers",
-        "1 for each member, including this one.",
-        &[("Local", local_id), ("Remote", remote_id)],
-        gauge(true),
-    );
-}
-
-/// Adds the traffic, the connection and the replication progress of one peer.
-fn add_peer(page: &mut Page, local_id: &str, peer: &PeerMetrics) {
-    let peer_id = hex_id(peer.id.value());
-    let to_peer = [("To", peer_id.as_str())];
-    let from_peer = [("From", peer_id.as_str())];
-    let link = [("Local", local_id), ("Remote", peer_id.as_str())];
-
-    page.table(&*peer.sent, &to_peer);
-    page.table(&*peer.received, &from_peer);
-    add_known_peer(page, local_id, &peer_id);
-
-    let help = "1 if the connection to the peer is up.";
-    page.add("etcd_network_active_peers", help, &link, gauge(peer.is_connected));
-
-    let help = "1 if the peer is connected, otherwise 0.";
-    page.add("quorate_peer_connected", help, &to_peer, gauge(peer.is_connected));
-
-    let help = "The number of lost connections to the peer.";
-    page.add("etcd_network_disconnected_peers_total", help, &link, counter(peer.disconnects));
-
-    if let Some(index) = peer.match_index {
-        let help = "The highest log index known to be durably replicated on the peer. Leader only.";
-        page.add("quorate_peer_match_index", help, &to_peer, gauge(index));
-    }
 }
 
 /// Adds the alarm gauge for this member, and for other members that have an alarm.

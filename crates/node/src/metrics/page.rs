@@ -4,30 +4,31 @@ use prometheus::TextEncoder;
 use prometheus::proto::{
     Bucket, Counter, Gauge, Histogram, LabelPair, Metric, MetricFamily, MetricType,
 };
-use quorate_node::internal::metrics::{self, Sample, Table};
+
+use crate::metrics::{self, Sample, Table};
 
 /// The content type of the page.
-pub(crate) const FORMAT: &str = prometheus::TEXT_FORMAT;
+pub const FORMAT: &str = prometheus::TEXT_FORMAT;
 
 /// A builder for the metrics page.
 #[derive(Debug, Default)]
-pub(crate) struct Page {
+pub struct Page {
     families: Vec<MetricFamily>,
 }
 
 impl Page {
     /// Adds a gauge without labels.
-    pub(crate) fn gauge(&mut self, name: &str, help: &str, value: u64) {
+    pub fn gauge(&mut self, name: &str, help: &str, value: u64) {
         self.add(name, help, &[], gauge(value));
     }
 
     /// Adds a counter without labels.
-    pub(crate) fn counter(&mut self, name: &str, help: &str, value: u64) {
+    pub fn counter(&mut self, name: &str, help: &str, value: u64) {
         self.add(name, help, &[], counter(value));
     }
 
     /// Adds all rows of a table, with `labels` beside their own.
-    pub(crate) fn table(&mut self, table: &impl Table, labels: &[(&str, &str)]) {
+    pub fn table(&mut self, table: &impl Table, labels: &[(&str, &str)]) {
         for row in table.rows() {
             let labels = [labels, row.labels].concat();
             self.add(row.name, row.help, &labels, row.sample);
@@ -35,13 +36,7 @@ impl Page {
     }
 
     /// Adds one series. Series of the same name form a family, which the page lists once.
-    pub(crate) fn add(
-        &mut self,
-        name: &str,
-        help: &str,
-        labels: &[(&str, &str)],
-        sample: Sample<'_>,
-    ) {
+    pub fn add(&mut self, name: &str, help: &str, labels: &[(&str, &str)], sample: Sample<'_>) {
         // Scripts match etcd's text, in which the labels are sorted.
         let mut labels: Vec<_> = labels.iter().map(label).collect();
         labels.sort_unstable_by(|one, other| one.name().cmp(other.name()));
@@ -64,7 +59,10 @@ impl Page {
     }
 
     /// Renders the page in the text format.
-    pub(crate) fn text(&self) -> prometheus::Result<String> {
+    ///
+    /// # Errors
+    /// Fails if a series has an empty name.
+    pub fn text(&self) -> prometheus::Result<String> {
         TextEncoder::new().encode_to_string(&self.families)
     }
 }
@@ -118,12 +116,12 @@ fn histogram(durations: &metrics::Histogram, units_per_second: f64) -> Histogram
 }
 
 /// Converts a number to a sample. Precision is lost above 2^53, which no metric reaches.
-pub(crate) fn gauge(value: impl Into<u64>) -> Sample<'static> {
+pub fn gauge(value: impl Into<u64>) -> Sample<'static> {
     Sample::Gauge(value.into() as f64)
 }
 
 /// Converts a count to a sample.
-pub(crate) const fn counter(value: u64) -> Sample<'static> {
+pub const fn counter(value: u64) -> Sample<'static> {
     Sample::Counter(value as f64)
 }
 
