@@ -14,6 +14,21 @@ use crate::words::Words;
 /// The largest number of arguments that a command takes.
 const ARGUMENTS_MAX: usize = 2;
 
+/// The request that sets a key with an expiry.
+const EXPIRY: &str =
+    "for a key that expires, use 'quorate put KEY VALUE --ttl 30s' or PUT /kv/KEY?ttl=30";
+
+/// The options of `SET` in Redis, each with the request that has its effect.
+const SET_OPTIONS: [(&str, &str); 7] = [
+    ("EX", EXPIRY),
+    ("PX", EXPIRY),
+    ("EXAT", EXPIRY),
+    ("PXAT", EXPIRY),
+    ("KEEPTTL", "use 'quorate put KEY VALUE --keep-ttl' or PUT /kv/KEY?keep_ttl=true"),
+    ("NX", "to set only a missing key, use PUT /kv/KEY with the header 'If-None-Match: *'"),
+    ("XX", "to set only an existing key, use PUT /kv/KEY with the header 'If-Match: *'"),
+];
+
 /// A parsed command. Keys and topic names are never empty.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
@@ -79,15 +94,25 @@ pub enum ParseError {
     },
     /// The number of arguments is wrong.
     #[error(
-        "{verb} takes {arity}, got {given}. Usage: {usage} (quote arguments that contain spaces)",
+        "{verb} takes {arity}, got {given}. Usage: {usage} (quote arguments that contain spaces), \
+         as in: {example}",
         arity = verb.arity(),
-        usage = verb.usage()
+        usage = verb.usage(),
+        example = verb.example()
     )]
     Arguments {
         /// The command.
         verb: Verb,
         /// The number of arguments found.
         given: usize,
+    },
+    /// `SET` has one of the options that it takes in Redis.
+    #[error("SET has no option {option}; {advice}")]
+    SetOption {
+        /// The option, in upper case.
+        option: &'static str,
+        /// The request that has the option's effect.
+        advice: &'static str,
     },
     /// A key or a topic is empty.
     #[error("the {what} is empty. Usage: {usage}", usage = verb.usage())]
@@ -149,6 +174,7 @@ impl FromStr for Command {
 
         Ok(match verb {
             Verb::Set => {
+                check_no_option(&arguments)?;
                 let [key, value] = arguments.try_into().map_err(|_| wrong)?;
                 Self::Set { key: name("key", key)?, value }
             }
@@ -177,6 +203,15 @@ impl FromStr for Command {
             }
         })
     }
+}
+
+/// Rejects an option after the value of `SET`. The usual advice, to quote the surplus words, would
+/// store the option as a part of the value.
+fn check_no_option(arguments: &[String]) -> Result<(), ParseError> {
+    let Some(surplus) = arguments.get(ARGUMENTS_MAX) else { return Ok(()) };
+
+    let known = SET_OPTIONS.into_iter().find(|(option, _)| option.eq_ignore_ascii_case(surplus));
+    known.map_or(Ok(()), |(option, advice)| Err(ParseError::SetOption { option, advice }))
 }
 
 fn one(arguments: Vec<String>, wrong: ParseError) -> Result<String, ParseError> {
@@ -314,6 +349,9 @@ mod tests {
             ("SET x", "SET takes 2 arguments, got 1. Usage: SET KEY VALUE"),
             ("SET x hello world", "got 3. Usage: SET KEY VALUE (quote arguments"),
             ("SET x {\"y\": 7} z", "got 4"),
+            ("SET c 1234 EX 8", "SET has no option EX; for a key that expires, use"),
+            ("set c 1234 nx", "SET has no option NX; to set only a missing key"),
+            ("CREATE TOPIC jobs", "as in: CREATE jobs"),
             ("GET [1, 2]", "got 2"),
             ("SET x 'a'b", "'b' follows a closing quote"),
             ("SET x \"a\"\"b\"", "follows a closing quote"),
@@ -334,6 +372,14 @@ mod tests {
         ] {
             let message = error(line);
             assert!(message.contains(expected), "{line:?}: {message}");
+        }
+    }
+
+    #[test]
+    fn each_example_is_a_valid_line_of_its_command() {
+        for verb in Verb::ALL {
+            assert!(verb.example().starts_with(verb.name()), "{verb}");
+            assert!(verb.example().parse::<Command>().is_ok(), "{verb}");
         }
     }
 

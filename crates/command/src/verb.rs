@@ -80,6 +80,20 @@ impl Verb {
         }
     }
 
+    /// Returns a valid line, for error messages.
+    pub(crate) const fn example(self) -> &'static str {
+        match self {
+            Self::Set => "SET greeting 'hello world'",
+            Self::Get => "GET greeting",
+            Self::Del => "DEL greeting",
+            Self::Incr => "INCR visits 5",
+            Self::Create => "CREATE jobs",
+            Self::Append => "APPEND jobs 'first job'",
+            Self::Pop => "POP jobs",
+            Self::Help => "HELP SET",
+        }
+    }
+
     /// Returns the expected number of arguments, for error messages.
     pub(crate) const fn arity(self) -> &'static str {
         match self {
