@@ -73,6 +73,11 @@ pub(crate) fn push_base64(json: &mut Vec<u8>, engine: &impl Engine, bytes: &[u8]
     json.extend_from_slice(&text[..length]);
 }
 
+/// Returns a body without the byte order mark with which some editors begin a file (RFC 8259 §8.1).
+pub(crate) fn without_byte_order_mark(body: &[u8]) -> &[u8] {
+    body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -13,6 +13,8 @@ use serde::{Deserialize, Deserializer};
 use serde_json::from_str;
 use serde_json::value::RawValue;
 
+use crate::common::json::without_byte_order_mark;
+
 /// The settings that accept base64 with or without padding.
 const LENIENT: GeneralPurposeConfig = GeneralPurposeConfig::new()
     .with_decode_allow_trailing_bits(true)
@@ -27,6 +29,7 @@ const FLOAT_EXACT_MAX: f64 = (1u64 << f64::MANTISSA_DIGITS) as f64;
 
 /// Converts the first value in `json`, and ignores the rest, as etcd does.
 pub(crate) fn message(descriptor: &MessageDescriptor, json: &[u8]) -> serde_json::Result<Vec<u8>> {
+    let json = without_byte_order_mark(json);
     if json.trim_ascii_start().is_empty() {
         return Ok(Vec::new());
     }

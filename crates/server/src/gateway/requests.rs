@@ -15,6 +15,7 @@ use tonic::body::Body;
 use tonic::{Code, Status};
 
 use super::{Gateway, from_json};
+use crate::common::json::without_byte_order_mark;
 use crate::common::{Error, status_of};
 
 /// The maximum length of a parser's error, which may quote its input.
@@ -126,15 +127,15 @@ impl Requests {
         // One frame can contain thousands of requests, so yield to other clients.
         consume_budget().await;
 
-        // Any amount of whitespace may precede a request.
-        while self.unread.trim_ascii_start().is_empty() {
+        // A byte order mark and any amount of whitespace may precede a request.
+        while skip_blank(&self.unread).is_empty() {
             let has_more = self.receive().await?;
             if !has_more {
                 return Ok(None);
             }
         }
-        let whitespace = self.unread.len() - self.unread.trim_ascii_start().len();
-        self.unread.advance(whitespace);
+        let blank_bytes = self.unread.len() - skip_blank(&self.unread).len();
+        self.unread.advance(blank_bytes);
 
         if !self.unread.starts_with(b"{") {
             return Err(invalid("expected a JSON object"));
@@ -200,6 +201,11 @@ impl Requests {
             }
         }
     }
+}
+
+/// Returns `data` from the first byte that can belong to a request.
+fn skip_blank(data: &[u8]) -> &[u8] {
+    without_byte_order_mark(data).trim_ascii_start()
 }
 
 /// The search for the end of a JSON object. Unlike a parser, it resumes with each new frame.

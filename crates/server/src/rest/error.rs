@@ -4,6 +4,7 @@ use axum::http::{HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use quorate_proto::{Code, ErrorKind};
 use quorate_replica::sessions::SessionError;
+use quorate_store::LEASE_TTL_MAX;
 use serde::Serialize;
 
 use super::response::{exact, with_status};
@@ -275,7 +276,7 @@ impl From<quorate_auth::Error> for ApiError {
 
 impl From<quorate_store::Error> for ApiError {
     fn from(error: quorate_store::Error) -> Self {
-        // The gRPC codes of these two would blame the request, but their cause is the stored data.
+        // The gRPC codes of the first two would blame the request, but the stored data causes them.
         let failure = if error == quorate_store::Error::KeyNotFound {
             Self::not_found(
                 "key not found, so nothing was changed; keep_ttl only updates existing keys, so \
@@ -283,6 +284,8 @@ impl From<quorate_store::Error> for ApiError {
             )
         } else if error == quorate_store::Error::Overflow {
             Self::new(StatusCode::CONFLICT, error.to_string())
+        } else if error == quorate_store::Error::LeaseTtlTooLarge {
+            Self::bad_request(format!("{error}; use a ttl of at most {LEASE_TTL_MAX} seconds"))
         } else {
             Self::new(http_status(error.code()), error.to_string())
         };
@@ -317,7 +320,14 @@ impl From<quorate_queue::Error> for ApiError {
             (_, code) => http_status(code),
         };
 
-        Self::new(status, error.to_string()).with_kind(error.kind())
+        // The text is that of gRPC, which cannot name the fields of JSON.
+        let text = if error.kind() == ErrorKind::InvalidPurge {
+            format!(r#"{error}: "all":true, "state":"dead" or "ids":[7]"#)
+        } else {
+            error.to_string()
+        };
+
+        Self::new(status, text).with_kind(error.kind())
     }
 }
 

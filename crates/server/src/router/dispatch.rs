@@ -20,7 +20,7 @@ use tonic_health::server::{HealthReporter, HealthService};
 use tower::Service;
 
 use super::cors::{Cors, OverTls, WebAccess, is_foreign};
-use super::http::{Unchecked, skip_body};
+use super::http::{Unchecked, fitted_to, skip_body};
 use super::paths::Match;
 use super::{authenticate, grpc, health, routes};
 use crate::common::endpoints::{Class, Size, UNKNOWN};
@@ -157,12 +157,12 @@ impl Router {
             if is_grpc {
                 return Some(Rejection::Grpc(Status::unimplemented(advice)));
             }
-            return Some(Rejection::Http(ApiError::not_found(advice)));
+            return Some(Rejection::http(request.method(), ApiError::not_found(advice)));
         }
 
         if client.scope == Scope::Probes {
             if ![Verb::GET, Verb::HEAD, Verb::OPTIONS].contains(request.method()) {
-                return Some(Rejection::Http(ApiError::get_only()));
+                return Some(Rejection::http(request.method(), ApiError::get_only()));
             }
         } else if !self.member.access.auth.is_enabled() {
             // Without users, a client has no other way to identify itself.
@@ -278,8 +278,13 @@ impl Router {
         active: ActiveCall,
     ) -> Result<Response<Body>, Infallible> {
         let is_http1 = request.version() < Version::HTTP_2;
+        let is_head = request.method() == Verb::HEAD;
         let respond = |request| self.call_as_json(gateway, request, arrival);
         let response = self.cors.guard(request, Class::Plain, respond).await;
+
+        if is_head {
+            return Ok(keep_active(fitted_to(&Verb::HEAD, response), active));
+        }
 
         // Some clients parse each chunk of a stream as one message.
         let is_chunked = is_http1 && response.size_hint().exact().is_none();
@@ -371,7 +376,14 @@ fn http_request(mut request: Request<Body>, client: &Client) -> HttpRequest {
 /// The error for a request that the router answers itself, in the form of its protocol.
 enum Rejection {
     Grpc(Status),
-    Http(ApiError),
+    Http(axum::response::Response),
+}
+
+impl Rejection {
+    /// Returns the rejection of an HTTP request with the method `verb`.
+    fn http(verb: &Verb, error: ApiError) -> Self {
+        Self::Http(fitted_to(verb, error.into_response()))
+    }
 }
 
 /// Returns the advice for a request outside the scope of its listener.
@@ -439,7 +451,7 @@ fn reject(rejection: Rejection, active: ActiveCall) -> ResponseFuture {
     Box::pin(async {
         match rejection {
             Rejection::Grpc(status) => Ok(keep_active(status.into_http::<Body>(), active)),
-            Rejection::Http(error) => Ok(keep_active(error.into_response(), active)),
+            Rejection::Http(response) => Ok(keep_active(response, active)),
         }
     })
 }

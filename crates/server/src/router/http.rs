@@ -19,6 +19,7 @@ use crate::member::measurements::Measurements;
 use crate::member::{Arrival, Call, LocalMember};
 use crate::rest::error::{ApiError, with_denial_cause};
 use crate::rest::request::{check_unused_body, is_long_poll, parameters};
+use crate::rest::usage::{wrong_path, wrong_verb};
 use crate::status::Shared;
 use crate::status::scrape::MayListTopics;
 
@@ -47,7 +48,7 @@ pub(super) async fn serve(
         request.extensions_mut().insert(MayListTopics);
     }
 
-    let is_head = request.method() == Method::HEAD;
+    let verb = request.method().clone();
     let allowed_verbs = match unchecked.found {
         Match::Path(resource) => Some(resource.allowed_verbs()),
         Match::Route(..) | Match::Nothing => None,
@@ -60,11 +61,16 @@ pub(super) async fn serve(
         response.headers_mut().entry(header::ALLOW).or_insert(verbs);
     }
 
-    // The response to `HEAD` states the length of the body that it omits.
+    fitted_to(&verb, response)
+}
+
+/// States the length of a response, and omits its body if `verb` is `HEAD`. In HTTP/2, a body would
+/// make that response malformed.
+pub(super) fn fitted_to(verb: &Method, mut response: Response) -> Response {
     if let Some(length) = response.size_hint().exact() {
         response.headers_mut().entry(header::CONTENT_LENGTH).or_insert(HeaderValue::from(length));
     }
-    if is_head {
+    if verb == Method::HEAD {
         *response.body_mut() = Body::empty();
     }
     response
@@ -158,8 +164,12 @@ async fn admit(call: &Call, found: &Match, request: &mut Request) -> Result<(), 
 async fn handle(shared: &Arc<Shared>, call: &Call, found: Match, mut request: Request) -> Response {
     let (route, variable) = match found {
         Match::Route(route, variable) => (route, variable),
-        Match::Path(_) => return ApiError::method_not_allowed().into_response(),
-        Match::Nothing => return ApiError::unknown_path().into_response(),
+        Match::Path(resource) => {
+            return wrong_verb(request.method(), resource.path()).into_response();
+        }
+        Match::Nothing => {
+            return wrong_path(request.method(), request.uri().path()).into_response();
+        }
     };
 
     // A public route needs no call. It reads no body, and its response is small or shared.

@@ -50,6 +50,11 @@ pub(super) struct Resource {
 }
 
 impl Resource {
+    /// Returns the path as the table writes it.
+    pub(super) fn path(&self) -> &'static str {
+        self.routes.first().expect("a resource has a route").path
+    }
+
     /// Returns the value of the header `Allow`.
     pub(super) fn allowed_verbs(&self) -> HeaderValue {
         let with_head = |verb| if verb == "GET" { "GET,HEAD" } else { verb };

@@ -11,6 +11,7 @@ mod keys;
 mod large;
 mod leaders;
 mod leases;
+mod mistakes;
 mod pages;
 mod queue;
 mod rejected;

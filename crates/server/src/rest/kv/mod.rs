@@ -14,7 +14,7 @@ use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::Response;
 use bytes::Bytes;
-use quorate_command::json;
+use quorate_command::json::{self, JsonError};
 use quorate_proto::etcdserverpb::{
     DeleteRangeRequest, DeleteRangeResponse, PutRequest, RangeRequest, RequestOp, ResponseHeader,
     TxnRequest, TxnResponse, request_op, response_op,
@@ -66,7 +66,7 @@ fn parse_puts(
     pairs_max: usize,
 ) -> Result<Vec<RequestOp>, ApiError> {
     // Short pairs need many times their size once they are parsed, so count them first.
-    let count = json::count_pairs(body).map_err(|error| bad_json(&error, OBJECT_EXAMPLE))?;
+    let count = json::count_pairs(body).map_err(|error| bad_pairs(body, &error))?;
     if count > pairs_max {
         let error = format!(
             "the object has {count} pairs, and {pairs_max} is the limit (--max-txn-ops); split \
@@ -75,7 +75,7 @@ fn parse_puts(
         return Err(ApiError::bad_request(error));
     }
 
-    let pairs = json::pairs(body).map_err(|error| bad_json(&error, OBJECT_EXAMPLE))?;
+    let pairs = json::pairs(body).map_err(|error| bad_pairs(body, &error))?;
 
     let mut puts = Vec::with_capacity(pairs.len());
     for (key, raw_value) in pairs {
@@ -84,6 +84,15 @@ fn parse_puts(
         puts.push(op(request_op::Request::RequestPut(put)));
     }
     Ok(puts)
+}
+
+/// Returns the error for a body that is not an object of pairs.
+fn bad_pairs(body: &[u8], error: &JsonError) -> ApiError {
+    if let JsonError::Syntax(error) = error {
+        return request::unparsed(body, error, OBJECT_EXAMPLE);
+    }
+
+    bad_json(error, OBJECT_EXAMPLE)
 }
 
 /// The response to a put.

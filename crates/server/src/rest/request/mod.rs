@@ -1,8 +1,9 @@
 //! Parsing of requests. This module reads the JSON body and limits its size, and the submodules
-//! parse headers and parameters. [`quorate_http::upload`] charges its memory.
+//! parse headers and parameters, and explain mistakes. [`quorate_http::upload`] charges its memory.
 
 pub(super) mod encoding;
 pub(crate) mod idempotency;
+mod mistakes;
 pub(crate) mod parameters;
 
 use std::mem::take;
@@ -23,6 +24,7 @@ use tonic::Code;
 
 use self::parameters::query;
 use super::error::ApiError;
+use crate::common::json::without_byte_order_mark;
 use crate::common::status_of;
 use crate::limits::sizes;
 use crate::member::Call;
@@ -87,10 +89,11 @@ async fn read_at_most(
     body: Body,
     bytes_max: usize,
 ) -> Result<Bytes, ApiError> {
-    match read_json(body, account, bytes_max).await {
-        Ok(body) => Ok(Bytes::from(body)),
-        Err(error) => Err(read_error(error).and_close()),
-    }
+    let read = read_json(body, account, bytes_max).await;
+    let body = Bytes::from(read.map_err(|error| read_error(error).and_close())?);
+
+    // Every body is JSON, so a mark at its start is never a part of a value.
+    Ok(body.slice_ref(without_byte_order_mark(&body)))
 }
 
 /// Rejects a body with fields on a route that would ignore them, such as `DELETE /topic/T`.
@@ -133,7 +136,7 @@ pub(super) fn json<'a, T: Deserialize<'a>>(body: &'a [u8], example: &str) -> Res
         return Err(bad_json(&"expected an object, got an array", example));
     }
 
-    serde_json::from_slice(body).map_err(|error| bad_json(&error, example))
+    serde_json::from_slice(body).map_err(|error| unparsed(body, &error, example))
 }
 
 /// Parses a JSON array. Fails with `too_long` if it has more than `length_max` elements.
@@ -143,14 +146,15 @@ pub(super) fn list<'a, T: Deserialize<'a>>(
     too_long: impl Into<ApiError>,
     example: &str,
 ) -> Result<Vec<T>, ApiError> {
+    let invalid = |error| unparsed(raw.get().as_bytes(), &error, example);
+
     // Short elements need many times their size once they are parsed, but ignored ones need none.
-    let counted: Vec<IgnoredAny> =
-        serde_json::from_str(raw.get()).map_err(|error| bad_json(&error, example))?;
+    let counted: Vec<IgnoredAny> = serde_json::from_str(raw.get()).map_err(invalid)?;
     if counted.len() > length_max {
         return Err(too_long.into());
     }
 
-    serde_json::from_str(raw.get()).map_err(|error| bad_json(&error, example))
+    serde_json::from_str(raw.get()).map_err(invalid)
 }
 
 /// Parses an optional field. Unlike a plain `Option`, it does not treat `null` as absent.
@@ -165,6 +169,11 @@ pub(super) fn charge_lists(call: &Call, bytes: usize) -> Result<Cover, ApiError>
     let mut cover = call.account().cover();
     let is_covered = cover.try_resize(bytes);
     if is_covered { Ok(cover) } else { Err(ApiError::too_many_requests()) }
+}
+
+/// Returns the error for `json` that the parser has rejected, with an example of a valid body.
+pub(super) fn unparsed(json: &[u8], error: &serde_json::Error, example: &str) -> ApiError {
+    bad_json(&mistakes::explain(json, error), example)
 }
 
 /// Returns the error for an invalid JSON body, with an example of a valid one.

@@ -395,14 +395,14 @@ mod tests {
     fn ambiguous_and_unknown_input_is_rejected() {
         for (body, reason) in [
             (r#"{"If":[]}"#, "unknown field `If`"),
-            (r#"{"if":{}}"#, "expected a sequence"),
+            (r#"{"if":{}}"#, "expected an array"),
             (r#"{"if":[0,0,0]}"#, "too many operations"),
             (r#"{"if":[["a"]]}"#, "got an array"),
             (r#"{"if":[{"key":"a"}]}"#, "exactly one of revision"),
             (r#"{"if":[{"key":"a","version":1,"value":null}]}"#, "exactly one of revision"),
             (r#"{"if":[{"version":1}]}"#, "missing field `key`"),
             (r#"{"if":[{"key":"a","exists":true,"is":"<"}]}"#, "has no order"),
-            (r#"{"if":[{"key":"a","version":1,"is":">="}]}"#, "unknown variant"),
+            (r#"{"if":[{"key":"a","version":1,"is":">="}]}"#, "unknown value `>=`"),
             (r#"{"then":[{}]}"#, "exactly one of put"),
             (r#"{"then":[{"get":{"key":"a"},"delete":{"key":"a"}}]}"#, "exactly one of put"),
             (r#"{"then":[{"delete":{}}]}"#, "exactly one of key and prefix"),

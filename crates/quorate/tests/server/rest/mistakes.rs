@@ -1,0 +1,251 @@
+//! The likely mistakes of a person with curl. Each error names its cause, and shows what to type.
+//!
+//! The routes and their fields come from the OpenAPI document, so the tests cover a new one too.
+
+use quorate_harness::clients::gateway::Call;
+use quorate_harness::clients::http::{Answer, Request};
+use quorate_servers::{Cluster, Member};
+use serde_json::{Value, json};
+use tokio::net::UnixStream;
+
+use super::client::{ask, fields_of, send_line};
+
+const BYTE_ORDER_MARK: &str = "\u{feff}";
+
+/// Bodies that no route accepts, each with a fragment of its error.
+const BODIES: &[(&[u8], &str)] = &[
+    (b"7", "expected an object, got 7"),
+    (b"\"text\"", "expected an object, got a string"),
+    (b"[1]", "expected an object, got an array"),
+    (b" ", "the body is empty"),
+    (b"hello", "plain text"),
+    (b"1 apple", "plain text"),
+    (b"topic=jobs&value=7", "is a form"),
+    (b"------boundary\r\n", "is a form"),
+    (b"body.json", "-d @FILE"),
+    (b"'{value:7}'", "begins with a single quote"),
+    (b"{'value':7}", "only straight double quotes"),
+    ("{\n“value”:7}".as_bytes(), "only straight double quotes"),
+    (b"{value:7}", "a name needs double quotes"),
+    (b"{", "ends too early"),
+    (b"\xff\xfe{\0}\0", "UTF-16"),
+];
+
+/// The words with which serde describes the types of Rust.
+const RUST_WORDS: &str = "struct enum variant sequence map tuple unit floating EOF u8 u16 u32 u64 \
+                          usize i8 i16 i32 i64 f32 f64";
+
+/// A documented route that takes a body.
+struct Route {
+    verb: String,
+    /// The path with its required parameters.
+    target: String,
+    /// The names of the body's fields.
+    fields: Vec<String>,
+    /// A valid body, or `null`.
+    example: Value,
+}
+
+impl Route {
+    async fn all(member: &Member) -> Vec<Self> {
+        let document = ask(member, "GET", "/openapi.json", None).await.json();
+
+        let mut routes = Vec::new();
+        for (path, item) in document["paths"].as_object().unwrap() {
+            for (verb, operation) in item.as_object().unwrap() {
+                let Some(body) = operation.get("requestBody") else { continue };
+                let content = &body["content"]["application/json"];
+
+                let listed = &content["schema"];
+                let shared = listed["$ref"].as_str().and_then(|to| document.pointer(&to[1..]));
+                let properties = shared.unwrap_or(listed)["properties"].as_object();
+
+                let query = if path.starts_with("/lock/") { "?lease=1" } else { "" };
+                routes.push(Self {
+                    verb: verb.to_uppercase(),
+                    target: path.replace(['{', '}'], "") + query,
+                    fields: properties.into_iter().flat_map(|all| all.keys().cloned()).collect(),
+                    example: content["example"].clone(),
+                });
+            }
+        }
+
+        assert!(routes.len() >= 19, "{}", routes.len());
+        routes
+    }
+
+    async fn send(&self, member: &Member, body: impl Into<Vec<u8>>) -> Answer {
+        member.send(&Request::new(&self.verb, &self.target).body(body)).await
+    }
+}
+
+/// Returns the text of an error, or an empty one if the response has none.
+fn error_of(answer: &Answer) -> String {
+    answer.json()["error"].as_str().unwrap_or_default().to_owned()
+}
+
+/// Returns true if an error names no type of Rust, and shows a JSON object to send.
+fn is_helpful(error: &str) -> bool {
+    let mut words = error.split(|letter: char| !letter.is_alphanumeric());
+    let has_rust_word = words.any(|word| RUST_WORDS.split(' ').any(|rust| rust == word));
+    let has_example = error.split_once("; send ").is_some_and(|(_, rest)| rest.contains("{\""));
+
+    has_example && !has_rust_word
+}
+
+#[test]
+fn the_check_refuses_a_type_of_rust_and_a_missing_example() {
+    assert!(is_helpful(r#"expected an object, got 7; send {"value":7}"#));
+    assert!(!is_helpful(r#"expected struct PutBody; send {"value":7}"#));
+    assert!(!is_helpful("expected an object, got 7"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn every_route_names_the_mistake_in_its_body() {
+    let cluster = Cluster::start(1).await;
+    let member = &cluster.members[0];
+
+    for route in Route::all(member).await {
+        for &(body, cause) in BODIES {
+            let answer = route.send(member, body).await;
+            let error = error_of(&answer);
+            assert!(answer.status == 400 && is_helpful(&error), "{}: {answer:?}", route.target);
+
+            // A login has one text for all mistakes, so that it never quotes a password.
+            let names_cause = error.contains(cause) || route.target == "/login";
+            assert!(names_cause, "{}: {error} lacks {cause:?}", route.target);
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_mistake_is_explained_in_the_terms_of_rust() {
+    let cluster = Cluster::start(1).await;
+    let member = &cluster.members[0];
+    let values = json!([null, true, -1, 1.5, "x", [5], ["x"], [{"x": 1}], [{"put": 5}], {"x": 1}]);
+
+    let mut rejected = 0;
+    for route in Route::all(member).await {
+        for field in &route.fields {
+            for value in values.as_array().unwrap() {
+                let mut body = route.example.clone();
+                body[field] = value.clone();
+
+                // Some of these values are valid for the field.
+                let error = error_of(&route.send(member, body.to_string()).await);
+                if error.starts_with("invalid JSON") {
+                    assert!(is_helpful(&error), "{} {body}: {error}", route.target);
+                    rejected += 1;
+                }
+            }
+        }
+    }
+    assert!(rejected > 300, "{rejected}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_error_names_the_field_or_the_request_to_use() {
+    let cluster = Cluster::start(1).await;
+    let member = &cluster.members[0];
+
+    for (call, expected) in [
+        (r#"POST /take {"max":"2","topic":"t"}"#, "field `max`: expected an integer from 0 to"),
+        ("POST /take {\n\"topic\":\"t\",\n\"max\":{}}", "field `max`: expected an integer"),
+        (r#"PUT /topic {"topic":"t","settings":{"discard_dead":1}}"#, "`discard_dead`: expected"),
+        (r#"POST /lease {"ttl":"a, expected b"}"#, "a signed 64-bit integer, got a string;"),
+        (r#"POST /purge {"topic":"t","state":5}"#, "field `state`: expected a string"),
+        (r#"POST /purge {"topic":"t","state":"old"}"#, "unknown value `old`, expected one of"),
+        (r#"POST /purge {"topic":"t"}"#, r#""all":true"#),
+        (r#"PUT /kv/k {"value":blue}"#, "text needs double quotes"),
+        (r#"PUT /kv/k {"value":True}"#, "lower case"),
+        (
+            r#"POST /lease {"ttl":9000000001}"#,
+            "too large lease TTL; use a ttl of at most 9000000000",
+        ),
+        (r#"PUT /kv/k?ttl=9000000001 {"value":1}"#, "at most 9000000000 seconds"),
+        (r#"POST /kv/k {"value":1}"#, r#"curl -X PUT HOST:PORT/kv/KEY -d '{"value":7}'"#),
+        ("PUT /topic/jobs", r#"curl -X PUT HOST:PORT/topic -d '{"topic":"jobs"}'"#),
+        ("GET /topics", "try: curl HOST:PORT/topic or curl HOST:PORT/topic/TOPIC"),
+        ("GET /take/jobs", "try: curl -X POST HOST:PORT/take -d"),
+    ] {
+        let error = error_of(&send_line(member, call).await);
+        assert!(error.contains(expected), "{call}: {error}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_wrong_method_shows_the_right_command() {
+    let cluster = Cluster::start(1).await;
+    let member = &cluster.members[0];
+
+    for Route { verb, target, example, .. } in Route::all(member).await {
+        let answer = ask(member, "BREW", &target, None).await;
+        assert_eq!(answer.status, 405, "{target}");
+
+        let error = error_of(&answer);
+        assert!(error.contains(&format!("curl -X {verb} ")), "{target}: {error}");
+        assert!(!error.contains("DELETE"), "{target}: {error}");
+        assert!(example.is_null() || error.contains(&format!("-d '{example}'")), "{error}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_byte_order_mark_makes_no_difference() {
+    let mut statuses = Vec::new();
+
+    for mark in ["", BYTE_ORDER_MARK] {
+        let cluster = Cluster::start(1).await;
+        let member = &cluster.members[0];
+
+        let mut of_cluster = Vec::new();
+        for route in Route::all(member).await {
+            let answer = route.send(member, format!("{mark}{}\r\n", route.example)).await;
+            of_cluster.push((route.target, answer.status, error_of(&answer)));
+        }
+        statuses.push(of_cluster);
+
+        // The gateway has one parser for single requests, and another for streams.
+        let url = &member.client_url();
+        for (path, body) in
+            [("kv/put", r#"{"key":"YQ=="}"#), ("watch", r#"{"create_request":{"key":"YQ=="}}"#)]
+        {
+            let body = format!("{mark}{body}");
+            assert_eq!(Call::post(url, path, &[], &body).await.status().await, 200, "{path}");
+        }
+
+        // A mark inside a value is data.
+        fields_of(member, &format!(r#"PUT /kv/k {mark}{{"value":"{BYTE_ORDER_MARK}"}}"#)).await;
+        assert_eq!(fields_of(member, "GET /kv/k").await["value"], BYTE_ORDER_MARK);
+    }
+
+    assert_eq!(statuses[0], statuses[1]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_rejected_head_has_no_body_in_http2() {
+    let mut cluster = Cluster::new(1);
+    let client_socket = cluster.members[0].socket.clone();
+    let metrics_socket = client_socket.with_extension("metrics");
+    let flag = format!("--listen-metrics-urls=unix://{}", metrics_socket.display());
+    cluster.members[0].flags.push(flag);
+    cluster.start_all().await;
+
+    for (socket, path, status) in [
+        (&client_socket, "/v3/kv/range", 405),
+        (&client_socket, "/nowhere", 404),
+        (&metrics_socket, "/kv/k", 404),
+    ] {
+        let stream = UnixStream::connect(socket).await.unwrap();
+        let (mut sender, connection) = h2::client::handshake(stream).await.unwrap();
+        tokio::spawn(connection);
+
+        let request = hyper::Request::head(format!("http://localhost{path}")).body(()).unwrap();
+        let (response, _) = sender.send_request(request, true).unwrap();
+        let mut response = response.await.unwrap();
+        assert_eq!(response.status(), status, "{path}");
+
+        while let Some(data) = response.body_mut().data().await {
+            assert!(data.unwrap().is_empty(), "{path}");
+        }
+    }
+}

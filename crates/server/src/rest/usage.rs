@@ -1,0 +1,102 @@
+//! The errors for a request without a route, with the commands that its author may have meant.
+//!
+//! The commands come from the OpenAPI document, so a documented route needs no text here.
+
+use std::sync::LazyLock;
+
+use axum::http::{Method, StatusCode};
+use serde_json::Value;
+
+use super::OPENAPI;
+use super::error::ApiError;
+use super::request::parameters::operations;
+
+/// The example of each documented route.
+static EXAMPLES: LazyLock<Vec<Example>> = LazyLock::new(|| {
+    let document: Value = serde_json::from_str(OPENAPI).expect("the document is JSON");
+
+    let routes = operations(&document).into_iter();
+    let mut examples: Vec<_> =
+        routes.map(|(route, operation)| Example::new(&route, operation)).collect();
+
+    // This order begins with `PUT`, because the usual mistake is to forget `-X PUT`.
+    examples.sort_by(|left, right| right.verb.cmp(&left.verb));
+    examples
+});
+
+/// A valid request to one route.
+struct Example {
+    verb: String,
+    /// The path as the document writes it, such as `/kv/{key}`.
+    path: String,
+    /// The request as a command of curl.
+    command: String,
+}
+
+impl Example {
+    fn new(route: &str, operation: &Value) -> Self {
+        let (verb, path) = route.split_once(' ').expect("a route has a verb and a path");
+        let segments: Vec<_> = path.split('/').map(placeholder).collect();
+
+        let option = if verb == "GET" { String::new() } else { format!(" -X {verb}") };
+        let body = operation.pointer("/requestBody/content/application~1json/example");
+        let data = body.map(|body| format!(" -d '{body}'")).unwrap_or_default();
+
+        let command = format!("curl{option} HOST:PORT{}{data}", segments.join("/"));
+        Self { verb: verb.to_owned(), path: path.to_owned(), command }
+    }
+
+    /// Returns true if `path` concerns the same things, as `/topics` and `/topic/{topic}` do.
+    fn is_related_to(&self, path: &str) -> bool {
+        subject(&self.path).eq_ignore_ascii_case(subject(path))
+    }
+}
+
+/// Returns the 405 error for a `verb` that `path` lacks. The router adds the `Allow` header.
+///
+/// `path` is that of the table of routes, such as `/kv/{*key}`.
+pub(crate) fn wrong_verb(verb: &Method, path: &str) -> ApiError {
+    let path = path.replace("{*", "{");
+
+    // Either the verb is wrong, as in `POST /kv/K`, or the path, as in `PUT /topic/T`.
+    let is_meant = |example: &Example| {
+        example.path == path || (example.verb == verb.as_str() && example.is_related_to(&path))
+    };
+    let Some(commands) = commands(verb, is_meant) else { return ApiError::method_not_allowed() };
+
+    let error = format!("method not allowed; see the Allow header, or try: {commands}");
+    ApiError::new(StatusCode::METHOD_NOT_ALLOWED, error)
+}
+
+/// Returns the 404 error for a `path` that no route serves.
+pub(crate) fn wrong_path(verb: &Method, path: &str) -> ApiError {
+    let with_verb =
+        commands(verb, |example| example.is_related_to(path) && example.verb == verb.as_str());
+    let related = with_verb.or_else(|| commands(verb, |example| example.is_related_to(path)));
+    let Some(commands) = related else { return ApiError::unknown_path() };
+
+    ApiError::not_found(format!("not found; see /openapi.json for all paths, or try: {commands}"))
+}
+
+/// Joins the chosen commands for a request with `verb`. Returns `None` if there is none.
+fn commands(verb: &Method, is_chosen: impl Fn(&Example) -> bool) -> Option<String> {
+    // A person who wanted to read or write must not be led to delete.
+    let is_safe = |example: &Example| example.verb != "DELETE" || verb == Method::DELETE;
+
+    let chosen = EXAMPLES.iter().filter(|example| is_safe(example) && is_chosen(example));
+    let commands: Vec<_> = chosen.map(|example| example.command.as_str()).collect();
+
+    if commands.is_empty() { None } else { Some(commands.join(" or ")) }
+}
+
+/// Returns the first segment of a path, in the singular.
+fn subject(path: &str) -> &str {
+    let first = path.split('/').find(|segment| !segment.is_empty()).unwrap_or_default();
+    first.strip_suffix('s').unwrap_or(first)
+}
+
+/// Writes a variable such as `{key}` as `KEY`, because curl would expand the braces.
+fn placeholder(segment: &str) -> String {
+    let variable = segment.strip_prefix('{').and_then(|rest| rest.strip_suffix('}'));
+    variable.map_or_else(|| segment.to_owned(), str::to_uppercase)
+}
