@@ -23,19 +23,19 @@ fn program(example: &str) -> PathBuf {
 }
 
 /// Returns addresses that stay reserved across restarts.
-fn addresses(count: usize) -> Vec<String> {
+pub(crate) fn addresses(count: usize) -> Vec<String> {
     (0..count).map(|_| ports::free_address()).collect()
 }
 
 /// A running example; killed when dropped.
-struct Process {
+pub(crate) struct Process {
     child: Child,
     input: ChildStdin,
     lines: Receiver<String>,
 }
 
 impl Process {
-    fn start(example: &str, dir: &Path, arguments: &[String]) -> Self {
+    pub(crate) fn start(example: &str, dir: &Path, arguments: &[String]) -> Self {
         let mut child = Command::new(program(example))
             .args(arguments)
             .current_dir(dir)

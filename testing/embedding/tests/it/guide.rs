@@ -22,3 +22,12 @@ fn the_front_page_shows_a_part_of_the_counter() {
     let (excerpt, _) = rest.split_once("```").expect("the code block ends");
     assert!(counter.contains(excerpt), "copy a part of examples/counter.rs into README.md");
 }
+
+#[test]
+fn the_guide_shows_the_monitoring_routes_as_they_are() {
+    let example = include_str!("../../../../examples/http_counter.rs");
+    let guide = include_str!("../../../../docs/using/embedding-production.md");
+    let routes = example.split("\n\n").find(|item| item.contains("fn monitoring"));
+    let routes = routes.expect("the example has the function");
+    assert!(guide.contains(routes), "copy `monitoring` from examples/http_counter.rs to the guide");
+}

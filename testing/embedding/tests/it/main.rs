@@ -6,6 +6,7 @@
 mod counter;
 mod examples;
 mod guide;
+mod monitoring;
 #[path = "../../../../examples/sqlite.rs"]
 #[expect(dead_code, reason = "only its tests run here")]
 mod sqlite;
