@@ -5,7 +5,6 @@
 use std::fmt::Write;
 
 use clap::builder::StyledStr;
-use clap::error::{ContextKind, ContextValue};
 use clap::{Arg, Args, Command};
 
 use crate::cli::ClientOptions;
@@ -136,41 +135,6 @@ pub(crate) fn options() -> Command {
     ClientOptions::augment_args(Command::new("quorate")).disable_help_flag(true).help_template(text)
 }
 
-/// Adds the commands that the user probably means to the error for an unknown command.
-pub(crate) fn suggest(mut error: clap::Error) -> clap::Error {
-    let Some(unknown) = error.get(ContextKind::InvalidSubcommand) else { return error };
-    let Some(advice) = advice_for(&unknown.to_string()) else { return error };
-
-    // The advice replaces clap's guess, which is based only on the spelling.
-    error.remove(ContextKind::SuggestedSubcommand);
-    error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![advice.into()]));
-    error
-}
-
-/// Returns the advice for a command of etcdctl that has no namesake, or for the name of a task.
-fn advice_for(command: &str) -> Option<&'static str> {
-    match command {
-        "version" => Some("use 'quorate --version', or 'quorate status' for the members' versions"),
-        "defrag" => Some("members return unused memory by themselves; see also 'quorate compact'"),
-        "check" => Some("use 'quorate doctor'"),
-        "mirror" | "make-mirror" => {
-            Some("use 'etcdctl make-mirror'; see docs/deploying/migration.md")
-        }
-        "queue" => Some("use 'quorate topic', 'quorate send' and 'quorate take'"),
-        "peek" => Some("use 'quorate peek TOPIC'"),
-        "len" => Some("use 'quorate topic list -w table'"),
-        "redrive" => Some("use 'quorate topic redrive TOPIC'"),
-        "purge" => Some("use 'quorate topic purge TOPIC'"),
-        "worker" => Some("use 'quorate take TOPIC --exec -- PROGRAM'"),
-        "undo" => Some("use 'quorate revert'"),
-        "backup" => Some("use 'quorate snapshot save', or 'quorate serve --backup-url'"),
-        "restore" => {
-            Some("use 'quorate snapshot restore' for a cluster, or 'quorate revert' for keys")
-        }
-        _ => None,
-    }
-}
-
 /// Warns of each `QUORATE_…` variable that resembles a known one. Others are no mistake, because
 /// Kubernetes sets several for a service named quorate.
 pub(crate) fn warn_of_misspelled_variables(program: &Command) {
@@ -209,24 +173,6 @@ mod tests {
     use clap::CommandFactory;
 
     use super::*;
-
-    #[test]
-    fn the_name_of_a_task_leads_to_its_command() {
-        for (task, command) in [
-            ("queue", "quorate topic"),
-            ("mirror --from a:1", "etcdctl make-mirror"),
-            ("topic peek jobs", "quorate peek"),
-            ("topic len jobs", "quorate topic list"),
-            ("undo", "quorate revert"),
-            ("backup", "quorate snapshot save"),
-            ("restore", "quorate snapshot restore"),
-        ] {
-            let words = ["quorate"].into_iter().chain(task.split(' '));
-            let parsed = crate::Arguments::command().try_get_matches_from(words);
-            let text = suggest(parsed.unwrap_err()).to_string();
-            assert!(text.contains(command), "{text}");
-        }
-    }
 
     #[test]
     fn each_command_is_in_one_group() {

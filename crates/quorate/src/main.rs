@@ -1,5 +1,6 @@
 //! quorate: a replicated store that speaks etcd's API. Server, client and tools in one binary.
 
+mod advice;
 mod allocator;
 mod cli;
 mod config;
@@ -195,7 +196,9 @@ fn run() -> Result<ExitCode> {
 
     let program = line.first().cloned().unwrap_or_default();
     let mut parser = help::lay_out(without_empty_variables(Arguments::command()));
-    let matches = parser.try_get_matches_from_mut(line).map_err(help::suggest)?;
+    let matches = parser
+        .try_get_matches_from_mut(&line)
+        .map_err(|error| advice::explain(error, &Arguments::command(), &line))?;
     check_locations(&parser, &matches).map_err(Problems::from)?;
     let Arguments { logging, client, command } = Arguments::from_arg_matches(&matches)
         .map_err(|error| error.format(&mut Arguments::command()))?;
@@ -213,8 +216,13 @@ fn run() -> Result<ExitCode> {
         }
         Command::Client(command) => {
             logging.start_for_client()?;
+            let client = client.with_program(&program);
+            for warning in advice::missing_units(&parser, &matches) {
+                client.warn(&warning);
+            }
+
             let runtime = Builder::new_current_thread().enable_all().build()?;
-            Ok(runtime.block_on(cli::run(client.with_program(&program), command)))
+            Ok(runtime.block_on(cli::run(client, command)))
         }
         Command::Config(config) => config.run().map(|()| ExitCode::SUCCESS),
         Command::Options => print_options(),
@@ -276,6 +284,17 @@ fn write_man_pages(directory: &Path) -> Result<ExitCode> {
     fs::create_dir_all(directory)
         .and_then(|()| clap_mangen::generate_to(Arguments::command(), directory))
         .with_context(|| format!("cannot write the pages to {}", directory.display()))?;
+
+    // `quorate man put` resembles `man put`. Only `man` itself is a likely name for the directory.
+    if let Some(name) = directory.to_str()
+        && name != "man"
+        && Arguments::command().find_subcommand(name).is_some()
+    {
+        output::warn(&format!(
+            "all man pages were written to the directory '{name}'; to read about that command, \
+             run 'quorate {name} --help'"
+        ));
+    }
     Ok(ExitCode::SUCCESS)
 }
 

@@ -27,6 +27,11 @@ pub(crate) fn print_with(
     }
 }
 
+/// Prints a warning to standard error.
+pub(crate) fn warn(text: &str) {
+    note(&format!("Warning: {text}"));
+}
+
 /// Prints a line to standard error. Control characters are escaped.
 pub(crate) fn note(text: &str) {
     // A failure to write to standard error cannot be reported.

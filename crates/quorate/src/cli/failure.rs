@@ -30,6 +30,13 @@ const TOKEN_HINT: &str = "use --user, or a new token";
 const REQUEST_SIZE_HINT: &str =
     "split it into smaller requests; --max-request-bytes is the limit, and 1.5 MiB by default";
 
+const WATCH_RANGE_HINT: &str = "a second key is the end of a range, and must sort after the \
+    first; to run a command for each change, quote it: --exec 'COMMAND'";
+
+/// etcd has one text for these causes.
+const AUTH_MANAGEMENT_HINT: &str = "a permission needs a key, and the end of a range must sort \
+    after its start; root and its role stay until 'quorate auth disable'";
+
 /// The errors for which the command line suggests a fix.
 const HINTS: &[(ErrorKind, &str)] = &[
     (ErrorKind::Compacted, "use a later revision"),
@@ -43,7 +50,12 @@ const HINTS: &[(ErrorKind, &str)] = &[
     (ErrorKind::RequestTooLarge, REQUEST_SIZE_HINT),
     (ErrorKind::TooLargeToReceive, REQUEST_SIZE_HINT),
     (ErrorKind::NoSpace, NO_SPACE_HINT),
-    (ErrorKind::TopicNotFound, "run 'quorate topic create NAME'"),
+    (ErrorKind::DuplicateKey, "a transaction may write each key only once"),
+    (ErrorKind::EmptyWatchRange, WATCH_RANGE_HINT),
+    (
+        ErrorKind::TopicNotFound,
+        "check the name with 'quorate topic list', or run 'quorate topic create NAME'",
+    ),
     (ErrorKind::TopicExists, "use it, or change its limits with 'quorate topic update'"),
     (ErrorKind::TopicFull, "see 'quorate topic list --details', 'topic purge' and 'topic update'"),
     (ErrorKind::TopicsFull, "see 'quorate topic list' and 'quorate topic purge'"),
@@ -54,6 +66,11 @@ const HINTS: &[(ErrorKind, &str)] = &[
         ErrorKind::LeaseNotFound,
         "it may have expired; see 'quorate lease list' and 'quorate lease grant'",
     ),
+    (ErrorKind::LeaseTtlTooLarge, "use at most 9000000000 seconds, which is 285 years"),
+    (ErrorKind::NotALearner, "this member already votes; see 'quorate member list'"),
+    (ErrorKind::LearnerNotReady, "retry once 'quorate status --cluster' shows it has caught up"),
+    (ErrorKind::TooManyLearners, "promote or remove a learner first; see 'quorate member list'"),
+    (ErrorKind::PeerUrlExists, "'quorate member list' shows the member that has this URL"),
     (ErrorKind::TooManyRequests, "the cluster is overloaded; retry later"),
     (
         ErrorKind::InvalidMemberUrls,
@@ -68,6 +85,11 @@ const HINTS: &[(ErrorKind, &str)] = &[
     (ErrorKind::InvalidToken, TOKEN_HINT),
     (ErrorKind::OldAuthRevision, TOKEN_HINT),
     (ErrorKind::RootUserNotFound, "run 'quorate user add root' first"),
+    (ErrorKind::RootRoleNotGranted, "run 'quorate user grant-role root root' first"),
+    (ErrorKind::UserExists, "to change the password, run 'quorate user passwd NAME'"),
+    (ErrorKind::RoleExists, "see its permissions with 'quorate role get ROLE'"),
+    (ErrorKind::RoleNotGranted, "see the user's roles with 'quorate user get NAME'"),
+    (ErrorKind::InvalidAuthManagement, AUTH_MANAGEMENT_HINT),
     (ErrorKind::UserNotFound, "see 'quorate user list'"),
     (ErrorKind::RoleNotFound, "see 'quorate role list'"),
     (ErrorKind::PermissionNotGranted, "specify the keys exactly as 'quorate role get' shows them"),
@@ -137,6 +159,11 @@ impl Failure {
 
     pub(super) fn with_code(self, code: u8) -> Self {
         Self { code, ..self }
+    }
+
+    /// Appends a fix that only the command knows.
+    pub(super) fn with_advice(self, advice: &str) -> Self {
+        Self { text: format!("{}; {advice}", self.text), ..self }
     }
 
     pub(super) fn symptom(&self) -> Option<Symptom> {
@@ -225,7 +252,14 @@ pub(super) fn cause(error: &Error) -> String {
 /// Returns the failure for a command that cannot start, with the exit code of a shell.
 pub(super) fn cannot_run(program: &OsStr, error: &io::Error) -> Failure {
     let code = if error.kind() == io::ErrorKind::NotFound { NOT_FOUND } else { NOT_EXECUTABLE };
-    Failure::new(format!("cannot run '{}': {error}", program.display())).with_code(code)
+    let failure = Failure::new(format!("cannot run '{}': {error}", program.display()));
+
+    // A quoted command line arrives as the name of one program.
+    if code == NOT_FOUND && program.as_encoded_bytes().contains(&b' ') {
+        let advice = "write the program and its arguments without quotes, or use sh -c 'COMMAND'";
+        return failure.with_advice(advice).with_code(code);
+    }
+    failure.with_code(code)
 }
 
 /// Returns a suggested fix for an error whose message does not include one.
@@ -263,6 +297,10 @@ fn hint(error: &Error) -> Option<&'static str> {
             "is a majority of the members running? Check with 'quorate status --cluster', or raise \
              --command-timeout",
         ),
+        // In quorate's own texts, the remedy follows a semicolon.
+        Error::Rejected { code: Code::Unimplemented, message, .. } if message.contains("; ") => {
+            None
+        }
         Error::Rejected { code: Code::Unimplemented, .. } => {
             Some("the server at this endpoint does not support this call")
         }
@@ -291,6 +329,27 @@ mod tests {
         let text = Failure::from(error).to_string();
         assert!(text.starts_with("127.0.0.1:2380 does not serve clients"), "{text}");
         assert!(text.contains("its client port (2379 by default)"), "{text}");
+    }
+
+    #[test]
+    fn an_unsupported_call_has_one_remedy() {
+        let hint_for = |message: &str| {
+            hint(&Error::Rejected {
+                endpoint: "n1:2379".parse().unwrap(),
+                code: Code::Unimplemented,
+                message: message.to_owned(),
+                cause: None,
+            })
+        };
+
+        assert_eq!(hint_for("this member has no increments; upgrade it"), None);
+        assert!(hint_for("unknown service quorate.Queue").is_some());
+    }
+
+    #[test]
+    fn the_hint_for_a_long_ttl_names_the_limit() {
+        let hint = hint_for_kind(ErrorKind::LeaseTtlTooLarge).unwrap();
+        assert!(hint.contains(&format!(" {} ", quorate_store::LEASE_TTL_MAX)), "{hint}");
     }
 
     #[test]

@@ -28,6 +28,7 @@ mod queue;
 mod security;
 mod session;
 mod signals;
+mod size_limit;
 mod snapshot;
 mod survey;
 mod txn_error;
@@ -214,7 +215,7 @@ async fn try_run(
         ClientCommand::Snapshot(snapshot) => snapshot.run(before).await,
         ClientCommand::Migrate(migrate) => migrate.run(before).await,
         ClientCommand::Certs(certs) => certs.run(before),
-        ClientCommand::Probe(probe) => probe.run().await,
+        ClientCommand::Probe(probe) => probe.run(&before).await,
     }
 }
 

@@ -97,6 +97,17 @@ impl ClientOptions {
         Self { is_etcdctl: Path::new(program).ends_with("etcdctl"), ..self }
     }
 
+    /// Warns of a likely mistake, like [`Session::warn`].
+    pub(crate) fn warn(&self, text: &str) {
+        if !self.is_etcdctl {
+            crate::output::warn(text);
+        }
+    }
+
+    pub(super) fn has_endpoints(&self) -> bool {
+        self.endpoints.is_some()
+    }
+
     pub(crate) fn has_certs(&self) -> bool {
         self.credentials.certs.is_some()
     }

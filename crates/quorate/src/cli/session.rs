@@ -17,4 +17,11 @@ impl Session {
     pub(super) fn print(&self, report: &impl Report) -> Result<(), Failure> {
         self.printer.print(report)
     }
+
+    /// Warns of a valid command that is probably a mistake. etcdctl has no such warnings.
+    pub(super) fn warn(&self, text: &str) {
+        if !self.is_etcdctl {
+            crate::output::warn(text);
+        }
+    }
 }

@@ -11,6 +11,7 @@ use quorate_net::is_tls_url;
 
 use super::status::Status;
 use crate::cli::failure::Failure;
+use crate::cli::options::ClientOptions;
 use crate::cli::output::{Format, Outcome};
 use crate::cli::session::Session;
 
@@ -42,7 +43,11 @@ pub(crate) struct Probe {
 }
 
 impl Probe {
-    pub(in crate::cli) async fn run(self) -> Result<(), Failure> {
+    pub(in crate::cli) async fn run(self, before: &ClientOptions) -> Result<(), Failure> {
+        if self.url.is_none() && before.has_endpoints() {
+            before.warn("probe ignores --endpoints; for another member, run 'quorate probe URL'");
+        }
+
         let url = match self.url {
             Some(url) => url,
             None => listen_url()?,

@@ -3,6 +3,7 @@
 use clap::{Args, Subcommand};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use quorate_client::message::{LeaseGrantResponse, LeaseStatus, LeaseTimeToLiveResponse};
+use quorate_client::{Error, Loss};
 
 use crate::cli::argument::{parse_lease_id, parse_ttl};
 use crate::cli::failure::Failure;
@@ -21,6 +22,8 @@ Examples:
 
 Ids are hexadecimal. In JSON they are numbers, unless --hex is set.
 keep-alive exits with status 1 once the lease has ended or may have expired.";
+
+const UNKNOWN_ID_ADVICE: &str = "if it should exist, compare the id with 'quorate lease list'";
 
 /// The number of leases that `lease list` inspects at a time.
 const REQUESTS_MAX: usize = 32;
@@ -84,6 +87,10 @@ impl Lease {
             Self::KeepAlive { once, target } => keep_alive(session, target.id, once).await,
             Self::Ttl { keys, target } => {
                 let lease = client.lease_time_to_live(target.id, keys).await?;
+                // etcd reports an id that never existed as expired, and with success.
+                if lease.ttl < 0 {
+                    session.warn(&format!("no lease has this id; {UNKNOWN_ID_ADVICE}"));
+                }
                 session.print(&ttl_outcome(&lease, keys, style))
             }
             Self::List => list(session).await,
@@ -94,7 +101,13 @@ impl Lease {
 /// Renews a lease until it is lost, and prints a line for each renewal. If `once` is true, it
 /// returns after the first one.
 async fn keep_alive(session: &Session, id: i64, once: bool) -> Result<(), Failure> {
-    let lease = session.client.keep_alive(id).await?;
+    let lease = match session.client.keep_alive(id).await {
+        Ok(lease) => lease,
+        Err(error @ Error::Lost(Loss::LeaseEnded)) => {
+            return Err(Failure::from(error).with_advice(UNKNOWN_ID_ADVICE));
+        }
+        Err(error) => return Err(error.into()),
+    };
 
     let ttl = lease.ttl().as_secs();
     let change = format!("keepalived with TTL({ttl})");
@@ -106,7 +119,7 @@ async fn keep_alive(session: &Session, id: i64, once: bool) -> Result<(), Failur
             return Ok(());
         }
 
-        lease.renewed().await.map_err(quorate_client::Error::Lost)?;
+        lease.renewed().await.map_err(Error::Lost)?;
     }
 }
 

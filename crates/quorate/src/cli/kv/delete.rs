@@ -89,7 +89,16 @@ impl Delete {
 
         let key = argument::bytes(self.key.clone());
         let response = session.client.delete(key, self.delete_options()).await?;
+        self.explain(session, response.deleted);
         session.print(&response)
+    }
+
+    /// Warns of a likely mistake, if the command has selected no key.
+    fn explain(&self, session: &Session, count: i64) {
+        if count == 0 {
+            let is_open_ended = self.prefix || self.from_key;
+            kv::explain_no_keys(session, &self.key, self.end.as_deref(), is_open_ended);
+        }
     }
 
     /// Refuses two keys without `--range`, because their author may mean only those two.
@@ -129,6 +138,7 @@ impl Delete {
     async fn list_keys(&self, session: &Session) -> Result<(), Failure> {
         let key = argument::bytes(self.key.clone());
         let found = session.client.get(key, self.range_options().keys_only()).await?;
+        self.explain(session, found.count);
         session.print(&Selected(found))
     }
 

@@ -147,13 +147,18 @@ impl Get {
 
         let options = self.range_options();
         let show = self.show();
-        let response = session.client.get(argument::bytes(self.key), options).await?;
+        let response = session.client.get(argument::bytes(self.key.clone()), options).await?;
 
         // The hint is for interactive use. Scripts get no output, as with etcdctl.
         let has_no_output = response.kvs.is_empty() && !self.count_only;
         if has_no_output && io::stderr().is_terminal() {
             let is_range = self.end.is_some() || self.prefix || self.from_key;
             note(if is_range { "no keys found" } else { "key not found" });
+        }
+
+        if response.count == 0 {
+            let is_open_ended = self.prefix || self.from_key;
+            kv::explain_no_keys(session, &self.key, self.end.as_deref(), is_open_ended);
         }
 
         session.print(&Found { response: &response, show, point })

@@ -1,7 +1,10 @@
 //! `put`: sets a key, or with `--pairs` several keys atomically.
 
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
+use std::io::{self, IsTerminal};
+use std::path::Path;
 
+use bytes::Bytes;
 use clap::Args;
 use quorate_client::message::{PutResponse, TxnResponse};
 use quorate_client::{Operation, PutOptions, Txn};
@@ -28,6 +31,8 @@ Examples:
 With --pairs, strings are stored without their quotes: name becomes Ada. All other values are
 stored as their JSON text: y becomes 7. A string that contains valid JSON keeps its quotes.
 `--pairs -` reads the object from standard input.";
+
+const ASSIGNMENT_ADVICE: &str = "to set KEY=VALUE, run: quorate put KEY VALUE";
 
 /// Set a key, or several keys atomically
 #[derive(Args, Debug)]
@@ -75,8 +80,11 @@ impl Put {
             return Err(Failure::new("the key is empty; use a key of at least one byte"));
         }
         let value = match self.value.clone() {
-            Some(value) => argument::bytes(value),
-            None => input::not_empty("value", "put KEY", REQUEST_BYTES_MAX)?,
+            Some(value) => {
+                warn_of_other_syntax(session, &key, &value);
+                argument::bytes(value)
+            }
+            None => read_value(session, &key)?,
         };
 
         let mut options = self.lease_options(session).await?;
@@ -90,9 +98,8 @@ impl Put {
 
     /// Sets all pairs of a JSON object in one transaction.
     async fn put_all(&self, session: &Session, json: &str) -> Result<(), Failure> {
-        let object =
-            if json == "-" { input::all("the object", REQUEST_BYTES_MAX)? } else { json.into() };
-        let pairs = parse(&object)?;
+        let object = if json == "-" { input::text("the object")? } else { json.into() };
+        let pairs = parse(object.as_bytes())?;
 
         let options = self.lease_options(session).await?;
         let puts =
@@ -117,10 +124,50 @@ impl Put {
     }
 }
 
+/// Reads the value from standard input, although the user may have meant it as a part of the key.
+fn read_value(session: &Session, key: &[u8]) -> Result<Bytes, Failure> {
+    let advice = if key.starts_with(b"{") {
+        Some("to set the pairs of a JSON object, write --pairs before it")
+    } else {
+        is_assignment(key).then_some(ASSIGNMENT_ADVICE)
+    };
+
+    // On a terminal, no error would follow, because the command waits for the value.
+    if let Some(advice) = advice
+        && io::stdin().is_terminal()
+    {
+        session.warn(advice);
+    }
+
+    let value = input::not_empty("value", "put KEY", REQUEST_BYTES_MAX);
+    value.map_err(|failure| match advice {
+        Some(advice) => failure.with_advice(advice),
+        None => failure,
+    })
+}
+
+/// Warns of arguments that are stored as they are, but have a meaning in other tools.
+fn warn_of_other_syntax(session: &Session, key: &[u8], value: &OsStr) {
+    if is_assignment(key) && is_assignment(value.as_encoded_bytes()) {
+        session.warn(&format!("this sets one key, whose name contains =; {ASSIGNMENT_ADVICE}"));
+    }
+
+    // To curl, `@FILE` means the contents of the file.
+    let file = value.to_str().and_then(|value| value.strip_prefix('@'));
+    if file.is_some_and(|file| Path::new(file).is_file()) {
+        session.warn("this stores the file's name; for its contents, run: quorate put KEY < FILE");
+    }
+}
+
+/// Returns whether an argument has the form `NAME=VALUE`. The padding of base64 does not count.
+fn is_assignment(argument: &[u8]) -> bool {
+    argument.contains(&b'=') && !argument.ends_with(b"=")
+}
+
 /// Parses a JSON object into the key-value pairs to store, in order.
 fn parse(json: &[u8]) -> Result<Vec<(String, String)>, Failure> {
     let invalid = |cause: JsonError| {
-        let hint = "use an object, such as '{\"y\": 7, \"name\": \"Ada\"}'";
+        let hint = "use an object, such as '{\"y\": 7, \"name\": \"Ada\"}', or --pairs - < FILE";
         Failure::new(format!("--pairs: {cause}; {hint}"))
     };
 

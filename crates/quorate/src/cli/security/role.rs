@@ -8,6 +8,7 @@ use quorate_client::message::Permission;
 use quorate_client::{Keys, PermissionType, prefix_end};
 
 use super::EXIT_CODES;
+use crate::cli::argument;
 use crate::cli::failure::Failure;
 use crate::cli::output::json::{Object, base64};
 use crate::cli::output::{Outcome, Style, cell};
@@ -153,6 +154,10 @@ impl Role {
                         "the prefix is empty, which selects everything, so nothing was granted; \
                          check your variables, or add --yes",
                     ));
+                }
+
+                if selection.key.as_deref().is_some_and(argument::is_pattern) {
+                    session.warn(argument::PREFIX_ADVICE);
                 }
 
                 let keys = selection.keys();
