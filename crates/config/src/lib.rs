@@ -23,7 +23,7 @@ mod plan;
 mod problem;
 mod settings;
 mod sources;
-mod text_file;
+pub mod text_file;
 mod units;
 pub mod url_password;
 

@@ -84,7 +84,7 @@ fn arbitrary_bytes_pass_unchanged() {
             assert_eq!(run_command(shell.command("send t").stdin(sent)).code, Some(0));
         }
 
-        shell.fails("take t --raw --json", 2, "--raw has no format");
+        shell.fails("take t --raw --json", 2, "--raw has no other format");
         assert_eq!(shell.command("take t --raw").output().unwrap().stdout, bytes);
 
         assert_eq!(run_command(&mut shell.worker("--until-empty", "cat > read")).code, Some(0));

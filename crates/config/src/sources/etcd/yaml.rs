@@ -44,9 +44,6 @@ const TLS_KEYS: [&str; 10] = [
 /// The key whose mappings are copied into the enclosing one.
 const MERGE_KEY: &str = "<<";
 
-/// The character that some editors write at the start of a file.
-const BYTE_ORDER_MARK: char = '\u{feff}';
-
 /// A value with its key. A key in a section has the form `section.key`.
 struct Entry<'a> {
     key: String,
@@ -84,8 +81,8 @@ pub(super) fn read(
 ) -> Result<Vec<Setting>, Problem> {
     let file = path.display();
     let text = read_text(path)?;
-    let root = Node::parse(text.trim_start_matches(BYTE_ORDER_MARK))
-        .map_err(|problem| problem.at(format!("{file} is not valid YAML")))?;
+    let root =
+        Node::parse(&text).map_err(|problem| problem.at(format!("{file} is not valid YAML")))?;
 
     // An empty file is valid, and selects all defaults.
     let mut entries = Vec::new();

@@ -5,12 +5,14 @@ use std::io::{self, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::process::{Command, Stdio};
 
+use bytes::Bytes;
 use clap::Args;
 use quorate_client::message::{Event, ResponseHeader};
-use quorate_client::{Changes, WatchOptions};
+use quorate_client::{Changes, RangeOptions, WatchOptions};
 use serde::Serialize;
 use tokio::task::spawn_blocking;
 
+use super::bulk::pairs::Pairs;
 use crate::cli::failure::Failure;
 use crate::cli::output::json::{self, List, Object, Pair, is_default};
 use crate::cli::output::{Report, Style, pair, text};
@@ -22,9 +24,13 @@ Examples:
   quorate watch colour                     prints PUT or DELETE, the key and the value
   quorate watch --prefix fruit/ --rev 7    replay from revision 7, then continue
   quorate watch --prefix '' -w json        all keys, one line for each revision
-  quorate watch config --exec '[ $QUORATE_WATCH_EVENT_TYPE = DELETE ] || cat > app.conf'
+  quorate watch config --exec '[ $QUORATE_WATCH_EVENT_TYPE = DELETE ] || cat > app.conf' --initial
+                                           keep app.conf equal to the key, from the start
 
 If a member fails, the watch resumes at another endpoint without gaps or duplicates.
+
+With --initial, each key that exists appears as a PUT first, and all later changes follow. A
+missing key has no event.
 
 The command of --exec receives the value on standard input, which is empty after a deletion. Its
 environment has QUORATE_WATCH_EVENT_TYPE (PUT or DELETE), QUORATE_WATCH_REVISION, QUORATE_WATCH_KEY
@@ -57,6 +63,10 @@ pub(crate) struct Watch {
           value_parser = clap::value_parser!(i64).range(0..))]
     rev: i64,
 
+    /// Begin with the current values
+    #[arg(long, conflicts_with = "rev")]
+    initial: bool,
+
     /// Print the previous key-value pair before the new one
     #[arg(long)]
     prev_kv: bool,
@@ -73,8 +83,15 @@ impl Watch {
             return Err(Failure::new("the key is empty; use --prefix to watch all keys"));
         }
 
-        let mut options =
-            WatchOptions::new().start_revision(self.rev).until(kv::range_end(self.end));
+        let key = argument::bytes(self.key.clone());
+        let end = kv::range_end(self.end.clone());
+        let start_revision = if self.initial {
+            self.report_initial(session, &key, &end).await? + 1
+        } else {
+            self.rev
+        };
+
+        let mut options = WatchOptions::new().start_revision(start_revision).until(end);
         if self.prefix {
             options = options.prefix();
         }
@@ -82,29 +99,51 @@ impl Watch {
             options = options.prev_kv();
         }
 
-        let mut watch = session.client.watch(argument::bytes(self.key), options).await?;
+        let mut watch = session.client.watch(key, options).await?;
         loop {
             let changes = watch.next().await?;
-            match &self.exec {
-                Some(script) => execute_all(script.clone(), changes).await?,
-                None => session.printer.print_or_exit(&changes)?,
-            }
+            let fix = format!("resume with --rev {}", changes.revision);
+            self.report(session, changes, &fix).await?;
         }
+    }
+
+    /// Reports each current value as a put, and returns the revision of those values.
+    async fn report_initial(
+        &self,
+        session: &Session,
+        key: &Bytes,
+        end: &Bytes,
+    ) -> Result<i64, Failure> {
+        let client = &session.client;
+        let mut pairs = if self.prefix {
+            Pairs::of_prefix(client, key, 0)
+        } else {
+            Pairs::of_response(
+                client,
+                client.get(key.clone(), RangeOptions::new().until(end.clone())).await?,
+            )
+        };
+
+        while let Some(pair) = pairs.next().await? {
+            let events = vec![Event { kv: Some(pair), ..Event::default() }];
+            let changes = Changes { revision: pairs.revision, events };
+            self.report(session, changes, "repeat the watch with --initial").await?;
+        }
+        Ok(pairs.revision)
+    }
+
+    /// Prints the changes, or runs the command for each. `fix` is the advice after its failure.
+    async fn report(&self, session: &Session, changes: Changes, fix: &str) -> Result<(), Failure> {
+        let Some(script) = &self.exec else { return session.printer.print_or_exit(&changes) };
+
+        let result = execute_all(script.clone(), changes.events).await;
+        result.map_err(|error| Failure::new(format!("the command failed ({error}); {fix}")))
     }
 }
 
 /// Runs the script for each event. It uses another thread, so that the connections are polled.
-async fn execute_all(script: OsString, changes: Changes) -> Result<(), Failure> {
-    let Changes { revision, events } = changes;
-    let run = move || events.into_iter().try_for_each(|event| execute(&script, event));
-
-    let result = match spawn_blocking(run).await {
-        Ok(result) => result,
-        Err(panic) => Err(io::Error::from(panic)),
-    };
-    result.map_err(|error| {
-        Failure::new(format!("the command failed ({error}); resume with --rev {revision}"))
-    })
+async fn execute_all(script: OsString, events: Vec<Event>) -> io::Result<()> {
+    spawn_blocking(move || events.into_iter().try_for_each(|event| execute(&script, event))).await?
 }
 
 /// Runs the script for one event, and waits for it. Fails unless it exits with status 0.

@@ -25,7 +25,7 @@ const FEW_PROGRAMS_MAX: u16 = 100;
 const COPY_INTERVAL: Duration = Duration::from_millis(250);
 
 #[derive(Args, Debug)]
-#[group(conflicts_with_all = ["wait", "timeout", "max", "raw", "details"])]
+#[group(conflicts_with_all = ["wait", "timeout", "max", "raw", "lines", "details"])]
 pub(super) struct Exec {
     /// Run PROGRAM for each message
     #[arg(long, requires = "program")]

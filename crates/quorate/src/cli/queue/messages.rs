@@ -8,7 +8,7 @@ use serde::Serialize;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-use crate::cli::output::json::{List, Object, base64};
+use crate::cli::output::json::{self, List, Object, base64};
 use crate::cli::output::{Report, Style, Table, cell, line, text};
 
 /// The result of `take` or `peek`.
@@ -49,10 +49,28 @@ impl From<State> for MessageState {
 }
 
 impl Messages {
+    /// Returns one line of JSON for each message. Unlike in `--json`, text is not in base64.
+    pub(super) fn json_lines(&self) -> Vec<u8> {
+        let mut out = Vec::new();
+        for message in &self.messages {
+            let start = Object::new().field("id", message.id).bytes("message", &message.body);
+            let object = self.with_details(start, message);
+
+            json::write(&mut out, &object).expect("a vector accepts all bytes");
+            out.push(b'\n');
+        }
+
+        out
+    }
+
     fn message_json(&self, message: &Message) -> Object {
-        let mut object = Object::new()
-            .field("id", message.id)
-            .field("body", base64(&message.body))
+        let start = Object::new().field("id", message.id).field("body", base64(&message.body));
+        self.with_details(start, message)
+    }
+
+    /// Adds the fields that follow the id and the body.
+    fn with_details(&self, start: Object, message: &Message) -> Object {
+        let mut object = start
             .optional("delivery", message.delivery)
             .optional("delivery_count", message.delivery_count);
 

@@ -9,6 +9,7 @@ mod program;
 mod purge;
 mod redrive;
 mod send;
+mod send_lines;
 mod settings;
 mod take;
 mod topic;

@@ -2,6 +2,7 @@
 
 use std::env;
 use std::ffi::OsString;
+use std::io::{self, IsTerminal};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -9,18 +10,24 @@ use clap::Args;
 use quorate_config::duration;
 use quorate_server::MESSAGE_BYTES_MAX;
 
+use super::send_lines;
 use crate::cli::failure::Failure;
 use crate::cli::output::{Outcome, Table};
 use crate::cli::session::Session;
 use crate::cli::{argument, input};
+use crate::output::note;
 
 const EXAMPLES: &str = "\
 Examples:
   quorate send jobs 'build main'      prints the id of the message
   quorate send jobs one two three     send three messages atomically, in this order
   quorate send jobs < file            send the exact contents of the file
+  quorate send jobs --lines < file    send each line as a message
   quorate send jobs x --delay 10m     no worker receives it within ten minutes
   quorate send jobs -- \"$text\"        after --, an argument may begin with a dash
+
+With --lines, the input may have any length, and each line is sent as soon as it arrives. Blank
+lines are skipped. After a failure, the error says from which line to continue.
 
 Fails if the topic does not exist; create it with `quorate topic create jobs`. The maximum size of
 a message is 1,000,000 bytes.";
@@ -36,6 +43,10 @@ pub(crate) struct Send {
     #[arg(value_name = "MESSAGE", allow_negative_numbers = true)]
     messages: Vec<OsString>,
 
+    /// Send each line of standard input as a message, in order
+    #[arg(long)]
+    lines: bool,
+
     /// Time before workers can take the messages, such as 10m (at most 365d)
     #[arg(long, value_name = "DURATION", value_parser = duration::parse_period)]
     delay: Option<Duration>,
@@ -43,11 +54,20 @@ pub(crate) struct Send {
 
 impl Send {
     pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
+        let delay = self.delay.unwrap_or_default();
+        if self.lines {
+            if !self.messages.is_empty() && self.messages != ["-"] {
+                return Err(Failure::usage(
+                    "--lines reads standard input; run: quorate send TOPIC --lines < FILE",
+                ));
+            }
+            return send_lines::run(session, &self.topic, delay).await;
+        }
+
         let messages = read_messages(self.messages)?;
 
         // The messages of one append have consecutive ids, so the server returns only the first.
         let count = messages.len();
-        let delay = self.delay.unwrap_or_default();
         let first_id = session.client.append_delayed(self.topic, messages, delay).await?;
         let ids: Vec<u64> = (first_id..).take(count).collect();
 
@@ -71,7 +91,11 @@ fn read_messages(arguments: Vec<OsString>) -> Result<Vec<Bytes>, Failure> {
         ));
     }
     if names_input || arguments.is_empty() {
-        return Ok(vec![input::not_empty("message", "send TOPIC", MESSAGE_BYTES_MAX)?]);
+        let message = input::not_empty("message", "send TOPIC", MESSAGE_BYTES_MAX)?;
+        if io::stderr().is_terminal() && message.trim_ascii_end().contains(&b'\n') {
+            note("The input is sent as one message. To send each line as one, add --lines.");
+        }
+        return Ok(vec![message]);
     }
 
     Ok(arguments.into_iter().map(argument::bytes).collect())

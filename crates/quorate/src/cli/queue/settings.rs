@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use clap::Args;
 use humantime::format_duration;
-use quorate_client::TopicOptions;
 use quorate_client::message::TopicSettings;
+use quorate_client::{ErrorKind, TopicOptions};
 use quorate_config::{duration, parse_size};
 
 use crate::cli::failure::Failure;
@@ -16,13 +16,14 @@ use crate::cli::session::Session;
 const CREATE_EXAMPLES: &str = "\
 Examples:
   quorate topic create jobs
+  quorate topic create jobs --if-missing           in a script that may run again
   quorate topic create jobs --max-deliveries 5     after five failures, a job is dead
   quorate topic create logs --max-bytes 100MiB     reject further messages at this size
   quorate topic create prices --max-age 10m --discard-dead    remove older messages
 
 A dead letter stays in its topic, and counts toward its size, until a redrive or a purge.
 
-Fails if the topic already exists. The name must be 1 to 255 bytes long.";
+Without --if-missing, it fails if the topic exists. The name must be 1 to 255 bytes long.";
 
 const UPDATE_EXAMPLES: &str = "\
 Examples:
@@ -39,6 +40,10 @@ raise or remove --max-bytes.";
 pub(crate) struct Create {
     /// The topic
     topic: String,
+
+    /// Succeed if the topic exists, and leave its limits as they are
+    #[arg(long)]
+    if_missing: bool,
 
     #[command(flatten)]
     limits: Limits,
@@ -78,8 +83,15 @@ struct Limits {
 impl Create {
     pub(super) async fn run(self, session: &Session) -> Result<(), Failure> {
         let options = self.limits.into_options();
-        let created = session.client.create_topic_with(self.topic, options).await?;
-        session.print(&Outcome::new(None, ["OK".into()]).field("created", created))
+        let outcome = Outcome::new(None, ["OK".into()]);
+
+        match session.client.create_topic_with(self.topic, options).await {
+            Ok(created) => session.print(&outcome.field("created", created)),
+            Err(error) if self.if_missing && error.kind() == Some(ErrorKind::TopicExists) => {
+                session.print(&outcome.field("existed", true))
+            }
+            Err(error) => Err(error.into()),
+        }
     }
 }
 

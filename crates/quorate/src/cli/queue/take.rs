@@ -21,6 +21,7 @@ Examples:
   quorate take jobs --wait                wait if the topic is empty
   quorate take jobs --wait --timeout 30s  wait for at most 30 seconds
   quorate take jobs --max 100             up to 100 messages, oldest first
+  quorate take jobs --max 100 --lines     each as a line of JSON: {\"id\":1,\"message\":\"text\"}
   quorate take jobs --raw >> file         the exact bytes, without a line feed
   quorate take jobs --ack-within 30s      deliver it again unless `quorate ack` follows in time
   quorate take jobs --exec -- ./build.sh  run the script for each message, until Ctrl-C
@@ -48,6 +49,7 @@ const PEEK_EXAMPLES: &str = "\
 Examples:
   quorate peek jobs                             the oldest message
   quorate peek jobs --max 10 -w table           the ten oldest, with their ids
+  quorate peek jobs --max 10 --lines | jq -r .message
   quorate peek jobs --max 10 --all -w table     those in any state, in order of id
   quorate peek jobs --max 10 --all --after 10   the next page
   quorate peek jobs --state dead --details      a dead letter, with its last error
@@ -122,6 +124,11 @@ struct Output {
     /// Print exactly the bytes of one message
     #[arg(long, conflicts_with_all = ["max", "details"])]
     raw: bool,
+
+    /// Print each message as a line of JSON, with its text in "message", or else in
+    /// "message_base64"
+    #[arg(long, conflicts_with = "raw")]
+    lines: bool,
 
     /// Also print when each message was sent and its last error, as a table or in JSON
     #[arg(long)]
@@ -207,8 +214,10 @@ impl Output {
     /// Rejects contradicting formats. It precedes a take, which would begin a delivery.
     fn check(&self, session: &Session) -> Result<(), Failure> {
         let has_format = session.printer.format.is_some() || session.printer.style == Style::Hex;
-        if self.raw && has_format {
-            return Err(Failure::usage("--raw has no format; remove --json, --write-out or --hex"));
+        if has_format && (self.raw || self.lines) {
+            let flag = if self.raw { "--raw" } else { "--lines" };
+            let text = format!("{flag} has no other format; remove --json, --write-out or --hex");
+            return Err(Failure::usage(text));
         }
 
         Ok(())
@@ -220,16 +229,18 @@ impl Output {
 
     fn printer(&self, session: &Session) -> Printer {
         // The simple format omits the details.
-        let format = session.printer.format.or(self.details.then_some(Format::Table));
+        let needs_table = self.details && !self.lines;
+        let format = session.printer.format.or(needs_table.then_some(Format::Table));
         Printer { format, ..session.printer }
     }
 
     /// Returns the output in pieces. A table or a JSON document is useless unless it is whole.
     fn pieces(&self, session: &Session, messages: Vec<Message>) -> Vec<Piece> {
         let printer = self.printer(session);
-        let render = |messages: Vec<Message>| Piece {
-            messages: messages.len(),
-            bytes: printer.bytes(&Messages { messages, detail: self.detail() }),
+        let render = |messages: Vec<Message>| {
+            let report = Messages { messages, detail: self.detail() };
+            let bytes = if self.lines { report.json_lines() } else { printer.bytes(&report) };
+            Piece { messages: report.messages.len(), bytes }
         };
 
         match printer.format {
@@ -250,6 +261,9 @@ impl Output {
         messages: Vec<Message>,
         detail: Detail,
     ) -> Result<(), Failure> {
+        if self.lines {
+            return write(Messages { messages, detail }.json_lines()).map(drop);
+        }
         if !self.raw {
             return self.printer(session).print(&Messages { messages, detail });
         }

@@ -1,16 +1,7 @@
 //! The unit in which `revert` and `import` write.
 
 use bytes::Bytes;
-use quorate_client::{DeleteOptions, Error, ErrorKind, Operation, PutOptions};
-
-/// The errors with which etcd and quorate reject a request for its size.
-const LIMIT_ERRORS: [ErrorKind; 5] = [
-    ErrorKind::TooManyOps,
-    ErrorKind::RequestTooLarge,
-    ErrorKind::TooLargeToReceive,
-    ErrorKind::TooLargeToSend,
-    ErrorKind::TooLargeToForward,
-];
+use quorate_client::{DeleteOptions, Operation, PutOptions};
 
 /// A put or a deletion of one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -41,9 +32,4 @@ impl Change {
             Self::Delete(key) => Operation::delete(key, DeleteOptions::new()),
         }
     }
-}
-
-/// Returns true if a smaller request could succeed.
-pub(super) fn exceeds_limit(error: &Error) -> bool {
-    error.kind().is_some_and(|kind| LIMIT_ERRORS.contains(&kind))
 }

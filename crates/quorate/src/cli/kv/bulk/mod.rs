@@ -4,7 +4,7 @@ mod change;
 pub(in crate::cli) mod export;
 pub(in crate::cli) mod import;
 mod pager;
-mod pairs;
+pub(super) mod pairs;
 pub(in crate::cli) mod revert;
 mod stash;
 mod write;

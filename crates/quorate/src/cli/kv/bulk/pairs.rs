@@ -4,17 +4,17 @@ use std::cmp::Ordering;
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use quorate_client::message::KeyValue;
+use quorate_client::message::{KeyValue, RangeResponse};
 use quorate_client::{Client, Error};
 
 use super::change::Change;
 use super::pager::{PageRequest, Pager};
 
 /// The keys of a prefix at one revision, in key order. Only one page is in memory.
-pub(super) struct Pairs<'a> {
+pub(in crate::cli::kv) struct Pairs<'a> {
     client: &'a Client,
     /// The revision. If it is 0, the first page sets it to the current one.
-    pub(super) revision: i64,
+    pub(in crate::cli::kv) revision: i64,
     /// The requests for further pages. It is `None` if all pairs were loaded in advance.
     pager: Option<Pager>,
     /// The pairs that have been read, but not yet returned.
@@ -22,8 +22,14 @@ pub(super) struct Pairs<'a> {
 }
 
 impl<'a> Pairs<'a> {
-    pub(super) fn of_prefix(client: &'a Client, prefix: &[u8], revision: i64) -> Self {
+    pub(in crate::cli::kv) fn of_prefix(client: &'a Client, prefix: &[u8], revision: i64) -> Self {
         Self { client, revision, pager: Some(Pager::new(prefix)), page: VecDeque::new() }
+    }
+
+    /// Returns the pairs of a complete response.
+    pub(in crate::cli::kv) fn of_response(client: &'a Client, response: RangeResponse) -> Self {
+        let revision = response.header.unwrap_or_default().revision;
+        Self { revision, ..Self::loaded(client, response.kvs) }
     }
 
     /// Returns pairs that have already been read.
@@ -43,7 +49,7 @@ impl<'a> Pairs<'a> {
         Ok(())
     }
 
-    pub(super) async fn next(&mut self) -> Result<Option<KeyValue>, Error> {
+    pub(in crate::cli::kv) async fn next(&mut self) -> Result<Option<KeyValue>, Error> {
         self.peek().await?;
         Ok(self.page.pop_front())
     }

@@ -13,10 +13,11 @@ use quorate_client::{
     RangeOptions, Relation, Txn,
 };
 
-use super::change::{Change, exceeds_limit};
+use super::change::Change;
 use super::{keys, progress};
 use crate::cli::failure::Failure;
 use crate::cli::output::{Style, cell};
+use crate::cli::size_limit::exceeds_limit;
 use crate::output::note;
 
 /// The number of keys in a batch. With its nested transactions, it fits the default limits of etcd.
@@ -91,7 +92,7 @@ impl Write {
     }
 
     /// Returns whether the key, as it was `found`, already has the result of this write.
-    fn is_needless(&self, found: Option<&KeyValue>) -> bool {
+    pub(super) fn is_needless(&self, found: Option<&KeyValue>) -> bool {
         match &self.change {
             // A key with the right value would still vanish with another lease.
             Change::Put { value, lease, .. } => {
@@ -106,47 +107,64 @@ impl Write {
 #[derive(Default)]
 pub(super) struct Skipped {
     /// The keys that were not in the expected state, or whose lease has ended.
-    conflicts: Vec<Bytes>,
+    conflicts: Sample,
     /// The keys that the cluster refused, such as for a missing permission.
-    refusals: Vec<Refusal>,
+    refusals: Sample,
+    /// The cause of the first refusal.
+    cause: Option<Failure>,
 }
 
-/// A key that the cluster refused to write.
-struct Refusal {
-    key: Bytes,
-    cause: Failure,
+/// A number of keys, and the first of them.
+#[derive(Default)]
+struct Sample {
+    count: usize,
+    first: Vec<Bytes>,
+}
+
+impl Sample {
+    fn add(&mut self, key: &Bytes) {
+        self.count += 1;
+        if self.first.len() < LISTED_MAX {
+            self.first.push(key.clone());
+        }
+    }
+
+    fn list(&self, label: &str) {
+        for key in &self.first {
+            note(&format!("{label}  {}", cell(key, Style::Plain)));
+        }
+    }
 }
 
 impl Skipped {
     pub(super) fn count(&self) -> usize {
-        self.conflicts.len() + self.refusals.len()
+        self.conflicts.count + self.refusals.count
+    }
+
+    pub(super) fn has_refusals(&self) -> bool {
+        self.refusals.count > 0
     }
 
     /// Lists the keys on stderr, and fails if there are any. `reason` explains a conflict.
     pub(super) fn check(self, reason: &str) -> Result<(), Failure> {
-        for key in self.conflicts.iter().take(LISTED_MAX) {
-            note(&format!("skipped  {}", cell(key, Style::Plain)));
-        }
-        for refusal in self.refusals.iter().take(LISTED_MAX) {
-            note(&format!("refused  {}", cell(&refusal.key, Style::Plain)));
-        }
-
+        self.conflicts.list("skipped");
+        self.refusals.list("refused");
         if self.count() == 0 {
             return Ok(());
         }
 
-        let conflicts = format!("skipped {}, {reason}", keys(self.conflicts.len()));
-        let Some(Refusal { key, cause }) = self.refusals.first() else {
+        let conflicts = format!("skipped {}, {reason}", keys(self.conflicts.count));
+        let Some((key, cause)) = self.refusals.first.first().zip(self.cause) else {
             return Err(Failure::new(conflicts).with_code(EXIT_CONFLICT));
         };
 
         // A refusal is an error, so it determines the exit status. Conflicts are only mentioned.
-        if !self.conflicts.is_empty() {
+        if self.conflicts.count > 0 {
             note(&format!("Also {conflicts}."));
         }
         Err(Failure::new(format!(
             "the cluster refused {}, first '{}': {cause}. Once that is fixed, repeat the command",
-            keys(self.refusals.len()),
+            keys(self.refusals.count),
             cell(key, Style::Plain)
         )))
     }
@@ -160,12 +178,14 @@ pub(super) struct Writer<'a> {
     /// The number of keys in the next batch, at most.
     keys_max: usize,
     done: usize,
-    total: usize,
+    /// The number of writes, if it is known in advance.
+    total: Option<usize>,
 }
 
 impl<'a> Writer<'a> {
     /// Begins a command with `total` writes.
-    pub(super) fn new(client: &'a Client, total: usize) -> Self {
+    pub(super) fn new(client: &'a Client, total: impl Into<Option<usize>>) -> Self {
+        let total = total.into();
         let skipped = Skipped::default();
         Self { client, bar: progress("wrote"), skipped, keys_max: BATCH_KEYS_MAX, done: 0, total }
     }
@@ -176,7 +196,7 @@ impl<'a> Writer<'a> {
             let (batch, later) = remaining.split_at(batch_length(remaining, self.keys_max));
             match send(self.client, batch).await {
                 Ok(conflicts) => {
-                    self.skipped.conflicts.extend(conflicts);
+                    conflicts.iter().for_each(|key| self.skipped.conflicts.add(key));
                     // A member's limit may have caused a reduction, so the batches regrow slowly.
                     self.keys_max = BATCH_KEYS_MAX.min(self.keys_max + 1);
                 }
@@ -190,13 +210,10 @@ impl<'a> Writer<'a> {
                     continue;
                 }
                 // From here on, the batch has a single key.
-                Err(error) if has_lease_ended(&error) => {
-                    self.skipped.conflicts.push(first.key().clone())
-                }
+                Err(error) if has_lease_ended(&error) => self.skipped.conflicts.add(first.key()),
                 Err(error) => {
-                    self.skipped
-                        .refusals
-                        .push(Refusal { key: first.key().clone(), cause: error.into() });
+                    self.skipped.refusals.add(first.key());
+                    self.skipped.cause.get_or_insert_with(|| error.into());
                 }
             }
 
@@ -215,11 +232,11 @@ impl<'a> Writer<'a> {
 }
 
 /// Returns the failure for an error that ends the command after `done` of `total` keys.
-fn stopped_at(key: &[u8], done: usize, total: usize, error: Error) -> Failure {
+fn stopped_at(key: &[u8], done: usize, total: Option<usize>, error: Error) -> Failure {
+    let progress = total.map_or_else(|| keys(done), |total| format!("{done} of {}", keys(total)));
     Failure::new(format!(
-        "stopped at the key '{}', after {done} of {}: {}. Once that is fixed, repeat the command",
+        "stopped at the key '{}', after {progress}: {}. Once that is fixed, repeat the command",
         cell(key, Style::Plain),
-        keys(total),
         Failure::from(error)
     ))
 }

@@ -12,7 +12,7 @@ use quorate_client::{Condition, PutOptions, QueueTxn, TxnFailure};
 use self::steps::Steps;
 use crate::cli::argument;
 use crate::cli::failure::Failure;
-use crate::cli::input::{self, REQUEST_BYTES_MAX};
+use crate::cli::input;
 use crate::cli::session::Session;
 use crate::cli::txn_error::Reporter;
 
@@ -173,8 +173,8 @@ fn or_from_input(
         return Ok(txn);
     }
 
-    let text = input::all("the transaction", REQUEST_BYTES_MAX)?;
-    let txn = syntax::parse(&text, session.is_etcdctl)?;
+    let text = input::text("the transaction")?;
+    let txn = syntax::parse(text.as_bytes(), session.is_etcdctl)?;
     if txn == empty {
         return Err(Failure::new("the transaction is empty; see 'quorate txn --help'"));
     }

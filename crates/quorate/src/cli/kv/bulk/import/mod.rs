@@ -1,9 +1,11 @@
-//! `import`: writes the keys of a file from `export`.
+//! `import`: writes the keys of a JSON file.
 //!
 //! **Invariant:** the whole file is checked before the first write, so an invalid one changes
 //! nothing. The file may be larger than the memory.
 
 mod file;
+mod preview;
+mod prune;
 mod source;
 
 use std::ffi::OsString;
@@ -13,7 +15,10 @@ use clap::Args;
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 
-use self::source::Source;
+use self::file::{Format, Layout};
+use self::preview::Preview;
+use self::prune::{Prune, Pruned};
+use self::source::{KeySet, Source};
 use super::keys;
 use super::write::{Write, Writer};
 use crate::cli::argument;
@@ -21,24 +26,36 @@ use crate::cli::failure::Failure;
 use crate::cli::output::Outcome;
 use crate::cli::session::Session;
 
-const EXAMPLES: &str = "\
-Examples:
-  quorate import app.json
-  quorate import app.json --overwrite
+const EXAMPLES: &str = r#"Examples:
+  quorate import app.json --prefix app/       a file such as {"colour": "blue", "port": 80}
+  quorate import users.jsonl --lines          a line such as {"key": "ada", "value": {"age": 36}}
   quorate export --prefix app/ | quorate import - --endpoints other:2379
+  yq -o json app.yaml | quorate import - --prefix app/
+  jq -s add settings/*.json | quorate import - --prefix app/ --overwrite --prune app/ --dry-run
+                                              list what would make app/ equal to these files
+
+In an object and with --lines, a string is stored without its quotes, and any other value as its
+JSON text. A string that contains valid JSON, such as "80", keeps its quotes. In the array that
+`export` writes, a string is always the exact value.
 
 The whole file is checked first. The keys are then written in batches, so an import is not atomic.
 Only the members know their --max-request-bytes, so a larger value fails during the import.
 A key that already has its value and no lease is not written again, so you may repeat an import.
 The file may have any size. A pipe is copied to a private file in TMPDIR.
 
-Exit status: 0 on success, 3 if keys with other values were skipped, and 1 after an error.";
+--prune refuses a file that has no key below its prefix. It deletes after all writes, and spares
+each key that has a lease, or has changed since the command began.
+
+Exit status: 0 on success, 3 if keys with other values were skipped, and 1 after an error."#;
+
+const CONFLICT: &str =
+    "with another value or an expiry in the store; to replace it, add --overwrite";
 
 /// The number of keys, and the size, after which the reader passes its writes on.
 const PART_KEYS_MAX: usize = 10_000;
 const PART_BYTES_MAX: usize = 4 << 20;
 
-/// Write the keys in a file of `export`
+/// Write the keys of a JSON object, of JSON Lines, or of an export
 #[derive(Args, Debug)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Import {
@@ -52,49 +69,125 @@ pub(crate) struct Import {
     /// Replace the keys that exist with other values or with a lease
     #[arg(long)]
     overwrite: bool,
+
+    /// Read JSON Lines: on each line, an object with a key and a value
+    #[arg(long)]
+    lines: bool,
+
+    /// Delete the keys below this prefix that the file lacks, such as app/
+    #[arg(long, value_name = "PREFIX/")]
+    prune: Option<OsString>,
+
+    /// List all changes, but write nothing
+    #[arg(long)]
+    dry_run: bool,
 }
 
 impl Import {
     pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
+        let prune = match self.prune.clone() {
+            Some(prefix) => Some(Prune::begin(&session.client, prefix).await?),
+            None => None,
+        };
+        let (source, file_keys) = self.check(prune.as_ref())?;
+
+        if self.dry_run {
+            let mut preview = Preview::new(session);
+            self.read(source, async |part| preview.add_writes(part).await).await?;
+            if let Some(prune) = &prune {
+                preview.add_surplus(prune, &file_keys).await?;
+            }
+            return preview.finish();
+        }
+
+        let mut writer = Writer::new(&session.client, file_keys.count());
+        let pairs = self.read(source, async |part| writer.apply(part).await).await?;
+        let skipped = writer.finish();
+
+        // After a refusal, an old key may be the only one with the setting that was to replace it.
+        let pruned = match prune {
+            Some(prune) if !skipped.has_refusals() => {
+                Some(prune.run(&session.client, &file_keys).await?)
+            }
+            Some(_) | None => None,
+        };
+
+        session.print(&outcome(pairs - skipped.count(), skipped.count(), pruned))?;
+        skipped.check(CONFLICT)
+    }
+
+    /// Returns the name of the input for an error.
+    fn name(&self) -> String {
         let is_piped = self.file.as_os_str() == "-";
-        let name = if is_piped { "standard input".into() } else { self.file.to_string_lossy() };
-        let prefix = argument::bytes(self.prefix.unwrap_or_default());
-        let source = Source::check(&self.file, prefix).map_err(|cause| {
+        if is_piped { "standard input".to_owned() } else { self.file.display().to_string() }
+    }
+
+    /// Reads the whole input, and fails unless it can be imported.
+    fn check(&self, prune: Option<&Prune>) -> Result<(Source, KeySet), Failure> {
+        let layout = Layout {
+            format: if self.lines { Format::Lines } else { Format::Document },
+            prefix: argument::bytes(self.prefix.clone().unwrap_or_default()),
+        };
+
+        // This stays only if no key lies below the prefix.
+        let mut unmatched = prune;
+        let inspect = |key: &[u8]| {
+            unmatched.take_if(|prune| key.starts_with(&prune.prefix));
+        };
+
+        let name = self.name();
+        let checked = Source::check(&self.file, layout, inspect).map_err(|cause| {
             Failure::new(format!(
-                "{name}: {cause}; nothing was imported. See 'quorate export --help'"
+                "{name}: {cause}; nothing was imported. 'quorate import --help' shows the formats"
             ))
         })?;
+        unmatched.map_or(Ok(checked), |prune| Err(prune.refusal(&name)))
+    }
 
+    /// Passes the writes of the source to `visit` in parts, and returns their number.
+    async fn read(
+        &self,
+        source: Source,
+        mut visit: impl AsyncFnMut(&[Write]) -> Result<(), Failure>,
+    ) -> Result<usize, Failure> {
         // Revision 0 requires that the key is missing.
         let expected = if self.overwrite { None } else { Some(0) };
-        let mut writer = Writer::new(&session.client, source.pairs);
 
-        // The next part is parsed while the cluster writes this one.
+        // The next part is parsed while the cluster handles this one.
         let (sender, mut parts) = mpsc::channel(1);
         let reader = spawn_blocking(move || send_parts(source, expected, &sender));
         let mut pairs = 0;
         while let Some(part) = parts.recv().await {
-            writer.apply(&part).await?;
+            visit(&part).await?;
             pairs += part.len();
         }
 
-        let skipped = writer.finish();
         reader.await.map_err(Failure::new)?.map_err(|cause| {
             Failure::new(format!(
-                "{name} has changed or failed during the import, after {}: {cause}; repeat the \
-                 command",
+                "{} has changed or failed during the import, after {}: {cause}; repeat the command",
+                self.name(),
                 keys(pairs)
             ))
         })?;
+        Ok(pairs)
+    }
+}
 
-        let imported = pairs - skipped.count();
-        let outcome = Outcome::new(None, [format!("Imported {}", keys(imported))])
-            .field("imported", imported)
-            .field("skipped", skipped.count());
-        session.print(&outcome)?;
+fn outcome(imported: usize, skipped: usize, pruned: Option<Pruned>) -> Outcome {
+    let mut lines = vec![format!("Imported {}", keys(imported))];
+    if let Some(Pruned { deleted, spared }) = pruned {
+        lines.push(format!("Deleted {}", keys(deleted)));
+        if spared > 0 {
+            lines.push(format!("Spared {} with a lease or a recent change", keys(spared)));
+        }
+    }
 
-        skipped
-            .check("with another value or an expiry in the store; to replace it, add --overwrite")
+    let outcome = Outcome::new(None, lines).field("imported", imported).field("skipped", skipped);
+    match pruned {
+        Some(Pruned { deleted, spared }) => {
+            outcome.field("deleted", deleted).field("spared", spared)
+        }
+        None => outcome,
     }
 }
 

@@ -4,51 +4,74 @@ use std::fs::File;
 use std::io::{self, Read, Seek, Write};
 use std::path::Path;
 
-use bytes::Bytes;
 use sha2::{Digest, Sha256};
 
-use super::file;
+use super::file::{self, Layout};
 use crate::cli::input;
 use crate::cli::kv::bulk::change::Change;
+use crate::cli::kv::bulk::progress;
 use crate::cli::output::{Style, cell};
 
 /// An input in which every pair is valid, and no key appears twice.
 pub(super) struct Source {
     /// The input itself, or its private copy if it can be read only once.
     file: File,
-    prefix: Bytes,
-    pub(super) pairs: usize,
+    layout: Layout,
+}
+
+/// The keys of an input. A key may be long, so only its fingerprint is kept.
+pub(super) struct KeySet {
+    sorted: Vec<Fingerprint>,
+}
+
+impl KeySet {
+    pub(super) fn count(&self) -> usize {
+        self.sorted.len()
+    }
+
+    pub(super) fn contains(&self, key: &[u8]) -> bool {
+        self.sorted.binary_search(&fingerprint(key)).is_ok()
+    }
 }
 
 impl Source {
-    /// Checks a file, or standard input for `-`. An error describes its first problem.
-    pub(super) fn check(path: &Path, prefix: Bytes) -> Result<Self, String> {
-        // A key may be long, so only its fingerprint is kept.
+    /// Checks a file, or standard input for `-`, and shows each key to `inspect`. An error
+    /// describes its first problem.
+    pub(super) fn check(
+        path: &Path,
+        layout: Layout,
+        mut inspect: impl FnMut(&[u8]),
+    ) -> Result<(Self, KeySet), String> {
+        let bar = progress("checked");
         let mut fingerprints = Vec::new();
         let record = |change: Change| {
+            inspect(change.key());
             fingerprints.push(fingerprint(change.key()));
+            bar.inc(1);
             Ok(())
         };
 
         let file = if path == Path::new("-") {
             input::ask_for("the JSON");
-            read_and_copy(io::stdin().lock(), &prefix, record)?
+            read_and_copy(io::stdin(), &layout, record)?
         } else {
             let file = File::open(path).map_err(|error| format!("{error}; check the path"))?;
             if file.metadata().is_ok_and(|metadata| metadata.is_file()) {
-                file::read(&file, &prefix, record)?;
+                file::read(&file, &layout, record)?;
                 file
             } else {
-                read_and_copy(file, &prefix, record)?
+                read_and_copy(file, &layout, record)?
             }
         };
 
-        let mut source = Self { file, prefix, pairs: fingerprints.len() };
+        bar.finish_and_clear();
+
+        let mut source = Self { file, layout };
         fingerprints.sort_unstable();
         if let Some(equal) = fingerprints.windows(2).find(|adjacent| adjacent[0] == adjacent[1]) {
             source.refuse_duplicate(equal[0])?;
         }
-        Ok(source)
+        Ok((source, KeySet { sorted: fingerprints }))
     }
 
     /// Passes the put of each pair to `visit`, until that fails.
@@ -57,7 +80,7 @@ impl Source {
         visit: impl FnMut(Change) -> Result<(), String>,
     ) -> Result<(), String> {
         self.file.rewind().map_err(|error| error.to_string())?;
-        file::read(&self.file, &self.prefix, visit)
+        file::read(&self.file, &self.layout, visit)
     }
 
     /// Fails at the second key with this fingerprint, so that the error has its name and its line.
@@ -83,12 +106,12 @@ fn fingerprint(key: &[u8]) -> Fingerprint {
 /// Reads an input like [`file::read`], and returns a copy of it. The copy has no name, so no other
 /// user can open it, and it ends with this process.
 fn read_and_copy(
-    input: impl Read,
-    prefix: &[u8],
+    input: impl Read + Send,
+    layout: &Layout,
     visit: impl FnMut(Change) -> Result<(), String>,
 ) -> Result<File, String> {
     let copy = tempfile::tempfile().map_err(|error| no_copy(&error).to_string())?;
-    file::read(Tee { input, copy: &copy }, prefix, visit)?;
+    file::read(Tee { input, copy: &copy }, layout, visit)?;
     Ok(copy)
 }
 
