@@ -32,6 +32,8 @@ pub mod log_texts {
 
 /// The tables of metrics, and their page.
 pub mod metrics {
+    #[cfg(feature = "prometheus")]
+    pub use crate::handle::series::{add_peers, add_raft};
     pub use crate::metrics::*;
 }
 

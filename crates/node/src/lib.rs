@@ -41,7 +41,6 @@ mod platform;
 mod settings;
 mod start;
 mod status;
-mod status_format;
 mod storage;
 #[cfg(feature = "testing")]
 pub mod testing;

@@ -5,6 +5,8 @@ pub(crate) mod client;
 #[cfg(feature = "testing")]
 pub(crate) mod failover;
 mod proposal;
+#[cfg(feature = "prometheus")]
+pub(crate) mod series;
 pub(crate) mod typed;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -274,7 +274,7 @@ impl<M: StateMachine> Node<M> {
     #[cfg(feature = "prometheus")]
     #[must_use]
     pub fn metrics_text(&self) -> String {
-        crate::metrics::series::render(&self.raw)
+        super::series::render(&self.raw)
     }
 
     /// Returns the other members to which this member currently has no connection.

@@ -8,8 +8,6 @@
 mod kinds;
 #[cfg(feature = "prometheus")]
 pub mod page;
-#[cfg(feature = "prometheus")]
-pub mod series;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -8,6 +8,7 @@ mod migration;
 mod mistakes;
 mod node;
 mod on_disk;
+mod status;
 mod typed;
 mod upgrade;
 

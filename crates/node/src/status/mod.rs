@@ -1,5 +1,7 @@
 //! The status of a node: a summary that any thread can read, and a detailed view from the driver.
 
+mod format;
+
 use std::cmp::Reverse;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::time::Duration;
@@ -14,7 +16,6 @@ use quorate_replica::{RawStateMachine, Replica, Upgrade, Version};
 use serde::Serialize;
 
 use crate::ids::member_number;
-use crate::status_format;
 use crate::storage::Storage;
 
 /// A summary of a node's state. The fields may be from slightly different moments. Before the
@@ -43,12 +44,12 @@ use crate::storage::Storage;
 #[non_exhaustive]
 pub struct NodeStatus {
     /// The role in the current term.
-    #[serde(serialize_with = "status_format::role")]
+    #[serde(serialize_with = "format::role")]
     pub role: RoleName,
     /// The current term (§5.1), which increases with each election.
     pub term: u64,
     /// The leader of the current term, if known. It may be this member.
-    #[serde(serialize_with = "status_format::member_id")]
+    #[serde(serialize_with = "format::member_id")]
     pub leader: Option<u64>,
     /// The highest index known to be committed.
     pub commit_index: u64,
@@ -59,7 +60,7 @@ pub struct NodeStatus {
     /// The index of the last log entry.
     pub last_index: u64,
     /// The kind of this member in the current membership: voter, learner or non-member.
-    #[serde(serialize_with = "status_format::member_kind")]
+    #[serde(serialize_with = "format::member_kind")]
     pub member_kind: MemberKind,
     /// True if this member is meant to vote, but the vote of its present data directory does not
     /// count yet. Until then, it does not help the cluster to survive a failure.
@@ -75,7 +76,7 @@ pub struct NodeStatus {
     #[serde(skip)]
     pub has_replaced_files: bool,
     /// The cluster version as of the applied index.
-    #[serde(serialize_with = "status_format::version")]
+    #[serde(serialize_with = "format::version")]
     pub cluster_version: Version,
 }
 

@@ -4,9 +4,9 @@
 use quorate_raft::{MemberKind, RoleName};
 use quorate_replica::RawStateMachine;
 
-use super::PeerMetrics;
-use super::page::{Page, counter, gauge};
-use crate::handle::RawNode;
+use super::RawNode;
+use crate::metrics::PeerMetrics;
+use crate::metrics::page::{Page, counter, gauge};
 use crate::status::NodeStatus;
 
 /// Renders the page of an embedded member.
