@@ -93,7 +93,7 @@ const CLI: Layers = Layers {
         &["backup", "diagnosis"],
         &["options", "survey"],
         &["credentials", "session"],
-        &["environment", "input", "moment", "output", "signals"],
+        &["environment", "input", "moment", "output", "signals", "size_limit"],
         &["argument", "failure", "txn_error"],
     ],
 };

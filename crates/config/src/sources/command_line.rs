@@ -40,7 +40,15 @@ impl Invocation {
         }
 
         let program = arguments.first().cloned().unwrap_or_default();
-        let line = CommandLine::read(arguments.get(1..).unwrap_or_default());
+        let flags = arguments.get(1..).unwrap_or_default();
+
+        // etcd takes `-v` for a flag of its logging, but a person who types it wants the version.
+        let is_etcd = Path::new(&program).ends_with("etcd");
+        if !is_etcd && flags == ["-v"] {
+            return Ok(Self::Other(arguments));
+        }
+
+        let line = CommandLine::read(flags);
 
         let starts_member = match &line.subcommand {
             Some(name) if name == "gateway" || name == "grpc-proxy" => {
@@ -49,7 +57,7 @@ impl Invocation {
             }
             Some(name) => name == "serve",
             // Under the name `etcd`, the program starts a member even without flags, as etcd does.
-            None => line.has_member_flag || Path::new(&program).ends_with("etcd"),
+            None => line.has_member_flag || is_etcd,
         };
         if !starts_member {
             return Ok(Self::Other(arguments));

@@ -105,6 +105,7 @@ const SYNONYMS: [&str; 8] = [
 /// The options that have another name here. The first row that matches is used.
 #[rustfmt::skip]
 const OPTIONS: &[Habit] = &[
+    habit(PROGRAM, "-v", "use 'quorate --version'"),
     habit(&["put", "increment"], "--ex --expire --expires --expiry",
           "use --ttl, as in --ttl 30s"),
     habit(&["get", "del", "watch", "revert"], "-r -R --recursive --recurse",

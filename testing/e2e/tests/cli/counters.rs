@@ -45,6 +45,7 @@ fn keep_ttl_keeps_the_lease_and_needs_the_key() {
 async fn a_restart_does_not_extend_the_ttl_of_a_put() {
     let mut shell = Shell::start();
     shell.succeeds("put code 7 --ttl 1h");
+    let put_at = std::time::Instant::now();
     let lease = shell.json("get code")["kvs"][0]["lease"].as_i64().unwrap();
 
     let line = format!("lease ttl {lease:x}");
@@ -56,6 +57,11 @@ async fn a_restart_does_not_extend_the_ttl_of_a_put() {
     member.start();
     member.wait_until_ready();
 
-    // One second allows for rounding.
-    assert!((1..=3598).contains(&remaining(&shell)));
+    // A new leader reports the whole TTL until it has compared the clocks. After an extension, this
+    // sum would stay higher for ever.
+    let is_on_time = || {
+        let elapsed = i64::try_from(put_at.elapsed().as_secs()).unwrap();
+        (1..=3600 - elapsed).contains(&remaining(&shell))
+    };
+    wait_for("the lease has its deadline again", async || is_on_time().then_some(())).await;
 }

@@ -83,6 +83,8 @@ impl Watch {
             return Err(Failure::new("the key is empty; use --prefix to watch all keys"));
         }
 
+        self.warn_of_mistakes(session);
+
         let key = argument::bytes(self.key.clone());
         let end = kv::range_end(self.end.clone());
         let start_revision = if self.initial {
@@ -104,6 +106,21 @@ impl Watch {
             let changes = watch.next().await?;
             let fix = format!("resume with --rev {}", changes.revision);
             self.report(session, changes, &fix).await?;
+        }
+    }
+
+    /// Warns of arguments with which the watch would silently wait for the wrong keys.
+    fn warn_of_mistakes(&self, session: &Session) {
+        if argument::is_pattern(&self.key) {
+            session.warn(argument::PREFIX_ADVICE);
+        }
+
+        let is_one_word = |script: &OsString| !script.as_bytes().contains(&b' ');
+        if self.end.is_some() && self.exec.as_ref().is_some_and(is_one_word) {
+            session.warn(
+                "the second key is the end of a range; if it belongs to the command, quote both: \
+                 --exec 'echo hi'",
+            );
         }
     }
 

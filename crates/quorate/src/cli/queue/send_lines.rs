@@ -192,8 +192,8 @@ impl Sender<'_> {
         }
 
         Failure::new(format!(
-            "{}. Sent {} before line {first}. Either all lines from {first} to {last_line} were sent \
-             too, or none of them",
+            "{}. Sent {} before line {first}. Either all lines from {first} to {last_line} were \
+             sent too, or none of them",
             Failure::from(error),
             quantity::messages(self.sent),
             first = self.next_line,

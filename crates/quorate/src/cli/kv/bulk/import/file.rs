@@ -1,7 +1,7 @@
 //! The formats that `import` reads. Only one pair is in memory at a time.
 //!
-//! In an object and in JSON Lines, a value follows [the rule of REST](json::stored), which keeps the
-//! string `"7"` apart from the number. In the array of `export`, a string is the exact value.
+//! In an object and in JSON Lines, a value follows [the rule of REST](json::stored), which keeps
+//! the string `"7"` apart from the number. In the array of `export`, a string is the exact value.
 
 use std::cell::Cell;
 use std::fmt;
