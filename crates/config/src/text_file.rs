@@ -14,7 +14,9 @@ const BYTES_MAX: u64 = 16 << 20;
 /// Returns the text of `input` without its byte order mark. If that mark is the one of UTF-16, the
 /// text is converted to UTF-8. Any other bytes stay as they are, even if they are not UTF-8.
 pub fn decode<R: Read>(input: R) -> impl Read + use<R> {
-    DecodeReaderBytesBuilder::new().utf8_passthru(true).strip_bom(true).build(input)
+    // The decoder reads on after the end of a short input, and a terminal would then wait again.
+    let fused = input.chain(io::empty());
+    DecodeReaderBytesBuilder::new().utf8_passthru(true).strip_bom(true).build(fused)
 }
 
 /// Converts [decoded](decode) text to a string whose lines end with line feeds.

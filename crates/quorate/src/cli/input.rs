@@ -54,18 +54,31 @@ pub(super) struct Lines<'a> {
     reader: BufReader<Box<dyn Read + Send + 'a>>,
     bytes_max: usize,
     number: u64,
+    is_terminated: bool,
 }
 
 impl<'a> Lines<'a> {
     /// Returns the lines of `input`, each of which may have `bytes_max` bytes.
     pub(super) fn new(input: impl Read + Send + 'a, bytes_max: usize) -> Self {
         let text: Box<dyn Read + Send + 'a> = Box::new(text_file::decode(input));
-        Self { reader: BufReader::with_capacity(BUFFER_BYTES, text), bytes_max, number: 0 }
+        let reader = BufReader::with_capacity(BUFFER_BYTES, text);
+        Self { reader, bytes_max, number: 0, is_terminated: true }
     }
 
     /// Returns the number of the line that was last requested. The first line has the number 1.
     pub(super) fn number(&self) -> u64 {
         self.number
+    }
+
+    /// Returns whether the last line had its line feed.
+    pub(super) fn is_terminated(&self) -> bool {
+        self.is_terminated
+    }
+
+    /// Skips a line of any length. Returns false at the end of the input.
+    pub(super) fn skip_line(&mut self) -> io::Result<bool> {
+        self.number += 1;
+        Ok(self.reader.skip_until(b'\n')? > 0)
     }
 
     /// Returns whether the next line has already arrived, so that reading it cannot block.
@@ -83,7 +96,7 @@ impl<'a> Lines<'a> {
             return Ok(None);
         }
 
-        line.pop_if(|byte| *byte == b'\n');
+        self.is_terminated = line.pop_if(|byte| *byte == b'\n').is_some();
         line.pop_if(|byte| *byte == b'\r');
         check_length(line.len(), self.bytes_max)?;
         Ok(Some(line))

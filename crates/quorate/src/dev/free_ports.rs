@@ -1,12 +1,16 @@
 //! The ports of `quorate dev --free-ports`.
 
-use std::io;
 use std::net::{Ipv4Addr, TcpListener};
+use std::path::Path;
+use std::{fs, io};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result};
 
 /// The number of client ports to try for one member. The peer port above each may be in use.
 const ATTEMPTS_MAX: usize = 100;
+
+/// The file in the data directory that lists the last client ports, separated by commas.
+const FILE: &str = "free-ports";
 
 /// Ports that no other listener can have until this value is dropped.
 pub(super) struct FreePorts {
@@ -20,10 +24,19 @@ struct Pair {
 }
 
 impl FreePorts {
-    /// Lets the system choose the ports of this many members.
-    pub(super) fn reserve(members: u16) -> Result<Self> {
-        let pairs: Result<_> = (0..members).map(|_| Pair::reserve()).collect();
-        Ok(Self { pairs: pairs.context("cannot find free ports; name some with --client-ports")? })
+    /// Reserves the ports of this many members. Each keeps those of the last run if they are free,
+    /// so that running clients find it again.
+    pub(super) fn reserve(members: u16, data_dir: &Path) -> Result<Self> {
+        let saved = fs::read_to_string(data_dir.join(FILE)).unwrap_or_default();
+        let mut last_ports = saved.trim().split(',').map(str::parse::<u16>);
+
+        let mut pairs = Vec::new();
+        for _ in 0..members {
+            let last = last_ports.next().and_then(|port| Pair::at(port.ok()?).ok());
+            let pair = last.map_or_else(Pair::anywhere, Ok);
+            pairs.push(pair.context("cannot find free ports; name some with --client-ports")?);
+        }
+        Ok(Self { pairs })
     }
 
     /// Returns the client port of each member.
@@ -32,19 +45,25 @@ impl FreePorts {
     }
 }
 
-impl Pair {
-    fn reserve() -> Result<Self> {
-        for _ in 0..ATTEMPTS_MAX {
-            let client = listen(0)?;
-            let client_port = client.local_addr()?.port();
+/// Saves the client ports for the next run.
+pub(super) fn save(client_ports: &[u16], data_dir: &Path) -> Result<()> {
+    let texts = Vec::from_iter(client_ports.iter().map(u16::to_string));
+    let path = data_dir.join(FILE);
+    fs::write(&path, texts.join(",")).with_context(|| format!("cannot write {}", path.display()))
+}
 
-            if let Some(peer_port) = client_port.checked_add(1)
-                && let Ok(peer) = listen(peer_port)
-            {
-                return Ok(Self { client_port, _listeners: [client, peer] });
-            }
-        }
-        bail!("the port above each of {ATTEMPTS_MAX} free ones is in use")
+impl Pair {
+    /// Reserves this client port, or one that the system chooses for 0, and the port above it.
+    fn at(port: u16) -> io::Result<Self> {
+        let client = listen(port)?;
+        let client_port = client.local_addr()?.port();
+
+        let peer = listen(client_port.checked_add(1).ok_or(io::ErrorKind::AddrNotAvailable)?)?;
+        Ok(Self { client_port, _listeners: [client, peer] })
+    }
+
+    fn anywhere() -> io::Result<Self> {
+        (1..ATTEMPTS_MAX).find_map(|_| Self::at(0).ok()).map_or_else(|| Self::at(0), Ok)
     }
 }
 

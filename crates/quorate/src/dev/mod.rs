@@ -97,8 +97,8 @@ pub(crate) struct Dev {
     #[arg(value_parser = clap::value_parser!(u16).range(1..))]
     client_ports: Vec<u16>,
 
-    /// Choose free ports instead of the default ones; the line 'export QUORATE_ENDPOINTS=…' names
-    /// them once the cluster is ready
+    /// Choose free ports, if possible those of the last run with this data; the line
+    /// 'export QUORATE_ENDPOINTS=…' names them once the cluster is ready
     #[arg(long, conflicts_with = "client_ports")]
     free_ports: bool,
 
@@ -276,7 +276,8 @@ impl Dev {
         // A signal during the start takes effect once all members can be stopped in order.
         let signals = ShutdownSignals::catch()?;
 
-        let free_ports = self.free_ports.then(|| FreePorts::reserve(self.members)).transpose()?;
+        let reserve = || FreePorts::reserve(self.members, &self.data_dir);
+        let free_ports = self.free_ports.then(reserve).transpose()?;
         if let Some(free_ports) = &free_ports {
             self.client_ports = free_ports.client_ports();
         }
@@ -304,6 +305,9 @@ impl Dev {
         drop(free_ports);
         let servers = self.start(&host, &members, &founders).await?;
 
+        if self.free_ports {
+            free_ports::save(&self.client_ports, &self.data_dir)?;
+        }
         let _lock = controls::store_url(&self.data_dir, &controls.url)?;
         output::print(self.banner(&members, &servers))?;
 

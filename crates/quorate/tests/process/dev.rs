@@ -68,6 +68,24 @@ fn three_ports() -> Vec<u16> {
 }
 
 #[test]
+fn free_ports_are_those_of_the_last_run_unless_one_is_in_use() {
+    let directory = tempfile::tempdir().unwrap();
+    let [kept, taken] = [(); 2].map(|()| ports::free_pair());
+    let _occupant = std::net::TcpListener::bind(("127.0.0.1", taken + 1)).unwrap();
+    let file = directory.path().join("free-ports");
+    std::fs::write(&file, format!("{kept},{taken}")).unwrap();
+
+    let mut command = quorate(&["dev", "--members", "2", "--free-ports", "--data-dir"]);
+    let process = Process::spawn(command.arg(directory.path()));
+    let line = process.stdout.wait_for("export QUORATE_ENDPOINTS=");
+
+    let saved = std::fs::read_to_string(file).unwrap();
+    let (first, second) = saved.split_once(',').unwrap();
+    assert!(first == kept.to_string() && second != taken.to_string(), "{saved}");
+    assert!(line.trim_end().ends_with(&format!("=127.0.0.1:{first},127.0.0.1:{second}")), "{line}");
+}
+
+#[test]
 fn keys_are_replicated_and_survive_a_restart() {
     let directory = tempfile::tempdir().unwrap();
     let ports = three_ports();

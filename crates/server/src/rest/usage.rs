@@ -46,6 +46,11 @@ impl Example {
         Self { verb: verb.to_owned(), path: path.to_owned(), command }
     }
 
+    /// Returns true if the request removes data. One `GET` does, because it takes a message.
+    fn removes(&self) -> bool {
+        self.verb == "DELETE" || self.path == "/message/{topic}"
+    }
+
     /// Returns true if `path` concerns the same things, as `/topics` and `/topic/{topic}` do.
     fn is_related_to(&self, path: &str) -> bool {
         subject(&self.path).eq_ignore_ascii_case(subject(path))
@@ -62,7 +67,9 @@ pub(crate) fn wrong_verb(verb: &Method, path: &str) -> ApiError {
     let is_meant = |example: &Example| {
         example.path == path || (example.verb == verb.as_str() && example.is_related_to(&path))
     };
-    let Some(commands) = commands(verb, is_meant) else { return ApiError::method_not_allowed() };
+    let meant = commands(verb, is_meant);
+    let related = meant.or_else(|| commands(verb, |example| example.is_related_to(&path)));
+    let Some(commands) = related else { return ApiError::method_not_allowed() };
 
     let error = format!("method not allowed; see the Allow header, or try: {commands}");
     ApiError::new(StatusCode::METHOD_NOT_ALLOWED, error)
@@ -81,7 +88,7 @@ pub(crate) fn wrong_path(verb: &Method, path: &str) -> ApiError {
 /// Joins the chosen commands for a request with `verb`. Returns `None` if there is none.
 fn commands(verb: &Method, is_chosen: impl Fn(&Example) -> bool) -> Option<String> {
     // A person who wanted to read or write must not be led to delete.
-    let is_safe = |example: &Example| example.verb != "DELETE" || verb == Method::DELETE;
+    let is_safe = |example: &Example| !example.removes() || verb == Method::DELETE;
 
     let chosen = EXAMPLES.iter().filter(|example| is_safe(example) && is_chosen(example));
     let commands: Vec<_> = chosen.map(|example| example.command.as_str()).collect();

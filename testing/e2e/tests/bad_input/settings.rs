@@ -248,8 +248,8 @@ fn configuration_files() {
     settings.is_rejected(&[&path, "cannot be read", "No such file"]);
     fs::write(&file, "election-timeout = 500").unwrap();
     settings.is_rejected(&[&path, "is not a cluster file"]);
-    fs::write(&file, [0xff, 0xfe]).unwrap();
-    settings.is_rejected(&[&path, "cannot be read"]);
+    fs::write(&file, b"# caf\xe9").unwrap();
+    settings.is_rejected(&[&path, "cannot be read", "line 1 is not UTF-8"]);
 }
 
 #[test]

@@ -198,6 +198,10 @@ fn a_dry_run_lists_what_a_prune_then_does() {
     assert_eq!(serde_json::from_str::<Value>(&skipping).unwrap()["changes"][0]["action"], "skip");
     assert_eq!(shell.keys(), old);
 
+    // The skipped key may be the successor of one that the file lacks.
+    assert_eq!(shell.feed(import, r#"{"changed": 2}"#).code, Some(3));
+    assert_eq!(shell.keys(), old);
+
     shell.succeeds("put app/leased 1 --ttl 1h");
     let listed = "overwrite  app/changed\ncreate     app/new\ndelete     app/gone\n\
                   spare      app/leased\nWould create 1 key, overwrite 1 key, delete 1 key, \
@@ -250,13 +254,36 @@ fn lines_keep_their_order_within_the_limits_of_a_member() {
 fn a_failed_send_says_from_which_line_to_continue() {
     let shell = Shell::start();
 
-    let outcome = shell.feed("send t --lines", format!("a\n\nb\n{}\nc\n", "x".repeat(1_000_001)));
-    let advice = "Sent 2 messages; to send the rest, pass the input through 'tail -n +4'";
-    assert!(outcome.stderr.contains("cannot read line 4") && outcome.stderr.contains(advice));
-    assert_eq!((outcome.code, shell.take_texts()), (Some(1), vec!["a".into(), "b".into()]));
+    let input = format!("a\n\nb\n{}\nc\n", "x".repeat(2_000_000));
+    let outcome = shell.feed("send t --lines", &input);
+    let advice = "Sent 2 messages; to send the rest, repeat the command with --from-line 4; \
+                  to leave that line out, use --from-line 5";
+    assert!(outcome.code == Some(1) && outcome.stderr.contains(advice), "{outcome:?}");
+
+    shell.accepts("send t --lines --from-line 5", input);
+    assert_eq!(shell.take_texts(), ["a", "b", "c"]);
 
     let outcome = shell.feed("send missing --lines", "a\n");
     assert!(outcome.stderr.contains("topic create") && outcome.stderr.contains("No message was"));
+}
+
+#[test]
+fn following_the_advice_fills_a_small_topic_with_each_line_once() {
+    let shell = Shell::start();
+    shell.succeeds("topic update t --max-bytes 500");
+    let numbers = Vec::from_iter((1000..1400).map(|number| number.to_string()));
+
+    for (form, input) in saved_forms(&(numbers.join("\n") + "\n")) {
+        let mut taken = Vec::new();
+        let mut from_line = Some("1".to_owned());
+        while let Some(number) = from_line {
+            let outcome = shell.feed(&format!("send t --lines --from-line {number}"), &input);
+            let advice = outcome.stderr.split_once("--from-line ");
+            from_line = advice.map(|(_, number)| number.trim().to_owned());
+            taken.extend(shell.take_texts());
+        }
+        assert_eq!(taken, numbers, "{form}");
+    }
 }
 
 #[test]

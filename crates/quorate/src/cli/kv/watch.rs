@@ -25,12 +25,12 @@ Examples:
   quorate watch --prefix fruit/ --rev 7    replay from revision 7, then continue
   quorate watch --prefix '' -w json        all keys, one line for each revision
   quorate watch config --exec '[ $QUORATE_WATCH_EVENT_TYPE = DELETE ] || cat > app.conf' --initial
-                                           keep app.conf equal to the key, from the start
+                                           app.conf follows the key, and stays after a deletion
 
 If a member fails, the watch resumes at another endpoint without gaps or duplicates.
 
 With --initial, each key that exists appears as a PUT first, and all later changes follow. A
-missing key has no event.
+missing key has no event, so remove an old file first if it must not outlast its key.
 
 The command of --exec receives the value on standard input, which is empty after a deletion. Its
 environment has QUORATE_WATCH_EVENT_TYPE (PUT or DELETE), QUORATE_WATCH_REVISION, QUORATE_WATCH_KEY
@@ -141,7 +141,9 @@ impl Watch {
             )
         };
 
-        while let Some(pair) = pairs.next().await? {
+        // The usual advice after a compaction names --rev.
+        let unlisted = |error| Failure::new(format!("{error}; repeat the watch with --initial"));
+        while let Some(pair) = pairs.next().await.map_err(unlisted)? {
             let events = vec![Event { kv: Some(pair), ..Event::default() }];
             let changes = Changes { revision: pairs.revision, events };
             self.report(session, changes, "repeat the watch with --initial").await?;

@@ -47,6 +47,11 @@ pub(crate) struct Send {
     #[arg(long)]
     lines: bool,
 
+    /// With --lines, skip the lines before this one, to continue after a failure
+    #[arg(long, value_name = "NUMBER", requires = "lines")]
+    #[arg(value_parser = clap::value_parser!(u64).range(1..))]
+    from_line: Option<u64>,
+
     /// Time before workers can take the messages, such as 10m (at most 365d)
     #[arg(long, value_name = "DURATION", value_parser = duration::parse_period)]
     delay: Option<Duration>,
@@ -61,7 +66,7 @@ impl Send {
                     "--lines reads standard input; run: quorate send TOPIC --lines < FILE",
                 ));
             }
-            return send_lines::run(session, &self.topic, delay).await;
+            return send_lines::run(session, &self.topic, delay, self.from_line.unwrap_or(1)).await;
         }
 
         let messages = read_messages(self.messages)?;
@@ -91,7 +96,8 @@ fn read_messages(arguments: Vec<OsString>) -> Result<Vec<Bytes>, Failure> {
         ));
     }
     if names_input || arguments.is_empty() {
-        let message = input::not_empty("message", "send TOPIC", MESSAGE_BYTES_MAX)?;
+        let message = input::not_empty("message", "send TOPIC", MESSAGE_BYTES_MAX)
+            .map_err(|failure| failure.with_advice("to send each line, add --lines"))?;
         if io::stderr().is_terminal() && message.trim_ascii_end().contains(&b'\n') {
             note("The input is sent as one message. To send each line as one, add --lines.");
         }

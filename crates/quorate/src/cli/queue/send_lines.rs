@@ -4,14 +4,17 @@
 //! failure can name the line from which to continue.
 
 use std::collections::VecDeque;
+use std::fmt::Display;
 use std::time::Duration;
 use std::{io, thread};
 
 use bytes::Bytes;
 use indicatif::{ProgressBar, ProgressStyle};
-use quorate_client::{Client, Error};
+use quorate_client::{Client, Error, ErrorKind};
 use quorate_server::MESSAGE_BYTES_MAX;
+use rustix::process::Signal;
 use tokio::sync::mpsc;
+use tokio::time::timeout;
 
 use super::MESSAGES_MAX;
 use crate::cli::failure::Failure;
@@ -24,8 +27,13 @@ use crate::cli::size_limit::exceeds_limit;
 /// The size of a batch, which is below the default limit on a request.
 const BATCH_BYTES_MAX: usize = 1 << 20;
 
-/// The number of chunks that the reader may be ahead. Each has the lines of one read.
+/// The number of chunks that the reader may be ahead. Each has lines of one read.
 const CHUNKS_MAX: usize = 16;
+const CHUNK_LINES_MAX: usize = 2000;
+
+/// The time for which a last line without a line feed waits. Ctrl-C also ends the producer, often
+/// in the middle of a line, and the end of its pipe may reach us before the signal does.
+const SIGNAL_WAIT: Duration = Duration::from_millis(200);
 
 /// A line that is not blank.
 struct Line {
@@ -33,24 +41,40 @@ struct Line {
     message: Bytes,
 }
 
-/// The reader's next lines, or its failure.
-type Chunk = Result<Vec<Line>, Unreadable>;
-
-/// A line that cannot be read.
-struct Unreadable {
-    number: u64,
-    cause: io::Error,
+/// The reader's next lines, or the end of the input.
+enum Chunk {
+    Lines(Vec<Line>),
+    End(End),
 }
 
-/// Sends the lines of standard input, and prints their number.
-pub(super) async fn run(session: &Session, topic: &str, delay: Duration) -> Result<(), Failure> {
+/// The way in which the input has ended.
+enum End {
+    Complete,
+    /// The last line has no line feed.
+    Unterminated(Line),
+    Unreadable {
+        number: u64,
+        cause: io::Error,
+    },
+}
+
+/// Sends the lines of standard input from `first_line` on, and prints their number.
+pub(super) async fn run(
+    session: &Session,
+    topic: &str,
+    delay: Duration,
+    first_line: u64,
+) -> Result<(), Failure> {
     input::ask_for("the messages, one on each line");
     let signals = Signals::catch()?;
 
     // A read can block forever. The runtime would wait for a thread of its own at the exit.
     let (chunk_sender, chunks) = mpsc::channel(CHUNKS_MAX);
     thread::Builder::new()
-        .spawn(move || read(&chunk_sender))
+        .spawn(move || {
+            let end = read(first_line, &chunk_sender);
+            drop(chunk_sender.blocking_send(Chunk::End(end)));
+        })
         .map_err(|error| Failure::new(format!("cannot start a thread for the input: {error}")))?;
 
     let style = ProgressStyle::with_template("sent {human_pos} messages").expect("it is valid");
@@ -61,7 +85,7 @@ pub(super) async fn run(session: &Session, topic: &str, delay: Duration) -> Resu
         pending: VecDeque::new(),
         messages_max: MESSAGES_MAX as usize,
         sent: 0,
-        next_line: 1,
+        next_line: first_line,
         bar: ProgressBar::no_length().with_style(style),
     };
     let result = sender.run(chunks, signals).await;
@@ -73,28 +97,41 @@ pub(super) async fn run(session: &Session, topic: &str, delay: Duration) -> Resu
 }
 
 /// Passes the lines of standard input on, until it ends or fails, or their receiver is gone.
-fn read(chunks: &mpsc::Sender<Chunk>) {
+fn read(first_line: u64, chunks: &mpsc::Sender<Chunk>) -> End {
     let mut lines = Lines::new(io::stdin(), MESSAGE_BYTES_MAX);
-    let mut chunk = Vec::new();
+    for number in 1..first_line {
+        match lines.skip_line() {
+            Ok(true) => {}
+            Ok(false) => return End::Complete,
+            Err(cause) => return End::Unreadable { number, cause },
+        }
+    }
 
-    let failure = loop {
+    let mut chunk = Vec::new();
+    let mut end = None;
+    loop {
         match lines.next_line() {
-            Ok(Some(line)) if line.trim_ascii().is_empty() => {}
-            Ok(Some(line)) => chunk.push(Line { number: lines.number(), message: line.into() }),
-            Ok(None) => break None,
-            Err(cause) => break Some(Unreadable { number: lines.number(), cause }),
+            Ok(Some(text)) if text.trim_ascii().is_empty() => {}
+            Ok(Some(text)) => {
+                let line = Line { number: lines.number(), message: text.into() };
+                if lines.is_terminated() {
+                    chunk.push(line);
+                } else {
+                    end = Some(End::Unterminated(line));
+                }
+            }
+            Ok(None) => end = Some(End::Complete),
+            Err(cause) => end = Some(End::Unreadable { number: lines.number(), cause }),
         }
 
         // The next read may wait for a slow producer, which must not delay these lines.
-        if !lines.has_buffered_line()
-            && chunks.blocking_send(Ok(std::mem::take(&mut chunk))).is_err()
-        {
-            return;
+        let is_due = end.is_some() || chunk.len() == CHUNK_LINES_MAX || !lines.has_buffered_line();
+        if is_due && chunks.blocking_send(Chunk::Lines(std::mem::take(&mut chunk))).is_err() {
+            return End::Complete;
         }
-    };
-
-    for last in [Ok(chunk)].into_iter().chain(failure.map(Err)) {
-        drop(chunks.blocking_send(last));
+        if let Some(end) = end {
+            return end;
+        }
     }
 }
 
@@ -119,10 +156,8 @@ impl Sender<'_> {
         mut chunks: mpsc::Receiver<Chunk>,
         mut signals: Signals,
     ) -> Result<(), Failure> {
-        let mut is_reading = true;
-        let mut unreadable = None;
-
-        while is_reading || !self.pending.is_empty() {
+        let mut end = None;
+        while end.is_none() || !self.pending.is_empty() {
             // A batch has room for more if it holds all pending lines.
             let length = self.batch_length();
             let has_room = length == self.pending.len() && length < self.messages_max;
@@ -130,20 +165,28 @@ impl Sender<'_> {
             tokio::select! {
                 // A signal never interrupts a batch, whose outcome would then be unknown.
                 biased;
-                signal = signals.next() => {
-                    return Err(self.stopped("interrupted").with_code(exit_code(signal.as_raw())));
+                signal = signals.next() => return Err(self.interrupted(signal)),
+                chunk = chunks.recv(), if end.is_none() && has_room => {
+                    match chunk.expect("the reader sends the end of its input") {
+                        Chunk::Lines(lines) => self.pending.extend(lines),
+                        Chunk::End(reason) => end = Some(reason),
+                    }
                 }
-                chunk = chunks.recv(), if is_reading && has_room => match chunk {
-                    Some(Ok(lines)) => self.pending.extend(lines),
-                    Some(Err(failure)) => unreadable = Some(failure),
-                    None => is_reading = false,
-                },
                 () = std::future::ready(()), if length > 0 => self.send(length).await?,
             }
         }
 
-        let Some(Unreadable { number, cause }) = unreadable else { return Ok(()) };
-        Err(self.stopped(format!("cannot read line {number}: {cause}")))
+        match end {
+            Some(End::Complete) | None => Ok(()),
+            Some(End::Unterminated(line)) => {
+                if let Ok(signal) = timeout(SIGNAL_WAIT, signals.next()).await {
+                    return Err(self.interrupted(signal));
+                }
+                self.pending.push_back(line);
+                self.send(1).await
+            }
+            Some(End::Unreadable { number, cause }) => Err(self.bad_line(number, cause)),
+        }
     }
 
     /// Returns the number of pending lines that fit into one request. The first always counts.
@@ -168,11 +211,13 @@ impl Sender<'_> {
 
         match self.client.append_delayed(self.topic, Vec::from_iter(messages), self.delay).await {
             Ok(_) => {}
-            Err(error) if length > 1 && exceeds_limit(&error) && !error.is_outcome_unknown() => {
+            Err(error) if error.is_outcome_unknown() => return Err(self.unsure(error, last_line)),
+            Err(error) if length > 1 && (exceeds_limit(&error) || lacks_space(&error)) => {
                 self.messages_max = length / 2;
                 return Ok(());
             }
-            Err(error) => return Err(self.failed(error, last_line)),
+            Err(error) if exceeds_limit(&error) => return Err(self.bad_line(last_line, error)),
+            Err(error) => return Err(self.stopped(Failure::from(error))),
         }
 
         // A few long lines may have caused a reduction, so the batches regrow slowly.
@@ -185,31 +230,42 @@ impl Sender<'_> {
         Ok(())
     }
 
-    /// Returns the failure for the batch that ends at `last_line`.
-    fn failed(&self, error: Error, last_line: u64) -> Failure {
-        if !error.is_outcome_unknown() {
-            return self.stopped(Failure::from(error));
-        }
+    fn interrupted(&self, signal: Signal) -> Failure {
+        self.stopped("interrupted").with_code(exit_code(signal.as_raw()))
+    }
 
+    /// Returns the failure for a batch that ends at `last_line`, and whose outcome is unknown.
+    fn unsure(&self, error: Error, last_line: u64) -> Failure {
         Failure::new(format!(
-            "{}. Sent {} before line {first}. Either all lines from {first} to {last_line} were \
-             sent too, or none of them",
+            "{}. Sent {}, and perhaps also all lines from {first} to {last_line}. To risk \
+             duplicates instead of a gap, repeat the command with --from-line {first}",
             Failure::from(error),
             quantity::messages(self.sent),
             first = self.next_line,
         ))
     }
 
+    /// Returns the failure for a line that can never be sent.
+    fn bad_line(&self, number: u64, cause: impl Display) -> Failure {
+        let stopped = self.stopped(format!("line {number}: {cause}"));
+        stopped.with_advice(&format!("to leave that line out, use --from-line {}", number + 1))
+    }
+
     /// Returns a failure after which no further line has been sent.
-    fn stopped(&self, cause: impl std::fmt::Display) -> Failure {
+    fn stopped(&self, cause: impl Display) -> Failure {
         if self.sent == 0 {
             return Failure::new(format!("{cause}. No message was sent"));
         }
 
         Failure::new(format!(
-            "{cause}. Sent {}; to send the rest, pass the input through 'tail -n +{}'",
+            "{cause}. Sent {}; to send the rest, repeat the command with --from-line {}",
             quantity::messages(self.sent),
             self.next_line
         ))
     }
+}
+
+/// Returns whether the topic may still have space for fewer messages.
+fn lacks_space(error: &Error) -> bool {
+    matches!(error.kind(), Some(ErrorKind::TopicFull | ErrorKind::TopicsFull))
 }

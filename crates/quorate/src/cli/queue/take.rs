@@ -34,7 +34,9 @@ With --ack-within, a line with the delivery number precedes each message; with -
 standard error. Pass this number to `quorate ack`, `extend` or `nack`. The formats json and table
 also show how often the message was delivered.
 
-With --exec, the program reads the message from standard input. Its environment has QUORATE_TOPIC,
+With --exec, a job can run twice if its worker is killed; `quorate txn --ack` stores a result once.
+The program reads the exact message from standard input. No line feed is added, so in a shell, use
+job=$(cat) instead of `read`, which would skip it. The program's environment has QUORATE_TOPIC,
 QUORATE_MESSAGE_ID, QUORATE_DELIVERY and QUORATE_DELIVERY_COUNT. The delivery is extended while the
 program runs, up to --job-timeout. Exit status 0 acknowledges the message, and 65 makes it dead at
 once. Any other nacks it with a delay. A failed message keeps the last line of standard error.

@@ -2,7 +2,6 @@
 
 use axum::extract::Request;
 use axum::http::{HeaderMap, StatusCode, Uri};
-use quorate_command::Failure as CommandFailure;
 use quorate_proto::ErrorKind;
 use quorate_proto::v1::{
     CreateTopicRequest, DeleteTopicRequest, ListTopicsRequest, ListTopicsResponse, Topic,
@@ -128,7 +127,7 @@ pub(crate) async fn list(call: Call, uri: Uri) -> Reply {
 pub(crate) async fn show(call: Call, PathTail(name): PathTail, uri: Uri) -> Reply {
     let style = Style::of(&uri)?;
     let shown = queue::show_topic(&call, &name).await;
-    let ShownTopic { topic, now } = shown.map_err(|error| show_error(error, name))?;
+    let ShownTopic { topic, now } = shown.map_err(|error| show_error(error, &name))?;
 
     let length = topic.length;
     let body = response::fields(StatusCode::OK, |json| {
@@ -143,12 +142,13 @@ pub(crate) async fn show(call: Call, PathTail(name): PathTail, uri: Uri) -> Repl
 }
 
 /// Converts an error of [`show`]. In both styles, its text names a missing topic.
-fn show_error(error: Error, topic: String) -> ApiError {
+fn show_error(error: Error, topic: &str) -> ApiError {
     if !error.is(NotFound) {
         return error.into();
     }
 
-    ApiError::from(CommandFailure::NoTopic { topic }).with_kind(ErrorKind::TopicNotFound)
+    let text = format!("topic {topic:?} not found; create it with PUT /topic");
+    ApiError::not_found(text).with_kind(ErrorKind::TopicNotFound)
 }
 
 /// Writes the fields of a topic. `now` is the cluster's time, or 0 if that is unknown.

@@ -25,13 +25,15 @@ use crate::cli::argument;
 use crate::cli::failure::Failure;
 use crate::cli::output::Outcome;
 use crate::cli::session::Session;
+use crate::output::note;
 
 const EXAMPLES: &str = r#"Examples:
   quorate import app.json --prefix app/       a file such as {"colour": "blue", "port": 80}
   quorate import users.jsonl --lines          a line such as {"key": "ada", "value": {"age": 36}}
   quorate export --prefix app/ | quorate import - --endpoints other:2379
   yq -o json app.yaml | quorate import - --prefix app/
-  jq -s add settings/*.json | quorate import - --prefix app/ --overwrite --prune app/ --dry-run
+  jq -s add settings/*.json > all.json &&     unlike a pipe, this stops if a file is unreadable
+    quorate import all.json --prefix app/ --overwrite --prune app/ --dry-run
                                               list what would make app/ equal to these files
 
 In an object and with --lines, a string is stored without its quotes, and any other value as its
@@ -43,8 +45,8 @@ Only the members know their --max-request-bytes, so a larger value fails during 
 A key that already has its value and no lease is not written again, so you may repeat an import.
 The file may have any size. A pipe is copied to a private file in TMPDIR.
 
---prune refuses a file that has no key below its prefix. It deletes after all writes, and spares
-each key that has a lease, or has changed since the command began.
+--prune refuses a file that has no key below its prefix. It deletes only after all keys were
+written, and spares each key that has a lease, or has changed since the command began.
 
 Exit status: 0 on success, 3 if keys with other values were skipped, and 1 after an error."#;
 
@@ -85,6 +87,12 @@ pub(crate) struct Import {
 
 impl Import {
     pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
+        let last_byte = self.prefix.as_ref().and_then(|prefix| prefix.as_encoded_bytes().last());
+        if last_byte.is_some_and(u8::is_ascii_alphanumeric) {
+            session
+                .warn("--prefix adds no separator; for keys such as app/colour, use --prefix app/");
+        }
+
         let prune = match self.prune.clone() {
             Some(prefix) => Some(Prune::begin(&session.client, prefix).await?),
             None => None,
@@ -104,15 +112,24 @@ impl Import {
         let pairs = self.read(source, async |part| writer.apply(part).await).await?;
         let skipped = writer.finish();
 
-        // After a refusal, an old key may be the only one with the setting that was to replace it.
+        // An old key may be the only one with a setting that a skipped key was to replace.
+        let imported = pairs - skipped.count();
         let pruned = match prune {
-            Some(prune) if !skipped.has_refusals() => {
-                Some(prune.run(&session.client, &file_keys).await?)
+            Some(prune) if skipped.count() == 0 => {
+                let pruned = prune.run(&session.client, &file_keys).await;
+                Some(pruned.map_err(|failure| {
+                    let done = keys(imported);
+                    Failure::new(format!("imported {done}, but --prune is incomplete: {failure}"))
+                })?)
             }
-            Some(_) | None => None,
+            Some(_) => {
+                note("--prune deletes nothing, because some keys were not written.");
+                None
+            }
+            None => None,
         };
 
-        session.print(&outcome(pairs - skipped.count(), skipped.count(), pruned))?;
+        session.print(&outcome(imported, skipped.count(), pruned))?;
         skipped.check(CONFLICT)
     }
 
@@ -138,7 +155,8 @@ impl Import {
         let name = self.name();
         let checked = Source::check(&self.file, layout, inspect).map_err(|cause| {
             Failure::new(format!(
-                "{name}: {cause}; nothing was imported. 'quorate import --help' shows the formats"
+                "{name}: {cause}; nothing was imported. 'quorate import --help' shows the formats, \
+                 and how to import YAML or several files"
             ))
         })?;
         unmatched.map_or(Ok(checked), |prune| Err(prune.refusal(&name)))

@@ -13,6 +13,7 @@ use crate::cli::kv::bulk::write::Write;
 use crate::cli::output::json::{List, Object};
 use crate::cli::output::{Format, Outcome, Style, cell};
 use crate::cli::session::Session;
+use crate::output::note;
 
 /// The number of keys that are read at the same time.
 const READS_MAX: usize = 32;
@@ -88,6 +89,11 @@ impl<'a> Preview<'a> {
         prune: &Prune,
         file: &KeySet,
     ) -> Result<(), Failure> {
+        if self.counts[Action::Skip as usize] > 0 {
+            note("--prune would delete nothing, because some keys would be skipped.");
+            return Ok(());
+        }
+
         let mut pairs = Pairs::of_prefix(&self.session.client, &prune.prefix, 0);
         while let Some(surplus) = prune.next_surplus(&mut pairs, file).await? {
             match surplus {

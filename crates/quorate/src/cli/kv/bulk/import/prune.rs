@@ -1,12 +1,12 @@
 //! `import --prune`: the deletion of the keys that a file no longer has.
 //!
 //! **Invariant:** a key is deleted only if it has no lease, and has not changed since the command
-//! began. Any other key may belong to a running program, or to a newer import.
+//! began. Any other key may belong to a running program.
 
 use std::ffi::OsString;
 
 use bytes::Bytes;
-use quorate_client::{Client, RangeOptions};
+use quorate_client::{Client, Error, RangeOptions};
 
 use super::source::KeySet;
 use crate::cli::argument;
@@ -71,7 +71,7 @@ impl Prune {
         &self,
         pairs: &mut Pairs<'_>,
         file: &KeySet,
-    ) -> Result<Option<Surplus>, Failure> {
+    ) -> Result<Option<Surplus>, Error> {
         while let Some(pair) = pairs.next().await? {
             if file.contains(&pair.key) {
                 continue;
@@ -97,7 +97,8 @@ impl Prune {
         let mut pruned = Pruned::default();
 
         let mut part = Vec::new();
-        while let Some(surplus) = self.next_surplus(&mut pairs, file).await? {
+        let unlisted = |error| Failure::new(format!("{error}. Repeat the command"));
+        while let Some(surplus) = self.next_surplus(&mut pairs, file).await.map_err(unlisted)? {
             match surplus {
                 Surplus::Obsolete(write) => {
                     pruned.deleted += 1;
