@@ -182,6 +182,7 @@ fn the_page_follows_the_death_of_a_leader() {
     screenshots.settle(30);
     browser.colours("dark");
     screenshots.keep(&mut browser, "dashboard-after-dark");
+    a_tap_explains_a_period(&mut browser);
 
     assert_eq!(browser.errors(), [""; 0]);
     writer.stop(&runtime);
@@ -224,6 +225,23 @@ fn is_explained_after_a_reload(browser: &mut Browser, address: &str, lost: &str)
     browser
         .wait_for(&format!("{problems}.some((event) => event.textContent.startsWith('{lost}'))"));
     browser.wait_for(&format!("{}.includes('without a leader')", text_of("events")));
+}
+
+/// Taps the start of a period among the events, and asserts that its explanation stays.
+fn a_tap_explains_a_period(browser: &mut Browser) {
+    let explanation = browser.text(&format!(
+        "{{
+            const figures = document.getElementById('figures');
+            const {{ x }} = figures.querySelector('.event:is(.period, .problem)')
+                .getBoundingClientRect();
+            const tap = {{ pointerType: 'touch', clientX: x + 0.1 }};
+            figures.dispatchEvent(new PointerEvent('pointerdown', tap));
+            figures.dispatchEvent(new PointerEvent('pointerleave', tap));
+            {}
+        }}",
+        text_of("figures-hint")
+    ));
+    assert!(explanation.starts_with(char::is_numeric), "no event's time is in {explanation:?}");
 }
 
 /// Grants two leases, and returns the connection of one idle watcher.

@@ -200,6 +200,7 @@ impl Browser {
         let code = match key {
             "Tab" => 9,
             "Enter" => 13,
+            "Escape" => 27,
             "ArrowLeft" => 37,
             "ArrowUp" => 38,
             "ArrowRight" => 39,
@@ -215,6 +216,30 @@ impl Browser {
                 event["text"] = json!(text);
             }
             self.call("Input.dispatchKeyEvent", event);
+        }
+    }
+
+    /// Clicks at a point of the window, in pixels.
+    pub fn click_at(&mut self, x: f64, y: f64) {
+        for kind in ["mousePressed", "mouseReleased"] {
+            let event = json!({ "type": kind, "x": x, "y": y, "button": "left", "clickCount": 1 });
+            self.call("Input.dispatchMouseEvent", event);
+        }
+    }
+
+    /// Goes to the previous page, which may come from the back/forward cache.
+    pub fn back(&mut self) {
+        let history = self.call("Page.getNavigationHistory", json!({}));
+        let current = usize::try_from(history["currentIndex"].as_u64().unwrap()).unwrap();
+        let previous = &history["entries"][current - 1];
+
+        let known = self.events.len();
+        self.call("Page.navigateToHistoryEntry", json!({ "entryId": previous["id"] }));
+
+        // Until this event, a script would run in the page that is about to end.
+        while !self.events[known..].iter().any(|event| event["method"] == "Page.frameNavigated") {
+            let event = self.from.recv_timeout(WAIT_MAX).expect("the previous page must appear");
+            self.events.push(event);
         }
     }
 

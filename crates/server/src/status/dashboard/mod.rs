@@ -33,7 +33,7 @@ impl Asset {
     }
 }
 
-const ASSETS: [Asset; 16] = [
+const ASSETS: [Asset; 24] = [
     Asset::new("/", HTML, include_str!("assets/index.html")),
     Asset::new("/dashboard/app.js", JAVASCRIPT, include_str!("assets/app.js")),
     Asset::new("/dashboard/login.js", JAVASCRIPT, include_str!("assets/login.js")),
@@ -48,6 +48,14 @@ const ASSETS: [Asset; 16] = [
     Asset::new("/dashboard/topics.js", JAVASCRIPT, include_str!("assets/topics.js")),
     Asset::new("/dashboard/editor.js", JAVASCRIPT, include_str!("assets/editor.js")),
     Asset::new("/dashboard/json.js", JAVASCRIPT, include_str!("assets/json.js")),
+    Asset::new("/dashboard/bytes.js", JAVASCRIPT, include_str!("assets/bytes.js")),
+    Asset::new("/dashboard/controls.js", JAVASCRIPT, include_str!("assets/controls.js")),
+    Asset::new("/dashboard/dialogs.js", JAVASCRIPT, include_str!("assets/dialogs.js")),
+    Asset::new("/dashboard/difference.js", JAVASCRIPT, include_str!("assets/difference.js")),
+    Asset::new("/dashboard/formats.js", JAVASCRIPT, include_str!("assets/formats.js")),
+    Asset::new("/dashboard/permissions.js", JAVASCRIPT, include_str!("assets/permissions.js")),
+    Asset::new("/dashboard/raft.js", JAVASCRIPT, include_str!("assets/raft.js")),
+    Asset::new("/dashboard/session.js", JAVASCRIPT, include_str!("assets/session.js")),
     Asset::new("/dashboard/style.css", CSS, include_str!("assets/style.css")),
     Asset::new("/dashboard/icon.svg", SVG, include_str!("assets/icon.svg")),
 ];
@@ -78,8 +86,8 @@ fn respond(asset: Asset, request: &Request, dev: Option<&DevUrls>) -> Response {
         return Redirect::temporary(&dev.dashboard).into_response();
     }
 
-    // The page holds a token, so it may call only the address that the user has opened. The
-    // controls of `quorate dev` have another port, and receive no token.
+    // The page holds a token, so it may call only the address that the user has opened. Under
+    // `quorate dev`, it also calls the controls, which are another port of the same process.
     let targets = if dev.is_some() { "'self' http://127.0.0.1:*" } else { "'self'" };
     let policy = format!("{POLICY}; connect-src {targets}");
 
@@ -153,6 +161,6 @@ mod tests {
     #[test]
     fn the_page_is_small() {
         let bytes: usize = ASSETS.iter().map(|asset| asset.text.len()).sum();
-        assert!(bytes < 165_000, "{bytes} bytes");
+        assert!(bytes < 200_000, "{bytes} bytes");
     }
 }

@@ -1,23 +1,14 @@
 //! The dashboard's login form in a real browser.
 
+use std::time::{Duration, Instant};
+
 use quorate_harness::clients::browser::Browser;
-use quorate_harness::ports;
-use quorate_harness::process::{Process, quorate, run_command};
+use quorate_harness::clients::http::Request;
+use quorate_harness::process::{Process, WAIT_MAX, quorate, run_command};
+use quorate_harness::{Member, ports};
 use serde_json::json;
 
 use super::{PASSWORD, change, start, status, token};
-
-/// Clicks a link, cancels the navigation, and returns the generated document.
-const FOLLOW_LINK: &str = "new Promise((done) => {
-    let shown;
-    const create = URL.createObjectURL;
-    URL.createObjectURL = (blob) => create(shown = blob);
-    navigation.onnavigate = (event) => {
-        event.preventDefault();
-        done(shown?.text() ?? event.destination.url);
-    };
-    document.querySelector('footer a').click();
-})";
 
 fn submit(browser: &mut Browser, name: &str, password: &str) {
     browser.wait_for("document.querySelector('#login-submit:enabled')?.checkVisibility()");
@@ -51,8 +42,8 @@ fn the_page_asks_for_a_login_and_sends_it_to_no_other_member() {
         wait_for_text(browser, text);
     }
     assert_eq!(browser.text("document.getElementById('user').innerText"), "ann");
-    let linked = browser.text(FOLLOW_LINK);
-    assert!(linked.contains(r#""members""#), "{linked}");
+    browser.value("document.querySelector('footer a').click()");
+    wait_for_text(browser, r#""members""#);
 
     change(second, &root, "user/changepw", &ann);
     wait_for_text(browser, "Your login has ended");
@@ -73,6 +64,60 @@ fn the_page_asks_for_a_login_and_sends_it_to_no_other_member() {
     wait_for_text(browser, "seen by n1");
     first.kill();
     wait_for_text(browser, "This address does not answer");
+    assert_eq!(browser.errors(), [""; 0]);
+}
+
+#[test]
+#[ignore = "needs Chromium"]
+fn a_member_that_cannot_check_logins_says_that_it_has_no_leader() {
+    let mut browser = Browser::start();
+    let mut cluster = start(3);
+    cluster.members.iter_mut().for_each(Member::kill);
+    cluster.members[0].start();
+
+    let member = &cluster.members[0];
+    let begun = Instant::now();
+    while Request::new("GET", "/").send(member.client_port).is_err() {
+        assert!(begun.elapsed() < WAIT_MAX, "the member must serve its page");
+        std::thread::sleep(Duration::from_millis(20));
+    }
+
+    browser.open(&member.client_url());
+    wait_for_text(&mut browser, "runs, but has no leader");
+    assert_eq!(browser.text("document.title"), "No leader · quorate");
+}
+
+#[test]
+#[ignore = "needs Chromium"]
+fn the_buttons_of_dev_end_with_the_login_of_root() {
+    let directory = tempfile::tempdir().unwrap();
+    let ports = [(); 3].map(|()| ports::free_pair().to_string());
+    let mut command = quorate(&["dev", "--client-ports", &ports.join(",")]);
+    let dev = Process::spawn(command.current_dir(directory.path()));
+    dev.stdout.wait_for("ready after");
+
+    let url = format!("http://127.0.0.1:{}", ports[0]);
+    for line in ["user add root:secret", "user add ann:secret", "auth enable"] {
+        let mut command = quorate(&["--endpoints", &url, "--command-timeout=1m"]);
+        let outcome = run_command(command.args(line.split(' ')));
+        assert_eq!(outcome.code, Some(0), "{line}: {outcome:?}");
+    }
+
+    let mut browser = Browser::start();
+    browser.open(&url);
+    submit(&mut browser, "root", "secret");
+    for state in ["stopped", "running"] {
+        let button = format!("document.getElementById('dev3-{state}')");
+        browser.wait_for(&button);
+        browser.value(&format!("{button}.click()"));
+        browser.wait_for(&format!("{button}.ariaPressed === 'true'"));
+    }
+
+    browser.value("document.getElementById('logout').click()");
+    submit(&mut browser, "ann", "secret");
+    wait_for_text(&mut browser, "Only users with the role root");
+    assert_eq!(browser.value("document.querySelectorAll('.faults button').length"), 0);
+    assert!(!browser.text("document.body.innerText").contains("Try a fault"));
     assert_eq!(browser.errors(), [""; 0]);
 }
 

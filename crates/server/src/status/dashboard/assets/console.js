@@ -1,14 +1,14 @@
 // The console: it draws the view that the address names. The keys and topics have own files.
 
-import {
-  SCAN_MAX, call, describe, encode, live, liveCall, page, rangesOf, results, rolesOf, scan, status,
-  visitor,
-} from "./api.js";
-import { closeDialog } from "./editor.js";
+import { call, live, liveCall, status } from "./api.js";
+import { encode } from "./bytes.js";
+import { notify } from "./dialogs.js";
 import { keys } from "./keys.js";
 import { duration } from "./model.js";
 import { findingList } from "./overview.js";
-import { closeConfirmation, topics } from "./topics.js";
+import { SCAN_MAX, describe, rangesOf, rolesOf, scan, visitor } from "./permissions.js";
+import { page } from "./session.js";
+import { topics } from "./topics.js";
 import {
   $, address, card, code, count, element, filter, hint, keyLink, leaseLink, link, meter, number,
   paged, pager, patch, plural, route, size, table, topicLink,
@@ -18,7 +18,7 @@ import {
 const ITEMS_PER_ROW = 3;
 
 /** The time after which leases are loaded again, in milliseconds. */
-const LEASE_RELOAD_INTERVAL = 3_000;
+const LEASE_RELOAD_INTERVAL = 1_000;
 
 /** The words for each type of permission. */
 const ACCESS = { READ: "read", WRITE: "write", READWRITE: "read and write" };
@@ -55,8 +55,8 @@ function leaseStamp() {
 }
 
 /**
- * Returns a lease with its `keys` in base64, and its `deadline`. If the visitor may not read all of
- * its keys, it has only `knownKeys`, and `isPartial` is true.
+ * Returns a lease with its `keys` in base64. If the visitor may not read all of its keys, it has
+ * only `knownKeys`, and `isPartial` is true.
  */
 async function readLease(id, knownKeys = []) {
   let lease;
@@ -70,18 +70,18 @@ async function readLease(id, knownKeys = []) {
     lease.isPartial = true;
   }
 
-  // The deadline lets the countdown run between two loads.
-  const deadline = performance.now() + (lease.TTL ?? 0) * 1000;
-  return { keys: [], ...lease, id, deadline };
+  return { keys: [], ...lease, id };
 }
 
-/** Returns the time that a lease has left, as a bar and as text. */
-function countdown({ TTL, grantedTTL, deadline }) {
+/** Returns the time that a lease had left when it was read, as a bar and as text. */
+function countdown({ TTL = 0, grantedTTL }) {
   if (TTL < 0) return "ended";
 
-  const remaining = Math.max(0, deadline - performance.now());
+  // The page does not count down by itself, because it cannot see the keep-alives.
+  const remaining = TTL * 1000;
   const granted = grantedTTL * 1000;
-  return [meter(remaining, granted), `${duration(remaining)} of ${duration(granted)}`];
+  const text = remaining > 0 ? duration(remaining) : "less than 1 s";
+  return [meter(remaining, granted), `${text} of ${duration(granted)}`];
 }
 
 function hiddenKeysHint() {
@@ -115,26 +115,32 @@ async function pageOfAllLeases() {
 
 /** Finds leases through the keys that the visitor may read. Returns `{ listed, footer }`. */
 async function pageOfReadableLeases() {
-  const from = route().one("from");
-  const { found, last } = await live(["leased", from], () => scanFirstKeysOfLeases(from));
+  const { byLease, last } = await leasedKeys();
+  const { shown, links } = paged([...byLease.keys()]);
+  const listed = shown.map((id) => ({ id, knownKeys: byLease.get(id).map(({ name }) => name) }));
 
-  const listed = found.map(({ name, lease }) => ({ id: lease, knownKeys: [name] }));
   const note = hint(
     "These are the leases of the keys that you may read.",
-    last && ` A page covers at most ${count(SCAN_MAX)} keys.`,
+    last && [` The search stopped after ${count(SCAN_MAX)} keys, at `, code(last), "."],
   );
-  return { listed, footer: [note, pager("from", last)] };
+  return { listed, footer: [links, note, pager("from", last, "", "Search further")] };
 }
 
-/** Scans the keys that follow the key `after`, and finds the first one of each lease. */
-function scanFirstKeysOfLeases(after) {
-  const seen = new Set();
+/** Returns the readable keys that have a lease as the map `byLease`, and the scan's `last` key. */
+function leasedKeys() {
+  const from = route().one("from");
 
-  return scan("", after, (_, lease) => {
-    if (!lease || seen.has(lease)) return false;
-    seen.add(lease);
-    return true;
+  // The keys of one lease may lie anywhere, so the scan cannot stop at the end of a page.
+  return live(["leased", from], async () => {
+    const { found, last } = await scan("", from, (_, lease) => lease, Infinity);
+    return { byLease: Map.groupBy(found, ({ lease }) => lease), last };
   });
+}
+
+/** Returns the names of the keys of a lease that the visitor may read. */
+async function readableKeysOf(id) {
+  const { byLease } = await leasedKeys();
+  return (byLease.get(id) ?? []).map(({ name }) => name);
 }
 
 function leaseRow(lease) {
@@ -156,11 +162,13 @@ async function oneLease(hexId) {
   const lease = await live(["lease", id], () => readLease(id), leaseStamp());
   if (lease.TTL < 0) return hint("This lease has ended, or has never existed.");
 
-  const { shown, links } = paged(lease.keys);
-  const rows = shown.map((key) => [keyLink(atob(key))]);
+  const names = lease.isPartial ? await readableKeysOf(id) : lease.keys.map((key) => atob(key));
+  const { shown, links } = paged(names);
+  const rows = shown.map((name) => [keyLink(name)]);
   return [
     element("p", {}, countdown(lease), " left"),
-    lease.isPartial ? hiddenKeysHint() : table(["Key"], rows, "It has no keys."),
+    table(["Key"], rows, lease.isPartial ? "" : "It has no keys."),
+    lease.isPartial && hiddenKeysHint(),
     links,
   ];
 }
@@ -384,12 +392,12 @@ async function alarmList() {
 function nameOf(decimalId) {
   // The gateway's ids are decimal, but those in the status are hexadecimal.
   const id = BigInt(decimalId);
-  const member = page.model.view?.members.find((other) => BigInt(`0x${other.id}`) === id);
+  const member = page.session.model.view?.members.find((other) => BigInt(`0x${other.id}`) === id);
   return member?.name ?? id.toString(16);
 }
 
 async function backupState() {
-  const { model } = page;
+  const { model } = page.session;
   const findings = model.verdict()?.findings.filter(({ check }) => check === "backup") ?? [];
   const leader = model.leader();
 
@@ -410,7 +418,7 @@ function backupDetails(uploader, backup) {
     : "No upload is complete yet.";
 
   // Only administrators see the target and its errors.
-  const target = backup.url === null ? "hidden" : code(encode(backup.url));
+  const target = backup.url ? code(encode(backup.url)) : "hidden";
   const checkpointAge = backup.checkpoint_age_ms;
   const checkpoint = checkpointAge === null ? "none yet" : `${duration(checkpointAge)} ago`;
   const row = [target, uploader, number(backup.revision), checkpoint];
@@ -453,7 +461,8 @@ export async function drawConsole() {
   switchTo(view);
 
   // No data is loaded until a member has accepted the visitor.
-  if (!page.login.caller) return;
+  const { caller, results } = page.session;
+  if (!caller) return;
 
   const content = await VIEWS[view]?.();
   if (drawing !== latestDrawing) return;
@@ -474,7 +483,9 @@ function switchTo(view) {
   }
   $("overview").hidden = Boolean(view);
 
-  if (view !== onScreen.view) patch($("console"), view && hint("Loading…"));
+  if (view === onScreen.view) return;
+  patch($("console"), view && hint("Loading…"));
+  notify("");
   onScreen.view = view;
 }
 
@@ -490,10 +501,5 @@ export function clearConsole() {
   // A drawing in progress must not bring the data back.
   latestDrawing += 1;
   onScreen = {};
-  results.clear();
-
-  closeDialog();
-  closeConfirmation();
   patch($("console"));
-  $("news").textContent = "";
 }

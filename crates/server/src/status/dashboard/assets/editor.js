@@ -1,256 +1,23 @@
-// Values as text, their differences, and the dialog that changes a key.
+// The dialog that changes a key.
+//
+// The session's `change` describes the open dialog. It has the fields that `openDialog` received,
+// and these:
+//
+// - `title`, and the name of the `owner`.
+// - `format`, the format of the editor.
+// - `force`, which continues regardless after a warning or a conflict.
+// - `unconfirmed`, which has the `value` of an earlier write whose outcome is unknown.
 
-import { bytesOf, decode, encode, escapeBytes, escapeText, page, printable, write } from "./api.js";
+import { UnknownOutcome, write } from "./api.js";
+import { bytesOf, decode, encode, printable } from "./bytes.js";
+import { avoidLastPress, notify } from "./dialogs.js";
+import { compare, difference } from "./difference.js";
+import { FORMATS, PLAIN_FORMATS, present } from "./formats.js";
 import { indent, jsonError } from "./json.js";
-import { $, clip, element, here, hint } from "./view.js";
+import { page } from "./session.js";
+import { $, code, here, hint } from "./view.js";
 
-/** The number of pairs of lines that a comparison may examine. */
-const PAIRS_MAX = 1_000_000;
-
-/** The number of lines that a comparison shows, and the length of each. */
-const LINES_MAX = 200;
-const LINE_CHARACTERS_MAX = 1_000;
-
-/** The numbers of unchanged lines and characters that are shown around a change. */
-const CONTEXT_LINES = 2;
-const CONTEXT_CHARACTERS = 60;
-
-// Formats
-
-/** A control character other than a line feed or a tab. */
-const CONTROL_CHARACTER = /[^\P{Cc}\n\t]/u;
-
-/** A line feed that does not follow a carriage return. */
-const BARE_LINE_FEED = /(?<!\r)\n/;
-
-/** The conversions between bytes and text. `show` returns `null` if it would lose bytes. */
-const FORMATS = {
-  text: {
-    show: plainText,
-    parse: encode,
-  },
-  crlf: {
-    show: crlfText,
-    parse: (text) => encode(text).replaceAll("\n", "\r\n"),
-  },
-  escaped: {
-    show: (bytes) => restoreLayout(printable(bytes)),
-    parse: bytesOf,
-  },
-  base64: {
-    show: (bytes) => btoa(bytes),
-    parse: (text) => atob(text),
-  },
-};
-
-/** The formats without escapes. They differ only in the line ends that they write. */
-const PLAIN_FORMATS = ["text", "crlf"];
-
-/** Returns the text of a value, or `null` if a text area cannot preserve it. */
-function plainText(bytes) {
-  // A text area changes carriage returns and hides other control characters.
-  const text = decode(bytes);
-  return text === null || CONTROL_CHARACTER.test(text) ? null : text;
-}
-
-/** Returns the text of a value whose lines all end with CRLF, or `null` for other values. */
-function crlfText(bytes) {
-  if (BARE_LINE_FEED.test(bytes)) return null;
-  return plainText(bytes.replaceAll("\r\n", "\n"));
-}
-
-/** Reverses the escapes of line feeds and tabs. */
-function restoreLayout(text) {
-  return text.replaceAll("\\x0a", "\n").replaceAll("\\x09", "\t");
-}
-
-/** Returns the first `format` that preserves a value, and the value's `text` in that format. */
-export function present(bytes) {
-  for (const format of PLAIN_FORMATS) {
-    const text = FORMATS[format].show(bytes);
-    if (text !== null) return { format, text };
-  }
-
-  return { format: "escaped", text: FORMATS.escaped.show(bytes) };
-}
-
-// Differences
-
-/** The kinds of rows in a comparison. Each is the tag of the element that shows such a row. */
-const UNCHANGED = "span";
-const DELETED = "del";
-const INSERTED = "ins";
-const OMITTED = "i";
-
-/**
- * Compares two values, which may be absent. Returns rows of `{ kind, text, marked, rest }`. If only
- * one line differs, `marked` is its changed part, which lies between `text` and `rest`.
- */
-export function compare(before, after) {
-  // If either value is binary, both are compared as bytes.
-  const beforeText = decode(before ?? "");
-  const afterText = decode(after ?? "");
-  const isText = beforeText !== null && afterText !== null;
-  const oldLines = linesOf(isText ? beforeText : before);
-  const newLines = linesOf(isText ? afterText : after);
-
-  const { start, deleted, inserted, end } = isolateChange(oldLines, newLines);
-  if (deleted.length === 0 && inserted.length === 0) return [];
-
-  const isOneLine = deleted.length === 1 && inserted.length === 1;
-  const changed = isOneLine ? markChange(deleted[0], inserted[0]) : align(deleted, inserted);
-  const rows = [...rowsOf(UNCHANGED, start), ...changed, ...rowsOf(UNCHANGED, end)];
-
-  const escape = isText ? escapeText : escapeBytes;
-  return abridge(rows).map((row) => printableRow(row, escape));
-}
-
-function linesOf(value) {
-  return value ? value.split("\n") : [];
-}
-
-function rowsOf(kind, lines) {
-  return lines.map((text) => ({ kind, text }));
-}
-
-/** Returns the common `start` and `end` of two lists, and the part of each that lies between. */
-function isolateChange(before, after) {
-  const commonMax = Math.min(before.length, after.length);
-
-  let startLength = 0;
-  while (startLength < commonMax && before[startLength] === after[startLength]) startLength++;
-
-  // The end must not overlap the start, as it would for `aa` and `aaa`.
-  const endMax = commonMax - startLength;
-  let endLength = 0;
-  while (endLength < endMax && before.at(-1 - endLength) === after.at(-1 - endLength)) endLength++;
-
-  return {
-    start: before.slice(0, startLength),
-    deleted: before.slice(startLength, before.length - endLength),
-    inserted: after.slice(startLength, after.length - endLength),
-    end: before.slice(before.length - endLength),
-  };
-}
-
-/** Returns a row for each line. The lines of the longest common subsequence are unchanged. */
-function align(oldLines, newLines) {
-  // A larger table would block the page, so all lines count as replaced.
-  const pairs = (oldLines.length + 1) * (newLines.length + 1);
-  if (pairs > PAIRS_MAX) return [...rowsOf(DELETED, oldLines), ...rowsOf(INSERTED, newLines)];
-
-  const common = commonLengths(oldLines, newLines);
-  const rows = [];
-  let oldIndex = 0;
-  let newIndex = 0;
-
-  // If two lines differ, skip the one whose loss leaves the longer common subsequence.
-  while (oldIndex < oldLines.length && newIndex < newLines.length) {
-    if (oldLines[oldIndex] === newLines[newIndex]) {
-      rows.push({ kind: UNCHANGED, text: oldLines[oldIndex] });
-      oldIndex++;
-      newIndex++;
-    } else if (common[oldIndex][newIndex + 1] > common[oldIndex + 1][newIndex]) {
-      rows.push({ kind: INSERTED, text: newLines[newIndex] });
-      newIndex++;
-    } else {
-      rows.push({ kind: DELETED, text: oldLines[oldIndex] });
-      oldIndex++;
-    }
-  }
-
-  const deleted = rowsOf(DELETED, oldLines.slice(oldIndex));
-  const inserted = rowsOf(INSERTED, newLines.slice(newIndex));
-  return [...rows, ...deleted, ...inserted];
-}
-
-/**
- * Returns a table of the lengths of longest common subsequences. The cell `[oldIndex][newIndex]`
- * covers the lines from those indexes on. An extra row and column of zeros stand for no lines.
- */
-function commonLengths(oldLines, newLines) {
-  const newRow = () => new Uint16Array(newLines.length + 1);
-  const lengths = Array.from({ length: oldLines.length + 1 }, newRow);
-
-  for (let oldIndex = oldLines.length - 1; oldIndex >= 0; oldIndex--) {
-    const row = lengths[oldIndex];
-    const nextRow = lengths[oldIndex + 1];
-
-    for (let newIndex = newLines.length - 1; newIndex >= 0; newIndex--) {
-      if (oldLines[oldIndex] === newLines[newIndex]) {
-        row[newIndex] = nextRow[newIndex + 1] + 1;
-      } else {
-        row[newIndex] = Math.max(nextRow[newIndex], row[newIndex + 1]);
-      }
-    }
-  }
-
-  return lengths;
-}
-
-/** Returns two rows that mark the change within one line, which may be very long. */
-function markChange(oldLine, newLine) {
-  // Lists of code points keep the halves of a surrogate pair together.
-  const { start, deleted, inserted, end } = isolateChange([...oldLine], [...newLine]);
-
-  const context = start.slice(-CONTEXT_CHARACTERS).join("");
-  const text = start.length > CONTEXT_CHARACTERS ? `…${context}` : context;
-  const rest = clip(end.join(""), CONTEXT_CHARACTERS);
-
-  return [
-    { kind: DELETED, text, marked: deleted.join(""), rest },
-    { kind: INSERTED, text, marked: inserted.join(""), rest },
-  ];
-}
-
-/** Replaces each run of rows that are far from a change by an ellipsis, and limits the rest. */
-function abridge(rows) {
-  const kept = [];
-
-  for (const [index, row] of rows.entries()) {
-    if (kept.length >= LINES_MAX) {
-      kept.push({ kind: OMITTED, text: "Further lines are not shown." });
-      break;
-    }
-
-    const nearby = rows.slice(Math.max(0, index - CONTEXT_LINES), index + CONTEXT_LINES + 1);
-    if (nearby.some(({ kind }) => kind !== UNCHANGED)) {
-      kept.push(row);
-    } else if (kept.at(-1)?.kind !== OMITTED) {
-      kept.push({ kind: OMITTED, text: "…" });
-    }
-  }
-
-  return kept;
-}
-
-/** Clips each part of a row, and makes it printable with the function `escape`. */
-function printableRow(row, escape) {
-  if (row.kind === OMITTED) return row;
-
-  const show = (part = "") => {
-    const shown = restoreLayout(escape(part.slice(0, LINE_CHARACTERS_MAX)));
-    return part.length > LINE_CHARACTERS_MAX ? `${shown}…` : shown;
-  };
-  return { kind: row.kind, text: show(row.text), marked: show(row.marked), rest: show(row.rest) };
-}
-
-/** Returns an element that shows the rows from `compare`. */
-export function difference(rows) {
-  if (rows.length === 0) return hint("No line differs.");
-
-  const lines = rows.map(({ kind, text, marked, rest }) =>
-    element(kind, {}, text, marked && element("mark", {}, marked), rest));
-  return element("pre.difference", {}, lines);
-}
-
-// The dialog
-
-/**
- * The change in the open dialog, or `null`. It has the fields that `openDialog` received, and the
- * editor's `format`. After a warning or a conflict, `force` performs the write regardless.
- */
-let change = null;
+// Opening and closing
 
 /**
  * Opens the dialog for a change.
@@ -267,8 +34,10 @@ export function openDialog(title, wanted) {
   const { key, isNew, base, value } = wanted;
   const hasEditor = value === undefined;
   const { format, text } = present(hasEditor ? base?.value ?? "" : "");
-  change = { ...wanted, format };
+  page.session.change = { owner: page.session.caller.user, ...wanted, title, format };
 
+  notify("");
+  $("change-submit").parentElement.classList.remove("mirrored");
   $("change-title").textContent = title;
   $("change-submit").textContent = hasEditor ? "Save" : title.split(" ")[0];
   $("change-submit").className = value === null ? "danger" : "";
@@ -277,7 +46,8 @@ export function openDialog(title, wanted) {
 
   $("change-editor").hidden = !hasEditor;
   $("change-format").value = format;
-  resetEditor(text);
+  $("change-value").value = text;
+  previewName();
 
   const preview = hasEditor ? [] : [difference(compare(base?.value, value))];
   report("", ...preview);
@@ -285,6 +55,7 @@ export function openDialog(title, wanted) {
   $("change").showModal();
   $("change-value").setSelectionRange(0, 0);
   initialFocus(isNew, hasEditor).focus();
+  if (!hasEditor) avoidLastPress($("change-submit"));
 }
 
 /** Returns the control that has the focus in a new dialog. */
@@ -298,32 +69,148 @@ function initialFocus(isNew, hasEditor) {
 
 /** Closes the dialog, and removes its key and value from the page. */
 export function closeDialog() {
-  change = null;
+  page.session.change = null;
   $("change").close();
+  $("change").ariaBusy = null;
 
+  $("change-title").textContent = "";
   $("change-key").value = "";
-  resetEditor("");
+  $("change-value").value = "";
+  previewName();
   report("");
 }
 
-/** Sets the editor's text. It also becomes the default, with which `isEdited` compares. */
-function resetEditor(text) {
-  $("change-value").defaultValue = text;
-  $("change-value").value = text;
+/** Closes the dialog, but asks first if that would discard what the visitor has typed. */
+function closeOrAsk() {
+  if (!isEdited()) {
+    closeDialog();
+    return;
+  }
+
+  report("Your change is not saved. Do you want to discard it?");
+  offer("Discard my change", closeDialog);
 }
 
+/** Returns the unsaved change in the dialog, with the texts of its fields, or `null`. */
+export function currentDraft() {
+  if (!isEdited()) return null;
+
+  const { change } = page.session;
+  return { change, name: $("change-key").value, text: $("change-value").value };
+}
+
+/** Opens the dialog with a result of `currentDraft`, unless that belongs to another user. */
+export function resumeDraft({ change, name, text }) {
+  // While users are disabled, nobody has a name, and everybody may read everything.
+  const { user } = page.session.caller;
+  if (change.owner && user && change.owner !== user) return;
+
+  openDialog(change.title, change);
+  setFormat(change.format);
+  $("change-key").value = name;
+  $("change-value").value = text;
+  previewName();
+
+  const warning = change.unconfirmed ? "The outcome of your last attempt to save is unknown." : "";
+  report(warning, hint("This is the change that you had not saved yet."));
+}
+
+// The fields
+
+function setFormat(format) {
+  page.session.change.format = format;
+  $("change-format").value = format;
+}
+
+/** Returns true if the fields differ from the key and the value with which the dialog began. */
 function isEdited() {
-  return $("change-value").value !== $("change-value").defaultValue;
+  const { change } = page.session;
+  if (!change || change.value !== undefined) return false;
+  if (change.isNew && $("change-key").value !== printable(change.key)) return true;
+
+  return $("change-value").value !== FORMATS[change.format].show(change.base?.value ?? "");
 }
 
 /** Returns the bytes in the editor. Throws an error if its text does not match its format. */
 function editedBytes() {
   try {
-    return FORMATS[change.format].parse($("change-value").value);
+    return FORMATS[page.session.change.format].parse($("change-value").value);
   } catch {
     throw new Error("The value is not valid in this format. Correct it first.");
   }
 }
+
+/** Shows the name of a new key, if escapes make it differ from the typed text. */
+function previewName() {
+  const typed = $("change-key").value.toWellFormed();
+  const name = bytesOf(typed);
+  const literalName = encode(typed);
+  if (!page.session.change?.isNew || name === literalName) {
+    $("change-name").replaceChildren();
+    return;
+  }
+
+  $("change-name").replaceChildren(
+    "The name will be ", code(name), ", because \\x with two digits stands for one byte. ",
+    "To keep the backslashes, enter ", code(literalName), ".",
+  );
+}
+
+/** Keeps the carriage returns of a pasted text, which a text area removes, or reports the loss. */
+function onPaste(event) {
+  const pasted = event.clipboardData.getData("text/plain");
+  const { format } = page.session.change;
+  if (!pasted.includes("\r") || format === "base64") return;
+
+  const { value, selectionStart: start, selectionEnd: end } = event.target;
+  if (format === "escaped") {
+    event.preventDefault();
+    event.target.setRangeText(pasted.replaceAll("\r", "\\x0d"), start, end, "end");
+    return;
+  }
+
+  // The format applies to all lines, so it must not change those that were there before.
+  const hasOtherLines = (value.slice(0, start) + value.slice(end)).includes("\n");
+  const isCrlf = !/\r(?!\n)|(?<!\r)\n/.test(pasted);
+  if (isCrlf && (format === "crlf" || !hasOtherLines)) {
+    setFormat("crlf");
+    report("", hint("The pasted text has CRLF line ends, which this format keeps."));
+    return;
+  }
+
+  const lineEnd = format === "crlf" ? "CRLF" : "LF";
+  report(`All line ends of the pasted text became ${lineEnd}. To keep them as they were, ` +
+    "select the format with \\x escapes, and paste again.");
+}
+
+/** Indents the JSON in the editor. */
+function indentEditor() {
+  const { value: text } = $("change-value");
+  const shownFormat = page.session.change.format;
+  const isPlain = PLAIN_FORMATS.includes(shownFormat);
+  const error = isPlain ? jsonError(text) : "Select the format Text first.";
+  if (error) throw new Error(`The value cannot be indented as JSON. ${error}`);
+
+  $("change-value").value = indent(text);
+  report("");
+}
+
+/** Converts the editor's text to another format. Throws an error if that would lose bytes. */
+function convertTo(format) {
+  const shownFormat = page.session.change.format;
+  const text = FORMATS[format].show(editedBytes());
+
+  // A choice between the two plain formats keeps the text, and thereby converts the line ends.
+  const keepsText = PLAIN_FORMATS.includes(format) && PLAIN_FORMATS.includes(shownFormat);
+  if (!keepsText) {
+    if (text === null) throw new Error("This format would lose bytes. Use another.");
+    $("change-value").value = text;
+  }
+
+  setFormat(format);
+}
+
+// Saving
 
 /** Replaces the dialog's error, which may be empty, and the elements below it. */
 function report(error, ...details) {
@@ -331,18 +218,24 @@ function report(error, ...details) {
   $("change-details").replaceChildren(...details);
   $("change-force").hidden = true;
 
-  if (error) $("change-error").scrollIntoView({ block: "center" });
+  // The details below the error need the rest of a small screen.
+  if (error) $("change-error").scrollIntoView({ block: "start" });
 }
 
 /** Shows a button that calls `force`, until the next report. */
 function offer(label, force) {
-  change.force = force;
+  page.session.change.force = force;
   $("change-force").textContent = label;
   $("change-force").hidden = false;
+
+  // Neither a second tap nor a second Enter may accept the offer.
+  avoidLastPress($("change-force"));
+  if (document.activeElement === $("change-force")) $("change-error").focus();
 }
 
 /** Submits the change, unless the editor would replace valid JSON with invalid JSON. */
 async function checkAndSubmit(expected) {
+  const { change } = page.session;
   const isJsonEdit = change.value === undefined && expected && !jsonError(decode(expected.value));
   const error = isJsonEdit && jsonError(decode(editedBytes()));
   if (!error) {
@@ -354,44 +247,72 @@ async function checkAndSubmit(expected) {
   offer("Save invalid JSON", () => submit(expected));
 }
 
-/** Indents the JSON in the editor. */
-function indentEditor() {
-  const { value: text } = $("change-value");
-  const isPlain = PLAIN_FORMATS.includes(change.format);
-  const error = isPlain ? jsonError(text) : "Select the format Text first.";
-  if (error) throw new Error(`The value cannot be indented as JSON. ${error}`);
-
-  $("change-value").value = indent(text);
-  report("");
-}
-
 /** Writes the change if the key still has the version `expected`, and shows the outcome. */
 async function submit(expected) {
-  const sent = change;
-  const key = sent.isNew ? bytesOf($("change-key").value) : sent.key;
-  const value = sent.value === undefined ? editedBytes() : sent.value;
-  const { succeeded, current } = await write(key, expected, value, sent.lease);
+  const { session } = page;
+  const { change } = session;
+  const text = $("change-value").value;
+  const key = change.isNew ? bytesOf($("change-key").value) : change.key;
+  const value = change.value === undefined ? editedBytes() : change.value;
 
+  const { succeeded, current } = await writeAndTrack(change, { key, expected, value });
   $("console").ariaBusy = "true";
-  page.draw();
+  page.drawConsole();
 
-  // The visitor may have closed the dialog, or opened another one, during the request.
-  if (sent !== change) return;
+  // A conflict with the same value is no conflict. It is what a repeated write finds.
+  const isDone = succeeded || (current?.value ?? null) === value;
+  const result = isDone && describeResult(change, { key, value, succeeded });
 
-  if (!succeeded) {
+  if (change !== session.change) {
+    // The visitor has closed the dialog, or opened another one, during the request.
+    notify(result || `Nothing was written, because ${printable(key)} had changed.`);
+  } else if (!isDone) {
     showConflict(expected, current);
-    return;
+  } else if (text !== $("change-value").value) {
+    Object.assign(change, { key, base: current, isNew: false, unconfirmed: null });
+    report(`${result} What you have typed since then is not saved yet.`);
+  } else {
+    closeDialog();
+    notify(result);
+
+    // Select a new key, and reset the parameters that could hide it.
+    if (change.isNew) location.hash = here({ key, open: "", before: "", prefix: "", find: "" });
   }
+}
 
-  closeDialog();
-  $("news").textContent = `${value === null ? "Deleted" : "Saved"} ${printable(key)}.`;
+/** Writes a key. If the outcome stays unknown, it notes the write in `change`, and says so. */
+async function writeAndTrack(change, { key, expected, value }) {
+  // The note precedes the request, because the login may end before the response arrives.
+  const earlier = change.unconfirmed;
+  change.unconfirmed = { value };
 
-  // Select a new key, and reset the parameters that could hide it.
-  if (sent.isNew) location.hash = here({ key, open: "", before: "", prefix: "", find: "" });
+  try {
+    const outcome = await write(key, expected, value, change.lease);
+    change.unconfirmed = earlier;
+    return outcome;
+  } catch (error) {
+    if (!(error instanceof UnknownOutcome)) {
+      change.unconfirmed = earlier;
+      throw error;
+    }
+
+    const doubt = `The outcome is unknown: ${printable(key)} may have changed.`;
+    throw new Error(`${doubt} ${error.message} It is safe to try again.`, { cause: error });
+  }
+}
+
+function describeResult({ unconfirmed }, { key, value, succeeded }) {
+  const name = printable(key);
+  if (succeeded) return `${value === null ? "Deleted" : "Saved"} ${name}.`;
+
+  const state = value === null ? "is already deleted" : "already has this value";
+  const cause = unconfirmed ? ", probably from your earlier attempt" : "";
+  return `${name} ${state}${cause}, so nothing was written now.`;
 }
 
 /** Shows the change that has prevented a write, and offers to overwrite it. */
 function showConflict(expected, current) {
+  const { change } = page.session;
   const cause = describeConflict(expected, current);
   report(
     `${cause}, so nothing was written. Cancel, or overwrite the other change.`,
@@ -405,65 +326,102 @@ function showConflict(expected, current) {
 }
 
 function describeConflict(expected, current) {
+  const { unconfirmed } = page.session.change;
+  const isOwn = unconfirmed && unconfirmed.value === current?.value;
+
+  if (isOwn) return "The key has the value of your earlier attempt";
   if (!current) return "Someone else has deleted this key";
   if (!expected) return "This key already exists";
   return `Someone else has changed this key at revision ${current.revision}`;
 }
 
-/** Converts the editor's text to another format. Throws an error if that would lose bytes. */
-function convertTo(format) {
-  const text = FORMATS[format].show(editedBytes());
-
-  // A choice between the two plain formats keeps the text, and thereby converts the line ends.
-  const keepsText = PLAIN_FORMATS.includes(format) && PLAIN_FORMATS.includes(change.format);
-  if (!keepsText) {
-    if (text === null) throw new Error("This format would lose bytes. Use another.");
-    $("change-value").value = text;
+/** Shows why a write has failed. If the key's lease has ended, offers a write without it. */
+function showFailure({ message, cause }) {
+  const { change } = page.session;
+  if (cause !== "LeaseNotFound") {
+    report(message);
+    return;
   }
 
-  change.format = format;
+  const value = change.value ?? editedBytes();
+  report(`${message} Without a lease, the key never expires.`, difference(compare("", value)));
+
+  // Only the creation of a key names a lease, so the key does not exist.
+  offer("Write without a lease", () => {
+    change.lease = undefined;
+    return submit(undefined);
+  });
 }
 
 /** Runs one action of the dialog at a time, and shows its error. */
 async function attempt(action) {
   if ($("change").ariaBusy) return;
+
+  // The outcome concerns the name that was sent, so that must not change.
+  const { session } = page;
+  const { change } = session;
   $("change").ariaBusy = "true";
+  $("change-key").readOnly = true;
 
   try {
     await action();
   } catch (error) {
-    if (change) report(error.message);
+    if (change === page.session.change) {
+      showFailure(error);
+    } else if (session === page.session) {
+      notify(error.message);
+    }
   }
 
+  if (change !== page.session.change) return;
   $("change").ariaBusy = null;
+  $("change-key").readOnly = !change.isNew;
 }
 
-/** Prevents an event that would discard the visitor's edits. */
-function protectEdits(event) {
-  if (isEdited()) event.preventDefault();
-}
+// Input
 
 $("change").addEventListener("submit", (event) => {
   event.preventDefault();
-  attempt(() => checkAndSubmit(change.base));
+  attempt(() => checkAndSubmit(page.session.change.base));
 });
-$("change-force").addEventListener("click", () => attempt(change.force));
+$("change-force").addEventListener("click", () => {
+  // A request that hangs must not keep the visitor in the dialog.
+  const { force } = page.session.change;
+  if (force === closeDialog) {
+    closeDialog();
+  } else {
+    attempt(force);
+  }
+});
 $("change-indent").addEventListener("click", () => attempt(indentEditor));
+$("change-value").addEventListener("paste", onPaste);
 
-// A conflict concerns the previous name, so the offer to overwrite it must end.
-$("change-key").addEventListener("input", () => report(""));
+$("change-key").addEventListener("input", () => {
+  // A conflict concerns the previous name, so the offer to overwrite it must end.
+  report("");
+  previewName();
+});
 
 $("change-format").addEventListener("change", ({ target }) => {
   // The conversion is synchronous. If it fails, the selection returns to the previous format.
   attempt(() => convertTo(target.value));
-  target.value = change.format;
+  target.value = page.session.change.format;
 });
 
-$("change").addEventListener("cancel", protectEdits);
-addEventListener("beforeunload", protectEdits);
-
-$("change-cancel").addEventListener("click", closeDialog);
+$("change-cancel").addEventListener("click", closeOrAsk);
+$("change").addEventListener("cancel", (event) => {
+  event.preventDefault();
+  closeOrAsk();
+});
 $("change").addEventListener("close", () => {
   // This event is delayed, so the dialog may already be open for another change.
-  if (!$("change").open) closeDialog();
+  if ($("change").open || !page.session.change) return;
+
+  // A browser closes a dialog at the second Esc, even if the page objects.
+  $("change").showModal();
+  closeOrAsk();
+});
+
+addEventListener("beforeunload", (event) => {
+  if (isEdited() || page.session.draft) event.preventDefault();
 });

@@ -1,14 +1,20 @@
 // The view of the keys: their tree, the search, and one key with its history.
 
-import {
-  PAGE, SCAN_MAX, call, decode, live, liveCall, read, replay, scan, visitor,
-} from "./api.js";
-import { compare, difference, openDialog, present } from "./editor.js";
+import { call, live, liveCall, read, replay } from "./api.js";
+import { containing, printable } from "./bytes.js";
+import { showWhole } from "./dialogs.js";
+import { briefDifference, compare } from "./difference.js";
+import { openDialog } from "./editor.js";
+import { present } from "./formats.js";
 import { highlight, indent, jsonError } from "./json.js";
+import { SCAN_MAX, endOf, scan, visitor } from "./permissions.js";
 import {
-  button, card, clip, code, count, element, filter, here, hint, leaseLink, link, pager, plural,
-  route, size,
+  PAGE, button, card, clip, code, count, element, filter, here, hint, leaseLink, link, pager,
+  plural, route, size,
 } from "./view.js";
+
+/** The prefix of the keys whose permissions apply to topics and other parts of quorate. */
+const RESERVED_PREFIX = "/quorate/";
 
 const VERSIONS_PER_PAGE = 10;
 
@@ -46,17 +52,26 @@ async function keyBrowser() {
     one("find") ? searchResults() : tree(),
   ]);
 
-  // A new key begins with the current folder, or else with the first range that may be written.
-  // A range that begins at a zero byte starts with the first key, which suggests no name.
-  const firstWritable = writable[0]?.from.replace(/^\0$/, "");
-  const suggestion = folderOf(one("key")) || one("prefix") || firstWritable;
-  const create = () => openDialog("New key", { key: suggestion, isNew: true });
+  const create = () => openDialog("New key", { key: suggestName(writable), isNew: true });
 
   return [
     writable.length > 0 && button("New key", create),
     filter({ prefix: "Prefix", find: "Name contains" }),
     list,
   ];
+}
+
+/** Returns the start of a new key's name: the current folder, or else one that may be written. */
+function suggestName(writable) {
+  // A range that begins at a zero byte starts with the first key, which suggests no name.
+  const ranges = writable.map(({ from, to }) => ({ from: from.replace(/^\0$/, ""), to }));
+  const starts = ranges.map(({ from }) => from).filter((from) => !from.startsWith(RESERVED_PREFIX));
+
+  const { one } = route();
+  const current = [folderOf(one("key")), one("prefix")].filter(Boolean);
+  const isWritable = (prefix) =>
+    ranges.some(({ from, to }) => from <= prefix && endOf(prefix) <= to);
+  return [...current, ...starts].find(isWritable) ?? starts[0] ?? "";
 }
 
 // The tree
@@ -237,9 +252,7 @@ async function searchResults() {
   const find = one("find");
   const from = one("from");
 
-  // The exact test finds bytes that are only a part of a character.
-  const lowerFind = lowerCase(find);
-  const isMatch = (name) => name.includes(find) || lowerCase(name).includes(lowerFind);
+  const isMatch = containing(find);
   const { found, last } = await live([prefix, find, from], () => scan(prefix, from, isMatch));
 
   const items = found.map(({ name }) => keyItem(name, name));
@@ -251,17 +264,13 @@ async function searchResults() {
   ];
 }
 
-function lowerCase(bytes) {
-  return (decode(bytes) ?? bytes).toLowerCase();
-}
-
 // One key
 
 /** Returns the card with a key's value. If the key could be read, that of its history follows. */
 async function keyCards(key) {
   // The state is loaded within the card, so that the card shows a failure.
   let state = null;
-  const valueCard = await card("key", code(key), async () => {
+  const valueCard = await card("key", element("code", {}, printable(key)), async () => {
     state = await loadKeyState(key);
     return state ? keyDetails(state) : hint("Your roles do not allow you to read this key.");
   });
@@ -310,10 +319,13 @@ function keyDetails({ key, base, canWrite }) {
     indented && indented !== stored && toggle,
   );
 
+  const showAll = () => showWhole("The whole value", element("pre", { tabIndex: 0 }, text));
+  const rest = hint("This is only the start of the value. ", button("Show all of it", showAll));
+
   return [
     facts,
     text ? element("pre", {}, isIndented ? highlight(shown) : shown) : hint("The value is empty."),
-    text.length > VALUE_CHARACTERS_MAX && hint("This is only the start of the value."),
+    text.length > VALUE_CHARACTERS_MAX && rest,
     canWrite ? changeButtons(key, base) : hint("You may read this key, but not change it."),
   ];
 }
@@ -380,7 +392,8 @@ function versionItem({ revision, value, lease, rows }, unixMillis, { key, base, 
     timeElement(Number(unixMillis)),
     canRevert && button("Revert to this", revert),
   );
-  return element("li", { key: `revision ${revision}` }, heading, !isDeletion && difference(rows));
+  const changes = !isDeletion && briefDifference(rows, `The changes of revision ${revision}`);
+  return element("li", { key: `revision ${revision}` }, heading, changes);
 }
 
 function timeElement(unixMillis) {

@@ -1,6 +1,9 @@
 // The login form. The token stays in this tab's storage, so the browser never sends it by itself.
 
-import { $ } from "./view.js";
+import { showWhole } from "./dialogs.js";
+import { indent, jsonError } from "./json.js";
+import { page } from "./session.js";
+import { $, element } from "./view.js";
 
 /** The key of the token in the tab's storage. */
 const TOKEN = "quorate-token";
@@ -8,18 +11,19 @@ const TOKEN = "quorate-token";
 /** The timeout of the form's requests and of linked documents, in milliseconds. */
 const TIMEOUT = 15_000;
 
+/** The warning after a logout that no member has confirmed. */
+const LOGOUT_UNCONFIRMED = "This page has forgotten your login, but the cluster did not confirm " +
+  "the logout. Your token may stay valid until it expires.";
+
 /** The visitor's login, and the form that requests it. */
 export class Login {
   /** True while the form replaces the dashboard. */
   isRequired = false;
 
-  /** The response to `GET /login`, once it is known. */
-  caller = null;
-
-  /** `poll` updates the page, and `clear` empties it. */
-  constructor(poll, clear) {
+  /** `poll` updates the page. `beginSession` empties it for a caller, or for `null`. */
+  constructor(poll, beginSession) {
     this.poll = poll;
-    this.clear = clear;
+    this.beginSession = beginSession;
 
     $("login").addEventListener("submit", (event) => {
       event.preventDefault();
@@ -42,16 +46,18 @@ export class Login {
     if (!sessionStorage.getItem(TOKEN)) return;
     event.preventDefault();
 
+    const { session } = page;
     let text;
     try {
       const response = await this.send(name, TIMEOUT);
       text = await response.text();
-    } catch (error) {
-      text = String(error);
+    } catch {
+      text = "This member does not answer. Wait, or open the page of another member.";
     }
+    if (session !== page.session) return;
 
-    const blob = new Blob([text], { type: "application/json" });
-    location.assign(URL.createObjectURL(blob));
+    // A document of its own would stay in the browser's history after the logout.
+    showWhole(`/${name}`, element("pre", { tabIndex: 0 }, jsonError(text) ? text : indent(text)));
   }
 
   /** Returns the headers that identify the user. */
@@ -62,10 +68,10 @@ export class Login {
 
   /** Returns true if the browser's certificate identifies the user. */
   usesCertificate() {
-    return Boolean(this.caller?.user) && !sessionStorage.getItem(TOKEN);
+    return Boolean(page.session.caller?.user) && !sessionStorage.getItem(TOKEN);
   }
 
-  /** Sends a request with the token to the page's own address. `timeout` is in milliseconds. */
+  /** Sends a request with the token to this member or to `dev`. `timeout` is in milliseconds. */
   send(name, timeout, options = {}) {
     const headers = this.headers();
     const signal = AbortSignal.timeout(timeout);
@@ -79,8 +85,7 @@ export class Login {
     }
 
     sessionStorage.removeItem(TOKEN);
-    this.caller = null;
-    this.clear();
+    this.beginSession(null);
 
     this.showForm(true);
     document.title = "Log in · quorate";
@@ -90,26 +95,43 @@ export class Login {
 
   /** Offers to close the form if a certificate names a user, or if users are now disabled. */
   async offerToSkip() {
-    const response = await this.send("login", TIMEOUT).catch(() => null);
-    const caller = response?.ok && await response.json();
+    const caller = await this.requestCaller(TIMEOUT);
 
     $("login-skip").hidden = !caller;
     $("login-skip").textContent = caller?.user ? `Continue as ${caller.user}` : "Continue";
   }
 
-  /** Shows the dashboard and the user's name after a member has accepted a request. */
-  async accept(timeout) {
-    if (this.caller) return;
+  /**
+   * Asks who the visitor is, after a member has accepted a request. It asks again whenever the
+   * users or roles have changed. Returns the session to which the request's response belongs.
+   */
+  async confirmCaller(authRevision, timeout) {
+    const { session } = page;
+    if (session.caller && session.authRevision === authRevision) return session;
 
     // A member accepts a certificate even after a wrong password, whose error must stay visible.
-    if (this.isRequired && !sessionStorage.getItem(TOKEN)) return;
+    if (this.isRequired && !sessionStorage.getItem(TOKEN)) return session;
 
-    // A poll that began before a logout must not close the form, so this request has to succeed.
-    const response = await this.send("login", timeout).catch(() => null);
-    if (!response?.ok) return;
+    // A poll that began before a logout must not close the form.
+    const caller = await this.requestCaller(timeout);
+    if (!caller || session !== page.session) return session;
 
-    this.caller = await response.json();
+    const isSame = JSON.stringify(caller) === JSON.stringify(session.caller);
+    if (!isSame) this.beginSession(caller);
+
+    page.session.authRevision = authRevision;
     this.showForm(false);
+    return page.session;
+  }
+
+  /** Returns the response to `GET /login`, or `null` after a failure. */
+  async requestCaller(timeout) {
+    try {
+      const response = await this.send("login", timeout);
+      return response.ok ? await response.json() : null;
+    } catch {
+      return null;
+    }
   }
 
   /** Shows either the form or the dashboard, and updates the user's controls in the header. */
@@ -118,7 +140,9 @@ export class Login {
     $("login").hidden = !isRequired;
     document.body.toggleAttribute("data-login", isRequired);
 
-    $("user").textContent = this.caller?.user ?? "";
+    const { caller, draft } = page.session;
+    $("login-draft").textContent = draft ? describeDraft(draft) : "";
+    $("user").textContent = caller?.user ?? "";
     $("logout").hidden = !sessionStorage.getItem(TOKEN);
     $("switch-user").hidden = !this.usesCertificate();
     if (!isRequired) $("login-error").textContent = "";
@@ -170,7 +194,17 @@ export class Login {
     this.require();
 
     $("login-submit").disabled = true;
-    await request;
+    const response = await request;
     $("login-submit").disabled = false;
+
+    // A token that the member rejects has already ended.
+    const hasEnded = response?.ok || response?.status === 401;
+    if (!hasEnded) $("login-error").textContent = LOGOUT_UNCONFIRMED;
   }
+}
+
+/** Tells the visitor at the form what becomes of an unsaved change. */
+function describeDraft({ change: { owner } }) {
+  if (!owner) return "Your unsaved change returns after the login.";
+  return `Your unsaved change returns if you log in as ${owner}. Any other login discards it.`;
 }

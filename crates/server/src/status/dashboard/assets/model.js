@@ -24,6 +24,9 @@ export class Model {
   /** True if the last poll has succeeded. */
   answered = false;
 
+  /** The `{ kind, problem }` of the last poll, if the address has refused it with a reason. */
+  refusal = null;
+
   /** The last known `{ status, at }` of each member, by id. */
   last = new Map();
 
@@ -35,14 +38,16 @@ export class Model {
     this.view = view;
     this.begunAt ??= at;
     this.answered = true;
+    this.refusal = null;
 
     for (const member of view.members) this.#recordMember(member, at);
     this.#prune(at);
   }
 
   /** Records a failed poll. The members' roles are unknown, so their lanes get a gap. */
-  recordFailure() {
+  recordFailure(refusal = null) {
     this.answered = false;
+    this.refusal = refusal;
   }
 
   /** Returns a member's role for display. Without an answer, the member may still be running. */

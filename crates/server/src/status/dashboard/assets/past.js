@@ -1,10 +1,10 @@
 // The past that the members have recorded: the main figures and the events.
 // All times come from the members, so the browser's clock may be wrong.
 
-import { page } from "./api.js";
 import { TimeAxis, eventChart, figureChart } from "./charts.js";
 import { duration } from "./model.js";
-import { $, address, button, element, hint, patch, route, short, size } from "./view.js";
+import { page } from "./session.js";
+import { $, address, button, clock, element, hint, patch, route, short, size } from "./view.js";
 
 /** The periods that the visitor can select, in seconds. */
 const SPANS = [600, 3_600, 86_400];
@@ -15,8 +15,7 @@ const TIMEOUT = 5_000;
 /** The number of events that are listed at first. */
 const EVENTS_SHOWN = 10;
 
-/** The heading of a day. It names the time zone, because a member's log may use another one. */
-const DAY_FORMAT = { weekday: "long", month: "long", day: "numeric", timeZoneName: "short" };
+const DAY_FORMAT = { weekday: "long", month: "long", day: "numeric" };
 
 /** The number of steps that each arrow key moves the cursor. */
 const CURSOR_STEPS = { ArrowLeft: -1, ArrowRight: 1 };
@@ -63,13 +62,6 @@ const FIGURES = [
   },
 ];
 
-/** The last responses. `figures` also has the `span` of its request, in milliseconds. */
-let figures = null;
-let record = null;
-
-/** True if the last load has failed. */
-let isStale = false;
-
 /** The time that the visitor points at, or `null`. */
 let cursor = null;
 
@@ -82,21 +74,17 @@ let latestLoad = 0;
 export async function loadPast() {
   latestLoad += 1;
   const load = latestLoad;
+  const { past } = page.session;
   const span = selectedSpan();
-  const [newFigures, newRecord] = await Promise.all([get(`figures?span=${span}`), get("events")]);
-  if (load !== latestLoad) return;
+  const [figures, record] = await Promise.all([get(`figures?span=${span}`), get("events")]);
+  if (load !== latestLoad || past !== page.session.past) return;
 
-  if (record && newRecord) announce(newRecord.events);
-  isStale = !newFigures || !newRecord;
-  figures = newFigures ? { ...newFigures, span: span * 1000 } : figures;
-  record = newRecord ?? record;
-  drawPast();
-}
+  if (past.record && record) announce(record.events);
+  past.isStale = !figures || !record;
+  past.record = record ?? past.record;
 
-/** Removes the events, which the next user must not see. */
-export function clearPast() {
-  latestLoad += 1;
-  record = null;
+  // The charts need the span of the request, in milliseconds.
+  if (figures) past.figures = { ...figures, span: span * 1000 };
   drawPast();
 }
 
@@ -112,7 +100,8 @@ function selectedSpan() {
 /** Returns ten minutes until a member has recorded more than that, and then an hour. */
 function defaultSpan() {
   const [tenMinutes, hour] = SPANS;
-  const uptimes = [...page.model.last.values()].map(({ status }) => status.uptime_ms / 1000);
+  const { model } = page.session;
+  const uptimes = [...model.last.values()].map(({ status }) => status.uptime_ms / 1000);
   return uptimes.some((uptime) => uptime > tenMinutes) ? hour : tenMinutes;
 }
 
@@ -128,27 +117,24 @@ async function get(path) {
 
 /** Passes the events that follow the known ones to screen readers. */
 function announce(events) {
-  const knownUntil = record.events.at(-1)?.at_ms ?? 0;
+  const knownUntil = page.session.past.record.events.at(-1)?.at_ms ?? 0;
   const texts = events.filter((event) => event.at_ms > knownUntil).map((event) => event.text);
   if (texts.length > 0) $("news").textContent = texts.join(" ");
 }
 
 /** Returns a sentence on the parts that a response lacks, or an empty text. */
 function describeGaps(response) {
+  const { isStale } = page.session.past;
   if (isStale) return "No member sends its record, so this may be out of date.";
 
   const missing = response?.missing ?? [];
   return missing.length > 0 ? `The record of ${missing.join(", ")} is unavailable.` : "";
 }
 
-/** Formats a time in the browser's time zone. `timeStyle` is `short` or `medium`. */
-function clock(at, timeStyle) {
-  return new Date(at).toLocaleTimeString([], { timeStyle, hourCycle: "h23" });
-}
-
 // Figures
 
 function drawFigures() {
+  const { figures, isStale } = page.session.past;
   patch($("spans"), SPANS.map((span) => {
     const ariaCurrent = span === selectedSpan() ? "true" : null;
     return element("a", { href: address("", { span }), ariaCurrent }, duration(span * 1000));
@@ -168,7 +154,7 @@ function drawFigures() {
 
 function legend(points) {
   const outages = points.some(isOutage) ? "A red area includes a time without a leader. " : "";
-  return outages + describeGaps(figures);
+  return outages + describeGaps(page.session.past.figures);
 }
 
 function isOutage(point) {
@@ -177,6 +163,7 @@ function isOutage(point) {
 
 /** Returns the point whose value is written beside a chart, if there is one. */
 function shownPoint(figure, points) {
+  const { figures } = page.session.past;
   const isAtCursor = ({ at_ms: at }) => at <= cursor && cursor < at + figures.step_ms;
   if (cursor !== null) return points.find(isAtCursor);
 
@@ -189,7 +176,7 @@ function figureRow(figure, point) {
   let value = point ? figure.value(point) : null;
 
   // A step has its worst value, but the verdict has the present one.
-  const verdict = page.model.verdict();
+  const verdict = page.session.model.verdict();
   if (figure === FIGURES[0] && cursor === null && verdict) value = verdict.tolerated_failures ?? -1;
 
   return chartRow(figure.name, [
@@ -205,12 +192,13 @@ function chartRow(name, content) {
 
 /** Returns the axis of all charts. It ends with the current step. */
 function timeAxis() {
-  const { points, step_ms: step, span } = figures;
+  const { points, step_ms: step, span } = page.session.past.figures;
   const right = $("figures").querySelector(".chart").clientWidth;
   return new TimeAxis({ left: 0, right, now: points.at(-1).at_ms + step, span });
 }
 
 function drawCharts() {
+  const { figures, record } = page.session.past;
   const axis = timeAxis();
   const places = [...$("figures").querySelectorAll(".chart")];
   const periodOf = ({ at_ms: from }) => ({ from, to: from + figures.step_ms });
@@ -240,19 +228,25 @@ function eventPeriod({ at_ms: at, kind, duration_ms: millis, is_problem: isProbl
   return { from, to, tone: millis ? "period" : "" };
 }
 
-/** Returns the text of the event that is closest to the cursor, if one is near. */
+/** Returns the texts of the events at the cursor, or else that of the closest one if it is near. */
 function describeCursor() {
-  if (cursor === null || !record) return "";
+  const { figures, record } = page.session.past;
+  if (cursor === null || !figures || !record) return "";
 
-  const distance = (event) => Math.abs(event.at_ms - cursor);
-  const [closest] = record.events.toSorted((one, other) => distance(one) - distance(other));
-  const isNear = closest && distance(closest) < figures.span / 100;
-  return isNear ? `${clock(closest.at_ms, "medium")} ${closest.text}` : "";
+  const distance = (event) => {
+    const { from, to } = eventPeriod(event);
+    return Math.max(0, from - cursor, cursor - to);
+  };
+  const near = record.events.filter((event) => distance(event) < figures.span / 100);
+  const least = Math.min(...near.map(distance));
+
+  const closest = near.filter((event) => distance(event) === least);
+  return closest.map(({ at_ms: at, text }) => `${clock(at, "medium")} ${text}`).join(" ");
 }
 
 /** Moves the cursor to the time that `locate` finds on the axis. Outside, the cursor disappears. */
 function moveCursor(locate) {
-  if (!figures?.points.length) return;
+  if (!page.session.past.figures?.points.length) return;
 
   const axis = timeAxis();
   const at = locate(axis);
@@ -260,28 +254,34 @@ function moveCursor(locate) {
   drawFigures();
 }
 
-$("figures").addEventListener("pointermove", ({ clientX }) => moveCursor(({ now, span }) => {
-  const { right, width } = $("figures").querySelector(".chart").getBoundingClientRect();
-  return now - span * (right - clientX) / width;
-}));
+// A tap has no move.
+for (const type of ["pointermove", "pointerdown"]) {
+  $("figures").addEventListener(type, ({ clientX }) => moveCursor(({ now, span }) => {
+    const { right, width } = $("figures").querySelector(".chart").getBoundingClientRect();
+    return now - span * (right - clientX) / width;
+  }));
+}
 $("figures").addEventListener("keydown", (event) => {
   const steps = CURSOR_STEPS[event.key];
   if (!steps || event.altKey) return;
 
   event.preventDefault();
-  moveCursor(({ now }) => (cursor ?? now) + steps * figures.step_ms);
+  moveCursor(({ now }) => (cursor ?? now) + steps * page.session.past.figures.step_ms);
 });
 for (const type of ["pointerleave", "blur"]) {
-  $("figures").addEventListener(type, () => moveCursor(() => null));
+  $("figures").addEventListener(type, ({ pointerType }) => {
+    // A finger leaves at the end of each tap, before its owner can read anything.
+    if (pointerType !== "touch") moveCursor(() => null);
+  });
 }
 
 // Events
 
 function drawEvents() {
+  const { record, isStale } = page.session.past;
   const all = record?.events.toReversed() ?? [];
   const shown = showsAllEvents ? all : all.slice(0, EVENTS_SHOWN);
 
-  const dayOf = (event) => new Date(event.at_ms).toLocaleDateString([], DAY_FORMAT);
   const days = [...new Set(shown.map(dayOf))].map((day) => [
     element("h3", {}, day),
     element("ol.events", {}, shown.filter((event) => dayOf(event) === day).map(eventItem)),
@@ -300,6 +300,13 @@ function drawEvents() {
     hint(describeGaps(record)),
     all.length > EVENTS_SHOWN && element("p.bar", { key: "bar" }, toggle),
   );
+}
+
+/** Returns the heading of an event's day. It names the time zone, because a log may use another. */
+function dayOf({ at_ms: at }) {
+  const parts = new Intl.DateTimeFormat([], { timeZoneName: "short" }).formatToParts(at);
+  const zone = parts.find(({ type }) => type === "timeZoneName").value;
+  return `${new Date(at).toLocaleDateString([], DAY_FORMAT)} (${zone})`;
 }
 
 function eventItem({ at_ms: at, text, is_problem: isProblem }) {

@@ -1,11 +1,14 @@
 // The console's view of the topics and their messages, with redrive and purge.
 
-import { PAGE, decode, encode, get, live, page, post, status, visitor } from "./api.js";
-import { present } from "./editor.js";
+import { UnknownOutcome, get, live, post, status } from "./api.js";
+import { containing, decode, encode } from "./bytes.js";
+import { askFirst } from "./dialogs.js";
+import { present } from "./formats.js";
 import { duration } from "./model.js";
+import { visitor } from "./permissions.js";
 import {
-  $, address, button, card, clip, code, count, element, filter, hint, link, meter, paged, pager,
-  plural, route, size, table, topicLink,
+  PAGE, address, card, clip, code, count, element, filter, hint, link, meter, paged, pager, plural,
+  route, size, table, topicLink,
 } from "./view.js";
 
 /** The time after which the ages are loaded again, in milliseconds. */
@@ -62,8 +65,8 @@ function loadTopics() {
 
 async function allTopics() {
   const { topics: all, usage_max: usageMax } = await loadTopics();
-  const find = route().one("find");
-  const matches = all.filter(({ topic }) => encode(topic).includes(find));
+  const isMatch = containing(route().one("find"));
+  const matches = all.filter(({ topic }) => isMatch(encode(topic)));
 
   const { shown, links } = paged(matches);
   const usage = all.reduce((sum, topic) => sum + topic.usage, 0);
@@ -161,6 +164,8 @@ async function messageList(name) {
   const headings = ["Id", "State", "#Deliveries", "Sent", "Last error", "Body"];
   const noun = state === "dead" ? "dead letters" : `${state} messages`.trim();
   return [
+    filter({ id: "Message id" }, { topic: name }),
+    route().one("id") && element("p.error", {}, "This id is invalid. Enter a number from 1 up."),
     stateFilter(name, state),
     rows.length > 0 && await actions(name, `all ${noun}`, state ? { state } : { all: true }),
     table(headings, rows, `There are no ${noun}.`),
@@ -185,7 +190,7 @@ function stateFilter(topic, selected) {
 async function oneMessage(name, id) {
   const [message] = await live(["message", name, id], () => peek(name, "", id - 1, 1));
   const back = hint(link(address("topics", { topic: name }), "All messages"));
-  if (message?.id !== id) return [hint("This message is no longer in the topic."), back];
+  if (message?.id !== id) return [hint("The topic has no message with this id now."), back];
 
   const { format, text } = present(message.body);
   const escapes = format === "escaped" && ", shown with \\x escapes";
@@ -219,8 +224,9 @@ async function actions(name, subject, selection) {
   const { writable } = await visitor();
   if (!writable.some(({ from, to }) => from <= key && key < to)) return null;
 
+  const extent = selection.ids ? "" : await describeExtent(name, selection.state);
   const control = (tag, verb, effect, run) => {
-    const question = [`${verb} ${subject} of `, code(name), `? ${effect}`];
+    const question = [`${verb} ${subject} of `, code(name), `? ${extent}${effect}`];
     const onclick = () => askFirst(tag, verb, question, () => run(decode(name), selection));
     return element(tag, { type: "button", key: verb, onclick }, `${verb} ${subject}`);
   };
@@ -232,69 +238,58 @@ async function actions(name, subject, selection) {
   ]);
 }
 
+/** Returns a sentence with the number of a topic's messages in one state, or else in all. */
+async function describeExtent(name, state) {
+  const { topics: all } = await loadTopics();
+  const counts = all.find(({ topic }) => encode(topic) === name);
+  if (!counts) return "";
+
+  const { waiting, delayed, running, dead } = counts;
+  const total = state ? counts[state] : waiting + delayed + running + dead;
+  return `At the moment, that is ${plural(total, "message")}. `;
+}
+
+/** Sends one request of an action. Its error includes the messages that are `done` so far. */
+async function postPart(path, body, done) {
+  try {
+    return await post(path, body);
+  } catch (error) {
+    const parts = [
+      done > 0 && `The ${path} was interrupted after ${plural(done, "message")}.`,
+      error instanceof UnknownOutcome && "The outcome is unknown, so check the topic first.",
+      error.message,
+    ];
+    throw new Error(parts.filter(Boolean).join(" "), { cause: error });
+  }
+}
+
 async function redrive(topic, { ids }) {
-  let { moved: total, remaining, last_id: lastId } = await post("redrive", { topic, ids });
+  let { moved: total, remaining, last_id: lastId } = await postPart("redrive", { topic, ids }, 0);
 
   // One request has a limit. Messages that die again must not keep this loop running.
   while (!ids && remaining > 0) {
-    const { moved, last_id } = await post("redrive", { topic, max: remaining, after_id: lastId });
-    if (moved === 0) break;
-    lastId = last_id;
-    total += moved;
-    remaining -= moved;
+    const part = await postPart("redrive", { topic, max: remaining, after_id: lastId }, total);
+    if (part.moved === 0) break;
+    lastId = part.last_id;
+    total += part.moved;
+    remaining -= part.moved;
   }
+
+  if (total === 0) return "Nothing was redriven, because no such dead letter was left.";
   return `Redrove ${plural(total, "message")}.`;
 }
 
 async function purge(topic, selection) {
-  let { purged: total, remaining } = await post("purge", { topic, ...selection });
+  let { purged: total, remaining } = await postPart("purge", { topic, ...selection }, 0);
 
   // One request has a limit. New messages must not keep this loop running.
   const goal = total + remaining;
   while (remaining > 0 && total < goal) {
-    const part = await post("purge", { topic, ...selection });
+    const part = await postPart("purge", { topic, ...selection }, total);
     total += part.purged;
     remaining = part.remaining;
   }
-  return `Purged ${plural(total, "message")}.`;
-}
 
-/** Opens a dialog whose button has this `tag` and `verb`. It calls `run`, which returns a text. */
-function askFirst(tag, verb, question, run) {
-  const error = element("p.error", { role: "alert" });
-  const cancel = button("Cancel", closeConfirmation);
-  const submit = element(tag, { onclick: () => runConfirmed(run, submit, error) }, verb);
-
-  $("confirm").replaceChildren(
-    element("h2", { id: "confirm-title" }, verb),
-    element("p", {}, question),
-    error,
-    element("p.bar", {}, cancel, submit),
-  );
-  $("confirm").showModal();
-
-  // A stray Enter must not change the topic.
-  cancel.focus();
-}
-
-async function runConfirmed(run, submit, error) {
-  submit.disabled = true;
-  try {
-    $("news").textContent = await run();
-
-    // The visitor may have opened another dialog during the request.
-    if (submit.isConnected) closeConfirmation();
-  } catch ({ message }) {
-    error.textContent = message;
-    submit.disabled = false;
-  }
-
-  $("console").ariaBusy = "true";
-  page.draw();
-}
-
-/** Closes the dialog, and removes the topic's name from it. */
-export function closeConfirmation() {
-  $("confirm").close();
-  $("confirm").replaceChildren();
+  if (total > 0) return `Purged ${plural(total, "message")}.`;
+  return "Nothing was purged, because the selected messages had changed their state or were gone.";
 }

@@ -1,6 +1,9 @@
 // The parts of a page. Data becomes text nodes only, so a key or a value can never run as script.
 
-import { PAGE, bytesOf, encode, page, printable } from "./api.js";
+import { bytesOf, encode, printable } from "./bytes.js";
+
+/** The number of rows on a page. */
+export const PAGE = 50;
 
 /** The event handlers that `patch` copies. They are properties, and have no attributes. */
 const HANDLERS = ["onclick", "onsubmit", "onkeydown"];
@@ -11,6 +14,11 @@ const SIZE_UNITS = ["B", "KiB", "MiB", "GiB", "TiB"];
 const CODE_CHARACTERS_MAX = 500;
 
 export const $ = (id) => document.getElementById(id);
+
+/** Sets the text only if it differs, which preserves the user's selection. */
+export function setText(node, text) {
+  if (node.textContent !== text) node.textContent = text;
+}
 
 /** Flattens nested lists, and omits empty values, so that a child can be `condition && node`. */
 function nodesOf(children) {
@@ -24,7 +32,9 @@ export function element(tag, properties, ...children) {
   if (className) node.className = className;
 
   Object.assign(node, properties);
-  node.append(...nodesOf(children));
+
+  // A whole difference can have more lines than a call can have arguments.
+  for (const child of nodesOf(children)) node.append(child);
   return node;
 }
 
@@ -160,6 +170,11 @@ export function size(bytes = 0) {
   return `${(bytes / 1024 ** power).toFixed(decimals)} ${SIZE_UNITS[power]}`;
 }
 
+/** Formats a time in the browser's time zone. `timeStyle` is `short` or `medium`. */
+export function clock(at, timeStyle) {
+  return new Date(at).toLocaleTimeString([], { timeStyle, hourCycle: "h23" });
+}
+
 // Parts
 
 /** Shortens a text to `length` characters and an ellipsis, if it is longer. */
@@ -176,7 +191,7 @@ export const meter = (value, max) => element("progress", { max, value, ariaHidde
 
 /** Returns a link to a lease. The gateway's id is signed, but users see unsigned hexadecimal. */
 export function leaseLink(id) {
-  const lease = BigInt.asUintN(64, BigInt(id)).toString(16);
+  const lease = BigInt.asUintN(64, BigInt(id)).toString(16).padStart(16, "0");
   return link(address("leases", { lease }), code(lease));
 }
 
@@ -236,16 +251,25 @@ function tableCell(tag, column, content) {
  */
 export function pager(parameter, next, text, nextLabel = "Next page") {
   const links = [];
-  if (route().one(parameter)) links.push(link(here({ [parameter]: "" }), "First page"));
+  if (route().one(parameter)) {
+    const href = here({ [parameter]: "" });
+    links.push(element("a", { href, onclick: revealListStart }, "First page"));
+  }
 
   if (next) {
     // The key preserves the focus when the other link appears before this one.
     const href = here({ [parameter]: next });
-    links.push(element("a", { href, key: "next" }, nextLabel));
+    links.push(element("a", { href, key: "next", onclick: revealListStart }, nextLabel));
   }
 
   if (links.length === 0) return null;
   return element("p.bar", { key: parameter }, text, links);
+}
+
+/** Scrolls up to the start of the list that a link turns, because the link is at its end. */
+function revealListStart({ target }) {
+  const section = target.closest("section");
+  if (section.getBoundingClientRect().top < 0) section.scrollIntoView();
 }
 
 /** Returns the items of the current page as `shown`, and the `links` to other pages. */
@@ -260,8 +284,11 @@ export function paged(items, parameter = "skip") {
   return { shown: items.slice(from, to), links: pager(parameter, next, text) };
 }
 
-/** Returns a form whose fields set parameters of the address. `labels` is indexed by parameter. */
-export function filter(labels) {
+/**
+ * Returns a form whose fields set parameters of the address. `labels` is indexed by parameter.
+ * The search also sets the parameters in `fixed`.
+ */
+export function filter(labels, fixed = {}) {
   const fields = Object.entries(labels).map(([name, label]) => {
     const input = element("input", {
       name,
@@ -273,14 +300,15 @@ export function filter(labels) {
   });
 
   const submit = element("button", {}, "Search");
-  return element("form.bar", { role: "search", onsubmit: onFilterSubmit }, fields, submit);
+  const onsubmit = (event) => onFilterSubmit(event, fixed);
+  return element("form.bar", { role: "search", onsubmit }, fields, submit);
 }
 
 /** Replaces all parameters of the address by the form's fields, which also resets the paging. */
-function onFilterSubmit(event) {
+function onFilterSubmit(event, fixed) {
   event.preventDefault();
 
-  const parameters = {};
+  const parameters = { ...fixed };
   for (const [name, text] of new FormData(event.target)) parameters[name] = bytesOf(text);
   location.hash = address(route().view, parameters);
 }

@@ -2,6 +2,10 @@
 //!
 //! `QUORATE_TEST_CONSOLE_KEYS` sets the number of keys in the store. The default is 3,000.
 
+mod drafts;
+mod logins;
+mod outcomes;
+
 use base64::prelude::{BASE64_STANDARD, Engine};
 use quorate_harness::Cluster;
 use quorate_harness::clients::browser::Browser;
@@ -126,6 +130,11 @@ fn alarms_and_a_failing_backup_are_shown() {
     console.see("#backups .findings", "backup");
     console.see("#backups", "The last error");
     console.see("#health-word", "Degraded");
+
+    console.fill(0);
+    console.activate("header", "Log out");
+    console.log_in("ann");
+    console.see("#backups td", "hidden");
 
     let id = console.call("maintenance/status", &json!({}))["header"]["member_id"].take();
     let alarm = json!({ "action": "ACTIVATE", "memberID": id, "alarm": "NOSPACE" });
@@ -332,9 +341,9 @@ fn preserve_values(console: &mut Console) {
 
 fn list_leases_and_locks(console: &mut Console) {
     console.go("locks");
-    console.see("#locks td:nth-child(2)", "worker-17 lease 11");
-    console.see("#locks td:nth-child(4)", "worker-18 lease 12");
-    console.activate("#locks", "12");
+    console.see("#locks td:nth-child(2)", "worker-17 lease 0000000000000011");
+    console.see("#locks td:nth-child(4)", "worker-18 lease 0000000000000012");
+    console.activate("#locks", "0000000000000012");
     console.see("#lease", "app/lock/12");
 
     console.go("leases");
@@ -546,6 +555,38 @@ impl Console {
         let field = format!("document.querySelector({selector:?})");
         self.browser.value(&format!("{field}.focus(), {field}.select()"));
         self.browser.call("Input.insertText", json!({ "text": text }));
+    }
+
+    /// Opens the editor of an existing key.
+    fn open_editor(&mut self, key: &str) {
+        self.go(&format!("keys?key={key}"));
+        self.activate("#key", "Edit");
+    }
+
+    /// Lets the next request for `path` reach the member, but holds its response. In the page,
+    /// `deliver()` then passes it on, and `lose()` fails the request.
+    fn hold_response(&mut self, path: &str) {
+        self.browser.value(&format!(
+            "{{
+                const original = fetch;
+                window.fetch = async (url, options) => {{
+                    if (!url.endsWith({path:?})) return original(url, options);
+                    window.fetch = original;
+                    const response = await original(url, options);
+                    return new Promise((resolve, reject) => {{
+                        window.deliver = () => resolve(response);
+                        window.lose = () => reject(new TypeError('lost'));
+                        document.body.dataset.held = '';
+                    }});
+                }};
+            }}"
+        ));
+    }
+
+    /// Waits for the response that [`Self::hold_response`] holds, and runs a script.
+    fn once_held(&mut self, script: &str) {
+        self.browser.wait_for("'held' in document.body.dataset");
+        self.browser.value(&format!("delete document.body.dataset.held, {script}"));
     }
 
     /// Replaces the value in the editor, and submits it.
