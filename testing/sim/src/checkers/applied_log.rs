@@ -98,8 +98,8 @@ impl<R: Clone + Debug + PartialEq> AppliedLog<R> {
             (Some(known), Some(reply)) => ensure!(
                 known == reply,
                 Linearizability,
-                "member {member} computed the reply {reply:?} for operation {operation} at \
-                 {index}; another member computed {known:?}"
+                "member {member} and another member computed different answers to the command in \
+                 entry {index} [operation {operation}: {reply:?}; the other has {known:?}]"
             ),
             (None, Some(reply)) => done.reply = Some(reply.clone()),
             (Some(_) | None, None) => {}
@@ -128,8 +128,9 @@ impl<R: Clone + Debug + PartialEq> AppliedLog<R> {
                     && known.term == report.command.term
                     && report.digest.is_none_or(|digest| digest == known.digest),
                 StateMachineSafety,
-                "member {} applied operation {} at {index} and reached digest {:016x}; another \
-                 member applied operation {} and reached {:016x}",
+                "member {} and another member applied different commands as entry {index}, or \
+                 have different data after it [operation {} and digest {:016x}; the other has \
+                 operation {} and digest {:016x}]",
                 report.member,
                 report.operation,
                 report.digest.unwrap_or_default(),

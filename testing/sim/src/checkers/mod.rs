@@ -107,7 +107,8 @@ impl fmt::Display for Checker {
 pub struct Violation {
     /// The checker that has failed.
     pub checker: Checker,
-    /// A description of the violation.
+    /// A description of the violation. The playground shows it to students, so the details that
+    /// only a developer can read belong at its end, in square brackets.
     pub message: String,
 }
 

@@ -261,7 +261,8 @@ impl<W: Workload> World<W> {
             ensure!(
                 reader.committed <= applied,
                 Linearizability,
-                "member {} reads its state at entry {applied}, but entry {} was committed before",
+                "member {} answers a read with its data as of entry {applied}, although entry {} \
+                 was committed before the read began",
                 member + 1,
                 reader.committed
             );

@@ -162,7 +162,8 @@ impl SafetyChecker {
         ensure!(
             raft.commit_index() <= self.commit(),
             StateMachineSafety,
-            "member {name} starts with a snapshot up to {}; only {} is committed",
+            "member {name} starts with a snapshot up to entry {}, but the log is committed only up \
+             to entry {}",
             raft.commit_index(),
             self.commit()
         );
@@ -269,7 +270,10 @@ impl SafetyChecker {
             !(seen.is_leader && is_leader && seen.term == term)
                 || raft.term_at(before.index) == Some(before.term),
             LeaderAppendOnly,
-            "the leader of term {term}, member {name}, removed or replaced its own entry {before}"
+            "the leader of term {term}, member {name}, removed or replaced its own entry {} of \
+             term {}",
+            before.index,
+            before.term
         );
 
         seen.term = term;
@@ -333,13 +337,13 @@ impl SafetyChecker {
         ensure!(
             leader == raft.id(),
             ElectionSafety,
-            "members {leader} and {name} both lead term {term}"
+            "member {leader} and member {name} both lead term {term}"
         );
 
         ensure!(
             is_quorum(raft.membership(), |voter| self.has_vote(raft, voter)),
             ElectionSafety,
-            "member {name} leads term {term} without the votes of a quorum of {:?}",
+            "member {name} leads term {term} without the synced votes of a majority [{:?}]",
             raft.membership()
         );
 
@@ -350,8 +354,10 @@ impl SafetyChecker {
         ensure!(
             commit <= raft.last().index,
             LeaderCompleteness,
-            "member {name} leads term {term} with a log up to {}; {commit} is committed",
-            raft.last()
+            "member {name} leads term {term}, but lacks the committed entry {commit}, because its \
+             log ends at entry {} [of term {}]",
+            raft.last().index,
+            raft.last().term
         );
 
         let base = raft.base().index.value();
@@ -360,8 +366,8 @@ impl SafetyChecker {
             ensure!(
                 held == Some(*committed),
                 LeaderCompleteness,
-                "member {name} leads term {term} with an entry of term {} at index {at}; one of \
-                 term {committed} is committed there",
+                "member {name} leads term {term}, but its entry {at} is from term {}, and the \
+                 committed entry {at} is from term {committed}",
                 held.unwrap_or_default()
             );
         }
@@ -380,8 +386,8 @@ impl SafetyChecker {
             ensure!(
                 known == (start.index, before),
                 LogMatching,
-                "in the log of member {} the entries of term {} begin at {} after term {before}; \
-                 elsewhere they begin at {} after term {}",
+                "in the log of member {}, term {} begins at entry {}, after an entry of term \
+                 {before}; in another log it begins at entry {}, after an entry of term {}",
                 member + 1,
                 start.term,
                 start.index,
@@ -408,9 +414,11 @@ impl SafetyChecker {
                 ensure!(
                     position < self.committed.len(),
                     StateMachineSafety,
-                    "member {name} installed a snapshot up to {}; only {} is committed",
-                    raft.base(),
-                    self.commit()
+                    "member {name} installed a snapshot up to entry {}, but the log is committed \
+                     only up to entry {} [its last entry is {}]",
+                    raft.base().index,
+                    self.commit(),
+                    raft.base()
                 );
                 continue;
             }
@@ -420,8 +428,8 @@ impl SafetyChecker {
                 Some(committed) => ensure!(
                     *committed == term,
                     StateMachineSafety,
-                    "member {name} commits an entry of term {term} at {index}, but the committed \
-                     entry has term {committed}"
+                    "member {name} commits an entry {index} from term {term}, but an entry \
+                     {index} from term {committed} is already committed"
                 ),
                 None => {
                     self.committed.push(term);
