@@ -3,11 +3,13 @@
 // The page keeps only a link (`src/link.rs`); the simulator derives everything else from it.
 // Simulated times are in microseconds.
 
-import { drawControls, isAtLastStage, scriptName } from "./controls.js";
+import * as address from "./address.js";
+import { brokenRule, drawControls, isAtLastStage, scriptName } from "./controls.js";
 import * as dialogs from "./dialogs.js";
 import { $, reducedMotion, setText } from "./dom.js";
 import { draw, headline } from "./draw.js";
 import { call } from "./engine.js";
+import { parseLesson, parseRun, runLink, screenLink } from "./link.js";
 import * as menu from "./menu.js";
 
 /** The longest time for one stage of a lesson, in seconds of the visitor. */
@@ -19,6 +21,9 @@ const FRAME_MILLIS_MAX = 200;
 /** The first cluster that a visitor sees. Like each new one, it opens after its busy founding. */
 const DEFAULT_LINK = "seed=1&members=5&do=21000.timeout.1&at=500000";
 const FOUNDED_AT = 3_000_000;
+
+/** The length of the longest run (`src/lib.rs`). */
+const TIME_MAX = 3_600_000_000;
 
 /** The lesson that refers to the rules for nextIndex, and therefore opens them. */
 const REPAIR_LESSON = "repair";
@@ -48,46 +53,6 @@ const page = {
   contents: [],
 };
 
-// Links
-
-function linkAt(at) {
-  const fields = [...page.fields].map(([name, value]) => `${name}=${value}`);
-  if (page.actions.length) {
-    const actions = page.actions.map((action) => `${action.at}.${action.text}`);
-    fields.push(`do=${actions.join("~")}`);
-  }
-
-  fields.push(`at=${at}`);
-  return fields.join("&");
-}
-
-/** Replaces the run by that of a valid link. */
-function adopt(link) {
-  page.fields = new URLSearchParams(link);
-  const actions = page.fields.get("do") ?? "";
-  page.actions = actions.split("~").filter(Boolean).map(parseAction);
-  page.fields.delete("do");
-  page.fields.delete("at");
-
-  page.horizon = page.actions.at(-1)?.at ?? 0;
-  page.panic = null;
-  page.lesson = null;
-  page.isPlaying = false;
-}
-
-function parseAction(text) {
-  const [time, ...words] = text.split(".");
-  return { at: Number(time), text: words.join(".") };
-}
-
-/** Puts the link into the address bar, so that a reload shows the same run. */
-function saveLink() {
-  if (!page.view) return;
-
-  const link = page.lesson ? `lesson=${page.lesson.name}` : linkAt(page.view.now);
-  history.replaceState(null, "", `#${link}`);
-}
-
 // Tasks
 
 /** The end of the last task, and the number of unfinished tasks. */
@@ -105,17 +70,22 @@ function onTaskEnded() {
   pendingCount -= 1;
   drawControls(page);
 
+  const isClockMoving = page.isPlaying || $("timeline").matches(":active");
+  if (page.view) address.save(screenLink(page), isClockMoving);
+
   const isIdle = pendingCount === 0 && !page.isPlaying;
-  if (isIdle) {
-    saveLink();
-    $("main").ariaBusy = "false";
-  }
+  if (isIdle) $("main").ariaBusy = "false";
 }
 
 function fail(message) {
   page.isPlaying = false;
+  $("banner").hidden = false;
   setText($("error"), message);
-  $("error").hidden = false;
+}
+
+function clearError() {
+  $("banner").hidden = true;
+  setText($("error"), "");
 }
 
 // Views
@@ -144,27 +114,35 @@ async function show(at, verb = "view") {
 
   // An open menu describes the previous view.
   menu.closeMenu();
-  draw(view, page.rules, on);
+  draw(page, on);
 }
 
 /** Returns a view. A panic leaves no state to show, so the run then ends just before it. */
 async function requestView(at, verb) {
   const end = page.panic ? lastTimeBefore(page.panic) : Infinity;
-  let view = await request(at < end ? `${verb} ${linkAt(at)}` : `view ${linkAt(end)}`);
+  const link = runLink(page, Math.min(at, end));
+  let view = await request(`${at < end ? verb : "view"} ${link}`);
 
   if (view.panic) {
     page.panic = view.panic;
-    view = await request(`view ${linkAt(lastTimeBefore(page.panic))}`);
+    view = await request(`view ${runLink(page, lastTimeBefore(page.panic))}`);
     if (view.panic) throw new Error(`The simulator fails at its start: ${view.panic.message}`);
   }
 
   if (page.panic && lastTimeBefore(page.panic) <= view.now) {
-    const { message } = page.panic;
-    const text = `The run ends, because an assertion fails in the next step: ${message}.`;
-    view.steps.push({ at: view.now, level: "violation", text, rule: "Checkers" });
+    view.steps.push(panicStep(view.now));
     view.is_over = true;
   }
   return view;
+}
+
+/** Explains a panic. Its message is for developers, and a broken rule is reason enough. */
+function panicStep(at) {
+  const rule = brokenRule(page);
+  const reason = rule ? "The broken rule has led there." : `It reports: ${page.panic.message}.`;
+  const text = "The run ends here, because the next step reaches a state that correct Raft never "
+    + `has, and quorate stops. ${reason}`;
+  return { at, level: "violation", text, rule: rule ?? "Checkers" };
 }
 
 function lastTimeBefore(panic) {
@@ -173,13 +151,28 @@ function lastTimeBefore(panic) {
 
 // Runs
 
+/** Replaces the run by that of a valid link. */
+function adopt(link) {
+  Object.assign(page, parseRun(link));
+  page.horizon = page.actions.at(-1)?.at ?? 0;
+  page.panic = null;
+  page.lesson = null;
+  page.isPlaying = false;
+}
+
+/** Opens another run by the visitor's choice. The back button returns to the current one. */
+async function visit(link) {
+  address.keep();
+  await open(link);
+}
+
 /** Opens a link. If it is damaged, shows the reason and a new cluster. */
 async function open(link) {
-  $("error").hidden = true;
+  clearError();
 
   try {
     if (link.startsWith("lesson=")) {
-      await begin(link.slice("lesson=".length));
+      await begin(parseLesson(link));
     } else if (link) {
       await openRun(link);
     } else {
@@ -188,8 +181,7 @@ async function open(link) {
     }
   } catch (error) {
     fail(`${error.message} Below is a new cluster instead.`);
-    adopt(DEFAULT_LINK);
-    await show(FOUNDED_AT);
+    await openRun(DEFAULT_LINK);
   }
 }
 
@@ -204,47 +196,74 @@ async function openRun(link) {
 
 async function openNewCluster(members) {
   const seed = Math.floor(Math.random() * 1e6);
-  await open(`seed=${seed}&members=${members}&at=${FOUNDED_AT}`);
+  await visit(`seed=${seed}&members=${members}&at=${FOUNDED_AT}`);
   page.isPlaying = !reducedMotion.matches;
 }
 
 /** Adds actions now, which discards the future. A lesson ends, but its cluster stays. */
 async function act(...texts) {
-  const { now } = page.view;
+  const { now, is_over: isOver } = page.view;
+  if (isOver && texts.length) throw new Error(menu.RUN_IS_OVER);
+
   const before = page.actions;
   const past = before.filter((action) => action.at <= now);
   page.actions = [...past, ...texts.map((text) => ({ at: now, text }))];
-  $("error").hidden = true;
+  clearError();
 
   // Only the simulator parses actions. It rejects the whole link if one is malformed.
   try {
-    await request(`view ${linkAt(now)}`);
+    await request(`view ${runLink(page, now)}`);
   } catch (error) {
     page.actions = before;
     throw new Error(error.message.replace("This link is damaged:", "That is not possible:"));
   }
 
+  // The back button restores the discarded actions.
+  if (past.length < before.length) address.keep();
+  leaveLesson();
+
   page.horizon = now;
   page.panic = null;
-  page.lesson = null;
   await show(now);
 }
 
 // Lessons
 
-/** Begins a lesson. If it has a planted bug, `isBroken` activates that bug. */
-async function begin(name, isBroken = true) {
+/** Opens a lesson at a moment, or else plays a stage. `isBroken` activates its bug, if any. */
+async function begin({ name, isBroken, position = 0, at = null }) {
   page.isPreparing = true;
   setText($("lesson-text"), "Preparing the run…");
   const lesson = await request(`lesson ${name}`).finally(() => {
     page.isPreparing = false;
   });
+  if (!lesson.stages[position]) throw new Error(`This lesson has no stage ${position + 1}.`);
 
   adopt(lesson.violates && isBroken ? `break=${name}&${lesson.link}` : lesson.link);
   page.lesson = { ...lesson, isBroken };
   page.horizon = lesson.stages.at(-1).end;
   $("next-rules").open = name === REPAIR_LESSON;
-  await playStage(0);
+
+  if (at === null) {
+    await playStage(position);
+  } else {
+    await showStageAt(position, at);
+  }
+}
+
+/** Shows a moment of a stage. A link from another version may name a time outside of it. */
+async function showStageAt(position, at) {
+  const { lesson } = page;
+  selectStage(lesson, position);
+
+  // The timeline also reaches the time before the first stage.
+  const earliest = position === 0 ? 0 : stageStart(lesson);
+  await show(Math.max(earliest, Math.min(at, lesson.end)));
+}
+
+/** Ends the lesson, but keeps its cluster. The back button returns to the lesson. */
+function leaveLesson() {
+  if (page.lesson) address.keep();
+  page.lesson = null;
 }
 
 function selectStage(lesson, position) {
@@ -275,7 +294,7 @@ async function playPreviousStage() {
 async function playNext() {
   const { lesson, contents } = page;
   if (!lesson) {
-    await open(`lesson=${contents[0].name}`);
+    await visit(`lesson=${contents[0].name}`);
   } else if (isAtLastStage(lesson)) {
     dialogs.showLessons(contents, Boolean(lesson.violates), on);
   } else {
@@ -287,10 +306,11 @@ async function playNext() {
 async function toggleRule() {
   const { lesson } = page;
   if (lesson) {
-    await begin(lesson.name, !lesson.isBroken);
+    await begin({ name: lesson.name, isBroken: !lesson.isBroken });
     return;
   }
 
+  address.keep();
   page.fields.delete("break");
   page.panic = null;
   await show(page.view.now);
@@ -320,7 +340,7 @@ function onFrame(time) {
 async function playFor(micros) {
   if (!page.isPlaying || menu.isMenuOpen()) return;
 
-  const end = page.lesson?.end ?? Infinity;
+  const end = page.lesson?.end ?? TIME_MAX;
   const at = Math.min(page.view.now + Math.ceil(micros * speed()), end);
   if (at === end) page.isPlaying = false;
   await show(at);
@@ -346,7 +366,8 @@ async function move(at, verb) {
 
   const position = lesson.stages.findIndex((stage) => view.now <= stage.end);
   if (position === -1) {
-    page.lesson = null;
+    leaveLesson();
+    await show(view.now);
   } else {
     selectStage(lesson, position);
   }
@@ -365,7 +386,7 @@ async function togglePlay() {
       await playStage(lesson.position + 1);
       return;
     }
-    page.lesson = null;
+    leaveLesson();
   }
   page.isPlaying = !view.is_over;
 }
@@ -405,17 +426,11 @@ function onKeyDown({ key, target, ctrlKey, metaKey, altKey }) {
   if (!hasOwnKeys) $(id).click();
 }
 
-function onHashChange() {
-  // An earlier task may save another link, so the address must be read now.
-  const link = location.hash.slice(1);
-  enqueue(() => open(link));
-}
-
 /** The handlers for the elements that the other modules create. */
 const on = {
   act: (...texts) => enqueue(() => act(...texts)),
   ask: (number, text) => enqueue(() => ask(number, text)),
-  open: (link) => enqueue(() => open(link)),
+  open: (link) => enqueue(() => visit(link)),
   newCluster: (members) => enqueue(() => openNewCluster(members)),
   member: (number, anchor) => enqueue(() => menu.showMemberMenu(page.view, number, anchor, on)),
   link: (ends, anchor) => enqueue(() => menu.showLinkMenu(page.view, ends, anchor, on)),
@@ -440,11 +455,13 @@ const clicks = {
   "toggle-rule": toggleRule,
 
   "show-patch": () => dialogs.showPatch(page.patches[scriptName(page)]),
+  "show-rule": () => on.rule(brokenRule(page)),
+  "close-banner": clearError,
   "open-lessons": () => dialogs.showLessons(page.contents, false, on),
   "open-rules": () => dialogs.showLessons(page.contents, true, on),
   "open-words": dialogs.showWords,
   "open-new": () => dialogs.showNewCluster(on),
-  share: () => dialogs.showAddress(linkAt(page.view.now)),
+  share: () => dialogs.showAddress(screenLink(page)),
 };
 
 function addListeners() {
@@ -457,16 +474,7 @@ function addListeners() {
 
   $("timeline").addEventListener("input", onTimelineInput);
   document.addEventListener("keydown", onKeyDown);
-  addEventListener("hashchange", onHashChange);
-}
-
-/** Points the links to the documentation site, if this page is a part of it. */
-async function linkToSite() {
-  for (const link of document.querySelectorAll("[data-site]")) {
-    const response = await fetch(link.dataset.site, { method: "HEAD" }).catch(() => null);
-    if (!response?.ok) return;
-    link.href = link.dataset.site;
-  }
+  addEventListener("hashchange", () => enqueue(() => open(address.read())));
 }
 
 async function load() {
@@ -476,10 +484,9 @@ async function load() {
   page.patches = patches;
 
   page.contents = await request("contents");
-  await open(location.hash.slice(1));
+  await open(address.read());
 }
 
 addListeners();
-linkToSite();
 enqueue(load);
 requestAnimationFrame(onFrame);

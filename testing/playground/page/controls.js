@@ -5,8 +5,12 @@ import { $, setText } from "./dom.js";
 /** The shortest timeline, in microseconds. */
 const TIMELINE_MIN = 1e6;
 
-const INTERACTIVE_TEXT = "Raft keeps the data of several members equal, even if some of them fail. "
+const INTERACTIVE_TEXT = "Raft keeps the data of several servers equal, even if some of them fail. "
+  + "Here, they are called members. "
   + "Click a member or a link to send a request or to cause a fault.";
+
+const OVER_TEXT = "This run is over. Go back on the timeline to try something else, "
+  + "or choose “New cluster”.";
 
 const GENERATED_TEXT = "The simulator chooses the requests and the faults of this run. "
   + "If it fails, it ends at the violation.";
@@ -16,6 +20,8 @@ export function drawControls(page) {
   if (!view) return;
 
   drawLesson(page);
+  drawRuleLink(page);
+  drawCitedRules(page.lesson);
   drawPlayer(page);
 
   $("controls").hidden = !view.is_interactive;
@@ -29,6 +35,33 @@ export function isAtLastStage(lesson) {
 /** Returns the name of the lesson, or else of the planted bug that remains from one. */
 export function scriptName(page) {
   return page.lesson?.name ?? page.fields.get("break");
+}
+
+/** Returns the name of the rule that the run breaks, if any. */
+export function brokenRule({ contents, fields }) {
+  return contents.find((heading) => heading.name === fields.get("break"))?.breaks;
+}
+
+/** At the end of a broken run, offers the function that would have prevented it. */
+function drawRuleLink(page) {
+  const rule = page.view.is_over ? page.rules[brokenRule(page)] : undefined;
+  $("show-rule").hidden = !rule;
+  if (rule) setText($("show-rule"), `See the rule in ${rule.function}()`);
+}
+
+/** Marks the rules for nextIndex that the stage needs. A low window has room only for those. */
+function drawCitedRules(lesson) {
+  const cites = lesson?.stages[lesson.position].cites ?? [];
+  const list = $("next-rules").querySelector("ol");
+
+  // Within a stage, the visitor may scroll to the other rules.
+  if (list.dataset.cites === String(cites)) return;
+  list.dataset.cites = String(cites);
+
+  [...list.children].forEach((item, position) => {
+    item.classList.toggle("cited", cites.includes(position + 1));
+  });
+  list.scrollTop = list.querySelector(".cited")?.offsetTop ?? 0;
 }
 
 function drawPlayer({ view, isPlaying, horizon }) {
@@ -94,9 +127,10 @@ function stageTexts({ title, stages, position, isBroken }) {
 /** Returns the texts for a run without a lesson. */
 function clusterTexts({ view, fields }, bug) {
   const seedTitle = `Seed ${fields.get("seed")} of the simulator`;
+  const interactiveText = view.is_over ? OVER_TEXT : INTERACTIVE_TEXT;
   return {
     title: bug?.title ?? (view.is_interactive ? "Your own cluster" : seedTitle),
     position: "",
-    text: view.is_interactive ? INTERACTIVE_TEXT : GENERATED_TEXT,
+    text: view.is_interactive ? interactiveText : GENERATED_TEXT,
   };
 }

@@ -57,7 +57,7 @@ export function showRule(rule) {
   openDialog(
     `The rule (${rule.source})`,
     element("p", {}, rule.text),
-    element("p", {}, element("small", {}, `${rule.file}, line ${rule.line}`)),
+    element("p", {}, element("small", {}, `In quorate: ${rule.file}, line ${rule.line}`)),
     code(rule.code, classOf),
   );
 }
@@ -68,8 +68,8 @@ export function showPatch(patch) {
   const classes = { "+": "added", "-": "removed" };
 
   openDialog(
-    "The planted bug",
-    element("p", {}, "This change breaks the rule. The simulator's tests must detect it."),
+    "The bug",
+    element("p", {}, "This change breaks the rule. A - marks a removed line, and a + a new one."),
     code(diff, (line) => classes[line[0]] ?? ""),
   );
 }
@@ -82,7 +82,7 @@ export function showWords() {
 export function showAddress(link) {
   const value = `${location.origin}${location.pathname}#${link}`;
   const field = element("input", { id: "link", readOnly: true, value, ariaLabel: "The link" });
-  const text = "This link has the seed and all actions, so it reproduces this moment.";
+  const text = "This link reproduces this moment, with the same actions and the same timeouts.";
   const status = element("p", { role: "status" }, text);
 
   openDialog("Link", status, field);

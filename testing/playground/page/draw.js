@@ -8,13 +8,14 @@ import { drawState } from "./state.js";
 /** The number of elections that the timeline marks. */
 const ELECTIONS_MAX = 100;
 
-/** Draws a view. `on` has the handlers for the elements. */
-export function draw(view, rules, on) {
+/** Draws the view of the page. `on` has the handlers for the elements. */
+export function draw({ view, rules, isPlaying }, on) {
   drawCluster(view, on);
   drawState(view);
   drawMessageList(view);
   drawVoters(view);
   drawSteps(view, rules, on);
+  revealNewestStep(view, isPlaying);
   drawProperties(view, on);
   drawRequests(view);
   drawElections(view);
@@ -64,8 +65,21 @@ function drawSteps({ steps }, rules, on) {
   });
 }
 
+/** The step to which the list has last scrolled. */
+let revealed = "";
+
+/** Scrolls to a new step. While the run plays, a mere heartbeat does not interrupt a reader. */
+function revealNewestStep({ steps }, isPlaying) {
+  const change = steps.findLast((step) => step.level !== "routine");
+  const newest = JSON.stringify(isPlaying ? change : steps.at(-1));
+  if (newest !== revealed) $("steps").scrollTop = 0;
+  revealed = newest;
+}
+
 function stepItem({ at, level, text, rule }, rules, on) {
-  const source = button(rules[rule].source, () => on.rule(rule), { className: "link" });
+  const { source: section, function: name } = rules[rule];
+  const label = level === "violation" ? `${section}, ${name}()` : section;
+  const source = button(label, () => on.rule(rule), { className: "link" });
   return element(
     "li",
     { className: level },

@@ -9,6 +9,10 @@ import { listed, messageItem } from "./messages.js";
 /** The distance of the menu from its subject and from the window's edges, in pixels. */
 const GAP = 6;
 
+export const RUN_IS_OVER = "This run is over. To act, go back on the timeline.";
+
+const PARTITION_TEXT = "A partition needs two sides. Tick some members, but not all.";
+
 export function isMenuOpen() {
   return $("menu").matches(":popover-open");
 }
@@ -127,13 +131,19 @@ export function showPartitionMenu(view, anchor, on) {
   const boxes = view.members.map(box);
   const labels = boxes.map((node) => element("label", {}, node, `n${node.value}`));
 
+  const problem = element("small", { id: "split-problem", role: "alert" });
   const split = () => {
     const side = boxes.filter((node) => node.checked).map((node) => node.value);
+    if (side.length === 0 || side.length === boxes.length) {
+      setText(problem, PARTITION_TEXT);
+      return;
+    }
+
     closeMenu();
-    if (side.length) on.act(["partition", ...side].join("."));
+    on.act(["partition", ...side].join("."));
   };
   const confirm = button("Separate them from the others", split, { id: "split" });
-  openMenu(view, "Partition", anchor, [bar(labels), bar([confirm])]);
+  openMenu(view, "Partition", anchor, [bar(labels), bar([confirm]), problem]);
 }
 
 // The menu itself
@@ -155,7 +165,7 @@ function bar(children) {
 function openMenu(view, title, anchor, children) {
   const canAct = view.is_interactive && !view.is_over;
   const obstacle = view.is_interactive
-    ? "This run is over. To act, go back on the timeline."
+    ? RUN_IS_OVER
     : "The simulator chooses the faults of this run.";
 
   closeMenu();

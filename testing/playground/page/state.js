@@ -1,4 +1,4 @@
-// Draws the state of Figure 2: the variables, the logs and the tallies of votes.
+// Draws the state of Figure 2: the variables, the logs, the data and the tallies of votes.
 
 import { $, element, fieldList, refill, termClass } from "./dom.js";
 
@@ -17,6 +17,9 @@ const PEER_VARIABLES = ["nextIndex", "matchIndex"];
 const ABSENT = "–";
 
 export function drawState(view) {
+  // A seed of the simulator has too much data to show.
+  $("data").hidden = !view.is_interactive;
+
   // The timers change in each frame, but the tables do not show them.
   const members = view.members.map((member) => ({ ...member, timer: null }));
 
@@ -26,6 +29,7 @@ export function drawState(view) {
 
   refill($("variables"), members, () => variableRows(members, leaders));
   drawLogs(members, leaders[0]);
+  drawData(members);
   drawTallies(members);
 }
 
@@ -111,7 +115,7 @@ function logRows(members, leader) {
   const first = Math.max(1, last - COLUMNS_MAX + 1);
   const indexes = Array.from({ length: last - first + 1 }, (_, position) => first + position);
 
-  const headings = ["log", ...indexes, "data"].map((text) => columnHeading(text));
+  const headings = ["log", ...indexes].map((text) => columnHeading(text));
   const rows = members.map((member) => logRow(member, indexes, leader));
   return [element("tr", {}, ...headings), ...rows];
 }
@@ -121,14 +125,7 @@ function logRow(member, indexes, leader) {
   const cell = (index) =>
     element("td", {}, slotBox(member, index, indexes[0], leader), markers(peer, index));
 
-  const data = member.role === "down" ? element("small", {}, "down") : member.data.join(" ");
-  return element(
-    "tr",
-    { className: member.role },
-    rowHeading(member),
-    ...indexes.map(cell),
-    element("td", { className: "data" }, data),
-  );
+  return element("tr", { className: member.role }, rowHeading(member), ...indexes.map(cell));
 }
 
 /** Returns the content of a log at an index. `first` is the first shown index. */
@@ -178,6 +175,19 @@ function differs({ index, term }, leader) {
   if (!leader || leader.term <= term) return false;
   if (leader.last < index) return true;
   return leader.entries.some((entry) => entry.index === index && entry.term !== term);
+}
+
+// Data
+
+/** Lists the state machines. Members with equal data share an item, so a difference stands out. */
+function drawData(members) {
+  const running = members.filter((member) => member.role !== "down");
+  const groups = [...Map.groupBy(running, (member) => member.data.join(" "))];
+  const pairs = groups.map(([data, group]) => {
+    const names = group.map((member) => `n${member.number}`);
+    return [`Data of ${names.join(" ")}:`, data || "none"];
+  });
+  refill($("data"), pairs, () => [fieldList(pairs)]);
 }
 
 // Tallies

@@ -2,6 +2,8 @@
 //!
 //! Both pass the page's requests to [`engine`]. `cargo playground` adds the planted bugs.
 
+#[cfg(unix)]
+mod document;
 mod engine;
 #[cfg(unix)]
 mod files;

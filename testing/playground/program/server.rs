@@ -62,10 +62,7 @@ pub(crate) fn run() -> Result<()> {
     let Arguments { port, seed, profile, seconds, export, wasm, sources } = Arguments::parse();
     let mut files = files::load(&sources)?;
     if let Some(directory) = export {
-        fs::create_dir_all(&directory)?;
-        return Ok(files
-            .iter()
-            .try_for_each(|(name, bytes)| fs::write(directory.join(name), bytes))?);
+        return files::export(&files, &directory);
     }
     match wasm {
         Some(module) => files.insert("engine.wasm".to_owned(), fs::read(module)?),
@@ -79,7 +76,6 @@ pub(crate) fn run() -> Result<()> {
             Some("html") => "text/html; charset=utf-8",
             Some("js") => "text/javascript",
             Some("css") => "text/css",
-            Some("txt") => "text/plain; charset=utf-8",
             Some("svg") => "image/svg+xml",
             Some("wasm") => "application/wasm",
             Some(_) | None => "application/json",

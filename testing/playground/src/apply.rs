@@ -12,6 +12,7 @@ use quorate_sim::manual::{
 use quorate_state::{Entry, Operation, Principal};
 
 use crate::action::{self, Action, Verb};
+use crate::explain::violation::named;
 use crate::explain::{Level, list};
 use crate::{Rule, Run};
 
@@ -83,11 +84,7 @@ impl Run {
             Action::Message { from, to, position, is_dropped } => {
                 self.disturb_message(from, to, position, is_dropped)?
             }
-            Action::Partition(ref group) => {
-                self.set_links(true, |from, to| group.contains(&from) != group.contains(&to))?;
-                let names = list(group.iter().map(|slot| id(*slot)));
-                Effect::fault(format!("A partition separates {names} from the others."))
-            }
+            Action::Partition(ref group) => self.partition(group)?,
             Action::Heal => {
                 self.set_links(false, |_, _| true)?;
                 Effect::fault("All links work again.".to_owned())
@@ -143,7 +140,10 @@ impl Run {
             }
             Verb::Power => {
                 self.simulation.cut_power(member);
-                effect(Rule::Persist, "loses power, and everything that it had not synced")
+                effect(
+                    Rule::Persist,
+                    "loses power, and everything that it had not yet synced to its disk",
+                )
             }
             Verb::Wipe => {
                 self.wipe(member)?;
@@ -251,6 +251,22 @@ impl Run {
         Ok(Effect::fault(text))
     }
 
+    /// Separates a group from all other members, including those that are added later.
+    fn partition(&mut self, group: &[usize]) -> Applied {
+        self.set_links(true, |from, to| group.contains(&from) != group.contains(&to))?;
+
+        // The menu offers no such group, but a link or a random action can have one.
+        let has_everyone = self.simulation.present().all(|slot| group.contains(&slot));
+        if has_everyone {
+            let text = "All members are on one side of a partition, so they still reach each \
+                        other. A new member would be on the other side.";
+            return Ok(Effect::fault(text.to_owned()));
+        }
+
+        let names = list(group.iter().map(|slot| id(*slot)));
+        Ok(Effect::fault(format!("A partition separates {names} from the others.")))
+    }
+
     /// Cuts or restores the selected links.
     fn set_links(
         &mut self,
@@ -340,7 +356,11 @@ impl Run {
         self.change(leader, target, Some(spare))?;
         self.simulation.join(spare, members);
 
-        let text = format!("n{} is asked to add n{} as a learner.", leader + 1, spare + 1);
+        let text = format!(
+            "n{} is asked to add n{} as a learner, which receives the log but has no vote.",
+            leader + 1,
+            spare + 1
+        );
         Ok(Effect { text, rule: Rule::Learner })
     }
 
@@ -399,7 +419,10 @@ impl Run {
         let change = MembershipChange { voters, learners, expected: None };
         match self.simulation.change_membership(leader, change, added) {
             Ok(()) => Ok(()),
-            Err(Some(reason)) => Err(format!("The leader refuses: {reason}.")),
+            Err(Some(reason)) => {
+                let reason = named(&reason).replace("quorum", "majority");
+                Err(format!("The leader refuses: {reason}."))
+            }
             Err(None) => Err("The leader refuses.".to_owned()),
         }
     }

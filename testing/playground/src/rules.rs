@@ -37,7 +37,8 @@ macro_rules! rules {
 rules! {
     Timeout "§5.2" "crates/raft/src/roles/follower.rs" "on_timeout"
     "Figure 2, Followers: if a follower hears from no leader within its election timeout, it \
-     starts an election. Each timeout is random, so members seldom start together."
+     starts an election. Each timeout is random, so members seldom start together. After its \
+     start, a member of quorate uses shorter timeouts until it knows a leader."
 
     PreVote "thesis 9.6" "crates/raft/src/election/vote.rs" "on_pre_vote"
     "Before an election, a member asks whether it could win. The answer binds nobody. A member \
@@ -50,6 +51,14 @@ rules! {
     OneVote "§5.2" "crates/raft/src/election/vote.rs" "on_vote"
     "Figure 2, RequestVote 2: a member votes for at most one candidate in each term. Two \
      majorities always share a member, so a term has at most one leader."
+
+    SecondVote "§5.2" "crates/raft/src/election/vote.rs" "refuse_for_vote"
+    "Figure 2, RequestVote 2: a member refuses its vote unless votedFor is null or this candidate. \
+     Otherwise two candidates could each have a majority in one term."
+
+    SyncedVote "§5.2" "crates/raft/src/election/vote.rs" "grant_vote"
+    "Figure 2, State: a member writes votedFor to stable storage before it answers. Otherwise it \
+     could forget its vote in a crash, and vote again in the same term."
 
     UpToDate "§5.4.1" "crates/raft/src/election/vote.rs" "refuse_for_log"
     "Figure 2, RequestVote 2: a member votes only if the candidate's log is at least as new as its \
@@ -93,6 +102,10 @@ rules! {
     "Figure 2, State: the term, the vote and the log survive a crash. A member syncs them to its \
      disk before it answers."
 
+    SyncedEntry "§5.3" "crates/raft/src/roles/follower.rs" "acknowledge"
+    "Figure 2, State: a follower writes an entry to stable storage before it reports success. \
+     Otherwise the leader could count a copy that a crash destroys."
+
     FirstProbe "§5.3, rule 1" "crates/raft/src/roles/leader.rs" "new"
     "Figure 2, State: a new leader sets each nextIndex to its last log index + 1, and each \
      matchIndex to 0. quorate then appends an empty entry (§8), and probes: it sends one \
@@ -120,8 +133,9 @@ rules! {
      slow disk answers “Received” before its sync, which permits the next one."
 
     Reprobe "quorate, rule 6" "crates/raft/src/replication/mod.rs" "restart_probing"
-    "If a connection changes, the pipelined entries may be lost. The leader therefore probes again \
-     from matchIndex + 1. If a reply is only overdue, it probes without a change of nextIndex."
+    "If a link was interrupted, the entries on it may be lost. The leader therefore probes again \
+     from matchIndex + 1: it sends one AppendEntries, and waits for the reply. If a reply is only \
+     overdue, it probes without a change of nextIndex."
 
     Commit "§5.3" "crates/raft/src/roles/leader.rs" "maybe_commit"
     "Figure 2, Leaders: an entry of the leader's term is committed once a majority has stored it. \
@@ -136,9 +150,13 @@ rules! {
     "Figure 2, All Servers: each member applies the committed entries to its state machine, in the \
      order of the log."
 
+    CommittedOnly "§5.3" "crates/replica/src/replica/apply.rs" "last_applicable"
+    "Figure 2, All Servers: lastApplied never passes commitIndex. A later leader can replace any \
+     other entry, but an applied command cannot be undone."
+
     Read "§8" "crates/raft/src/reads/mod.rs" "maybe_finish_round"
     "A leader may have been replaced without its knowledge. Before a read, a majority must \
-     therefore confirm that it still leads. A follower asks the leader for its commit index."
+     therefore confirm that it still leads. A follower asks the leader for its commitIndex."
 
     Session "§8" "crates/replica/src/sessions/table.rs" "command"
     "Each command has an id. The state machine saves its reply, and answers a repetition with that \
@@ -184,8 +202,8 @@ rules! {
     "Linearizability: a read sees each write that was completed before the read began."
 
     Checkers "simulator" "testing/sim/src/checkers/per_step.rs" "check"
-    "The simulator has more checkers than the paper has properties. They detect a broken rule \
-     before it does harm."
+    "After each step, the simulator checks more than the properties of Figure 3. It therefore \
+     notices a broken rule before that does harm."
 
     Faults "§5.1" "testing/playground/src/apply.rs" "try_apply"
     "Raft stays safe if members crash or pause, and if messages are lost, delayed or reordered. It \

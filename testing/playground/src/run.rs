@@ -6,10 +6,10 @@ use quorate_sim::manual::{Event, NEVER, SECOND, Simulation, Time, Violation, col
 use quorate_sim::{Checker, Random};
 
 use crate::action::Action;
-use crate::explain::{self, Level, Step};
+use crate::explain::{Level, Step, violation};
 use crate::link::{Link, Setup, TimedAction};
 use crate::view::{Refusals, Stored};
-use crate::{NOW, Rule, TIME_MAX};
+use crate::{NOW, Rule, TIME_MAX, lessons};
 
 /// The number of retained explanations.
 const STEPS_MAX: usize = 40;
@@ -56,6 +56,8 @@ pub(super) struct Run {
     pub(super) elections: Vec<Time>,
     /// The violation that has ended the run.
     pub(super) violation: Option<Violation>,
+    /// The last step in which a member has broken the rule of the planted bug.
+    breach: Option<Step>,
     /// The other checkers that have reported a violation.
     pub(super) warned: BTreeSet<Checker>,
     /// The logs on the disks of the stopped members.
@@ -92,6 +94,7 @@ impl Run {
             routine: Vec::new(),
             elections: Vec::new(),
             violation: None,
+            breach: None,
             warned: BTreeSet::new(),
             stored: BTreeMap::new(),
             refusals: BTreeMap::new(),
@@ -207,19 +210,30 @@ impl Run {
     /// Ends the run, or only warns if the visitor can still watch the consequences.
     fn on_violation(&mut self, violation: Violation) {
         let checker = violation.checker;
-        if PROPERTIES.contains(&checker) || !self.setup.is_interactive() {
-            let text = format!("This violates {checker}: {}.", explain::named(&violation.message));
-            self.note(Level::Violation, None, text, Rule::of_property(checker));
-            self.violation = Some(violation);
+        let is_interactive = self.setup.is_interactive();
+        if is_interactive && !PROPERTIES.contains(&checker) {
+            let is_first = self.warned.insert(checker);
+            if is_first {
+                self.note(Level::Warning, None, violation::warning(checker), Rule::Checkers);
+            }
             return;
         }
 
-        let is_first = self.warned.insert(checker);
-        if is_first {
-            let text =
-                format!("No property has failed yet, but the checker “{checker}” sees a risk.");
-            self.note(Level::Warning, None, text, Rule::Checkers);
-        }
+        let text = if is_interactive {
+            violation::for_student(&violation, self.breach.as_ref())
+        } else {
+            violation::for_developer(&violation)
+        };
+
+        // The broken rule is the cause. The property's own function would only show the checker.
+        let rule = self.broken_rule().unwrap_or_else(|| Rule::of_property(checker));
+        self.note(Level::Violation, None, text, rule);
+        self.violation = Some(violation);
+    }
+
+    /// Returns the rule that the planted bug breaks, if there is one.
+    fn broken_rule(&self) -> Option<Rule> {
+        self.setup.bug.as_deref().and_then(lessons::rule_broken_by)
     }
 
     /// Records that the following events are scheduled now. The queue knows only their due times.
@@ -254,6 +268,10 @@ impl Run {
                 self.routine.push(step);
             }
             return;
+        }
+
+        if level == Level::Warning && self.broken_rule() == Some(rule) {
+            self.breach = Some(step.clone());
         }
 
         if self.steps.len() == STEPS_MAX {

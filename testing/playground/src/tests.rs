@@ -195,6 +195,35 @@ fn a_cut_of_both_directions_names_both() {
 }
 
 #[test]
+fn a_partition_with_all_members_on_one_side_claims_no_separation() {
+    let link = "seed=1&members=3&do=5.partition.1.2.3&at=5";
+    let view = view(&mut Playground::default(), link);
+
+    assert_eq!(view.cuts, [[0; 2]; 0]);
+    assert!(view.steps.iter().any(|step| step.text.contains("still reach each other")));
+}
+
+#[test]
+fn the_data_says_what_it_leaves_out() {
+    let puts = (0..103).map(|key| format!("~500000.ask.1.put.k{key}.1"));
+    let sends = (0..9).map(|_| "~600000.ask.1.send.q.m".to_owned());
+    let actions = String::from_iter(puts.chain(sends));
+    let link = format!("seed=1&members=1&do=400000.ask.1.create.q{actions}&at=9000000");
+
+    let data = view(&mut Playground::default(), &link).members.swap_remove(0).data;
+    assert_eq!(data[100..], ["… and 3 more keys", "q:[m,m,m,m,m,m,m,m,…]"]);
+}
+
+#[test]
+fn a_start_explains_its_short_timeout() {
+    let link = "seed=1&members=3&do=900000.stop.2~900000.isolate.2~900000.start.2&at=900000";
+    let steps = view(&mut Playground::default(), link).steps;
+
+    let start = steps.iter().rfind(|step| step.text.starts_with("n2 starts")).unwrap();
+    assert!(start.text.contains("its timeouts are shorter"), "{start:?}");
+}
+
+#[test]
 fn each_lesson_plays_to_its_end() {
     let names = lessons::contents().into_iter().map(|heading| heading.name);
     for name in names.filter(|name| broken_rules().all(|rule| rule != *name)) {

@@ -5,6 +5,9 @@ use quorate_replica::{Body, PeerMessage};
 
 use super::{Level, Narrator, Rule, Sentence, list};
 
+/// The start of a pre-vote. The paper has none, so the sentence says what it is.
+const ASKS: &str = "asks for pre-votes† (“would you vote for me?”)";
+
 impl Narrator<'_> {
     #[expect(clippy::wildcard_enum_match_arm, reason = "`on_log_event` explains other events")]
     pub(super) fn on_election(&mut self, event: &Core) {
@@ -14,7 +17,7 @@ impl Narrator<'_> {
                     self,
                     Key,
                     Timeout,
-                    "asks for pre-votes, because it has not heard from n{} within its timeout",
+                    "{ASKS}, because it has not heard from n{} within its timeout",
                     leader.value()
                 );
             }
@@ -23,7 +26,7 @@ impl Narrator<'_> {
                     self,
                     Key,
                     Timeout,
-                    "asks for pre-votes, because its timer has run out and it has no leader"
+                    "{ASKS}, because its timer has run out and it has no leader"
                 );
             }
             Core::BecameCandidate { term } => {
@@ -96,7 +99,7 @@ impl Narrator<'_> {
                 self.on_vote(candidate, term == self.before.term)
             }
             Core::PreVoteRefused { candidate, reason } => {
-                self.on_refusal("pre-vote", candidate, reason)
+                self.on_refusal("pre-vote†", candidate, reason)
             }
             Core::VoteRefused { candidate, reason } => self.on_refusal("vote", candidate, reason),
             _ => {}
@@ -162,7 +165,7 @@ impl Narrator<'_> {
                 step!(
                     self,
                     Warning,
-                    OneVote,
+                    SecondVote,
                     "votes for n{name}, although it has voted for n{} in this term",
                     other.value()
                 );
@@ -171,7 +174,7 @@ impl Narrator<'_> {
             None if is_sent => step!(
                 self,
                 Warning,
-                Persist,
+                SyncedVote,
                 "sends its vote to n{name}, although the vote is not synced"
             ),
             None => step!(
@@ -202,19 +205,24 @@ impl Narrator<'_> {
                 step!(self, Normal, UpToDate, "{start} its own log is longer")
             }
             Refusal::VotedFor { candidate } => {
-                step!(self, Normal, OneVote, "{start} it has voted for n{}", candidate.value())
+                step!(self, Normal, SecondVote, "{start} it has voted for n{}", candidate.value())
             }
             Refusal::LeaderAlive { leader } => {
                 step!(self, Normal, LeaderAlive, "{start} n{} is an active leader", leader.value())
             }
             Refusal::Promised { .. } => {
-                step!(self, Normal, LeaderAlive, "{start} a leader may still hold a lease")
+                step!(self, Normal, LeaderAlive, "{start} it has promised a leader to wait")
             }
             Refusal::TermBehind { ours } => {
                 step!(self, Normal, LowerTerm, "{start} it is already in term {ours}")
             }
             Refusal::NotAFounder => {
-                step!(self, Normal, Learner, "{start} that member is not a founder")
+                step!(
+                    self,
+                    Normal,
+                    Learner,
+                    "{start} that member is not on its first list of voters"
+                )
             }
         }
     }

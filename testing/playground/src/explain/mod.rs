@@ -117,6 +117,7 @@ macro_rules! step {
 mod election;
 mod progress;
 mod replication;
+pub(super) mod violation;
 
 impl Run {
     /// Records the input of an event and the state of its member, which the event will consume.
@@ -139,7 +140,8 @@ impl Run {
             Event::Synced { .. } => Input::Synced,
             Event::Fault { number } => {
                 let action = &self.simulation.schedule().faults[number].action;
-                let text = format!("The simulator injects {action:?}.");
+                let text =
+                    format!("The simulator causes a fault, which its sources call {action:?}.");
                 Input::Explained(Sentence { level: Level::Action, text, rule: Rule::Faults })
             }
             Event::Decommission { member } => {
@@ -281,15 +283,21 @@ impl Narrator<'_> {
         let term = self.raft.term();
         let last = self.raft.last().index;
 
+        // The visitor would otherwise expect a whole election timeout.
+        let timer = match self.raft.election_timer() {
+            Some(_) => ". Until it knows a leader, its timeouts are shorter than usual†",
+            None => "",
+        };
+
         if last == Index::ZERO {
-            step!(self, Normal, Persist, "starts as a follower with an empty log");
+            step!(self, Normal, Persist, "starts as a follower with an empty log{timer}");
         } else {
             step!(
                 self,
                 Key,
                 Persist,
                 "starts as a follower, and reads term {term} and its log up to entry {last} from \
-                 its disk"
+                 its disk{timer}"
             );
         }
     }
@@ -328,7 +336,7 @@ impl Narrator<'_> {
                     self,
                     Normal,
                     Read,
-                    "asks n{leader} for the commit index, because its own may be outdated"
+                    "asks n{leader} for its commitIndex, because its own may be outdated"
                 );
             }
             (Some(leader), false) => {
@@ -531,7 +539,7 @@ impl Narrator<'_> {
                 );
             }
             None if has_sent(|sent| matches!(sent, Message::PreVote { .. })) => {
-                step!(self, Routine, PreVote, "asks for pre-votes again, because it has too few");
+                step!(self, Routine, PreVote, "asks for pre-votes† again, because it has too few");
             }
             None => {}
         }
@@ -551,16 +559,4 @@ fn range(before: Index, last: Index) -> String {
 pub(super) fn list(members: impl Iterator<Item = NodeId>) -> String {
     let names: Vec<_> = members.map(|id| format!("n{}", slot_of(id.value()) + 1)).collect();
     names.join(" ")
-}
-
-/// Gives the members in a checker's message their names in the playground.
-pub(super) fn named(message: &str) -> String {
-    let mut parts = message.split("member ");
-    let mut text = parts.next().unwrap_or_default().to_owned();
-    for part in parts {
-        let is_number = part.starts_with(|first: char| first.is_ascii_digit());
-        text += if is_number { "n" } else { "member " };
-        text += part;
-    }
-    text
 }

@@ -71,7 +71,7 @@ impl Narrator<'_> {
                 self,
                 Normal,
                 Pipeline,
-                "has sent {} to {}. It is pipelining, so {} before any reply",
+                "has sent {} to {}. It expects success (pipelining†), so {} before any reply",
                 range(old.previous(), new.previous()),
                 list(ids.into_iter()),
                 change_text("nextIndex", old, new)
@@ -108,7 +108,7 @@ impl Narrator<'_> {
             self,
             Normal,
             Pipeline,
-            "does not send {} again, because its successful probe already carried that. So {}",
+            "does not send {} again, because the accepted AppendEntries already had that. So {}",
             range(old.previous(), new.previous()),
             change_text(&format!("nextIndex[n{peer}]"), old, new)
         );
@@ -129,8 +129,8 @@ impl Narrator<'_> {
             self,
             Normal,
             FirstProbe,
-            "begins to probe {} with nextIndex {next_index} and matchIndex 0, because its log \
-             ended at entry {}",
+            "begins to search for the last entry that it shares with {} (probing†). It sets \
+             nextIndex to {next_index} and matchIndex to 0, because its log ended at entry {}",
             list(added.iter().map(|peer| peer.id)),
             next_index.previous()
         );
@@ -147,8 +147,8 @@ impl Narrator<'_> {
                 self,
                 Normal,
                 Reprobe,
-                "probes n{peer} again after matchIndex {}, because their connection has changed. \
-                 {}",
+                "compares its log with that of n{peer} again (probing†), from matchIndex {}, \
+                 because their link was interrupted. {}",
                 new.match_index,
                 change.next_text()
             ),
@@ -156,7 +156,8 @@ impl Narrator<'_> {
                 self,
                 Normal,
                 Reprobe,
-                "probes n{peer} again, because a reply is overdue. {}",
+                "compares its log with that of n{peer} again (probing†), because a reply is \
+                 overdue. {}",
                 change.next_text()
             ),
             None if old.match_index < new.match_index => self.on_success(change),
@@ -164,7 +165,8 @@ impl Narrator<'_> {
                 self,
                 Normal,
                 Match,
-                "begins pipelining to n{peer}, because its probe has matched"
+                "has found the last entry that it shares with n{peer}, and now sends the later \
+                 ones (pipelining†)"
             ),
             Some(ProbeCause::Connection) | None => {}
         }
@@ -191,7 +193,9 @@ impl Narrator<'_> {
                 "Its own last entry with index ≤ {index} and term ≤ {term} is entry {agreed}"
             ),
             Some(_) => format!("But matchIndex is already {agreed}"),
-            None => format!("Its snapshot hides the terms there, so it assumes entry {agreed}"),
+            None => {
+                format!("It has deleted those entries for a snapshot, so it tries entry {agreed}")
+            }
         };
 
         step!(

@@ -25,9 +25,9 @@ impl Narrator<'_> {
                     self,
                     Normal,
                     Hint,
-                    "rejects AppendEntries, because it has no entry {index} of term {term}. Its \
-                     last entry with index ≤ {index} and term ≤ {term} gives hintIndex {} and \
-                     hintTerm {}",
+                    "rejects AppendEntries, because it has no entry {index} of term {term}. As a \
+                     hint†, it names its last entry with index ≤ {index} and term ≤ {term}: \
+                     hintIndex {} and hintTerm {}",
                     hint.index,
                     hint.term
                 );
@@ -113,7 +113,7 @@ impl Narrator<'_> {
                 "appends {entries}, although the entry before it differs from the leader's"
             );
         } else if self.sent().any(is_early) {
-            step!(self, Warning, Persist, "acknowledges {entries}, although it is not synced");
+            step!(self, Warning, SyncedEntry, "acknowledges {entries}, although it is not synced");
         } else {
             step!(
                 self,
@@ -152,7 +152,7 @@ impl Narrator<'_> {
             Message::PreVoteReply { granted: VoteResult::Granted, .. }
                 if is_unchanged && self.before.role == RoleName::PreCandidate =>
             {
-                step!(self, Normal, PreVote, "receives the pre-vote of n{sender}, but needs more");
+                step!(self, Normal, PreVote, "receives the pre-vote† of n{sender}, but needs more");
             }
             Message::AppendAccepted { match_index: index }
                 if raft.is_leader() && self.before.commit_index < index =>
@@ -230,7 +230,7 @@ impl Narrator<'_> {
         let entries = range(applied_before, applied);
 
         if commit < applied {
-            step!(self, Warning, Apply, "applies {entries}, although it is not committed");
+            step!(self, Warning, CommittedOnly, "applies {entries}, although it is not committed");
         } else if self.before.commit_index == commit {
             step!(
                 self,

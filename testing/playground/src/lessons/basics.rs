@@ -11,7 +11,7 @@ const fn lesson(
     members: usize,
     stages: &'static [Stage],
 ) -> Script {
-    Script { name, title, members, violates: None, stages }
+    Script { name, title, members, violates: None, breaks: None, stages }
 }
 
 pub(super) const SCRIPTS: &[Script] = &[
@@ -29,9 +29,9 @@ pub(super) const SCRIPTS: &[Script] = &[
 
 const ELECTION: &[Stage] = &[
     stage(
-        "Raft lets several members keep equal copies of some data. One member leads, here n1. It \
-         sends heartbeats, the small dots. The ring around a follower is its election timer, \
-         and each heartbeat refills it.",
+        "Raft lets several servers, here called members, keep equal copies of some data. One of \
+         them leads, here n1. It sends heartbeats, the small dots. The ring around a follower is \
+         its election timer, and each heartbeat refills it.",
         &[Wait(200), Until(View::is_calm)],
     ),
     stage(
@@ -44,15 +44,15 @@ const ELECTION: &[Stage] = &[
         ],
     ),
     stage(
-        "n2 first asks whether n3 would vote for it. n3 agrees, and two of three are a majority. \
-         n2 becomes a candidate, and begins term 2. A term is a numbered period with at most one \
-         leader.",
+        "n2 first asks whether n3 would vote for it. This pre-vote is an addition to the paper. n3 \
+         agrees, and two of three are a majority. n2 becomes a candidate, and begins term 2. A \
+         term is a numbered period with at most one leader.",
         &[Until(|view| view.n(2).role == "candidate" && view.n(2).term == 2)],
     ),
     stage(
         "n2 votes for itself, and requests the other votes. Each member has one vote in each \
-         term. It syncs that vote to its disk before it answers, so that no crash can make it \
-         forget.",
+         term. Before it answers, it syncs that vote: it writes it to its disk, the paper's stable \
+         storage. No crash can then make it forget.",
         &[Until(|view| {
             view.all(|member| member.vote == Some(2) && member.term == 2)
                 && view.n(2).role == "candidate"
@@ -189,8 +189,8 @@ const RECOVERY: &[Stage] = &[
     ),
     stage(
         "Now n3 loses its whole disk. It has forgotten its vote and its acknowledgements, so it \
-         must not vote. It rejoins as a learner, and the leader sends it the whole log again. The \
-         list of voters still names the lost n3.",
+         must not vote. It rejoins as a learner, a member without a vote, and the leader sends it \
+         the whole log again. The list of voters still names the lost n3.",
         &[
             Do("wipe.3 start.3"),
             Until(|view| view.n(3).role == "learner" && 5 <= view.n(3).applied),

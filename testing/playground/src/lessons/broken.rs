@@ -4,15 +4,22 @@ use quorate_sim::Checker::{self, *};
 
 use super::Move::{self, Do, Until, Wait};
 use super::{Script, Stage, View, stage};
+use crate::Rule;
+
+/// The rule that a planted bug breaks, and the property that then fails.
+struct Harm {
+    breaks: Rule,
+    violates: Checker,
+}
 
 const fn broken(
     name: &'static str,
     title: &'static str,
     members: usize,
-    violates: Checker,
+    Harm { breaks, violates }: Harm,
     stages: &'static [Stage],
 ) -> Script {
-    Script { name, title, members, violates: Some(violates), stages }
+    Script { name, title, members, violates: Some(violates), breaks: Some(breaks), stages }
 }
 
 pub(super) const SCRIPTS: &[Script] = &[
@@ -20,22 +27,58 @@ pub(super) const SCRIPTS: &[Script] = &[
         "old-term-commit",
         "Commit an old entry by counting (Figure 8)",
         5,
-        LeaderCompleteness,
+        Harm { breaks: Rule::OwnTerm, violates: LeaderCompleteness },
         OLD_TERM,
     ),
-    broken("ack-before-sync", "Acknowledge before the sync", 3, LeaderCompleteness, EARLY_ACK),
-    broken("vote-not-durable", "Vote before the sync", 3, ElectionSafety, EARLY_VOTE),
-    broken("second-vote-granted", "Vote twice in a term", 3, ElectionSafety, SECOND_VOTE),
-    broken("no-up-to-date-check", "Vote for an older log", 3, LeaderCompleteness, OLDER_LOG),
-    broken("previous-term-unchecked", "Append without comparing terms", 3, LogMatching, UNCHECKED),
+    broken(
+        "ack-before-sync",
+        "Acknowledge before the sync",
+        3,
+        Harm { breaks: Rule::SyncedEntry, violates: LeaderCompleteness },
+        EARLY_ACK,
+    ),
+    broken(
+        "vote-not-durable",
+        "Vote before the sync",
+        3,
+        Harm { breaks: Rule::SyncedVote, violates: ElectionSafety },
+        EARLY_VOTE,
+    ),
+    broken(
+        "second-vote-granted",
+        "Vote twice in a term",
+        3,
+        Harm { breaks: Rule::SecondVote, violates: ElectionSafety },
+        SECOND_VOTE,
+    ),
+    broken(
+        "no-up-to-date-check",
+        "Vote for an older log",
+        3,
+        Harm { breaks: Rule::UpToDate, violates: LeaderCompleteness },
+        OLDER_LOG,
+    ),
+    broken(
+        "previous-term-unchecked",
+        "Append without comparing terms",
+        3,
+        Harm { breaks: Rule::Append, violates: LogMatching },
+        UNCHECKED,
+    ),
     broken(
         "applied-before-committed",
         "Apply before the commit",
         3,
-        StateMachineSafety,
+        Harm { breaks: Rule::CommittedOnly, violates: StateMachineSafety },
         EARLY_APPLY,
     ),
-    broken("read-without-quorum", "Read without a majority", 3, Linearizability, STALE_READ),
+    broken(
+        "read-without-quorum",
+        "Read without a majority",
+        3,
+        Harm { breaks: Rule::Read, violates: Linearizability },
+        STALE_READ,
+    ),
 ];
 
 const VIOLATION: Move = Until(|view| view.is_over);

@@ -15,7 +15,7 @@ use self::Move::{Do, Until, Wait};
 use crate::explain::Level;
 use crate::link::{Cluster, Setup};
 use crate::view::{Member, View};
-use crate::{Run, select};
+use crate::{Rule, Run, select};
 
 /// The number of seeds that a script may try.
 const SEEDS_MAX: u64 = 200;
@@ -33,6 +33,8 @@ struct Script {
     members: usize,
     /// The property that the broken rule violates.
     violates: Option<Checker>,
+    /// The broken rule. The planted bug changes its function.
+    breaks: Option<Rule>,
     stages: &'static [Stage],
 }
 
@@ -41,6 +43,8 @@ struct Stage {
     text: &'static str,
     /// The text while the rule is in force, unless it is the same.
     kept: Option<&'static str>,
+    /// The numbers of the rules for nextIndex that the stage needs. The page keeps them in view.
+    cites: &'static [usize],
     moves: &'static [Move],
 }
 
@@ -53,12 +57,16 @@ enum Move {
 }
 
 const fn stage(text: &'static str, moves: &'static [Move]) -> Stage {
-    Stage { text, kept: None, moves }
+    Stage { text, kept: None, cites: &[], moves }
 }
 
 impl Stage {
     const fn or_kept(self, text: &'static str) -> Self {
         Self { kept: Some(text), ..self }
+    }
+
+    const fn citing(self, cites: &'static [usize]) -> Self {
+        Self { cites, ..self }
     }
 }
 
@@ -112,6 +120,7 @@ pub(super) struct Heading {
     pub(super) name: &'static str,
     title: &'static str,
     violates: Option<&'static str>,
+    breaks: Option<&'static str>,
 }
 
 /// A script, with the times of its actions.
@@ -129,6 +138,7 @@ pub(super) struct Recorded {
 pub(super) struct RecordedStage {
     text: &'static str,
     kept: &'static str,
+    cites: &'static [usize],
     pub(super) end: Time,
 }
 
@@ -146,6 +156,11 @@ fn scripts() -> impl Iterator<Item = &'static Script> {
 /// Returns the names of the planted bugs that the playground offers.
 pub fn broken_rules() -> impl Iterator<Item = &'static str> {
     broken::SCRIPTS.iter().map(|script| script.name)
+}
+
+/// Returns the rule that a planted bug breaks.
+pub(super) fn rule_broken_by(bug: &str) -> Option<Rule> {
+    broken::SCRIPTS.iter().find(|script| script.name == bug)?.breaks
 }
 
 pub(super) fn contents() -> Vec<Heading> {
@@ -171,7 +186,12 @@ pub(super) fn record(name: &str) -> Result<Recorded, String> {
 
 impl Script {
     fn heading(&self) -> Heading {
-        Heading { name: self.name, title: self.title, violates: self.violates.map(Checker::name) }
+        Heading {
+            name: self.name,
+            title: self.title,
+            violates: self.violates.map(Checker::name),
+            breaks: self.breaks.map(Rule::name),
+        }
     }
 
     /// Plays the script with one seed.
@@ -185,7 +205,7 @@ impl Script {
         let start = run.now();
 
         let mut stages = Vec::new();
-        for (stage, Stage { text, kept, moves }) in (1..).zip(self.stages) {
+        for (stage, Stage { text, kept, cites, moves }) in (1..).zip(self.stages) {
             // The view at the end of a stage must not include the actions of the next one.
             run.advance(run.now() + 1);
             run.play(moves, &mut actions).map_err(|position| FailedMove { stage, position })?;
@@ -194,6 +214,7 @@ impl Script {
             stages.push(RecordedStage {
                 text,
                 kept: kept.unwrap_or(text),
+                cites,
                 end: run.now() + epilogue,
             });
         }

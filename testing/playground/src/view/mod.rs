@@ -25,9 +25,10 @@ use crate::{Rule, Run};
 
 pub(super) use self::tally::Refusals;
 
-/// The numbers of shown entries in each log, of shown keys, and of shown requests.
+/// The numbers of shown entries in each log, of keys, of messages in each topic, and of requests.
 const ENTRIES_MAX: u64 = 60;
-const KEYS_MAX: i64 = 8;
+const KEYS_MAX: i64 = 100;
+const MESSAGES_MAX: u8 = 8;
 const REQUESTS_MAX: usize = 4;
 
 /// The number by which the page knows the client.
@@ -329,7 +330,14 @@ impl Run {
         let answer = self.simulation.query(slot, &range(request));
         let Some(Answer::Store(answer)) = answer else { return Vec::new() };
         let StoreAnswer::Range(found) = *answer else { return Vec::new() };
-        found.kvs.iter().map(|pair| format!("{}={}", text(&pair.key), text(&pair.value))).collect()
+
+        let pairs = found.kvs.iter();
+        let mut shown: Vec<_> =
+            pairs.map(|pair| format!("{}={}", text(&pair.key), text(&pair.value))).collect();
+        if found.more {
+            shown.push(format!("… and {} more keys", found.count - KEYS_MAX));
+        }
+        shown
     }
 
     fn topics(&self, slot: usize) -> Vec<String> {
@@ -340,9 +348,15 @@ impl Run {
 
         let mut shown = Vec::new();
         for topic in topics {
-            let peek = TopicsQuery::Peek { topic: topic.name.clone(), max: 4 };
+            // One further message shows whether the list is complete.
+            let max = (MESSAGES_MAX + 1).into();
+            let peek = TopicsQuery::Peek { topic: topic.name.clone(), max };
             if let Some(Answer::Topics(TopicsAnswer::Peek(Ok(messages)))) = ask(peek) {
-                let bodies: Vec<_> = messages.iter().map(|message| text(&message.body)).collect();
+                let mut bodies: Vec<_> =
+                    messages.iter().map(|message| text(&message.body)).collect();
+                if let Some(further) = bodies.get_mut(usize::from(MESSAGES_MAX)) {
+                    "…".clone_into(further);
+                }
                 shown.push(format!("{}:[{}]", topic.name, bodies.join(",")));
             }
         }

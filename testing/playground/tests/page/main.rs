@@ -4,8 +4,10 @@
 
 #![cfg(test)]
 
+mod address;
 mod figure_2;
 mod menus;
+mod visibility;
 
 use std::io::Cursor;
 use std::process::Command;
@@ -23,6 +25,9 @@ const MODULE: &str = "QUORATE_TEST_WASM";
 
 /// The program without planted bugs.
 const PLAIN: &str = env!("CARGO_BIN_EXE_quorate-playground");
+
+/// A founded cluster of five, whose leader is n1.
+const CLUSTER: &str = "seed=1&members=5&do=21000.timeout.1&at=500000";
 
 const IDLE: &str = "document.getElementById('main').ariaBusy === 'false'";
 

@@ -3,10 +3,7 @@
 use serde::Deserialize;
 use serde_json::json;
 
-use super::{IDLE, PLAIN, Page};
-
-/// A founded cluster of five, whose leader is n1.
-const CLUSTER: &str = "seed=1&members=5&do=21000.timeout.1&at=500000";
+use super::{CLUSTER, IDLE, PLAIN, Page};
 
 /// The longest distance of a menu from its subject, in pixels.
 const DISTANCE_MAX: f64 = 10.0;
