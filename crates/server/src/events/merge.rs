@@ -1,6 +1,6 @@
 //! The events of a cluster, which are merged from the records of its members.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -50,10 +50,13 @@ struct Group<'a> {
     first: &'a Observation,
     /// The observers, each with the duration that it has measured.
     observers: Vec<(&'a str, Option<u64>)>,
+    /// For an election, the times since which its restarted observers have known no leader.
+    absences_ms: Vec<u64>,
 }
 
 /// Combines the observations, each with its observer, into events in the order of their times.
-pub(crate) fn merge(mut observations: Vec<(&str, &Observation)>) -> Vec<Event> {
+/// `members` is the size of the cluster, including the members whose records are missing.
+pub(crate) fn merge(mut observations: Vec<(&str, &Observation)>, members: usize) -> Vec<Event> {
     observations.sort_by_key(|(_, observation)| observation.at_ms);
 
     let is_naming = |(_, observation): &mut (&str, &Observation)| {
@@ -64,7 +67,10 @@ pub(crate) fn merge(mut observations: Vec<(&str, &Observation)>) -> Vec<Event> {
 
     let mut groups: Vec<Group<'_>> = Vec::new();
     let mut elections = BTreeSet::new();
+    let mut absences = Absences::default();
     for (observer, observation) in observations {
+        let absence_ms = absences.update(observer, observation);
+
         let is_recent =
             |group: &&mut Group<'_>| observation.at_ms - group.first.at_ms <= MERGE_WINDOW_MS;
         let mut recent = groups.iter_mut().rev().take_while(is_recent);
@@ -72,6 +78,7 @@ pub(crate) fn merge(mut observations: Vec<(&str, &Observation)>) -> Vec<Event> {
         let measurement = (observer, observation.duration_ms);
         if let Some(group) = recent.find(|group| group.accepts(observer, observation)) {
             group.observers.push(measurement);
+            group.absences_ms.extend(absence_ms);
             continue;
         }
 
@@ -79,7 +86,8 @@ pub(crate) fn merge(mut observations: Vec<(&str, &Observation)>) -> Vec<Event> {
         let is_known_election =
             observation.kind == EventKind::Leader && !elections.insert(&observation.subject);
         if !is_known_election {
-            groups.push(Group { first: observation, observers: vec![measurement] });
+            let absences_ms = Vec::from_iter(absence_ms);
+            groups.push(Group { first: observation, observers: vec![measurement], absences_ms });
         }
     }
 
@@ -92,7 +100,7 @@ pub(crate) fn merge(mut observations: Vec<(&str, &Observation)>) -> Vec<Event> {
         }
 
         let has_lost_disk = has_lost_disk(group.first, earlier);
-        let mut event = group.into_event();
+        let mut event = group.into_event(members);
         if has_lost_disk {
             event.is_problem = true;
             event.text +=
@@ -102,6 +110,27 @@ pub(crate) fn merge(mut observations: Vec<(&str, &Observation)>) -> Vec<Event> {
         events.push(event);
     }
     events
+}
+
+/// The members that have restarted and seen no leader yet, each with the time when it went down.
+#[derive(Default)]
+struct Absences<'a> {
+    since_ms: BTreeMap<&'a str, u64>,
+}
+
+impl<'a> Absences<'a> {
+    /// Takes a member's next observation. If that ends its absence, returns when that began.
+    fn update(&mut self, observer: &'a str, observation: &Observation) -> Option<u64> {
+        if observation.kind == EventKind::Leader {
+            return self.since_ms.remove(observer);
+        }
+
+        if observation.kind == EventKind::Started {
+            let down_at_ms = observation.at_ms.saturating_sub(observation.duration_ms?);
+            self.since_ms.entry(observer).or_insert(down_at_ms);
+        }
+        None
+    }
 }
 
 /// Replaces the id of a member that has not started by the name with which it was added.
@@ -168,8 +197,20 @@ impl Group<'_> {
         own.and_then(|(_, duration_ms)| *duration_ms).or(first)
     }
 
-    fn into_event(mut self) -> Event {
-        let duration_ms = self.duration_ms();
+    /// Returns the outage before an election that a restarted majority has observed. No member
+    /// ran to measure it, but it began at the latest when the last of them went down.
+    fn outage_ms(&self, members: usize) -> Option<u64> {
+        let restarted = self.absences_ms.len();
+        if restarted < self.observers.len() || 2 * restarted <= members {
+            return None;
+        }
+
+        let begun_at_ms = self.absences_ms.iter().max()?;
+        Some(self.first.at_ms.saturating_sub(*begun_at_ms))
+    }
+
+    fn into_event(mut self, members: usize) -> Event {
+        let duration_ms = self.outage_ms(members).or(self.duration_ms());
         self.observers.sort_unstable();
         let observers: Vec<_> = self.observers.iter().map(|(name, _)| (*name).to_owned()).collect();
         let is_stall = self.first.kind == EventKind::Leader && duration_ms >= Some(STALL_MIN_MS);
@@ -243,7 +284,7 @@ mod tests {
 
     fn texts(records: &[(&str, Observation)]) -> Vec<String> {
         let observations = records.iter().map(|(observer, event)| (*observer, event)).collect();
-        merge(observations).into_iter().map(|event| event.text).collect()
+        merge(observations, 3).into_iter().map(|event| event.text).collect()
     }
 
     #[test]
@@ -259,6 +300,19 @@ mod tests {
 
         let after_restart = [("n3", election(1000, 9000)), ("n2", election(1001, 0))];
         assert_eq!(texts(&after_restart), ["n2 leads in term 5, after 9.0 s without a leader."]);
+    }
+
+    #[test]
+    fn an_outage_of_all_members_lasts_from_the_end_of_the_last_one() {
+        let start = |name, down_ms| (name, at(90_000, EventKind::Started, name, "", down_ms));
+        let election = |name| (name, at(90_500, EventKind::Leader, "n2", "term 5", 0));
+        let last = |records: &[_]| texts(records).pop().unwrap();
+
+        let all = [start("n1", 60_000), start("n2", 30_000), election("n1"), election("n2")];
+        assert_eq!(last(&all), "n2 leads in term 5, after 30.5 s without a leader.");
+
+        // The others may have had this leader all the time.
+        assert_eq!(last(&[start("n1", 60_000), election("n1")]), "n2 leads in term 5.");
     }
 
     #[test]

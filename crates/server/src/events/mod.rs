@@ -5,6 +5,7 @@
 //! **Invariants**
 //! - The record has at most [`EVENTS_MAX`] events. A flood of one kind displaces only that kind.
 //! - The file is a diagnostic. A member starts and serves even if it is damaged or unwritable.
+//! - The file's modification time is the last second in which the member ran, even after a kill.
 
 pub(crate) mod merge;
 
@@ -13,7 +14,7 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -155,6 +156,8 @@ pub(crate) struct EventLog {
     state: Mutex<State>,
     /// The file. The lock is held while it is written.
     path: Mutex<PathBuf>,
+    /// The time from the end of the previous run until this one, if it is known.
+    pub(crate) downtime: Option<Duration>,
 }
 
 #[derive(Debug)]
@@ -176,8 +179,11 @@ impl EventLog {
             VecDeque::new()
         });
 
+        let ran_until = fs::metadata(&path).and_then(|file| file.modified());
+        let downtime = ran_until.ok().and_then(|time| time.elapsed().ok());
+
         let state = State { events, is_saved: true, has_local_times: false };
-        Self { state: Mutex::new(state), path: Mutex::new(path) }
+        Self { state: Mutex::new(state), path: Mutex::new(path), downtime }
     }
 
     pub(crate) fn push(&self, event: Observation) {
@@ -220,6 +226,12 @@ impl EventLog {
     /// Returns whether the file has all events.
     pub(crate) fn is_saved(&self) -> bool {
         self.state.lock().is_saved
+    }
+
+    /// Notes that the member still runs. This may block on the disk, but needs no sync.
+    pub(crate) fn touch(&self) -> io::Result<()> {
+        let path = self.path.lock().clone();
+        File::open(path)?.set_modified(SystemTime::now())
     }
 
     /// Replaces the file. This blocks on the disk, but never delays a new event.

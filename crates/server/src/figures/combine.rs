@@ -1,6 +1,7 @@
 //! The figures of a cluster, which are combined from those of its members.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::time::Duration;
 
 use serde::Serialize;
@@ -8,7 +9,7 @@ use serde::Serialize;
 use super::Point;
 
 /// The figures of all members in one step.
-#[derive(Debug, PartialEq, Serialize)]
+#[derive(Debug, Default, PartialEq, Serialize)]
 pub(crate) struct ClusterPoint {
     at_ms: u64,
     requests_per_second: f64,
@@ -59,10 +60,43 @@ pub(crate) fn combine(
     combined
 }
 
+/// Adds the steps of a time without a leader that no member has recorded. `points` stays sorted.
+pub(crate) fn add_outage(points: &mut Vec<ClusterPoint>, outage_ms: Range<u64>, step_ms: u64) {
+    if outage_ms.is_empty() {
+        return;
+    }
+
+    let last_step = (outage_ms.end - 1) / step_ms;
+    for step in outage_ms.start / step_ms..=last_step {
+        let at_ms = step * step_ms;
+        match points.binary_search_by_key(&at_ms, |point| point.at_ms) {
+            // The members have recorded only the part of this step that follows their start.
+            Ok(position) if step == last_step => points[position].tolerated_failures = -1,
+            Ok(_) => {}
+            Err(position) => {
+                let point =
+                    ClusterPoint { at_ms, tolerated_failures: -1, ..ClusterPoint::default() };
+                points.insert(position, point);
+            }
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::figures::STEP_MS;
+
+    #[test]
+    fn an_outage_of_all_members_gets_its_steps() {
+        let healthy =
+            |at_ms| ClusterPoint { at_ms, tolerated_failures: 1, ..ClusterPoint::default() };
+        let mut points = vec![healthy(40_000), healthy(50_000)];
+        add_outage(&mut points, 25_000..45_000, STEP_MS);
+
+        let steps = points.iter().map(|point| (point.at_ms / 1000, point.tolerated_failures));
+        assert_eq!(Vec::from_iter(steps), [(20, -1), (30, -1), (40, -1), (50, 1)]);
+    }
 
     #[test]
     fn one_member_without_a_leader_is_no_outage_of_the_cluster() {

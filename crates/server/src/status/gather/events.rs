@@ -33,7 +33,7 @@ struct Record {
 
 /// The events of all members, before their reduction for a caller.
 pub(in crate::status) struct Merged {
-    events: Events,
+    pub(super) events: Events,
     /// The newest revision of the users that any member knows.
     auth_revision: Option<u64>,
 }
@@ -89,7 +89,7 @@ fn own_record(member: &LocalMember) -> Record {
     Record { events, auth_revision }
 }
 
-async fn gather_all(member: &LocalMember) -> Result<Merged, ApiError> {
+pub(super) async fn gather_all(member: &LocalMember) -> Result<Merged, ApiError> {
     let gathered = super::from_all(member, EVENTS_CALL, own_record(member)).await?;
     let records = &gathered.documents;
 
@@ -98,6 +98,8 @@ async fn gather_all(member: &LocalMember) -> Result<Merged, ApiError> {
         record.events.iter().map(move |observation| (name.as_str(), observation))
     });
 
-    let events = Events { events: merge(observations.collect()), missing: gathered.missing };
+    let members = records.len() + gathered.missing.len();
+    let events =
+        Events { events: merge(observations.collect(), members), missing: gathered.missing };
     Ok(Merged { events, auth_revision })
 }

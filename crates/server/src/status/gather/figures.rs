@@ -2,6 +2,7 @@
 //! (docs/reference/health-checks.md).
 
 use std::num::NonZeroU64;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,7 +14,9 @@ use quorate_auth::Access;
 use serde::{Deserialize, Serialize};
 
 use crate::common::duration::millis;
-use crate::figures::combine::{ClusterPoint, combine};
+use crate::events::EventKind;
+use crate::events::merge::Event;
+use crate::figures::combine::{ClusterPoint, add_outage, combine};
 use crate::figures::{SPAN_MAX, STEP_MS};
 use crate::member::{Call, LocalMember};
 use crate::rest::error::ApiError;
@@ -60,7 +63,7 @@ pub(crate) async fn show(
     }
 
     let build = || async {
-        let body = shared.figures.get(span.as_secs(), gather_all(&shared.member, span)).await?;
+        let body = shared.figures.get(span.as_secs(), gather_all(&shared, span)).await?;
         call.authorize_read(Access::AnyUser).await?;
         Ok(Bytes::clone(&body))
     };
@@ -78,7 +81,8 @@ pub(crate) fn answer(member: &LocalMember, mut parameters: &[u8]) -> Option<Byte
     Some(response::line_of(&points).into())
 }
 
-async fn gather_all(member: &LocalMember, span: Duration) -> Result<Bytes, ApiError> {
+async fn gather_all(shared: &Shared, span: Duration) -> Result<Bytes, ApiError> {
+    let member = &shared.member;
     let step_ms = millis(span).div_ceil(POINTS_MAX).next_multiple_of(STEP_MS);
     let now_ms = millis(member.clock.best_time());
 
@@ -88,10 +92,26 @@ async fn gather_all(member: &LocalMember, span: Duration) -> Result<Bytes, ApiEr
 
     let request = [FIGURES_CALL, &since_ms.to_be_bytes(), &step_ms.to_be_bytes()].concat();
     let own = member.telemetry.figures.points(since_ms, step_ms);
-    let gathered = super::from_all(member, request.into(), own).await?;
+    let (gathered, merged) = tokio::try_join!(
+        super::from_all(member, request.into(), own),
+        shared.events.get(0, super::events::gather_all(member)),
+    )?;
 
     let points = gathered.documents.into_iter().flat_map(|(_, points)| points);
-    let body =
-        Body { step_ms, points: combine(points, step_ms, now_ms), missing: gathered.missing };
+    let mut points = combine(points, step_ms, now_ms);
+
+    // The points end with their members' processes, so only the events know an outage of all.
+    for outage in merged.events.events.iter().filter_map(|event| outage_before(member, event)) {
+        add_outage(&mut points, outage.start.max(since_ms)..outage.end.min(now_ms), step_ms);
+    }
+
+    let body = Body { step_ms, points, missing: gathered.missing };
     Ok(response::line_of(&body).into())
+}
+
+/// Returns the time without a leader that an event ends, unless it may have been a transfer.
+fn outage_before(member: &LocalMember, event: &Event) -> Option<Range<u64>> {
+    let duration_ms = event.duration_ms.filter(|_| event.kind == EventKind::Leader)?;
+    let is_long = duration_ms >= millis(member.settings.election_timeout);
+    is_long.then(|| event.at_ms.saturating_sub(duration_ms)..event.at_ms)
 }

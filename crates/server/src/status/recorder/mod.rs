@@ -14,17 +14,18 @@ use quorate_node::{Halted, MemberInfo, Version};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout};
 
-use self::outages::{Outages, PeerSample};
+use self::outages::{Duty, Outages, PeerSample};
 use super::collect;
+use super::gather::cluster::STATUS_CALL;
 use super::model::{Role, Status};
 use super::probes::public_reason;
 use super::topics::Survey;
 use super::verdict::{Check, Finding, Severity, findings_of};
 use crate::common::duration::millis;
+use crate::common::hex_id;
 use crate::events::{Circumstance, EventKind, Observation};
 use crate::figures::{Buckets, Point, Sample, Space};
 use crate::member::LocalMember;
-use crate::member::clock::CLOCK_CALL;
 
 /// The longest time between two looks at the member.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -107,7 +108,11 @@ fn record_start(member: &LocalMember, start: Start) {
         }
         Some(_) => started(""),
     };
-    member.record(event);
+
+    // The time of a file says nothing about a member that has other data now.
+    let has_same_data = !start.is_empty && !start.is_restored;
+    let downtime = member.telemetry.events.downtime.filter(|_| has_same_data);
+    member.record(Observation { duration_ms: downtime.map(millis), ..event });
 
     if start.forces_new_cluster {
         let subject = "has removed all other members, because of --force-new-cluster";
@@ -293,31 +298,44 @@ async fn observe(member: &LocalMember) {
 
 async fn peer_samples(member: &LocalMember, outages: &Outages) -> Vec<PeerSample> {
     let leader = member.node.status().leader;
-    let is_leader = leader == Some(member.identity.id);
 
     let mut samples = Vec::new();
     for peer in member.node.peer_metrics() {
         let id = peer.id.value();
+        let duty = match leader {
+            Some(leader) if leader == member.identity.id => Duty::AnswersHeartbeats,
+            Some(leader) if leader == id => Duty::Leads,
+            None if member.telemetry.voters.lock().contains(&id) => Duty::AnswersVotes,
+            Some(_) | None => Duty::Nothing,
+        };
 
-        // A leader sends heartbeats, and its peers respond. Followers exchange nothing, so only a
-        // call shows that a silent one is back.
-        let sends_regularly = is_leader || leader == Some(id);
-        let needs_call = !sends_regularly && peer.is_connected && outages.has(id);
+        // Followers exchange nothing, so only a call shows that a silent one is back.
+        let needs_call = duty == Duty::Nothing && peer.is_connected && outages.has(id);
 
         samples.push(PeerSample {
             id,
             name: member.data.names.of(peer.id),
             is_connected: peer.is_connected,
             received_bytes: peer.received.bytes.value(),
-            has_answered: needs_call && answers_call(member, id).await,
-            sends_regularly,
+            sent: peer.sent.bytes.value() + peer.sent.dropped.value(),
+            shares_leader: needs_call && shares_leader(member, id).await,
+            duty,
         });
     }
     samples
 }
 
-async fn answers_call(member: &LocalMember, id: u64) -> bool {
-    matches!(timeout(CALL_TIMEOUT, member.node.call(id, CLOCK_CALL)).await, Ok(Ok(_)))
+/// Asks a peer whether it follows this member's leader. An answer alone would not show that the
+/// peer takes part in Raft, because an isolated member answers calls too.
+async fn shares_leader(member: &LocalMember, id: u64) -> bool {
+    let own = *member.node.leadership().borrow();
+    let Some(leader) = own.leader else { return false };
+
+    let Ok(Ok(answer)) = timeout(CALL_TIMEOUT, member.ask_peer(id, STATUS_CALL)).await else {
+        return false;
+    };
+    let Ok(status) = serde_json::from_slice::<Status>(&answer) else { return false };
+    status.term == own.term && status.leader == Some(hex_id(leader))
 }
 
 /// Returns the current figures, unless the member is starting and knows nothing about its cluster.
@@ -454,10 +472,14 @@ fn is_worth_recording(member: &LocalMember, status: &Status, finding: &Finding) 
     }
 }
 
-/// Saves the events at most once in each second.
+/// Saves the events at most once in each second, or else notes that the member still runs.
 async fn save_changes(member: &Arc<LocalMember>) {
     loop {
-        if !member.telemetry.events.is_saved() {
+        if member.telemetry.events.is_saved() {
+            let events = member.telemetry.events.clone();
+            // After a failure, the next start only overestimates the time since this run.
+            spawn_blocking(move || events.touch()).await.ok();
+        } else {
             save(member).await;
         }
         member.lease_timers.until_idle_check().await;

@@ -1,4 +1,8 @@
 //! Decides when a peer has stopped responding, and when it responds again.
+//!
+//! **Invariant:** an outage begins only if the peer has lost its connection, or has left requests
+//! unanswered. Silence alone proves nothing: a leader that has stepped down is silent too, and a
+//! member that sends nothing gets no responses.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,6 +14,9 @@ use crate::events::{EventKind, Observation};
 /// The time in which a new peer must connect, in election timeouts.
 const CONNECT_TIMEOUTS: u32 = 5;
 
+/// The suspicion at which a silent peer has an outage.
+const SUSPICION_MAX: u32 = 2;
+
 /// The state of one peer at one moment.
 #[derive(Clone, Debug)]
 pub(super) struct PeerSample {
@@ -18,10 +25,36 @@ pub(super) struct PeerSample {
     pub(super) is_connected: bool,
     /// The size of all Raft messages from the peer.
     pub(super) received_bytes: u64,
-    /// True if the peer has just answered a call.
-    pub(super) has_answered: bool,
-    /// True if a running peer would send a message in each heartbeat interval.
-    pub(super) sends_regularly: bool,
+    /// A number that grows with each Raft message to the peer, even if its queue is full.
+    pub(super) sent: u64,
+    /// True if the peer has just reported the same leader and term as this member.
+    pub(super) shares_leader: bool,
+    pub(super) duty: Duty,
+}
+
+/// The messages that a working peer sends to this member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Duty {
+    /// This member leads, so the peer answers its heartbeats.
+    AnswersHeartbeats,
+    /// This member has no leader, so the peer answers its pre-votes (thesis 9.6).
+    AnswersVotes,
+    /// The peer is this member's leader, and sends heartbeats until it steps down.
+    Leads,
+    /// Followers exchange nothing.
+    Nothing,
+}
+
+impl Duty {
+    /// Returns the weight of a sample in which this member has sent, and the peer has not.
+    const fn suspicion(self) -> u32 {
+        match self {
+            Self::AnswersHeartbeats => SUSPICION_MAX,
+            // The message may itself have been an answer, so one is no proof.
+            Self::AnswersVotes => 1,
+            Self::Leads | Self::Nothing => 0,
+        }
+    }
 }
 
 /// The peers that do not respond.
@@ -34,6 +67,9 @@ pub(super) struct Outages {
 #[derive(Clone, Copy, Debug)]
 struct Peer {
     received_bytes: u64,
+    sent: u64,
+    /// The weight of the unanswered requests since `trusted_at`.
+    suspicion: u32,
     /// The last time at which nothing spoke against the peer.
     trusted_at: Instant,
     state: State,
@@ -77,8 +113,7 @@ impl Outages {
         let mut events = Vec::new();
         for sample in samples {
             let had_outage = self.has(sample.id);
-            let new = Peer { received_bytes: 0, trusted_at: now, state: State::Connecting };
-            let peer = self.peers.entry(sample.id).or_insert(new);
+            let peer = self.peers.entry(sample.id).or_insert(Peer::new(now));
 
             let absence = now - peer.trusted_at;
             let is_new = peer.state == State::Connecting;
@@ -101,18 +136,29 @@ impl Outages {
 }
 
 impl Peer {
+    fn new(now: Instant) -> Self {
+        Self { received_bytes: 0, sent: 0, suspicion: 0, trusted_at: now, state: State::Connecting }
+    }
+
     fn update(&mut self, now: Instant, sample: &PeerSample, election_timeout: Duration) {
-        let has_sent = sample.has_answered || sample.received_bytes != self.received_bytes;
+        let has_sent = sample.shares_leader || sample.received_bytes != self.received_bytes;
         self.received_bytes = sample.received_bytes;
 
+        if sample.sent != self.sent {
+            self.suspicion = self.suspicion.saturating_add(sample.duty.suspicion());
+        }
+        self.sent = sample.sent;
+
         // A silent peer stays suspect when this member stops leading, because nothing has changed.
-        let must_send = sample.sends_regularly || self.state == State::Silent;
+        let must_send = sample.duty != Duty::Nothing || self.state == State::Silent;
         if sample.is_connected && (has_sent || !must_send) {
             self.state = State::Responding;
+            self.suspicion = 0;
             self.trusted_at = now;
             return;
         }
 
+        let is_proven = self.suspicion >= SUSPICION_MAX;
         let absence = now - self.trusted_at;
         self.state = match self.state {
             State::Connecting if absence < election_timeout * CONNECT_TIMEOUTS => State::Connecting,
@@ -122,8 +168,11 @@ impl Peer {
                 State::Disconnected
             }
             State::Responding if absence < election_timeout => State::Responding,
-            State::Connecting | State::Responding => State::Silent,
-            outage @ (State::Silent | State::Disconnected) => outage,
+            State::Connecting | State::Responding if is_proven => State::Silent,
+            unchanged @ (State::Connecting
+            | State::Responding
+            | State::Silent
+            | State::Disconnected) => unchanged,
         };
     }
 }
@@ -133,23 +182,37 @@ mod tests {
     use super::*;
 
     /// Passes one sample for each second, and returns the events with the seconds of their times.
-    /// `m` is a message, `-` is silence, `x` is no connection, and `f` is silence among followers.
-    /// `a` is a follower that answers a call.
+    ///
+    /// | this member | signs |
+    /// |---|---|
+    /// | leads | `m` a message, `-` no answer, `x` no connection, `i` nothing was sent |
+    /// | follows | `f` a silent follower, `a` one that has the same leader, `l` a silent leader |
+    /// | has no leader | `v` no answer to a pre-vote, `w` nothing was sent |
     fn events(seconds: &str) -> Vec<(EventKind, u64, Option<u64>)> {
         let start = Instant::now();
         let mut outages = Outages::new(Duration::from_secs(1));
         let mut received_bytes = 0;
+        let mut sent = 0;
 
         let mut found = Vec::new();
         for (second, sign) in (0..).zip(seconds.chars()) {
             received_bytes += u64::from(sign == 'm');
+            sent += u64::from(matches!(sign, 'm' | '-' | 'x' | 'v'));
+            let duty = match sign {
+                'f' | 'a' => Duty::Nothing,
+                'l' => Duty::Leads,
+                'v' | 'w' => Duty::AnswersVotes,
+                _ => Duty::AnswersHeartbeats,
+            };
+
             let sample = PeerSample {
                 id: 2,
                 name: "n2".to_owned(),
                 is_connected: sign != 'x',
                 received_bytes,
-                has_answered: sign == 'a',
-                sends_regularly: !matches!(sign, 'f' | 'a'),
+                sent,
+                shares_leader: sign == 'a',
+                duty,
             };
 
             for (event, age) in outages.update(start + Duration::from_secs(second), &[sample]) {
@@ -165,6 +228,18 @@ mod tests {
         for seconds in ["mm---m", "mmxxxm", "mm-x-m", "mm-ffm", "mm-ffa", "ffxxxf"] {
             assert_eq!(events(seconds), expected, "{seconds}");
         }
+    }
+
+    #[test]
+    fn silence_without_a_request_blames_nobody() {
+        assert_eq!(events("mmiiiiwwww"), [], "this member is isolated");
+        assert_eq!(events("mmllllwvm"), [], "the leader has stepped down");
+    }
+
+    #[test]
+    fn a_member_without_a_leader_names_the_peer_that_ignores_its_votes() {
+        assert_eq!(events("ffvwwvww"), [(EventKind::Unreachable, 1, None)]);
+        assert_eq!(events("mmllvwv"), [(EventKind::Unreachable, 1, None)]);
     }
 
     #[test]
