@@ -410,7 +410,7 @@ impl Quotas {
     /// Returns the quota that is closer to its limit.
     #[must_use]
     pub fn fullest(self) -> Quota {
-        if self.memory.percent() <= self.disk.percent() { self.disk } else { self.memory }
+        if self.memory.share() <= self.disk.share() { self.disk } else { self.memory }
     }
 
     /// Returns the one quota that etcd's API reports: the stored data at which writes would fail.
@@ -427,5 +427,24 @@ impl Quota {
     #[must_use]
     pub fn percent(self) -> u64 {
         self.limit.map_or(0, |limit| self.used.saturating_mul(100) / limit.max(1))
+    }
+
+    /// Returns the used share without rounding. A disabled quota has none, which is the least.
+    fn share(self) -> Option<f64> {
+        self.limit.map(|limit| self.used as f64 / limit.max(1) as f64)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_fuller_quota_is_found_below_one_percent() {
+        let fuller = Quota { used: 5, limit: Some(1000) };
+        for other in [Quota { used: 9, limit: Some(9000) }, Quota { used: 9, limit: None }] {
+            assert_eq!(Quotas { memory: fuller, disk: other }.fullest(), fuller);
+            assert_eq!(Quotas { memory: other, disk: fuller }.fullest(), fuller);
+        }
     }
 }
