@@ -50,6 +50,7 @@ pub use router::cors::WebAccess;
 pub use router::fuzzing;
 #[doc(hidden)]
 pub use router::listing::Route;
+pub use server::controls::ControlsRefusal;
 pub use server::first_start::FirstStartError;
 pub use server::host::Host;
 pub use server::start::{InitialRestore, JoinClient};

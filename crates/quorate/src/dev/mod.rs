@@ -1,9 +1,11 @@
 //! `quorate dev`: a durable cluster in one process, for experiments and development.
 
+mod all_stopped;
 mod controls;
 mod dashboard;
 mod fault;
 mod free_ports;
+mod local_cluster;
 
 use std::future::pending;
 use std::io::ErrorKind;
@@ -24,10 +26,12 @@ use quorate_server::{
 use quorate_tls::pki::{Directory, LIFETIME, ROOT};
 use tokio::sync::mpsc::Receiver;
 
-use self::controls::{LEADER, MemberState, Request, State};
+use self::all_stopped::Notice;
+use self::controls::{Change, Failure, MemberState, Request, State};
 use self::dashboard::Dashboard;
 use self::fault::Fault;
 use self::free_ports::FreePorts;
+use self::local_cluster::LocalCluster;
 use crate::output;
 use crate::supervisor::{self, ShutdownSignals};
 
@@ -193,72 +197,6 @@ struct Member {
     state: State,
 }
 
-/// The members that still belong to the cluster, and the servers of those that run.
-struct LocalCluster {
-    servers: Vec<Server>,
-    /// The members with a server, in the order of `servers`, and then the stopped members.
-    members: Vec<Member>,
-    host: Host,
-    dashboard: Dashboard,
-}
-
-impl LocalCluster {
-    /// Returns the states of all members, sorted by name.
-    fn states(&self) -> Vec<MemberState> {
-        let mut states: Vec<_> = self
-            .members
-            .iter()
-            .map(|member| MemberState { name: member.name.clone(), state: member.state })
-            .collect();
-
-        states.sort_by(|one, other| one.name.cmp(&other.name));
-        states
-    }
-
-    /// Returns the position of the member with this name, or that of the leader.
-    fn position_of(&self, name: &str) -> Result<usize> {
-        if name != LEADER {
-            let position = self.members.iter().position(|member| member.name == name);
-            return position.with_context(|| format!("there is no member {name}"));
-        }
-
-        // An isolated member may still believe that it leads.
-        let mut members = self.servers.iter().zip(&self.members);
-        members
-            .position(|(server, member)| server.is_leader() && member.state == State::Running)
-            .context("no member leads at the moment; wait for the election, or name a member")
-    }
-
-    /// Returns whether the member at `position` has a server.
-    fn has_server(&self, position: usize) -> bool {
-        position < self.servers.len()
-    }
-
-    /// Connects the dashboard to the member that has run longest, so that it rarely switches.
-    fn connect_dashboard(&self) {
-        let started = &self.members[..self.servers.len()];
-
-        // At an isolated member, the console could neither read nor write while the others serve.
-        let connected = started.iter().find(|member| member.state == State::Running);
-        let chosen = connected.or(started.first());
-        self.dashboard.forward_to(chosen.map(|member| member.port));
-    }
-
-    /// Stops the member at `position`, unless it is already stopped.
-    async fn stop_member(&mut self, position: usize) -> Result<()> {
-        self.members[position].state = State::Stopped;
-        if !self.has_server(position) {
-            return Ok(());
-        }
-
-        // The member moves to the end, so that the others keep the positions of their servers.
-        self.members[position..].rotate_left(1);
-        let server = self.servers.remove(position);
-        self.connect_dashboard();
-        stop(vec![server]).await
-    }
-}
-
 /// A server that has stopped by itself.
 struct StoppedServer {
     /// The position in [`LocalCluster::servers`].
@@ -290,14 +228,11 @@ impl Dev {
         self.check_layout(&members)?;
         self.check_founders(&members, &founders)?;
 
-        // The members report this URL in their status, so it must be known before they start.
-        let controls = controls::listen().await?;
-        self.controls_url.clone_from(&controls.url);
-
-        // A fixed port lets an open page survive a restart, but could be among the chosen ones.
-        let dashboard_port = if self.client_ports.is_empty() { DASHBOARD_PORT } else { 0 };
-        let dashboard = Dashboard::listen(dashboard_port).await?;
+        // The members report these URLs, so both must be known before they start.
+        let dashboard = self.listen_for_dashboard().await?;
         self.dashboard_url = format!("{}://{}/", self.scheme(), dashboard.address);
+        let controls = controls::listen().await?;
+        self.controls_url.clone_from(&controls.page_url);
 
         let host = Host::detect(founders.len())?;
 
@@ -308,10 +243,13 @@ impl Dev {
         if self.free_ports {
             free_ports::save(&self.client_ports, &self.data_dir)?;
         }
-        let _lock = controls::store_url(&self.data_dir, &controls.url)?;
+        let _lock = controls::store_url(&self.data_dir, &controls.terminal_url)?;
+        if !self.client_ports.is_empty() {
+            dashboard.save_port(&self.data_dir)?;
+        }
         output::print(self.banner(&members, &servers))?;
 
-        let mut cluster = LocalCluster { servers, members, host, dashboard };
+        let mut cluster = LocalCluster { servers, members, host, dashboard, had_users: false };
         let signal = self.serve(&mut cluster, controls.requests, signals).await?;
 
         tracing::info!(signal, "stopping");
@@ -321,6 +259,34 @@ impl Dev {
         // The leading newline ends the line on which the terminal echoed `^C`.
         output::print(format!("\nstopped; data kept in {}\n", self.data_dir.display()))?;
         Ok(())
+    }
+
+    /// Opens the dashboard's port. If possible, it is that of the last run, where a page may wait.
+    async fn listen_for_dashboard(&self) -> Result<Dashboard> {
+        let port = if self.client_ports.is_empty() {
+            DASHBOARD_PORT
+        } else {
+            // Each member needs its client port and the one above it.
+            let is_taken = |port: &u16| {
+                self.client_ports.contains(port)
+                    || self.client_ports.contains(&port.saturating_sub(1))
+            };
+            Dashboard::last_port(&self.data_dir).filter(|port| !is_taken(port)).unwrap_or(0)
+        };
+
+        // Only a member has a certificate, so with TLS the port cannot answer by itself.
+        let notice = self.certs.is_none().then(|| Notice { start_command: self.start_command() });
+        Dashboard::listen(port, notice).await
+    }
+
+    /// Returns the command that starts all members from any working directory.
+    fn start_command(&self) -> String {
+        let absolute = std::path::absolute(&self.data_dir);
+        let path = absolute.as_deref().unwrap_or(&self.data_dir).display().to_string();
+
+        let is_plain = path.chars().all(|sign| sign.is_alphanumeric() || "/._-".contains(sign));
+        let word = if is_plain { path } else { format!("'{}'", path.replace('\'', r"'\''")) };
+        format!("quorate dev start --data-dir {word}")
     }
 
     /// Starts a server for each of `members`, and returns the servers in the same order.
@@ -385,9 +351,13 @@ impl Dev {
     async fn control(
         &self,
         cluster: &mut LocalCluster,
-        change: Option<MemberState>,
-    ) -> Result<Vec<MemberState>> {
-        let Some(MemberState { name, state }) = change else { return Ok(cluster.states()) };
+        change: Option<Change>,
+    ) -> Result<Vec<MemberState>, Failure> {
+        let Some(Change { wanted, origin }) = change else { return Ok(cluster.states()) };
+        let checked = cluster.check(&origin).await;
+        checked.map_err(|refusal| Failure::of_refusal(refusal, &self.start_command()))?;
+
+        let MemberState { name, state } = wanted;
         let mut position = cluster.position_of(&name)?;
 
         match state {
@@ -577,6 +547,7 @@ impl Dev {
                 member: member.client_url.clone(),
                 dashboard: self.dashboard_url.clone(),
                 controls: self.controls_url.clone(),
+                start_command: self.start_command(),
             });
             plan.bind().map_err(|error| explain_bind_error(&error, founders))?;
             plans.push(plan);

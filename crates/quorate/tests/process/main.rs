@@ -4,6 +4,7 @@
 mod copies;
 mod crashes;
 mod dev;
+mod dev_dashboard;
 mod escapes;
 mod forced_cluster;
 mod peer_urls;

@@ -77,6 +77,16 @@ impl Call {
         Self::without_handler(member, Caller::MEMBER)
     }
 
+    /// Returns a call that only checks a request which another port of this process has received.
+    pub(crate) fn of_other_port(
+        member: &Arc<LocalMember>,
+        endpoint: Endpoint,
+        headers: &HeaderMap,
+        source: Source,
+    ) -> Self {
+        Self::without_handler(member, Caller::of_request(member, endpoint, headers, source))
+    }
+
     /// Returns a call for a task or a stream that outlives the handler. It keeps only the caller.
     pub(crate) fn detach(&self) -> Self {
         Self::without_handler(&self.member, self.caller.clone())

@@ -49,6 +49,8 @@ pub struct DevUrls {
     pub dashboard: String,
     /// The secret URL that stops, starts and isolates the members.
     pub controls: String,
+    /// The command that starts all members, for an operator who cannot use the controls.
+    pub start_command: String,
 }
 
 /// The views of the replicated state, and the signals of its changes.

@@ -3,16 +3,24 @@
 //! It needs only the headers, so it runs before the body is read. The keys in the body are checked
 //! later, where the request reaches the data.
 
+use std::time::Duration;
+
 use http::Response;
 use quorate_auth::{Access, Error as Denial};
+use quorate_proto::ErrorKind;
+use tokio::time::sleep_until;
 
 use crate::common::Error;
 use crate::common::endpoints::Rule;
-use crate::member::Call;
+use crate::member::{Call, LocalMember};
 use crate::requests::slow::Outcome;
+use crate::rest::error::ApiError;
+
+/// The time after a start in which a report waits for the first leader. The dashboard waits longer.
+const FIRST_LEADER_WAIT: Duration = Duration::from_secs(2);
 
 /// Fails unless the call's rule allows its caller. Afterwards, the call's owner is the user.
-pub(super) async fn check(call: &Call) -> Result<(), Error> {
+pub(crate) async fn check(call: &Call) -> Result<(), Error> {
     if call.caller.rule() == Rule::Public {
         return Ok(());
     }
@@ -21,6 +29,42 @@ pub(super) async fn check(call: &Call) -> Result<(), Error> {
     let result = Box::pin(apply_rule(call)).await;
     call.caller.publish_owner();
     result
+}
+
+/// Checks a call to an HTTP route. If a report must wait for users that only a leader can bring,
+/// it fails at once, because its caller would take a long wait for a dead member.
+pub(super) async fn check_http(call: &Call) -> Result<(), ApiError> {
+    let member = &call.member;
+    if call.caller.rule() != Rule::Diagnostic || !member.is_awaiting_users() {
+        return check(call).await.map_err(ApiError::with_grpc_text);
+    }
+
+    tokio::select! {
+        biased;
+        checked = check(call) => checked.map_err(ApiError::with_grpc_text),
+        // The box keeps the future of every other call small.
+        error = Box::pin(until_users_are_out_of_reach(member)) => Err(error),
+    }
+}
+
+/// Waits until the member lacks both its users and a leader, and returns the error for a caller.
+async fn until_users_are_out_of_reach(member: &LocalMember) -> ApiError {
+    sleep_until(member.telemetry.started_at + FIRST_LEADER_WAIT).await;
+
+    let mut leadership = member.node.leadership();
+    leadership.wait_for(|current| current.leader.is_none()).await.ok();
+
+    // With the users of an earlier time, the check ends by itself.
+    if member.access.auth.is_enabled() {
+        return std::future::pending().await;
+    }
+
+    let fix = match &member.settings.dev_urls {
+        Some(dev) => format!("to start the other members, run: {}", dev.start_command),
+        None => "start the other members".to_owned(),
+    };
+    let text = format!("this member runs, but has no leader, so it cannot check logins yet; {fix}");
+    ApiError::unavailable(text).with_kind(ErrorKind::NoLeader)
 }
 
 /// Writes the call's line in the audit log, unless it has been written.

@@ -125,11 +125,13 @@ async fn run(shared: &Arc<Shared>, unchecked: Unchecked, mut request: Request) -
 
 /// Checks the caller and the inputs of a call, and charges the call to that caller.
 async fn admit(call: &Call, found: &Match, request: &mut Request) -> Result<(), ApiError> {
-    authenticate::check(call).await.map_err(ApiError::with_grpc_text)?;
+    authenticate::check_http(call).await?;
 
-    // Without a route, the error should concern the path or the verb.
+    // Without a route, the error should concern the path or the verb. A link to the dashboard may
+    // have any query, which changes nothing.
     if let Match::Route(route, _) = found
         && route.class != Class::Probe
+        && route.endpoint.name != "GET /"
     {
         parameters::check(route.endpoint.name, request.uri())?;
     }

@@ -5,7 +5,7 @@
 //! [`grpc`] and [`http`] then apply the limits and check the headers ([`cors`], [`authenticate`]),
 //! before any body is read.
 
-mod authenticate;
+pub(crate) mod authenticate;
 pub(crate) mod cors;
 mod dispatch;
 #[cfg(feature = "fuzzing")]

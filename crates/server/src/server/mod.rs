@@ -3,6 +3,7 @@
 mod assemble;
 mod catch_up;
 mod config;
+pub(crate) mod controls;
 pub(crate) mod first_start;
 mod health;
 pub(crate) mod host;
@@ -86,7 +87,7 @@ impl From<StartError> for ServerError {
     }
 }
 
-/// A running server.
+/// A running server. It has further methods in `controls.rs`.
 #[derive(Debug)]
 pub struct Server {
     member: Arc<LocalMember>,

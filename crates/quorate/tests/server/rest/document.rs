@@ -117,13 +117,9 @@ async fn every_other_route_rejects_unknown_and_repeated_parameters() {
     assert!(30 < repeated, "{repeated}");
 
     // These parameters belong to other routes.
-    for target in [
-        "/kv?heartbeat_ms=100",
-        "/kv/key?ttl=1",
-        "/kv/health?verbose",
-        "/?prefix=",
-        "/dashboard/app.js?verbose",
-    ] {
+    for target in
+        ["/kv?heartbeat_ms=100", "/kv/key?ttl=1", "/kv/health?verbose", "/dashboard/app.js?verbose"]
+    {
         rejects("GET", target, "is unknown").await;
     }
 
