@@ -57,7 +57,8 @@ const FIGURES = [
     name: "Age of the backup",
     value: (point) => point.backup_age_ms,
     format: duration,
-    note: (point) => point.backup_age_ms === null && "no backup",
+    // While all members were down, nobody recorded whether there was a backup.
+    note: (point) => point.backup_age_ms === null && !isOutage(point) && "no backup",
     scaleMin: 60_000,
   },
 ];
@@ -240,7 +241,9 @@ function describeCursor() {
   const near = record.events.filter((event) => distance(event) < figures.span / 100);
   const least = Math.min(...near.map(distance));
 
+  // An outage comes before the starts that ended it.
   const closest = near.filter((event) => distance(event) === least);
+  closest.sort((one, other) => Boolean(other.is_problem) - Boolean(one.is_problem));
   return closest.map(({ at_ms: at, text }) => `${clock(at, "medium")} ${text}`).join(" ");
 }
 
