@@ -13,6 +13,7 @@ mod doctor;
 mod earlier_release;
 mod faults;
 mod files;
+mod firefox;
 mod first_start;
 mod hosts;
 mod jobs;

@@ -2,6 +2,7 @@
 
 pub mod browser;
 pub mod caller;
+pub mod firefox;
 pub mod flood;
 pub mod gateway;
 pub mod http;
