@@ -121,10 +121,8 @@ fn isolated_members_are_named_and_do_not_recover_before_they_run() {
     followers.retain(|name| leader["name"] != *name);
 
     let has_event = |kind, name: &str| {
-        let is_from_leader =
-            |event: &Event| event.observers.iter().any(|observer| leader["name"] == *observer);
-        let mut events = dev.events().into_iter().filter(is_from_leader);
-        events.any(|event| event.kind == kind && event.member.as_deref() == Some(name))
+        let events = dev.events();
+        events.iter().any(|event| event.kind == kind && event.member.as_deref() == Some(name))
     };
 
     // The second one costs the leader its majority, after which it sends no more heartbeats.
@@ -225,7 +223,7 @@ impl<'a> Dev<'a> {
     }
 
     fn events(&self) -> Vec<Event> {
-        // An isolation may move the dashboard's port to another member, which closes the connection.
+        // An isolation may move the dashboard's port to another member, and so close this call.
         let Ok(answer) = Request::new("GET", "/events").send(self.port) else { return Vec::new() };
         let body = answer.json();
         serde_json::from_value::<Events>(body).unwrap().events

@@ -187,6 +187,11 @@ impl Group<'_> {
 
     /// Returns the duration that the best informed observer has measured.
     fn duration_ms(&self) -> Option<u64> {
+        // A follower notices an outage only once it needs that peer, which can be much later.
+        if self.first.kind == EventKind::Reachable {
+            return self.observers.iter().filter_map(|(_, duration_ms)| *duration_ms).max();
+        }
+
         // A voter that was cut off has waited longer for the new leader than the cluster has.
         let concerned = self.first.member.as_deref();
         let own = self.observers.iter().find(|(observer, _)| Some(*observer) == concerned);
@@ -313,6 +318,13 @@ mod tests {
 
         // The others may have had this leader all the time.
         assert_eq!(last(&[start("n1", 60_000), election("n1")]), "n2 leads in term 5.");
+    }
+
+    #[test]
+    fn a_recovery_has_the_outage_of_the_first_member_that_noticed_it() {
+        let back = |outage_ms| at(90_000, EventKind::Reachable, "n3", "", outage_ms);
+        let records = [("n1", back(2000)), ("n2", back(9000))];
+        assert_eq!(texts(&records), ["n3 responds to n1, n2 again, after 9.0 s."]);
     }
 
     #[test]
