@@ -89,8 +89,9 @@ impl Failure {
         match refusal {
             ControlsRefusal::NoLogin => Self {
                 status: StatusCode::UNAUTHORIZED,
-                text: "this needs a current login with a password; log in, or use 'quorate dev stop', \
-                       'start' or 'isolate' in a terminal".to_owned(),
+                text: "this needs a current login with a password; log in, or use \
+                       'quorate dev stop', 'start' or 'isolate' in a terminal"
+                    .to_owned(),
             },
             ControlsRefusal::NoAdministrator => Self {
                 status: StatusCode::FORBIDDEN,
