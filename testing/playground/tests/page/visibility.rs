@@ -13,7 +13,8 @@ const HIDDEN_PARTS: &str = "{
     const parts = `#lesson, #stage, #controls, #requests, #properties, #variables, #logs .entry,
         #data, #tallies, #next-rules[open] .cited, #flights, #steps, #steps li:first-child`;
 
-    const isInside = (inner, outer) => outer.left - 1 <= inner.left && inner.right <= outer.right + 1
+    const isInside = (inner, outer) =>
+        outer.left - 1 <= inner.left && inner.right <= outer.right + 1
         && outer.top - 1 <= inner.top && inner.bottom <= outer.bottom + 1;
     const isVisible = (part) => {
         const area = part.getBoundingClientRect();
