@@ -42,10 +42,11 @@ export class UnknownOutcome extends Error {}
  * Calls the member that served the page.
  * Throws an error with a message for the visitor. Its `cause` is the error's kind, if it has one.
  */
-async function send(path, body) {
+async function send(path, body, signal = AbortSignal.timeout(TIMEOUT)) {
   const { session, login } = page;
   const method = body ? "POST" : "GET";
-  const response = await login.send(path, TIMEOUT, { method, body }).catch(failWithoutAnswer);
+  const options = { method, body, signal };
+  const response = await login.send(path, TIMEOUT, options).catch(failWithoutAnswer);
   if (response.ok) return response;
 
   // The rejection of an earlier token must not end a newer login.
@@ -106,14 +107,22 @@ export async function* replay(watcher) {
   // The progress response follows all past events, so it marks the end of the history.
   const requests = [{ create_request: watcher }, { progress_request: {} }];
   const body = requests.map((request) => JSON.stringify(request)).join("\n");
-  const response = await send(`${GATEWAY}/watch`, body);
 
-  for await (const { result } of messagesOf(response)) {
-    if (!result || result.canceled) throw new Error("The history was interrupted. Try again.");
-    yield result;
+  // Firefox keeps the connection of a cancelled stream, and six of them would block the page.
+  const connection = new AbortController();
+  const signal = AbortSignal.any([connection.signal, AbortSignal.timeout(TIMEOUT)]);
+  const response = await send(`${GATEWAY}/watch`, body, signal);
 
-    const isProgress = !result.created && !result.events;
-    if (isProgress) return;
+  try {
+    for await (const { result } of messagesOf(response)) {
+      if (!result || result.canceled) throw new Error("The history was interrupted. Try again.");
+      yield result;
+
+      const isProgress = !result.created && !result.events;
+      if (isProgress) return;
+    }
+  } finally {
+    connection.abort();
   }
 }
 
