@@ -19,13 +19,14 @@ use tokio::time::timeout;
 /// long after a member has started.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The page, which reloads itself until a member answers with the dashboard.
+/// The page, which reloads itself until a member answers with the dashboard. A `refresh` in
+/// its markup would not reload an address that has a fragment.
 const PAGE: &str = r#"<!doctype html>
 <html lang="en">
 <meta charset="utf-8">
 <meta name="viewport" content="width=device-width, initial-scale=1">
 <meta name="color-scheme" content="light dark">
-<meta http-equiv="refresh" content="2">
+<script>setTimeout(() => location.reload(), 2000)</script>
 <link rel="icon" href="data:,">
 <title>All members are stopped · quorate</title>
 <body style="font: 1rem/1.5 system-ui; max-width: 44rem; margin: 3rem auto; padding: 0 1rem">
@@ -68,7 +69,8 @@ impl Notice {
 
         let error = format!("all members are stopped; to start them, run: {command}");
         let body = Json(json!({ "success": false, "error": error }));
-        (status, [("quorate-error-kind", "Stopped")], body).into_response()
+        (status, [("quorate-error-kind", "Stopped"), ("quorate-all-stopped", "true")], body)
+            .into_response()
     }
 }
 

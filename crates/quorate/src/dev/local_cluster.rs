@@ -16,6 +16,8 @@ pub(super) struct LocalCluster {
     pub(super) dashboard: Dashboard,
     /// True if users were enabled when a member was last stopped.
     pub(super) had_users: bool,
+    /// The highest index that any member had applied when it was stopped.
+    pub(super) stopped_index_max: u64,
 }
 
 impl LocalCluster {
@@ -57,7 +59,11 @@ impl LocalCluster {
 
         // At an isolated member, the console could neither read nor write while the others serve.
         let connected = started.iter().position(|member| member.state == State::Running);
-        connected.or(self.has_server(0).then_some(0))
+
+        // If all are isolated, the others may have missed a logout, or the end of a role.
+        let servers = self.servers.iter().enumerate().rev();
+        let newest = servers.max_by_key(|(_, server)| server.applied_index());
+        connected.or(newest.map(|(position, _)| position))
     }
 
     /// Connects the dashboard's port to a running member.
@@ -72,10 +78,19 @@ impl LocalCluster {
 
         // A token that was issued without a quorum is valid only at the dashboard's member.
         match self.shown_position() {
+            Some(position) if self.may_have_old_users(position) => Err(ControlsRefusal::Unchecked),
             Some(position) => self.servers[position].check_controls(headers).await,
             None if self.had_users => Err(ControlsRefusal::Unchecked),
             None => Ok(()),
         }
+    }
+
+    /// Returns whether an isolated member has missed entries that a stopped one knows. It could
+    /// then accept a login that has ended.
+    fn may_have_old_users(&self, position: usize) -> bool {
+        let is_isolated = self.members[position].state == State::Isolated;
+        let is_behind = self.servers[position].applied_index() < self.stopped_index_max;
+        self.had_users && is_isolated && is_behind
     }
 
     /// Stops the member at `position`, unless it is already stopped.
@@ -85,7 +100,12 @@ impl LocalCluster {
             return Ok(());
         }
 
-        self.had_users = self.servers.iter().any(Server::has_users);
+        // An isolated member may not know that users were enabled.
+        let applied_index = self.servers[position].applied_index();
+        let is_behind = applied_index < self.stopped_index_max;
+        let has_users = self.servers.iter().any(Server::has_users);
+        self.had_users = has_users || (is_behind && self.had_users);
+        self.stopped_index_max = self.stopped_index_max.max(applied_index);
 
         // The member moves to the end, so that the others keep the positions of their servers.
         self.members[position..].rotate_left(1);

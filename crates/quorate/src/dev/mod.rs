@@ -249,7 +249,14 @@ impl Dev {
         }
         output::print(self.banner(&members, &servers))?;
 
-        let mut cluster = LocalCluster { servers, members, host, dashboard, had_users: false };
+        let mut cluster = LocalCluster {
+            servers,
+            members,
+            host,
+            dashboard,
+            had_users: false,
+            stopped_index_max: 0,
+        };
         let signal = self.serve(&mut cluster, controls.requests, signals).await?;
 
         tracing::info!(signal, "stopping");

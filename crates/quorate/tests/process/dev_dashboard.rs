@@ -39,6 +39,27 @@ fn only_a_current_administrator_can_press_a_button() {
 }
 
 #[test]
+fn a_member_that_has_missed_a_logout_does_not_accept_its_token() {
+    let directory = tempfile::tempdir().unwrap();
+    let dev = Dev::start(directory.path(), &[(); 3].map(|()| ports::free_pair()));
+    dev.enable_users(&[]);
+    let ended = dev.log_in("root");
+    let controls = dev.controls(&ended);
+
+    dev.command(&["isolate", "dev1"]);
+    until("the logout", || {
+        let logout = Request::new("POST", "/logout").header("authorization", &ended);
+        logout.send(dev.port).ok().filter(|answer| [200, 401].contains(&answer.status))
+    });
+
+    for fault in ["isolate", "stop"] {
+        dev.command(&[fault, "dev2"]);
+        dev.command(&[fault, "dev3"]);
+        assert_ne!(controls.press(&ended, "dev1/stopped").status, 200, "{fault}");
+    }
+}
+
+#[test]
 fn root_has_a_way_on_without_a_majority_and_without_any_member() {
     let directory = tempfile::tempdir().unwrap();
     let dev = Dev::start(directory.path(), &[ports::free_pair(), ports::free_pair()]);

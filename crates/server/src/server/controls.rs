@@ -42,6 +42,12 @@ impl Server {
         self.member.is_awaiting_users() || self.member.access.auth.is_enabled()
     }
 
+    /// Returns the index of the last entry that this member has applied.
+    #[must_use]
+    pub fn applied_index(&self) -> u64 {
+        self.member.node.status().applied_index
+    }
+
     /// Checks the credentials in the headers of a request to the controls.
     ///
     /// # Errors

@@ -129,6 +129,14 @@ fn a_name_with_escapes_is_previewed_and_pasted_line_ends_are_kept() {
     }
     console.see("#change-details", "CRLF");
 
+    // The format must not outlast its paste, or it would change the line ends of the old text.
+    let format = "document.getElementById('change-format').value";
+    console.browser.value("document.execCommand('undo')");
+    assert_ne!(console.browser.text(format), "crlf");
+    let paste = json!({ "type": "keyDown", "commands": ["paste"] });
+    console.browser.call("Input.dispatchKeyEvent", paste);
+    console.see("#change-details", "CRLF");
+
     console.activate("dialog", "Save");
     console.see("#notice", "Saved");
     assert_eq!(console.get(r"app/build\x64")["value"], base64("one\r\ntwo\r\n"));

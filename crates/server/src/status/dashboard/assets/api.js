@@ -55,6 +55,11 @@ async function send(path, body, signal = AbortSignal.timeout(TIMEOUT)) {
   const isTokenRejected = response.status === 401 || LOGIN_ERRORS.includes(cause);
   if (isTokenRejected && session === page.session) login.require();
 
+  // This answer of `quorate dev` proves that no member has seen the request, and names the fix.
+  if (response.headers.has("quorate-all-stopped")) {
+    throw new Error(`Nothing was changed, because ${problem}`, { cause });
+  }
+
   const isRefusal = response.status < 500 || response.status === INSUFFICIENT_STORAGE;
   const Failure = isRefusal ? Error : UnknownOutcome;
   throw new Failure(ADVICE[cause] ?? `The request failed: ${problem}.`, { cause });

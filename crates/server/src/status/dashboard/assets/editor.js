@@ -6,6 +6,7 @@
 // - `title`, and the name of the `owner`.
 // - `format`, the format of the editor.
 // - `force`, which continues regardless after a warning or a conflict.
+// - `beforePaste`, the `text` and the `format` before a paste that has changed the format.
 // - `unconfirmed`, which has the `value` of an earlier write whose outcome is unknown.
 
 import { UnknownOutcome, write } from "./api.js";
@@ -87,20 +88,25 @@ function closeOrAsk() {
     return;
   }
 
-  report("Your change is not saved. Do you want to discard it?");
+  const isUnsure = page.session.change.unconfirmed;
+  const state = isUnsure ? "Your change may or may not be saved." : "Your change is not saved.";
+  report(`${state} Do you want to discard it?`, hint("To keep it, continue to type, or save it."));
   offer("Discard my change", closeDialog);
 }
 
 /** Returns the unsaved change in the dialog, with the texts of its fields, or `null`. */
 export function currentDraft() {
-  if (!isEdited()) return null;
-
+  // A deletion or a revert has no text, but its unknown outcome must not vanish either.
   const { change } = page.session;
-  return { change, name: $("change-key").value, text: $("change-value").value };
+  if (!isEdited() && !change?.unconfirmed) return null;
+
+  const field = document.activeElement === $("change-key") ? $("change-key") : $("change-value");
+  const caret = { id: field.id, position: field.selectionEnd };
+  return { change, name: $("change-key").value, text: $("change-value").value, caret };
 }
 
 /** Opens the dialog with a result of `currentDraft`, unless that belongs to another user. */
-export function resumeDraft({ change, name, text }) {
+export function resumeDraft({ change, name, text, caret }) {
   // While users are disabled, nobody has a name, and everybody may read everything.
   const { user } = page.session.caller;
   if (change.owner && user && change.owner !== user) return;
@@ -110,6 +116,12 @@ export function resumeDraft({ change, name, text }) {
   $("change-key").value = name;
   $("change-value").value = text;
   previewName();
+
+  // The visitor may still be typing, and must not continue in another field.
+  if (change.value === undefined) {
+    $(caret.id).focus();
+    $(caret.id).setSelectionRange(caret.position, caret.position);
+  }
 
   const warning = change.unconfirmed ? "The outcome of your last attempt to save is unknown." : "";
   report(warning, hint("This is the change that you had not saved yet."));
@@ -160,7 +172,8 @@ function previewName() {
 function onPaste(event) {
   const pasted = event.clipboardData.getData("text/plain");
   const { format } = page.session.change;
-  if (!pasted.includes("\r") || format === "base64") return;
+  const mayChange = pasted.includes("\r") || (format === "crlf" && pasted.includes("\n"));
+  if (!mayChange || format === "base64") return;
 
   const { value, selectionStart: start, selectionEnd: end } = event.target;
   if (format === "escaped") {
@@ -173,6 +186,7 @@ function onPaste(event) {
   const hasOtherLines = (value.slice(0, start) + value.slice(end)).includes("\n");
   const isCrlf = !/\r(?!\n)|(?<!\r)\n/.test(pasted);
   if (isCrlf && (format === "crlf" || !hasOtherLines)) {
+    page.session.change.beforePaste = { text: value, format };
     setFormat("crlf");
     report("", hint("The pasted text has CRLF line ends, which this format keeps."));
     return;
@@ -181,6 +195,17 @@ function onPaste(event) {
   const lineEnd = format === "crlf" ? "CRLF" : "LF";
   report(`All line ends of the pasted text became ${lineEnd}. To keep them as they were, ` +
     "select the format with \\x escapes, and paste again.");
+}
+
+/** Undoes the format of a paste together with its text, and withdraws the offer to discard. */
+function onInput({ inputType, target }) {
+  const { change } = page.session;
+  if (inputType === "historyUndo" && target.value === change.beforePaste?.text) {
+    setFormat(change.beforePaste.format);
+    report("");
+  }
+
+  if (change.force === closeDialog && !$("change-force").hidden) report("");
 }
 
 /** Indents the JSON in the editor. */
@@ -395,6 +420,7 @@ $("change-force").addEventListener("click", () => {
 });
 $("change-indent").addEventListener("click", () => attempt(indentEditor));
 $("change-value").addEventListener("paste", onPaste);
+$("change-value").addEventListener("input", onInput);
 
 $("change-key").addEventListener("input", () => {
   // A conflict concerns the previous name, so the offer to overwrite it must end.
