@@ -14,6 +14,7 @@ use quorate_proto::v1::{
     UpdateTopicRequest,
 };
 use quorate_queue::check::{AGE_MS_MIN, ERROR_BYTES_MAX};
+use quorate_replica::Release;
 use quorate_state::Operation;
 
 use crate::coordination::Cluster;
@@ -56,11 +57,12 @@ fn random_operation(cluster: &mut Cluster) -> Operation {
     match cluster.random.below(200) {
         0..34 => Operation::Append(random_append(cluster, 0)),
         34..78 => Operation::Take(TakeRequest { topic, max, ack_within_ms, is_shared }),
-        78..88 => {
+        78..88 if is_upgraded(cluster) => {
             let AckRequest { topic, deliveries } = random_ack(cluster, 30);
             let take = TakeRequest { topic, max, ack_within_ms, is_shared };
             Operation::AckAndTake(AckAndTake { take, deliveries })
         }
+        78..88 => Operation::Take(TakeRequest { topic, max, ack_within_ms, is_shared }),
         88..92 => Operation::Take(TakeRequest { topic, max, ack_within_ms: 0, is_shared }),
         92..110 => Operation::Ack(random_ack(cluster, 60)),
         110..122 => {
@@ -82,6 +84,12 @@ fn random_operation(cluster: &mut Cluster) -> Operation {
         }
         _ => Operation::DeleteTopic(DeleteTopicRequest { topic }),
     }
+}
+
+/// Returns whether any member has the cluster version 0.5, before which all refuse its operations.
+fn is_upgraded(cluster: &Cluster) -> bool {
+    let mut processes = cluster.servers.iter().filter_map(|server| server.process);
+    processes.any(|process| Release::V0_5 <= process.release)
 }
 
 /// Returns changes that set, reset or omit each setting.
