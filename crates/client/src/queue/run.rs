@@ -29,8 +29,8 @@ use crate::retry::BACKOFF_MAX;
 /// even beyond the limit, a job loses the time of only one timer.
 const TIMEOUT_STEPS: u32 = 20;
 
-/// The time for which a worker takes separately, after the cluster has refused to acknowledge and
-/// take in one write. A cluster does so until its upgrade to 0.5 is finalized.
+/// The pause between two attempts to acknowledge and take in one write, while the cluster refuses
+/// that. It does so below the cluster version 0.5.
 const SEPARATE_PERIOD: Duration = Duration::from_mins(1);
 
 /// The time in which an interrupted worker reports its jobs, and ends. They are delayed for as
@@ -50,7 +50,7 @@ pub(super) struct Run<'a> {
     combines_from: Mutex<Instant>,
 }
 
-/// A job whose handler has ended. Unless it has succeeded, the cluster has been told.
+/// A job whose handler has ended. Only a success still needs a request.
 pub(super) struct Ended {
     pub(super) delivery: u64,
     pub(super) outcome: Outcome,

@@ -1,4 +1,4 @@
-//! What people type who know Redis, etcdctl, SQS or a shell, and what they should type instead.
+//! The commands and flags of Redis, etcdctl, SQS and shells, each with its equivalent in quorate.
 //!
 //! A test parses each command that the advice quotes, so that it cannot become outdated.
 

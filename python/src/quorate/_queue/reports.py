@@ -13,8 +13,8 @@ lazy import asyncio
 from .._client import Call
 from ..errors import OutcomeUnknown, QuorateError, Timeout, Unavailable
 from .messages import Delivery
-from .slots import DELIVERIES_MAX, Jobs
-from .topic import LOG, Nack, Take, Topic
+from .slots import Jobs
+from .topic import LOG, MESSAGES_MAX, Nack, Take, Topic
 
 #: The errors of an outage.
 OUTAGES = Unavailable, Timeout, OutcomeUnknown
@@ -25,8 +25,8 @@ RELEASE = Nack(is_unprocessed=True)
 _INTERVAL = 1 / 3
 #: The lowest timeout of one attempt to extend.
 _ATTEMPT_SECONDS_MIN = 0.5
-#: The time for which a worker takes separately, after the cluster has refused to acknowledge and
-#: take in one write. A cluster does so until its upgrade to 0.5 is finalized.
+#: The pause between two attempts to acknowledge and take in one write, while the cluster refuses
+#: that. It does so below the cluster version 0.5.
 _SEPARATE_SECONDS = 60.0
 
 
@@ -48,7 +48,7 @@ class Reporter:
 
     async def report(self, jobs: Jobs, nack: Nack | None) -> None:
         """Acknowledges jobs, or gives them back with ``nack``. It is safe to repeat."""
-        for batch in batched(jobs, DELIVERIES_MAX, strict=False):
+        for batch in batched(jobs, MESSAGES_MAX, strict=False):
             # A handler may have ended its delivery itself.
             while unsettled := [job for job in batch if not job._progress.is_settled]:
                 try:
@@ -117,7 +117,7 @@ class Reporter:
         attempt_seconds = max(self.extension_interval / 2, _ATTEMPT_SECONDS_MIN)
 
         unsettled = [job for job in jobs if not job._progress.is_settled]
-        for batch in batched(unsettled, DELIVERIES_MAX, strict=False):
+        for batch in batched(unsettled, MESSAGES_MAX, strict=False):
             try:
                 await self._topic.extend(batch, self._ack_within, attempt_seconds)
             except QuorateError as error:

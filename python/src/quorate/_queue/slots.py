@@ -18,9 +18,7 @@ from collections.abc import Iterable
 from typing import Any, NamedTuple
 
 from .messages import Delivery
-
-#: The number of deliveries that the cluster accepts in one request.
-DELIVERIES_MAX = 10_000
+from .topic import MESSAGES_MAX
 
 type Jobs = list[Delivery[Any]]
 
@@ -128,8 +126,8 @@ class Slots:
     def begin_ack(self, takes: Takes) -> Ack:
         """Returns the next acknowledgement. The previous one must have ended."""
         with self._lock:
-            jobs = self._succeeded[:DELIVERIES_MAX]
-            del self._succeeded[:DELIVERIES_MAX]
+            jobs = self._succeeded[:MESSAGES_MAX]
+            del self._succeeded[:MESSAGES_MAX]
             self._is_acknowledging = True
 
             if not (self._can_take(takes) and self._prefers_combined(takes)):

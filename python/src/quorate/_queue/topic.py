@@ -48,7 +48,7 @@ LOG = logging.getLogger("quorate")
 #: The maximum time that one request waits for a message.
 _WAIT_SECONDS = 5.0
 #: The maximum number of messages that one request sends or takes.
-_MESSAGES_MAX = 10_000
+MESSAGES_MAX = 10_000
 #: The maximum number of messages that one request redrives.
 _REDRIVE_MAX = 10_000
 #: The maximum number of messages in one reply.
@@ -263,7 +263,7 @@ class Topic[V]:
         async def write(messages: list[bytes]) -> None:
             await self.send(messages, delay_ms, will_split=True)
 
-        return await Loader(self._format.dump, len, write, _MESSAGES_MAX).load(items)
+        return await Loader(self._format.dump, len, write, MESSAGES_MAX).load(items)
 
     async def send(
         self,
@@ -318,7 +318,7 @@ class Topic[V]:
 
     def take_call(self, take: Take, wait: float, ack: list[int] | None = None) -> Call:
         """Returns a take. With ``ack``, it first acknowledges those deliveries."""
-        body: dict[str, Any] = {"topic": self.name, "max": min(take.count, _MESSAGES_MAX)}
+        body: dict[str, Any] = {"topic": self.name, "max": min(take.count, MESSAGES_MAX)}
         body["ack_within_ms"] = _ack_ms(take.ack_within)
         if take.is_shared:
             body["shared"] = True

@@ -174,7 +174,7 @@ fn or_from_input(
     }
 
     let text = input::text("the transaction")?;
-    let txn = syntax::parse(text.as_bytes(), session.is_etcdctl)?;
+    let txn = syntax::parse(&text, session.is_etcdctl)?;
     if txn == empty {
         return Err(Failure::new("the transaction is empty; see 'quorate txn --help'"));
     }

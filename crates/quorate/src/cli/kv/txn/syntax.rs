@@ -11,10 +11,7 @@ use crate::cli::failure::Failure;
 use crate::cli::kv::delete::{EVERYTHING_NEEDS_FLAG, RANGE_NEEDS_FLAG};
 
 /// Parses the three lists of a transaction: the conditions, and the operations of both branches.
-pub(super) fn parse(input: &[u8], is_etcdctl: bool) -> Result<Txn, Failure> {
-    let input = str::from_utf8(input)
-        .map_err(|error| Failure::new(format!("the transaction must be UTF-8: {error}")))?;
-
+pub(super) fn parse(input: &str, is_etcdctl: bool) -> Result<Txn, Failure> {
     let mut txn = Txn::new();
     // Each empty line ends a list, so their count selects the list to which a line belongs.
     let mut ended_lists = 0_usize;
@@ -161,7 +158,7 @@ mod tests {
     #[test]
     fn etcdctl_input_is_accepted() {
         let input =
-            b"mod(\"a (b)\") > \"7\"\nval(k) = ''\n\nput k -5 --lease ff\n\ndel k --prefix\n\n";
+            "mod(\"a (b)\") > \"7\"\nval(k) = ''\n\nput k -5 --lease ff\n\ndel k --prefix\n\n";
         let expected = Txn::new()
             .when([Condition::new("a (b)", Relation::Greater, Operand::ModRevision(7))])
             .when([Condition::value_is("k", "")])
@@ -196,7 +193,7 @@ mod tests {
             ("\nput a", "line 2: the operation is malformed"),
             ("\n\n\nget a", "line 4: a transaction has only three lists"),
         ] {
-            let text = parse(input.as_bytes(), false).unwrap_err().to_string();
+            let text = parse(input, false).unwrap_err().to_string();
             assert!(text.starts_with(cause), "{text}");
         }
     }
